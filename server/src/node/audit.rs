@@ -46,7 +46,7 @@ const TEXTS_BYTES_MAX: usize = 512 << 10;
 /// Bytes of a record at the most: in JSON a byte may take six.
 const RECORD_BYTES_MAX: usize = 7 * TEXTS_BYTES_MAX;
 /// Refusals that are recorded in a second: one who tries all day must not push out what others have done.
-const REFUSALS_A_SECOND: u64 = 10;
+const REFUSALS_A_SECOND: u64 = 250;
 
 /// How long records are kept, and how many bytes of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -233,7 +233,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Writes down what a request was refused, soon.
     pub(super) fn audit_refusal(&self, who: &str, what: &str, why: &str) {
         // The second, and how many there were in it.
-        let now = self.now().0 / 1_000_000;
+        let now = Duration::from_nanos(self.now().0).as_secs();
         let before = self.audit.refusals.load(Ordering::Relaxed);
         let count = if before >> 8 == now & (u64::MAX >> 8) { (before & 0xff).min(0xfe) + 1 } else { 1 };
         self.audit.refusals.store(now << 8 | count, Ordering::Relaxed);
