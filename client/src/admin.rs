@@ -6,7 +6,6 @@ use std::time::Duration;
 use stoa_env::{Peer, Transport};
 use stoa_protocol::access::{AuditAnswer, AuditRequest, OpenAnswer};
 use stoa_protocol::catalog::Definition;
-use stoa_protocol::ids::ROOT_PARTITION;
 use stoa_protocol::limits::DEADLINE_US_MAX;
 use stoa_protocol::listing::{CatalogItem, ListAnswer, ListRequest};
 use stoa_protocol::message::{
@@ -18,7 +17,7 @@ use stoa_protocol::{ClusterMap, ErrorClass, NodeId, PartitionId, Wire};
 use crate::client::{Client, OPEN_DEADLINE};
 use crate::contact::check_map;
 use crate::error::{AdminError, CallError};
-use crate::writer::search_leader;
+use crate::writer::ask_root;
 
 impl<T: Transport> Client<T> {
     /// Has the catalog take definitions, all or none. Those that stand there already, the same, are left alone, so a
@@ -31,7 +30,7 @@ impl<T: Transport> Client<T> {
         let shared = &*self.inner.shared;
         let started = shared.now();
         let request = ApplyRequest { definitions };
-        let result = search_leader(shared, ROOT_PARTITION, Kind::Apply, &request, started.plus(deadline), true).await;
+        let result = ask_root(shared, Kind::Apply, &request, started.plus(deadline)).await;
         let answer: ApplyAnswer = result.map_err(|failure| {
             let waited = shared.now().since(started);
             failed("the definition", failure.last, waited, failure.attempts)
@@ -102,7 +101,7 @@ impl<T: Transport> Client<T> {
         let shared = &*self.inner.shared;
         let started = shared.now();
         let end = started.plus(deadline);
-        let result = search_leader(shared, ROOT_PARTITION, Kind::Placement, &request, end, true).await;
+        let result = ask_root(shared, Kind::Placement, &request, end).await;
         let answer: PlacementAnswer =
             result.map_err(|failure| failed(what, failure.last, shared.now().since(started), failure.attempts))?;
         shared.hear_of_map(answer.version);

@@ -9,7 +9,7 @@ use stoa_protocol::catalog::parse_full_name;
 use stoa_protocol::message::{
     Caller, Empty, GroupRequest, Kind, VersionAnswer, ViewAnswer as ViewDefinition, ViewRequest,
 };
-use stoa_protocol::{ClusterMap, ErrorClass, FeatureGroup, ROOT_PARTITION, Wire};
+use stoa_protocol::{ClusterMap, ErrorClass, FeatureGroup, Wire};
 
 use crate::contact::first_contact;
 use crate::error::{CallError, ConnectError, ReadError, WriteError};
@@ -19,7 +19,7 @@ use crate::retry::Backoff;
 use crate::routes::Routes;
 use crate::shared::Shared;
 use crate::view::View;
-use crate::writer::{Group, search_leader};
+use crate::writer::{Group, ask_root};
 
 /// Time for the first contact with a cluster, over all seeds.
 pub const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
@@ -162,7 +162,7 @@ impl<T: Transport> Client<T> {
             return;
         }
         let end = started.plus(NEWEST_LIMIT);
-        match search_leader(shared, ROOT_PARTITION, Kind::Version, &Empty, end, true).await {
+        match ask_root(shared, Kind::Version, &Empty, end).await {
             Ok(VersionAnswer { version }) => shared.hear_of_map(version),
             Err(failure) => {
                 tracing::debug!(error = %failure.last, "the newest version of the catalog is not known");

@@ -8,14 +8,13 @@ use stoa_protocol::about::DefinitionId;
 use stoa_protocol::access::{KeysAnswer, KeysRequest};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::change::{ChangeAnswer, ChangeRequest, DefinitionsAnswer, DefinitionsRequest};
-use stoa_protocol::ids::ROOT_PARTITION;
 use stoa_protocol::message::Kind;
 use stoa_protocol::search::{LineageAnswer, LineageRequest, SearchAnswer, SearchRequest};
 
 use crate::admin::{check_deadline, failed};
 use crate::client::{Client, OPEN_DEADLINE};
 use crate::error::{AdminError, CallError};
-use crate::writer::search_leader;
+use crate::writer::ask_root;
 
 /// How often the definitions are asked for anew.
 const BEGUN_MAX: u32 = 3;
@@ -55,7 +54,7 @@ impl<T: Transport> Client<T> {
         check_deadline(deadline)?;
         let shared = &*self.inner.shared;
         let started = shared.now();
-        let result = search_leader(shared, ROOT_PARTITION, Kind::Change, request, started.plus(deadline), true).await;
+        let result = ask_root(shared, Kind::Change, request, started.plus(deadline)).await;
         let answer: ChangeAnswer = result.map_err(|failure| {
             failed("the change of the catalog", failure.last, shared.now().since(started), failure.attempts)
         })?;
@@ -96,7 +95,7 @@ impl<T: Transport> Client<T> {
         let shared = &*self.inner.shared;
         let started = shared.now();
         let end = started.plus(OPEN_DEADLINE);
-        let result = search_leader(shared, ROOT_PARTITION, Kind::Keys, request, end, true).await;
+        let result = ask_root(shared, Kind::Keys, request, end).await;
         result.map_err(|failure| failed("the keys", failure.last, shared.now().since(started), failure.attempts))
     }
 

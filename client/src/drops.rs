@@ -5,13 +5,12 @@ use std::time::Duration;
 use stoa_env::Transport;
 use stoa_protocol::catalog::{FeatureGroup, parse_full_name};
 use stoa_protocol::drops::{DropAnswer, DropRequest, GrantDrop};
-use stoa_protocol::ids::ROOT_PARTITION;
 use stoa_protocol::message::{GroupRequest, Kind, ViewAnswer, ViewRequest};
 
 use crate::admin::{check_deadline, failed};
 use crate::client::Client;
 use crate::error::AdminError;
-use crate::writer::search_leader;
+use crate::writer::ask_root;
 
 /// What can be dropped, by its full name, such as `shop/rank_products@1`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,7 +39,7 @@ impl<T: Transport> Client<T> {
         let shared = &*self.inner.shared;
         let started = shared.now();
         let request = self.find(what).await?;
-        let result = search_leader(shared, ROOT_PARTITION, Kind::Drop, &request, started.plus(deadline), true).await;
+        let result = ask_root(shared, Kind::Drop, &request, started.plus(deadline)).await;
         let answer: DropAnswer =
             result.map_err(|failure| failed(DROP, failure.last, shared.now().since(started), failure.attempts))?;
         shared.hear_of_map(answer.version);

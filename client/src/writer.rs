@@ -12,6 +12,7 @@ use stoa_protocol::message::{
     Empty, Kind, NewestSessionAnswer, NewestSessionRequest, SessionAnswer, SessionRequest, SessionStep, WriteAnswer,
     WriteRequest,
 };
+use stoa_protocol::operations::Repeat;
 use stoa_protocol::{ErrorClass, ErrorCode, FeatureGroup, MapVersion, NodeId, PartitionId, RowBatch, Wire};
 
 use crate::client::{Client, NODE_LIMIT};
@@ -181,11 +182,21 @@ pub(crate) fn asked_in_vain(error: WriteError) -> WriteError {
     }
 }
 
+/// Asks the leader of the root group; again after a lost answer, if the table of operations allows that.
+pub(crate) async fn ask_root<T: Transport, R: Wire, A: Wire>(
+    shared: &Shared<T>,
+    kind: Kind,
+    request: &R,
+    deadline: BootTime,
+) -> Result<A, LeaderFailure> {
+    search_leader(shared, ROOT_PARTITION, kind, request, deadline, kind.repeat() == Repeat::Freely).await
+}
+
 /// Asks the leader of a partition, whoever it is, until the deadline. A request whose outcome is open is sent again only
 /// if `resend` says that it may be; else there is nothing to gain by waiting for less than the deadline. A node that is
 /// heard and does not answer in time is given twice as long the next time: a slow commit must not make the same batch come
 /// again and again.
-pub(crate) async fn search_leader<T: Transport, R: Wire, A: Wire>(
+async fn search_leader<T: Transport, R: Wire, A: Wire>(
     shared: &Shared<T>,
     partition: PartitionId,
     kind: Kind,

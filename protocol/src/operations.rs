@@ -1,5 +1,5 @@
-//! Every operation that a node answers, in one table: its number on the wire, what is asked and answered, and the right that it
-//! needs. Decoding, routing and rights follow from it.
+//! Every operation that a node answers, in one table: its number on the wire, what is asked and answered, the right that it
+//! needs, and whether it may be sent again. Decoding, routing, rights and retries follow from it.
 
 use crate::access::{AuditAnswer, AuditRequest, KeysAnswer, KeysRequest, OpenAnswer};
 use crate::catalog::FeatureGroup;
@@ -40,6 +40,15 @@ pub enum Right {
     BeNode,
 }
 
+/// Whether a request may be sent again when its answer was lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Repeat {
+    /// Twice does what once does.
+    Freely,
+    /// As a step of a writer session, which is applied once; else a second one may undo what others wrote between the two.
+    InSession,
+}
+
 /// A request and its answer.
 pub trait Operation {
     /// Its kind.
@@ -64,7 +73,7 @@ impl Wire for Encoded {
 }
 
 macro_rules! operations {
-    ($($(#[$doc:meta])* $name:ident = $number:literal, $request:ty => $answer:ty, $right:ident;)*) => {
+    ($($(#[$doc:meta])* $name:ident = $number:literal, $request:ty => $answer:ty, $right:ident, $repeat:ident;)*) => {
         /// The kinds of requests.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[repr(u16)]
@@ -85,6 +94,11 @@ macro_rules! operations {
             pub fn right(self) -> Right {
                 match self { $(Self::$name => Right::$right,)* }
             }
+
+            /// Whether it may be sent again.
+            pub fn repeat(self) -> Repeat {
+                match self { $(Self::$name => Repeat::$repeat,)* }
+            }
         }
 
         /// A type for each kind, by which its request and answer are known.
@@ -103,83 +117,83 @@ macro_rules! operations {
 
 operations! {
     /// Asks for a sign of life; empty body both ways.
-    Ping = 1, Empty => Empty, Nothing;
+    Ping = 1, Empty => Empty, Nothing, Freely;
     /// Asks for the cluster map. Empty body, [`ClusterMap`](crate::map::ClusterMap) back.
-    Map = 2, Empty => ClusterMap, Nothing;
+    Map = 2, Empty => ClusterMap, Nothing, Freely;
     /// Asks for a view and the groups it reads: [`ViewRequest`], [`ViewAnswer`].
-    View = 3, ViewRequest => ViewAnswer, Find;
+    View = 3, ViewRequest => ViewAnswer, Find, Freely;
     /// Asks for a group: [`GroupRequest`], [`FeatureGroup`] back.
-    Group = 4, GroupRequest => FeatureGroup, Find;
+    Group = 4, GroupRequest => FeatureGroup, Find, Freely;
     /// A row batch: [`WriteRequest`], [`WriteAnswer`].
-    Write = 6, WriteRequest => WriteAnswer, Write;
+    Write = 6, WriteRequest => WriteAnswer, Write, InSession;
     /// What a writer session has had acknowledged: [`SessionRequest`], [`SessionAnswer`].
-    Session = 7, SessionRequest => SessionAnswer, Write;
+    Session = 7, SessionRequest => SessionAnswer, Write, Freely;
     /// Definitions for the catalog: [`ApplyRequest`], [`ApplyAnswer`].
-    Apply = 8, ApplyRequest => ApplyAnswer, Define;
+    Apply = 8, ApplyRequest => ApplyAnswer, Define, Freely;
     /// What a node knows of itself. Empty body, [`NodeStatus`] back.
-    Status = 9, Empty => NodeStatus, Look;
+    Status = 9, Empty => NodeStatus, Look, Freely;
     /// The logical digests of a replica: [`DigestRequest`], [`DigestAnswer`].
-    Digest = 10, DigestRequest => DigestAnswer, Look;
+    Digest = 10, DigestRequest => DigestAnswer, Look, Freely;
     /// A change of where replicas lie: [`PlacementRequest`], [`PlacementAnswer`].
-    Placement = 11, PlacementRequest => PlacementAnswer, Operate;
+    Placement = 11, PlacementRequest => PlacementAnswer, Operate, Freely;
     /// A multi-get: [`ReadRequest`](crate::read::ReadRequest), answered by the bytes of [`crate::row_block`]. (5 was one
     /// whose answer had columns for each section.)
-    Read = 12, ReadRequest => Encoded, Read;
+    Read = 12, ReadRequest => Encoded, Read, Freely;
     /// What a node's memory is used for, by group. Empty body, [`NodeMemory`] back.
-    Memory = 13, Empty => NodeMemory, Look;
+    Memory = 13, Empty => NodeMemory, Look, Freely;
     /// Asks the leader of the root group which version of map and catalog has all that was taken before the question. Empty
     /// body, [`VersionAnswer`] back.
-    Version = 14, Empty => VersionAnswer, Nothing;
+    Version = 14, Empty => VersionAnswer, Nothing, Freely;
     /// What the catalog has, a line for each item: [`ListRequest`](crate::listing::ListRequest),
     /// [`ListAnswer`](crate::listing::ListAnswer).
-    List = 15, ListRequest => ListAnswer, Find;
+    List = 15, ListRequest => ListAnswer, Find, Freely;
     /// The newest of the writer sessions whose numbers begin alike, as those of all runs of one load do:
     /// [`NewestSessionRequest`], [`NewestSessionAnswer`].
-    NewestSession = 16, NewestSessionRequest => NewestSessionAnswer, Write;
+    NewestSession = 16, NewestSessionRequest => NewestSessionAnswer, Write, Freely;
     /// What became of keys: [`FatesRequest`](crate::fate::FatesRequest), [`FatesAnswer`](crate::fate::FatesAnswer).
-    Fates = 17, FatesRequest => FatesAnswer, Read;
+    Fates = 17, FatesRequest => FatesAnswer, Read, Freely;
     /// Something leaves the catalog: [`DropRequest`](crate::drops::DropRequest), [`DropAnswer`](crate::drops::DropAnswer).
-    Drop = 18, DropRequest => DropAnswer, Define;
+    Drop = 18, DropRequest => DropAnswer, Define, Freely;
     /// How full a node's memory is. Empty body, [`RoomAnswer`] back.
-    Room = 19, Empty => RoomAnswer, Look;
+    Room = 19, Empty => RoomAnswer, Look, Freely;
     /// Definitions, as they were given.
-    Definitions = 20, DefinitionsRequest => DefinitionsAnswer, Find;
+    Definitions = 20, DefinitionsRequest => DefinitionsAnswer, Find, Freely;
     /// Changes several definitions at once, if they are as the asker has seen them.
-    Change = 21, ChangeRequest => ChangeAnswer, Define;
+    Change = 21, ChangeRequest => ChangeAnswer, Define, Freely;
     /// What a change would do; nothing changes.
-    Plan = 22, ChangeRequest => ChangeAnswer, Find;
+    Plan = 22, ChangeRequest => ChangeAnswer, Find, Freely;
     /// Searches the catalog.
-    Search = 23, SearchRequest => SearchAnswer, Find;
+    Search = 23, SearchRequest => SearchAnswer, Find, Freely;
     /// What something is made of, and what is made of it.
-    Lineage = 24, LineageRequest => LineageAnswer, Find;
+    Lineage = 24, LineageRequest => LineageAnswer, Find, Freely;
     /// Lists, adds and ends the keys of projects.
-    Keys = 25, KeysRequest => KeysAnswer, Define;
+    Keys = 25, KeysRequest => KeysAnswer, Define, Freely;
     /// Which projects are open to everybody.
-    Open = 26, Empty => OpenAnswer, Look;
+    Open = 26, Empty => OpenAnswer, Look, Freely;
     /// Who changed what at a node, and who was refused.
-    Audit = 27, AuditRequest => AuditAnswer, Operate;
+    Audit = 27, AuditRequest => AuditAnswer, Operate, Freely;
     /// Node to node: a Raft message; its body is the raft crate's.
-    Raft = 32, Encoded => Encoded, BeNode;
+    Raft = 32, Encoded => Encoded, BeNode, Freely;
     /// Node to node: joins the cluster: [`JoinRequest`], [`ClusterMap`](crate::map::ClusterMap) back.
-    Join = 33, JoinRequest => ClusterMap, BeNode;
+    Join = 33, JoinRequest => ClusterMap, BeNode, Freely;
     /// Node to node: the root group's state if it is newer than the version given; its body is the raft crate's.
-    Watch = 34, WatchRequest => Encoded, BeNode;
+    Watch = 34, WatchRequest => Encoded, BeNode, Freely;
     /// Node to node: the commit index of a partition, confirmed by a quorum: [`BarrierRequest`], [`BarrierAnswer`].
-    Barrier = 35, BarrierRequest => BarrierAnswer, BeNode;
+    Barrier = 35, BarrierRequest => BarrierAnswer, BeNode, Freely;
     /// Node to node: who are you, and do you know of a formed cluster: [`HelloRequest`], [`HelloAnswer`].
-    Hello = 36, HelloRequest => HelloAnswer, BeNode;
+    Hello = 36, HelloRequest => HelloAnswer, BeNode, Freely;
     /// Node to node: how far a move has come, for the root group: [`MoveReport`], empty body back.
-    Move = 37, MoveReport => Empty, BeNode;
+    Move = 37, MoveReport => Empty, BeNode, Freely;
     /// Node to node: how far the asker's log reaches, and how far it was seen to reach: [`WitnessRequest`],
     /// [`WitnessAnswer`].
-    Witness = 38, WitnessRequest => WitnessAnswer, BeNode;
+    Witness = 38, WitnessRequest => WitnessAnswer, BeNode, Freely;
     /// Node to node: whether a group can do without the data of one of its voters: [`SpareRequest`], empty body back.
-    Spare = 39, SpareRequest => Empty, BeNode;
+    Spare = 39, SpareRequest => Empty, BeNode, Freely;
     /// Node to node: what the calendar says. Empty body, [`ClockAnswer`] back.
-    Clock = 40, Empty => ClockAnswer, BeNode;
+    Clock = 40, Empty => ClockAnswer, BeNode, Freely;
     /// Node to node: what has changed in the root group's state since a version: [`FollowRequest`], [`FollowAnswer`], or an empty
     /// body if nothing has.
-    Follow = 41, FollowRequest => Encoded, BeNode;
+    Follow = 41, FollowRequest => Encoded, BeNode, Freely;
 }
 
 #[cfg(test)]
