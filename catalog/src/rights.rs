@@ -18,6 +18,7 @@ use stoa_protocol::access::{Access, Role};
 use stoa_protocol::catalog::{Definition, FeatureGroup, FeatureView, GrantDefinition, ViewDefinition};
 use stoa_protocol::drops::DropRequest;
 use stoa_protocol::quota::Quota;
+use stoa_protocol::read::Projection;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
 use crate::catalog::Catalog;
@@ -134,11 +135,6 @@ impl Catalog {
         to_them.flat_map(|grant| &grant.features).filter_map(|name| group.feature(name)).collect()
     }
 
-    /// Whether any project has a quota.
-    pub fn has_quotas(&self) -> bool {
-        !self.quotas.is_empty()
-    }
-
     /// The projects that have a quota, with that.
     pub fn quotas(&self) -> impl Iterator<Item = (&str, &Quota)> {
         self.quotas.iter().map(|(project, quota)| (project.as_str(), quota))
@@ -160,6 +156,27 @@ impl Catalog {
             }
         }
         .map(|(project, quota)| (project.as_str(), quota))
+    }
+
+    /// The same for a read by a view, which counts for the view's project if that has a quota, whatever the caller names.
+    pub fn quota_by_view(&self, who: &Who, named: &str, view: &FeatureView) -> Option<(&str, &Quota)> {
+        let is_of_view = named.is_empty() || self.quotas.contains_key(&view.project);
+        self.quota_of(who, if is_of_view { &view.project } else { named })
+    }
+
+    /// Checks that somebody may read by a view, and asks for nothing but what it has. Each group is looked at beside that.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Forbidden`], with whom to ask.
+    pub fn may_read_by(&self, who: &Who, view: &FeatureView, asked: &[Projection]) -> Result<(), ErrorBody> {
+        if self.role(who, &view.project).is_none() {
+            return self.forbid(who, &format!("read by view {}", view.id), &view.project);
+        }
+        let has: BTreeSet<_> = view.features.iter().map(|feature| (feature.group, feature.feature)).collect();
+        match asked.iter().all(|asked| asked.features.iter().all(|at| has.contains(&(asked.group, *at)))) {
+            true => Ok(()),
+            false => refuse(ErrorCode::Forbidden, format!("{who} asks for more than view {} has", view.full_name())),
+        }
     }
 
     /// Checks that somebody may read features of a group, by their places.

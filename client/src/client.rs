@@ -135,7 +135,7 @@ impl<T: Transport> Client<T> {
                 _ => ReadError::Unreachable { view: name.to_owned(), waited: OPEN_DEADLINE, last: error.into() },
             })?;
         let plan = ViewPlan::new(&definition).map_err(|what| ReadError::View { view: name.to_owned(), what })?;
-        Ok(View::new(self.inner.clone(), plan))
+        Ok(View::new(self.inner.clone(), definition.view.id, plan))
     }
 
     /// Opens a feature group for writing by its full name, such as `shop/product_activity@1`.

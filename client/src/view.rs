@@ -10,7 +10,7 @@ use stoa_protocol::limits::{DEADLINE_US_MAX, READ_DEADLINE_US_DEFAULT};
 use stoa_protocol::message::Kind;
 use stoa_protocol::read::{ConfirmBy, OnStale, ReadLevel};
 use stoa_protocol::row_block::{SectionRows, parse_answer};
-use stoa_protocol::{ClusterMap, ErrorBody, ErrorCode, MapVersion, Position, Wire};
+use stoa_protocol::{ClusterMap, ErrorBody, ErrorCode, MapVersion, Position, ViewId, Wire};
 
 use crate::answer::ViewAnswer;
 use crate::client::Inner;
@@ -69,12 +69,13 @@ impl ReadOptions {
 /// A feature view, ready to be read. Cheap to clone.
 pub struct View<T: Transport> {
     inner: Arc<Inner<T>>,
+    id: ViewId,
     plan: Arc<ViewPlan>,
 }
 
 impl<T: Transport> Clone for View<T> {
     fn clone(&self) -> Self {
-        Self { inner: self.inner.clone(), plan: self.plan.clone() }
+        Self { inner: self.inner.clone(), id: self.id, plan: self.plan.clone() }
     }
 }
 
@@ -91,8 +92,8 @@ struct Message {
 type Outcome = (usize, Result<Vec<Result<SectionRows, ErrorBody>>, CallError>);
 
 impl<T: Transport> View<T> {
-    pub(crate) fn new(inner: Arc<Inner<T>>, plan: ViewPlan) -> Self {
-        Self { inner, plan: Arc::new(plan) }
+    pub(crate) fn new(inner: Arc<Inner<T>>, id: ViewId, plan: ViewPlan) -> Self {
+        Self { inner, id, plan: Arc::new(plan) }
     }
 
     /// What the view needs and gives.
@@ -181,7 +182,7 @@ impl<T: Transport> View<T> {
     fn body(&self, level: ReadLevel, split: &Split, sections: &[u32]) -> Vec<u8> {
         let bytes = sections.iter().map(|&at| split.sections[at as usize].weight.request_bytes).sum::<usize>();
         let mut body = Vec::with_capacity(bytes + 256);
-        self.inner.shared.caller.put(&mut body);
+        self.inner.shared.caller.by_view(self.id).put(&mut body);
         split.put_request(&self.plan, level, sections, &mut body);
         body
     }

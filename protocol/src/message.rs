@@ -3,7 +3,7 @@
 
 use crate::catalog::{Definition, FeatureGroup, FeatureView};
 use crate::codec::{DecodeError, Reader, Wire};
-use crate::ids::{ClusterId, FeatureGroupId, LogIndex, MapVersion, NodeId, PartitionId, ReplicaId};
+use crate::ids::{ClusterId, FeatureGroupId, LogIndex, MapVersion, NodeId, PartitionId, ReplicaId, ViewId};
 use crate::map::{NodeInfo, ReplicaInfo};
 use crate::read::ConfirmBy;
 
@@ -18,12 +18,31 @@ pub const KIND_ERROR: u16 = 0xffff;
 /// refused if the certificate does not allow that.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Caller {
-    /// The project on whose behalf the request is made; empty if none.
+    /// The project on whose behalf the request is made; empty if none. In a read the view follows: [`Caller::by_view`].
     pub project: String,
     /// The principal; empty for that of the certificate.
     pub principal: String,
 }
 crate::wire_struct!(Caller { project, principal });
+
+/// Stands between project and view; no name has it.
+const VIEW_MARK: char = '#';
+
+impl Caller {
+    /// The same one, reading by a view. Nodes that know no rights pass over the project, so one message is good for all nodes.
+    #[must_use]
+    pub fn by_view(&self, view: ViewId) -> Self {
+        Self { project: format!("{}{VIEW_MARK}{}", self.project, view.0), principal: self.principal.clone() }
+    }
+
+    /// The project, and the view if one is named.
+    pub fn behalf(&self) -> (&str, Option<ViewId>) {
+        match self.project.rsplit_once(VIEW_MARK) {
+            Some((project, view)) => (project, view.parse().ok().map(ViewId)),
+            None => (&self.project, None),
+        }
+    }
+}
 
 /// Asks for a view by its full name.
 #[derive(Debug, Clone, PartialEq, Eq)]

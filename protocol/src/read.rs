@@ -12,6 +12,7 @@ use crate::error::ErrorBody;
 use crate::ids::{FeatureGroupId, LogIndex, PartitionId};
 use crate::key::KeyBlock;
 use crate::limits::{GROUP_FEATURES_MAX, READ_ROWS_MAX, READ_SECTIONS_MAX};
+use crate::message::Caller;
 
 /// How new the answer to a read must be. A section's `at_least` comes on top of it, at every level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -167,12 +168,13 @@ impl Wire for ReadRequest {
     }
 
     fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let request = Self {
-            level: Wire::get(input)?,
-            projections: get_list(input, "projections")?,
-            keys: Wire::get(input)?,
-            sections: get_list(input, "sections")?,
-        };
+        Self::get_behind(Wire::get(input)?, get_list(input, "projections")?, input)
+    }
+}
+
+impl ReadRequest {
+    fn get_behind(level: ReadLevel, projections: Vec<Projection>, input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let request = Self { level, projections, keys: Wire::get(input)?, sections: get_list(input, "sections")? };
         let (projections, keys) = (request.projections.len(), request.keys.len());
         for (what, count) in [("projections", projections), ("sections", request.sections.len())] {
             if count > READ_SECTIONS_MAX {
@@ -191,6 +193,35 @@ impl Wire for ReadRequest {
             }
         }
         Ok(request)
+    }
+}
+
+/// The body of a read, taken apart.
+#[derive(Debug)]
+pub struct ReadBody<'a> {
+    /// Who asks.
+    pub caller: Caller,
+    /// What is asked.
+    pub request: ReadRequest,
+    /// The bytes of the caller, and those of the projections: all that rights depend on. A service sends the same in read after read.
+    pub claim: [&'a [u8]; 2],
+    /// Bytes of the whole.
+    pub bytes: usize,
+}
+
+impl<'a> ReadBody<'a> {
+    /// Takes it apart.
+    pub fn decode(body: &'a [u8]) -> Result<Self, DecodeError> {
+        let mut input = Reader::new(body);
+        let caller = Caller::get(&mut input)?;
+        let of_caller = &body[..input.position()];
+        let level = Wire::get(&mut input)?;
+        let start = input.position();
+        let projections = get_list(&mut input, "projections")?;
+        let claim = [of_caller, &body[start..input.position()]];
+        let request = ReadRequest::get_behind(level, projections, &mut input)?;
+        input.finish()?;
+        Ok(Self { caller, request, claim, bytes: body.len() })
     }
 }
 

@@ -159,5 +159,5 @@ fn requests_count_for_a_project_with_a_quota_and_its_owners_do_not_take_that_awa
     close(&mut state, "crm", access(&["crm_owner"], &[], &[EVERYBODY], &[]));
     assert_eq!(counted(&state, &who("shop_reader"), "shop"), None, "everybody is nobody's name");
     define(&mut state, &[said("crm", 0)]).unwrap();
-    assert!(!state.catalog.has_quotas());
+    assert_eq!(state.catalog.quotas().count(), 0);
 }

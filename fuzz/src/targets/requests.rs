@@ -12,7 +12,7 @@ use stoa_protocol::limits::{GROUP_FEATURES_MAX, KEY_BYTES_MAX, READ_ROWS_MAX, RE
 use stoa_protocol::listing::{ItemKind, ListRequest};
 use stoa_protocol::map::NodeInfo;
 use stoa_protocol::message::*;
-use stoa_protocol::read::{ConfirmBy, OnStale, Projection, ReadLevel, ReadRequest, ReadSection};
+use stoa_protocol::read::{ConfirmBy, OnStale, Projection, ReadBody, ReadLevel, ReadRequest, ReadSection};
 use stoa_protocol::search::{LineageRequest, SearchRequest};
 use stoa_protocol::{
     ClusterId, FeatureGroupId, KeyValue, LogIndex, MapVersion, NodeId, PartitionId, ReplicaId, RowBatch, Wire,
@@ -81,6 +81,7 @@ fn write(body: &[u8]) {
 }
 
 fn read(body: &[u8]) {
+    assert_eq!(ReadBody::decode(body).map(|body| (body.caller, body.request)), decode_request(body));
     let Some(request) = canonical::<ReadRequest>(body) else { return };
     assert!(request.projections.len() <= READ_SECTIONS_MAX && request.sections.len() <= READ_SECTIONS_MAX);
     assert!(request.projections.iter().all(|projection| projection.features.len() <= GROUP_FEATURES_MAX));

@@ -23,11 +23,11 @@ use stoa_env::{Disk, DiskFile, Transport};
 use stoa_protocol::about::{About, DefinitionId};
 use stoa_protocol::access::{AuditAnswer, AuditChain, AuditRequest};
 use stoa_protocol::catalog::Definition;
-use stoa_protocol::read::ReadRequest;
 use stoa_protocol::text::timestamp;
 use stoa_protocol::{ErrorBody, ErrorCode};
 
 use super::Node;
+use super::gate::Admitted;
 use crate::definitions::write_definition;
 
 /// The directories, and what records call the chains.
@@ -95,13 +95,12 @@ pub(crate) struct Audit<D: Disk> {
     waiting: Mutex<Vec<Value>>,
     lost: AtomicU64,
     refusals: AtomicU64,
-    reads: AtomicU64,
 }
 
 impl<D: Disk> Default for Audit<D> {
     fn default() -> Self {
         let zero = AtomicU64::default;
-        Self { trails: Default::default(), waiting: Mutex::default(), lost: zero(), refusals: zero(), reads: zero() }
+        Self { trails: Default::default(), waiting: Mutex::default(), lost: zero(), refusals: zero() }
     }
 }
 
@@ -244,21 +243,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
     }
 
-    /// Writes down a read, if the projects that are read want it.
-    pub(super) fn audit_read(&self, who: &Who, catalog: &Catalog, request: &ReadRequest) {
-        let groups = request.projections.iter().filter_map(|projection| catalog.group(projection.group));
-        let share = |project: &str| catalog.access(project).map_or(0, |access| access.audit_reads);
-        let wanted: Vec<String> =
-            groups.filter(|known| share(&known.group.project) > 0).map(|known| known.group.full_name()).collect();
-        let most = request.projections.iter().filter_map(|projection| catalog.group(projection.group));
-        let most = most.map(|known| share(&known.group.project)).max().unwrap_or(0);
-        if wanted.is_empty() {
-            return;
-        }
-        // One of so many, in turn.
-        let every = u64::from(1_000_000 / most.max(1));
-        if self.audit.reads.fetch_add(1, Ordering::Relaxed).is_multiple_of(every.max(1)) {
-            self.audit_soon(self.record(who, "read", json!({"groups": wanted, "keys": request.keys.len()})));
+    /// Writes down a read of so many keys, if the projects that are read want it.
+    pub(super) fn audit_read(&self, admitted: &Admitted, keys: usize) {
+        if let Some((who, mut more)) = admitted.record() {
+            more["keys"] = keys.into();
+            self.audit_soon(self.record(who, "read", more));
         }
     }
 

@@ -18,7 +18,7 @@
 //! - [`room`]: how full it is, here and at the nodes of followers.
 //! - [`requests`]: frames in, frames out; [`reads`], [`writes`], [`fates`], [`listing`] and [`questions`] do the work; [`unwritten`]: reads of groups
 //!   that a partition has never been written to.
-//! - [`rights`]: who asks, and whether that one may; [`audit`]: who did what.
+//! - [`gate`]: who asks, and whether that one may; [`rights`]: how old that knowledge is; [`audit`]: who did what.
 //! - [`clocks`]: the stamps of leaders, bounded by other nodes' calendars; [`sweeps`]: what expires, and what is removed.
 //! - [`rounds`]: leaders are asked what is committed; [`freshness`]: how old what a replica serves may be.
 
@@ -31,6 +31,7 @@ mod failures;
 mod fates;
 mod follow;
 mod freshness;
+pub mod gate;
 pub mod hosting;
 pub mod identity;
 mod listing;
@@ -38,7 +39,6 @@ mod memory;
 mod moves;
 mod preflight;
 mod questions;
-mod quotas;
 pub mod reads;
 mod rebuild;
 pub mod requests;
@@ -81,9 +81,9 @@ use clocks::Clocks;
 use damage::Damage;
 use failures::Failure;
 use freshness::Freshness;
+use gate::Gate;
 use identity::{Identity, IdentityError};
 use questions::Searched;
-use quotas::Quotas;
 use requests::ClientRequests;
 use rights::Rights;
 pub use room::ProcessMemory;
@@ -335,7 +335,7 @@ pub struct Node<D: Disk, T: Transport> {
     pub(crate) unwritten: Unwritten,
     pub(crate) searched: Searched,
     pub(crate) rights: Rights,
-    pub(crate) quotas: Quotas,
+    pub(crate) gate: Gate,
     pub(crate) audit: Audit<D>,
     pub(crate) fatal: watch::Sender<Option<String>>,
     tasks: TaskGroup,
@@ -400,6 +400,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         told.history().note(&cached);
         let cached_version = cached.map.version;
         let unwritten = Unwritten::new(options.versions.1, env.context.clock.clone());
+        let gate = Gate::new(options.node, env.context.clock.clone());
         let node = Arc::new(Self {
             failures: Mutex::new({ damage.groups }.into_iter().map(|(id, why)| (id, Failure::of_log(why))).collect()),
             refused: Mutex::default(),
@@ -423,7 +424,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             unwritten,
             searched: Searched::default(),
             rights: Rights::default(),
-            quotas: Quotas::default(),
+            gate,
             audit: Audit::default(),
             fatal: watch::Sender::new(None),
             tasks: TaskGroup::new(),

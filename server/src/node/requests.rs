@@ -14,7 +14,7 @@ use stoa_protocol::message::{
     ANSWER, ApplyRequest, Empty, KIND_ERROR, Kind, NodeStatus, VersionAnswer, decode_request,
 };
 use stoa_protocol::operations::{Operation, Right, of};
-use stoa_protocol::read::ReadLevel;
+use stoa_protocol::read::{ReadBody, ReadLevel};
 use stoa_protocol::versions::FIRST_VERSION;
 use stoa_protocol::{ClusterId, ClusterMap, ErrorBody, ErrorCode, MapVersion, NodeId, ROOT_PARTITION};
 use stoa_raft::root::command::Definitions;
@@ -193,6 +193,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 };
                 self.answer_node(*id, kind, body, limit).await.map(|body| body[..].into())
             }
+            Right::Read if kind == Kind::Read => self.answer_read(from, &body, limit).await,
             _ => self.answer_client(from, header, kind, body).await,
         }
     }
@@ -289,6 +290,27 @@ impl<D: Disk, T: Transport> Node<D, T> {
         Ok(seal(&back, &answer))
     }
 
+    async fn answer_read(
+        self: &Arc<Self>,
+        from: &PeerIdentity,
+        body: &[u8],
+        limit: Duration,
+    ) -> Result<FramedBody, ErrorBody> {
+        let (read, state) = (ReadBody::decode(body)?, self.state());
+        let admitted = self.gate.admit(from, &read, &state)?;
+        self.audit_read(&admitted, read.request.keys.len());
+        if let ReadLevel::Linearizable { by } = read.request.level {
+            self.check_known(by)?;
+        }
+        let answer = self.read(&read.request, limit).await;
+        admitted.answered(answer.len());
+        if self.map_version() != state.map.version {
+            // It may have waited for long, and a right that it began with may be gone.
+            self.gate.may_read(from, &read, &self.state())?;
+        }
+        Ok(answer)
+    }
+
     async fn answer_client(
         self: &Arc<Self>,
         from: &PeerIdentity,
@@ -307,32 +329,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
             // With the project that the caller names.
             ($kind:ident, for) => {{
                 let (caller, request) = decode_request::<<of::$kind as Operation>::Request>(&body)?;
-                let who = self.who(from, &caller, &state)?;
+                let who = self.gate.who(from, &caller, catalog)?;
                 (caller.project, who, request)
             }};
         }
         let answer = match kind {
-            Kind::Read => {
-                let (project, who, request) = asked!(Read, for);
-                self.may_read(&who, &state, &request.projections)?;
-                let charged = self.charge(&who, &project, request.keys.len(), body.len())?;
-                if !catalog.is_open() {
-                    self.audit_read(&who, catalog, &request);
-                }
-                if let ReadLevel::Linearizable { by } = request.level {
-                    self.check_known(by)?;
-                }
-                let answer = self.read(&request, limit).await;
-                if let Some(charged) = charged {
-                    charged.answered(answer.len(), self.now());
-                }
-                let now = self.state();
-                if now.map.version != state.map.version {
-                    // It may have waited for long, and a right that it began with may be gone.
-                    self.may_read(&who, &now, &request.projections)?;
-                }
-                return Ok(answer);
-            }
             Kind::Ping => Ok(Vec::new()),
             Kind::Map => {
                 let (_, Empty) = asked!(Map);
@@ -392,7 +393,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             Kind::Fates => {
                 let (project, who, request) = asked!(Fates, for);
                 catalog.may_read(&who, request.group, &[])?;
-                let _charged = self.charge(&who, &project, request.keys.len(), body.len())?;
+                let _charged = self.gate.charge(catalog, &who, &project, request.keys.len(), body.len())?;
                 self.fates(&request, limit).await.map(|answer| answer.to_bytes())
             }
             Kind::Write => {

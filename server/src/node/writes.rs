@@ -42,7 +42,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         };
         // By now this node knows whose the group is.
         self.state().catalog.may_write(who, batch.group())?;
-        let _charged = self.charge(who, project, batch.rows(), batch.bytes().len())?;
+        let _charged = self.gate.charge(&self.state().catalog, who, project, batch.rows(), batch.bytes().len())?;
         let limit = end.since(self.now());
         // The leader's stamp: everything that depends on time is decided here, once, for all replicas.
         let stamp = self.first_stamp(&hosted, limit).await;

@@ -220,7 +220,7 @@ pub const BUGS: &[PlantedBug] = &[
     }),
     line!(HalfChange, "catalog/src/change.rs", HALF_CHANGE, "a change of several definitions takes half of them",
         needs "teams", teams),
-    line!(KeepAllowed, "server/src/node/rights.rs", RIGHTS, "what somebody was allowed to read once stays allowed",
+    line!(KeepAllowed, "server/src/node/gate/passes.rs", RIGHTS, "what somebody was allowed to read once stays allowed",
         needs "teams", teams),
     line!(DropLastBatch, "server/src/load/batcher.rs", LOADS, "a load ends without the last batch of the last partition",
     needs "loads", |plan| {

@@ -5,13 +5,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
 use stoa_catalog::Who;
-use stoa_env::{BootTime, Disk, Transport};
+use stoa_env::BootTime;
 use stoa_protocol::about::Subject;
 use stoa_protocol::quota::{Quota, QuotaUse};
-use stoa_protocol::{ErrorBody, ErrorCode, FixedMap};
+use stoa_protocol::{ErrorBody, ErrorCode, FixedMap, NodeId};
 use stoa_raft::root::RootState;
-
-use super::Node;
 
 /// After a pause a project may use at once what it may use in this time.
 const BURST: Duration = Duration::from_secs(1);
@@ -53,8 +51,13 @@ impl Quotas {
         })
     }
 
+    /// The account of a project with this quota.
+    pub(super) fn account(&self, (project, quota): (&str, &Quota)) -> Account {
+        Account { project: project.to_owned(), quota: *quota, used: self.of(project) }
+    }
+
     /// What each project uses that has a quota, and that somebody may see.
-    pub(super) fn told(&self, who: &Who, state: &RootState, now: BootTime) -> Vec<QuotaUse> {
+    pub(crate) fn told(&self, who: &Who, state: &RootState, now: BootTime) -> Vec<QuotaUse> {
         let seen = |(project, _): &(&str, &Quota)| state.catalog.sees(who, &Subject::Project((*project).to_owned()));
         let told = state.catalog.quotas().filter(seen).map(|(project, quota)| {
             let used = self.of(project);
@@ -142,7 +145,7 @@ impl Used {
 
 /// A request that counts for a project with a quota, as long as it is being answered.
 #[derive(Debug)]
-pub(super) struct Charged {
+pub(crate) struct Charged {
     used: Arc<Mutex<Used>>,
     quota: Quota,
 }
@@ -160,27 +163,23 @@ impl Drop for Charged {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
-    /// Takes a read or a write of rows for the project that it counts for, if that has a quota. `named` is the project that the caller
-    /// names. Nothing else counts: by definitions a quota is changed, and views are opened.
-    pub(super) fn charge(
-        &self,
-        who: &Who,
-        named: &str,
-        rows: usize,
-        bytes: usize,
-    ) -> Result<Option<Charged>, ErrorBody> {
-        let state = self.state();
-        if !state.catalog.has_quotas() {
-            return Ok(None);
-        }
-        let Some((project, quota)) = state.catalog.quota_of(who, named) else { return Ok(None) };
-        let (used, now) = (self.quotas.of(project), self.now());
-        let taken = lock(&used).take(quota, [1, rows as u64, bytes as u64], now);
+/// Where the requests of a project with a quota are counted.
+#[derive(Debug)]
+pub(super) struct Account {
+    project: String,
+    quota: Quota,
+    used: Arc<Mutex<Used>>,
+}
+
+impl Account {
+    /// Takes a read or a write of rows. Nothing else counts: by definitions a quota is changed, and views are opened.
+    pub(super) fn charge(&self, rows: usize, bytes: usize, node: NodeId, now: BootTime) -> Result<Charged, ErrorBody> {
+        let Self { project, quota, used } = self;
+        let taken = lock(used).take(quota, [1, rows as u64, bytes as u64], now);
         match taken {
-            Ok(()) => Ok(Some(Charged { used, quota: *quota })),
+            Ok(()) => Ok(Charged { used: used.clone(), quota: *quota }),
             Err((what, pause)) => {
-                let message = format!("project {project} has used up its quota of {what} on node {}", self.info.id);
+                let message = format!("project {project} has used up its quota of {what} on node {node}");
                 let retry_after_ms = u32::try_from(pause.as_millis()).unwrap_or(u32::MAX).max(1);
                 Err(ErrorBody { retry_after_ms, ..ErrorBody::new(ErrorCode::QuotaExceeded, message) })
             }

@@ -1,0 +1,166 @@
+//! A service asks for the same features in the same name, read after read. What was found out about that is kept as a pass, which is
+//! good for those very bytes from that very certificate, until the catalog changes or the proof ends.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
+
+use serde_json::{Value, json};
+use stoa_catalog::{Catalog, Who};
+use stoa_env::{BootTime, PeerIdentity, planted};
+use stoa_protocol::read::ReadBody;
+use stoa_protocol::{ErrorBody, FeatureGroup, FeatureGroupId, FeatureView, MapVersion};
+use stoa_raft::root::RootState;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::quotas::{Account, Charged};
+use super::{Gate, Proven};
+
+/// Bytes of all passes: some ten thousand callers with a view each. Beyond, all are judged anew.
+const PASSES_BYTES_MAX: usize = 16 << 20;
+/// What a pass takes beside its claim.
+const PASS_BYTES: usize = 512;
+
+/// The passes that were given, by a hash of what they are for, and their bytes.
+#[derive(Default)]
+pub(super) struct Passes(RwLock<(BTreeMap<u64, Arc<Pass>>, usize)>);
+
+impl Passes {
+    fn get(&self, hash: u64) -> Option<Arc<Pass>> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).0.get(&hash).cloned()
+    }
+
+    fn keep(&self, hash: u64, pass: Arc<Pass>) {
+        let mut kept = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        if kept.1 + pass.bytes() > PASSES_BYTES_MAX {
+            *kept = Default::default();
+        }
+        kept.1 += pass.bytes();
+        kept.1 -= kept.0.insert(hash, pass).map_or(0, |replaced| replaced.bytes());
+    }
+}
+
+#[derive(Debug)]
+struct Pass {
+    from: PeerIdentity,
+    claim: [Vec<u8>; 2],
+    version: MapVersion,
+    proven: Proven,
+    account: Option<Account>,
+    audited: Option<Audited>,
+}
+
+impl Pass {
+    fn bytes(&self) -> usize {
+        PASS_BYTES + self.claim[0].len() + self.claim[1].len()
+    }
+}
+
+/// Which reads by a pass are written down: the first, and then one of so many.
+#[derive(Debug)]
+struct Audited {
+    every: u64,
+    reads: AtomicU64,
+    record: Value,
+}
+
+impl Audited {
+    fn of(catalog: &Catalog, view: Option<&FeatureView>, groups: &BTreeSet<FeatureGroupId>) -> Option<Self> {
+        let share = |group: &FeatureGroup| catalog.access(&group.project).map_or(0, |access| access.audit_reads);
+        let groups = groups.iter().filter_map(|id| catalog.group(*id)).map(|known| &known.group);
+        let wanted = groups.filter(|group| share(group) > 0);
+        let every = u64::from(1_000_000 / wanted.clone().map(share).max()?).max(1);
+        let names: Vec<String> = wanted.map(FeatureGroup::full_name).collect();
+        let record = json!({"groups": names, "view": view.map(FeatureView::full_name)});
+        Some(Self { every, reads: AtomicU64::new(0), record })
+    }
+}
+
+/// A read that was let through, for as long as it is being answered.
+#[derive(Debug)]
+pub struct Admitted {
+    pass: Arc<Pass>,
+    charged: Option<Charged>,
+    at: BootTime,
+}
+
+impl Admitted {
+    /// Who reads what, if this read is one that is written down. To be asked once.
+    pub fn record(&self) -> Option<(&Who, Value)> {
+        let Audited { every, reads, record } = self.pass.audited.as_ref()?;
+        reads.fetch_add(1, Ordering::Relaxed).is_multiple_of(*every).then(|| (&self.pass.proven.who, record.clone()))
+    }
+
+    /// The answer has so many bytes.
+    pub fn answered(self, bytes: usize) {
+        if let Some(charged) = self.charged {
+            charged.answered(bytes, self.at);
+        }
+    }
+}
+
+impl Gate {
+    /// Lets a read through, and counts it.
+    ///
+    /// # Errors
+    /// If its caller may not read that, or has no quota left.
+    pub fn admit(&self, from: &PeerIdentity, read: &ReadBody<'_>, state: &RootState) -> Result<Admitted, ErrorBody> {
+        let pass = self.pass(from, read, state)?;
+        let at = self.clock.boot();
+        let charge = |account: &Account| account.charge(read.request.keys.len(), read.bytes, self.node, at);
+        let charged = pass.account.as_ref().map(charge).transpose()?;
+        Ok(Admitted { pass, charged, at })
+    }
+
+    /// Checks the rights to a read, and counts nothing.
+    pub(crate) fn may_read(
+        &self,
+        from: &PeerIdentity,
+        read: &ReadBody<'_>,
+        state: &RootState,
+    ) -> Result<(), ErrorBody> {
+        self.pass(from, read, state).map(drop)
+    }
+
+    fn pass(&self, from: &PeerIdentity, read: &ReadBody<'_>, state: &RootState) -> Result<Arc<Pass>, ErrorBody> {
+        let of_peer = match from {
+            PeerIdentity::Node(id) => *id,
+            PeerIdentity::Client(principal) => xxh3_64(principal.as_bytes()),
+        };
+        let hash = read.claim.iter().fold(of_peer, |seed, bytes| xxh3_64_with_seed(bytes, seed));
+        // The hash finds a pass and proves nothing: whoever asks chooses the bytes.
+        let is_good = |pass: &Arc<Pass>| {
+            (pass.version == state.map.version || planted!(KeepAllowed))
+                && pass.from == *from
+                && pass.claim == read.claim
+                && !self.is_over(pass.proven.until_us)
+        };
+        if let Some(pass) = self.passes.get(hash).filter(is_good) {
+            return Ok(pass);
+        }
+        let pass = Arc::new(self.judge(from, read, state)?);
+        self.passes.keep(hash, pass.clone());
+        Ok(pass)
+    }
+
+    fn judge(&self, from: &PeerIdentity, read: &ReadBody<'_>, state: &RootState) -> Result<Pass, ErrorBody> {
+        let (catalog, asked) = (&state.catalog, &read.request.projections);
+        let proven = self.prove(from, &read.caller, catalog)?;
+        let who = &proven.who;
+        let (named, view) = read.caller.behalf();
+        // A view that was dropped, or is newer than this catalog, is as none: the features decide.
+        let view = view.and_then(|id| catalog.view(id)).map(|known| &known.view);
+        view.map_or(Ok(()), |view| catalog.may_read_by(who, view, asked))?;
+        asked.iter().try_for_each(|asked| catalog.may_read(who, asked.group, &asked.features))?;
+        let quota = view.map_or_else(|| catalog.quota_of(who, named), |view| catalog.quota_by_view(who, named, view));
+        let groups = asked.iter().map(|asked| asked.group).filter(|id| catalog.group(*id).is_some()).collect();
+        Ok(Pass {
+            from: from.clone(),
+            claim: read.claim.map(<[u8]>::to_vec),
+            version: state.map.version,
+            account: quota.map(|quota| self.quotas.account(quota)),
+            audited: Audited::of(catalog, view, &groups),
+            proven,
+        })
+    }
+}
