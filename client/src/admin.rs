@@ -197,13 +197,13 @@ impl<T: Transport> Client<T> {
         Ok(map)
     }
 
-    fn peer(&self, node: NodeId) -> Result<Peer, AdminError> {
+    pub(crate) fn peer(&self, node: NodeId) -> Result<Peer, AdminError> {
         let routes = self.inner.shared.routes();
         let known = || routes.map().nodes.iter().map(|info| info.id).collect();
         routes.peer(node).ok_or_else(|| AdminError::NoNode { node, known: known() })
     }
 
-    async fn ask<R: Wire, A: Wire>(
+    pub(crate) async fn ask<R: Wire, A: Wire>(
         &self,
         what: &'static str,
         to: Peer,

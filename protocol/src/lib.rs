@@ -18,6 +18,7 @@ pub mod columns;
 pub mod drops;
 pub mod error;
 pub mod evolution;
+pub mod facts;
 pub mod fate;
 pub mod feature;
 pub mod fixed_map;

@@ -6,6 +6,7 @@ use crate::catalog::FeatureGroup;
 use crate::change::{ChangeAnswer, ChangeRequest, DefinitionsAnswer, DefinitionsRequest};
 use crate::codec::{DecodeError, Reader, Wire};
 use crate::drops::{DropAnswer, DropRequest};
+use crate::facts::{FactsAnswer, FactsRequest};
 use crate::fate::{FatesAnswer, FatesRequest};
 use crate::listing::{ListAnswer, ListRequest};
 use crate::map::ClusterMap;
@@ -172,6 +173,8 @@ operations! {
     Open = 26, Empty => OpenAnswer, Look, Freely;
     /// Who changed what at a node, and who was refused.
     Audit = 27, AuditRequest => AuditAnswer, Operate, Freely;
+    /// The rows of a group, and who reads a group or a view.
+    Facts = 28, FactsRequest => FactsAnswer, Find, Freely;
     /// Node to node: a Raft message; its body is the raft crate's.
     Raft = 32, Encoded => Encoded, BeNode, Freely;
     /// Node to node: joins the cluster: [`JoinRequest`], [`ClusterMap`](crate::map::ClusterMap) back.

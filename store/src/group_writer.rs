@@ -16,6 +16,7 @@ use crate::changes::Changes;
 use crate::cold::{Cold, ColdRow, Thaw};
 use crate::dictionary::Dictionary;
 use crate::digest::{GroupDigest, definition_digest, range_of, row_digest};
+use crate::facts::Latest;
 use crate::group::Group;
 use crate::index::{Found, IndexWriter, Place, Rehash, index_hash};
 use crate::lanes::{Dead, Trash};
@@ -63,6 +64,7 @@ pub(crate) struct GroupWriter {
     /// The memory as it was when it was accounted for last, and whether it may differ by now.
     accounted: MemoryReport,
     pub stale: bool,
+    pub latest: Latest,
 }
 
 impl GroupWriter {
@@ -91,6 +93,7 @@ impl GroupWriter {
             times: Vec::new(),
             accounted: MemoryReport::default(),
             stale: true,
+            latest: Latest::default(),
         };
         writer.add_dictionaries();
         writer

@@ -16,6 +16,7 @@ mod command;
 mod dictionary;
 mod digest;
 mod expiry;
+mod facts;
 mod fate;
 mod gather;
 mod group;

@@ -420,7 +420,9 @@ impl Partition {
             if let Some((before, memory)) = writer.reaccount() {
                 self.groups_memory.subtract(&before);
                 self.groups_memory.add(&memory);
-                published.groups.insert(*id, PublishedGroup { digest: writer.digest.total(), memory });
+                published
+                    .groups
+                    .insert(*id, PublishedGroup { digest: writer.digest.total(), latest: writer.latest, memory });
             }
         }
         let memory = self.memory();

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use stoa_protocol::{FeatureGroupId, LogIndex};
 
 use crate::arena::Arena;
+use crate::facts::Latest;
 use crate::group::Group;
 use crate::lane_order::LaneOrders;
 use crate::lanes::{EpochCell, Epochs, sync};
@@ -93,5 +94,6 @@ pub(crate) struct Published {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct PublishedGroup {
     pub digest: u128,
+    pub latest: Latest,
     pub memory: MemoryReport,
 }

@@ -4,6 +4,7 @@ use stoa_protocol::catalog::{FeatureView, ViewFeature};
 use stoa_protocol::access::{AuditAnswer, KeysAnswer, OpenAnswer};
 use stoa_protocol::change::{ChangeAnswer, DefinitionsAnswer};
 use stoa_protocol::drops::DropAnswer;
+use stoa_protocol::facts::FactsAnswer;
 use stoa_protocol::fate::{Deletion, FatesAnswer, KeyFate};
 use stoa_protocol::limits::ERROR_MESSAGE_BYTES_MAX;
 use stoa_protocol::listing::{CatalogItem, ItemKind, ListAnswer};
@@ -64,6 +65,7 @@ pub fn run(data: &[u8]) {
         Kind::Keys => drop(canonical::<KeysAnswer>(body)),
         Kind::Open => drop(canonical::<OpenAnswer>(body)),
         Kind::Audit => drop(canonical::<AuditAnswer>(body)),
+        Kind::Facts => drop(canonical::<FactsAnswer>(body)),
         Kind::Follow => drop(canonical::<FollowAnswer>(body)),
         Kind::Raft => {}
     }

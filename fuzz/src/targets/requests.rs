@@ -6,6 +6,7 @@ use stoa_protocol::about::{DefinitionId, FullName, Subject};
 use stoa_protocol::access::{AuditChain, AuditRequest, KeysRequest};
 use stoa_protocol::change::{ChangeRequest, DefinitionsRequest, Seen};
 use stoa_protocol::drops::{DropRequest, GrantDrop};
+use stoa_protocol::facts::FactsRequest;
 use stoa_protocol::fate::FatesRequest;
 use stoa_protocol::key::{KeyBlock, KeyType, encode_key};
 use stoa_protocol::limits::{GROUP_FEATURES_MAX, KEY_BYTES_MAX, READ_ROWS_MAX, READ_SECTIONS_MAX};
@@ -55,6 +56,7 @@ pub fn run(data: &[u8]) {
         Kind::Lineage => drop(canonical::<LineageRequest>(body)),
         Kind::Keys => drop(canonical::<KeysRequest>(body)),
         Kind::Audit => drop(canonical::<AuditRequest>(body)),
+        Kind::Facts => drop(canonical::<FactsRequest>(body)),
         Kind::Follow => drop(canonical::<FollowRequest>(body)),
     }
 }

@@ -1,17 +1,26 @@
-//! `stoa describe`: what the catalog says of a feature group.
+//! `stoa describe`: what the catalog says of a group or view, and what is so of it now.
 
+use anyhow::bail;
 use clap::Args;
 use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
-use stoa_protocol::{Feature, FeatureGroup, OnExpired, Storage, Value};
+use stoa_client::plan::ViewPlan;
+use stoa_client::{AdminError, Client, Facts, WriteError};
+use stoa_env::{Clock, QuicTransport, RealClock};
+use stoa_protocol::about::FullName;
+use stoa_protocol::facts::RowFacts;
+use stoa_protocol::{ErrorCode, Feature, FeatureGroup, OnExpired, Storage, Value};
 
-use super::{Connect, say, values};
+use super::{Connect, facts, say, values};
 
-/// Shows a version of a feature group: its entity, how long its rows live, its features.
+/// Shows a group or view: its features, how many rows it has and how fresh they are, who reads it.
 #[derive(Debug, Args)]
 pub struct DescribeCommand {
-    /// The group, PROJECT/NAME@VERSION.
-    group: String,
+    /// The group or view, PROJECT/NAME@VERSION.
+    name: String,
+    /// Show the view, where a group has the same name.
+    #[arg(long)]
+    view: bool,
     /// Print JSON.
     #[arg(long)]
     json: bool,
@@ -23,16 +32,64 @@ impl DescribeCommand {
     /// Runs the command.
     pub async fn run(self) -> anyhow::Result<u8> {
         let client = self.connect.client().await?;
-        let group = client.group(&self.group).await?;
-        match self.json {
-            true => say(&json(group.definition()).to_string())?,
-            false => say(&text(group.definition()))?,
+        if self.view {
+            return self.show_view(&client, client.view(&self.name).await?.plan()).await;
         }
+        let of_group = match client.group(&self.name).await {
+            Ok(group) => return self.show_group(&client, group.definition()).await,
+            Err(error) => error,
+        };
+        if !matches!(&of_group, WriteError::Group { error, .. } if error.code == ErrorCode::NotFound) {
+            return Err(of_group.into());
+        }
+        match client.view(&self.name).await {
+            Ok(view) => self.show_view(&client, view.plan()).await,
+            Err(of_view) => bail!("{of_group}\n{of_view}"),
+        }
+    }
+
+    async fn show_group(&self, client: &Client<QuicTransport>, group: &FeatureGroup) -> anyhow::Result<u8> {
+        let (mut as_text, mut as_json) = (text(group, &RowFacts::default()), json(group));
+        if let Some(found) = or_say_why(client.group_facts(group).await) {
+            let now_us = RealClock.wall().0;
+            as_text =
+                [text(group, &found.rows), facts::about(&found), facts::rows(&found, now_us), facts::readers(&found)]
+                    .concat();
+            facts::add_json(&mut as_json, &found);
+            facts::add_rows_json(&mut as_json, &found, now_us);
+        }
+        say(&if self.json { as_json.to_string() } else { as_text })?;
+        Ok(0)
+    }
+
+    async fn show_view(&self, client: &Client<QuicTransport>, view: &ViewPlan) -> anyhow::Result<u8> {
+        let features = view
+            .columns
+            .iter()
+            .map(|column| [column.name.clone(), column.ty.to_string(), view.groups[column.group].name.clone()]);
+        let mut table = Table::new();
+        table.load_style(UTF8_FULL_CONDENSED).set_header(["feature", "type", "group"]).add_rows(features.clone());
+        let keys: Vec<String> = view.keys.iter().map(|key| format!("{} {}", key.name, key.ty)).collect();
+        let mut as_text = format!("view {}\nkeys         {}\n{table}", view.name, keys.join(", "));
+        let keys = view.keys.iter().map(|key| serde_json::json!({"name": key.name, "type": key.ty.to_string()}));
+        let features = features.map(|[name, ty, group]| serde_json::json!({"name": name, "type": ty, "group": group}));
+        let mut as_json =
+            serde_json::json!({"view": view.name, "keys": Vec::from_iter(keys), "features": Vec::from_iter(features)});
+        if let Some(found) = or_say_why(client.view_facts(FullName::parse("a view", &view.name)?).await) {
+            as_text += &(facts::about(&found) + &facts::readers(&found));
+            facts::add_json(&mut as_json, &found);
+        }
+        say(&if self.json { as_json.to_string() } else { as_text })?;
         Ok(0)
     }
 }
 
-fn text(group: &FeatureGroup) -> String {
+/// A definition is worth showing without facts, which nodes of an earlier program do not have.
+fn or_say_why(facts: Result<Facts, AdminError>) -> Option<Facts> {
+    facts.inspect_err(|error| eprintln!("stoa: rows and readers are not shown: {error}")).ok()
+}
+
+fn text(group: &FeatureGroup, rows: &RowFacts) -> String {
     let keys: Vec<String> = group.entity.keys.iter().map(|key| format!("{} {}", key.name, key.ty)).collect();
     let event_time = group.event_time.as_deref().unwrap_or("none: the time of the load");
     let lives = match group.ttl {
@@ -40,12 +97,13 @@ fn text(group: &FeatureGroup) -> String {
         Some(ttl) => format!("{} after their event time, then {}", duration(ttl.after_us), on_expired(ttl.on_expired)),
     };
     let mut table = Table::new();
-    table.load_style(UTF8_FULL_CONDENSED).set_header(["feature", "type", "default", "storage", "description"]);
-    for feature in &group.features {
+    table.load_style(UTF8_FULL_CONDENSED).set_header(["feature", "type", "default", "storage", "description", "nulls"]);
+    for (at, feature) in group.features.iter().enumerate() {
+        let nulls = rows.null_share(at).map_or_else(String::new, |share| format!("{:.1} %", share * 100.0));
         let storage = feature.storage.map_or_else(String::new, |storage| storage.to_string());
         let default =
             default_of(feature).map_or_else(String::new, |default| stoa_protocol::text::value(feature.ty, &default));
-        table.add_row([&feature.name, &feature.ty.to_string(), &default, &storage, &feature.description]);
+        table.add_row([&feature.name, &feature.ty.to_string(), &default, &storage, &feature.description, &nulls]);
     }
     let is_there = |storage: &Storage| group.features.iter().any(|feature| feature.storage == Some(*storage));
     let there = [Storage::Float16, Storage::Int8Scaled].into_iter().filter(is_there);
@@ -74,7 +132,7 @@ fn on_expired(policy: OnExpired) -> &'static str {
 }
 
 /// As definitions have it, if it is of whole seconds.
-fn duration(us: i64) -> String {
+pub(super) fn duration(us: i64) -> String {
     let seconds = us / 1_000_000;
     let unit = [("d", 86_400), ("h", 3_600), ("m", 60), ("s", 1)];
     let whole = unit.into_iter().find(|(_, unit)| seconds % unit == 0 && us % 1_000_000 == 0);
@@ -115,6 +173,7 @@ mod tests {
 
     #[test]
     fn a_group_is_described_with_how_long_its_rows_live() {
+        let text = |group: &FeatureGroup| text(group, &RowFacts::default());
         let mut group = FeatureGroup::simple(1, "sales", &[("id", KeyType::Int64)], &[("units", FeatureType::Int32)]);
         assert!(text(&group).contains("rows live    for ever\nlate horizon 7d"), "{}", text(&group));
         assert_eq!(json(&group)["ttl_us"], serde_json::Value::Null);

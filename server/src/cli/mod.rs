@@ -10,6 +10,7 @@ mod delete;
 mod describe;
 mod drop;
 mod export;
+mod facts;
 mod get;
 mod key;
 mod keys;

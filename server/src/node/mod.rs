@@ -16,7 +16,7 @@
 //! - [`upkeep`]: replicas are taught their schema, brought up to date, their logs cut, their memory given back.
 //! - [`memory`]: what it is used for, by group.
 //! - [`room`]: how full it is, here and at the nodes of followers.
-//! - [`requests`]: frames in, frames out; [`reads`], [`writes`], [`fates`], [`listing`] and [`questions`] do the work; [`unwritten`]: reads of groups
+//! - [`requests`]: frames in, frames out; [`reads`], [`writes`], [`fates`], [`facts`], [`listing`] and [`questions`] do the work; [`unwritten`]: reads of groups
 //!   that a partition has never been written to.
 //! - [`gate`]: who asks, and whether that one may; [`rights`]: how old that knowledge is; [`audit`]: who did what.
 //! - [`clocks`]: the stamps of leaders, bounded by other nodes' calendars; [`sweeps`]: what expires, and what is removed.
@@ -27,6 +27,7 @@ pub mod bootstrap;
 mod clocks;
 mod cuts;
 mod damage;
+mod facts;
 mod failures;
 mod fates;
 mod follow;

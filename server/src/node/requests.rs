@@ -368,6 +368,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 let (who, request) = asked!(Lineage);
                 catalog.lineage(&request, &who).map(|answer| answer.to_bytes())
             }
+            Kind::Facts => {
+                let (who, request) = asked!(Facts);
+                self.facts(&request, &who, &state).await.map(|answer| answer.to_bytes())
+            }
             Kind::Keys => {
                 let (who, request) = asked!(Keys);
                 self.keys(request, &who, limit).await

@@ -194,6 +194,9 @@ impl GroupWriter {
         thaw.left = thaw.left.checked_sub(1).ok_or_else(|| RestoreError::Digest {
             what: format!("the number of rows of group {}", self.group.definition.id),
         })?;
+        if thaw.version.tombstone(plan).is_none() {
+            self.latest.event_us = self.latest.event_us.max(Some(thaw.version.event_time()));
+        }
         self.add_cold(space, row, hash, &mut thaw.version);
         Ok(())
     }

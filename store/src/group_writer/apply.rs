@@ -10,6 +10,7 @@ use stoa_protocol::{LogIndex, RowBatch, RowOp};
 use super::{GroupWriter, Side};
 use crate::arena::ArenaRef;
 use crate::batch_columns::{BatchColumns, Column, one_by_one};
+use crate::facts::Latest;
 use crate::group::Group;
 use crate::index::{Found, index_hash};
 use crate::lane_plan::LanePlan;
@@ -112,6 +113,11 @@ impl GroupWriter {
                 RowOutcome::Older => older.push(row as u32),
                 _ => self.changes.note(hash, index),
             }
+        }
+        if older.len() < batch.rows() {
+            let events =
+                (0..batch.rows()).filter(|row| batch.op(*row) == RowOp::Upsert).map(|row| batch.event_time(row));
+            self.latest = Latest { written_us: Some(time_us), event_us: self.latest.event_us.max(events.max()) };
         }
         older
     }

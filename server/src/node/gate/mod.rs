@@ -1,10 +1,11 @@
 //! What stands between a request and its answer: who asks, whether that one may, and whether there is quota left.
 //!
 //! - `passes.rs`: reads are judged once for each caller, view and version of the catalog.
-//! - `quotas.rs`: what projects use.
+//! - `quotas.rs`: what projects use; `readers.rs`: who reads what.
 
 mod passes;
 mod quotas;
+mod readers;
 #[cfg(test)]
 mod tests;
 
@@ -20,6 +21,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 pub use passes::Admitted;
 use passes::Passes;
 use quotas::{Charged, Quotas};
+use readers::Readers;
 
 /// The gate of one node.
 pub struct Gate {
@@ -27,6 +29,7 @@ pub struct Gate {
     clock: Arc<dyn Clock>,
     passes: Passes,
     pub(super) quotas: Quotas,
+    pub(super) readers: Readers,
 }
 
 /// Who asks, as it was proven.
@@ -44,7 +47,7 @@ fn forbidden<T>(message: String) -> Result<T, ErrorBody> {
 impl Gate {
     /// One that nobody has come through yet.
     pub fn new(node: NodeId, clock: Arc<dyn Clock>) -> Self {
-        Self { node, clock, passes: Passes::default(), quotas: Quotas::default() }
+        Self { node, clock, passes: Passes::default(), quotas: Quotas::default(), readers: Readers::default() }
     }
 
     /// Who asks: a caller speaks for itself, and nodes for anybody. A key counts for what it stands for, whoever brings it.

@@ -14,6 +14,7 @@ use stoa_raft::root::RootState;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::quotas::{Account, Charged};
+use super::readers::{Meter, Reader};
 use super::{Gate, Proven};
 
 /// Bytes of all passes: some ten thousand callers with a view each. Beyond, all are judged anew.
@@ -48,6 +49,7 @@ struct Pass {
     proven: Proven,
     account: Option<Account>,
     audited: Option<Audited>,
+    meter: Arc<Meter>,
 }
 
 impl Pass {
@@ -109,6 +111,7 @@ impl Gate {
         let at = self.clock.boot();
         let charge = |account: &Account| account.charge(read.request.keys.len(), read.bytes, self.node, at);
         let charged = pass.account.as_ref().map(charge).transpose()?;
+        pass.meter.count(at);
         Ok(Admitted { pass, charged, at })
     }
 
@@ -160,6 +163,11 @@ impl Gate {
             version: state.map.version,
             account: quota.map(|quota| self.quotas.account(quota)),
             audited: Audited::of(catalog, view, &groups),
+            meter: self.readers.meter(Reader {
+                who: who.to_string(),
+                view: view.map(FeatureView::full_name).unwrap_or_default(),
+                groups,
+            }),
             proven,
         })
     }

@@ -1,0 +1,129 @@
+//! Who has read what at this node since its start, and how often of late: what an owner wants to know before something ends.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use stoa_env::BootTime;
+use stoa_protocol::FeatureGroupId;
+use stoa_protocol::facts::ReaderFacts;
+
+/// Readers that are remembered: more than there are passes. Beyond, the half that has been silent longest is forgotten.
+const READERS_MAX: usize = 1 << 16;
+/// The pace is that of this window and the one before.
+const WINDOW: Duration = Duration::from_secs(10);
+
+/// Somebody who reads some groups.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Reader {
+    pub who: String,
+    /// The full name of the view; empty if none was named.
+    pub view: String,
+    pub groups: BTreeSet<FeatureGroupId>,
+}
+
+/// All of them.
+#[derive(Debug, Default)]
+pub(crate) struct Readers(Mutex<BTreeMap<Reader, Arc<Meter>>>);
+
+impl Readers {
+    /// Where the reads of a reader are counted.
+    pub(super) fn meter(&self, reader: Reader) -> Arc<Meter> {
+        let mut all = lock(&self.0);
+        if all.len() >= READERS_MAX {
+            let mut lasts: Vec<_> = all.values().map(|meter| lock(&meter.0).last).collect();
+            let middle = *lasts.select_nth_unstable(READERS_MAX / 2).1;
+            // One that a pass holds may count again at any time.
+            all.retain(|_, meter| Arc::strong_count(meter) > 1 || lock(&meter.0).last > middle);
+        }
+        all.entry(reader).or_default().clone()
+    }
+
+    /// Those that are meant.
+    pub(crate) fn told(&self, is_meant: impl Fn(&Reader) -> bool, now: BootTime) -> Vec<ReaderFacts> {
+        let told = |(reader, meter): (&Reader, &Arc<Meter>)| {
+            let mut pace = lock(&meter.0);
+            let idle_us = now.since(pace.last?).as_micros() as u64;
+            Some(ReaderFacts {
+                who: reader.who.clone(),
+                view: reader.view.clone(),
+                per_minute: pace.per_minute(now),
+                idle_us,
+            })
+        };
+        lock(&self.0).iter().filter(|(reader, _)| is_meant(reader)).filter_map(told).collect()
+    }
+}
+
+/// Counts the reads of one reader.
+#[derive(Debug, Default)]
+pub(super) struct Meter(Mutex<Pace>);
+
+impl Meter {
+    pub(super) fn count(&self, now: BootTime) {
+        let mut pace = lock(&self.0);
+        pace.turn(now);
+        pace.reads[1] += 1;
+        pace.last = Some(now);
+    }
+}
+
+#[derive(Debug, Default)]
+struct Pace {
+    last: Option<BootTime>,
+    /// When this window began.
+    began: BootTime,
+    /// Of the window before, and of this one.
+    reads: [u64; 2],
+}
+
+impl Pace {
+    fn turn(&mut self, now: BootTime) {
+        let since = now.since(self.began);
+        if since >= 2 * WINDOW {
+            (self.began, self.reads) = (now, [0; 2]);
+        } else if since >= WINDOW {
+            (self.began, self.reads) = (self.began.plus(WINDOW), [self.reads[1], 0]);
+        }
+    }
+
+    fn per_minute(&mut self, now: BootTime) -> u64 {
+        self.turn(now);
+        (self.reads[0] + self.reads[1]) * 60_000 / (WINDOW + now.since(self.began)).as_millis() as u64
+    }
+}
+
+fn lock<V>(mutex: &Mutex<V>) -> MutexGuard<'_, V> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(ms: u64) -> BootTime {
+        BootTime(0).plus(Duration::from_millis(ms))
+    }
+
+    fn reader(who: impl ToString) -> Reader {
+        Reader { who: who.to_string(), view: String::new(), groups: BTreeSet::new() }
+    }
+
+    #[test]
+    fn a_reader_that_has_stopped_has_no_pace_and_is_remembered() {
+        let readers = Readers::default();
+        (0..35_000).step_by(100).for_each(|ms| readers.meter(reader("ranker")).count(at(ms)));
+        let told = |ms| readers.told(|_| true, at(ms)).pop().map(|told| (told.per_minute, told.idle_us));
+        assert_eq!(told(35_000), Some((600, 100_000)));
+        assert_eq!(told(94_900), Some((0, 60_000_000)));
+    }
+
+    #[test]
+    fn of_too_many_readers_the_silent_ones_are_forgotten() {
+        let (readers, count) = (Readers::default(), READERS_MAX as u64);
+        (0..=count).for_each(|ms| readers.meter(reader(ms)).count(at(ms)));
+        let told = readers.told(|_| true, at(count));
+        assert_eq!(told.len(), READERS_MAX / 2);
+        assert!(told.iter().all(|told| told.idle_us < count / 2 * 1_000));
+    }
+}
