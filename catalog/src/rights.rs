@@ -35,6 +35,8 @@ pub enum Who {
     Node,
     /// The holder of a certificate.
     Principal(String),
+    /// The holder of a token, by all names that it has in lists of access: `user:NAME` first, then `group:NAME` for each group.
+    Token(Vec<String>),
     /// The holder of a key, which is good for one project.
     Key {
         /// What the key is called.
@@ -51,12 +53,23 @@ impl std::fmt::Display for Who {
         match self {
             Self::Node => f.write_str("a node"),
             Self::Principal(name) => f.write_str(name),
+            Self::Token(names) => f.write_str(names.first().map_or("a token", String::as_str)),
             Self::Key { name, project, .. } => write!(f, "key {name} of project {project}"),
         }
     }
 }
 
 impl Who {
+    /// What it is called in lists of access.
+    fn names(&self) -> impl Iterator<Item = &str> {
+        let names = match self {
+            Self::Principal(name) => std::slice::from_ref(name),
+            Self::Token(names) => names,
+            Self::Node | Self::Key { .. } => &[],
+        };
+        names.iter().map(String::as_str)
+    }
+
     fn is_administrator(&self) -> bool {
         matches!(self, Self::Node) || matches!(self, Self::Principal(name) if name == ADMINISTRATOR)
     }
@@ -89,7 +102,9 @@ impl Catalog {
         match who {
             Who::Node => Some(Role::Owner),
             Who::Key { project: of, role, .. } => (of == project).then_some(*role),
-            Who::Principal(name) => self.access(project).map_or(Some(Role::Owner), |access| access.role(name)),
+            Who::Principal(_) | Who::Token(_) => self
+                .access(project)
+                .map_or(Some(Role::Owner), |access| who.names().filter_map(|name| access.role(name)).max()),
         }
     }
 
@@ -146,8 +161,10 @@ impl Catalog {
         match who {
             Who::Node => None,
             Who::Key { project, .. } => self.quotas.get_key_value(project),
-            Who::Principal(name) => {
-                let names_him = |project: &str| self.access(project).is_some_and(|access| access.names(name));
+            Who::Principal(_) | Who::Token(_) => {
+                let names_him = |project: &str| {
+                    self.access(project).is_some_and(|access| who.names().any(|name| access.names(name)))
+                };
                 if names_him(named) || (self.quotas.contains_key(named) && self.role(who, named).is_some()) {
                     self.quotas.get_key_value(named)
                 } else {
@@ -197,11 +214,7 @@ impl Catalog {
             Some(_) => {}
             None => self.may_read_granted(who, group, features)?,
         }
-        let reads_personal = match who {
-            Who::Node => true,
-            Who::Principal(name) => access.reads_personal(name),
-            Who::Key { .. } => false,
-        };
+        let reads_personal = who.names().any(|name| access.reads_personal(name));
         let about = if reads_personal { None } else { self.about(&subject_of(group)) };
         let is_personal = |about: &About, at: u16| {
             let name = group.features.get(usize::from(at)).map(|feature| &feature.name);
@@ -233,7 +246,7 @@ impl Catalog {
     fn unknown(&self, who: &Who, id: FeatureGroupId) -> Result<(), ErrorBody> {
         match who {
             Who::Node => Ok(()),
-            Who::Principal(_) if self.is_open() => Ok(()),
+            Who::Principal(_) | Who::Token(_) if self.is_open() => Ok(()),
             _ => refuse(ErrorCode::SchemaNotReady, format!("this node knows no group {id}, nor who may read it")),
         }
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use stoa_env::{
     Address, Bounds, Clock, Credentials, CredentialsError, OsEntropy, QuicOptions, QuicTransport, RealClock,
 };
+use stoa_protocol::access::TOKEN_MARK;
 use stoa_protocol::message::Caller;
 
 use crate::client::Client;
@@ -79,6 +80,13 @@ impl Client<QuicTransport> {
     ) -> Result<Self, ConnectError> {
         let caller = Caller { project: project.to_owned(), principal: key.to_owned() };
         Self::connect_as(seeds, zone, caller, credentials).await
+    }
+
+    /// Asks with the rights of an OpenID Connect token from now on, and no others; so do the views and groups that are open. Call it again
+    /// with the next token before this one ends.
+    pub fn set_token(&self, token: &str) {
+        let token = token.trim().trim_start_matches(TOKEN_MARK);
+        self.inner.shared.caller.send_modify(|caller| caller.principal = format!("{TOKEN_MARK}{token}"));
     }
 
     async fn connect_as(

@@ -120,9 +120,10 @@ pub(crate) async fn keep_contact<T: Transport>(shared: &Shared<T>, seeds: &[Addr
         if !is_lost {
             continue;
         }
+        let caller = shared.caller.borrow().clone();
         for seed in &named {
             for addr in seed.look_up().await.unwrap_or_default() {
-                match ask_for_map(&shared.transport, addr, &shared.caller, &*shared.entropy, SEED_LIMIT).await {
+                match ask_for_map(&shared.transport, addr, &caller, &*shared.entropy, SEED_LIMIT).await {
                     Ok(map) => shared.take_map(map),
                     Err(error) => tracing::debug!(%addr, %error, "no map from this seed"),
                 }

@@ -35,7 +35,7 @@ pub(crate) struct Shared<T> {
     pub(crate) transport: T,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,
-    pub(crate) caller: Caller,
+    pub(crate) caller: watch::Sender<Caller>,
     cluster: ClusterId,
     zone: String,
     salt: u64,
@@ -122,7 +122,7 @@ impl<T: Transport> Shared<T> {
             transport,
             clock,
             entropy,
-            caller,
+            caller: watch::Sender::new(caller),
             salt,
         }
     }
@@ -157,7 +157,7 @@ impl<T: Transport> Shared<T> {
 
     /// The bytes of a request: who asks, then what.
     pub(crate) fn body<R: Wire>(&self, request: &R) -> Vec<u8> {
-        stoa_protocol::message::encode_request(&self.caller, request)
+        stoa_protocol::message::encode_request(&self.caller.borrow(), request)
     }
 
     /// One request to one node, without a second try. Notes what the answer tells of the map; what it tells of the node

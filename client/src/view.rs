@@ -182,7 +182,7 @@ impl<T: Transport> View<T> {
     fn body(&self, level: ReadLevel, split: &Split, sections: &[u32]) -> Vec<u8> {
         let bytes = sections.iter().map(|&at| split.sections[at as usize].weight.request_bytes).sum::<usize>();
         let mut body = Vec::with_capacity(bytes + 256);
-        self.inner.shared.caller.by_view(self.id).put(&mut body);
+        self.inner.shared.caller.borrow().by_view(self.id).put(&mut body);
         split.put_request(&self.plan, level, sections, &mut body);
         body
     }

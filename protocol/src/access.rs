@@ -76,6 +76,11 @@ impl Access {
     }
 }
 
+/// What stands before a token where a caller says who it is.
+pub const TOKEN_MARK: &str = "Bearer ";
+/// Bytes of a token: one that names some hundred groups.
+pub const TOKEN_BYTES_MAX: usize = 32 << 10;
+
 /// What every key begins with.
 pub const KEY_MARK: &str = "stoa_";
 /// Letters of a key by which it is known; they are no secret.

@@ -18,6 +18,8 @@
 //! left of it when two clocks drift apart as far as is declared outlives the round that renews it, a heartbeat and its
 //! answer; that follows from the relations above, and is asserted.
 
+mod oidc;
+
 use std::fs::File;
 use std::io::Read;
 use std::net::SocketAddr;
@@ -31,6 +33,8 @@ use stoa_protocol::limits::SET_PARTITIONS_MAX;
 use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_protocol::{ClusterId, NodeId};
 use stoa_raft::{RaftTiming, TimingError};
+
+pub use oidc::{KeySource, OidcConfig};
 
 /// Bytes of a configuration file: a hundred times what one needs.
 const CONFIG_BYTES_MAX: usize = 256 << 10;
@@ -86,6 +90,8 @@ pub struct Config {
     pub memory: MemoryConfig,
     /// How long it is known who did what.
     pub audit: AuditConfig,
+    /// Whose tokens are believed; nobody's unless given.
+    pub oidc: Option<OidcConfig>,
     /// How long a replica must have been out for good before it is built anew by itself, in seconds; 0 for never.
     pub rebuild_after_s: u64,
     /// Threads of the runtime; the number of cores unless given.
@@ -566,6 +572,7 @@ struct ConfigFile {
     memory: MemoryConfig,
     #[serde(default)]
     audit: AuditConfig,
+    oidc: Option<OidcConfig>,
     rebuild_after_s: Option<u64>,
     threads: Option<u16>,
 }
@@ -646,6 +653,7 @@ impl ConfigFile {
             log: self.log,
             memory: self.memory,
             audit: self.audit,
+            oidc: self.oidc.map(|oidc| oidc.resolve(base)),
             rebuild_after_s: self.rebuild_after_s.unwrap_or(REBUILD_AFTER_S),
             threads: self.threads,
         })

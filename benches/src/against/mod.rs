@@ -116,6 +116,7 @@ impl AgainstCommand {
             principal: self.principal.clone(),
             project: self.project.clone(),
             api_key: None,
+            token: None,
         };
         let client = connect.client().await?;
         let view = client.view(&self.view).await?;

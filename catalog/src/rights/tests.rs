@@ -48,7 +48,10 @@ fn roles_actions_projects_and_grants_are_a_table() {
     let (state, group) = two_teams();
     let catalog = &state.catalog;
     let [yes, no] = [true, false];
-    let rows: [(Who, [bool; 5], usize); 13] = [
+    let rows: [(Who, [bool; 5], usize); 16] = [
+        (token(&["user:anna", "crm_reader", "crm_writer"]), [yes, no, yes, yes, no], 3),
+        (token(&["user:anna", "shop_analyst"]), [yes, yes, no, no, no], 2),
+        (token(&[ADMINISTRATOR]), [no, no, no, no, no], 0),
         (who("crm_owner"), [yes, yes, yes, yes, yes], 3),
         (who("crm_writer"), [yes, no, yes, yes, no], 3),
         (who("crm_reader"), [yes, no, yes, no, no], 3),
@@ -78,6 +81,10 @@ fn roles_actions_projects_and_grants_are_a_table() {
     assert_eq!(refused.code, ErrorCode::Forbidden);
     let wanted = "stranger may not read group crm/profile@1; the owners of project crm can allow it: crm_owner";
     assert_eq!(refused.message, wanted);
+}
+
+fn token(names: &[&str]) -> Who {
+    Who::Token(names.iter().map(|name| (*name).to_owned()).collect())
 }
 
 fn key(project: &str, role: Role) -> Who {

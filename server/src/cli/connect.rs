@@ -44,6 +44,9 @@ pub struct Connect {
     /// A key, as `stoa key create` prints it: the command has its rights, and no others.
     #[arg(long, env = "STOA_API_KEY", hide_env_values = true, value_name = "KEY")]
     pub api_key: Option<String>,
+    /// An OpenID Connect token: the command has the rights of its user and groups, and no others.
+    #[arg(long, env = "STOA_TOKEN", hide_env_values = true, conflicts_with = "api_key")]
+    pub token: Option<String>,
 }
 
 impl Connect {
@@ -63,6 +66,9 @@ impl Connect {
             Some(key) => Client::connect_with_key(seeds, zone, project, credentials, key).await,
             None => Client::connect_to(seeds, zone, project, credentials).await,
         };
+        if let (Ok(client), Some(token)) = (&client, &self.token) {
+            client.set_token(token);
+        }
         client.with_context(|| match found.is_dev {
             true => format!("connecting to the cluster in {}; `stoa dev` starts it", dev::DIR),
             false => {

@@ -64,12 +64,8 @@ impl Files {
         [&self.ca, &self.cert, &self.key].into_iter().map(std::fs::read).collect()
     }
 
-    /// The same on a thread of its own: files may lie on a device that hangs, and the runtime's threads carry the node.
     async fn contents_apart(self) -> std::io::Result<Vec<Vec<u8>>> {
-        let (send, receive) = tokio::sync::oneshot::channel();
-        let read = move || drop(send.send(self.contents()));
-        std::thread::Builder::new().name("certificates".to_owned()).spawn(read)?;
-        receive.await.map_err(std::io::Error::other)?
+        super::apart("certificates", move || self.contents()).await?
     }
 
     /// What the files hold, if it is this node's.

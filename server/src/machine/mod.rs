@@ -3,11 +3,13 @@
 //!
 //! - [`data_dir`]: one process at a time has a data directory.
 //! - [`certificates`]: who this node is, and how it stays that when its certificates are renewed.
+//! - [`issuer`]: the keys by which tokens are checked.
 //! - [`names`]: where this node and its neighbours are.
 //! - [`memory`]: what the process has, and may have.
 
 mod certificates;
 mod data_dir;
+mod issuer;
 mod memory;
 mod names;
 
@@ -71,8 +73,11 @@ impl<T: Transport> RealNode<T> {
         let world = World { disk, transport: sends, clock, entropy: Arc::new(OsEntropy), bounds };
         let node = Node::start(options(config).await?, world).await?;
         data_dir.sign();
-        transport.serve(node.clone());
         let upkeep = TaskGroup::new();
+        if let Some(oidc) = &config.oidc {
+            upkeep.spawn("follow the issuer", issuer::watch(&node, oidc.clone(), &config.data_dir));
+        }
+        transport.serve(node.clone());
         upkeep.spawn("renew certificates", certificates.renew(transport.clone()));
         upkeep.spawn("watch memory", memory::watch(Arc::downgrade(&node), memory::budget(config.memory.max_mib)));
         upkeep.spawn("look up names", names::watch(Arc::downgrade(&node), config.clone()));
@@ -96,6 +101,13 @@ impl<T: Transport> RealNode<T> {
         }
         self.transport.close().await;
     }
+}
+
+/// Works on a thread of its own: a device or a server may hang, and the runtime's threads carry the node.
+async fn apart<V: Send + 'static>(name: &str, work: impl FnOnce() -> V + Send + 'static) -> std::io::Result<V> {
+    let (send, receive) = tokio::sync::oneshot::channel();
+    std::thread::Builder::new().name(name.to_owned()).spawn(move || drop(send.send(work())))?;
+    receive.await.map_err(std::io::Error::other)
 }
 
 async fn options(config: &Config) -> anyhow::Result<NodeOptions> {

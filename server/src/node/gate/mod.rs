@@ -2,19 +2,22 @@
 //!
 //! - `passes.rs`: reads are judged once for each caller, view and version of the catalog.
 //! - `quotas.rs`: what projects use; `readers.rs`: who reads what.
+//! - `tokens.rs`: what an issuer says of who somebody is.
 
 mod passes;
 mod quotas;
 mod readers;
 #[cfg(test)]
 mod tests;
+mod tokens;
 
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
 
 use ring::digest::{SHA256, digest};
 use stoa_catalog::{Catalog, Who};
 use stoa_env::{Clock, PeerIdentity};
-use stoa_protocol::access::{ApiKey, KEY_MARK, KEY_PREFIX_BYTES};
+use stoa_protocol::access::{ApiKey, KEY_MARK, KEY_PREFIX_BYTES, TOKEN_MARK};
 use stoa_protocol::message::Caller;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 
@@ -22,12 +25,20 @@ pub use passes::Admitted;
 use passes::Passes;
 use quotas::{Charged, Quotas};
 use readers::Readers;
+use tokens::BadToken;
+pub use tokens::Issuer;
 
 /// The gate of one node.
 pub struct Gate {
     node: NodeId,
     clock: Arc<dyn Clock>,
     passes: Passes,
+    /// Whose tokens are believed, or what those are told who bring one.
+    issuer: RwLock<Result<Issuer, ErrorBody>>,
+    /// How often that has changed.
+    issuers: AtomicU64,
+    /// Whether a token has come that none of the keys has signed.
+    lacks_key: AtomicBool,
     pub(super) quotas: Quotas,
     pub(super) readers: Readers,
 }
@@ -47,10 +58,33 @@ fn forbidden<T>(message: String) -> Result<T, ErrorBody> {
 impl Gate {
     /// One that nobody has come through yet.
     pub fn new(node: NodeId, clock: Arc<dyn Clock>) -> Self {
-        Self { node, clock, passes: Passes::default(), quotas: Quotas::default(), readers: Readers::default() }
+        Self {
+            node,
+            clock,
+            passes: Passes::default(),
+            issuer: RwLock::new(forbidden(format!("node {node} takes no tokens: its configuration has no `oidc`"))),
+            issuers: AtomicU64::new(0),
+            lacks_key: AtomicBool::new(false),
+            quotas: Quotas::default(),
+            readers: Readers::default(),
+        }
     }
 
-    /// Who asks: a caller speaks for itself, and nodes for anybody. A key counts for what it stands for, whoever brings it.
+    /// Believes an issuer with these keys from now on; or says why its keys are not known, so that callers ask another node.
+    pub(crate) fn trust(&self, issuer: Result<Issuer, String>) {
+        let unknown = |why| {
+            ErrorBody::new(ErrorCode::NotReady, format!("node {} has no keys to check tokens with: {why}", self.node))
+        };
+        *self.issuer.write().unwrap_or_else(PoisonError::into_inner) = issuer.map_err(unknown);
+        self.issuers.fetch_add(1, Ordering::Release);
+    }
+
+    /// Whether the issuer may have a new key, by the tokens that have come since this was asked last.
+    pub(crate) fn take_lacks_key(&self) -> bool {
+        self.lacks_key.swap(false, Ordering::Relaxed)
+    }
+
+    /// Who asks: a caller speaks for itself, and nodes for anybody. A key or a token counts for what it stands for, whoever brings it.
     pub(super) fn who(&self, from: &PeerIdentity, caller: &Caller, catalog: &Catalog) -> Result<Who, ErrorBody> {
         self.prove(from, caller, catalog).map(|proven| proven.who)
     }
@@ -72,6 +106,9 @@ impl Gate {
         let named = caller.principal.as_str();
         if let Some(key) = named.strip_prefix(KEY_MARK) {
             return self.holder(named, key, catalog);
+        }
+        if let Some(token) = named.strip_prefix(TOKEN_MARK) {
+            return self.bearer(token);
         }
         let who = match from {
             PeerIdentity::Node(_) if named.is_empty() => Who::Node,
@@ -100,6 +137,14 @@ impl Gate {
         Ok(Proven {
             who: Who::Key { name: name.clone(), project: project.clone(), role: *role },
             until_us: *expires_us,
+        })
+    }
+
+    fn bearer(&self, token: &str) -> Result<Proven, ErrorBody> {
+        let issuer = self.issuer.read().unwrap_or_else(PoisonError::into_inner);
+        issuer.as_ref().map_err(Clone::clone)?.holder(token, self.clock.wall().0).or_else(|why| {
+            self.lacks_key.fetch_or(why == BadToken::Unsigned, Ordering::Relaxed);
+            forbidden(format!("the token is refused: {why}"))
         })
     }
 

@@ -1,5 +1,5 @@
 //! A service asks for the same features in the same name, read after read. What was found out about that is kept as a pass, which is
-//! good for those very bytes from that very certificate, until the catalog changes or the proof ends.
+//! good for those very bytes from that very certificate, until the catalog or the issuer's keys change, or the proof ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -46,6 +46,7 @@ struct Pass {
     from: PeerIdentity,
     claim: [Vec<u8>; 2],
     version: MapVersion,
+    issuers: u64,
     proven: Proven,
     account: Option<Account>,
     audited: Option<Audited>,
@@ -134,6 +135,7 @@ impl Gate {
         // The hash finds a pass and proves nothing: whoever asks chooses the bytes.
         let is_good = |pass: &Arc<Pass>| {
             (pass.version == state.map.version || planted!(KeepAllowed))
+                && pass.issuers == self.issuers.load(Ordering::Acquire)
                 && pass.from == *from
                 && pass.claim == read.claim
                 && !self.is_over(pass.proven.until_us)
@@ -148,6 +150,7 @@ impl Gate {
 
     fn judge(&self, from: &PeerIdentity, read: &ReadBody<'_>, state: &RootState) -> Result<Pass, ErrorBody> {
         let (catalog, asked) = (&state.catalog, &read.request.projections);
+        let issuers = self.issuers.load(Ordering::Acquire);
         let proven = self.prove(from, &read.caller, catalog)?;
         let who = &proven.who;
         let (named, view) = read.caller.behalf();
@@ -161,6 +164,7 @@ impl Gate {
             from: from.clone(),
             claim: read.claim.map(<[u8]>::to_vec),
             version: state.map.version,
+            issuers,
             account: quota.map(|quota| self.quotas.account(quota)),
             audited: Audited::of(catalog, view, &groups),
             meter: self.readers.meter(Reader {

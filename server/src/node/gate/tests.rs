@@ -146,3 +146,23 @@ fn of_two_who_read_in_turn_each_is_written_down_at_the_share_that_the_project_as
     }
     assert_eq!(records, ["ranker \"shop/rank@1\"", "analyst null"].repeat(2));
 }
+
+#[test]
+fn a_pass_ends_with_its_token_and_with_the_key_that_has_signed_that() {
+    use tokens::tests::{issuer, token};
+    let mut scene = Scene::new();
+    scene.define("{kind: project, name: shop, access: {readers: ['group:ranking']}}");
+    let caller = Caller { principal: format!("{TOKEN_MARK}{}", token("ES256")), ..scene.by_view() };
+    let read_at = |second| {
+        scene.calendar.0.store(second, Ordering::Relaxed);
+        scene.read("stranger", &caller, AGE).map(drop)
+    };
+    assert_eq!(read_at(2_000), Err(ErrorCode::Forbidden), "no issuer is believed");
+    scene.gate.trust(Err("its server is down".into()));
+    assert_eq!(read_at(2_000), Err(ErrorCode::NotReady));
+    scene.gate.trust(Ok(issuer("keys")));
+    assert_eq!([2_000, 5_000_000_000, 2_000].map(read_at), [Ok(()), Err(ErrorCode::Forbidden), Ok(())]);
+    assert!(!scene.gate.take_lacks_key());
+    scene.gate.trust(Ok(issuer("next keys")));
+    assert_eq!((read_at(2_000), scene.gate.take_lacks_key()), (Err(ErrorCode::Forbidden), true));
+}

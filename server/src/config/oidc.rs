@@ -1,0 +1,91 @@
+//! Whose tokens a node believes.
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use serde::Deserialize;
+use ureq::http::Uri;
+
+/// An issuer of tokens (OpenID Connect).
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct OidcConfig {
+    /// What its tokens have as `iss`.
+    pub issuer: String,
+    /// What those for this cluster have in `aud`.
+    pub audience: String,
+    /// Where its public keys are.
+    pub keys: KeySource,
+    /// The authorities that the server of the keys has its certificate from, as PEM; the public ones unless given.
+    pub ca: Option<PathBuf>,
+    /// The claim that names the holder; `sub` unless given.
+    pub user_claim: Option<String>,
+    /// The claim that lists the holder's groups; `groups` unless given.
+    pub groups_claim: Option<String>,
+}
+
+/// Where a JSON Web Key Set is.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub enum KeySource {
+    /// In a file.
+    File(PathBuf),
+    /// At a server.
+    Url(Uri),
+}
+
+impl KeySource {
+    /// Whether nothing leaves this machine to get it.
+    pub fn is_local(&self) -> bool {
+        let Self::Url(url) = self else { return true };
+        let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
+        host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    }
+}
+
+impl TryFrom<String> for KeySource {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        if !text.contains("://") {
+            return Ok(Self::File(text.into()));
+        }
+        let url: Uri = text.parse().map_err(|error| format!("oidc.keys is {text:?}, which is no URL: {error}"))?;
+        let source = Self::Url(url.clone());
+        match url.scheme_str() {
+            Some("https") => Ok(source),
+            Some("http") if source.is_local() => Ok(source),
+            _ => Err(format!(
+                "oidc.keys is {text:?}; give a file or an https:// URL, since whoever changes keys on their way has every right"
+            )),
+        }
+    }
+}
+
+impl OidcConfig {
+    /// With paths that are relative to `base`.
+    pub(super) fn resolve(mut self, base: &Path) -> Self {
+        if let KeySource::File(path) = &mut self.keys {
+            *path = base.join(&*path);
+        }
+        Self { ca: self.ca.map(|ca| base.join(ca)), ..self }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_cross_no_network_in_the_clear() {
+        let is_taken = |text: &str| KeySource::try_from(text.to_owned()).is_ok();
+        assert_eq!(
+            ["keys.json", "https://id.example/keys", "http://127.0.0.1:8/k", "http://[::1]/k"].map(is_taken),
+            [true; 4]
+        );
+        assert_eq!(
+            ["http://id.example/keys", "http://localhost@id.example/", "ftp://localhost/k"].map(is_taken),
+            [false; 3]
+        );
+    }
+}

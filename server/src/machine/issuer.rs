@@ -1,0 +1,133 @@
+//! The keys by which tokens are checked, from a file or a server, again and again. While they cannot be had the last ones stay, also
+//! over a restart: an issuer that is down must not end reads.
+
+use std::io::{Read, Write};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use anyhow::Context;
+use stoa_env::{Clock, RealClock, RealDisk, Transport};
+use ureq::http::Uri;
+use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
+
+use super::apart;
+use crate::config::{KeySource, OidcConfig};
+use crate::node::Node;
+use crate::node::gate::Issuer;
+
+/// How often a file is read, and a server is asked that has failed or seems to have a new key.
+const LOOK_EVERY: Duration = Duration::from_secs(3);
+/// How often a server is asked otherwise: so long a key stays good that it has withdrawn.
+const FETCH_EVERY: Duration = Duration::from_mins(5);
+/// How long a server may take.
+const FETCH_LIMIT: Duration = Duration::from_secs(10);
+/// Bytes of a key set: some hundred keys with their certificates.
+const KEY_SET_BYTES_MAX: u64 = 1 << 20;
+
+/// Keeps the node's keys those of the issuer, for as long as there is the node.
+pub(super) fn watch<T: Transport>(
+    node: &Arc<Node<RealDisk, T>>,
+    config: OidcConfig,
+    data_dir: &Path,
+) -> impl Future<Output = ()> + use<T> {
+    let copy = match &config.keys {
+        KeySource::File(_) => None,
+        // By its origin: the keys of an issuer that was configured before are not this one's.
+        KeySource::Url(url) => {
+            Some(data_dir.join(format!("issuer-{:016x}.json", xxhash_rust::xxh3::xxh3_64(url.to_string().as_bytes()))))
+        }
+    };
+    let kept = copy.as_deref().and_then(|copy| read(copy).ok()).unwrap_or_default();
+    let issuer = Issuer::new(config.clone(), &kept).map_err(|_| "it has just started".to_owned());
+    let known = issuer.is_ok().then_some(kept);
+    node.gate.trust(issuer);
+    follow(Arc::downgrade(node), config, copy, known)
+}
+
+async fn follow<T: Transport>(
+    node: Weak<Node<RealDisk, T>>,
+    config: OidcConfig,
+    copy: Option<PathBuf>,
+    mut known: Option<Vec<u8>>,
+) {
+    let mut failed = false;
+    loop {
+        let (of, to) = (config.clone(), copy.clone());
+        let found = apart("issuer", move || load(of, to.as_deref())).await.unwrap_or_else(|error| Err(error.into()));
+        let Some(strong) = node.upgrade() else { return };
+        let failed_before = std::mem::replace(&mut failed, found.is_err());
+        match found {
+            Ok((_, bytes)) if known.as_ref() == Some(&bytes) => {}
+            Ok((issuer, bytes)) => {
+                tracing::info!(keys = issuer.keys(), "tokens are checked by the keys that their issuer has now");
+                strong.gate.trust(Ok(issuer));
+                known = Some(bytes);
+            }
+            Err(error) => {
+                let why = format!("{error:#}");
+                if !failed_before {
+                    tracing::warn!(why, "oidc.keys cannot be had; those that are known stay");
+                }
+                if known.is_none() {
+                    strong.gate.trust(Err(why));
+                }
+            }
+        }
+        drop(strong);
+        let due = RealClock.boot().plus(if failed || copy.is_none() { Duration::ZERO } else { FETCH_EVERY });
+        loop {
+            tokio::time::sleep(LOOK_EVERY).await;
+            if node.upgrade().is_none_or(|node| node.gate.take_lacks_key()) || RealClock.boot() >= due {
+                break;
+            }
+        }
+    }
+}
+
+fn load(config: OidcConfig, copy: Option<&Path>) -> anyhow::Result<(Issuer, Vec<u8>)> {
+    let bytes = match &config.keys {
+        KeySource::File(path) => read(path)?,
+        KeySource::Url(url) => {
+            fetch(&config, url).with_context(|| format!("asking {}", url.host().unwrap_or_default()))?
+        }
+    };
+    let issuer =
+        Issuer::new(config, &bytes).context("oidc.keys is no JSON Web Key Set; an issuer names its own as jwks_uri")?;
+    if let Some(copy) = copy.filter(|copy| read(copy).ok().as_ref() != Some(&bytes)) {
+        // In place: half a copy is as none, and better than one with keys that were withdrawn.
+        let written =
+            std::fs::File::create(copy).and_then(|mut file| file.write_all(&bytes).and_then(|()| file.sync_all()));
+        if let Err(error) = written {
+            tracing::warn!(%error, "the issuer's keys could not be kept for the next start");
+        }
+    }
+    Ok((issuer, bytes))
+}
+
+fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    let read = std::fs::File::open(path).and_then(|file| file.take(KEY_SET_BYTES_MAX).read_to_end(&mut bytes));
+    read.with_context(|| format!("reading {}", path.display()))?;
+    Ok(bytes)
+}
+
+fn fetch(config: &OidcConfig, url: &Uri) -> anyhow::Result<Vec<u8>> {
+    // Keys come from where the operator has said, and from nowhere that a server points to.
+    let mut agent = ureq::Agent::config_builder().timeout_global(Some(FETCH_LIMIT)).max_redirects(0);
+    if config.keys.is_local() {
+        agent = agent.proxy(None);
+    }
+    if let Some(ca) = &config.ca {
+        let mut authorities = Vec::new();
+        for item in parse_pem(&read(ca)?) {
+            if let PemItem::Certificate(authority) = item.context("oidc.ca")? {
+                authorities.push(authority);
+            }
+        }
+        agent = agent.tls_config(TlsConfig::builder().root_certs(RootCerts::new_with_certs(&authorities)).build());
+    }
+    let mut answer = agent.build().new_agent().get(url).call()?;
+    anyhow::ensure!(answer.status().is_success(), "it answers {}; give the URL where the keys are", answer.status());
+    Ok(answer.body_mut().with_config().limit(KEY_SET_BYTES_MAX).read_to_vec()?)
+}

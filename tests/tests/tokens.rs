@@ -1,0 +1,110 @@
+//! People come in by tokens, whose issuer changes its keys and is down at times.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::{TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context, ensure};
+use rustls::pki_types::PrivateKeyDer;
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
+use serde_json::Value;
+use stoa::local_cluster::{LocalCluster, LocalClusterOptions};
+use stoa_tests::command::{Finished, run};
+use stoa_tests::wait::{LIMIT, until};
+
+const CATALOG: &str = "
+{kind: project, name: shop, access: {owners: [admin], readers: ['group:ranking']}}
+---
+{kind: entity, name: customer, keys: [{name: id, type: Int64}]}
+---
+{kind: feature_group, project: shop, name: profile, version: 1, entity: customer, event_time: none, features: [{name: age, type: Int32}]}
+---
+{kind: feature_view, project: shop, name: rank, version: 1, entities: [customer], features: [{group: shop/profile@1, feature: age}]}
+";
+const GET: [&str; 3] = ["get", "shop/rank@1", "id=1"];
+
+fn fixture() -> anyhow::Result<Value> {
+    Ok(serde_json::from_str(include_str!("../fixtures/tokens.json"))?)
+}
+
+/// Serves a file by HTTPS, under a certificate that is written to `ca`; hangs up while there is no file. Gives the port.
+fn serve(file: PathBuf, ca: &Path) -> anyhow::Result<u16> {
+    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
+    std::fs::write(ca, made.cert.pem())?;
+    let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
+    let tls =
+        Arc::new(ServerConfig::builder().with_no_client_auth().with_single_cert(vec![made.cert.der().clone()], key)?);
+    let answer = move |socket: TcpStream| {
+        let mut stream = StreamOwned::new(ServerConnection::new(tls.clone())?, socket);
+        BufReader::new(&mut stream).lines().map_while(Result::ok).find(String::is_empty).context("a request")?;
+        let body = std::fs::read_to_string(&file)?;
+        anyhow::Ok(write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len())?)
+    };
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let port = listener.local_addr()?.port();
+    std::thread::spawn(move || listener.incoming().flatten().for_each(|socket| drop(answer(socket))));
+    Ok(port)
+}
+
+/// The program with the administrator's certificate, and a token.
+async fn with_token(cluster: &LocalCluster, name: &str, args: &[&str]) -> anyhow::Result<Finished> {
+    run(cluster, &[args, &["--token", fixture()?["tokens"][name].as_str().context("a token")?]].concat()).await
+}
+
+async fn reads(cluster: &LocalCluster, token: &str) -> anyhow::Result<()> {
+    let read = until(token, async || with_token(cluster, token, &GET).await?.succeeded()).await?;
+    ensure!(read.out.contains("4711"), "{read:?}");
+    Ok(())
+}
+
+async fn refused(cluster: &LocalCluster, token: &str, args: &[&str], why: &str) -> anyhow::Result<()> {
+    let ended = with_token(cluster, token, args).await?;
+    ensure!(ended.code == Some(1) && ended.err.contains(why), "{token}: {ended:?}");
+    Ok(())
+}
+
+/// A cluster that finds the keys of `file` where `source` says, and has followed a change of them.
+async fn follows_keys(source: &str, file: &Path) -> anyhow::Result<LocalCluster> {
+    std::fs::write(file, fixture()?["keys"].to_string())?;
+    let mut options = LocalClusterOptions {
+        partitions: 2,
+        ..LocalClusterOptions::new("tokens", env!("CARGO_BIN_EXE_stoa-under-test"))
+    };
+    options.config += &format!("oidc: {{issuer: 'https://id.example', audience: stoa, {source}}}\n");
+    let cluster = LocalCluster::start(options, LIMIT).await?;
+    std::fs::write(cluster.dir().join("catalog.yaml"), CATALOG)?;
+    std::fs::write(cluster.dir().join("rows.csv"), "id,age\n1,4711\n")?;
+    let load = ["load", "shop/profile@1", "rows.csv"];
+    run(&cluster, &["apply", "catalog.yaml"]).await?.succeeded()?;
+    run(&cluster, &load).await?.succeeded()?;
+
+    reads(&cluster, "RS256").await?;
+    refused(&cluster, "RS256", &["delete", "shop/profile@1", "id=1"], "user:anna may not write").await?;
+    refused(&cluster, "called admin", &GET, "user:admin may not").await?;
+    refused(&cluster, "other audience", &GET, "not for the audience stoa").await?;
+
+    std::fs::write(file, fixture()?["next keys"].to_string())?;
+    reads(&cluster, "of the next key").await?;
+    refused(&cluster, "RS256", &GET, "no key of the issuer").await?;
+    Ok(cluster)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_in_a_file_are_changed_without_a_restart() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("keys.json");
+    follows_keys(&format!("keys: {file:?}"), &file).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_of_a_server_are_followed_and_outlast_a_restart_while_it_is_down() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let (file, ca) = (dir.path().join("keys.json"), dir.path().join("ca.pem"));
+    let port = serve(file.clone(), &ca)?;
+    let mut cluster = follows_keys(&format!("keys: 'https://127.0.0.1:{port}/keys', ca: {ca:?}"), &file).await?;
+    std::fs::remove_file(file)?;
+    cluster.kill(&[1, 2, 3]).await?;
+    cluster.start_all(LIMIT).await?;
+    reads(&cluster, "of the next key").await
+}
