@@ -120,6 +120,11 @@ impl Catalog {
         for id in &gone[views..] {
             changed.gone += u32::from(self.remove(id)?);
         }
+        for id in gone {
+            if let DefinitionId::About(Subject::Project(project)) = id {
+                self.need_in_pool(project, around)?;
+            }
+        }
         Ok(changed)
     }
 
@@ -216,7 +221,8 @@ mod tests {
     fn change(state: &mut Shop, asked: &ChangeRequest) -> Result<Changed, ErrorBody> {
         let mut next = state.clone();
         let Shop { catalog, cluster_version, next_id } = &mut next;
-        let mut around = Around { cluster_version: *cluster_version, set: Some(PartitionSetId(1)), next_id };
+        let mut around =
+            Around { cluster_version: *cluster_version, sets: [("shared", PartitionSetId(1))].into(), next_id };
         let changed = catalog.change(asked, &mut around)?;
         *state = next;
         state.check_bytes();

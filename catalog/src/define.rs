@@ -18,7 +18,7 @@ use stoa_protocol::versions::{
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
 use crate::catalog::{Catalog, KnownGroup};
-use crate::{Around, bad, named, refuse};
+use crate::{Around, bad, named, pools_named, refuse};
 
 /// Groups, views, entities, projects and grants that a catalog holds at the most, each. With 50 features a group that is 5 million
 /// features, some 2 GiB in every node's memory.
@@ -47,17 +47,22 @@ impl Catalog {
     /// What is wrong with the first that is refused.
     pub fn define(&mut self, definitions: &[Definition], around: &mut Around<'_>) -> Result<(u32, u32), ErrorBody> {
         let (mut created, mut unchanged) = (0, 0);
+        // What is said of a project may stand behind its groups.
+        let pools = pools_named(definitions);
         for definition in definitions {
             let new = match definition {
                 Definition::Project(project) => self.define_project(project, around)?,
                 Definition::Entity(entity) => self.define_entity(entity)?,
-                Definition::Group(group) => self.define_group(group, around)?,
+                Definition::Group(group) => {
+                    self.define_group(group, pools.get(group.project.as_str()).copied(), around)?
+                }
                 Definition::Grant(grant) => self.define_grant(grant)?,
                 Definition::View(view) => self.define_view(view, around)?,
                 Definition::About(about) => self.define_about(about)?,
             };
             *if new { &mut created } else { &mut unchanged } += 1;
         }
+        pools.keys().try_for_each(|project| self.need_in_pool(project, around))?;
         let items_max = match around.cluster_version >= CATALOG_VERSION {
             true => CATALOG_ITEMS_MAX,
             false => CATALOG_ITEMS_MAX_BEFORE_6,
@@ -109,7 +114,12 @@ impl Catalog {
         })
     }
 
-    fn define_group(&mut self, definition: &GroupDefinition, around: &mut Around<'_>) -> Result<bool, ErrorBody> {
+    fn define_group(
+        &mut self,
+        definition: &GroupDefinition,
+        pool: Option<&str>,
+        around: &mut Around<'_>,
+    ) -> Result<bool, ErrorBody> {
         self.need_project(&definition.project)?;
         need_width(around, "a group", definition.features.len(), GROUP_FEATURES_MAX_BEFORE_5)?;
         if around.cluster_version < FILE_COLUMNS_VERSION {
@@ -124,7 +134,7 @@ impl Catalog {
             self.put_group(KnownGroup { definition: definition.clone(), group });
             return Ok(true);
         }
-        let Some(set) = around.set else {
+        let Some(&set) = around.sets.get(pool.unwrap_or_else(|| self.pool_of(&definition.project))) else {
             return refuse(ErrorCode::NotFormed, "the cluster has no partitions yet");
         };
         let features = match around.cluster_version >= CATALOG_VERSION {

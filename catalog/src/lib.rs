@@ -8,6 +8,7 @@
 //! - [`define`]: definitions by names become definitions by numbers; those of views in `views.rs`.
 //! - [`drops`]: what leaves it; [`change`]: several changes at once.
 //! - [`rights`]: who may do what; `keys.rs`: keys that stand for a role.
+//! - `pools.rs`: on which nodes the rows of a project lie.
 //! - `search.rs`, `lineage.rs`: what people ask.
 //! - [`changes`]: what one catalog has that another has not, as bytes.
 
@@ -18,6 +19,7 @@ mod define;
 mod drops;
 mod keys;
 mod lineage;
+mod pools;
 pub mod rights;
 mod search;
 #[cfg(test)]
@@ -28,8 +30,11 @@ pub use catalog::{Catalog, KnownGroup, KnownView};
 pub use change::Changed;
 pub use changes::{Change, Item, ItemId};
 pub use define::{CATALOG_ITEMS_MAX, CATALOG_ITEMS_MAX_BEFORE_6, version_of};
+pub use pools::pools_named;
 pub use rights::{ADMINISTRATOR, Sight, Who};
 pub use search::SearchIndex;
+
+use std::collections::BTreeMap;
 
 use stoa_protocol::{ErrorBody, ErrorCode, PartitionSetId};
 
@@ -38,8 +43,8 @@ use stoa_protocol::{ErrorBody, ErrorCode, PartitionSetId};
 pub struct Around<'a> {
     /// The version that every node speaks.
     pub cluster_version: u32,
-    /// Where the rows of new groups lie; `None`: the cluster has no partitions yet.
-    pub set: Option<PartitionSetId>,
+    /// Where the rows of new groups lie, by the name of their pool; none while the cluster has no partitions.
+    pub sets: BTreeMap<&'a str, PartitionSetId>,
     /// The next number of anything; never used twice.
     pub next_id: &'a mut u64,
 }

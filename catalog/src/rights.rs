@@ -17,6 +17,7 @@ use stoa_protocol::about::{About, DefinitionId, Subject};
 use stoa_protocol::access::{Access, Role};
 use stoa_protocol::catalog::{Definition, FeatureGroup, FeatureView, GrantDefinition, ViewDefinition};
 use stoa_protocol::drops::DropRequest;
+use stoa_protocol::map::SHARED_POOL;
 use stoa_protocol::quota::Quota;
 use stoa_protocol::read::Projection;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
@@ -299,6 +300,12 @@ impl Catalog {
             {
                 self.may_operate(who)?;
             }
+            // Nor does anybody move in with those who were given nodes of their own.
+            if let Definition::About(About { subject: Subject::Project(project), pool: Some(pool), .. }) = definition
+                && pool != self.pool_of(project)
+            {
+                self.may_operate(who)?;
+            }
         }
         projects.iter().try_for_each(|project| self.may_define(who, project))?;
         for id in gone {
@@ -306,9 +313,9 @@ impl Catalog {
                 Some(project) => self.may_define(who, &project)?,
                 None => self.may_operate(who)?,
             }
-            // With what is said of a project goes its quota.
+            // With what is said of a project go its quota and its pool.
             if let DefinitionId::Of(Subject::Project(project)) | DefinitionId::About(Subject::Project(project)) = id
-                && self.quotas.contains_key(project)
+                && (self.quotas.contains_key(project) || self.pool_of(project) != SHARED_POOL)
             {
                 self.may_operate(who)?;
             }

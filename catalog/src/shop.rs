@@ -61,7 +61,8 @@ pub(crate) fn state() -> Shop {
 
 pub(crate) fn define(state: &mut Shop, definitions: &[Definition]) -> Result<(u32, u32), ErrorBody> {
     let Shop { catalog, cluster_version, next_id } = state;
-    let mut around = Around { cluster_version: *cluster_version, set: Some(PartitionSetId(1)), next_id };
+    let mut around =
+        Around { cluster_version: *cluster_version, sets: [("shared", PartitionSetId(1))].into(), next_id };
     catalog.define(definitions, &mut around)
 }
 

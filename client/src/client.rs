@@ -135,6 +135,7 @@ impl<T: Transport> Client<T> {
                 _ => ReadError::Unreachable { view: name.to_owned(), waited: OPEN_DEADLINE, last: error.into() },
             })?;
         let plan = ViewPlan::new(&definition).map_err(|what| ReadError::View { view: name.to_owned(), what })?;
+        self.wait_for_sets(&definition.groups).await;
         Ok(View::new(self.inner.clone(), definition.view.id, plan))
     }
 
@@ -150,7 +151,16 @@ impl<T: Transport> Client<T> {
                 ErrorClass::Reject => WriteError::Group { group: name.to_owned(), error: error.to_body() },
                 _ => WriteError::NotTaken { waited: OPEN_DEADLINE, attempts: 0, last: error.into() },
             })?;
+        self.wait_for_sets(std::slice::from_ref(&definition)).await;
         Ok(Group::new(self.clone(), definition))
+    }
+
+    /// Groups may lie in a pool that is newer than this client's map. The answer that brought them has told of the newer one, which is
+    /// on its way; if it does not come, reads and writes say what is missing.
+    async fn wait_for_sets(&self, groups: &[FeatureGroup]) {
+        let has_all = |routes: &Arc<Routes>| groups.iter().all(|group| routes.map().set(group.set).is_some());
+        let mut maps = self.inner.shared.watch_routes();
+        let _ = stoa_env::timeout(OPEN_DEADLINE, maps.wait_for(has_all)).await;
     }
 
     /// Hears of the newest definitions, whoever has made them: from then on no node that is behind them answers in their place.

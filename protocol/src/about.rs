@@ -7,6 +7,7 @@ use std::fmt;
 use crate::access::{Access, PRINCIPALS_MAX};
 use crate::catalog::{Definition, GrantDefinition, parse_full_name};
 use crate::codec::{DecodeError, Wire, check_name};
+use crate::map::SHARED_POOL;
 use crate::quota::Quota;
 use crate::text;
 
@@ -142,6 +143,8 @@ pub struct About {
     pub access: Option<Access>,
     /// What a project may use of each node; absent: as much as there is.
     pub quota: Option<Quota>,
+    /// The pool of nodes on which the rows of a project lie; absent: the shared one.
+    pub pool: Option<String>,
 }
 crate::wire_struct!(About {
     subject,
@@ -154,6 +157,7 @@ crate::wire_struct!(About {
     features: list,
     access,
     quota,
+    pool,
 });
 
 impl About {
@@ -170,6 +174,7 @@ impl About {
             features: Vec::new(),
             access: None,
             quota: None,
+            pool: None,
         }
     }
 
@@ -178,7 +183,7 @@ impl About {
         *self == Self::nothing(self.subject.clone())
     }
 
-    /// This, where so much was said before. What keeps people out is not taken back by silence: access and quota stay as they are,
+    /// This, where so much was said before. What keeps people out is not taken back by silence: access, quota and pool stay as they are,
     /// and what is personal too, unless another one is said.
     #[must_use]
     pub fn over(&self, known: Option<&Self>) -> Self {
@@ -186,6 +191,7 @@ impl About {
         if let Some(known) = known {
             said.access = said.access.or_else(|| known.access.clone());
             said.quota = said.quota.or(known.quota);
+            said.pool = said.pool.or_else(|| known.pool.clone());
             for personal in known.features.iter().filter(|feature| feature.personal == Some(true)) {
                 match said.features.iter_mut().find(|feature| feature.name == personal.name) {
                     Some(feature) => feature.personal = feature.personal.or(Some(true)),
@@ -194,6 +200,7 @@ impl About {
             }
         }
         said.quota = said.quota.filter(|quota| !quota.is_empty());
+        said.pool = said.pool.filter(|pool| pool != SHARED_POOL);
         said.features.iter_mut().for_each(|feature| feature.personal = feature.personal.filter(|personal| *personal));
         said.features
             .retain(|feature| feature.personal.is_some() || !(feature.owner.is_empty() && feature.tags.is_empty()));
@@ -217,8 +224,9 @@ impl About {
         if !self.models.is_empty() && !matches!(self.subject, Subject::View(_)) {
             return Err(DecodeError::invalid("what is said", format!("models of {}", self.subject), "said of a view"));
         }
-        if self.quota.is_some() && !matches!(self.subject, Subject::Project(_)) {
-            let what = format!("a quota of {}", self.subject);
+        self.pool.iter().try_for_each(|pool| check_name("the name of a pool", pool))?;
+        if (self.quota.is_some() || self.pool.is_some()) && !matches!(self.subject, Subject::Project(_)) {
+            let what = format!("a quota or pool of {}", self.subject);
             return Err(DecodeError::invalid("what is said", what, "said of a project"));
         }
         if let Some(access) = &self.access {

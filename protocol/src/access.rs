@@ -197,8 +197,10 @@ pub struct OpenAnswer {
     pub heard_us: u64,
     /// What projects with a quota use of the answering node.
     pub quotas: Vec<QuotaUse>,
+    /// The pool of the answering node.
+    pub pool: String,
 }
-crate::wire_struct!(OpenAnswer { open: list, total, projects, heard_us, quotas: list });
+crate::wire_struct!(OpenAnswer { open: list, total, projects, heard_us, quotas: list, pool });
 
 #[cfg(test)]
 mod tests {

@@ -366,6 +366,7 @@ pub(crate) fn check_description(text: &str) -> Result<(), DecodeError> {
 
 /// A definition by names.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "lists of them are short-lived, and as many say something as define it")]
 pub enum Definition {
     /// A team's space.
     Project(ProjectDefinition),

@@ -6,6 +6,9 @@ use std::net::SocketAddr;
 use crate::codec::{DecodeError, Reader, Wire};
 use crate::ids::{ClusterId, MapVersion, NodeId, PartitionId, PartitionSetId, ReplicaId};
 
+/// The pool of all nodes and projects that name no other, and the name of its partition set.
+pub const SHARED_POOL: &str = "shared";
+
 /// A node of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeInfo {

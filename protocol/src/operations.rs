@@ -197,6 +197,8 @@ operations! {
     /// Node to node: what has changed in the root group's state since a version: [`FollowRequest`], [`FollowAnswer`], or an empty
     /// body if nothing has.
     Follow = 41, FollowRequest => Encoded, BeNode, Freely;
+    /// Node to node: joins the cluster as a node of the pool that is named.
+    JoinPool = 42, (JoinRequest, String) => Empty, BeNode, Freely;
 }
 
 #[cfg(test)]

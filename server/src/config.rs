@@ -30,6 +30,7 @@ use serde::Deserialize;
 use stoa_env::{Address, NoAddress};
 use stoa_protocol::codec::{DecodeError, check_name};
 use stoa_protocol::limits::SET_PARTITIONS_MAX;
+use stoa_protocol::map::SHARED_POOL;
 use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_protocol::{ClusterId, NodeId};
 use stoa_raft::{RaftTiming, TimingError};
@@ -70,6 +71,8 @@ pub struct Config {
     pub node: NodeId,
     /// The zone that this node is in.
     pub zone: String,
+    /// The pool that it is of; the shared one unless given.
+    pub pool: String,
     /// Where this node listens.
     pub listen: SocketAddr,
     /// Where others reach this node; `listen` unless given.
@@ -366,6 +369,14 @@ pub enum ConfigProblem {
         /// Its value under `root`.
         there: String,
     },
+    /// A first member is kept for some projects.
+    #[error(
+        "pool is {pool}, and this node is under root; those three serve all projects, so give a pool nodes of its own"
+    )]
+    RootInPool {
+        /// The pool.
+        pool: String,
+    },
     /// A number is out of its range.
     #[error("{field} is {given}; it may be {low} to {high}")]
     Range {
@@ -470,6 +481,10 @@ impl Config {
         }
         check_reachable("advertise", &self.advertise)?;
         self.check_root()?;
+        check_name("pool", &self.pool)?;
+        if self.pool != SHARED_POOL && self.is_root_member() {
+            return Err(ConfigProblem::RootInPool { pool: self.pool.clone() });
+        }
         check_range("bootstrap.partitions", self.bootstrap.partitions as u64, 1, SET_PARTITIONS_MAX as u64)?;
         check_range("bootstrap.nodes", self.bootstrap.nodes as u64, ROOT_MEMBERS as u64, 100_000)?;
         self.raft.check()?;
@@ -557,6 +572,7 @@ struct ConfigFile {
     cluster: ClusterFile,
     node: u64,
     zone: String,
+    pool: Option<String>,
     listen: Listen,
     advertise: Option<Called>,
     data_dir: PathBuf,
@@ -643,6 +659,7 @@ impl ConfigFile {
             version_max: self.cluster.version_max.unwrap_or(SPOKEN_VERSIONS.1),
             node: NodeId(self.node),
             zone: self.zone,
+            pool: self.pool.unwrap_or_else(|| SHARED_POOL.to_owned()),
             listen: self.listen.0,
             advertise: self.advertise.map_or_else(|| self.listen.0.into(), |called| called.0),
             data_dir: base.join(self.data_dir),

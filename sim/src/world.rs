@@ -440,6 +440,7 @@ fn options(plan: &Plan, id: u64) -> NodeOptions {
         cluster: CLUSTER,
         node: NodeId(id),
         zone: zone(id),
+        pool: stoa_protocol::map::SHARED_POOL.to_owned(),
         advertise: addr(id),
         root: (1..=3).map(member).collect(),
         partitions: plan.partitions,

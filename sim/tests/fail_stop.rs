@@ -47,6 +47,7 @@ fn options() -> NodeOptions {
         cluster: ClusterId(0xc1),
         node: NodeId(1),
         zone: zone.clone(),
+        pool: stoa_protocol::map::SHARED_POOL.to_owned(),
         advertise: addr,
         root: vec![RootMember { node: NodeId(1), zone, addr: Some(addr) }],
         partitions: 1,

@@ -35,7 +35,7 @@ pub fn run(data: &[u8]) {
     }
     let Some(kind) = Kind::from_number(u16::from(number)) else { return };
     match kind {
-        Kind::Ping | Kind::Move | Kind::Spare => drop(canonical::<Empty>(body)),
+        Kind::Ping | Kind::JoinPool | Kind::Move | Kind::Spare => drop(canonical::<Empty>(body)),
         Kind::Map | Kind::Join => map(body),
         Kind::View => drop(canonical::<ViewAnswer>(body)),
         Kind::Group => drop(canonical::<FeatureGroup>(body)),

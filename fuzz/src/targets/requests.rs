@@ -44,6 +44,7 @@ pub fn run(data: &[u8]) {
         Kind::Read => read(body),
         Kind::Raft => raft_messages::run(body),
         Kind::Join => stable::<JoinRequest>(body),
+        Kind::JoinPool => stable::<(JoinRequest, String)>(body),
         Kind::Watch => drop(canonical::<WatchRequest>(body)),
         Kind::Barrier => drop(canonical::<BarrierRequest>(body)),
         Kind::Hello => stable::<HelloRequest>(body),

@@ -39,11 +39,13 @@ pub enum RootCommand {
     Change(ChangeRequest),
     /// Adds and ends keys.
     Keys(KeysRequest),
+    /// A node joins, and says which pool it is of.
+    JoinPool((Join, String)),
 }
 stoa_protocol::wire_enum!(RootCommand {
     1 => Form(x), 2 => Join(x), 3 => CreateSet(x), 4 => Define(x), 5 => RaiseVersion(x),
     6 => ReplaceReplica(x), 7 => ReplaceNode(x), 8 => AbortMove(x), 9 => ReportMove(x), 10 => Drop(x),
-    11 => Change(x), 12 => Keys(x),
+    11 => Change(x), 12 => Keys(x), 13 => JoinPool(x),
 });
 
 impl RootCommand {
@@ -54,7 +56,7 @@ impl RootCommand {
                 definitions.iter().map(version_of).max().unwrap_or(FIRST_VERSION)
             }
             Self::Form(_) | Self::Join(_) | Self::CreateSet(_) | Self::RaiseVersion(_) => FIRST_VERSION,
-            Self::Change(_) | Self::Keys(_) => CATALOG_VERSION,
+            Self::Change(_) | Self::Keys(_) | Self::JoinPool(_) => CATALOG_VERSION,
             Self::Drop(_) => DROP_VERSION,
             Self::ReplaceReplica(_) | Self::ReplaceNode(_) | Self::AbortMove(_) | Self::ReportMove(_) => MOVES_VERSION,
         }

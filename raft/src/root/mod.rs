@@ -5,12 +5,14 @@
 //! - [`command`]: what may change it.
 //! - [`difference`]: what a state has that an earlier one has not, for those who copy it.
 //! - [`moves`]: replicas that give their place to others.
+//! - `pools.rs`: nodes that are kept for some projects.
 //! - What teams agree on is in it and is not looked at here: `stoa_catalog` has the meaning of that.
 //! - [`RootMachine`]: the state under replication, with a watch for those who copy it.
 
 pub mod command;
 pub mod difference;
 pub mod moves;
+mod pools;
 pub mod state;
 
 use std::io;

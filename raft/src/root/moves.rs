@@ -102,6 +102,13 @@ impl RootState {
             );
             return refuse(ErrorCode::WrongZone, message);
         }
+        let (here, there) = (self.pool_of(from.node), self.pool_of(to));
+        if here != there {
+            return refuse(
+                ErrorCode::Conflict,
+                format!("partition {partition} is of pool {here}, and node {to} of pool {there}"),
+            );
+        }
         if let Some(at) = self.moves.iter().position(|moved| moved.partition == partition) {
             return self.replace_again(at, from, to);
         }

@@ -1,13 +1,13 @@
 //! The root group's state, deterministic in its commands.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use stoa_catalog::{Around, Catalog, Changed};
 use stoa_protocol::change::ChangeAnswer;
 use stoa_protocol::codec::{DecodeError, Reader, Wire, check_name, get_list, put_list};
 use stoa_protocol::drops::DropAnswer;
 use stoa_protocol::limits::{NODES_MAX, SET_PARTITIONS_MAX};
-use stoa_protocol::map::{NodeInfo, PartitionInfo, PartitionSet, ReplicaInfo};
+use stoa_protocol::map::{NodeInfo, PartitionInfo, PartitionSet, ReplicaInfo, SHARED_POOL};
 use stoa_protocol::message::{ApplyAnswer, MoveInfo};
 use stoa_protocol::versions::{CATALOG_VERSION, FIRST_VERSION, MOVES_VERSION};
 use stoa_protocol::{
@@ -52,6 +52,8 @@ pub struct RootState {
     pub retired: Vec<(PartitionId, ReplicaId)>,
     /// Replicas that the root group had and has replaced: their data directories do not come back, or their numbers would.
     pub root_gone: Vec<ReplicaId>,
+    /// The nodes that are not of the shared pool, with theirs.
+    pub pools: BTreeMap<NodeId, String>,
 }
 
 impl RootState {
@@ -88,6 +90,9 @@ impl RootState {
             put_list(&self.retired, tail);
             put_list(&self.root_gone, tail);
         }
+        if format == FORMAT {
+            put_list(&Vec::from_iter(self.pools.clone()), tail);
+        }
     }
 }
 
@@ -111,11 +116,15 @@ impl Wire for RootState {
             moves: vec![],
             retired: vec![],
             root_gone: vec![],
+            pools: BTreeMap::new(),
         };
         if format != FORMAT_WITHOUT_MOVES {
             state.moves = get_list(input, "moves")?;
             state.retired = get_list(input, "retired")?;
             state.root_gone = get_list(input, "replicas that are gone")?;
+        }
+        if format == FORMAT {
+            state.pools = get_list(input, "pools")?.into_iter().collect();
         }
         Ok(state)
     }
@@ -134,6 +143,7 @@ impl RootState {
             moves: vec![],
             retired: vec![],
             root_gone: vec![],
+            pools: BTreeMap::new(),
         }
     }
 
@@ -143,14 +153,17 @@ impl RootState {
         match command {
             RootCommand::Form(form) => self.form(form).map(|()| Vec::new()),
             RootCommand::Join(join) => self.join(join).map(|()| Vec::new()),
+            RootCommand::JoinPool((join, pool)) => self.join_pool(join, pool).map(|()| Vec::new()),
             RootCommand::CreateSet(create) => self.create_set(create).map(|()| Vec::new()),
             RootCommand::Define(definitions) => {
+                self.place_pools(&definitions.definitions)?;
                 let (catalog, mut around) = self.catalog_and_around();
                 let (created, unchanged) = catalog.define(&definitions.definitions, &mut around)?;
                 let raised = MapVersion(self.map.version.0 + u64::from(created > 0));
                 Ok(ApplyAnswer { version: raised, created, unchanged }.to_bytes())
             }
             RootCommand::Change(asked) => {
+                self.place_pools(&asked.definitions)?;
                 let (catalog, mut around) = self.catalog_and_around();
                 let Changed { changed, unchanged, gone } = catalog.change(asked, &mut around)?;
                 let version = MapVersion(self.map.version.0 + u64::from(changed + gone > 0));
@@ -181,9 +194,10 @@ impl RootState {
     }
 
     fn catalog_and_around(&mut self) -> (&mut Catalog, Around<'_>) {
-        let set = self.map.sets.first().map(|set| set.id);
-        let Self { catalog, cluster_version, next_id, .. } = self;
-        (catalog, Around { cluster_version: *cluster_version, set, next_id })
+        let Self { catalog, cluster_version, next_id, map, .. } = self;
+        let shared = map.sets.first().map(|set| (SHARED_POOL, set.id));
+        let sets = map.sets.iter().skip(1).map(|set| (set.name.as_str(), set.id)).chain(shared).collect();
+        (catalog, Around { cluster_version: *cluster_version, sets, next_id })
     }
 
     /// Counts a change.
@@ -219,7 +233,7 @@ impl RootState {
         Ok(())
     }
 
-    fn join(&mut self, join: &Join) -> Result<(), ErrorBody> {
+    pub(super) fn join(&mut self, join: &Join) -> Result<(), ErrorBody> {
         let speaks = join.version_min..=join.version_max;
         if !speaks.contains(&self.cluster_version) {
             let message = format!(
@@ -323,6 +337,10 @@ impl RootState {
     }
 
     fn create_set(&mut self, create: &CreateSet) -> Result<(), ErrorBody> {
+        self.create_set_in(SHARED_POOL, create)
+    }
+
+    pub(super) fn create_set_in(&mut self, pool: &str, create: &CreateSet) -> Result<(), ErrorBody> {
         if let Err(error) = check_name("the name of a partition set", &create.name) {
             return refuse(ErrorCode::BadRequest, error.to_string());
         }
@@ -334,7 +352,7 @@ impl RootState {
             let message = format!("{count} partitions; a set has 1 to {SET_PARTITIONS_MAX}");
             return refuse(ErrorCode::BadRequest, message);
         }
-        let zones = self.zones();
+        let zones = self.zones_of(pool);
         if zones.len() < 3 {
             let message = format!("nodes have joined in {} zones, and a partition needs 3", zones.len());
             return refuse(ErrorCode::NotFormed, message);
@@ -343,7 +361,7 @@ impl RootState {
         let mut partitions = Vec::with_capacity(count);
         for (at, first_hash) in PartitionSet::even_ranges(count).enumerate() {
             let partition = PartitionId(self.issue_id());
-            partitions.push(PartitionInfo { id: partition, first_hash, replicas: self.place(at, &zones) });
+            partitions.push(PartitionInfo { id: partition, first_hash, replicas: self.place(at, pool, &zones) });
         }
         self.seeds.push((id, create.seed));
         self.map.sets.push(PartitionSet { id, name: create.name.clone(), incarnation: 0, partitions });
@@ -352,11 +370,11 @@ impl RootState {
 
     /// Replicas of the partition at place `at`: one in each of three zones, nodes of a zone in turn, and the zone that
     /// should lead in turn.
-    fn place(&self, at: usize, zones: &[String]) -> Vec<ReplicaInfo> {
+    fn place(&self, at: usize, pool: &str, zones: &[String]) -> Vec<ReplicaInfo> {
         let mut replicas: Vec<ReplicaInfo> = Vec::with_capacity(3);
         for zone in 0..FIRST_REPLICAS as usize {
             let zone = &zones[(at + zone) % 3];
-            let nodes: Vec<NodeId> = self.map.nodes.iter().filter(|n| n.zone == *zone).map(|n| n.id).collect();
+            let nodes: Vec<NodeId> = self.nodes_of(pool).filter(|n| n.zone == *zone).map(|n| n.id).collect();
             let node = nodes[(at / 3) % nodes.len()];
             replicas.push(ReplicaInfo { id: ReplicaId(FIRST_REPLICA.0 + replicas.len() as u64), node });
         }
@@ -446,7 +464,7 @@ impl RootState {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use stoa_protocol::message::AbortMove;
 
     use super::*;

@@ -10,6 +10,7 @@ use stoa_client::Client;
 use stoa_env::{Clock, QuicTransport, RealClock};
 use stoa_protocol::access::OpenAnswer;
 use stoa_protocol::ids::ROOT_PARTITION;
+use stoa_protocol::map::SHARED_POOL;
 use stoa_protocol::message::{MoveInfo, NodeStatus, ReplicaStatus, RoomAnswer};
 use stoa_protocol::{ClusterMap, NodeId, PartitionId};
 
@@ -139,9 +140,17 @@ fn lacks(map: &ClusterMap, node: NodeId, status: &NodeStatus) -> Option<String> 
     (!lacks.is_empty()).then(|| lacks.join(", "))
 }
 
-/// Whether projects are open, and which nodes may go by rights that were taken away.
+/// Which nodes are kept for some projects.
+fn pools(open: &Open) -> String {
+    let mut pools: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    open.iter().for_each(|(node, answer)| pools.entry(&answer.pool).or_default().push(node.to_string()));
+    pools.remove(SHARED_POOL);
+    pools.iter().map(|(pool, nodes)| format!("\npool {pool}: nodes {}", nodes.join(", "))).collect()
+}
+
+/// Pools, whether projects are open, and which nodes may go by rights that were taken away.
 fn rights(open: &Open) -> String {
-    let mut out = String::new();
+    let mut out = pools(open);
     if let Some(answer) = open.values().min_by_key(|answer| answer.heard_us).filter(|answer| answer.total > 0) {
         let OpenAnswer { open, total, projects, .. } = answer;
         let more = (*total as usize).saturating_sub(open.len());
@@ -247,6 +256,7 @@ fn json(map: &ClusterMap, nodes: &Nodes, rooms: &Rooms, memory: &memory::Answers
     let nodes = map.nodes.iter().map(|info| {
         let mut value = serde_json::json!({
             "node": info.id.0, "zone": info.zone, "address": info.addr.to_string(),
+            "pool": open.get(&info.id).map(|answer| &answer.pool),
         });
         match &nodes[&info.id] {
             Ok(status) => {

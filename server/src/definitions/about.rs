@@ -4,6 +4,7 @@ use stoa_files::parse_value;
 use stoa_protocol::about::{About, AboutFeature, DefinitionId, Deprecated, MODELS_MAX, Subject, TAGS_MAX};
 use stoa_protocol::access::{Access, PRINCIPALS_MAX};
 use stoa_protocol::catalog::Definition;
+use stoa_protocol::codec::check_name;
 use stoa_protocol::quota::Quota;
 use stoa_protocol::types::FeatureType;
 use stoa_protocol::value::Value;
@@ -13,7 +14,7 @@ use super::kinds::parse_duration_us;
 use super::node::{Content, Node};
 
 /// The fields of projects; of every kind but grants; those of groups; those of views; those of features.
-pub(super) const OF_PROJECTS: [&str; 2] = ["access", "quota"];
+pub(super) const OF_PROJECTS: [&str; 3] = ["access", "quota", "pool"];
 pub(super) const OF_ALL: [&str; 3] = ["owner", "tags", "deprecated"];
 pub(super) const OF_GROUPS: [&str; 2] = ["sources", "freshness"];
 pub(super) const OF_VIEWS: [&str; 1] = ["models"];
@@ -38,6 +39,7 @@ pub(super) fn about(notes: &mut Notes<'_>, node: &Node, definition: &Definition)
     let deprecated = deprecated(&mut fields);
     let access = access(&mut fields);
     let quota = quota(&mut fields);
+    let pool = pool(&mut fields);
     let about = About {
         subject,
         owner: owner?,
@@ -49,6 +51,7 @@ pub(super) fn about(notes: &mut Notes<'_>, node: &Node, definition: &Definition)
         features: features?,
         access: access?,
         quota: quota?,
+        pool: pool?,
     };
     fields.checked("owner", about.check())?;
     Some(about)
@@ -128,6 +131,14 @@ fn quota(fields: &mut Fields<'_, '_, '_>) -> Option<Option<Quota>> {
         });
     let (requests_per_s, rows_per_s) = (requests_per_s?, rows_per_s?);
     Some(Some(Quota { requests_per_s, rows_per_s, mib_per_s: mib_per_s?, at_once: at_once? }))
+}
+
+fn pool(fields: &mut Fields<'_, '_, '_>) -> Option<Option<String>> {
+    let Some(pool) = fields.optional_text("pool", "what its nodes have as `pool`, such as ranking")? else {
+        return Some(None);
+    };
+    fields.checked("pool", check_name("the name of a pool", pool))?;
+    Some(Some(pool.to_owned()))
 }
 
 /// A list that may be empty: then nobody is meant.

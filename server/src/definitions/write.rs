@@ -166,6 +166,9 @@ fn said(out: &mut String, description: &str, about: Option<&About>) {
     if let Some(access) = about.access.as_ref().filter(|access| access.audit_reads > 0) {
         line(out, "  audit_reads", &(f64::from(access.audit_reads) / 1e6).to_string());
     }
+    if let Some(pool) = &about.pool {
+        line(out, "pool", &quoted(pool));
+    }
     if let Some(quota) = &about.quota {
         let counts = [
             ("requests_per_s", quota.requests_per_s),
@@ -232,6 +235,7 @@ owner: team shop
 tags: [retail, "on"]
 access: {owners: [anna, "*"], readers: [ranker], writers: [], audit_reads: 0.01}
 quota: {rows_per_s: 5000, at_once: 20}
+pool: ranking
 ---
 kind: entity
 name: product_store

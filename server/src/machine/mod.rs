@@ -115,6 +115,7 @@ async fn options(config: &Config) -> anyhow::Result<NodeOptions> {
         cluster: config.cluster,
         node: config.node,
         zone: config.zone.clone(),
+        pool: config.pool.clone(),
         advertise: names::own(config).await?,
         root: names::members(config).await,
         partitions: config.bootstrap.partitions as u32,

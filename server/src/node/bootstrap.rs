@@ -18,8 +18,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use stoa_env::{Channel, Disk, JoinSet, Transport, planted};
 use stoa_protocol::codec::Wire;
-use stoa_protocol::map::{NodeInfo, ReplicaInfo};
+use stoa_protocol::map::{NodeInfo, ReplicaInfo, SHARED_POOL};
 use stoa_protocol::message::{Caller, HelloAnswer, HelloRequest, JoinRequest, Kind, encode_request};
+use stoa_protocol::versions::CATALOG_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId, ReplicaId};
 use stoa_raft::CallError;
 use stoa_raft::root::command::{CreateSet, Form};
@@ -32,7 +33,7 @@ use super::{HELD_CALLS, LOOP_PAUSE, NODE_CALL_LIMIT, Node, RootMember};
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 
 /// The name of the set that projects share unless they have one of their own.
-pub const DEFAULT_SET: &str = "shared";
+pub const DEFAULT_SET: &str = SHARED_POOL;
 
 impl<D: Disk, T: Transport> Node<D, T> {
     /// Puts a command to the root group: here if this node leads it, else at the node that does.
@@ -225,12 +226,24 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
 /// Joins the cluster, and again whenever the root state has this node at another address or with other versions.
 pub(crate) async fn join<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+    let mut has_waited = false;
     loop {
         let Some(strong) = node.upgrade() else { return };
         let state = strong.state();
         let known = state.map.node(strong.info.id) == Some(&strong.info)
-            && state.spoken_by(strong.info.id) == Some(strong.options.versions);
-        if !known && (!state.map.root.is_empty() || !strong.options.root.iter().any(|m| m.node == strong.info.id)) {
+            && state.spoken_by(strong.info.id) == Some(strong.options.versions)
+            && state.pool_of(strong.info.id) == strong.options.pool;
+        let is_early = strong.options.pool != SHARED_POOL
+            && (state.map.sets.is_empty() || state.cluster_version < CATALOG_VERSION);
+        if is_early {
+            if !std::mem::replace(&mut has_waited, true) {
+                tracing::info!(
+                    "a node of a pool joins once the shared nodes have formed a cluster of version {CATALOG_VERSION}"
+                );
+            }
+        } else if !known
+            && (!state.map.root.is_empty() || !strong.options.root.iter().any(|m| m.node == strong.info.id))
+        {
             join_step(&strong).await;
         }
         let refused = strong.refused.lock().unwrap_or_else(|e| e.into_inner()).is_some();
@@ -240,7 +253,11 @@ pub(crate) async fn join<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
 }
 
 async fn join_step<D: Disk, T: Transport>(node: &Arc<Node<D, T>>) {
-    let body = encode_request(&Caller::default(), &node.join_request());
+    let pool = &node.options.pool;
+    let (kind, body) = match pool == SHARED_POOL && node.state().pool_of(node.info.id) == SHARED_POOL {
+        true => (Kind::Join, encode_request(&Caller::default(), &node.join_request())),
+        false => (Kind::JoinPool, encode_request(&Caller::default(), &(node.join_request(), pool.clone()))),
+    };
     let mut ask = node.root_nodes();
     let mut at = 0;
     // Each root node may point at one more; a bound against pointing in circles.
@@ -248,8 +265,8 @@ async fn join_step<D: Disk, T: Transport>(node: &Arc<Node<D, T>>) {
         let to = ask[at];
         at += 1;
         let answer = match to == node.info.id {
-            true => node.take_join(&node.join_request(), NODE_CALL_LIMIT).await.map(drop),
-            false => match node.env.peers.call(to, HELD_CALLS, Kind::Join, &body, NODE_CALL_LIMIT).await {
+            true => node.take_join(&node.join_request(), None, NODE_CALL_LIMIT).await.map(drop),
+            false => match node.env.peers.call(to, HELD_CALLS, kind, &body, NODE_CALL_LIMIT).await {
                 Ok(_) => Ok(()),
                 Err(CallError::Refused(error)) if error.code != ErrorCode::WrongCluster => Err(error),
                 Err(error) => {
@@ -275,7 +292,12 @@ async fn join_step<D: Disk, T: Transport>(node: &Arc<Node<D, T>>) {
 impl<D: Disk, T: Transport> Node<D, T> {
     /// Takes a node into the cluster; only the root leader can. Its address counts once the root group has committed it,
     /// and not before: whoever is refused must not have changed the address of the node that it says it is.
-    pub(crate) async fn take_join(&self, request: &JoinRequest, limit: Duration) -> Result<Bytes, ErrorBody> {
+    pub(crate) async fn take_join(
+        &self,
+        request: &JoinRequest,
+        pool: Option<String>,
+        limit: Duration,
+    ) -> Result<Bytes, ErrorBody> {
         if request.cluster != self.options.cluster {
             let message =
                 format!("node {} is of cluster {}, not {}", request.node.id, request.cluster, self.options.cluster);
@@ -300,7 +322,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
             return Err(ErrorBody::new(ErrorCode::WrongIdentity, message));
         }
         self.free_address(&request.node, limit).await?;
-        self.propose_to_root(RootCommand::Join(join), limit).await
+        let command = match pool {
+            Some(pool) => RootCommand::JoinPool((join, pool)),
+            None => RootCommand::Join(join),
+        };
+        self.propose_to_root(command, limit).await
     }
 
     /// Addresses are given again: one that comes back may have that of another node, which is gone from there and has not come back

@@ -107,6 +107,8 @@ pub struct NodeOptions {
     pub node: NodeId,
     /// Its zone.
     pub zone: String,
+    /// Its pool.
+    pub pool: String,
     /// Where others reach it.
     pub advertise: SocketAddr,
     /// The first members of the root group: three nodes in three zones.

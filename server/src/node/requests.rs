@@ -224,13 +224,19 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         match kind {
             Kind::Raft => self.answer_raft(from, body).await,
-            Kind::Join => {
-                let request = asked!(Join);
+            Kind::Join | Kind::JoinPool => {
+                let (request, pool) = match kind {
+                    Kind::Join => (asked!(Join), None),
+                    _ => {
+                        let (request, pool) = asked!(JoinPool);
+                        (request, Some(pool))
+                    }
+                };
                 if request.node.id.0 != from {
                     let message = format!("node {from} cannot join as node {}", request.node.id);
                     return Err(ErrorBody::new(ErrorCode::Forbidden, message));
                 }
-                self.take_join(&request, limit).await.map(|bytes| bytes.to_vec())
+                self.take_join(&request, pool, limit).await.map(|bytes| bytes.to_vec())
             }
             Kind::Watch => Ok(self.watch_state(asked!(Watch), limit).await.to_vec()),
             Kind::Follow => Ok(self.tell_state(asked!(Follow), limit).await.to_vec()),

@@ -61,7 +61,8 @@ impl Scene {
 
     fn define(&mut self, text: &str) {
         let RootState { catalog, next_id, .. } = &mut self.state;
-        let mut around = Around { cluster_version: CATALOG_VERSION, set: Some(PartitionSetId(1)), next_id };
+        let mut around =
+            Around { cluster_version: CATALOG_VERSION, sets: [("shared", PartitionSetId(1))].into(), next_id };
         catalog.define(&parse_definitions("catalog.yaml", text).unwrap(), &mut around).unwrap();
         self.state.raise_version();
     }

@@ -227,6 +227,7 @@ impl Cluster {
             cluster: CLUSTER,
             node: NodeId(node),
             zone: zone(node),
+            pool: stoa_protocol::map::SHARED_POOL.to_owned(),
             advertise: addr(node),
             root: (1..=3).map(|n| RootMember { node: NodeId(n), zone: zone(n), addr: Some(addr(n)) }).collect(),
             partitions: self.partitions,

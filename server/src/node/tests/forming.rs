@@ -46,7 +46,7 @@ async fn a_join_that_is_refused_changes_no_address() {
     let known = leader.state().map.node(other).cloned().unwrap();
     let node = NodeInfo { incarnation: known.incarnation ^ 1, addr: elsewhere, ..known };
     let request = JoinRequest { cluster: CLUSTER, node, versions: SPOKEN_VERSIONS };
-    let error = leader.take_join(&request, NODE_CALL_LIMIT).await.unwrap_err();
+    let error = leader.take_join(&request, None, NODE_CALL_LIMIT).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::WrongIdentity);
     assert_eq!(leader.env.peers.addr(other), Some(addr(other.0)));
 }

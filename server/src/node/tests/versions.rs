@@ -134,7 +134,7 @@ async fn a_node_whose_data_is_gone_speaks_for_itself_so_that_it_can_be_replaced(
     let stray = NodeInfo { incarnation: lost + 1, ..cluster.node(2).info().clone() };
     let stray = JoinRequest { cluster: CLUSTER, node: stray, versions: SPOKEN_VERSIONS };
     let leader = cluster.root_leader().await;
-    let refused = leader.take_join(&stray, NODE_CALL_LIMIT).await.unwrap_err();
+    let refused = leader.take_join(&stray, None, NODE_CALL_LIMIT).await.unwrap_err();
     assert_eq!(refused.code, ErrorCode::WrongIdentity);
     assert!(refused.message.contains("node 2 runs at"), "{}", refused.message);
     assert_eq!(leader.state().spoken_by(NodeId(2)), Some((FIRST_VERSION, FIRST_VERSION)));
