@@ -100,7 +100,7 @@ fn batch_decode() -> Box<dyn Work> {
     })
 }
 
-fn header() -> FrameHeader {
+pub fn header() -> FrameHeader {
     let (cluster, map_version) = (ClusterId(1 << 100), MapVersion(9));
     FrameHeader { kind: Kind::Read as u16, request_id: 1 << 40, cluster, map_version, remaining_us: 50_000 }
 }

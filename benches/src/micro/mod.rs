@@ -15,6 +15,7 @@ mod count;
 mod log;
 mod made_with;
 mod reads;
+mod rights;
 mod snapshot;
 mod subject;
 mod table;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{apply, codec, log, reads, snapshot};
+use super::{apply, codec, log, reads, rights, snapshot};
 
 /// Operations of one kind, prepared from fixed seeds, so that they are the same in every run.
 pub trait Work {
@@ -56,7 +56,14 @@ impl Subject {
 
 /// All subjects, in the order in which they are printed.
 pub fn all() -> Vec<Subject> {
-    let lists = [reads::subjects(), apply::subjects(), codec::subjects(), log::subjects(), snapshot::subjects()];
+    let lists = [
+        reads::subjects(),
+        rights::subjects(),
+        apply::subjects(),
+        codec::subjects(),
+        log::subjects(),
+        snapshot::subjects(),
+    ];
     lists.into_iter().flatten().collect()
 }
 

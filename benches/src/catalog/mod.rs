@@ -1,8 +1,11 @@
 //! `stoa-bench catalog`: a large catalog in a cluster of local processes. How long a search takes, and until all nodes know of a change; what
-//! reads feel of changes; how long a node takes to start with it, and what memory it takes.
+//! reads feel of changes, and of a noisy project; how long a node takes to start with it, and what memory it takes.
 
 #![allow(clippy::disallowed_methods)] // a measurement is in true time
 
+pub mod neighbours;
+
+use std::ops::Range;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -13,7 +16,7 @@ use anyhow::{Context, ensure};
 use clap::Args;
 use serde_json::json;
 use stoa::local_cluster::{LocalCluster, LocalClusterOptions, ZONES};
-use stoa_client::{Client, ReadOptions, Rows, View};
+use stoa_client::{Client, ReadOptions, View};
 use stoa_env::QuicTransport;
 use stoa_protocol::about::{About, DefinitionId, FullName, Subject};
 use stoa_protocol::catalog::{
@@ -32,8 +35,9 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Groups of one change: some hundred KiB.
 const GROUPS_AT_ONCE: usize = 500;
 const PROJECTS: usize = 50;
-/// How long readers are watched, with changes and without.
-const WATCHED: Duration = Duration::from_secs(20);
+/// Readers are watched in calm and in busy times by turns: how often, and how long.
+const ROUNDS: usize = 10;
+const ROUND: Duration = Duration::from_secs(3);
 /// Groups are about these, and each of their features counts one of the others.
 const WORDS: [&str; 40] = [
     "basket",
@@ -79,8 +83,8 @@ const WORDS: [&str; 40] = [
 ];
 
 /// The bars: milliseconds of a search (p99), of a change until all know it (p99), how many times the p99 of reads it may take beside
-/// changes, seconds of a start, MiB of a node.
-const BARS: [f64; 5] = [20.0, 200.0, 1.1, 2.0, 200.0];
+/// changes, seconds of a start, MiB of a node, how many times that p99 beside a noisy project.
+const BARS: [f64; 6] = [20.0, 200.0, 1.1, 2.0, 200.0, 1.5];
 
 /// A large catalog.
 #[derive(Debug, Args)]
@@ -114,6 +118,7 @@ impl CatalogBench {
             "reads_beside_changes_x",
             "start_seconds",
             "node_memory_mib",
+            "reads_beside_noisy_project_x",
         ];
         if self.json {
             let figures = names.iter().zip(&found).zip(BARS).zip(&holds);
@@ -134,7 +139,7 @@ impl CatalogBench {
         Ok(if holds.iter().all(|holds| *holds) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 
-    async fn measure(&self) -> anyhow::Result<[f64; 5]> {
+    async fn measure(&self) -> anyhow::Result<[f64; 6]> {
         let beside = || anyhow::Ok(std::env::current_exe()?.with_file_name("stoa"));
         let program = self.program.clone().map_or_else(beside, Ok)?.canonicalize();
         let program = program.context("the program to start: build it with `cargo build --release -p stoa`")?;
@@ -145,20 +150,26 @@ impl CatalogBench {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         self.define(&client).await?;
-        let view = client.view(&format!("{}/v0@1", project(0))).await?;
+        let view = neighbours::filled(&client, "quiet", "").await?;
 
         let searches = self.search(&client).await?;
-        let calm = watch(&view, WATCHED).await?;
-        let stop = Arc::new(AtomicBool::new(false));
-        let readers = tokio::spawn(read_until(view, stop.clone()));
-        let changes = self.change(&client).await?;
-        stop.store(true, Ordering::Relaxed);
-        let busy = readers.await??;
+        let (mut calm, mut busy, mut changes) = (Vec::new(), Vec::new(), Vec::new());
+        for round in 0..ROUNDS {
+            calm.extend(watch(&view, ROUND).await?);
+            let stop = Arc::new(AtomicBool::new(false));
+            let readers = tokio::spawn(read_until(view.clone(), stop.clone()));
+            changes.extend(self.change(&client, self.count * round / ROUNDS..self.count * (round + 1) / ROUNDS).await?);
+            stop.store(true, Ordering::Relaxed);
+            busy.extend(readers.await??);
+        }
+        let (calm, busy) = (p99(calm), p99(busy));
+        eprintln!("p99 of reads: {calm:.2} ms, and {busy:.2} ms beside changes");
 
         let mut memory: f64 = 0.0;
         for node in 1..=3 {
             memory = memory.max(client.room(NodeId(node), LIMIT).await?.own as f64 / f64::from(1 << 20));
         }
+        let noisy = neighbours::measure(&cluster, &client, &view).await?;
         let version = client.map().version;
         ensure!(cluster.terminate(3, LIMIT).await?.success(), "{}", cluster.last_words());
         let start = Instant::now();
@@ -169,7 +180,7 @@ impl CatalogBench {
         }
         let started = start.elapsed().as_secs_f64();
         cluster.stop().await;
-        Ok([p99(searches), p99(changes), p99(busy) / p99(calm), started, memory])
+        Ok([p99(searches), p99(changes), busy / calm, started, memory, noisy])
     }
 
     async fn define(&self, client: &Client<QuicTransport>) -> anyhow::Result<()> {
@@ -215,9 +226,9 @@ impl CatalogBench {
     }
 
     /// Changes one group after the other, and waits each time until all nodes know it.
-    async fn change(&self, client: &Client<QuicTransport>) -> anyhow::Result<Vec<f64>> {
+    async fn change(&self, client: &Client<QuicTransport>, changes: Range<usize>) -> anyhow::Result<Vec<f64>> {
         let mut took = Vec::new();
-        for at in 0..self.count {
+        for at in changes {
             let changed = group(at * 31 % self.groups, &format!("change {at}"));
             let start = Instant::now();
             let version = change(client, vec![changed]).await?;
@@ -258,10 +269,9 @@ async fn read_until(view: View<QuicTransport>, stop: Arc<AtomicBool>) -> anyhow:
     let mut took = Vec::new();
     let options = ReadOptions { deadline: Duration::from_secs(5), ..ReadOptions::default() };
     while !stop.load(Ordering::Relaxed) {
-        let mut rows = Rows::new(&["customer_id"]);
-        (0..100_i64).try_for_each(|id| rows.push(&[(took.len() as i64 * 100 + id).into()]))?;
+        let rows = neighbours::keys(took.len())?;
         let start = Instant::now();
-        view.get(&rows, &options).await?;
+        ensure!(view.get(&rows, &options).await?.is_complete(), "a read has lost values");
         took.push(start.elapsed().as_secs_f64() * 1_000.0);
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
