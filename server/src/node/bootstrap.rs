@@ -24,7 +24,7 @@ use stoa_protocol::versions::CATALOG_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId, ReplicaId};
 use stoa_raft::CallError;
 use stoa_raft::root::command::{CreateSet, Form};
-use stoa_raft::root::{RootCommand, RootMachine};
+use stoa_raft::root::{RootCommand, RootMachine, RootState};
 
 use super::upkeep::each;
 use super::{HELD_CALLS, LOOP_PAUSE, NODE_CALL_LIMIT, Node, RootMember};
@@ -230,18 +230,20 @@ pub(crate) async fn join<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     loop {
         let Some(strong) = node.upgrade() else { return };
         let state = strong.state();
-        let known = state.map.node(strong.info.id) == Some(&strong.info)
-            && state.spoken_by(strong.info.id) == Some(strong.options.versions)
-            && state.pool_of(strong.info.id) == strong.options.pool;
-        let is_early = strong.options.pool != SHARED_POOL
-            && (state.map.sets.is_empty() || state.cluster_version < CATALOG_VERSION);
-        if is_early {
-            if !std::mem::replace(&mut has_waited, true) {
-                tracing::info!(
-                    "a node of a pool joins once the shared nodes have formed a cluster of version {CATALOG_VERSION}"
-                );
-            }
-        } else if !known
+        let (id, pool) = (strong.info.id, &strong.options.pool);
+        let is_early = pool != SHARED_POOL && !has_pools(&state);
+        if is_early && !std::mem::replace(&mut has_waited, true) {
+            tracing::info!(
+                "a node joins its pool once the shared nodes have formed a cluster of version {CATALOG_VERSION}"
+            );
+        }
+        let known = state.map.node(id) == Some(&strong.info)
+            && state.spoken_by(id) == Some(strong.options.versions)
+            && (is_early || state.pool_of(id) == pool);
+        // A new one would count as shared. One that has joined before must say what it speaks now, or the version is never raised.
+        let waits = is_early && state.map.node(id).is_none();
+        if !known
+            && !waits
             && (!state.map.root.is_empty() || !strong.options.root.iter().any(|m| m.node == strong.info.id))
         {
             join_step(&strong).await;
@@ -252,9 +254,13 @@ pub(crate) async fn join<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     }
 }
 
+fn has_pools(state: &RootState) -> bool {
+    !state.map.sets.is_empty() && state.cluster_version >= CATALOG_VERSION
+}
+
 async fn join_step<D: Disk, T: Transport>(node: &Arc<Node<D, T>>) {
-    let pool = &node.options.pool;
-    let (kind, body) = match pool == SHARED_POOL && node.state().pool_of(node.info.id) == SHARED_POOL {
+    let (pool, state) = (&node.options.pool, node.state());
+    let (kind, body) = match !has_pools(&state) || state.pool_of(node.info.id) == pool {
         true => (Kind::Join, encode_request(&Caller::default(), &node.join_request())),
         false => (Kind::JoinPool, encode_request(&Caller::default(), &(node.join_request(), pool.clone()))),
     };

@@ -40,7 +40,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             projects: state.catalog.projects().count() as u32,
             heard_us: u64::try_from(silent.as_micros()).unwrap_or(u64::MAX),
             quotas: self.gate.quotas.told(who, state, self.now()),
-            pool: self.options.pool.clone(),
+            pool: state.pool_of(self.info.id).to_owned(),
         }
     }
 }

@@ -38,7 +38,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.refuse_dropped(batch.group())?;
         let group = match knows(&hosted, &batch) {
             Some(group) => group,
-            None => self.learn(&hosted, &batch, heard, end).await?,
+            None => self.learn(&hosted, &batch, who, heard, end).await?,
         };
         // By now this node knows whose the group is.
         self.state().catalog.may_write(who, batch.group())?;
@@ -74,6 +74,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         &self,
         hosted: &Hosted<D>,
         batch: &RowBatch,
+        who: &Who,
         heard: MapVersion,
         end: BootTime,
     ) -> Result<FeatureGroup, ErrorBody> {
@@ -90,6 +91,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let why = match in_catalog() {
             // Nothing of the batch has been proposed, so that no failure here leaves open what became of it.
             Some(group) => {
+                self.may_teach(who, &group, hosted.replica.partition())?;
                 let taught = teach(hosted, &group, self.state().cluster_version, end.since(self.now())).await;
                 taught.err().map(|error| error.message)
             }
@@ -101,6 +103,19 @@ impl<D: Disk, T: Transport> Node<D, T> {
             let message = format!("partition {partition} does not know schema {version} of group {group} yet: {why}");
             ErrorBody { retry_after_ms: 20, ..ErrorBody::new(ErrorCode::SchemaNotReady, message) }
         })
+    }
+
+    /// A partition keeps what it has learnt, so it learns from writers alone, and no group of another pool.
+    fn may_teach(&self, who: &Who, group: &FeatureGroup, partition: PartitionId) -> Result<(), ErrorBody> {
+        let state = self.state();
+        state.catalog.may_write(who, group.id)?;
+        match state.map.set(group.set).is_some_and(|set| set.partitions.iter().any(|of| of.id == partition)) {
+            true => Ok(()),
+            false => Err(ErrorBody::new(
+                ErrorCode::NotHere,
+                format!("partition {partition} has no rows of {}", group.full_name()),
+            )),
+        }
     }
 
     /// How far a writer session has come, confirmed by a quorum: a leader that has been deposed must not answer.

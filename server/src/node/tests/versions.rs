@@ -163,3 +163,18 @@ async fn a_node_whose_data_is_gone_speaks_for_itself_so_that_it_can_be_replaced(
     .await;
     cluster.settle().await;
 }
+
+#[tokio::test]
+async fn a_spare_node_that_is_given_a_pool_with_its_upgrade_does_not_hold_the_version_back() {
+    let mut cluster = Cluster::new(1, 3);
+    start(&mut cluster, 1, FIRST_VERSION).await.unwrap();
+    for node in 2..=3 {
+        cluster.start(node).await;
+    }
+    cluster.settle().await;
+    restart(&mut cluster, 4, FIRST_VERSION).await;
+    restart(&mut cluster, 1, SPOKEN_VERSIONS.1).await;
+    cluster.stop(4).await;
+    let spare = cluster.start_with(NodeOptions { pool: "ranking".into(), ..cluster.options(4) }).await.unwrap();
+    until("it is of its pool", || spare.state().pool_of(NodeId(4)) == "ranking").await;
+}
