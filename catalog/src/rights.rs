@@ -11,10 +11,11 @@
 //! What is personal is read by owners, and by those who are named for that; a grant of it does not replace that. The administrator finds and
 //! defines everything, so that nobody is locked out for good, and has no right to rows beside those that projects give.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use stoa_protocol::about::{About, DefinitionId, Subject};
-use stoa_protocol::access::{Access, Role};
+use stoa_protocol::access::{Access, EVERYBODY, Role};
 use stoa_protocol::catalog::{Definition, FeatureGroup, FeatureView, GrantDefinition, ViewDefinition};
 use stoa_protocol::drops::DropRequest;
 use stoa_protocol::map::SHARED_POOL;
@@ -148,7 +149,8 @@ impl Catalog {
     /// The features of a group that were granted to projects in which somebody has a role.
     fn granted(&self, who: &Who, group: &FeatureGroup) -> BTreeSet<u16> {
         let to_them = self.grants_of(group).filter(|grant| self.role(who, &grant.to).is_some());
-        to_them.flat_map(|grant| &grant.features).filter_map(|name| group.feature(name)).collect()
+        let places = LazyCell::new(|| group.places());
+        to_them.flat_map(|grant| &grant.features).filter_map(|name| places.get(name.as_str()).copied()).collect()
     }
 
     /// The projects that have a quota, with that.
@@ -203,25 +205,9 @@ impl Catalog {
     /// [`ErrorCode::Forbidden`], with whom to ask.
     pub fn may_read(&self, who: &Who, id: FeatureGroupId, features: &[u16]) -> Result<(), ErrorBody> {
         let Some(group) = self.group(id).map(|known| &known.group) else { return self.unknown(who, id) };
-        let Some(access) = self.access(&group.project) else {
-            return match who {
-                // A key is good for its project, and for what that one was granted.
-                Who::Key { .. } => self.may_read_granted(who, group, features),
-                _ => Ok(()),
-            };
-        };
-        match self.role(who, &group.project) {
-            Some(Role::Owner) => return Ok(()),
-            Some(_) => {}
-            None => self.may_read_granted(who, group, features)?,
-        }
-        let reads_personal = who.names().any(|name| access.reads_personal(name));
-        let about = if reads_personal { None } else { self.about(&subject_of(group)) };
-        let is_personal = |about: &About, at: u16| {
-            let name = group.features.get(usize::from(at)).map(|feature| &feature.name);
-            about.features.iter().any(|said| said.personal == Some(true) && Some(&said.name) == name)
-        };
-        match about.and_then(|about| features.iter().find(|at| is_personal(about, **at))) {
+        self.may_read_granted(who, group, features)?;
+        let withheld = self.withheld(who, group);
+        match features.iter().find(|at| withheld.contains(at)) {
             None => Ok(()),
             Some(at) => {
                 let name = &group.features[usize::from(*at)].name;
@@ -229,6 +215,35 @@ impl Catalog {
                 self.forbid(who, &what, &group.project)
             }
         }
+    }
+
+    /// The places of all features of a group that somebody may read.
+    pub fn readable(&self, who: &Who, id: FeatureGroupId) -> BTreeSet<u16> {
+        let Some(group) = self.group(id).map(|known| &known.group) else { return BTreeSet::new() };
+        let given = match self.role(who, &group.project) {
+            Some(_) => (0..group.features.len() as u16).collect(),
+            None => self.granted(who, group),
+        };
+        &given - &self.withheld(who, group)
+    }
+
+    /// The personal features of a group, unless somebody has the right to those.
+    fn withheld(&self, who: &Who, group: &FeatureGroup) -> BTreeSet<u16> {
+        let has_right = self.role(who, &group.project) == Some(Role::Owner)
+            || self.access(&group.project).is_none_or(|access| who.names().any(|name| access.reads_personal(name)));
+        let about = if has_right { None } else { self.about(&subject_of(group)) };
+        let said = about.into_iter().flat_map(|about| &about.features);
+        let personal: BTreeSet<&String> =
+            said.filter(|said| said.personal == Some(true)).map(|said| &said.name).collect();
+        (0..).zip(&group.features).filter(|(_, feature)| personal.contains(&feature.name)).map(|(at, _)| at).collect()
+    }
+
+    /// Whether somebody is told who reads something of a project, by a view of project `by` or by none. Its owners are; but everybody owns
+    /// an open project, and learns nothing of closed ones by that.
+    pub fn sees_reader(&self, who: &Who, project: &str, by: Option<&str>) -> bool {
+        let is_named = self.access(project).is_some_and(|access| !access.owners.iter().any(|owner| owner == EVERYBODY));
+        let sees_anyway = by.map_or(self.is_open(), |by| self.role(who, by).is_some());
+        who.is_administrator() || (self.role(who, project) == Some(Role::Owner) && (is_named || sees_anyway))
     }
 
     fn may_read_granted(&self, who: &Who, group: &FeatureGroup, features: &[u16]) -> Result<(), ErrorBody> {

@@ -68,7 +68,7 @@ impl RowFacts {
 /// One who reads.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReaderFacts {
-    /// Who; empty for all readers together, where the asker is no owner.
+    /// Who; empty for all readers together of whom the asker is not told.
     pub who: String,
     /// By which view; empty if none was named.
     pub view: String,

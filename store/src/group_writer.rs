@@ -261,6 +261,8 @@ impl GroupWriter {
         self.new.set_event(row.event_time, row.sequence);
         if let Some(stamp_us) = row.tombstone {
             self.new.set_tombstone(plan, stamp_us);
+        } else {
+            self.latest.event_us = self.latest.event_us.max(Some(row.event_time));
         }
         for (feature, value) in row.values.iter().enumerate() {
             let place = &plan.features[feature];

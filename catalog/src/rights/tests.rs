@@ -1,5 +1,4 @@
 use stoa_protocol::about::{AboutFeature, FullName};
-use stoa_protocol::access::EVERYBODY;
 use stoa_protocol::catalog::{Entity, GroupDefinition};
 
 use super::*;
@@ -71,6 +70,7 @@ fn roles_actions_projects_and_grants_are_a_table() {
         let may = [read(1), read(0), read(2), catalog.may_write(&who, group.id).is_ok()];
         let defines = catalog.may_define(&who, "crm").is_ok();
         assert_eq!([may[0], may[1], may[2], may[3], defines], wanted, "{who}");
+        assert_eq!(catalog.readable(&who, group.id), (0..3).filter(|at| read(*at)).collect(), "{who}");
         let seen = catalog.seen_by(&who, &group);
         let named = seen.map_or(0, |seen| seen.features.iter().filter(|f| !f.name.starts_with("hidden_")).count());
         assert_eq!(named, sees, "{who}");
@@ -167,4 +167,16 @@ fn requests_count_for_a_project_with_a_quota_and_its_owners_do_not_take_that_awa
     assert_eq!(counted(&state, &who("shop_reader"), "shop"), None, "everybody is nobody's name");
     define(&mut state, &[said("crm", 0)]).unwrap();
     assert_eq!(state.catalog.quotas().count(), 0);
+}
+
+#[test]
+fn an_open_project_does_not_tell_who_reads_it_for_a_closed_one() {
+    let mut state = state();
+    close(&mut state, "shop", access(&["anna"], &[], &[], &[]));
+    let told = |state: &Shop| {
+        ["anna", "bert", ADMINISTRATOR].map(|name| state.catalog.sees_reader(&who(name), "crm", Some("shop")))
+    };
+    assert_eq!(told(&state), [true, false, true]);
+    close(&mut state, "crm", access(&["bert"], &[], &["anna"], &[]));
+    assert_eq!(told(&state), [false, true, true]);
 }

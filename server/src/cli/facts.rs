@@ -29,6 +29,9 @@ pub(super) fn rows(facts: &Facts, now_us: i64) -> String {
     if !facts.partitions_missing.is_empty() {
         out += &format!(", without {} partitions that no node tells of now", facts.partitions_missing.len());
     }
+    if u64::from(facts.rows.sampled) < facts.rows.rows {
+        out += &format!("; nulls are those of {}", facts.rows.sampled);
+    }
     out += &line("last write", &facts.rows.written_us.map_or_else(|| "none since the nodes started".into(), moment));
     out += &line("newest event", &facts.rows.newest_event_us.map_or_else(|| "none".into(), moment));
     if let Some((promised, is_kept)) = promise(facts, now_us) {

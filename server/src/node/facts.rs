@@ -37,7 +37,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
                     about.features.retain(|said| seen.contains_key(said.name.as_str()));
                 }
                 let (partitions, mut rows) = self.look_at_rows(&group, &asked.partitions, state).await;
-                hide_nulls(&mut rows, catalog, who, &group).await;
+                let readable = catalog.readable(who, group.id);
+                (0..)
+                    .zip(&mut rows.nulls)
+                    .filter(|(at, _)| !readable.contains(at))
+                    .for_each(|(_, nulls)| *nulls = None);
                 let readers = self.gate.readers.told(|reader| reader.groups.contains(&group.id), self.now());
                 Ok(FactsAnswer { about, partitions, rows, readers: shown(readers, catalog, who, &group.project) })
             }
@@ -74,16 +78,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 }
 
-async fn hide_nulls(rows: &mut RowFacts, catalog: &Catalog, who: &Who, group: &FeatureGroup) {
-    for (at, nulls) in (0..).zip(&mut rows.nulls) {
-        *nulls = nulls.filter(|_| catalog.may_read(who, group.id, &[at]).is_ok());
-        tokio::task::yield_now().await;
-    }
-}
-
 fn shown(mut readers: Vec<ReaderFacts>, catalog: &Catalog, who: &Who, project: &str) -> Vec<ReaderFacts> {
-    if catalog.may_define(who, project).is_err() {
-        readers.iter_mut().for_each(|reader| (reader.who, reader.view) = Default::default());
+    for reader in &mut readers {
+        if !catalog.sees_reader(who, project, reader.view.split_once('/').map(|(by, _)| by)) {
+            (reader.who, reader.view) = Default::default();
+        }
     }
     ReaderFacts::merged(readers).into_iter().take(READERS_TOLD_MAX).collect()
 }
