@@ -2,7 +2,7 @@
 //! good for those very bytes from that very certificate, until the catalog or the issuer's keys change, or the proof ends.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use serde_json::{Value, json};
@@ -19,8 +19,8 @@ use super::{Gate, Proven};
 
 /// Bytes of all passes: some ten thousand callers with a view each. Beyond, all are judged anew.
 const PASSES_BYTES_MAX: usize = 16 << 20;
-/// What a pass takes beside its claim.
-const PASS_BYTES: usize = 512;
+/// Bytes of one that is kept: the longest token with the widest view. A few larger ones must not take the place of all.
+const PASS_BYTES_MAX: usize = 128 << 10;
 
 /// The passes that were given, by a hash of what they are for, and their bytes.
 #[derive(Default)]
@@ -32,12 +32,15 @@ impl Passes {
     }
 
     fn keep(&self, hash: u64, pass: Arc<Pass>) {
+        if pass.bytes > PASS_BYTES_MAX {
+            return;
+        }
         let mut kept = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        if kept.1 + pass.bytes() > PASSES_BYTES_MAX {
+        if kept.1 + pass.bytes > PASSES_BYTES_MAX {
             *kept = Default::default();
         }
-        kept.1 += pass.bytes();
-        kept.1 -= kept.0.insert(hash, pass).map_or(0, |replaced| replaced.bytes());
+        kept.1 += pass.bytes;
+        kept.1 -= kept.0.insert(hash, pass).map_or(0, |replaced| replaced.bytes);
     }
 }
 
@@ -51,19 +54,14 @@ struct Pass {
     account: Option<Account>,
     audited: Option<Audited>,
     meter: Arc<Meter>,
+    /// About what it holds.
+    bytes: usize,
 }
 
-impl Pass {
-    fn bytes(&self) -> usize {
-        PASS_BYTES + self.claim[0].len() + self.claim[1].len()
-    }
-}
-
-/// Which reads by a pass are written down: the first, and then one of so many.
+/// Which reads of a reader are written down: the first, and then one of so many.
 #[derive(Debug)]
 struct Audited {
     every: u64,
-    reads: AtomicU64,
     record: Value,
 }
 
@@ -75,7 +73,7 @@ impl Audited {
         let every = u64::from(1_000_000 / wanted.clone().map(share).max()?).max(1);
         let names: Vec<String> = wanted.map(FeatureGroup::full_name).collect();
         let record = json!({"groups": names, "view": view.map(FeatureView::full_name)});
-        Some(Self { every, reads: AtomicU64::new(0), record })
+        Some(Self { every, record })
     }
 }
 
@@ -85,13 +83,15 @@ pub struct Admitted {
     pass: Arc<Pass>,
     charged: Option<Charged>,
     at: BootTime,
+    /// How many reads its reader had before.
+    number: u64,
 }
 
 impl Admitted {
-    /// Who reads what, if this read is one that is written down. To be asked once.
+    /// Who reads what, if this read is one that is written down.
     pub fn record(&self) -> Option<(&Who, Value)> {
-        let Audited { every, reads, record } = self.pass.audited.as_ref()?;
-        reads.fetch_add(1, Ordering::Relaxed).is_multiple_of(*every).then(|| (&self.pass.proven.who, record.clone()))
+        let Audited { every, record } = self.pass.audited.as_ref()?;
+        self.number.is_multiple_of(*every).then(|| (&self.pass.proven.who, record.clone()))
     }
 
     /// The answer has so many bytes.
@@ -112,8 +112,8 @@ impl Gate {
         let at = self.clock.boot();
         let charge = |account: &Account| account.charge(read.request.keys.len(), read.bytes, self.node, at);
         let charged = pass.account.as_ref().map(charge).transpose()?;
-        pass.meter.count(at);
-        Ok(Admitted { pass, charged, at })
+        let number = pass.meter.count(at);
+        Ok(Admitted { pass, charged, at, number })
     }
 
     /// Checks the rights to a read, and counts nothing.
@@ -160,18 +160,19 @@ impl Gate {
         asked.iter().try_for_each(|asked| catalog.may_read(who, asked.group, &asked.features))?;
         let quota = view.map_or_else(|| catalog.quota_of(who, named), |view| catalog.quota_by_view(who, named, view));
         let groups = asked.iter().map(|asked| asked.group).filter(|id| catalog.group(*id).is_some()).collect();
+        let audited = Audited::of(catalog, view, &groups);
+        let of_record = audited.as_ref().map_or(0, |audited| audited.record.to_string().len());
+        let reader =
+            Reader { who: who.to_string(), view: view.map(FeatureView::full_name).unwrap_or_default(), groups };
         Ok(Pass {
+            bytes: reader.bytes() + read.claim[0].len() + read.claim[1].len() + of_record,
             from: from.clone(),
             claim: read.claim.map(<[u8]>::to_vec),
             version: state.map.version,
             issuers,
             account: quota.map(|quota| self.quotas.account(quota)),
-            audited: Audited::of(catalog, view, &groups),
-            meter: self.readers.meter(Reader {
-                who: who.to_string(),
-                view: view.map(FeatureView::full_name).unwrap_or_default(),
-                groups,
-            }),
+            audited,
+            meter: self.readers.meter(reader),
             proven,
         })
     }

@@ -8,8 +8,12 @@ use stoa_env::BootTime;
 use stoa_protocol::FeatureGroupId;
 use stoa_protocol::facts::ReaderFacts;
 
-/// Readers that are remembered: more than there are passes. Beyond, the half that has been silent longest is forgotten.
-const READERS_MAX: usize = 1 << 16;
+/// Bytes of the readers that are remembered: some 60,000, and four times what passes hold. Beyond, the half that has been silent longest
+/// is forgotten.
+const READERS_BYTES_MAX: usize = 64 << 20;
+/// What one takes with its names, and for each of its groups.
+const READER_BYTES: usize = 1 << 10;
+const GROUP_BYTES: usize = 16;
 /// The pace is that of this window and the one before.
 const WINDOW: Duration = Duration::from_secs(10);
 
@@ -22,19 +26,29 @@ pub(crate) struct Reader {
     pub groups: BTreeSet<FeatureGroupId>,
 }
 
-/// All of them.
+impl Reader {
+    pub(super) fn bytes(&self) -> usize {
+        READER_BYTES + GROUP_BYTES * self.groups.len()
+    }
+}
+
+/// All of them, and their bytes.
 #[derive(Debug, Default)]
-pub(crate) struct Readers(Mutex<BTreeMap<Reader, Arc<Meter>>>);
+pub(crate) struct Readers(Mutex<(BTreeMap<Reader, Arc<Meter>>, usize)>);
 
 impl Readers {
     /// Where the reads of a reader are counted.
     pub(super) fn meter(&self, reader: Reader) -> Arc<Meter> {
-        let mut all = lock(&self.0);
-        if all.len() >= READERS_MAX {
+        let (all, bytes) = &mut *lock(&self.0);
+        if *bytes >= READERS_BYTES_MAX {
             let mut lasts: Vec<_> = all.values().map(|meter| lock(&meter.0).last).collect();
-            let middle = *lasts.select_nth_unstable(READERS_MAX / 2).1;
+            let middle = *lasts.select_nth_unstable(all.len() / 2).1;
             // One that a pass holds may count again at any time.
             all.retain(|_, meter| Arc::strong_count(meter) > 1 || lock(&meter.0).last > middle);
+            *bytes = all.keys().map(Reader::bytes).sum();
+        }
+        if !all.contains_key(&reader) {
+            *bytes += reader.bytes();
         }
         all.entry(reader).or_default().clone()
     }
@@ -51,7 +65,7 @@ impl Readers {
                 idle_us,
             })
         };
-        lock(&self.0).iter().filter(|(reader, _)| is_meant(reader)).filter_map(told).collect()
+        lock(&self.0).0.iter().filter(|(reader, _)| is_meant(reader)).filter_map(told).collect()
     }
 }
 
@@ -60,17 +74,21 @@ impl Readers {
 pub(super) struct Meter(Mutex<Pace>);
 
 impl Meter {
-    pub(super) fn count(&self, now: BootTime) {
+    /// Gives how many there were before this one.
+    pub(super) fn count(&self, now: BootTime) -> u64 {
         let mut pace = lock(&self.0);
         pace.turn(now);
         pace.reads[1] += 1;
         pace.last = Some(now);
+        pace.total += 1;
+        pace.total - 1
     }
 }
 
 #[derive(Debug, Default)]
 struct Pace {
     last: Option<BootTime>,
+    total: u64,
     /// When this window began.
     began: BootTime,
     /// Of the window before, and of this one.
@@ -101,6 +119,8 @@ fn lock<V>(mutex: &Mutex<V>) -> MutexGuard<'_, V> {
 mod tests {
     use super::*;
 
+    const READERS_MAX: usize = READERS_BYTES_MAX / READER_BYTES;
+
     fn at(ms: u64) -> BootTime {
         BootTime(0).plus(Duration::from_millis(ms))
     }
@@ -112,7 +132,7 @@ mod tests {
     #[test]
     fn a_reader_that_has_stopped_has_no_pace_and_is_remembered() {
         let readers = Readers::default();
-        (0..35_000).step_by(100).for_each(|ms| readers.meter(reader("ranker")).count(at(ms)));
+        (0..35_000).step_by(100).for_each(|ms| _ = readers.meter(reader("ranker")).count(at(ms)));
         let told = |ms| readers.told(|_| true, at(ms)).pop().map(|told| (told.per_minute, told.idle_us));
         assert_eq!(told(35_000), Some((600, 100_000)));
         assert_eq!(told(94_900), Some((0, 60_000_000)));
@@ -121,7 +141,7 @@ mod tests {
     #[test]
     fn of_too_many_readers_the_silent_ones_are_forgotten() {
         let (readers, count) = (Readers::default(), READERS_MAX as u64);
-        (0..=count).for_each(|ms| readers.meter(reader(ms)).count(at(ms)));
+        (0..=count).for_each(|ms| _ = readers.meter(reader(ms)).count(at(ms)));
         let told = readers.told(|_| true, at(count));
         assert_eq!(told.len(), READERS_MAX / 2);
         assert!(told.iter().all(|told| told.idle_us < count / 2 * 1_000));

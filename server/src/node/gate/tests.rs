@@ -139,9 +139,10 @@ fn a_read_counts_for_the_project_of_its_view_whatever_the_caller_names() {
 
 #[test]
 fn of_two_who_read_in_turn_each_is_written_down_at_the_share_that_the_project_asks_for() {
-    let scene = Scene::new();
+    let mut scene = Scene::new();
     let mut records = Vec::new();
     for (who, caller) in [("ranker", scene.by_view()), ("analyst", Caller::default())].iter().cycle().take(16) {
+        scene.state.raise_version();
         let admitted = scene.read(who, caller, AGE).unwrap();
         records.extend(admitted.record().map(|(who, record)| format!("{who} {}", record["view"])));
     }
