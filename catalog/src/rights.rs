@@ -69,7 +69,10 @@ impl Who {
             Self::Token(names) => names,
             Self::Node | Self::Key { .. } => &[],
         };
-        names.iter().map(String::as_str)
+        // A certificate that is called as the holders of tokens are counts as everybody does, and no more.
+        let is_borrowed =
+            move |name: &str| matches!((self, name.split_once(':')), (Self::Principal(_), Some(("user" | "group", _))));
+        names.iter().map(move |name| if is_borrowed(name) { "" } else { name })
     }
 
     fn is_administrator(&self) -> bool {

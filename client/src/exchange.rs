@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use stoa_env::{Channel, Peer, Transport};
+use stoa_protocol::access::{KEY_MARK, TOKEN_MARK};
 use stoa_protocol::frame::{FRAME_HEADER_BYTES, FrameHeader, decode_frame, encode_frame};
 use stoa_protocol::limits::{DEADLINE_US_MAX, FRAME_BYTES_MAX};
 use stoa_protocol::message::{ANSWER, KIND_ERROR, Kind};
@@ -53,9 +54,18 @@ pub(crate) async fn exchange<T: Transport>(
     match ErrorBody::from_bytes(&body) {
         Ok(mut error) => {
             error.map_version = error.map_version.max(header.map_version);
+            hide_secret(&mut error.message);
             Err(CallError::Refused { from: to.addr, error })
         }
         Err(error) => Err(CallError::Unfit { from: to.addr, what: error.to_string() }),
+    }
+}
+
+/// Nodes that know neither keys nor tokens take one for a name, and repeat it. Errors end up in logs.
+fn hide_secret(message: &mut String) {
+    let named = message.split_once("the request says it is from ").map(|(_, named)| named);
+    if named.is_some_and(|named| named.starts_with(KEY_MARK) || named.starts_with(TOKEN_MARK)) {
+        "this node takes no keys or tokens until it is upgraded".clone_into(message);
     }
 }
 
@@ -72,4 +82,18 @@ fn check(to: Peer, ask: Ask, header: &FrameHeader) -> Result<(), CallError> {
         return unfit(format!("it is of kind {:#06x}, and may be {wanted:#06x} or {KIND_ERROR:#06x}", header.kind));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secret_that_an_earlier_node_repeats_is_not_passed_on() {
+        for (named, stays) in [("anna", true), ("stoa_abc", false), ("Bearer eyJ", false)] {
+            let mut message = format!("the certificate is app's, and the request says it is from {named}");
+            hide_secret(&mut message);
+            assert_eq!(message.contains(named), stays, "{message}");
+        }
+    }
 }

@@ -83,6 +83,8 @@ async fn follows_keys(source: &str, file: &Path) -> anyhow::Result<LocalCluster>
     refused(&cluster, "RS256", &["delete", "shop/profile@1", "id=1"], "user:anna may not write").await?;
     refused(&cluster, "called admin", &GET, "user:admin may not").await?;
     refused(&cluster, "other audience", &GET, "not for the audience stoa").await?;
+    let audit = run(&cluster, &["audit", "export"]).await?.succeeded()?.out;
+    ensure!(audit.contains("\"who\":\"user:anna\"") && !audit.contains("eyJ"), "{audit}");
 
     std::fs::write(file, fixture()?["next keys"].to_string())?;
     reads(&cluster, "of the next key").await?;

@@ -180,3 +180,12 @@ fn an_open_project_does_not_tell_who_reads_it_for_a_closed_one() {
     close(&mut state, "crm", access(&["bert"], &[], &["anna"], &[]));
     assert_eq!(told(&state), [false, true, true]);
 }
+
+#[test]
+fn no_certificate_passes_for_the_holder_of_a_token() {
+    let mut state = state();
+    close(&mut state, "shop", access(&["group:ranking"], &[], &[EVERYBODY], &[]));
+    let roles =
+        [who("group:ranking"), token(&["user:anna", "group:ranking"])].map(|who| state.catalog.role(&who, "shop"));
+    assert_eq!(roles, [Some(Role::Reader), Some(Role::Owner)]);
+}

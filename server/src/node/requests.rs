@@ -7,11 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use stoa_catalog::Sight;
 use stoa_env::{Bounds, Channel, Disk, Gauge, Handler, PeerIdentity, Taken, Transport};
-use stoa_protocol::codec::Wire;
+use stoa_protocol::codec::{Reader, Wire};
 use stoa_protocol::frame::{FRAME_HEADER_BYTES, FrameError, FrameHeader, FramedBody, decode_frame, seal_frame};
 use stoa_protocol::limits::FRAME_BYTES_MAX;
 use stoa_protocol::message::{
-    ANSWER, ApplyRequest, Empty, KIND_ERROR, Kind, NodeStatus, VersionAnswer, decode_request,
+    ANSWER, ApplyRequest, Caller, Empty, KIND_ERROR, Kind, NodeStatus, VersionAnswer, decode_request,
 };
 use stoa_protocol::operations::{Operation, Right, of};
 use stoa_protocol::read::{ReadBody, ReadLevel};
@@ -114,7 +114,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 return self.error_frame(0, ErrorBody::new(code, error.to_string()));
             }
         };
-        match self.answer(from, &header, body).await {
+        match self.answer(from, &header, body.clone()).await {
             Ok(answer) if answer.len() + FRAME_HEADER_BYTES > FRAME_BYTES_MAX => {
                 let message =
                     format!("the answer of {} bytes is over the limit of a frame; ask for less", answer.len());
@@ -124,7 +124,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
             Err(error) => {
                 if let (PeerIdentity::Client(principal), ErrorCode::Forbidden) = (from, error.code) {
                     let asked = Kind::from_number(header.kind).map_or_else(String::new, |kind| format!("{kind:?}"));
-                    self.audit_refusal(principal, &asked, &error.message);
+                    let caller = Caller::get(&mut Reader::new(&body)).unwrap_or_default();
+                    let who = self.gate.who(from, &caller, &self.state().catalog).map(|who| who.to_string());
+                    self.audit_refusal(who.as_ref().unwrap_or(principal), &asked, &error.message);
                 }
                 self.error_frame(header.request_id, error)
             }

@@ -117,7 +117,7 @@ impl Gate {
                 Who::Principal(principal.clone())
             }
             PeerIdentity::Client(principal) => {
-                return forbidden(format!("the certificate is {principal}'s, and the request says it is from {named}"));
+                return forbidden(format!("the certificate is {principal}'s, and the request names somebody else"));
             }
         };
         Ok(Proven { who, until_us: None })
