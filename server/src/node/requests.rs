@@ -338,6 +338,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
             ($kind:ident, for) => {{
                 let (caller, request) = decode_request::<<of::$kind as Operation>::Request>(&body)?;
                 let who = self.gate.who(from, &caller, catalog)?;
+                if kind.right() == Right::Operate {
+                    catalog.may_operate(&who)?;
+                }
                 (caller.project, who, request)
             }};
         }
@@ -472,7 +475,6 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
             Kind::Placement => {
                 let (who, request) = asked!(Placement);
-                catalog.may_operate(&who)?;
                 let asked = serde_json::json!({"asked": format!("{request:?}")});
                 let number = self.audit(&who, "placement", asked).await?;
                 let done = self.place(request, limit).await;
@@ -480,8 +482,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 done.map(|bytes| bytes.to_vec())
             }
             Kind::Audit => {
-                let (who, request) = asked!(Audit);
-                catalog.may_operate(&who)?;
+                let (_, request) = asked!(Audit);
                 self.tell_audit(&request).await.map(|answer| answer.to_bytes())
             }
             Kind::Digest => {
