@@ -5,7 +5,6 @@ use std::path::PathBuf;
 
 use anyhow::bail;
 use clap::Args;
-use similar::{ChangeTag, TextDiff};
 use stoa_client::Client;
 use stoa_env::QuicTransport;
 use stoa_protocol::about::{About, DefinitionId, Subject};
@@ -266,11 +265,12 @@ fn document((definition, said): &(Option<Definition>, Option<Definition>)) -> St
 
 fn differences(before: &str, after: &str) -> String {
     let mut out = String::new();
-    for change in TextDiff::from_lines(before, after).iter_all_changes() {
-        match change.tag() {
-            ChangeTag::Delete => out += &format!("    - {}", change.value()),
-            ChangeTag::Insert => out += &format!("    + {}", change.value()),
-            ChangeTag::Equal => {}
+    let [before, after] = [before, after].map(|text| text.lines().collect::<Vec<_>>());
+    for line in diff::slice(&before, &after) {
+        match line {
+            diff::Result::Left(gone) => out += &format!("    - {gone}\n"),
+            diff::Result::Right(new) => out += &format!("    + {new}\n"),
+            diff::Result::Both(..) => {}
         }
     }
     out
