@@ -5,6 +5,7 @@ mod process;
 mod set;
 
 use std::future::Future;
+use std::pin::Pin;
 use std::sync::Mutex;
 
 pub use process::Process;
@@ -30,6 +31,8 @@ where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
+    // Of one type, so that tokio's code for a task is built once for each output, and not for each of some hundred futures.
+    let future: Pin<Box<dyn Future<Output = F::Output> + Send>> = Box::pin(future);
     match Process::current() {
         Some(process) => process.adopt(future),
         None => tokio::spawn(future),

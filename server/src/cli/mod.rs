@@ -33,6 +33,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use futures_util::future::LocalBoxFuture;
 
 use crate::dev::DevCommand;
 pub use connect::Connect;
@@ -139,7 +140,7 @@ enum Command {
     Lineage(lineage::LineageCommand),
     /// List projects, entities, feature groups and views.
     List(list::ListCommand),
-    /// Show a feature group: its entity, how long its rows live, its features.
+    /// Show a group or view: its features, its rows and how fresh they are, who reads it.
     Describe(describe::DescribeCommand),
     /// Show nodes, zones, partitions, leaders and lag.
     Status(status::StatusCommand),
@@ -162,30 +163,30 @@ impl Cli {
         match self.command {
             Command::Dev(command) => tokio::runtime::Runtime::new()?.block_on(command.run()),
             Command::Node(command) => command.run(),
-            Command::Apply(command) => runtime()?.block_on(command.run()),
-            Command::Audit(command) => runtime()?.block_on(command.run()),
-            Command::Key(command) => runtime()?.block_on(command.run()),
+            Command::Apply(command) => finish(Box::pin(command.run())),
+            Command::Audit(command) => finish(Box::pin(command.run())),
+            Command::Key(command) => finish(Box::pin(command.run())),
             Command::Certificate(command) => command.run(),
-            Command::Plan(command) => runtime()?.block_on(command.run()),
-            Command::Export(command) => runtime()?.block_on(command.run()),
-            Command::Search(command) => runtime()?.block_on(command.run()),
-            Command::Lineage(command) => runtime()?.block_on(command.run()),
-            Command::Load(command) => runtime()?.block_on(command.run()),
-            Command::Get(command) => runtime()?.block_on(command.run()),
-            Command::Delete(command) => runtime()?.block_on(command.run()),
-            Command::Drop(command) => runtime()?.block_on(command.run()),
-            Command::List(command) => runtime()?.block_on(command.run()),
-            Command::Describe(command) => runtime()?.block_on(command.run()),
-            Command::Status(command) => runtime()?.block_on(command.run()),
-            Command::Replica(command) => runtime()?.block_on(command.run()),
+            Command::Plan(command) => finish(Box::pin(command.run())),
+            Command::Export(command) => finish(Box::pin(command.run())),
+            Command::Search(command) => finish(Box::pin(command.run())),
+            Command::Lineage(command) => finish(Box::pin(command.run())),
+            Command::Load(command) => finish(Box::pin(command.run())),
+            Command::Get(command) => finish(Box::pin(command.run())),
+            Command::Delete(command) => finish(Box::pin(command.run())),
+            Command::Drop(command) => finish(Box::pin(command.run())),
+            Command::List(command) => finish(Box::pin(command.run())),
+            Command::Describe(command) => finish(Box::pin(command.run())),
+            Command::Status(command) => finish(Box::pin(command.run())),
+            Command::Replica(command) => finish(Box::pin(command.run())),
             Command::Completions(command) => command.run(),
-            Command::Demo(command) => runtime()?.block_on(command.run()),
+            Command::Demo(command) => finish(Box::pin(command.run())),
         }
     }
 }
 
-fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
-    Ok(tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?)
+fn finish(command: LocalBoxFuture<'_, anyhow::Result<u8>>) -> anyhow::Result<u8> {
+    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?.block_on(command)
 }
 
 /// Prints a result. Nobody reading on (`stoa get … | head -1`) is no fault; output that cannot be written is one.
