@@ -17,6 +17,8 @@ const BURST: Duration = Duration::from_secs(1);
 const WINDOW: Duration = Duration::from_secs(5);
 /// How long to wait for one of its own requests to end.
 const BUSY_PAUSE: Duration = Duration::from_millis(5);
+/// Those who are refused are told to come back one after the other, since a refusal costs the node something too; the last of them so late.
+const LINE_MAX: Duration = Duration::from_millis(250);
 
 /// What is limited by time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,6 +96,8 @@ struct Used {
     sums: [u64; 3],
     last: [u64; 3],
     began: BootTime,
+    /// When the one who was refused last comes back.
+    line_ends: BootTime,
     /// By what it was paid. Another quota begins anew.
     quota: Quota,
 }
@@ -121,6 +125,13 @@ impl Used {
             self.bill(quota, unit, amount, now);
         }
         Ok(())
+    }
+
+    /// How long one is to wait who would wait for `pause` if there were no others.
+    fn line_up(&mut self, pause: Duration, now: BootTime) -> Duration {
+        let pause = (self.line_ends.since(now) + pause).min(LINE_MAX).max(pause);
+        self.line_ends = now.plus(pause.min(LINE_MAX));
+        pause
     }
 
     fn bill(&mut self, quota: &Quota, unit: Unit, amount: u64, now: BootTime) {
@@ -179,6 +190,7 @@ impl Account {
         match taken {
             Ok(()) => Ok(Charged { used: used.clone(), quota: *quota }),
             Err((what, pause)) => {
+                let pause = lock(used).line_up(pause, now);
                 let message = format!("project {project} has used up its quota of {what} on node {node}");
                 let retry_after_ms = u32::try_from(pause.as_millis()).unwrap_or(u32::MAX).max(1);
                 Err(ErrorBody { retry_after_ms, ..ErrorBody::new(ErrorCode::QuotaExceeded, message) })
@@ -193,6 +205,14 @@ mod tests {
 
     fn at(ms: u64) -> BootTime {
         BootTime(0).plus(Duration::from_secs(100) + Duration::from_millis(ms))
+    }
+
+    #[test]
+    fn those_who_are_refused_together_do_not_come_back_together() {
+        let mut used = Used::default();
+        let mut pause = |ms, now| used.line_up(Duration::from_millis(ms), at(now)).as_millis();
+        assert_eq!([100, 100, 100, 900].map(|ms| pause(ms, 0)), [100, 200, 250, 900]);
+        assert_eq!(pause(5, 250), 5, "the line has ended");
     }
 
     #[test]
