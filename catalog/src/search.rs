@@ -10,10 +10,10 @@ use std::sync::Arc;
 
 use stoa_protocol::about::{About, Subject};
 use stoa_protocol::search::{FOUND_MAX, Found, FoundKind, SEARCH_TEXT_BYTES_MAX, SearchAnswer, SearchRequest};
-use stoa_protocol::{ErrorBody, FeatureGroup, FeatureView};
+use stoa_protocol::{ErrorBody, FeatureGroup, FeatureType, FeatureView};
 
 use crate::bad;
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, KnownGroup};
 use crate::changes::{Change, Item, ItemId};
 use crate::lineage::{subject_of, subject_of_view};
 use crate::rights::{Sight, Who};
@@ -35,11 +35,22 @@ const WORDS_MAX: usize = 16;
 const RANKED_AGAIN: usize = 256;
 
 /// Something that can be found: a feature by its place in its group.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug)]
 struct Document {
-    subject: Arc<Subject>,
+    of: Arc<Indexed>,
     feature: Option<u16>,
 }
+
+/// What the documents of one subject share, at hand: a search looks at thousands. They have neighbouring numbers.
+#[derive(Debug)]
+struct Indexed {
+    subject: Arc<Subject>,
+    group: Option<Arc<KnownGroup>>,
+    about: Option<Arc<About>>,
+}
+
+/// A document that has some of the words: its score, a bit for each word that it has, its number.
+type Fit = (f32, u32, u32);
 
 /// An index of a catalog.
 #[derive(Debug, Default)]
@@ -93,8 +104,18 @@ impl SearchIndex {
             self.gone += 1;
         }
         let catalog = self.catalog.clone();
+        let group = match subject.as_ref() {
+            Subject::Group(name) => catalog.group_named(&name.project, &name.name, name.version),
+            _ => None,
+        };
+        let group = group.and_then(|known| catalog.groups.get(&known.group.id)).cloned();
+        let of = &Arc::new(Indexed {
+            subject: subject.clone(),
+            group,
+            about: catalog.abouts.get(subject.as_ref()).cloned(),
+        });
         let nothing = About::nothing(subject.as_ref().clone());
-        let about = catalog.about(subject).unwrap_or(&nothing);
+        let about = of.about.as_deref().unwrap_or(&nothing);
         let said = |name: &str, place: &[&str], description: &str| {
             let mut text = vec![(IN_NAME, name.to_owned()), (IN_PLACE, about.owner.clone())];
             text.extend(about.tags.iter().map(|tag| (IN_TAGS, tag.clone())));
@@ -106,22 +127,22 @@ impl SearchIndex {
         match subject.as_ref() {
             Subject::Project(name) => {
                 let Some(project) = catalog.project(name) else { return };
-                self.add(subject, None, &said(name, &[], &project.description));
+                self.add(of, None, &said(name, &[], &project.description));
             }
             Subject::Entity(name) => {
                 let Some(entity) = catalog.entity(name) else { return };
                 let keys: Vec<&str> = entity.keys.iter().map(|key| key.name.as_str()).collect();
-                self.add(subject, None, &said(name, &keys, &entity.description));
+                self.add(of, None, &said(name, &keys, &entity.description));
             }
             Subject::View(name) => {
                 let Some(known) = catalog.view_named(&name.project, &name.name, name.version) else { return };
-                self.add(subject, None, &said(&name.name, &[&name.project], &known.view.description));
+                self.add(of, None, &said(&name.name, &[&name.project], &known.view.description));
             }
             Subject::Group(name) => {
-                let Some(known) = catalog.group_named(&name.project, &name.name, name.version) else { return };
+                let Some(known) = &of.group else { return };
                 let group = &known.group;
                 let text = said(&name.name, &[&name.project, &group.entity.name], &group.description);
-                self.add(subject, None, &text);
+                self.add(of, None, &text);
                 for (place, feature) in group.live_features() {
                     let mut text: Vec<_> = feature.names().map(|name| (IN_NAME, name.to_owned())).collect();
                     text.extend([(IN_DESCRIPTION, feature.description.clone()), (IN_PLACE, name.name.clone())]);
@@ -130,13 +151,13 @@ impl SearchIndex {
                         text.push((IN_PLACE, more.owner.clone()));
                         text.extend(more.tags.iter().map(|tag| (IN_TAGS, tag.clone())));
                     }
-                    self.add(subject, Some(place), &text);
+                    self.add(of, Some(place), &text);
                 }
             }
         }
     }
 
-    fn add(&mut self, subject: &Arc<Subject>, feature: Option<u16>, text: &[(u8, String)]) {
+    fn add(&mut self, of: &Arc<Indexed>, feature: Option<u16>, text: &[(u8, String)]) {
         let number = self.documents.len() as u32;
         let mut counts: BTreeMap<String, u8> = BTreeMap::new();
         for (count, text) in text {
@@ -146,8 +167,8 @@ impl SearchIndex {
             }
         }
         counts.into_iter().for_each(|(word, count)| self.words.entry(word).or_default().push((number, count)));
-        self.documents.push(Some(Document { subject: subject.clone(), feature }));
-        self.of_subject.entry(subject.clone()).or_default().push(number);
+        self.documents.push(Some(Document { of: of.clone(), feature }));
+        self.of_subject.entry(of.subject.clone()).or_default().push(number);
     }
 
     /// What fits best, of what fits at all.
@@ -161,15 +182,13 @@ impl SearchIndex {
         let mut wanted = words(&asked.text);
         wanted.dedup();
         wanted.truncate(WORDS_MAX);
-        let mut fits = self.scores(&wanted);
-        let mut sights: BTreeMap<&Subject, Sight> = BTreeMap::new();
-        // First who may see it: what is hidden must not decide over what is shown.
-        fits.retain(|(_, _, number)| self.passes(*number, asked) && self.is_seen(*number, who, &mut sights));
-        // Documents with all words, or those with some if none has all.
+        let scored = self.scores(&wanted);
+        // Documents with all words, or those with some if none has all. What is hidden does not decide over that.
         let every = (1_u32 << wanted.len()) - 1;
-        let has_whole = fits.iter().any(|(_, has, _)| *has == every);
-        let fits = fits.into_iter().filter(|(_, has, _)| !has_whole || *has == every);
-        let mut fits: Vec<(f32, u32)> = fits.map(|(score, _, number)| (score, number)).collect();
+        let mut fits = self.shown(scored.iter().filter(|(_, has, _)| *has == every), asked, who);
+        if fits.is_empty() {
+            fits = self.shown(scored.iter().filter(|(_, has, _)| *has != every), asked, who);
+        }
         let total = fits.len() as u32;
         let limit = asked.limit.min(FOUND_MAX) as usize;
         let better = |a: &(f32, u32), b: &(f32, u32)| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1));
@@ -193,7 +212,7 @@ impl SearchIndex {
     }
 
     /// The documents that have any of the words, with a bit for each that they have; all documents if there is no word.
-    fn scores(&self, wanted: &[String]) -> Vec<(f32, u32, u32)> {
+    fn scores(&self, wanted: &[String]) -> Vec<Fit> {
         let all = || (0..).zip(&self.documents).filter(|(_, document)| document.is_some()).map(|(number, _)| number);
         if wanted.is_empty() {
             return all().map(|number| (1.0, 0, number)).collect();
@@ -233,7 +252,9 @@ impl SearchIndex {
             return same;
         }
         let is_near = |known: &str| {
-            known.len().abs_diff(word.len()) <= mistakes * 4 && strsim::osa_distance(known, word) <= mistakes
+            known.chars().count().abs_diff(letters) <= mistakes
+                && known.chars().filter(|letter| !word.contains(*letter)).count() <= mistakes
+                && strsim::osa_distance(known, word) <= mistakes
         };
         self.words
             .iter()
@@ -242,42 +263,35 @@ impl SearchIndex {
             .collect()
     }
 
-    /// Whether it is for those who ask; what was found out of each group is kept.
-    fn is_seen<'a>(&'a self, number: u32, who: &Who, sights: &mut BTreeMap<&'a Subject, Sight>) -> bool {
-        let Some(Document { subject, feature }) = &self.documents[number as usize] else { return false };
-        let Subject::Group(name) = subject.as_ref() else { return self.catalog.sees(who, subject) };
-        let sight = sights.entry(subject.as_ref()).or_insert_with(|| {
-            let known = self.catalog.group_named(&name.project, &name.name, name.version);
-            known.map_or(Sight::Nothing, |known| self.catalog.sight(who, &known.group))
-        });
-        match (sight, feature) {
-            (Sight::All, _) | (Sight::Some(_), None) => true,
-            (Sight::Some(places), Some(place)) => places.contains(place),
-            (Sight::Nothing, _) => false,
-        }
+    /// Scores and numbers of those that pass the filters, and are for those who ask.
+    fn shown<'a>(&self, fits: impl Iterator<Item = &'a Fit>, asked: &SearchRequest, who: &Who) -> Vec<(f32, u32)> {
+        let mut filter = Filter::new(asked);
+        let mut last: Option<(&Arc<Indexed>, Sight)> = None;
+        let is_shown = |(_, _, number): &&Fit| {
+            let Some(document) = self.documents[*number as usize].as_ref().filter(|document| filter.passes(document))
+            else {
+                return false;
+            };
+            last.take_if(|(of, _)| !Arc::ptr_eq(of, &document.of));
+            match (&last.get_or_insert_with(|| (&document.of, self.sight(&document.of, who))).1, document.feature) {
+                (Sight::All, _) | (Sight::Some(_), None) => true,
+                (Sight::Some(places), Some(place)) => places.contains(&place),
+                (Sight::Nothing, _) => false,
+            }
+        };
+        fits.filter(is_shown).map(|(score, _, number)| (*score, *number)).collect()
     }
 
-    fn passes(&self, number: u32, asked: &SearchRequest) -> bool {
-        let SearchRequest { kind, project, owner, tag, entity, ty, .. } = asked;
-        let Some(document) = &self.documents[number as usize] else { return false };
-        if project.as_deref().is_some_and(|project| document.subject.project() != Some(project)) {
-            return false;
+    fn sight(&self, of: &Indexed, who: &Who) -> Sight {
+        match &of.group {
+            Some(known) => self.catalog.sight(who, &known.group),
+            None if self.catalog.sees(who, &of.subject) => Sight::All,
+            None => Sight::Nothing,
         }
-        if kind.is_none() && owner.is_none() && tag.is_none() && entity.is_none() && ty.is_none() {
-            return true;
-        }
-        let Some(found) = self.found(document) else { return false };
-        let has = |text: &str, part: &String| text.to_lowercase().contains(&part.to_lowercase());
-        kind.is_none_or(|kind| found.kind == kind)
-            && owner.as_ref().is_none_or(|owner| has(&found.owner, owner))
-            && tag.as_ref().is_none_or(|tag| found.tags.iter().any(|known| known.eq_ignore_ascii_case(tag)))
-            && entity.as_ref().is_none_or(|entity| found.entity == *entity)
-            && ty.as_ref().is_none_or(|ty| found.ty.eq_ignore_ascii_case(ty))
     }
 
     fn found(&self, document: &Document) -> Option<Found> {
-        let (catalog, subject) = (&self.catalog, &document.subject);
-        let about = catalog.about(subject);
+        let (catalog, subject, about) = (&self.catalog, &document.of.subject, document.of.about.as_deref());
         let found = |kind, name: String, description: &str, entity: &str, readers: usize| Found {
             kind,
             name,
@@ -302,7 +316,7 @@ impl SearchIndex {
                 found(FoundKind::View, name.to_string(), &view.description, "", models)
             }
             Subject::Group(name) => {
-                let group: &FeatureGroup = &catalog.group_named(&name.project, &name.name, name.version)?.group;
+                let group: &FeatureGroup = &document.of.group.as_ref()?.group;
                 let readers = || catalog.readers(group.id).map(|known| &known.view);
                 let entity = &group.entity.name;
                 let Some(place) = document.feature else {
@@ -332,6 +346,57 @@ impl SearchIndex {
             }
         })
     }
+}
+
+/// What a search asks for beside words.
+struct Filter<'a> {
+    asked: &'a SearchRequest,
+    /// The owner and the type that were looked at last, and whether they pass: neighbours mostly have the same.
+    owner: Option<(&'a str, bool)>,
+    ty: Option<(FeatureType, bool)>,
+}
+
+impl<'a> Filter<'a> {
+    fn new(asked: &'a SearchRequest) -> Self {
+        Self { asked, owner: None, ty: None }
+    }
+
+    fn passes(&mut self, Document { of, feature }: &'a Document) -> bool {
+        let SearchRequest { kind, project, owner, tag, entity, ty, .. } = self.asked;
+        let (group, about) = (of.group.as_ref().map(|known| &known.group), of.about.as_deref());
+        let feature = group.zip(*feature).map(|(group, place)| &group.features[usize::from(place)]);
+        let more = || about?.features.iter().find(|more| feature.is_some_and(|feature| feature.name == more.name));
+        let (its_kind, its_entity) = match of.subject.as_ref() {
+            Subject::Project(_) => (FoundKind::Project, None),
+            Subject::Entity(name) => (FoundKind::Entity, Some(name)),
+            Subject::View(_) => (FoundKind::View, None),
+            Subject::Group(_) => {
+                (feature.map_or(FoundKind::Group, |_| FoundKind::Feature), group.map(|group| &group.entity.name))
+            }
+        };
+        let tags =
+            || about.into_iter().flat_map(|about| &about.tags).chain(more().into_iter().flat_map(|more| &more.tags));
+        let its_owner =
+            || more().map(|more| &more.owner).filter(|owner| !owner.is_empty()).or(about.map(|about| &about.owner));
+        kind.is_none_or(|kind| kind == its_kind)
+            && project.as_deref().is_none_or(|project| of.subject.project() == Some(project))
+            && entity.as_ref().is_none_or(|entity| its_entity == Some(entity))
+            && tag.as_ref().is_none_or(|tag| tags().any(|known| known.eq_ignore_ascii_case(tag)))
+            && owner.as_ref().is_none_or(|part| {
+                let has = |owner: &str| owner.to_lowercase().contains(&part.to_lowercase());
+                remembered(&mut self.owner, its_owner().map_or("", String::as_str), has)
+            })
+            && ty.as_ref().is_none_or(|name| {
+                feature.is_some_and(|feature| {
+                    remembered(&mut self.ty, feature.ty, |ty| ty.to_string().eq_ignore_ascii_case(name))
+                })
+            })
+    }
+}
+
+fn remembered<K: Copy + PartialEq>(last: &mut Option<(K, bool)>, key: K, find_out: impl FnOnce(K) -> bool) -> bool {
+    last.take_if(|(known, _)| *known != key);
+    last.get_or_insert_with(|| (key, find_out(key))).1
 }
 
 /// The words of a text in small letters, without what stands between them.

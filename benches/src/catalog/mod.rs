@@ -215,7 +215,10 @@ impl CatalogBench {
             // Two words, and every third time one of them misspelt.
             let (one, other) = (word(at), word(at * 7 + 3));
             let one = if at % 3 == 0 { one[..one.len() - 1].to_owned() + "x" } else { one.to_owned() };
-            let request = SearchRequest { text: format!("{one} {other}"), limit: 20, ..SearchRequest::default() };
+            // Every other one with a filter.
+            let (owner, ty) = ((at % 4 == 1).then(|| "team-7".to_owned()), (at % 4 == 3).then(|| "Float32".to_owned()));
+            let request =
+                SearchRequest { text: format!("{one} {other}"), owner, ty, limit: 20, ..SearchRequest::default() };
             let start = Instant::now();
             client.search(&request).await?;
             took.push(start.elapsed().as_secs_f64() * 1_000.0);
