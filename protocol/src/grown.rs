@@ -34,6 +34,14 @@ impl Grown {
         }
     }
 
+    /// Lets somebody append who needs a `Vec` for that.
+    pub fn append<V>(&mut self, append: impl FnOnce(&mut Vec<u8>) -> V) -> V {
+        self.memory.truncate(self.len);
+        let outcome = append(&mut self.memory);
+        self.len = self.memory.len();
+        outcome
+    }
+
     /// Appends values of one width.
     pub fn extend_from_numbers<const N: usize>(&mut self, numbers: impl ExactSizeIterator<Item = [u8; N]>) {
         let room = self.grow(numbers.len() * N).as_chunks_mut::<N>().0;

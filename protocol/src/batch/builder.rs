@@ -24,8 +24,6 @@ pub struct RowBatchBuilder {
     ops: Vec<u8>,
     columns: Vec<BuilderColumn>,
     size: BatchSize,
-    /// A value, until it is known to fit.
-    value: Vec<u8>,
 }
 
 /// How large a batch is, by its rows: so much can be said before any of them is laid out.
@@ -128,7 +126,6 @@ impl RowBatchBuilder {
             ops: Vec::new(),
             size: BatchSize::new(columns.iter().map(|column| column.ty)),
             columns,
-            value: Vec::new(),
         }
     }
 
@@ -166,7 +163,7 @@ impl RowBatchBuilder {
         for (at, value) in values.iter().enumerate() {
             let column = &mut self.columns[at];
             let before = column.values.len();
-            if let Err(error) = column.encode(value, &mut self.value) {
+            if let Err(error) = column.encode(value) {
                 let feature = column.feature;
                 self.columns[..at].iter_mut().for_each(|column| column.forget(row));
                 return Err((feature, error));
@@ -211,7 +208,7 @@ impl RowBatchBuilder {
     pub fn delete(&mut self, key: &[u8], event_time: i64, sequence: u64) {
         let row = self.rows();
         for column in &mut self.columns {
-            column.encode(&Value::Null, &mut self.value).expect("a Null fits every type");
+            column.encode(&Value::Null).expect("a Null fits every type");
             column.set_valid(row, false);
             if column.ty.width() == Width::Variable {
                 column.ends.push(column.values.len() as u32);
@@ -306,13 +303,14 @@ impl RowBatchBuilder {
 }
 
 impl BuilderColumn {
-    /// Appends a value, or nothing if it is none of the feature's; `bytes` are for its way.
-    fn encode(&mut self, value: &Value, bytes: &mut Vec<u8>) -> Result<(), ValueError> {
-        bytes.clear();
-        value.encode(self.ty, bytes)?;
-        self.storage.map_or(Ok(()), |storage| storage.check(bytes))?;
-        self.values.extend_from_slice(bytes);
-        Ok(())
+    /// Appends a value, or nothing if it is none of the feature's.
+    fn encode(&mut self, value: &Value) -> Result<(), ValueError> {
+        self.values.append(|bytes| {
+            let start = bytes.len();
+            value.encode(self.ty, bytes)?;
+            let fits = self.storage.map_or(Ok(()), |storage| storage.check(&bytes[start..]));
+            Ok(fits.inspect_err(|_| bytes.truncate(start))?)
+        })
     }
 
     fn set_valid(&mut self, row: usize, valid: bool) {
