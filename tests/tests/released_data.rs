@@ -9,6 +9,7 @@ use stoa_client::{Client, ReadOptions, Rows, WriteRow, WriterOptions};
 use stoa_env::{Clock, Credentials, QuicTransport, RealClock};
 use stoa_protocol::calendar::DAY_US;
 use stoa_protocol::{KeyValue, Value};
+use stoa_tests::command::finish;
 use stoa_tests::replicas::{equal_digests, raised};
 use stoa_tests::repository;
 use stoa_tests::wait::{LIMIT, until};
@@ -16,6 +17,7 @@ use tokio::process::{Child, Command};
 
 /// Where the nodes of these clusters have always been. No other test uses these addresses.
 const NODES: [&str; 3] = ["127.9.9.1:7100", "127.9.9.2:7100", "127.9.9.3:7100"];
+static ADDRESSES: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 /// Rows that were written, and how many of the first of them were written again.
 const OFFERS: i64 = 2_400;
 const AGAIN: i64 = 200;
@@ -78,7 +80,9 @@ async fn read(client: &Client<QuicTransport>, ids: std::ops::Range<i64>) -> anyh
     Ok((0..answer.rows()).map(|row| answer.columns().map(|column| column.to_value(row)).collect()).collect())
 }
 
-async fn opens(release: &str) -> anyhow::Result<()> {
+/// Opens the directories of a release, and then checks `more` of them.
+async fn opens(release: &str, more: impl AsyncFnOnce(&Path) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let _addresses = ADDRESSES.lock().await;
     let dir = tempfile::tempdir()?;
     let file = std::fs::File::open(repository("tests/fixtures").join(format!("{release}.tar.zst")))?;
     tar::Archive::new(zstd::Decoder::new(file)?).unpack(dir.path())?;
@@ -116,10 +120,43 @@ async fn opens(release: &str) -> anyhow::Result<()> {
         ensure!(found == wanted, "offer {id} should be {wanted:?}, and reads {found:?}");
     }
     equal_digests(&client).await.context("after rows of before were written to")?;
+    more(dir.path()).await?;
+    for node in &mut nodes {
+        node.kill().await?;
+    }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn directories_of_4b9ec45_open_whole() -> anyhow::Result<()> {
-    tokio::time::timeout(4 * LIMIT, opens("4b9ec45")).await?
+    tokio::time::timeout(4 * LIMIT, opens("4b9ec45", async |_| Ok(()))).await?
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn directories_of_1c229f5_open_with_rights_keys_audit_and_the_times_of_values() -> anyhow::Result<()> {
+    let more = async |dir: &Path| {
+        std::fs::copy(repository("tests/fixtures/1c229f5.yaml"), dir.join("crm.yaml"))?;
+        // Newer than the age that stands, and older than its row.
+        std::fs::write(dir.join("late.csv"), "member_id,at,age\n1,1767225700,815\n")?;
+        for (line, code, wanted) in [
+            ("plan --check crm.yaml", 0, ""),
+            ("get crm/pair@1 seller_id=1", 0, "4711"),
+            ("load crm/profile@1 late.csv", 0, "1 written"),
+            ("get crm/pair@1 seller_id=1", 0, "815"),
+            ("get crm/pair@1 seller_id=1 --principal app", 1, "Forbidden"),
+            ("key list --project crm", 0, "model"),
+            ("audit export", 0, "team-crm"),
+            ("audit verify", 0, ""),
+        ] {
+            let mut command = Command::new(env!("CARGO_BIN_EXE_stoa-under-test"));
+            command.args(line.split(' ')).current_dir(dir).env("STOA_SEEDS", NODES[0]).env("STOA_CERTS", "certs");
+            let ended = finish(command).await?;
+            ensure!(
+                ended.code == Some(code) && format!("{}{}", ended.out, ended.err).contains(wanted),
+                "{line}: {ended:?}"
+            );
+        }
+        Ok(())
+    };
+    tokio::time::timeout(4 * LIMIT, opens("1c229f5", more)).await?
 }
