@@ -77,7 +77,7 @@ async fn definitions_are_planned_applied_exported_found_and_followed() -> anyhow
     ensure!(refused.err.contains("view shop/rank@1 is read by models (ranker@3)"), "{}", refused.err);
     put("shop/wrong.yaml", &GROUP.replace("type: Int32", "type: Int31"))?;
     let refused = expect(&cluster, &["plan", "defined"], 1).await?;
-    ensure!(refused.err.contains("shop/wrong.yaml:10: document 1, features[0].type"), "{}", refused.err);
+    ensure!(refused.err.contains("shop/wrong.yaml:10:31: document 1, features[0].type"), "{}", refused.err);
 
     let found = expect(&cluster, &["search", "baskte size", "--json"], 0).await?.json()?;
     let first = &found[0];

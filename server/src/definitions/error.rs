@@ -14,6 +14,8 @@ pub struct DefinitionError {
     pub document: usize,
     /// The line in the file, from 1; 0 if the file as a whole is meant.
     pub line: usize,
+    /// The column in that line, from 1.
+    pub column: usize,
     /// The field, such as `features[2].type`; empty if the document as a whole is meant.
     pub field: String,
     /// What is wrong.
@@ -26,7 +28,7 @@ impl fmt::Display for DefinitionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.file)?;
         if self.line > 0 {
-            write!(f, ":{}", self.line)?;
+            write!(f, ":{}:{}", self.line, self.column)?;
         }
         if self.document > 0 {
             write!(f, ": document {}", self.document)?;

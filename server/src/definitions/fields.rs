@@ -7,7 +7,7 @@ use stoa_protocol::codec::{DecodeError, check_name};
 use stoa_protocol::limits::DESCRIPTION_BYTES_MAX;
 
 use super::error::{DefinitionError, ERRORS_MAX};
-use super::node::{Content, Node};
+use super::node::{Content, Node, Spot};
 
 const NAME_RIGHT: &str = "a text: 1 to 64 of a-z, 0-9 and _, a letter first";
 
@@ -23,12 +23,13 @@ pub(super) struct Notes<'a> {
 
 impl Notes<'_> {
     /// Notes an error at a line of the document's text.
-    pub fn add(&mut self, line: usize, field: impl Into<String>, problem: impl Into<String>, right: impl Into<String>) {
+    pub fn add(&mut self, spot: Spot, field: impl Into<String>, problem: impl Into<String>, right: impl Into<String>) {
         if self.errors.len() < ERRORS_MAX {
             self.errors.push(DefinitionError {
                 file: self.file.to_owned(),
                 document: self.document,
-                line: self.lines_before + line,
+                line: self.lines_before + spot.line,
+                column: spot.column,
                 field: field.into(),
                 problem: problem.into(),
                 right: right.into(),
@@ -37,12 +38,12 @@ impl Notes<'_> {
     }
 
     /// Notes what a check of the protocol found.
-    pub fn add_decode(&mut self, line: usize, field: impl Into<String>, error: &DecodeError) {
+    pub fn add_decode(&mut self, spot: Spot, field: impl Into<String>, error: &DecodeError) {
         match error {
             DecodeError::Invalid { field: what, value, allowed } => {
-                self.add(line, field, format!("{what} is {value}"), format!("it may be {allowed}"));
+                self.add(spot, field, format!("{what} is {value}"), format!("it may be {allowed}"));
             }
-            other => self.add(line, field, other.to_string(), ""),
+            other => self.add(spot, field, other.to_string(), ""),
         }
     }
 }
@@ -50,25 +51,25 @@ impl Notes<'_> {
 /// The fields of one mapping.
 pub(super) struct Fields<'n, 'a, 'e> {
     pub notes: &'n mut Notes<'e>,
-    /// The line of the mapping.
-    pub line: usize,
+    /// Where the mapping begins.
+    pub spot: Spot,
     /// Its place in the document, such as `features[2]`; empty at the top.
     path: String,
-    fields: &'a [(String, usize, Node)],
+    fields: &'a [(String, Spot, Node)],
 }
 
 impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
     /// The fields of `node`, each of which must be one of `known`; `None`, and a note, if it is not a mapping.
     pub fn of(notes: &'n mut Notes<'e>, node: &'a Node, path: String, known: &[&str]) -> Option<Self> {
         let Content::Mapping(fields) = &node.content else {
-            notes.add(node.line, path, format!("{} was given", node.describe()), list_of("a mapping with", known));
+            notes.add(node.spot, path, format!("{} was given", node.describe()), list_of("a mapping with", known));
             return None;
         };
-        let this = Self { notes, line: node.line, path, fields };
-        for (name, line, _) in fields {
+        let this = Self { notes, spot: node.spot, path, fields };
+        for (name, spot, _) in fields {
             if !known.contains(&name.as_str()) {
                 let field = this.path_of(name);
-                this.notes.add(*line, field, "there is no such field", list_of("the fields are", known));
+                this.notes.add(*spot, field, "there is no such field", list_of("the fields are", known));
             }
         }
         Some(this)
@@ -77,7 +78,7 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
     /// The same of a mapping whose fields were looked at already.
     pub fn known(notes: &'n mut Notes<'e>, node: &'a Node, path: String) -> Option<Self> {
         let Content::Mapping(fields) = &node.content else { return None };
-        Some(Self { notes, line: node.line, path, fields })
+        Some(Self { notes, spot: node.spot, path, fields })
     }
 
     /// The field's place in the document.
@@ -87,9 +88,9 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
 
     /// Notes an error of a field, at its line if it is there.
     pub fn wrong(&mut self, name: &str, problem: impl Into<String>, right: impl Into<String>) {
-        let line = self.find(name).map_or(self.line, |node| node.line);
+        let spot = self.find(name).map_or(self.spot, |node| node.spot);
         let field = self.path_of(name);
-        self.notes.add(line, field, problem, right);
+        self.notes.add(spot, field, problem, right);
     }
 
     /// The text of a field that must be there.
@@ -193,12 +194,12 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
             match &item.content {
                 Content::Text(text) => match check(text) {
                     Ok(()) if !given.insert(text) => {
-                        self.notes.add(item.line, field, format!("{text} was given twice"), "give it once");
+                        self.notes.add(item.spot, field, format!("{text} was given twice"), "give it once");
                     }
                     Ok(()) => names.push(text.clone()),
-                    Err(error) => self.notes.add_decode(item.line, field, &error),
+                    Err(error) => self.notes.add_decode(item.spot, field, &error),
                 },
-                _ => self.notes.add(item.line, field, format!("{} was given", item.describe()), "a name"),
+                _ => self.notes.add(item.spot, field, format!("{} was given", item.describe()), "a name"),
             }
         }
         (names.len() == items.len()).then_some(names)
@@ -206,9 +207,9 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
 
     /// The value of a check; notes its error at the field.
     pub fn checked<T>(&mut self, name: &str, result: Result<T, DecodeError>) -> Option<T> {
-        let line = self.find(name).map_or(self.line, |node| node.line);
+        let spot = self.find(name).map_or(self.spot, |node| node.spot);
         let field = self.path_of(name);
-        result.inspect_err(|error| self.notes.add_decode(line, field, error)).ok()
+        result.inspect_err(|error| self.notes.add_decode(spot, field, error)).ok()
     }
 
     /// A truth value, false if absent.
@@ -237,7 +238,7 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
         let node = self.find(name);
         if node.is_none() {
             let field = self.path_of(name);
-            self.notes.add(self.line, field, "the field is missing", format!("give {right}"));
+            self.notes.add(self.spot, field, "the field is missing", format!("give {right}"));
         }
         node
     }

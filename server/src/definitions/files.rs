@@ -99,7 +99,7 @@ mod tests {
         put("c.yaml", "kind: project\nname: shop\n");
         put("d.yaml", "kind: projekt\n");
         let wrong = load_files(&[dir.path().to_owned()]).unwrap_err().to_string();
-        assert!(wrong.contains("c.yaml: project shop is defined in") && wrong.contains("d.yaml:1: "), "{wrong}");
+        assert!(wrong.contains("c.yaml: project shop is defined in") && wrong.contains("d.yaml:1:7: "), "{wrong}");
         assert!(load_files(&[dir.path().join("e")]).is_err());
     }
 }

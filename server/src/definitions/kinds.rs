@@ -27,11 +27,11 @@ const KINDS: &str = "project, entity, feature_group, grant or feature_view";
 /// The definition of one document; `None` if it has errors, which are in `notes` then.
 pub(super) fn definition(notes: &mut Notes<'_>, node: &Node) -> Option<Definition> {
     let Content::Mapping(fields) = &node.content else {
-        notes.add(node.line, "", format!("the document is {}", node.describe()), "it should be a mapping with `kind`");
+        notes.add(node.spot, "", format!("the document is {}", node.describe()), "it should be a mapping with `kind`");
         return None;
     };
-    let Some((_, line, kind)) = fields.iter().find(|(name, _, _)| name == "kind") else {
-        notes.add(node.line, "kind", "the field is missing", format!("give {KINDS}"));
+    let Some((_, spot, kind)) = fields.iter().find(|(name, _, _)| name == "kind") else {
+        notes.add(node.spot, "kind", "the field is missing", format!("give {KINDS}"));
         return None;
     };
     let before = notes.errors.len();
@@ -42,7 +42,7 @@ pub(super) fn definition(notes: &mut Notes<'_>, node: &Node) -> Option<Definitio
         Content::Text(kind) if kind == "grant" => grant(notes, node).map(Definition::Grant),
         Content::Text(kind) if kind == "feature_view" => view(notes, node).map(Definition::View),
         _ => {
-            notes.add(*line, "kind", format!("{} is no kind", kind.describe()), format!("give {KINDS}"));
+            notes.add(*spot, "kind", format!("{} is no kind", kind.describe()), format!("give {KINDS}"));
             None
         }
     };
@@ -132,7 +132,7 @@ fn group(notes: &mut Notes<'_>, node: &Node) -> Option<GroupDefinition> {
             if let Some(feature) = feature(fields.notes, at, item) {
                 if !names.insert(feature.name.clone()) {
                     let problem = format!("{} was given twice", feature.name);
-                    fields.notes.add(item.line, format!("features[{at}].name"), problem, "give each feature once");
+                    fields.notes.add(item.spot, format!("features[{at}].name"), problem, "give each feature once");
                 }
                 features.push(feature);
             }

@@ -1,15 +1,28 @@
-//! A YAML document as a tree whose every part knows its line, so that a wrong value can be pointed at after parsing.
+//! A YAML document as a tree whose every part knows where it stands, so that a wrong value can be pointed at after parsing.
 
 use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
-use serde_saphyr::Spanned;
+use serde_saphyr::{Location, Spanned};
+
+/// Line and column in the text that was parsed, from 1.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Spot {
+    pub line: usize,
+    pub column: usize,
+}
+
+impl From<Location> for Spot {
+    fn from(location: Location) -> Self {
+        Self { line: location.line() as usize, column: location.column() as usize }
+    }
+}
 
 /// A part of a document.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Node {
-    /// Its line in the text that was parsed, from 1.
-    pub line: usize,
+    /// Where it begins.
+    pub spot: Spot,
     /// What it is.
     pub content: Content,
 }
@@ -23,8 +36,8 @@ pub(super) enum Content {
     Float(f64),
     Text(String),
     List(Vec<Node>),
-    /// Keys with their lines; the order is that of the document.
-    Mapping(Vec<(String, usize, Node)>),
+    /// Keys with where they stand; the order is that of the document.
+    Mapping(Vec<(String, Spot, Node)>),
 }
 
 impl Node {
@@ -53,7 +66,7 @@ impl Node {
 impl<'de> Deserialize<'de> for Node {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let spanned = Spanned::<Content>::deserialize(deserializer)?;
-        Ok(Self { line: spanned.referenced.line() as usize, content: spanned.value })
+        Ok(Self { spot: spanned.referenced.into(), content: spanned.value })
     }
 }
 
@@ -108,7 +121,7 @@ impl<'de> Visitor<'de> for ContentVisitor {
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Content, A::Error> {
         let mut fields = Vec::new();
         while let Some(key) = map.next_key::<Spanned<String>>()? {
-            fields.push((key.value, key.referenced.line() as usize, map.next_value()?));
+            fields.push((key.value, key.referenced.into(), map.next_value()?));
         }
         Ok(Content::Mapping(fields))
     }
@@ -123,12 +136,12 @@ mod tests {
         let text = "# note\nkind: x\nlist:\n  - {a: 1,\n     b: no}\n  - 2.5\nempty:\nflag: true\n";
         let node = Node::parse(text).unwrap();
         let Content::Mapping(fields) = &node.content else { panic!("{node:?}") };
-        let lines: Vec<_> = fields.iter().map(|(name, line, _)| (name.as_str(), *line)).collect();
+        let lines: Vec<_> = fields.iter().map(|(name, spot, _)| (name.as_str(), spot.line)).collect();
         assert_eq!(lines, [("kind", 2), ("list", 3), ("empty", 7), ("flag", 8)]);
         let Content::List(items) = &fields[1].2.content else { panic!("{node:?}") };
         let Content::Mapping(inner) = &items[0].content else { panic!("{node:?}") };
-        assert_eq!(inner[1].2, Node { line: 5, content: Content::Text("no".into()) });
-        assert_eq!(items[1], Node { line: 6, content: Content::Float(2.5) });
+        assert_eq!(inner[1].2, Node { spot: Spot { line: 5, column: 9 }, content: Content::Text("no".into()) });
+        assert_eq!(items[1], Node { spot: Spot { line: 6, column: 5 }, content: Content::Float(2.5) });
         assert_eq!(fields[2].2.content, Content::Null);
         assert_eq!(fields[3].2.content, Content::Bool(true));
     }

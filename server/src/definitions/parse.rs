@@ -11,7 +11,7 @@ use super::about::about;
 use super::error::{DefinitionError, DefinitionErrors};
 use super::fields::Notes;
 use super::kinds::definition;
-use super::node::Node;
+use super::node::{Node, Spot};
 
 /// Bytes of a file of definitions: some ten thousand features with their descriptions.
 pub const DEFINITIONS_BYTES_MAX: usize = 4 << 20;
@@ -43,7 +43,7 @@ pub fn load_definitions(path: &Path) -> Result<Vec<Definition>, DefinitionErrors
 /// let found = stoa::definitions::parse_definitions("shop.yaml", "kind: project\nname: shop\n").unwrap();
 /// assert_eq!(found.len(), 1);
 /// let errors = stoa::definitions::parse_definitions("shop.yaml", "kind: project\nnmae: shop\n").unwrap_err();
-/// assert!(errors.to_string().starts_with("shop.yaml:2: document 1, nmae: there is no such field"));
+/// assert!(errors.to_string().starts_with("shop.yaml:2:1: document 1, nmae: there is no such field"));
 /// ```
 pub fn parse_definitions(file: &str, text: &str) -> Result<Vec<Definition>, DefinitionErrors> {
     if text.len() > DEFINITIONS_BYTES_MAX {
@@ -66,8 +66,11 @@ pub fn parse_definitions(file: &str, text: &str) -> Result<Vec<Definition>, Defi
         let node = match Node::parse(text) {
             Ok(node) => node,
             Err(error) => {
-                let line = error.location().map_or(1, |location| location.line() as usize);
-                notes.add(line, "", format!("it is not YAML: {error}"), "");
+                let spot = error.location().map_or(Spot { line: 1, column: 1 }, Spot::from);
+                // The parser counts lines from the beginning of the document.
+                let error = error.to_string();
+                let why = error.rsplit_once(" at line ").map_or(error.as_str(), |(why, _)| why);
+                notes.add(spot, "", format!("it is not YAML: {why}"), "");
                 continue;
             }
         };
@@ -76,7 +79,7 @@ pub fn parse_definitions(file: &str, text: &str) -> Result<Vec<Definition>, Defi
         match first.entry(identity(&found)) {
             Entry::Occupied(first) => {
                 let problem = format!("{} is defined in document {} already", first.key(), first.get());
-                notes.add(node.line, "name", problem, "define it once");
+                notes.add(node.spot, "name", problem, "define it once");
             }
             Entry::Vacant(new) => {
                 new.insert(at + 1);
@@ -133,7 +136,7 @@ fn too_large(file: &str) -> DefinitionErrors {
 
 fn whole_file(file: &str, problem: String, right: &str) -> DefinitionErrors {
     let (file, right) = (file.to_owned(), right.to_owned());
-    let error = DefinitionError { file, document: 0, line: 0, field: String::new(), problem, right };
+    let error = DefinitionError { file, document: 0, line: 0, column: 0, field: String::new(), problem, right };
     DefinitionErrors { errors: vec![error] }
 }
 
@@ -359,14 +362,14 @@ features:
         let errors = parse_definitions("f.yaml", text).unwrap_err();
         let told: Vec<String> = errors.errors.iter().map(ToString::to_string).collect();
         let wanted = [
-            "f.yaml:1: document 1, kind: the text \"table\" is no kind; give project, entity",
-            "f.yaml:5: document 2, name: the name of an entity is \"Bad\"; it may be 1 to 64 of a-z",
-            "f.yaml:6: document 2, keys[0].type: a key column's type is \"Float32\"; it may be Bool, Int8",
-            "f.yaml:6: document 2, keys[1].type: the field is missing; give Bool, Int8",
-            "f.yaml:9: document 3, nam: there is no such field; the fields are kind, name, description",
-            "f.yaml:8: document 3, name: the field is missing; give a text",
+            "f.yaml:1:7: document 1, kind: the text \"table\" is no kind; give project, entity",
+            "f.yaml:5:7: document 2, name: the name of an entity is \"Bad\"; it may be 1 to 64 of a-z",
+            "f.yaml:6:24: document 2, keys[0].type: a key column's type is \"Float32\"; it may be Bool, Int8",
+            "f.yaml:6:34: document 2, keys[1].type: the field is missing; give Bool, Int8",
+            "f.yaml:9:1: document 3, nam: there is no such field; the fields are kind, name, description",
+            "f.yaml:8:1: document 3, name: the field is missing; give a text",
             "document 4: it is not YAML",
-            "f.yaml:14: document 5, name: the number 7 was given; a text",
+            "f.yaml:14:7: document 5, name: the number 7 was given; a text",
         ];
         assert_eq!(told.len(), wanted.len(), "{told:#?}");
         for (told, wanted) in told.iter().zip(wanted) {

@@ -30,7 +30,7 @@ pub(super) fn view(notes: &mut Notes<'_>, node: &Node) -> Option<ViewDefinition>
                 if entities.iter().any(|other| other.name() == entity.name()) {
                     let problem = format!("{} was given twice", entity.name());
                     let right = "give it once, or each time a role of its own: {entity: user, as: buyer}";
-                    fields.notes.add(item.line, format!("entities[{at}]"), problem, right);
+                    fields.notes.add(item.spot, format!("entities[{at}]"), problem, right);
                 }
                 entities.push(entity);
             }
@@ -45,7 +45,7 @@ pub(super) fn view(notes: &mut Notes<'_>, node: &Node) -> Option<ViewDefinition>
                 let name = feature.alias.as_ref().unwrap_or(&feature.feature).clone();
                 if names.contains(&name) {
                     let problem = format!("the view has a feature {name} already");
-                    fields.notes.add(item.line, format!("features[{at}]"), problem, "give it another name with `as`");
+                    fields.notes.add(item.spot, format!("features[{at}]"), problem, "give it another name with `as`");
                 }
                 names.insert(name);
                 features.push(feature);
@@ -69,7 +69,7 @@ fn view_entity(notes: &mut Notes<'_>, at: usize, node: &Node) -> Option<ViewEnti
     if let Content::Text(name) = &node.content {
         let checked = check_name("the name of an entity", name);
         return checked
-            .inspect_err(|error| notes.add_decode(node.line, path, error))
+            .inspect_err(|error| notes.add_decode(node.spot, path, error))
             .ok()
             .map(|()| name.as_str().into());
     }
@@ -96,16 +96,16 @@ fn keys_given(fields: &mut Fields<'_, '_, '_>) -> Option<Vec<KeyGiven>> {
         return None;
     }
     let mut keys = Vec::with_capacity(pairs.len());
-    for (key, line, value) in pairs {
+    for (key, spot, value) in pairs {
         let path = format!("{}.{key}", fields.path_of("keys"));
         let Content::Text(given) = &value.content else {
-            fields.notes.add(*line, path, format!("{} was given", value.describe()), right);
+            fields.notes.add(*spot, path, format!("{} was given", value.describe()), right);
             continue;
         };
         let checked = [key, given].into_iter().try_for_each(|name| check_name("the name of a key column", name));
         match checked {
             Ok(()) => keys.push(KeyGiven { key: key.clone(), given: given.clone() }),
-            Err(error) => fields.notes.add_decode(*line, path, &error),
+            Err(error) => fields.notes.add_decode(*spot, path, &error),
         }
     }
     (keys.len() == pairs.len()).then_some(keys)
