@@ -49,7 +49,9 @@ pub fn parse_definitions(file: &str, text: &str) -> Result<Vec<Definition>, Defi
     if text.len() > DEFINITIONS_BYTES_MAX {
         return Err(too_large(file));
     }
-    let documents = split_documents(text);
+    // All three are line ends to YAML.
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    let documents = split_documents(&text);
     if documents.len() > DOCUMENTS_MAX {
         let problem = format!("it has {} documents", documents.len());
         return Err(whole_file(file, problem, &format!("up to {DOCUMENTS_MAX}; split it")));
@@ -353,6 +355,17 @@ features:
         assert_eq!(storages, [None, Some(Storage::Float16), Some(Storage::Int8Scaled), Some(Storage::Float16)]);
         assert_eq!(group.features[0].aliases, ["aa", "A (in EUR)", "A"]);
         assert_eq!(group.features.iter().filter(|feature| feature.dropped).count(), 1);
+    }
+
+    #[test]
+    fn lines_may_end_as_on_any_system() {
+        let text = "kind: project\nname: shop\n---\nkind: project\nname: crm\n";
+        for end in ["\r\n", "\r"] {
+            assert_eq!(
+                parse_definitions("f.yaml", &text.replace('\n', end)).unwrap(),
+                parse_definitions("f.yaml", text).unwrap()
+            );
+        }
     }
 
     #[test]
