@@ -332,8 +332,8 @@ pub struct Node<D: Disk, T: Transport> {
     pub(crate) witness: Witness,
     pub(crate) clocks: Clocks,
     pub(crate) room: Room,
-    /// The version of the copy of the root state on disk.
-    pub(crate) written_state: tokio::sync::Mutex<MapVersion>,
+    /// The copy of the root state on disk.
+    pub(crate) written_state: tokio::sync::Mutex<state_file::Written>,
     pub(crate) told: Told,
     pub(crate) unwritten: Unwritten,
     pub(crate) searched: Searched,
@@ -422,7 +422,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             witness,
             clocks: Clocks::new(&bounds),
             room: Room::default(),
-            written_state: tokio::sync::Mutex::new(cached_version),
+            written_state: tokio::sync::Mutex::new(state_file::Written::of(cached_version)),
             told,
             unwritten,
             searched: Searched::default(),
