@@ -72,6 +72,7 @@ pub mod rows;
 mod session_place;
 mod shared;
 pub mod split;
+mod turns;
 pub mod view;
 pub mod writer;
 

@@ -153,6 +153,8 @@ pub struct MultiGet {
     hedging: Hedging,
     rejection: Option<ErrorBody>,
     map_wanted: Option<MapVersion>,
+    /// When its project has quota for it, if it had to wait for that.
+    turn: Option<BootTime>,
     stats: ReadStats,
 }
 
@@ -221,6 +223,7 @@ impl MultiGet {
             hedging: Hedging::On,
             rejection: None,
             map_wanted: None,
+            turn: None,
             stats: ReadStats::default(),
         }
     }
@@ -248,6 +251,17 @@ impl MultiGet {
             self.ask(at, Reason::First, now, world);
         }
         self.flush(now, world);
+    }
+
+    /// In place of [`MultiGet::start`]: asks for nothing until its project has quota for it.
+    pub(crate) fn start_at(&mut self, turn: BootTime) {
+        self.turn = Some(turn);
+        self.sections.iter_mut().for_each(|section| section.resume = Some(turn));
+    }
+
+    /// The turn that it still waits for.
+    pub(crate) fn turn(&self, now: BootTime) -> Option<BootTime> {
+        self.turn.filter(|turn| self.open > 0 && *turn > now)
     }
 
     /// The results of a request came, one for each of its sections, in order.
@@ -479,6 +493,7 @@ impl MultiGet {
             }
             // Another node would not be asked for long either.
             ErrorCode::QuotaExceeded => {
+                self.turn = Some(now.plus(retry_after));
                 let pause = jittered(ROUND_PAUSE * 4, world.random).max(retry_after);
                 self.sections[at].resume = Some(now.plus(pause));
                 return;

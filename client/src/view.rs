@@ -21,6 +21,7 @@ use crate::routes::Routes;
 use crate::rows::Rows;
 use crate::shared::{READS_MAX, Shared, peer_failure};
 use crate::split::Split;
+use crate::turns::Turns;
 
 /// How a read is to be done.
 #[derive(Debug, Clone)]
@@ -71,11 +72,12 @@ pub struct View<T: Transport> {
     inner: Arc<Inner<T>>,
     id: ViewId,
     plan: Arc<ViewPlan>,
+    turns: Arc<Turns>,
 }
 
 impl<T: Transport> Clone for View<T> {
     fn clone(&self) -> Self {
-        Self { inner: self.inner.clone(), id: self.id, plan: self.plan.clone() }
+        Self { inner: self.inner.clone(), id: self.id, plan: self.plan.clone(), turns: self.turns.clone() }
     }
 }
 
@@ -93,7 +95,7 @@ type Outcome = (usize, Result<Vec<Result<SectionRows, ErrorBody>>, CallError>);
 
 impl<T: Transport> View<T> {
     pub(crate) fn new(inner: Arc<Inner<T>>, id: ViewId, plan: ViewPlan) -> Self {
-        Self { inner, id, plan: Arc::new(plan) }
+        Self { inner, id, plan: Arc::new(plan), turns: Arc::default() }
     }
 
     /// What the view needs and gives.
@@ -132,7 +134,10 @@ impl<T: Transport> View<T> {
             machine.prefer(|partition| leaders.get(&partition).copied());
         }
         let mut in_flight = FuturesUnordered::new();
-        shared.step(&routes, |world| machine.start(shared.now(), world));
+        match self.turns.take(started) {
+            Some(turn) => machine.start_at(turn),
+            None => shared.step(&routes, |world| machine.start(shared.now(), world)),
+        }
         loop {
             while let Some(action) = machine.poll_action() {
                 match action {
@@ -171,6 +176,7 @@ impl<T: Transport> View<T> {
         drop(in_flight);
         shared.gauges.section_attempts.note(machine.attempts_worst().into());
         let now = shared.now();
+        machine.turn(now).into_iter().for_each(|turn| self.turns.leave(turn, now));
         let finished = shared.step(&routes, |world| machine.finish(now, world));
         let (sections, mut stats) =
             finished.map_err(|error| ReadError::Rejected { view: self.plan.name.clone(), error })?;

@@ -268,3 +268,20 @@ async fn a_dropped_client_ends_its_background_work() {
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert_eq!(cluster.asked(Kind::Ping), [] as [u64; 0]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_caller_over_its_quota_waits_for_its_turn_across_reads() {
+    let cluster = Cluster::new();
+    let view = cluster.client().await.view("test/rank@1").await.unwrap();
+    let read = async || {
+        let answer = view.get(&rows(0..1), &ReadOptions::default()).await.unwrap();
+        (answer.stats().requests, answer.is_complete())
+    };
+    cluster.set(1, Mood::Refusing(ErrorCode::QuotaExceeded));
+    assert_eq!(read().await, (1, false));
+    cluster.set(1, Mood::Well);
+    // Its turn is 220 ms later, and each read has 50 ms.
+    for wanted in [(0, false), (0, false), (0, false), (1, true), (1, true)] {
+        assert_eq!(read().await, wanted);
+    }
+}

@@ -277,7 +277,8 @@ impl Cluster {
         let mut state = self.state();
         let result = match mood {
             Mood::Refusing(code) if matches!(kind, Kind::Read | Kind::Write) => {
-                Err(ErrorBody::new(*code, "as the test says"))
+                let retry_after_ms = if *code == ErrorCode::QuotaExceeded { 220 } else { 0 };
+                Err(ErrorBody { retry_after_ms, ..ErrorBody::new(*code, "as the test says") })
             }
             _ => state.carry_out(node, kind, &body),
         };
