@@ -32,6 +32,7 @@ use crate::peers::{PeerFailure, Peers};
 use crate::retry::jittered;
 use crate::routes::{Route, Routes};
 use crate::split::SectionWeight;
+use crate::turns::Turn;
 
 /// Requests that may carry one section. With the pauses between rounds, three replicas are asked so often in the 60 s
 /// that the longest deadline gives: a read ends at its deadline and not before, since a partition without a leader, or
@@ -154,7 +155,7 @@ pub struct MultiGet {
     rejection: Option<ErrorBody>,
     map_wanted: Option<MapVersion>,
     /// When its project has quota for it, if it had to wait for that.
-    turn: Option<BootTime>,
+    turn: Option<Turn>,
     stats: ReadStats,
 }
 
@@ -253,15 +254,21 @@ impl MultiGet {
         self.flush(now, world);
     }
 
-    /// In place of [`MultiGet::start`]: asks for nothing until its project has quota for it.
-    pub(crate) fn start_at(&mut self, turn: BootTime) {
+    /// In place of [`MultiGet::start`]: what the turn's node has is not asked for until then.
+    pub(crate) fn start_in_turn(&mut self, turn @ (due, node): Turn, now: BootTime, world: &mut World<'_>) {
         self.turn = Some(turn);
-        self.sections.iter_mut().for_each(|section| section.resume = Some(turn));
+        for at in 0..self.sections.len() {
+            match world.routes.of(self.sections[at].partition).iter().any(|route| route.node == node) {
+                true => self.sections[at].resume = Some(due),
+                false => self.ask(at, Reason::First, now, world),
+            }
+        }
+        self.flush(now, world);
     }
 
-    /// The turn that it still waits for.
-    pub(crate) fn turn(&self, now: BootTime) -> Option<BootTime> {
-        self.turn.filter(|turn| self.open > 0 && *turn > now)
+    /// Its turn, if that is still to come.
+    pub(crate) fn turn(&self, now: BootTime) -> Option<Turn> {
+        self.turn.filter(|(due, _)| *due > now)
     }
 
     /// The results of a request came, one for each of its sections, in order.
@@ -493,7 +500,7 @@ impl MultiGet {
             }
             // Another node would not be asked for long either.
             ErrorCode::QuotaExceeded => {
-                self.turn = Some(now.plus(retry_after));
+                self.turn = self.turn.max(Some((now.plus(retry_after), node)));
                 let pause = jittered(ROUND_PAUSE * 4, world.random).max(retry_after);
                 self.sections[at].resume = Some(now.plus(pause));
                 return;

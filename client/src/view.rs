@@ -135,7 +135,7 @@ impl<T: Transport> View<T> {
         }
         let mut in_flight = FuturesUnordered::new();
         match self.turns.take(started) {
-            Some(turn) => machine.start_at(turn),
+            Some(turn) => shared.step(&routes, |world| machine.start_in_turn(turn, shared.now(), world)),
             None => shared.step(&routes, |world| machine.start(shared.now(), world)),
         }
         loop {

@@ -15,7 +15,7 @@ use stoa_raft::root::RootState;
 const BURST: Duration = Duration::from_secs(1);
 /// Over this time use is told.
 const WINDOW: Duration = Duration::from_secs(5);
-/// How long to wait for one of its own requests to end.
+/// How long a request is taken to hold its place: of many, one ends that much sooner.
 const BUSY_PAUSE: Duration = Duration::from_millis(5);
 /// Those who are refused are told to come back one after the other, since a refusal costs the node something too; the last of them so late.
 const LINE_MAX: Duration = Duration::from_millis(250);
@@ -110,7 +110,7 @@ impl Used {
         }
         if quota.at_once > 0 && self.at_once >= quota.at_once {
             self.refused += 1;
-            return Err((format!("{} requests at once", quota.at_once), BUSY_PAUSE));
+            return Err((format!("{} requests at once", quota.at_once), BUSY_PAUSE / quota.at_once));
         }
         for (unit, name) in UNITS {
             let ahead = self.paid[unit as usize].since(now);
@@ -246,7 +246,7 @@ mod tests {
             Ok::<Charged, (String, Duration)>(Charged { used: used.clone(), quota })
         };
         let (one, _two) = (take().unwrap(), take().unwrap());
-        assert_eq!(take().unwrap_err().0, "2 requests at once");
+        assert_eq!(take().unwrap_err(), ("2 requests at once".to_owned(), BUSY_PAUSE / 2));
         drop(one);
         take().unwrap().answered(50, at(10));
         lock(&used).turn(at(5_000));
