@@ -83,7 +83,7 @@ pub struct Admitted {
     pass: Arc<Pass>,
     charged: Option<Charged>,
     at: BootTime,
-    /// How many reads its reader had before.
+    /// How many reads under an audit its reader had before.
     number: u64,
 }
 
@@ -112,7 +112,8 @@ impl Gate {
         let at = self.clock.boot();
         let charge = |account: &Account| account.charge(read.request.keys.len(), read.bytes, self.node, at);
         let charged = pass.account.as_ref().map(charge).transpose()?;
-        let number = pass.meter.count(at);
+        pass.meter.count(at);
+        let number = pass.audited.as_ref().map_or(0, |_| pass.meter.count_audited());
         Ok(Admitted { pass, charged, at, number })
     }
 

@@ -74,21 +74,25 @@ impl Readers {
 pub(super) struct Meter(Mutex<Pace>);
 
 impl Meter {
-    /// Gives how many there were before this one.
-    pub(super) fn count(&self, now: BootTime) -> u64 {
+    /// Counts one that an audit may want, and gives how many of those there were before.
+    pub(super) fn count_audited(&self) -> u64 {
+        let mut pace = lock(&self.0);
+        pace.audited += 1;
+        pace.audited - 1
+    }
+
+    pub(super) fn count(&self, now: BootTime) {
         let mut pace = lock(&self.0);
         pace.turn(now);
         pace.reads[1] += 1;
         pace.last = Some(now);
-        pace.total += 1;
-        pace.total - 1
     }
 }
 
 #[derive(Debug, Default)]
 struct Pace {
     last: Option<BootTime>,
-    total: u64,
+    audited: u64,
     /// When this window began.
     began: BootTime,
     /// Of the window before, and of this one.
@@ -132,7 +136,7 @@ mod tests {
     #[test]
     fn a_reader_that_has_stopped_has_no_pace_and_is_remembered() {
         let readers = Readers::default();
-        (0..35_000).step_by(100).for_each(|ms| _ = readers.meter(reader("ranker")).count(at(ms)));
+        (0..35_000).step_by(100).for_each(|ms| readers.meter(reader("ranker")).count(at(ms)));
         let told = |ms| readers.told(|_| true, at(ms)).pop().map(|told| (told.per_minute, told.idle_us));
         assert_eq!(told(35_000), Some((600, 100_000)));
         assert_eq!(told(94_900), Some((0, 60_000_000)));
@@ -141,7 +145,7 @@ mod tests {
     #[test]
     fn of_too_many_readers_the_silent_ones_are_forgotten() {
         let (readers, count) = (Readers::default(), READERS_MAX as u64);
-        (0..=count).for_each(|ms| _ = readers.meter(reader(ms)).count(at(ms)));
+        (0..=count).for_each(|ms| readers.meter(reader(ms)).count(at(ms)));
         let told = readers.told(|_| true, at(count));
         assert_eq!(told.len(), READERS_MAX / 2);
         assert!(told.iter().all(|told| told.idle_us < count / 2 * 1_000));
