@@ -52,6 +52,9 @@ impl Written {
                 // After a failure nobody knows which of the two is there.
                 self.whole = None;
                 self.whole = Some((state.clone(), write_whole(disk, state).await?));
+                if state.cluster_version >= CATALOG_VERSION {
+                    remove_changes(disk).await?;
+                }
             }
         }
         self.version = state.map.version;
@@ -71,6 +74,14 @@ impl Written {
     }
 }
 
+/// They are of no use beside a newer whole, and would spoil it if they were damaged.
+async fn remove_changes<D: Disk>(disk: &D) -> std::io::Result<()> {
+    match disk.remove(Path::new(CHANGES_FILE)).await {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
 fn changes_head(whole: &RootState) -> Vec<u8> {
     [&CHANGES_MAGIC[..], &(whole.map.cluster, whole.map.version).to_bytes()].concat()
 }
@@ -78,15 +89,20 @@ fn changes_head(whole: &RootState) -> Vec<u8> {
 /// Reads the copy; a missing one is that of a cluster not formed yet. A damaged one is thrown away: it is a copy.
 pub(super) async fn load_state<D: Disk>(disk: &D, cluster: ClusterId) -> Result<RootState, NodeError> {
     let Some(bytes) = read(disk, STATE_FILE).await? else { return Ok(RootState::new(cluster)) };
-    let whole = behind(&bytes, STATE_MAGIC).and_then(|body| RootState::from_bytes(body).ok());
-    let Some(whole) = whole.filter(|whole| whole.map.cluster == cluster) else {
-        tracing::warn!("the copy of the root state is damaged and is fetched again");
-        return Ok(RootState::new(cluster));
+    let changes = read(disk, CHANGES_FILE).await?;
+    let state = async {
+        let whole = RootState::from_bytes(checked(&bytes)?.strip_prefix(STATE_MAGIC)?).ok()?;
+        let Some(changes) = &changes else { return Some(whole) };
+        // Without its changes the whole would give back rights that were taken long ago. Those since an earlier whole are in it.
+        match checked(changes)?.strip_prefix(&changes_head(&whole)[..]) {
+            Some(changes) => apply_difference(&whole, changes).await.ok(),
+            None => Some(whole),
+        }
     };
-    // Those since an earlier whole are in this one.
-    let bytes = read(disk, CHANGES_FILE).await?.unwrap_or_default();
-    let Some(changes) = behind(&bytes, &changes_head(&whole)) else { return Ok(whole) };
-    Ok(apply_difference(&whole, changes).await.unwrap_or(whole))
+    Ok(state.await.filter(|state| state.map.cluster == cluster).unwrap_or_else(|| {
+        tracing::warn!("the copy of the root state is damaged and is fetched again");
+        RootState::new(cluster)
+    }))
 }
 
 async fn read<D: Disk>(disk: &D, name: &str) -> Result<Option<Bytes>, NodeError> {
@@ -97,10 +113,10 @@ async fn read<D: Disk>(disk: &D, name: &str) -> Result<Option<Bytes>, NodeError>
     }
 }
 
-/// What a file has between this head and its checksum, if both fit.
-fn behind<'a>(file: &'a [u8], head: &[u8]) -> Option<&'a [u8]> {
+/// What a file has before its checksum, if that fits.
+fn checked(file: &[u8]) -> Option<&[u8]> {
     let (body, crc) = file.split_last_chunk()?;
-    (crc32fast::hash(body).to_le_bytes() == *crc).then_some(body)?.strip_prefix(head)
+    (crc32fast::hash(body).to_le_bytes() == *crc).then_some(body)
 }
 
 /// Writes down what the node comes to know of the catalog. What it comes to know of the cluster is written before it goes by that.
@@ -197,6 +213,8 @@ mod tests {
             assert_eq!(load_state(&disk, cluster).await.unwrap(), state);
         }
         std::fs::write(dir.path().join(CHANGES_FILE), "damaged").unwrap();
-        assert_eq!(load_state(&disk, cluster).await.unwrap().map.version, MapVersion(4));
+        assert_eq!(load_state(&disk, cluster).await.unwrap().map.version, MapVersion(0));
+        Written::of(MapVersion(0)).write(&disk, &state).await.unwrap();
+        assert_eq!(load_state(&disk, cluster).await.unwrap(), state, "it was fetched again");
     }
 }
