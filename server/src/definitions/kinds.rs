@@ -30,7 +30,7 @@ pub(super) fn definition(notes: &mut Notes<'_>, node: &Node) -> Option<Definitio
         notes.add(node.spot, "", format!("the document is {}", node.describe()), "it should be a mapping with `kind`");
         return None;
     };
-    let Some((_, spot, kind)) = fields.iter().find(|(name, _, _)| name == "kind") else {
+    let Some((_, _, kind)) = fields.iter().find(|(name, _, _)| name == "kind") else {
         notes.add(node.spot, "kind", "the field is missing", format!("give {KINDS}"));
         return None;
     };
@@ -42,7 +42,7 @@ pub(super) fn definition(notes: &mut Notes<'_>, node: &Node) -> Option<Definitio
         Content::Text(kind) if kind == "grant" => grant(notes, node).map(Definition::Grant),
         Content::Text(kind) if kind == "feature_view" => view(notes, node).map(Definition::View),
         _ => {
-            notes.add(*spot, "kind", format!("{} is no kind", kind.describe()), format!("give {KINDS}"));
+            notes.add(kind.spot, "kind", format!("{} is no kind", kind.describe()), format!("give {KINDS}"));
             None
         }
     };

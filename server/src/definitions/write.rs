@@ -354,14 +354,14 @@ features:
     #[test]
     fn what_is_said_in_the_wrong_place_is_pointed_at() {
         for (document, wanted) in [
-            ("kind: project\nname: a\nmodels: [m@1]\n", "x:3: document 1, models: there is no such field"),
+            ("kind: project\nname: a\nmodels: [m@1]\n", "x:3:1: document 1, models: there is no such field"),
             (
                 "kind: project\nname: a\ntags: web\n",
-                "x:3: document 1, tags: the text \"web\" was given; a list of 1 to 32",
+                "x:3:7: document 1, tags: the text \"web\" was given; a list of 1 to 32",
             ),
             (
                 "kind: project\nname: a\ndeprecated: {on: soon}\n",
-                "x:3: document 1, deprecated.on: the text \"soon\" was",
+                "x:3:18: document 1, deprecated.on: the text \"soon\" was",
             ),
         ] {
             let errors = parse_definitions("x", document).unwrap_err().to_string();
