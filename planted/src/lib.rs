@@ -57,6 +57,8 @@ pub enum Bug {
     LeaseFromReceiveTime,
     /// A read's age is computed from the local clock alone.
     StalenessByLocalClock,
+    /// A replica says that its log ends where another's does, wherever it ends.
+    EchoWithoutLooking,
     /// A change of several definitions takes half of them.
     HalfChange,
     /// What somebody was allowed to read once stays allowed.

@@ -35,6 +35,7 @@ pub mod message;
 pub mod operations;
 pub mod pool;
 pub mod position;
+pub mod pulse;
 pub mod quota;
 pub mod read;
 pub mod row_block;

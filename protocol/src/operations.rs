@@ -18,6 +18,7 @@ use crate::message::{
     SessionRequest, SpareRequest, VersionAnswer, ViewAnswer, ViewRequest, WatchRequest, WitnessAnswer, WitnessRequest,
     WriteAnswer, WriteRequest,
 };
+use crate::pulse::{PulseAnswer, PulseRequest};
 use crate::read::ReadRequest;
 use crate::search::{LineageAnswer, LineageRequest, SearchAnswer, SearchRequest};
 
@@ -200,6 +201,8 @@ operations! {
     Follow = 41, FollowRequest => Encoded, BeNode, Freely;
     /// Node to node: joins the cluster as a node of the pool that is named.
     JoinPool = 42, (JoinRequest, String) => Empty, BeNode, Freely;
+    /// Node to node: whether the logs of groups that rest end alike.
+    Pulse = 43, PulseRequest => PulseAnswer, BeNode, Freely;
 }
 
 #[cfg(test)]

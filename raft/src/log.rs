@@ -142,6 +142,14 @@ impl GroupLog {
         self.lock().kept_behind(covered, entries, bytes)
     }
 
+    /// Whether this is the last entry, and no vote of a later term was given: then nothing behind it was ever acknowledged here
+    /// that could be committed.
+    pub(crate) fn ends_at(&self, place: crate::LogPlace) -> bool {
+        let state = self.lock();
+        state.vote.is_some_and(|vote| vote.leader_id.term == place.term)
+            && state.last().is_some_and(|last| (last.leader_id.term, last.index) == (place.term, place.index))
+    }
+
     /// Whether this replica has never written anything but its first vote.
     pub fn is_untouched(&self, id: ReplicaId) -> bool {
         let state = self.lock();

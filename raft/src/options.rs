@@ -45,6 +45,17 @@ impl RaftTiming {
         self.election_max
     }
 
+    /// Between two messages of a node about its groups that rest.
+    pub fn pulse(&self) -> Duration {
+        // One may be lost within a lease.
+        (self.heartbeat * 2).min(self.lease() / 3)
+    }
+
+    /// How long a group is idle before it rests. To wake costs a write one round trip.
+    pub fn rest_after(&self) -> Duration {
+        self.heartbeat * 10
+    }
+
     /// How long after a start a replica neither votes nor campaigns: the lease that it may have granted before, by the
     /// slowest allowed clock. openraft forgets that lease at a restart.
     pub fn silence_after_start(&self) -> Duration {

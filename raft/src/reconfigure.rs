@@ -222,6 +222,7 @@ impl<D: Disk> Replica<D> {
         limit: Duration,
     ) -> Result<(), ErrorBody> {
         self.check_trouble()?;
+        let limit = self.rouse(limit).await?;
         let derived_from = Precondition::LastMembershipLogId { last_membership_log_id: at };
         tracing::info!(partition = self.partition().0, %change, "the members of a group change");
         let changed = self.context.run(self.raft.change_membership_if(change, false, [derived_from]));

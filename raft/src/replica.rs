@@ -12,7 +12,7 @@
 use std::any::Any;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -34,6 +34,7 @@ use crate::machine::Machine;
 use crate::network::GroupNetwork;
 use crate::options::RaftTiming;
 use crate::peers::Peers;
+use crate::rest::Rest;
 use crate::runtime::{NodeContext, NodeInstant, with_heartbeat};
 use crate::seam::check_seam;
 use crate::snapshots::SnapshotStore;
@@ -80,7 +81,8 @@ pub struct Replica<D: Disk> {
     pub(crate) log: GroupLog,
     wal: Wal,
     pub(crate) context: NodeContext,
-    timing: RaftTiming,
+    pub(crate) timing: RaftTiming,
+    pub(crate) rest: Mutex<Rest>,
     pub(crate) incoming: Incoming<D>,
     silent_until: BootTime,
     caught_up: AtomicBool,
@@ -88,7 +90,7 @@ pub struct Replica<D: Disk> {
     handed_over: AtomicU64,
     pub(crate) builds: Arc<Builds>,
     budget: GroupBudget,
-    trouble: Mutex<Option<String>>,
+    trouble: OnceLock<String>,
     tasks: TaskGroup,
 }
 
@@ -145,13 +147,14 @@ impl<D: Disk> Replica<D> {
             wal: env.wal.clone(),
             context: env.context.clone(),
             timing: env.timing,
+            rest: Mutex::new(Rest::new(env.timing, now)),
             incoming: Incoming::new(snapshots, &env.context.bounds),
             silent_until: now.plus(silence),
             caught_up: AtomicBool::new(false),
             handed_over: AtomicU64::new(0),
             builds,
             budget: GroupBudget::new(partition, env.budget.clone(), &env.context.bounds),
-            trouble: Mutex::new(None),
+            trouble: OnceLock::new(),
             tasks: TaskGroup::new(),
         });
         replica.tasks.spawn(
@@ -223,6 +226,7 @@ impl<D: Disk> Replica<D> {
     pub async fn propose(&self, command: Bytes, limit: Duration) -> Result<Reply, ErrorBody> {
         self.check_trouble()?;
         let _place = self.budget.take(command.len())?;
+        let limit = self.rouse(limit).await?;
         let room = self
             .wal
             .admit(command.len() + ENTRY_OVERHEAD_BYTES)
@@ -291,7 +295,11 @@ impl<D: Disk> Replica<D> {
         };
         // An acknowledgement that is too old is no refusal: a new one is asked for, or comes by itself. Raft waits no longer
         // than the caller.
-        let asks = by != ConfirmBy::Heartbeat;
+        let asks = by != ConfirmBy::Heartbeat || self.with_rest(|rest, _| rest.state().is_some());
+        // Those who keep replicas fresh ask by heartbeat, and must not keep a group awake.
+        if by != ConfirmBy::Heartbeat {
+            self.stir();
+        }
         let option = LinearizerOption::new(Some(age_max), asks).with_wait_timeout(limit);
         let asked = self.context.run(self.raft.get_read_linearizer(option));
         match stoa_env::timeout(limit, asked).await {
@@ -321,10 +329,13 @@ impl<D: Disk> Replica<D> {
     }
 
     /// If this replica leads, when it sent what a quorum answered last; `None` if it does not, or nothing was answered yet.
+    /// Beats count, so this is no lease.
     pub fn quorum_acked(&self) -> Option<BootTime> {
+        let resting = self.with_rest(|rest, _| rest.confirmed());
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        metrics.last_quorum_acked.as_deref().copied().map(NodeInstant::boot)
+        let acked = metrics.last_quorum_acked.as_deref().copied().map(NodeInstant::boot)?;
+        resting.max(Some(acked))
     }
 
     /// Waits until this replica has applied `index`.
@@ -385,6 +396,7 @@ impl<D: Disk> Replica<D> {
     /// that has all of the log. Raft takes no proposals from then on, and would wait for one that lags for ever; one that
     /// dies on the way costs an election.
     pub async fn transfer_leader(&self, to: ReplicaId) -> bool {
+        self.stir();
         let ready = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -432,7 +444,12 @@ impl<D: Disk> Replica<D> {
 
     /// Why the replica has halted, if it has.
     pub fn trouble(&self) -> Option<String> {
-        self.trouble.lock().unwrap_or_else(|e| e.into_inner()).clone()
+        self.trouble.get().cloned()
+    }
+
+    /// Whether it has halted, or ended.
+    pub fn is_out(&self) -> bool {
+        self.trouble.get().is_some()
     }
 
     pub(crate) fn check_trouble(&self) -> Result<(), ErrorBody> {
@@ -444,20 +461,17 @@ impl<D: Disk> Replica<D> {
     }
 
     pub(crate) fn halted(&self, why: String) -> ErrorBody {
-        let mut trouble = self.trouble.lock().unwrap_or_else(|e| e.into_inner());
-        if trouble.is_none() {
+        if self.trouble.set(why.clone()).is_ok() {
             tracing::error!(partition = self.partition.0, why, "the replica has halted");
-            *trouble = Some(why.clone());
         }
         ErrorBody::new(ErrorCode::Halted, format!("partition {}: {why}", self.partition))
     }
 
     /// Answers a call of another replica.
     pub async fn handle(&self, call: RaftCall) -> RaftAnswer {
-        match self.context.run(self.handle_inner(call)).await {
-            Ok(answer) => answer,
-            Err(why) => RaftAnswer::Refused(why),
-        }
+        let answer = self.context.run(self.handle_inner(call)).await.unwrap_or_else(RaftAnswer::Refused);
+        self.note_answer(&answer);
+        answer
     }
 
     /// Why Raft has ended here, if it has. Nothing may be asked of it then: each question would be another error in the log.
@@ -483,6 +497,9 @@ impl<D: Disk> Replica<D> {
                     self.id,
                     self.timing.silence_after_start()
                 ));
+            }
+            RaftCall::PreVote(_) if self.with_rest(|rest, now| rest.stands_by_leader(now)) => {
+                return Err("the group rests, and its leader lives".into());
             }
             RaftCall::Vote(request) => RaftAnswer::Vote(self.raft.vote(request).await.map_err(|e| e.to_string())?),
             RaftCall::PreVote(request) => {
@@ -537,7 +554,7 @@ impl<D: Disk> Replica<D> {
     pub async fn shutdown(&self) {
         self.tasks.abort_all();
         self.incoming.close().await;
-        self.trouble.lock().unwrap_or_else(|e| e.into_inner()).get_or_insert_with(|| "it has ended".into());
+        self.trouble.get_or_init(|| "it has ended".into());
         if let Err(error) = self.context.run(self.raft.shutdown()).await {
             tracing::warn!(partition = self.partition.0, %error, "a replica ended with an error");
         }

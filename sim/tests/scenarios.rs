@@ -36,6 +36,11 @@ fn a_new_leader_is_not_read_before_it_knows_what_is_committed() {
     keeps_all(scenarios::new_leader);
 }
 
+#[test]
+fn a_group_that_rests_keeps_a_leader_that_lives_and_replaces_one_that_is_silent() {
+    keeps_all(scenarios::resting_group);
+}
+
 /// That the scenarios can fail: `cargo test -p stoa-sim --features planted --test scenarios`.
 #[cfg(feature = "planted")]
 mod planted {

@@ -36,6 +36,7 @@ pub fn run(data: &[u8]) {
     let Some(kind) = Kind::from_number(u16::from(number)) else { return };
     match kind {
         Kind::Ping | Kind::JoinPool | Kind::Move | Kind::Spare => drop(canonical::<Empty>(body)),
+        Kind::Pulse => drop(canonical::<stoa_protocol::pulse::PulseAnswer>(body)),
         Kind::Map | Kind::Join => map(body),
         Kind::View => drop(canonical::<ViewAnswer>(body)),
         Kind::Group => drop(canonical::<FeatureGroup>(body)),

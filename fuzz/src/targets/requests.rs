@@ -45,6 +45,7 @@ pub fn run(data: &[u8]) {
         Kind::Raft => raft_messages::run(body),
         Kind::Join => stable::<JoinRequest>(body),
         Kind::JoinPool => stable::<(JoinRequest, String)>(body),
+        Kind::Pulse => stable::<stoa_protocol::pulse::PulseRequest>(body),
         Kind::Watch => drop(canonical::<WatchRequest>(body)),
         Kind::Barrier => drop(canonical::<BarrierRequest>(body)),
         Kind::Hello => stable::<HelloRequest>(body),

@@ -249,8 +249,9 @@ pub(crate) async fn join<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
             join_step(&strong).await;
         }
         let refused = strong.refused.lock().unwrap_or_else(|e| e.into_inner()).is_some();
+        let pause = strong.lull(if refused { REFUSED_PAUSE } else { LOOP_PAUSE });
         drop((strong, state));
-        stoa_env::sleep(if refused { REFUSED_PAUSE } else { LOOP_PAUSE }).await;
+        pause.await;
     }
 }
 

@@ -79,11 +79,12 @@ pub(super) async fn follow<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
                 }
             }
         }
+        let pause = strong.lull(LOOP_PAUSE);
         drop(strong);
         let ended = tokio::select! {
             biased;
             Some(ended) = watches.join_next(), if !watches.is_empty() => ended,
-            () = stoa_env::sleep(LOOP_PAUSE) => continue,
+            () = pause => continue,
         };
         let (from, answer) = ended.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
         asked.remove(&from);

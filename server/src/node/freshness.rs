@@ -152,7 +152,14 @@ pub(super) async fn keep_fresh<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
 impl<D: Disk, T: Transport> Node<D, T> {
     fn refresh(self: &Arc<Self>) {
         let (now, by) = (self.env.context.clock.boot(), self.confirms_by());
-        let is_due = |hosted: &Arc<Hosted<D>>| hosted.replica.is_caught_up() && hosted.freshness.is_due(now);
+        // Pulses keep one fresh that rests, unless they fail.
+        let awaits_pulse = |hosted: &Hosted<D>| {
+            let asked = BootTime(hosted.freshness.asked.load(Ordering::Relaxed));
+            now.since(asked) < FRESH_EVERY * 3 / 2 && hosted.replica.rests()
+        };
+        let is_due = |hosted: &Arc<Hosted<D>>| {
+            hosted.freshness.is_due(now) && hosted.replica.is_caught_up() && !awaits_pulse(hosted)
+        };
         for hosted in self.all_hosted().into_iter().filter(is_due) {
             if let Some(lane) = Lane::of(&hosted, by) {
                 self.join_round(lane, [hosted.replica.partition()], None);

@@ -90,9 +90,9 @@ pub(crate) async fn host_partitions<D: Disk, T: Transport>(node: Weak<Node<D, T>
     loop {
         let Some(strong) = node.upgrade() else { return };
         host_placed(&strong, &mut looks).await;
-        let pause = strong.long_pause();
+        let pause = strong.lull(strong.long_pause());
         drop(strong);
-        stoa_env::sleep(pause).await;
+        pause.await;
     }
 }
 

@@ -21,6 +21,7 @@
 //! - [`gate`]: who asks, and whether that one may; [`rights`]: how old that knowledge is; [`audit`]: who did what.
 //! - [`clocks`]: the stamps of leaders, bounded by other nodes' calendars; [`sweeps`]: what expires, and what is removed.
 //! - [`rounds`]: leaders are asked what is committed; [`freshness`]: how old what a replica serves may be.
+//! - [`pulses`]: groups that rest, and loops that have nothing to do meanwhile.
 
 pub mod audit;
 pub mod bootstrap;
@@ -39,6 +40,7 @@ mod listing;
 mod memory;
 mod moves;
 mod preflight;
+mod pulses;
 mod questions;
 pub mod reads;
 mod rebuild;
@@ -320,6 +322,8 @@ pub struct Node<D: Disk, T: Transport> {
     pub(crate) state: watch::Sender<Arc<RootState>>,
     pub(crate) partitions: RwLock<BTreeMap<PartitionId, Arc<Hosted<D>>>>,
     pub(crate) rounds: Rounds,
+    /// Whether all replicas rest.
+    calm: watch::Sender<bool>,
     pub(crate) requests: ClientRequests,
     pub(crate) gauges: NodeGauges,
     pub(crate) recovered: Mutex<BTreeMap<u64, RecoveredGroup>>,
@@ -416,6 +420,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             state: watch::Sender::new(cached),
             partitions: RwLock::default(),
             rounds: Rounds::new(&bounds),
+            calm: watch::Sender::new(false),
             requests: ClientRequests::new(&bounds),
             gauges: NodeGauges::new(&bounds),
             neighbours: Neighbours::default(),
@@ -446,6 +451,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         node.spawn_vital("teach schemas", upkeep::teach_schemas(Arc::downgrade(&node)));
         node.spawn_vital("catch up", upkeep::catch_up(Arc::downgrade(&node)));
         node.spawn_vital("keep fresh", freshness::keep_fresh(Arc::downgrade(&node)));
+        node.spawn_vital("send pulses", pulses::send(Arc::downgrade(&node)));
         node.spawn_vital("hand over", upkeep::hand_over(Arc::downgrade(&node)));
         node.spawn_vital("ask for clocks", clocks::ask(Arc::downgrade(&node)));
         node.spawn_vital("sweep", sweeps::sweep(Arc::downgrade(&node)));

@@ -35,10 +35,10 @@ pub(super) async fn drive_moves<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
         if let Some(root) = strong.root_replica().filter(|root| root.leads()) {
             driven.spawn(async move { tidy_root(&root).await });
         }
-        let pause = strong.long_pause();
+        let pause = strong.lull(strong.long_pause());
         drop(strong);
         each(driven, |()| {}).await;
-        stoa_env::sleep(pause).await;
+        pause.await;
     }
 }
 

@@ -226,6 +226,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         match kind {
             Kind::Raft => self.answer_raft(from, body).await,
+            Kind::Pulse => self.answer_pulse(NodeId(from), &asked!(Pulse)).map(|answer| answer.to_bytes()),
             Kind::Join | Kind::JoinPool => {
                 let (request, pool) = match kind {
                     Kind::Join => (asked!(Join), None),

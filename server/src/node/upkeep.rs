@@ -61,6 +61,7 @@ pub(super) async fn teach_schemas<D: Disk, T: Transport>(node: Weak<Node<D, T>>)
                 lessons.spawn(teach_all(hosted, outdated, state.cluster_version));
             }
         }
+        let pause = strong.lull(LOOP_PAUSE);
         drop(strong);
         tokio::select! {
             biased;
@@ -69,7 +70,7 @@ pub(super) async fn teach_schemas<D: Disk, T: Transport>(node: Weak<Node<D, T>>)
                 in_lesson.remove(&partition);
             }
             Ok(()) = catalog.changed() => {}
-            () = stoa_env::sleep(LOOP_PAUSE) => {}
+            () = pause => {}
         }
     }
 }
@@ -183,10 +184,10 @@ pub(super) async fn catch_up<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
         for (leader, waiting) in strong.without_barrier() {
             asked.spawn(strong.clone().ask_barriers(leader, waiting));
         }
-        let pause = strong.long_pause();
+        let pause = strong.lull(strong.long_pause());
         drop(strong);
         each(asked, |()| {}).await;
-        stoa_env::sleep(pause).await;
+        pause.await;
     }
 }
 
@@ -292,8 +293,9 @@ pub(super) async fn hand_over<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
         } else {
             round = 0;
         }
+        let lull = strong.lull(LOOP_PAUSE);
         drop(strong);
-        stoa_env::sleep(if full { HAND_OVER_PAUSE } else { LOOP_PAUSE }).await;
+        if full { stoa_env::sleep(HAND_OVER_PAUSE).await } else { lull.await }
     }
 }
 
@@ -376,8 +378,9 @@ pub(super) async fn tidy_up<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
         }
         seen = now;
         let pause = strong.long_pause();
+        let (is_tidy, lull) = (tidied.is_empty(), strong.lull(pause));
         drop(strong);
         each(tidied, drop).await;
-        stoa_env::sleep(pause).await;
+        if is_tidy { lull.await } else { stoa_env::sleep(pause).await }
     }
 }

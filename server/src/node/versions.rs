@@ -57,7 +57,8 @@ pub(super) async fn raise<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
                 Err(error) => tracing::debug!(version, %error, "raising the cluster's version"),
             }
         }
+        let pause = strong.lull(LOOP_PAUSE);
         drop(strong);
-        stoa_env::sleep(LOOP_PAUSE).await;
+        pause.await;
     }
 }

@@ -169,6 +169,8 @@ pub const BUGS: &[PlantedBug] = &[
     line!(StalenessByLocalClock, "server/src/node/rounds.rs", STALENESS,
         "an age counts from when the leader's answer came, not from when it was asked",
         needs "messages that are late", |plan| short(plan, &[Spikes])),
+    line!(EchoWithoutLooking, "raft/src/quiet.rs", STALENESS, "a replica that rests is told that nothing was written meanwhile",
+        scenario scenarios::resting_group),
     line!(AwaitWithoutBound, "server/src/node/freshness.rs", BOUNDS,
         "a replica that lags remembers every answer of its leader that it has yet to apply",
         needs "slow devices", |plan| short(plan, &[SlowDisk])),

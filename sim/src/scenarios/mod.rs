@@ -9,6 +9,7 @@ mod held_leader;
 mod late_answers;
 mod new_leader;
 mod restarted_voter;
+mod resting_group;
 mod rot_in_the_middle;
 mod stage;
 
@@ -20,6 +21,7 @@ pub use held_leader::play as held_leader;
 pub use late_answers::play as late_answers;
 pub use new_leader::play as new_leader;
 pub use restarted_voter::play as restarted_voter;
+pub use resting_group::play as resting_group;
 pub use rot_in_the_middle::play as rot_in_the_middle;
 
 /// A scenario.
@@ -33,7 +35,7 @@ pub struct Scenario {
 }
 
 /// All scenarios.
-pub const ALL: [Scenario; 7] = [
+pub const ALL: [Scenario; 8] = [
     Scenario {
         name: "restarted_voter",
         what: "lease reads at a leader whose only voter restarts and is asked for its vote at once",
@@ -68,5 +70,10 @@ pub const ALL: [Scenario; 7] = [
         name: "back_again",
         what: "a voter that nobody reached for 20 s has what it lacks soon afterwards",
         play: back_again,
+    },
+    Scenario {
+        name: "resting_group",
+        what: "a group without heartbeats is written to, loses a voter, and loses its leader",
+        play: resting_group,
     },
 ];

@@ -1,0 +1,140 @@
+//! A group that nobody writes to rests: Raft's timers stop ([`Rest`]), and its node sends a [`Beat`] for it, in one message with those of
+//! all others.
+//!
+//! An [`Echo::Same`] also says how fresh the asker is. Every acknowledged write lies in two logs of three. The asker's ended at a
+//! committed entry when it asked, the other's at the same one later, both in that entry's term: so nothing behind that entry was
+//! acknowledged before the question, nor have the voters changed.
+
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver;
+use stoa_env::{BootTime, Disk, planted};
+use stoa_protocol::pulse::{Beat, Echo};
+use stoa_protocol::{ErrorBody, LogIndex, NodeId};
+
+use crate::envelope::RaftAnswer;
+use crate::replica::Replica;
+use crate::rest::{Rest, Role, Settled};
+use crate::standing::LogPlace;
+
+impl<D: Disk> Replica<D> {
+    /// Whether its timers stand still.
+    pub fn rests(&self) -> bool {
+        self.with_rest(|rest, _| !rest.ticks())
+    }
+
+    /// Once in each [pulse](crate::RaftTiming::pulse): what to ask of which nodes. One that misses its leader wakes and campaigns, for
+    /// one of the `elections` that its node begins in this pulse.
+    pub fn beats(&self, elections: &mut usize) -> Option<[(NodeId, Beat); 2]> {
+        let led = self.leads().then(|| self.settled()).flatten().filter(|settled| !self.hands_over(settled.at.term));
+        let (role, Settled { at, others }) = self.with_rest(|rest, now| {
+            rest.on_pulse(led, now);
+            self.wake_if_moved(rest, now);
+            if rest.misses_leader(now) && *elections > 0 {
+                *elections -= 1;
+                rest.wake(now);
+            }
+            rest.state()
+        })?;
+        let (partition, leads) = (self.partition(), !matches!(role, Role::Follows { .. }));
+        Some(others.map(|(to, node)| (node, Beat { partition, to, term: at.term, index: LogIndex(at.index), leads })))
+    }
+
+    /// Answers a beat of the replica on node `from`.
+    pub fn echo(&self, from: NodeId, beat: &Beat) -> Echo {
+        if beat.to != self.id() || self.is_out() {
+            return Echo::Absent;
+        }
+        if !self.log.ends_at(place_of(beat)) && !planted!(EchoWithoutLooking) {
+            return Echo::Differs;
+        }
+        if beat.leads {
+            let settled = self.settled().filter(|settled| settled.at == place_of(beat) && self.leader() == Some(from));
+            let Some(settled) = settled else { return Echo::Differs };
+            // In turns, so that two nodes share what a third has led.
+            let is_lower = settled.others.iter().all(|(id, node)| *node == from || *id > self.id());
+            let rank = u32::from(is_lower == self.partition().0.is_multiple_of(2));
+            self.with_rest(|rest, now| rest.follow(settled, rank, now));
+        }
+        Echo::Same
+    }
+
+    /// Takes the answer to a beat that was sent at `asked`.
+    pub fn on_echo(&self, beat: &Beat, echo: Echo, asked: BootTime) {
+        if !beat.leads {
+            return;
+        }
+        self.with_rest(|rest, now| match echo {
+            _ if rest.state().is_none_or(|(_, settled)| settled.at != place_of(beat)) => {}
+            Echo::Same => rest.on_followed(asked),
+            Echo::Differs => rest.wake(now),
+            Echo::Absent => {}
+        });
+    }
+
+    /// A leader sends heartbeats again, and goes on for a while. A follower is left alone: its timer has run out long ago, and it
+    /// would campaign.
+    pub(crate) fn stir(&self) {
+        if self.leads() {
+            self.with_rest(Rest::wake);
+        }
+    }
+
+    /// Before a proposal, which Raft refuses without a lease: one that has rested gets one by a round trip. Says how much of `limit` is left.
+    pub(crate) async fn rouse(&self, limit: Duration) -> Result<Duration, ErrorBody> {
+        self.stir();
+        let (lease, began) = (self.timing.lease(), self.context.clock.boot());
+        let has_lease = || self.standing().quorum_age.is_some_and(|age| age < lease / 2);
+        if self.with_rest(|rest, now| rest.has_just_woken(now)) && !has_lease() {
+            self.barrier(limit.min(lease)).await?;
+        }
+        Ok(limit.saturating_sub(self.context.clock.boot().since(began)))
+    }
+
+    /// After Raft has answered another replica, and so has set its timer anew.
+    pub(crate) fn note_answer(&self, answer: &RaftAnswer) {
+        self.with_rest(|rest, now| {
+            self.wake_if_moved(rest, now);
+            if answer.is_followed() {
+                rest.on_heartbeat(now);
+            }
+        });
+    }
+
+    /// The one way to the state of rest, so that Raft's timers always follow it.
+    pub(crate) fn with_rest<V>(&self, step: impl FnOnce(&mut Rest, BootTime) -> V) -> V {
+        let mut rest = self.rest.lock().unwrap_or_else(PoisonError::into_inner);
+        let ticked = rest.ticks();
+        let value = step(&mut rest, self.context.clock.boot());
+        if rest.ticks() != ticked {
+            self.raft.runtime_config().tick(rest.ticks());
+        }
+        value
+    }
+
+    fn wake_if_moved(&self, rest: &mut Rest, now: BootTime) {
+        if rest.state().is_some_and(|(_, settled)| !self.log.ends_at(settled.at) || self.is_out()) {
+            rest.wake(now);
+        }
+    }
+
+    fn settled(&self) -> Option<Settled> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let at = metrics.local_committed.map(|id| LogPlace { index: id.index, term: id.leader_id.term })?;
+        let membership = metrics.membership_config.membership();
+        let [voters] = &membership.get_joint_config()[..] else { return None };
+        let is_plain = voters.len() == 3 && membership.nodes().count() == 3 && voters.contains(&self.id().0);
+        if !is_plain || metrics.last_log_index != Some(at.index) || metrics.current_term != at.term {
+            return None;
+        }
+        let others = membership.nodes().filter(|(id, _)| **id != self.id().0);
+        let mut others = others.map(|(id, member)| (stoa_protocol::ReplicaId(*id), member.node()));
+        Some(Settled { at, others: [others.next()?, others.next()?] })
+    }
+}
+
+fn place_of(beat: &Beat) -> LogPlace {
+    LogPlace { index: beat.index.0, term: beat.term }
+}

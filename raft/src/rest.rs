@@ -1,0 +1,169 @@
+//! When a replica's timers stand still. A state machine without a clock; `quiet.rs` carries out what it says.
+//!
+//! ```text
+//!             leads, and is idle            a voter rests, too
+//!   Awake ───────────────────────► Offers ────────────────────► Leads
+//!     │  a beat of its leader
+//!     └──────────────────────────► Follows
+//! ```
+//!
+//! All go back to `Awake` when the log or the term moves, or when nobody is heard any more. Rest decides when elections begin and
+//! heartbeats are sent, and nothing of who may win or what is committed: it gives no lease.
+
+use std::time::Duration;
+
+use stoa_env::BootTime;
+use stoa_protocol::{NodeId, ReplicaId};
+
+use crate::options::RaftTiming;
+use crate::standing::LogPlace;
+
+/// A group of three voters whose last entry is committed, and of the present term.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Settled {
+    pub at: LogPlace,
+    /// The other two voters.
+    pub others: [(ReplicaId, NodeId); 2],
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// Sends beats, and heartbeats still.
+    Offers,
+    Leads,
+    /// Wakes when its leader has been silent for so long.
+    Follows {
+        patience: Duration,
+    },
+}
+
+#[derive(Debug)]
+pub(crate) struct Rest {
+    timing: RaftTiming,
+    state: Option<(Role, Settled)>,
+    /// Awake: since when nothing has happened. Else: when the leader was heard, or a follower if this is the leader.
+    since: BootTime,
+    /// When a beat was sent that a follower has rested by.
+    confirmed: Option<BootTime>,
+    /// When it began to send heartbeats again.
+    woke: Option<BootTime>,
+}
+
+impl Rest {
+    pub fn new(timing: RaftTiming, now: BootTime) -> Self {
+        Self { timing, state: None, since: now, confirmed: None, woke: None }
+    }
+
+    /// `None` while it is awake.
+    pub fn state(&self) -> Option<(Role, Settled)> {
+        self.state
+    }
+
+    /// Whether Raft's timers run.
+    pub fn ticks(&self) -> bool {
+        matches!(self.state, None | Some((Role::Offers, _)))
+    }
+
+    pub fn confirmed(&self) -> Option<BootTime> {
+        self.confirmed
+    }
+
+    /// Something happens.
+    pub fn wake(&mut self, now: BootTime) {
+        if let Some((Role::Leads, _)) = self.state {
+            self.woke = Some(now);
+        }
+        (self.state, self.since) = (None, now);
+    }
+
+    /// Whether its lease may have run out for no other reason than that it has rested.
+    pub fn has_just_woken(&self, now: BootTime) -> bool {
+        self.woke.is_some_and(|woke| now.since(woke) < self.timing.lease())
+    }
+
+    /// A pulse has passed. `led` is its group, if this replica leads one that could rest.
+    pub fn on_pulse(&mut self, led: Option<Settled>, now: BootTime) {
+        let passed = now.since(self.since);
+        match (self.state, led) {
+            (Some((Role::Follows { .. }, _)), _) => {}
+            (_, None) => self.wake(now),
+            (None, Some(_)) if passed < self.timing.rest_after() => {}
+            (None, Some(settled)) => (self.state, self.since) = (Some((Role::Offers, settled)), now),
+            (Some(_), Some(_)) if passed > self.timing.lease() => self.wake(now),
+            (Some((_, settled)), Some(_)) if self.confirmed >= Some(self.since) => {
+                self.state = Some((Role::Leads, settled))
+            }
+            (Some(_), Some(_)) => {}
+        }
+    }
+
+    /// A follower rests by a beat that was sent at `asked`.
+    pub fn on_followed(&mut self, asked: BootTime) {
+        self.confirmed = self.confirmed.max(Some(asked));
+        self.since = self.since.max(asked);
+    }
+
+    /// Its leader rests. Of two followers the one of `rank` 0 campaigns first: both at once would split the vote.
+    pub fn follow(&mut self, settled: Settled, rank: u32, now: BootTime) {
+        // As long as Raft waits, on average, though it is looked at only once in a pulse.
+        let first = self.timing.lease() + self.timing.election_min - self.timing.pulse() / 2;
+        let patience = first + self.timing.pulse() * 2 * rank;
+        (self.state, self.since) = (Some((Role::Follows { patience }, settled)), now);
+    }
+
+    /// A heartbeat has come.
+    pub fn on_heartbeat(&mut self, now: BootTime) {
+        self.since = now;
+    }
+
+    /// Whether it is time to campaign.
+    pub fn misses_leader(&self, now: BootTime) -> bool {
+        matches!(self.state, Some((Role::Follows { patience }, _)) if now.since(self.since) > patience)
+    }
+
+    /// Whether it knows that the leader lives, which Raft, without heartbeats, does not.
+    pub fn stands_by_leader(&self, now: BootTime) -> bool {
+        !self.ticks() && now.since(self.since) < self.timing.lease()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SETTLED: Settled =
+        Settled { at: LogPlace { index: 7, term: 2 }, others: [(ReplicaId(2), NodeId(2)), (ReplicaId(3), NodeId(3))] };
+
+    fn ms(ms: u64) -> BootTime {
+        BootTime(ms * 1_000_000)
+    }
+
+    #[test]
+    fn a_leader_stops_its_heartbeats_only_while_a_follower_answers_its_beats() {
+        let mut rest = Rest::new(RaftTiming::default(), ms(0));
+        rest.on_pulse(Some(SETTLED), ms(800));
+        assert_eq!(rest.state(), None);
+        rest.on_pulse(Some(SETTLED), ms(1_000));
+        rest.on_pulse(Some(SETTLED), ms(1_200));
+        assert!(rest.state().is_some() && rest.ticks());
+        rest.on_followed(ms(1_200));
+        rest.on_pulse(Some(SETTLED), ms(1_400));
+        assert!(!rest.ticks() && rest.stands_by_leader(ms(1_400)));
+        rest.on_pulse(Some(SETTLED), ms(1_900));
+        assert!(rest.ticks() && rest.has_just_woken(ms(2_000)) && !rest.has_just_woken(ms(2_500)));
+    }
+
+    #[test]
+    fn the_second_follower_would_vote_and_does_not_campaign_when_the_first_does() {
+        let [first, second] = [0, 1].map(|rank| {
+            let mut rest = Rest::new(RaftTiming::default(), ms(0));
+            rest.follow(SETTLED, rank, ms(0));
+            rest
+        });
+        assert!(second.stands_by_leader(ms(500)) && !first.misses_leader(ms(900)));
+        for now in [ms(901), ms(1_100)] {
+            assert!(first.misses_leader(now) && !second.misses_leader(now) && !second.stands_by_leader(now));
+        }
+        assert!(second.misses_leader(ms(1_301)));
+    }
+}

@@ -1,0 +1,123 @@
+//! One message to each other node stands for the heartbeats of all groups that rest, and tells how fresh their replicas are. When all
+//! rest, the node's loops look less often, too.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use stoa_env::{BootTime, Channel, Disk, JoinSet, Transport};
+use stoa_protocol::codec::Wire;
+use stoa_protocol::message::{Caller, Kind, encode_request};
+use stoa_protocol::pulse::{Beat, Echo, PulseAnswer, PulseRequest};
+use stoa_protocol::{ErrorBody, ErrorCode, NodeId, ROOT_PARTITION};
+use stoa_raft::{CallError, Replica};
+
+use super::{Hosted, Node};
+
+/// Elections that a node begins in one pulse: twice the votes that a connection carries at a time. More would wait until they are
+/// too late.
+const ELECTIONS_MAX: usize = 128;
+
+/// How often loops look while all groups rest and the root state stays as it is.
+const CALM_PAUSE: Duration = Duration::from_secs(1);
+
+/// A replica, with its rows unless it is of the root group.
+type Asker<D> = (Arc<Replica<D>>, Option<Arc<Hosted<D>>>);
+
+/// Sends pulses. None waits for the one before: a node that is silent must not make this one seem so.
+pub(super) async fn send<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+    let mut sent = JoinSet::new();
+    let mut seen = None;
+    loop {
+        let Some(strong) = node.upgrade() else { return };
+        while let Some(ended) = sent.try_join_next() {
+            ended.unwrap_or_else(|error: tokio::task::JoinError| std::panic::resume_unwind(error.into_panic()));
+        }
+        // Before any log is looked at: ages count from here.
+        let asked = strong.now();
+        let (mut elections, mut all_rest) = (ELECTIONS_MAX, true);
+        let mut pulses: BTreeMap<NodeId, (Vec<Asker<D>>, PulseRequest)> = BTreeMap::new();
+        let root = strong.root_replica().map(|root| (root, None));
+        let hosted = strong.all_hosted().into_iter().map(|hosted| (hosted.replica.clone(), Some(hosted)));
+        for asker in root.into_iter().chain(hosted) {
+            let beats = asker.0.beats(&mut elections);
+            all_rest &= beats.is_some() && (asker.1.is_none() || asker.0.is_caught_up());
+            for (to, beat) in beats.into_iter().flatten() {
+                let (askers, request) = pulses.entry(to).or_default();
+                askers.push(asker.clone());
+                request.beats.push(beat);
+            }
+        }
+        let state = strong.state();
+        let is_same = seen.replace(state.map.version) == Some(state.map.version);
+        let calm = all_rest && is_same && !pulses.is_empty() && state.moves.is_empty();
+        strong.calm.send_if_modified(|was| std::mem::replace(was, calm) != calm);
+        for (to, (askers, request)) in pulses.into_iter().filter(|(to, _)| strong.is_vouched_by(*to)) {
+            sent.spawn(strong.clone().pulse(to, askers, request, asked));
+        }
+        let pause = strong.options.timing.pulse();
+        drop((strong, state));
+        stoa_env::sleep(pause).await;
+    }
+}
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    /// The pause of a loop that has nothing to do while all groups rest: `usual`, or longer for as long as they do.
+    pub(super) fn lull(&self, usual: Duration) -> impl Future<Output = ()> + use<D, T> {
+        let (mut calm, mut state) = (self.calm.subscribe(), self.state.subscribe());
+        async move {
+            if !*calm.borrow_and_update() {
+                return stoa_env::sleep(usual).await;
+            }
+            tokio::select! {
+                biased;
+                _ = calm.changed() => {}
+                _ = state.changed() => {}
+                () = stoa_env::sleep(CALM_PAUSE.max(usual)) => {}
+            }
+        }
+    }
+
+    /// Answers the pulse of another node.
+    pub(super) fn answer_pulse(&self, from: NodeId, request: &PulseRequest) -> Result<PulseAnswer, ErrorBody> {
+        if !self.is_vouched_by(from) {
+            return Err(ErrorBody::new(
+                ErrorCode::NotReady,
+                format!("node {from} has not vouched for this data directory yet"),
+            ));
+        }
+        let now = self.now();
+        let echo = |beat: &Beat| {
+            if beat.partition == ROOT_PARTITION {
+                return Some(self.root_replica()?.echo(from, beat));
+            }
+            let hosted = self.hosted(beat.partition)?;
+            let echo = hosted.replica.echo(from, beat);
+            if beat.leads && echo == Echo::Same {
+                hosted.followed.store(now.0, Ordering::Relaxed);
+            }
+            Some(echo)
+        };
+        Ok(PulseAnswer { echoes: request.beats.iter().map(|beat| echo(beat).unwrap_or(Echo::Absent)).collect() })
+    }
+
+    async fn pulse(self: Arc<Self>, to: NodeId, askers: Vec<Asker<D>>, request: PulseRequest, asked: BootTime) {
+        let body = encode_request(&Caller::default(), &request);
+        let answer = self.env.peers.call(to, Channel::Liveness, Kind::Pulse, &body, self.options.timing.lease()).await;
+        let echoes = match answer.map(|bytes| PulseAnswer::from_bytes(&bytes)) {
+            Ok(Ok(answer)) if answer.echoes.len() == askers.len() => answer.echoes,
+            // It lives, and needs heartbeats: its program knows no pulses, or it has just started.
+            Ok(_) | Err(CallError::Refused(_)) => vec![Echo::Differs; askers.len()],
+            Err(_) => return,
+        };
+        for (((replica, hosted), beat), echo) in askers.iter().zip(&request.beats).zip(echoes) {
+            replica.on_echo(beat, echo, asked);
+            // Where rows expire, readers go on asking the leader, which keeps the time going for them.
+            if let Some(hosted) = hosted.as_ref().filter(|hosted| echo == Echo::Same && !hosted.view.expires()) {
+                hosted.freshness.note(asked, beat.index);
+                hosted.freshness.set_in_doubt(false);
+            }
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! A group rests, and each time something else befalls it: a write that one voter does not hear of, a voter that starts anew, the
+//! silence of its leader. Its leader changes for the last of these alone.
+
+use std::time::Duration;
+
+use stoa_client::ReadLevel;
+use stoa_raft::RaftTiming;
+
+use super::stage::{BY_HEARTBEAT, BY_LEASE, Stage, play as play_on};
+use crate::judges::Broken;
+use crate::links::Links;
+use crate::machine::Crash;
+
+/// In which a group comes to rest, after a start too, and its leases run out.
+const QUIET: Duration = Duration::from_secs(5);
+
+/// Plays it.
+pub fn play(seed: u64) -> Vec<Broken> {
+    let timing = RaftTiming::default();
+    play_on(
+        seed,
+        timing,
+        |_| {},
+        async |stage| {
+            let cast = stage.cast(None).await?;
+            stage.write_at_last(cast.leader).await?;
+            let term = rest(stage, &[0, 1, 2]).await?;
+
+            stage.cut(cast.leader, cast.voter);
+            stage.write(cast.leader).await?;
+            // The voter rests still, and asks the other follower how fresh it is.
+            stage.world.pass(timing.pulse() * 2).await;
+            stage.read(cast.voter, ReadLevel::default(), QUIET).await;
+            rest(stage, &[cast.leader, cast.heir]).await?;
+            stage.world.net.links(Links::heal);
+            rest(stage, &[0, 1, 2]).await?;
+
+            // It lacks nothing now, and would win if the others did not stand by their leader.
+            stage.cut(cast.leader, cast.voter);
+            stage.world.machines[cast.voter].crash(Crash::Process);
+            stage.world.machines[cast.voter].start();
+            rest(stage, &[cast.leader, cast.heir]).await?;
+            stage.world.net.links(Links::heal);
+            for level in [BY_HEARTBEAT, BY_LEASE] {
+                if rest(stage, &[0, 1, 2]).await? != term {
+                    return Err("there was an election, though the leader never lacked a quorum".into());
+                }
+                if !stage.read(cast.leader, level, timing.lease()).await {
+                    return Err(format!("a group that rests was not read: {level:?}"));
+                }
+            }
+
+            rest(stage, &[0, 1, 2]).await?;
+            stage.world.machines[cast.leader].hold();
+            stage.until_one_leads(&[cast.heir, cast.voter], Duration::from_millis(1_500)).await?;
+            stage.write_at_last(cast.heir).await?;
+            rest(stage, &[cast.heir, cast.voter]).await?;
+            stage.world.machines[cast.leader].go_on();
+            stage.read(cast.leader, ReadLevel::default(), QUIET).await;
+            stage.read(cast.leader, BY_LEASE, QUIET).await;
+            rest(stage, &[0, 1, 2]).await.map(drop)
+        },
+    )
+}
+
+/// Lets time pass, after which the replicas of these machines must rest. Says in which term.
+async fn rest(stage: &mut Stage, places: &[usize]) -> Result<u64, String> {
+    stage.world.pass(QUIET).await;
+    let mut term = 0;
+    for place in places {
+        let hosted = stage.world.machines[*place].node().and_then(|node| node.all_hosted().pop());
+        let resting = hosted.filter(|hosted| hosted.replica.rests());
+        term = resting.ok_or(format!("of the machines {places:?}, {place} does not rest"))?.replica.standing().term;
+    }
+    Ok(term)
+}
