@@ -10,7 +10,7 @@ use std::sync::Arc;
 use quinn::crypto::HmacKey;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::ring::{cipher_suite, default_provider};
+use rustls::crypto::ring::cipher_suite;
 use rustls::crypto::tls13::OkmBlock;
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -57,8 +57,14 @@ pub fn provider() -> CryptoProvider {
             cipher_suite::TLS13_AES_256_GCM_SHA384,
             cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
         ],
-        ..default_provider()
+        ..web_provider()
     }
+}
+
+/// All of ring's algorithms, for servers that are not of the cluster.
+#[allow(deprecated, reason = "later versions of rustls say so because ring has no post-quantum key exchange")]
+pub fn web_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
 }
 
 /// Verifies certificates against the cluster's CA, in both directions.
@@ -299,7 +305,7 @@ impl ClientCertVerifier for DialerVerifier {
 }
 
 fn algorithms() -> WebPkiSupportedAlgorithms {
-    default_provider().signature_verification_algorithms
+    web_provider().signature_verification_algorithms
 }
 
 /// Rewrites a refusal in words that an operator can act upon. Both ends see them: the text travels in the close frame.

@@ -98,7 +98,8 @@ fn load(config: OidcConfig, copy: Option<&Path>) -> anyhow::Result<(Issuer, Vec<
         // In place: half a copy is as none, and better than one with keys that were withdrawn.
         let written =
             std::fs::File::create(copy).and_then(|mut file| file.write_all(&bytes).and_then(|()| file.sync_all()));
-        if let Err(error) = written {
+        let named = || copy.parent().map_or(Ok(()), |dir| std::fs::File::open(dir)?.sync_all());
+        if let Err(error) = written.and_then(|()| named()) {
             tracing::warn!(%error, "the issuer's keys could not be kept for the next start");
         }
     }
@@ -118,6 +119,8 @@ fn fetch(config: &OidcConfig, url: &Uri) -> anyhow::Result<Vec<u8>> {
     if config.keys.is_local() {
         agent = agent.proxy(None);
     }
+    let mut tls =
+        TlsConfig::builder().unversioned_rustls_crypto_provider(Arc::new(stoa_env::transport::quic::web_provider()));
     if let Some(ca) = &config.ca {
         let mut authorities = Vec::new();
         for item in parse_pem(&read(ca)?) {
@@ -125,9 +128,9 @@ fn fetch(config: &OidcConfig, url: &Uri) -> anyhow::Result<Vec<u8>> {
                 authorities.push(authority);
             }
         }
-        agent = agent.tls_config(TlsConfig::builder().root_certs(RootCerts::new_with_certs(&authorities)).build());
+        tls = tls.root_certs(RootCerts::new_with_certs(&authorities));
     }
-    let mut answer = agent.build().new_agent().get(url).call()?;
+    let mut answer = agent.tls_config(tls.build()).build().new_agent().get(url).call()?;
     anyhow::ensure!(answer.status().is_success(), "it answers {}; give the URL where the keys are", answer.status());
     Ok(answer.body_mut().with_config().limit(KEY_SET_BYTES_MAX).read_to_vec()?)
 }
