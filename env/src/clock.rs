@@ -11,11 +11,13 @@ pub struct BootTime(pub u64);
 
 impl BootTime {
     /// The time from `earlier` to `self`; zero if `earlier` lies ahead.
+    #[inline]
     pub fn since(self, earlier: BootTime) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 
     /// This time plus `by`, held at the largest representable time (584 years of uptime).
+    #[inline]
     pub fn plus(self, by: Duration) -> BootTime {
         BootTime(self.0.saturating_add(u64::try_from(by.as_nanos()).unwrap_or(u64::MAX)))
     }

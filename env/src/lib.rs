@@ -26,4 +26,6 @@ pub use task::{JoinSet, Process, TaskGroup, spawn};
 pub use timer::{Elapsed, sleep, timeout};
 pub use transport::credentials::{Credentials, CredentialsError};
 pub use transport::quic::{BindError, FRAME_BYTES_MAX, QuicOptions, QuicTransport};
-pub use transport::{Address, Channel, Handler, NoAddress, Peer, PeerIdentity, Transport, TransportError};
+pub use transport::{
+    Address, Channel, Handler, NoAddress, Over, Peer, PeerIdentity, RealTransport, Transport, TransportError,
+};

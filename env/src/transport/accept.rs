@@ -28,29 +28,7 @@ use crate::task::JoinSet;
 use crate::{Gauge, Hold};
 
 /// Accepts connections until the endpoint is closed. Dropping the future ends all that came from it.
-pub(super) async fn accept<H: Handler>(endpoint: Endpoint, handler: Arc<H>, options: QuicOptions) {
-    let gauge = |name, bound| options.bounds.node_gauge(name, bound as u64);
-    let node = Arc::new(Acceptor {
-        handler,
-        counted: Counted {
-            connections: gauge("transport: inbound connections", options.inbound_connections_max),
-            clients: gauge("transport: inbound connections of clients", options.inbound_clients_max),
-            handshakes: gauge("transport: handshakes", HANDSHAKES_MAX),
-            client_requests: gauge(
-                "transport: bytes of large requests of clients that are read",
-                options.client_request_bytes_max,
-            ),
-            client_answers: gauge(
-                "transport: bytes of answers that clients have not taken",
-                options.client_answer_bytes_max,
-            ),
-        },
-        connections: Arc::new(Semaphore::new(options.inbound_connections_max)),
-        clients: Arc::new(Semaphore::new(options.inbound_clients_max)),
-        handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
-        failures: Complaints::default(),
-        options,
-    });
+pub(super) async fn accept<H: Handler>(endpoint: Endpoint, node: Arc<Acceptor<H>>) {
     // A `JoinSet` sees panics as `stoa_env::spawn` does, without a second task for each first one.
     let mut connections = JoinSet::new();
     loop {
@@ -65,27 +43,28 @@ pub(super) async fn accept<H: Handler>(endpoint: Endpoint, handler: Arc<H>, opti
     }
 }
 
-struct Acceptor<H> {
-    handler: Arc<H>,
+/// What all inbound connections of a node share, over QUIC and over TCP.
+pub(super) struct Acceptor<H> {
+    pub handler: Arc<H>,
     connections: Arc<Semaphore>,
     clients: Arc<Semaphore>,
     handshakes: Arc<Semaphore>,
-    counted: Counted,
+    pub counted: Counted,
     failures: Complaints,
-    options: QuicOptions,
+    pub options: QuicOptions,
 }
 
 /// How many there are of what [`Acceptor`] has permits for, and of what has none.
-struct Counted {
+pub(super) struct Counted {
     connections: Gauge,
     clients: Gauge,
     handshakes: Gauge,
-    client_requests: Gauge,
-    client_answers: Gauge,
+    pub client_requests: Gauge,
+    pub client_answers: Gauge,
 }
 
 /// A permit and what is counted with it. The count falls first, so that no other thread counts itself in beside this one.
-type Permit = (Hold, OwnedSemaphorePermit);
+pub(super) type Permit = (Hold, OwnedSemaphorePermit);
 
 /// What an inbound connection occupies, released when its last handler has ended.
 struct Place {
@@ -94,6 +73,44 @@ struct Place {
 }
 
 impl<H: Handler> Acceptor<H> {
+    pub fn new(handler: Arc<H>, options: QuicOptions) -> Arc<Self> {
+        let gauge = |name, bound| options.bounds.node_gauge(name, bound as u64);
+        Arc::new(Self {
+            handler,
+            counted: Counted {
+                connections: gauge("transport: inbound connections", options.inbound_connections_max),
+                clients: gauge("transport: inbound connections of clients", options.inbound_clients_max),
+                handshakes: gauge("transport: handshakes", HANDSHAKES_MAX),
+                client_requests: gauge(
+                    "transport: bytes of large requests of clients that are read",
+                    options.client_request_bytes_max,
+                ),
+                client_answers: gauge(
+                    "transport: bytes of answers that clients have not taken",
+                    options.client_answer_bytes_max,
+                ),
+            },
+            connections: Arc::new(Semaphore::new(options.inbound_connections_max)),
+            clients: Arc::new(Semaphore::new(options.inbound_clients_max)),
+            handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
+            failures: Complaints::default(),
+            options,
+        })
+    }
+
+    /// The places of a connection and of its handshake, if both are free.
+    pub fn enter(&self) -> Option<(Permit, Permit)> {
+        let connection = self.connections.clone().try_acquire_owned().ok()?;
+        let handshake = self.handshakes.clone().try_acquire_owned().ok()?;
+        Some(((self.counted.connections.hold(1), connection), (self.counted.handshakes.hold(1), handshake)))
+    }
+
+    /// The place of a client's connection, if one is free.
+    pub fn enter_client(&self) -> Option<Permit> {
+        let place = self.clients.clone().try_acquire_owned().ok()?;
+        Some((self.counted.clients.hold(1), place))
+    }
+
     /// Refuses the connection, asks it to prove its address, or starts its task.
     fn admit(self: &Arc<Self>, incoming: Incoming, connections: &mut JoinSet<()>) {
         let under_load = self.handshakes.available_permits() < HANDSHAKES_MAX - HANDSHAKES_UNPROVEN_MAX;
@@ -102,15 +119,11 @@ impl<H: Handler> Acceptor<H> {
             let _asked = incoming.retry();
             return;
         }
-        let (Ok(connection), Ok(handshake)) =
-            (self.connections.clone().try_acquire_owned(), self.handshakes.clone().try_acquire_owned())
-        else {
+        let Some((connection, handshake)) = self.enter() else {
             tracing::warn!(from = %incoming.remote_address(), "refused a connection: too many are open");
             incoming.refuse();
             return;
         };
-        let connection = (self.counted.connections.hold(1), connection);
-        let handshake = (self.counted.handshakes.hold(1), handshake);
         connections.spawn(self.clone().connection(incoming, connection, handshake));
     }
 
@@ -134,11 +147,11 @@ impl<H: Handler> Acceptor<H> {
         let client_place = match (&from, channel) {
             (PeerIdentity::Node(_), _) => None,
             (PeerIdentity::Client(principal), Channel::Client) => {
-                let Ok(place) = self.clients.clone().try_acquire_owned() else {
+                let Some(place) = self.enter_client() else {
                     tracing::warn!(from = %addr, principal, "closed a client's connection: too many are open");
                     return connection.close(CloseCode::Busy.code(), b"too many connections of clients");
                 };
-                Some((self.counted.clients.hold(1), place))
+                Some(place)
             }
             (PeerIdentity::Client(principal), channel) => {
                 tracing::warn!(from = %addr, principal, ?channel, "a client tried a channel between nodes");
@@ -150,7 +163,7 @@ impl<H: Handler> Acceptor<H> {
     }
 
     /// Says that a handshake failed. Anybody can make one fail, so it is not said of each.
-    fn complain(&self, from: SocketAddr, why: &str) {
+    pub fn complain(&self, from: SocketAddr, why: &str) {
         match self.failures.due(self.options.clock.boot()) {
             Some(held_back) => tracing::warn!(%from, why, not_logged_before = held_back, "an inbound handshake failed"),
             None => tracing::debug!(%from, why, "an inbound handshake failed"),
@@ -316,7 +329,7 @@ fn proven(connection: &Connection) -> Option<(PeerIdentity, Channel)> {
     Some((identity, channel_of(handshake.protocol.as_deref()?)?))
 }
 
-fn report(what: &'static str, ended: Result<(), JoinError>) {
+pub(super) fn report(what: &'static str, ended: Result<(), JoinError>) {
     if let Err(error) = ended
         && error.is_panic()
     {

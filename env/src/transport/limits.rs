@@ -1,4 +1,4 @@
-//! Every bound of the QUIC transport, with its reason, and the settings of quinn that follow from them.
+//! Every bound of the transport, with its reason, and the settings of quinn that follow from them.
 
 use std::fmt;
 use std::sync::Arc;
@@ -92,10 +92,24 @@ impl ChannelLimits {
     }
 }
 
-/// What can be chosen about a [`QuicTransport`](super::quic::QuicTransport). The default is right for machines of one
+/// What a client's calls go over. Nodes speak QUIC with each other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Over {
+    /// TCP, and QUIC for as long as that does not get through.
+    #[default]
+    Either,
+    /// TLS over TCP alone: it costs both ends the least.
+    Tcp,
+    /// QUIC alone: a lost packet delays one call, and not those behind it.
+    Quic,
+}
+
+/// What can be chosen about a [`RealTransport`](crate::RealTransport). The default is right for machines of one
 /// region.
 #[derive(Clone)]
 pub struct QuicOptions {
+    /// What a client's calls go over.
+    pub over: Over,
     /// Time, for the back-off and for the validity of certificates.
     pub clock: Arc<dyn Clock>,
     /// Chance, for connection ids.
@@ -143,6 +157,7 @@ impl QuicOptions {
     /// The default with this clock and this source of chance.
     pub fn new(clock: Arc<dyn Clock>, entropy: Arc<dyn Entropy>) -> Self {
         Self {
+            over: Over::default(),
             clock,
             entropy,
             bounds: Bounds::default(),

@@ -12,8 +12,10 @@ mod limits;
 mod outcome;
 mod pool;
 pub mod quic;
+mod real;
 mod socket;
 mod stream;
+pub mod tcp;
 mod tls;
 
 use std::future::Future;
@@ -24,6 +26,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 pub use self::address::{Address, NoAddress};
+pub use self::limits::Over;
+pub use self::real::RealTransport;
 
 /// Where a message goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -145,4 +149,20 @@ pub trait Handler: Send + Sync + 'static {
         channel: Channel,
         request: Bytes,
     ) -> impl Future<Output = Bytes> + Send;
+
+    /// How long its caller waits, if this is a request that [`answer_now`](Self::answer_now) may answer. Must not panic.
+    fn patience(&self, _request: &[u8]) -> Option<Duration> {
+        None
+    }
+
+    /// Answers on the thread that has read the request, `waited` ago, if nothing has to be waited for. Else it does nothing, and
+    /// [`handle`](Self::handle) gets the request.
+    fn answer_now(&self, _from: &PeerIdentity, _request: &Bytes, _waited: Duration) -> Option<Bytes> {
+        None
+    }
+
+    /// The answer to a request that would wait too long for that thread; `None` has [`handle`](Self::handle) get it. Must not panic.
+    fn refuse(&self, _request: &[u8]) -> Option<Bytes> {
+        None
+    }
 }

@@ -5,6 +5,7 @@
 //! alert; the server hands no request over before its own handshake is done, so such a request was never seen.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use quinn::{ApplicationClose, ConnectError, ConnectionClose, ConnectionError, TransportErrorCode, VarInt};
 
@@ -33,6 +34,27 @@ impl CloseCode {
 
     fn is(self, close: &ApplicationClose) -> bool {
         close.error_code == self.code()
+    }
+}
+
+/// How far a call has come, for the meaning of its time limit.
+#[derive(Clone, Copy)]
+pub(super) enum Stage {
+    Connecting,
+    Opening,
+    Sent,
+}
+
+impl Stage {
+    pub fn timed_out(self, addr: SocketAddr, limit: Duration) -> TransportError {
+        match self {
+            Self::Connecting => TransportError::NotSent { addr, reason: format!("not connected within {limit:?}") },
+            Self::Opening => TransportError::NotSent {
+                addr,
+                reason: format!("no place for another call on the connection within {limit:?}"),
+            },
+            Self::Sent => TransportError::TimedOut { addr, limit },
+        }
     }
 }
 

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
+use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{ClientConfig, Connection, Endpoint};
 use tokio::sync::watch;
 
@@ -78,6 +79,17 @@ impl Pool {
         let ended = || TransportError::NotSent { addr: to.addr, reason: "the transport was closed".to_owned() };
         let outcome = outcome.wait_for(Option::is_some).await.map_err(|_| ended())?;
         outcome.clone().unwrap_or_else(|| Err(ended()))
+    }
+
+    /// Whether the connection stands.
+    pub(super) fn is_up(&self, to: Peer, channel: Channel) -> bool {
+        let key = LinkKey { addr: to.addr, channel, node: to.node };
+        matches!(self.lock().by_key.get(&key), Some(Link::Up { connection, .. }) if connection.close_reason().is_none())
+    }
+
+    /// Has no more use for a connection: quinn closes it when its last call has ended.
+    pub(super) fn release(&self, to: Peer, channel: Channel) {
+        self.lock().by_key.remove(&LinkKey { addr: to.addr, channel, node: to.node });
     }
 
     /// Closes all connections to `addr` and ends all attempts to reach it, with their back-off. Calls in progress fail.
@@ -210,7 +222,8 @@ impl Pool {
 
 fn configs(credentials: &Credentials, options: &QuicOptions) -> BTreeMap<Channel, ClientConfig> {
     let config = |channel| {
-        let mut config = ClientConfig::new(Arc::new(client_config(credentials, &options.clock, channel)));
+        let tls = QuicClientConfig::try_from(client_config(credentials, &options.clock, channel));
+        let mut config = ClientConfig::new(Arc::new(tls.expect("the provider has QUIC's initial suite, AES-128-GCM")));
         config.transport_config(options.dialer(channel));
         (channel, config)
     };

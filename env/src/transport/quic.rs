@@ -1,8 +1,8 @@
-//! The real [`Transport`]: QUIC (quinn) with TLS 1.3, both ends verified by the cluster's CA.
+//! QUIC (quinn) with TLS 1.3, both ends verified by the cluster's CA.
 //!
 //! | file | duty |
 //! |---|---|
-//! | `quic.rs` | the transport as its users see it; one call |
+//! | `quic.rs` | the endpoint; one call |
 //! | `pool.rs` | outbound connections |
 //! | `accept.rs` | inbound connections and their requests |
 //! | `complaints.rs` | how often the log hears of handshakes that failed |
@@ -18,11 +18,12 @@
 //! Not done: a connection outlives the end of the certificates that it was made with; one client's connections are not counted
 //! apart from another's.
 
-use std::net::{SocketAddr, UdpSocket};
+use std::net::UdpSocket;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quinn::crypto::rustls::QuicServerConfig;
 use quinn::{
     Connection, ConnectionId, ConnectionIdGenerator, Endpoint, EndpointConfig, ReadError, RecvStream, SendStream,
     ServerConfig, TokioRuntime, WriteError,
@@ -33,77 +34,34 @@ pub use super::limits::{FRAME_BYTES_MAX, QuicOptions, STREAM_WINDOW};
 pub use super::socket::BindError;
 pub use super::tls::{provider, web_provider};
 
-use super::accept::accept;
+pub use super::real::QuicTransport;
+
+use super::accept::{Acceptor, accept};
 use super::limits::{HANDSHAKES_MAX, INCOMING_BYTES_MAX};
-use super::outcome::{CloseCode, lost, not_connected, reset};
+use super::outcome::{CloseCode, Stage, lost, not_connected, reset};
 use super::pool::Pool;
-use super::socket::{bind_any, bind_udp};
 use super::stream::{ResetCode, WholeError, read_whole};
 use super::tls::{reset_key, server_config};
-use super::{Channel, Handler, Peer, PeerIdentity, Transport, TransportError};
+use super::{Channel, Handler, Peer, TransportError};
 use crate::{Entropy, TaskGroup};
 
-/// Messages over QUIC. A clone is another handle of the same socket and connections; with the last handle all ends.
-///
-/// ```no_run
-/// # use std::{path::Path, time::Duration};
-/// # use stoa_env::{Channel, Clock, Credentials, Peer, QuicOptions, QuicTransport, RealClock, Transport};
-/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-/// let file = |name: &str| Path::new("certs").join(name);
-/// let now = RealClock.wall();
-/// let me = Credentials::from_pem_files(&file("ca.pem"), &file("client-anna.pem"), &file("client-anna.key"), now)?;
-/// let transport = QuicTransport::client_only(me, QuicOptions::default())?;
-/// let node = Peer { addr: "127.0.0.1:7400".parse()?, node: None };
-/// let answer = transport.call(node, Channel::Client, "request".into(), Duration::from_millis(10)).await?;
-/// # Ok(()) }
-/// ```
-#[derive(Clone)]
-pub struct QuicTransport {
-    shared: Arc<Shared>,
-}
-
-struct Shared {
-    endpoint: Endpoint,
-    pool: Arc<Pool>,
+/// One socket and its connections. All ends when it is dropped.
+pub(super) struct Quic {
+    pub endpoint: Endpoint,
+    pub pool: Arc<Pool>,
     tasks: TaskGroup,
-    identity: PeerIdentity,
-    acceptor: Mutex<Acceptor>,
+    accepting: Mutex<Accepting>,
     options: QuicOptions,
 }
 
 /// What new connections of others are taken with.
-struct Acceptor {
+struct Accepting {
     credentials: Credentials,
     serving: bool,
 }
 
-impl QuicTransport {
-    /// A node's transport on `listen` (port 0 takes a free one). Connections are taken from [`serve`](Self::serve) on.
-    /// Needs a tokio runtime around it.
-    ///
-    /// # Errors
-    /// [`BindError`] if the address cannot be had, or if the credentials are a client's.
-    pub fn bind(listen: SocketAddr, credentials: Credentials, options: QuicOptions) -> Result<Self, BindError> {
-        options.check();
-        if let PeerIdentity::Client(principal) = credentials.identity() {
-            return Err(BindError::NotANode { addr: listen, principal: principal.clone() });
-        }
-        let socket = bind_udp(listen, options.socket_buffer_bytes)?;
-        Self::on(socket, credentials, options).map_err(|source| BindError::System { addr: listen, source })
-    }
-
-    /// A client's transport on a free port, for peers with IPv4 and IPv6 addresses. Needs a tokio runtime around it.
-    ///
-    /// # Errors
-    /// [`BindError`] if the system gives no socket.
-    pub fn client_only(credentials: Credentials, options: QuicOptions) -> Result<Self, BindError> {
-        options.check();
-        let socket = bind_any(options.socket_buffer_bytes)?;
-        let addr = SocketAddr::from(([0, 0, 0, 0], 0));
-        Self::on(socket, credentials, options).map_err(|source| BindError::System { addr, source })
-    }
-
-    fn on(socket: UdpSocket, credentials: Credentials, options: QuicOptions) -> std::io::Result<Self> {
+impl Quic {
+    pub fn on(socket: UdpSocket, credentials: Credentials, options: QuicOptions) -> std::io::Result<Self> {
         let mut config = EndpointConfig::new(reset_key(&credentials));
         let entropy = options.entropy.clone();
         config
@@ -114,81 +72,46 @@ impl QuicTransport {
             .min_reset_interval(Duration::from_millis(1));
         let endpoint = Endpoint::new(config, None, socket, Arc::new(TokioRuntime))?;
         let pool = Arc::new(Pool::new(endpoint.clone(), &credentials, options.clone()));
-        let identity = credentials.identity().clone();
-        let acceptor = Mutex::new(Acceptor { credentials, serving: false });
-        Ok(Self { shared: Arc::new(Shared { endpoint, pool, tasks: TaskGroup::new(), identity, acceptor, options }) })
+        let accepting = Mutex::new(Accepting { credentials, serving: false });
+        Ok(Self { endpoint, pool, tasks: TaskGroup::new(), accepting, options })
     }
 
-    /// Takes connections and answers their requests with `handler`, in tasks that end with the last handle of the
-    /// transport or with [`close`](Self::close) (which is needed if the handler itself holds a handle). A
-    /// client's certificate is let onto [`Channel::Client`] alone. A handler that has begun runs on even if its caller
-    /// has gone; a panic in it resets its stream and nothing else.
-    ///
-    /// # Panics
-    /// If called twice, or on a transport of [`client_only`](Self::client_only) with a client's credentials.
-    pub fn serve<H: Handler>(&self, handler: Arc<H>) {
-        let shared = &self.shared;
-        assert!(matches!(shared.identity, PeerIdentity::Node(_)), "only a node serves");
-        let mut acceptor = shared.acceptor();
-        assert!(!acceptor.serving, "a transport serves one handler");
-        acceptor.serving = true;
-        shared.accept_with(&acceptor.credentials);
-        drop(acceptor);
-        shared.tasks.spawn("accept", accept(shared.endpoint.clone(), handler, shared.options.clone()));
+    pub fn serve<H: Handler>(&self, node: Arc<Acceptor<H>>) {
+        let mut accepting = self.accepting();
+        assert!(!accepting.serving, "a transport serves one handler");
+        accepting.serving = true;
+        self.accept_with(&accepting.credentials);
+        self.tasks.spawn("accept", accept(self.endpoint.clone(), node));
     }
 
-    /// Proves the same identity by renewed certificates from now on: connections that are made later use them, those that
-    /// stand go on.
-    ///
-    /// # Panics
-    /// If the credentials are another's.
     pub fn renew(&self, credentials: Credentials) {
-        let shared = &self.shared;
-        assert_eq!(*credentials.identity(), shared.identity, "credentials are renewed for the one who had them");
-        let mut acceptor = shared.acceptor();
-        shared.pool.renew(&credentials);
-        if acceptor.serving {
-            shared.accept_with(&credentials);
+        let mut accepting = self.accepting();
+        self.pool.renew(&credentials);
+        if accepting.serving {
+            self.accept_with(&credentials);
         }
-        acceptor.credentials = credentials;
+        accepting.credentials = credentials;
     }
 
-    /// The socket's address, with the port that the system chose.
-    ///
-    /// # Errors
-    /// That of the system.
-    pub fn local_addr(&self) -> std::io::Result<SocketAddr> {
-        self.shared.endpoint.local_addr()
+    pub async fn connection(&self, to: Peer, channel: Channel) -> Result<Connection, TransportError> {
+        self.pool.connection(&self.tasks, to, channel).await
     }
 
-    /// Who this transport proves to be.
-    pub fn identity(&self) -> &PeerIdentity {
-        &self.shared.identity
-    }
-
-    /// Closes all connections to `peer` and ends attempts to reach it; its calls in progress fail. The next call
-    /// connects anew, without back-off. For failure detection.
-    pub fn forget(&self, peer: SocketAddr) {
-        self.shared.pool.forget(peer);
-    }
-
-    /// Closes all connections in both directions, ends all tasks, and waits a moment for the peers to be told. Later
-    /// calls fail. The port is free once the last handle is dropped.
     pub async fn close(&self) {
         /// Time for the peers to acknowledge: a few round trips. One that is dead is not waited for.
         const FAREWELL: Duration = Duration::from_millis(200);
-        self.shared.end();
-        let _peers_that_did_not_answer = tokio::time::timeout(FAREWELL, self.shared.endpoint.wait_idle()).await;
+        self.end();
+        let _peers_that_did_not_answer = tokio::time::timeout(FAREWELL, self.endpoint.wait_idle()).await;
     }
-}
 
-impl Shared {
-    fn acceptor(&self) -> MutexGuard<'_, Acceptor> {
-        self.acceptor.lock().unwrap_or_else(|e| e.into_inner())
+    fn accepting(&self) -> MutexGuard<'_, Accepting> {
+        self.accepting.lock().unwrap_or_else(|e| e.into_inner())
     }
 
     fn accept_with(&self, credentials: &Credentials) {
-        let mut config = ServerConfig::with_crypto(Arc::new(server_config(credentials, &self.options.clock)));
+        let tls = QuicServerConfig::try_from(server_config(credentials, &self.options.clock));
+        let mut config =
+            ServerConfig::with_crypto(Arc::new(tls.expect("the provider has QUIC's initial suite, AES-128-GCM")));
         config
             .transport_config(self.options.acceptor())
             .max_incoming(HANDSHAKES_MAX)
@@ -205,64 +128,21 @@ impl Shared {
     }
 }
 
-impl Drop for Shared {
+impl Drop for Quic {
     fn drop(&mut self) {
         self.end();
     }
 }
 
-impl std::fmt::Debug for QuicTransport {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("QuicTransport").field("identity", self.identity()).finish_non_exhaustive()
-    }
-}
-
-impl Transport for QuicTransport {
-    async fn call(&self, to: Peer, channel: Channel, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
-        let (addr, bytes) = (to.addr, request.len());
-        let frame_bytes_max = self.shared.options.frame_bytes_max;
-        if bytes > frame_bytes_max {
-            return Err(TransportError::TooLarge { addr, bytes, limit: frame_bytes_max });
-        }
-        let mut stage = Stage::Connecting;
-        let exchange = self.exchange(to, channel, request, &mut stage);
-        match tokio::time::timeout(limit, exchange).await {
-            Ok(outcome) => outcome,
-            Err(_) => Err(stage.timed_out(addr, limit)),
-        }
-    }
-}
-
-/// How far a call has come, for the meaning of its time limit.
-#[derive(Clone, Copy)]
-enum Stage {
-    Connecting,
-    Opening,
-    Sent,
-}
-
-impl Stage {
-    fn timed_out(self, addr: SocketAddr, limit: Duration) -> TransportError {
-        match self {
-            Self::Connecting => TransportError::NotSent { addr, reason: format!("not connected within {limit:?}") },
-            Self::Opening => TransportError::NotSent {
-                addr,
-                reason: format!("no place for another call on the connection within {limit:?}"),
-            },
-            Self::Sent => TransportError::TimedOut { addr, limit },
-        }
-    }
-}
-
-impl QuicTransport {
-    async fn exchange(
+impl Quic {
+    pub async fn exchange(
         &self,
         to: Peer,
         channel: Channel,
         request: Bytes,
         stage: &mut Stage,
     ) -> Result<Bytes, TransportError> {
-        let (addr, sent, limit) = (to.addr, request.len(), self.shared.options.frame_bytes_max);
+        let (addr, sent, limit) = (to.addr, request.len(), self.options.frame_bytes_max);
         let mut call = self.open(to, channel, stage).await?;
         *stage = Stage::Sent;
         call.send.write_chunk(request).await.map_err(|error| match error {
@@ -293,7 +173,7 @@ impl QuicTransport {
         let mut failure = None;
         for _ in 0..ATTEMPTS_MAX {
             *stage = Stage::Connecting;
-            let connection: Connection = self.shared.pool.connection(&self.shared.tasks, to, channel).await?;
+            let connection = self.connection(to, channel).await?;
             *stage = Stage::Opening;
             match connection.open_bi().await {
                 Ok((send, recv)) => return Ok(Call { send, recv, open: true }),

@@ -1,11 +1,12 @@
-//! The UDP socket under the transport.
+//! The sockets under the transport.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use rustix::fd::OwnedFd;
 use rustix::io::Errno;
-use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with, sockopt};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, listen, socket_with, sockopt};
+use tokio::net::TcpListener;
 
 /// Why a transport could not take its address.
 #[derive(Debug, thiserror::Error)]
@@ -46,9 +47,36 @@ pub enum BindError {
     },
 }
 
+/// Ports that the system is asked for, until one is free for both.
+const PORTS_TRIED: usize = 16;
+/// Connections that wait to be accepted: all clients of a node that has started anew.
+const BACKLOG: i32 = 4_096;
+
+/// Binds `addr` for UDP and for TCP. A node can do without the second.
+pub(super) fn bind_both(addr: SocketAddr, buffer_bytes: usize) -> Result<(UdpSocket, Option<TcpListener>), BindError> {
+    let mut left = if addr.port() == 0 { PORTS_TRIED } else { 0 };
+    loop {
+        let socket = bind_udp(addr, buffer_bytes)?;
+        match socket.local_addr().and_then(bind_tcp) {
+            Ok(listener) => return Ok((socket, Some(listener))),
+            Err(_) if left > 0 => left -= 1,
+            Err(error) => {
+                tracing::warn!(%addr, %error, "the port cannot be had for TCP: clients use QUIC, which costs more");
+                return Ok((socket, None));
+            }
+        }
+    }
+}
+
+fn bind_tcp(addr: SocketAddr) -> io::Result<TcpListener> {
+    let socket = open(addr, SocketType::STREAM)?;
+    listen(&socket, BACKLOG)?;
+    TcpListener::from_std(socket.into())
+}
+
 /// Binds `addr`. An IPv6 socket takes IPv4 peers as well.
-pub(super) fn bind_udp(addr: SocketAddr, buffer_bytes: usize) -> Result<UdpSocket, BindError> {
-    let socket = open(addr).map_err(|errno| match errno {
+fn bind_udp(addr: SocketAddr, buffer_bytes: usize) -> Result<UdpSocket, BindError> {
+    let socket = open(addr, SocketType::DGRAM).map_err(|errno| match errno {
         Errno::ADDRINUSE => BindError::InUse { addr },
         Errno::ADDRNOTAVAIL => BindError::NotLocal { addr },
         Errno::ACCESS | Errno::PERM => BindError::Denied { addr },
@@ -64,9 +92,11 @@ pub(super) fn bind_any(buffer_bytes: usize) -> Result<UdpSocket, BindError> {
         .or_else(|_no_ipv6| bind_udp(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)), buffer_bytes))
 }
 
-fn open(addr: SocketAddr) -> Result<OwnedFd, Errno> {
+fn open(addr: SocketAddr, kind: SocketType) -> Result<OwnedFd, Errno> {
     let family = if addr.is_ipv6() { AddressFamily::INET6 } else { AddressFamily::INET };
-    let socket = socket_with(family, SocketType::DGRAM, SocketFlags::CLOEXEC, None)?;
+    let socket = socket_with(family, kind, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None)?;
+    // Connections of the process before must not keep the port.
+    sockopt::set_socket_reuseaddr(&socket, kind == SocketType::STREAM)?;
     if addr.is_ipv6() {
         sockopt::set_ipv6_v6only(&socket, false)?;
     }

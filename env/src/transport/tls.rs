@@ -8,7 +8,6 @@ use std::fmt;
 use std::sync::Arc;
 
 use quinn::crypto::HmacKey;
-use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::ring::cipher_suite;
 use rustls::crypto::tls13::OkmBlock;
@@ -113,7 +112,7 @@ impl fmt::Debug for Trust {
 }
 
 /// TLS of a node that accepts connections.
-pub(super) fn server_config(credentials: &Credentials, clock: &Arc<dyn Clock>) -> QuicServerConfig {
+pub(super) fn server_config(credentials: &Credentials, clock: &Arc<dyn Clock>) -> rustls::ServerConfig {
     let verifier = Arc::new(DialerVerifier { trust: credentials.trust.clone() });
     let mut config = rustls::ServerConfig::builder_with_details(Arc::new(provider()), calendar(clock))
         .with_protocol_versions(&[&rustls::version::TLS13])
@@ -125,11 +124,15 @@ pub(super) fn server_config(credentials: &Credentials, clock: &Arc<dyn Clock>) -
     config.send_tls13_tickets = 0;
     config.max_early_data_size = 0;
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
-    QuicServerConfig::try_from(config).expect("the provider has QUIC's initial suite, AES-128-GCM")
+    config
 }
 
 /// TLS of a dialer on one channel.
-pub(super) fn client_config(credentials: &Credentials, clock: &Arc<dyn Clock>, channel: Channel) -> QuicClientConfig {
+pub(super) fn client_config(
+    credentials: &Credentials,
+    clock: &Arc<dyn Clock>,
+    channel: Channel,
+) -> rustls::ClientConfig {
     let verifier = Arc::new(NodeVerifier { trust: credentials.trust.clone() });
     let mut config = rustls::ClientConfig::builder_with_details(Arc::new(provider()), calendar(clock))
         .with_protocol_versions(&[&rustls::version::TLS13])
@@ -141,7 +144,7 @@ pub(super) fn client_config(credentials: &Credentials, clock: &Arc<dyn Clock>, c
     config.alpn_protocols = vec![alpn(channel).to_vec()];
     config.resumption = rustls::client::Resumption::disabled();
     config.enable_early_data = false;
-    QuicClientConfig::try_from(config).expect("the provider has QUIC's initial suite, AES-128-GCM")
+    config
 }
 
 /// The key of stateless resets, derived from the private key: a restarted node can then tell its peers at their first

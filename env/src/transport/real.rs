@@ -1,0 +1,242 @@
+//! The real [`Transport`]: QUIC between nodes, and for clients TLS over TCP or QUIC, whichever gets through.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+
+use super::accept::Acceptor;
+use super::limits::Over;
+use super::outcome::Stage;
+use super::quic::Quic;
+use super::socket::{bind_any, bind_both};
+use super::tcp::dial::{Dialer, Link};
+use super::tcp::listen::listen;
+use super::tls::{alpn, server_config};
+use crate::{
+    BindError, Channel, Credentials, Handler, Peer, PeerIdentity, QuicOptions, TaskGroup, Transport, TransportError,
+};
+
+/// How long TCP is tried by itself before QUIC is beside it: three round trips between zones, and a fifth of a read's deadline.
+const HEAD_START: Duration = Duration::from_millis(10);
+/// Between attempts over TCP while QUIC carries the calls.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+/// Messages over the network. A clone is another handle of the same sockets and connections; with the last handle all ends.
+///
+/// ```no_run
+/// # use std::{path::Path, time::Duration};
+/// # use stoa_env::{Channel, Clock, Credentials, Peer, QuicOptions, RealClock, RealTransport, Transport};
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// let file = |name: &str| Path::new("certs").join(name);
+/// let now = RealClock.wall();
+/// let me = Credentials::from_pem_files(&file("ca.pem"), &file("client-anna.pem"), &file("client-anna.key"), now)?;
+/// let transport = RealTransport::client_only(me, QuicOptions::default())?;
+/// let node = Peer { addr: "127.0.0.1:7400".parse()?, node: None };
+/// let answer = transport.call(node, Channel::Client, "request".into(), Duration::from_millis(10)).await?;
+/// # Ok(()) }
+/// ```
+#[derive(Clone)]
+pub struct RealTransport {
+    shared: Arc<Shared>,
+}
+
+/// Another name of [`RealTransport`].
+pub type QuicTransport = RealTransport;
+
+struct Shared {
+    quic: Quic,
+    dialer: Dialer,
+    /// Until it serves.
+    listener: Mutex<Option<TcpListener>>,
+    /// What connections over TCP are taken with.
+    accepting: watch::Sender<Arc<rustls::ServerConfig>>,
+    tasks: TaskGroup,
+    identity: PeerIdentity,
+    options: QuicOptions,
+}
+
+impl RealTransport {
+    /// A node's transport on `listen`, for UDP and TCP (port 0 takes a free one). Connections are taken from [`serve`](Self::serve) on.
+    /// Needs a tokio runtime around it.
+    ///
+    /// # Errors
+    /// [`BindError`] if the address cannot be had for UDP, or if the credentials are a client's.
+    pub fn bind(listen: SocketAddr, credentials: Credentials, options: QuicOptions) -> Result<Self, BindError> {
+        options.check();
+        if let PeerIdentity::Client(principal) = credentials.identity() {
+            return Err(BindError::NotANode { addr: listen, principal: principal.clone() });
+        }
+        let (socket, listener) = bind_both(listen, options.socket_buffer_bytes)?;
+        Self::on(socket, listener, credentials, options).map_err(|source| BindError::System { addr: listen, source })
+    }
+
+    /// A client's transport, for peers with IPv4 and IPv6 addresses. Needs a tokio runtime around it.
+    ///
+    /// # Errors
+    /// [`BindError`] if the system gives no socket.
+    pub fn client_only(credentials: Credentials, options: QuicOptions) -> Result<Self, BindError> {
+        options.check();
+        let socket = bind_any(options.socket_buffer_bytes)?;
+        let addr = SocketAddr::from(([0, 0, 0, 0], 0));
+        Self::on(socket, None, credentials, options).map_err(|source| BindError::System { addr, source })
+    }
+
+    fn on(
+        socket: std::net::UdpSocket,
+        listener: Option<TcpListener>,
+        credentials: Credentials,
+        options: QuicOptions,
+    ) -> std::io::Result<Self> {
+        let shared = Shared {
+            dialer: Dialer::new(&credentials, options.clone()),
+            listener: Mutex::new(listener),
+            accepting: watch::Sender::new(accepting(&credentials, &options)),
+            tasks: TaskGroup::new(),
+            identity: credentials.identity().clone(),
+            quic: Quic::on(socket, credentials, options.clone())?,
+            options,
+        };
+        Ok(Self { shared: Arc::new(shared) })
+    }
+
+    /// Takes connections and answers their requests with `handler`, in tasks and threads that end with the last handle of the
+    /// transport or with [`close`](Self::close) (which is needed if the handler itself holds a handle). A
+    /// client's certificate is let onto [`Channel::Client`] alone. A handler that has begun runs on even if its caller
+    /// has gone; a panic in it ends its call and nothing else.
+    ///
+    /// # Panics
+    /// If called twice, or on a transport of [`client_only`](Self::client_only) with a client's credentials.
+    pub fn serve<H: Handler>(&self, handler: Arc<H>) {
+        let shared = &self.shared;
+        assert!(matches!(shared.identity, PeerIdentity::Node(_)), "only a node serves");
+        let node = Acceptor::new(handler, shared.options.clone());
+        shared.quic.serve(node.clone());
+        if let Some(listener) = shared.listener.lock().unwrap_or_else(PoisonError::into_inner).take() {
+            shared.tasks.spawn("listen", listen(listener, node, shared.accepting.subscribe()));
+        }
+    }
+
+    /// Proves the same identity by renewed certificates from now on: connections that are made later use them, those that
+    /// stand go on.
+    ///
+    /// # Panics
+    /// If the credentials are another's.
+    pub fn renew(&self, credentials: Credentials) {
+        let shared = &self.shared;
+        assert_eq!(*credentials.identity(), shared.identity, "credentials are renewed for the one who had them");
+        shared.dialer.renew(&credentials);
+        shared.accepting.send_replace(accepting(&credentials, &shared.options));
+        shared.quic.renew(credentials);
+    }
+
+    /// The socket's address, with the port that the system chose.
+    ///
+    /// # Errors
+    /// That of the system.
+    pub fn local_addr(&self) -> std::io::Result<SocketAddr> {
+        self.shared.quic.endpoint.local_addr()
+    }
+
+    /// Who this transport proves to be.
+    pub fn identity(&self) -> &PeerIdentity {
+        &self.shared.identity
+    }
+
+    /// Closes all connections to `peer` and ends attempts to reach it; its calls in progress fail. The next call
+    /// connects anew, without back-off. For failure detection.
+    pub fn forget(&self, peer: SocketAddr) {
+        self.shared.dialer.forget(peer);
+        self.shared.quic.pool.forget(peer);
+    }
+
+    /// Closes all connections in both directions, ends all tasks, and waits a moment for the peers to be told. Later
+    /// calls fail. The port is free once the last handle is dropped.
+    pub async fn close(&self) {
+        self.shared.dialer.close();
+        self.shared.tasks.abort_all();
+        self.shared.quic.close().await;
+    }
+}
+
+fn accepting(credentials: &Credentials, options: &QuicOptions) -> Arc<rustls::ServerConfig> {
+    let mut config = server_config(credentials, &options.clock);
+    config.alpn_protocols = vec![alpn(Channel::Client).to_vec()];
+    Arc::new(config)
+}
+
+impl std::fmt::Debug for RealTransport {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RealTransport").field("identity", self.identity()).finish_non_exhaustive()
+    }
+}
+
+impl Transport for RealTransport {
+    async fn call(&self, to: Peer, channel: Channel, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
+        let (addr, bytes) = (to.addr, request.len());
+        let frame_bytes_max = self.shared.options.frame_bytes_max;
+        if bytes > frame_bytes_max {
+            return Err(TransportError::TooLarge { addr, bytes, limit: frame_bytes_max });
+        }
+        let mut stage = Stage::Connecting;
+        let outcome = tokio::time::timeout(limit, self.shared.exchange(to, channel, request, &mut stage)).await;
+        outcome.unwrap_or_else(|_| Err(stage.timed_out(addr, limit)))
+    }
+}
+
+impl Shared {
+    // The rare ways are boxed: their state would be moved about with every call.
+    async fn exchange(
+        &self,
+        to: Peer,
+        channel: Channel,
+        request: Bytes,
+        stage: &mut Stage,
+    ) -> Result<Bytes, TransportError> {
+        if self.options.over != Over::Quic
+            && channel == Channel::Client
+            && matches!(self.identity, PeerIdentity::Client(_))
+        {
+            let link = match self.dialer.link(to, request.len()) {
+                None => Box::pin(self.choose(to, request.len())).await?,
+                link => link,
+            };
+            if let Some(link) = link {
+                return link.call(request, stage).await;
+            }
+        }
+        Box::pin(self.quic.exchange(to, channel, request, stage)).await
+    }
+
+    /// The connection over TCP for a request, or `None` if one over QUIC stands first. Nothing is sent before that is settled.
+    async fn choose(&self, to: Peer, bytes: usize) -> Result<Option<Arc<Link>>, TransportError> {
+        let (pool, has_quic) = (self.quic.pool.clone(), self.quic.pool.is_up(to, Channel::Client));
+        let backoff = if has_quic { RETRY_PAUSE } else { self.options.reconnect_backoff };
+        let mut attempt = self.dialer.dial(to, bytes, backoff, move || pool.release(to, Channel::Client));
+        if self.options.over == Over::Tcp {
+            return attempt.outcome(to.addr).await.map(Some);
+        }
+        if has_quic {
+            return Ok(None);
+        }
+        if let Ok(Ok(link)) = tokio::time::timeout(HEAD_START, attempt.outcome(to.addr)).await {
+            return Ok(Some(link));
+        }
+        let over_quic = tokio::select! {
+            biased;
+            Ok(link) = attempt.outcome(to.addr) => return Ok(Some(link)),
+            connected = self.quic.connection(to, Channel::Client) => connected,
+        };
+        match over_quic {
+            Ok(_) => Ok(None),
+            Err(untrusted @ TransportError::Untrusted { .. }) => Err(untrusted),
+            Err(error) => match attempt.outcome(to.addr).await {
+                Err(TransportError::NotSent { .. }) => Err(error),
+                outcome => outcome.map(Some),
+            },
+        }
+    }
+}

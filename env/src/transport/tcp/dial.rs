@@ -1,0 +1,151 @@
+//! A client's connections: one to each node, and a second one for large requests, behind which no read is to wait.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use rustls::pki_types::ServerName;
+use rustls::{AlertDescription, ClientConfig, ClientConnection};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+
+pub(in crate::transport) use super::link::Link;
+use super::pipe::Pipe;
+use crate::transport::limits::SMALL_REQUEST_BYTES;
+use crate::transport::tls::{client_config, server_name};
+use crate::{BootTime, Channel, Credentials, Gauge, Peer, QuicOptions, TaskGroup, TransportError};
+
+pub(in crate::transport) type Dialled = Result<Arc<Link>, TransportError>;
+
+/// An attempt to connect: what came of it and when, once it has ended.
+#[derive(Clone)]
+pub(in crate::transport) struct Attempt(watch::Receiver<Option<(Dialled, BootTime)>>);
+
+impl Attempt {
+    pub async fn outcome(&mut self, addr: SocketAddr) -> Dialled {
+        let ended = self.0.wait_for(Option::is_some).await.ok().and_then(|ended| ended.clone());
+        ended.ok_or_else(|| TransportError::NotSent { addr, reason: "the transport was closed".to_owned() })?.0
+    }
+
+    fn link(&self) -> Option<Arc<Link>> {
+        self.0.borrow().as_ref()?.0.as_ref().ok().filter(|link| link.is_open()).cloned()
+    }
+
+    fn is_over(&self, backoff: Duration, now: BootTime) -> bool {
+        match &*self.0.borrow() {
+            None => false,
+            Some((Ok(link), _)) => !link.is_open(),
+            Some((Err(_), since)) => now.since(*since) >= backoff,
+        }
+    }
+}
+
+/// A connection ends when this is dropped.
+struct Entry {
+    attempt: Attempt,
+    _task: TaskGroup,
+}
+
+struct State {
+    /// `None` once it is closed.
+    config: Option<Arc<ClientConfig>>,
+    /// By peer, and whether it is for large requests.
+    entries: BTreeMap<(Peer, bool), Entry>,
+}
+
+pub(in crate::transport) struct Dialer {
+    options: QuicOptions,
+    state: Mutex<State>,
+    counted: Gauge,
+}
+
+impl Dialer {
+    pub fn new(credentials: &Credentials, options: QuicOptions) -> Self {
+        let config = Some(Arc::new(client_config(credentials, &options.clock, Channel::Client)));
+        let counted =
+            options.bounds.node_gauge("transport: outbound connections", options.outbound_connections_max as u64);
+        Self { options, state: Mutex::new(State { config, entries: BTreeMap::new() }), counted }
+    }
+
+    /// The connection for a request of so many bytes, if it stands.
+    pub fn link(&self, to: Peer, bytes: usize) -> Option<Arc<Link>> {
+        self.lock().entries.get(&(to, bytes > SMALL_REQUEST_BYTES))?.attempt.link()
+    }
+
+    /// The attempt to make it: a new one, unless one is under way or has failed within `backoff`. `on_up` is called when a new one succeeds.
+    pub fn dial(&self, to: Peer, bytes: usize, backoff: Duration, on_up: impl FnOnce() + Send + 'static) -> Attempt {
+        let (key, now) = ((to, bytes > SMALL_REQUEST_BYTES), self.options.clock.boot());
+        let mut state = self.lock();
+        if let Some(entry) = state.entries.get(&key).filter(|entry| !entry.attempt.is_over(backoff, now)) {
+            return entry.attempt.clone();
+        }
+        let (tell, told) = watch::channel(None);
+        let Some(config) = state.config.clone() else { return Attempt(told) };
+        if state.entries.len() >= self.options.outbound_connections_max {
+            state.entries.retain(|_, entry| !entry.attempt.is_over(Duration::ZERO, now));
+        }
+        if state.entries.len() >= self.options.outbound_connections_max {
+            state.entries.pop_first();
+        }
+        let (options, task) = (self.options.clone(), TaskGroup::new());
+        task.spawn("connection", async move {
+            let within = options.connect_within;
+            let late = |_| Err(io::Error::other(format!("no answer to the handshake within {within:?}")));
+            let connected = tokio::time::timeout(within, connect(to, config)).await.unwrap_or_else(late);
+            let now = options.clock.boot();
+            match connected {
+                Ok((socket, pipe)) => {
+                    let (link, driver) = Link::new(to.addr, socket, pipe, options);
+                    tell.send_replace(Some((Ok(link), now)));
+                    on_up();
+                    driver.await;
+                }
+                Err(error) => drop(tell.send_replace(Some((Err(not_connected(to.addr, &error)), now)))),
+            }
+        });
+        state.entries.insert(key, Entry { attempt: Attempt(told.clone()), _task: task });
+        self.counted.note_len(state.entries.len());
+        Attempt(told)
+    }
+
+    pub fn renew(&self, credentials: &Credentials) {
+        if let Some(config) = &mut self.lock().config {
+            *config = Arc::new(client_config(credentials, &self.options.clock, Channel::Client));
+        }
+    }
+
+    pub fn forget(&self, addr: SocketAddr) {
+        self.lock().entries.retain(|(to, _), _| to.addr != addr);
+    }
+
+    pub fn close(&self) {
+        *self.lock() = State { config: None, entries: BTreeMap::new() };
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+async fn connect(to: Peer, config: Arc<ClientConfig>) -> io::Result<(TcpStream, Pipe)> {
+    let socket = TcpStream::connect(to.addr).await?;
+    let name = ServerName::try_from(server_name(to.node)).expect("a node's name is a DNS name");
+    let tls = ClientConnection::new(config, name).map_err(io::Error::other)?;
+    let mut pipe = Pipe::open(tls.into(), &socket).await?;
+    // In TLS 1.3 the node judges our certificate after we are done. Its first ping says that we are let in.
+    while pipe.converse(&socket).await? == 0 {}
+    Ok((socket, pipe))
+}
+
+fn not_connected(addr: SocketAddr, error: &io::Error) -> TransportError {
+    use rustls::Error::{AlertReceived, General};
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(General(reason)) => TransportError::Untrusted { addr, reason: reason.clone() },
+        Some(AlertReceived(AlertDescription::HandshakeFailure)) => {
+            TransportError::Untrusted { addr, reason: "it refused our certificate: its log says why".to_owned() }
+        }
+        _ => TransportError::NotSent { addr, reason: error.to_string() },
+    }
+}

@@ -1,0 +1,149 @@
+//! One connection at a node, and the bounds on what it may cost.
+
+use std::io::{self, ErrorKind, Read};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mio::net::TcpStream;
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::messages::{FRAME, Head, Messages, PING, RESET};
+use super::pipe::{Pipe, closed};
+use crate::transport::accept::{Counted, Permit};
+use crate::transport::limits::{ANSWER_BYTES_MAX, ChannelLimits, SMALL_REQUEST_BYTES};
+use crate::transport::stream::ResetCode;
+use crate::{BootTime, Channel, PeerIdentity, QuicOptions, Taken};
+
+/// Answers, and their bytes, that are written together: few system calls, and the client has something to do meanwhile.
+const TOGETHER: (usize, usize) = (16, 96 << 10);
+
+/// A connection whose handshake is done.
+pub(super) struct Arrival {
+    pub socket: TcpStream,
+    pub pipe: Pipe,
+    pub from: Arc<PeerIdentity>,
+    /// Its place among the node's connections, which its handlers keep.
+    pub place: Arc<[Permit; 2]>,
+    pub _file: OwnedSemaphorePermit,
+}
+
+pub(super) struct Guest<'a> {
+    pub arrival: Arrival,
+    options: &'a QuicOptions,
+    counted: &'a Counted,
+    messages: Messages,
+    /// Requests without an answer.
+    open: u32,
+    /// Since when a request is being read, and its bytes if it is large.
+    reading: Option<(BootTime, Option<Taken<'a>>)>,
+    /// Answers since the last write.
+    unflushed: usize,
+    /// Since when the socket has taken nothing, and the bytes that wait for it.
+    stuck: Option<(BootTime, Taken<'a>)>,
+}
+
+impl<'a> Guest<'a> {
+    pub fn new(mut arrival: Arrival, options: &'a QuicOptions, counted: &'a Counted) -> Self {
+        arrival.pipe.send(PING, 0, &[]);
+        Self {
+            arrival,
+            options,
+            counted,
+            messages: Messages::default(),
+            open: 0,
+            reading: None,
+            unflushed: 0,
+            stuck: None,
+        }
+    }
+
+    /// Reads once, and adds the requests that are whole; each is owed a [`reply`](Self::reply). Whether there may be more.
+    pub fn receive(&mut self, buffer: &mut [u8], now: BootTime, requests: &mut Vec<(u16, Bytes)>) -> io::Result<bool> {
+        let count = match self.arrival.socket.read(buffer) {
+            Ok(0) => return Err(closed()),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => 0,
+            read => read?,
+        };
+        let Self { arrival, options, counted, messages, open, reading, .. } = self;
+        let mut refused = Vec::new();
+        arrival.pipe.receive(&buffer[..count], |mut piece| {
+            loop {
+                let wants = |head: Head| {
+                    let room =
+                        || room(head, *open, options, counted).map_err(|code| refused.push((head.call, code))).ok();
+                    *reading = (head.kind == FRAME).then(room).flatten().map(|taken| (now, taken));
+                    reading.is_some()
+                };
+                let Some((head, body)) = messages.take(&mut piece, wants) else { break };
+                (*open, *reading) = (*open + 1, None);
+                requests.push((head.call, body.into()));
+            }
+        })?;
+        refused.into_iter().for_each(|(call, code)| self.reset(call, code));
+        Ok(count == buffer.len())
+    }
+
+    /// Ends a call. Whether enough has come together to [`flush`](Self::flush) it now.
+    pub fn reply(&mut self, call: u16, answer: Result<Bytes, ResetCode>) -> bool {
+        (self.open, self.unflushed) = (self.open - 1, self.unflushed + 1);
+        match answer {
+            Ok(answer) if answer.is_empty() => self.reset(call, ResetCode::NoAnswer),
+            Ok(answer) if answer.len() > self.options.frame_bytes_max => {
+                self.reset(call, ResetCode::AnswerTooLarge(answer.len()))
+            }
+            Ok(answer) if self.arrival.pipe.unsent() + answer.len() > ANSWER_BYTES_MAX => {
+                self.reset(call, ResetCode::ReaderTooSlow)
+            }
+            Ok(answer) => self.arrival.pipe.send(FRAME, call, &answer),
+            Err(code) => self.reset(call, code),
+        }
+        self.unflushed >= TOGETHER.0 || self.arrival.pipe.unsent() >= TOGETHER.1
+    }
+
+    /// Writes what the socket takes. The rest is counted, with that of all other clients.
+    pub fn flush(&mut self, now: BootTime) -> io::Result<()> {
+        let Arrival { socket, pipe, .. } = &mut self.arrival;
+        let written = pipe.flush(socket)?;
+        self.unflushed = 0;
+        let since = self.stuck.take().filter(|_| written == 0).map_or(now, |(since, _)| since);
+        if pipe.unsent() > 0 {
+            // Resets come on top of answers.
+            let is_bounded = pipe.unsent() <= ANSWER_BYTES_MAX + SMALL_REQUEST_BYTES;
+            let taken = self.counted.client_answers.take(pipe.unsent() as u64).filter(|_| is_bounded);
+            self.stuck = Some((since, taken.ok_or_else(|| io::Error::other("answers are not read fast enough"))?));
+        }
+        Ok(())
+    }
+
+    /// Once in each [`QuicOptions::keep_alive`]. One call cannot be cut out of a stream of bytes, so a limit in time ends all.
+    pub fn tick(&mut self, now: BootTime) -> io::Result<()> {
+        if self.reading.as_ref().is_some_and(|(since, _)| now.since(*since) > self.options.request_within) {
+            return Err(io::Error::other("a request did not arrive whole in time"));
+        }
+        self.arrival.pipe.tick(self.options)?;
+        self.flush(now)?;
+        match self.stuck.as_ref().is_some_and(|(since, _)| now.since(*since) > self.options.reply_within) {
+            true => Err(io::Error::other("nobody takes its answers")),
+            false => Ok(()),
+        }
+    }
+
+    fn reset(&mut self, call: u16, code: ResetCode) {
+        self.arrival.pipe.send(RESET, call, &code.encode().into_inner().to_le_bytes());
+    }
+}
+
+/// Room for a request beside `open` others.
+fn room<'a>(
+    head: Head,
+    open: u32,
+    options: &QuicOptions,
+    counted: &'a Counted,
+) -> Result<Option<Taken<'a>>, ResetCode> {
+    match head.bytes as usize {
+        bytes if bytes > options.frame_bytes_max => Err(ResetCode::RequestTooLarge),
+        _ if open >= ChannelLimits::of(Channel::Client).streams_max => Err(ResetCode::RequestsTooMany),
+        ..=SMALL_REQUEST_BYTES => Ok(None),
+        bytes => counted.client_requests.take(bytes as u64).map(Some).ok_or(ResetCode::RequestsTooMany),
+    }
+}

@@ -1,0 +1,83 @@
+//! A node takes connections. Hands are shaken on the runtime, where no read waits for that; then the connection goes to the thread that
+//! has the fewest, and stays there.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustix::process::{Resource, getrlimit};
+use rustls::{ServerConfig, ServerConnection};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+
+use super::guest::Arrival;
+use super::pipe::Pipe;
+use super::server::Server;
+use crate::transport::accept::{Acceptor, report};
+use crate::transport::credentials::identity_of;
+use crate::transport::limits::HANDSHAKES_UNPROVEN_MAX;
+use crate::{Handler, JoinSet};
+
+/// The pause after the system has given no connection: it has no file descriptor left, as a rule.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Open files that connections leave to log and snapshots, or three quarters of all if there are few.
+const FILES_KEPT: u64 = 512;
+
+/// Accepts connections. Dropping the future ends all that came from it.
+pub(in crate::transport) async fn listen<H: Handler>(
+    listener: TcpListener,
+    node: Arc<Acceptor<H>>,
+    config: watch::Receiver<Arc<ServerConfig>>,
+) {
+    let threads = tokio::runtime::Handle::current().metrics().num_workers();
+    let servers: Arc<[Server]> = match (0..threads).map(|_| Server::start(node.clone())).collect() {
+        Ok(servers) => servers,
+        Err(error) => return tracing::error!(%error, "no threads for connections over TCP: clients use QUIC"),
+    };
+    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let files = files.saturating_sub(FILES_KEPT + 2 * threads as u64).max(files / 4);
+    let files = Arc::new(Semaphore::new(files.min(node.options.inbound_connections_max as u64) as usize));
+    let mut handshakes = JoinSet::new();
+    loop {
+        tokio::select! {
+            biased;
+            Some(ended) = handshakes.join_next(), if !handshakes.is_empty() => report("handshake", ended),
+            // More wait in the system's queue, and leave places to the handshakes of nodes.
+            accepted = listener.accept(), if handshakes.len() < 2 * HANDSHAKES_UNPROVEN_MAX => match (accepted, files.clone().try_acquire_owned()) {
+                (Ok((socket, addr)), Ok(file)) => {
+                    let (node, servers, config) = (node.clone(), servers.clone(), config.borrow().clone());
+                    handshakes.spawn(async move {
+                        match shake_hands(&node, socket, config, file).await {
+                            Ok(arrival) => servers.iter().min_by_key(|server| server.guests()).expect("a runtime has a thread").take(arrival),
+                            // A probe of the port.
+                            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
+                            Err(error) => node.complain(addr, &error.to_string()),
+                        }
+                    });
+                }
+                (Ok((_, addr)), Err(_)) => node.complain(addr, "too many connections over TCP for the limit on open files"),
+                (Err(error), _) => {
+                    tracing::debug!(%error, "accepting a connection");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            },
+        }
+    }
+}
+
+async fn shake_hands<H: Handler>(
+    node: &Acceptor<H>,
+    socket: TcpStream,
+    config: Arc<ServerConfig>,
+    file: OwnedSemaphorePermit,
+) -> io::Result<Arrival> {
+    let (connection, _handshake) = node.enter().ok_or_else(|| io::Error::other("too many connections are open"))?;
+    let tls = ServerConnection::new(config).map_err(io::Error::other)?;
+    let pipe = tokio::time::timeout(node.options.handshake_within, Pipe::open(tls.into(), &socket)).await??;
+    let leaf = pipe.tls.peer_certificates().and_then(<[_]>::first).filter(|_| pipe.tls.alpn_protocol().is_some());
+    let from =
+        leaf.and_then(|leaf| identity_of(leaf).ok()).ok_or_else(|| io::Error::other("no identity or channel"))?;
+    let client = node.enter_client().ok_or_else(|| io::Error::other("too many connections of clients are open"))?;
+    let socket = mio::net::TcpStream::from_std(socket.into_std()?);
+    Ok(Arrival { socket, pipe, from: Arc::new(from), place: Arc::new([connection, client]), _file: file })
+}

@@ -1,0 +1,109 @@
+//! Messages in a stream of bytes.
+//!
+//! ```text
+//! 0  u32 bytes of the body
+//! 4  u16 number of the call: the client's choice, and free again once the node has answered or reset it
+//! 6  u16 kind
+//! 8  the body
+//! ```
+
+/// Bytes before a body.
+pub const HEAD_BYTES: usize = 8;
+
+/// A sign of life, without a body. The node's first one says that it has let the client in.
+pub const PING: u16 = 0;
+/// A request, or the answer to it.
+pub const FRAME: u16 = 1;
+/// There is no answer; the body is the u64 code with which a stream of QUIC would be reset.
+pub const RESET: u16 = 2;
+
+/// What stands before a body.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Head {
+    /// Bytes of the body.
+    pub bytes: u32,
+    /// The call.
+    pub call: u16,
+    /// What the body is. One that is not known is passed over.
+    pub kind: u16,
+}
+
+impl Head {
+    /// As it travels.
+    pub fn encode(self) -> [u8; HEAD_BYTES] {
+        (u64::from(self.bytes) | u64::from(self.call) << 32 | u64::from(self.kind) << 48).to_le_bytes()
+    }
+
+    fn decode(bytes: [u8; HEAD_BYTES]) -> Self {
+        let word = u64::from_le_bytes(bytes);
+        Self { bytes: word as u32, call: (word >> 32) as u16, kind: (word >> 48) as u16 }
+    }
+}
+
+/// Puts messages together from pieces of any size.
+#[derive(Debug, Default)]
+pub struct Messages {
+    head: [u8; HEAD_BYTES],
+    /// Bytes of the head that have come.
+    filled: usize,
+    /// Bytes of the body that have not.
+    missing: usize,
+    /// `None` if it is passed over.
+    body: Option<Vec<u8>>,
+}
+
+impl Messages {
+    /// Takes bytes off `input` until a message is whole, or none are left. `wants` sees each head, and so bounds the memory: a message that
+    /// it does not want is passed over.
+    pub fn take(&mut self, input: &mut &[u8], mut wants: impl FnMut(Head) -> bool) -> Option<(Head, Vec<u8>)> {
+        loop {
+            if self.filled < HEAD_BYTES {
+                let piece = up_to(input, HEAD_BYTES - self.filled);
+                self.head[self.filled..][..piece.len()].copy_from_slice(piece);
+                self.filled += piece.len();
+                if self.filled < HEAD_BYTES {
+                    return None;
+                }
+                let head = Head::decode(self.head);
+                self.missing = head.bytes as usize;
+                self.body = wants(head).then(|| Vec::with_capacity(self.missing));
+            }
+            let piece = up_to(input, self.missing);
+            self.missing -= piece.len();
+            self.body.iter_mut().for_each(|body| body.extend_from_slice(piece));
+            if self.missing > 0 {
+                return None;
+            }
+            self.filled = 0;
+            if let Some(body) = self.body.take() {
+                return Some((Head::decode(self.head), body));
+            }
+        }
+    }
+}
+
+fn up_to<'a>(input: &mut &'a [u8], bytes: usize) -> &'a [u8] {
+    let (piece, rest) = input.split_at(bytes.min(input.len()));
+    *input = rest;
+    piece
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_are_the_same_however_their_bytes_are_cut() {
+        let message = |call, kind, body: &[u8]| (Head { bytes: body.len() as u32, call, kind }, body.to_vec());
+        let sent =
+            [message(1, FRAME, b"a request"), message(0, PING, b""), message(2, 9, b"later"), message(300, FRAME, b"")];
+        let bytes: Vec<u8> = sent.iter().flat_map(|(head, body)| [&head.encode()[..], body].concat()).collect();
+        for size in 1..=bytes.len() {
+            let (mut messages, mut got) = (Messages::default(), Vec::new());
+            for mut piece in bytes.chunks(size) {
+                got.extend(std::iter::from_fn(|| messages.take(&mut piece, |head| head.kind == FRAME)));
+            }
+            assert_eq!(got, [sent[0].clone(), sent[3].clone()], "pieces of {size}");
+        }
+    }
+}

@@ -1,0 +1,19 @@
+//! TLS 1.3 over TCP, for the calls of clients: the port number, certificates and limits are those of QUIC.
+//!
+//! | file | duty |
+//! |---|---|
+//! | `messages.rs` | messages in a stream of bytes |
+//! | `pipe.rs` | TLS around them; the handshake |
+//! | `dial.rs`, `link.rs` | a client's connections; calls on one of them |
+//! | `listen.rs` | a node takes connections, and hands each to a thread |
+//! | `server.rs`, `guest.rs` | such a thread; one of its connections |
+//! | `queue.rs` | which requests may wait for it |
+
+pub(super) mod dial;
+mod guest;
+mod link;
+pub(super) mod listen;
+pub mod messages;
+mod pipe;
+mod queue;
+mod server;

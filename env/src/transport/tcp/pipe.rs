@@ -1,0 +1,159 @@
+//! TLS around the messages of one connection. It owns no socket, so a task and a thread use it alike.
+
+use std::io::{self, BufRead, ErrorKind, IoSlice, Read, Write};
+
+use rustls::Connection;
+use tokio::net::TcpStream;
+
+use super::messages::{Head, PING};
+use crate::QuicOptions;
+
+/// Bytes in a record of TLS, and what it adds to them.
+const RECORD_BYTES: usize = 16 << 10;
+const RECORD_OVERHEAD_BYTES: usize = 22;
+
+/// Messages up to this size wait for others to share a record with: a copy of them costs less than one of their own.
+const SHARING_BYTES_MAX: usize = 4 << 10;
+
+pub(super) struct Pipe {
+    pub tls: Connection,
+    /// Not encrypted yet.
+    staged: Vec<u8>,
+    /// Bytes that are encrypted, and that the socket has not taken.
+    sealed: usize,
+    has_sent: bool,
+    /// Ticks since anything came. Counted, and not timed: that this process stood still says nothing of the other.
+    silent_ticks: u32,
+}
+
+impl Pipe {
+    /// Shakes hands.
+    pub async fn open(mut tls: Connection, socket: &TcpStream) -> io::Result<Self> {
+        socket.set_nodelay(true)?;
+        tls.set_buffer_limit(None);
+        let mut pipe = Self { tls, staged: Vec::new(), sealed: 0, has_sent: false, silent_ticks: 0 };
+        while pipe.tls.is_handshaking() {
+            pipe.converse(socket).await?;
+        }
+        Ok(pipe)
+    }
+
+    /// Sends all there is to send, and takes in what comes next; says how many bytes wait to be read then.
+    pub async fn converse(&mut self, socket: &TcpStream) -> io::Result<usize> {
+        while self.tls.wants_write() {
+            socket.writable().await?;
+            self.flush(&mut Ready(socket))?;
+        }
+        socket.readable().await?;
+        match self.tls.read_tls(&mut Ready(socket)) {
+            Ok(0) => return Err(closed()),
+            Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
+            _ => {}
+        }
+        let state = self.tls.process_new_packets().map_err(|error| {
+            let _alert_may_be_lost = self.flush(&mut Ready(socket));
+            io::Error::other(error)
+        })?;
+        Ok(state.plaintext_bytes_to_read())
+    }
+
+    /// Decrypts what the socket has given, and hands it on piece by piece.
+    pub fn receive(&mut self, mut bytes: &[u8], mut plain: impl FnMut(&[u8])) -> io::Result<()> {
+        self.silent_ticks = 0;
+        loop {
+            let mut reader = self.tls.reader();
+            while let Ok(piece @ [_, ..]) = reader.fill_buf() {
+                plain(piece);
+                let taken = piece.len();
+                reader.consume(taken);
+            }
+            if bytes.is_empty() {
+                return Ok(());
+            }
+            if self.tls.read_tls(&mut bytes)? == 0 {
+                return Err(closed());
+            }
+            self.tls.process_new_packets().map_err(io::Error::other)?;
+        }
+    }
+
+    /// Adds a message to what [`flush`](Self::flush) sends.
+    pub fn send(&mut self, kind: u16, call: u16, body: &[u8]) {
+        self.has_sent = true;
+        let bytes = u32::try_from(body.len()).expect("a frame is 16 MiB at the most");
+        self.staged.extend_from_slice(&Head { bytes, call, kind }.encode());
+        match body.len() <= SHARING_BYTES_MAX && self.staged.len() < RECORD_BYTES {
+            true => self.staged.extend_from_slice(body),
+            false => self.seal(body),
+        }
+    }
+
+    /// Writes as much as the socket takes, and says how much that was.
+    pub fn flush(&mut self, socket: &mut dyn Write) -> io::Result<usize> {
+        if !self.staged.is_empty() {
+            self.seal(&[]);
+        }
+        let mut written = 0;
+        while self.tls.wants_write() {
+            match self.tls.write_tls(socket) {
+                Ok(0) => return Err(closed()),
+                Ok(bytes) => written += bytes,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                Err(error) => return Err(error),
+            }
+        }
+        self.sealed = if self.tls.wants_write() { self.sealed.saturating_sub(written).max(1) } else { 0 };
+        Ok(written)
+    }
+
+    /// Bytes that the socket has not taken.
+    pub fn unsent(&self) -> usize {
+        self.staged.len() + self.sealed
+    }
+
+    /// Once in each [`QuicOptions::keep_alive`]: pings if nothing else was sent, and fails if nothing has come for too long.
+    pub fn tick(&mut self, options: &QuicOptions) -> io::Result<()> {
+        if options.keep_alive * self.silent_ticks >= options.idle_max {
+            return Err(io::Error::other("the peer was silent for too long"));
+        }
+        if !self.has_sent {
+            self.send(PING, 0, &[]);
+        }
+        (self.has_sent, self.silent_ticks) = (false, self.silent_ticks + 1);
+        Ok(())
+    }
+
+    fn seal(&mut self, more: &[u8]) {
+        let written = self.tls.writer().write_vectored(&[IoSlice::new(&self.staged), IoSlice::new(more)]);
+        let written = written.expect("it goes into memory, without a limit");
+        self.sealed += written + written.div_ceil(RECORD_BYTES) * RECORD_OVERHEAD_BYTES;
+        self.staged.clear();
+    }
+}
+
+pub(super) fn closed() -> io::Error {
+    io::Error::new(ErrorKind::UnexpectedEof, "the peer closed it")
+}
+
+/// A socket of tokio, for as much as goes without waiting.
+pub(super) struct Ready<'a>(pub &'a TcpStream);
+
+impl Read for Ready<'_> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        self.0.try_read(into)
+    }
+}
+
+impl Write for Ready<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.try_write(bytes)
+    }
+
+    fn write_vectored(&mut self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
+        self.0.try_write_vectored(pieces)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,108 @@
+//! The requests that wait for one thread. One that would wait for too long is turned away when it comes, and not after it has waited.
+//!
+//! A burst may wait for as long as its callers do. A queue that stays long is overload, and is then held to [`WAIT_MAX`]: a longer one
+//! would answer no more requests, and each of them later (Nichols and Jacobson, "Controlling Queue Delay", 2012).
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crate::BootTime;
+
+/// The wait under overload: less than half of the 10 ms of a read.
+const WAIT_MAX: Duration = Duration::from_millis(4);
+/// For so long the wait may be longer before that is overload, and it is until nothing was turned away for so long.
+const BURST: Duration = Duration::from_millis(100);
+/// So many may always wait: a few callers of large reads are no overload.
+const LENGTH_MIN: usize = 64;
+/// And never more, however little each is thought to take: up to 512 MiB.
+const LENGTH_MAX: usize = 8_192;
+
+pub(super) struct Queue<T> {
+    waiting: VecDeque<(T, BootTime)>,
+    /// What one takes, of late.
+    cost: Duration,
+    last_done: BootTime,
+    long_since: Option<BootTime>,
+    overloaded_until: BootTime,
+}
+
+impl<T> Queue<T> {
+    pub fn new() -> Self {
+        Self {
+            waiting: VecDeque::new(),
+            cost: Duration::ZERO,
+            last_done: BootTime(0),
+            long_since: None,
+            overloaded_until: BootTime(0),
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// Lets one wait whose caller does for `patience`, or gives it back.
+    pub fn offer(&mut self, request: T, patience: Duration, now: BootTime) -> Result<(), T> {
+        let length = self.waiting.len();
+        let wait = self.cost * length as u32;
+        if length >= LENGTH_MAX {
+            return Err(request);
+        } else if length < LENGTH_MIN || wait <= WAIT_MAX {
+            self.long_since = None;
+        } else if now < self.overloaded_until || now.since(*self.long_since.get_or_insert(now)) > BURST {
+            self.overloaded_until = now.plus(BURST);
+            return Err(request);
+        } else if wait > patience {
+            return Err(request);
+        }
+        self.waiting.push_back((request, now));
+        Ok(())
+    }
+
+    /// The next one, and when it came.
+    pub fn pop(&mut self) -> Option<(T, BootTime)> {
+        self.waiting.pop_front()
+    }
+
+    /// One is answered that came at `came`.
+    pub fn done(&mut self, came: BootTime, now: BootTime) {
+        // Once that the thread had no core is not what requests cost.
+        let took = now.since(came.max(self.last_done)).min(self.cost * 16 + Duration::from_micros(100));
+        (self.cost, self.last_done) = ((self.cost * 127 + took) / 128, now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const COST: Duration = Duration::from_micros(20);
+    const PATIENCE: Duration = Duration::from_millis(50);
+
+    /// `each` come while one is answered, for so many steps: how many were turned away, and the last wait.
+    fn run(queue: &mut Queue<()>, now: &mut BootTime, each: usize, steps: usize) -> (usize, Duration) {
+        let (mut refused, mut wait) = (0, Duration::ZERO);
+        for _ in 0..steps {
+            refused += (0..each).filter(|_| queue.offer((), PATIENCE, *now).is_err()).count();
+            *now = now.plus(COST);
+            if let Some(((), came)) = queue.pop() {
+                queue.done(came, *now);
+                wait = now.since(came);
+            }
+        }
+        (refused, wait)
+    }
+
+    #[test]
+    fn a_burst_waits_and_overload_is_turned_away_until_it_ends() {
+        let (mut queue, mut now) = (Queue::new(), BootTime(1));
+        assert_eq!(run(&mut queue, &mut now, 1, 1_000), (0, COST));
+        for _ in 0..2 {
+            assert_eq!(run(&mut queue, &mut now, 1_000, 1).0, 0, "20 ms of work at once");
+            run(&mut queue, &mut now, 3, 10_000);
+            let (refused, wait) = run(&mut queue, &mut now, 3, 10_000);
+            assert!(refused.abs_diff(20_000) < 10 && wait < WAIT_MAX + COST * 5, "{refused} and {wait:?}");
+            run(&mut queue, &mut now, 0, 10_000);
+        }
+    }
+}
