@@ -175,6 +175,7 @@ impl ViewAnswer {
         position
     }
 
+    #[inline]
     fn section(&self, row: usize, group: usize) -> Option<(&SectionRows, usize)> {
         assert!(row < self.rows, "row {row} of {}", self.rows);
         let (section, at) = self.split.place(&self.plan, group, row);
@@ -237,6 +238,7 @@ impl<'a> Column<'a> {
     }
 
     /// Its type: that of the view's plan, or a wider one, if the feature was widened since the view was opened.
+    #[inline]
     pub fn ty(&self) -> FeatureType {
         let plan = &self.answer.plan.columns[self.at];
         self.answer.widened.as_ref().map_or(plan.ty, |types| types[plan.group][plan.place])
@@ -260,12 +262,14 @@ impl<'a> Column<'a> {
     }
 
     /// The little-endian bytes of a row's value, if one is there.
+    #[inline]
     pub fn value(&self, row: usize) -> Option<&'a [u8]> {
         let (section, column, at) = self.find(row)?;
         if section.status(at) == RowStatus::NotFound { None } else { section.value(column, at) }
     }
 
     /// A Float32.
+    #[inline]
     pub fn f32(&self, row: usize) -> Option<f32> {
         let bytes = self.value_of(row, |ty| ty == FeatureType::Float32)?;
         Some(f32::from_le_bytes(bytes.try_into().ok()?))
@@ -324,6 +328,7 @@ impl<'a> Column<'a> {
         if wanted(self.ty()) { self.value(row) } else { None }
     }
 
+    #[inline]
     fn find(&self, row: usize) -> Option<(&'a SectionRows, usize, usize)> {
         let plan = &self.answer.plan.columns[self.at];
         let (section, at) = self.answer.section(row, plan.group)?;

@@ -20,12 +20,14 @@ pub struct LatencyDigest {
     current: [u32; BUCKETS],
     previous: [u32; BUCKETS],
     turned: BootTime,
+    /// The percentile, and for how many more answers it stands: less than a hundredth of those that it is of.
+    known: Option<(Duration, u32)>,
 }
 
 impl LatencyDigest {
     /// Knows nothing yet.
     pub fn new(now: BootTime) -> Self {
-        Self { current: [0; BUCKETS], previous: [0; BUCKETS], turned: now }
+        Self { current: [0; BUCKETS], previous: [0; BUCKETS], turned: now, known: None }
     }
 
     /// Counts one answer.
@@ -33,11 +35,15 @@ impl LatencyDigest {
         self.turn(now);
         let bucket = &mut self.current[bucket_of(latency)];
         *bucket = bucket.saturating_add(1);
+        self.known = self.known.and_then(|(p95, left)| Some((p95, left.checked_sub(1)?)));
     }
 
     /// The time within which 95 of 100 answers came, rounded up to its bucket; `None` with too few answers.
     pub fn p95(&mut self, now: BootTime) -> Option<Duration> {
         self.turn(now);
+        if let Some((p95, _)) = self.known {
+            return Some(p95);
+        }
         let counts = || self.current.iter().zip(&self.previous).map(|(a, b)| a.saturating_add(*b));
         let total: u32 = counts().fold(0, u32::saturating_add);
         if total < SAMPLES_MIN {
@@ -49,6 +55,7 @@ impl LatencyDigest {
             seen += u64::from(count);
             seen >= wanted
         });
+        self.known = at.map(|at| (bucket_end(at), total / 128));
         at.map(bucket_end)
     }
 
@@ -59,7 +66,7 @@ impl LatencyDigest {
         }
         self.previous = if age < HALF_WINDOW * 2 { self.current } else { [0; BUCKETS] };
         self.current = [0; BUCKETS];
-        self.turned = now;
+        (self.turned, self.known) = (now, None);
     }
 }
 

@@ -9,9 +9,10 @@
 //! | `plan.rs`, `rows.rs`, `split.rs`, `distinct.rs` | a view's needs; rows become sections, each entity once |
 //! | `multi_get.rs` | one read as a state machine: replicas, hedges, failures, the deadline |
 //! | `peers.rs`, `latency.rs`, `budget.rs` | how nodes do: percentiles, ejection, the budget of hedges |
+//! | `admission.rs`, `turns.rs` | which reads begin under overload, and over a quota |
 //! | `routes.rs`, `leaders.rs`, `retry.rs` | nearest replicas; the search for a leader; pauses |
 //! | `exchange.rs`, `shared.rs`, `housekeeper.rs` | one frame and its answer; the client's state; pings and maps |
-//! | `client.rs`, `connect.rs`, `contact.rs` | a client, over any transport; over QUIC; how it finds the cluster |
+//! | `client.rs`, `connect.rs`, `contact.rs` | a client, over any transport; over the network; how it finds the cluster |
 //! | `view.rs`, `answer.rs` | reads; their columns |
 //! | `writer.rs`, `group_writer.rs`, `fates.rs` | batches; many rows; what became of keys |
 //! | `admin.rs`, `drops.rs` | definitions, placement, what nodes know of themselves; what leaves the catalog |
@@ -47,6 +48,7 @@
 //! ```
 
 mod admin;
+mod admission;
 pub mod answer;
 pub mod budget;
 pub mod client;

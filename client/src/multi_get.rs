@@ -12,7 +12,7 @@
 //! | the request waits longer than its peer's usual | its sections are also asked elsewhere, if the hedge budget allows |
 //! | the peer is silent and ejected | its sections are also asked elsewhere, outside the budget |
 //! | a section or request fails | asked elsewhere at once; after all replicas failed, again after a pause |
-//! | the node is overloaded | asked elsewhere within the hedge budget, else after a pause |
+//! | the node is overloaded | asked elsewhere within the hedge budget, else after a pause; given up if that would outlast the deadline |
 //! | the replica has moved | asked elsewhere, and a newer map is asked for |
 //! | the request is rejected | the whole read ends with that error |
 //! | the deadline | the read ends with what there is |
@@ -22,6 +22,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use smallvec::SmallVec;
 use stoa_env::BootTime;
 use stoa_protocol::limits::{DEADLINE_US_MAX, FRAME_BYTES_MAX, READ_SECTIONS_MAX};
 use stoa_protocol::row_block::SectionRows;
@@ -166,20 +167,20 @@ struct Section {
     first: Option<NodeId>,
     state: State,
     /// Numbers of the requests that carry it and have not ended.
-    asked: Vec<u32>,
+    asked: SmallVec<[u32; 3]>,
     /// Nodes that failed in this round.
     failed: Vec<NodeId>,
     attempts: u8,
     rounds: u8,
     /// When to ask again, after a pause.
     resume: Option<BootTime>,
-    last_error: Option<ErrorBody>,
+    last_error: Option<Box<ErrorBody>>,
 }
 
 enum State {
     Open,
     Answered(SectionRows),
-    /// Attempts are used up.
+    /// Attempts are used up, or there is no time for another.
     GivenUp,
 }
 
@@ -205,7 +206,7 @@ impl MultiGet {
             weight,
             first: None,
             state: State::Open,
-            asked: Vec::new(),
+            asked: SmallVec::new(),
             failed: Vec::new(),
             attempts: 0,
             rounds: 0,
@@ -248,8 +249,23 @@ impl MultiGet {
 
     /// Asks for all sections. Called once, first.
     pub fn start(&mut self, now: BootTime, world: &mut World<'_>) {
-        for at in 0..self.sections.len() {
-            self.ask(at, Reason::First, now, world);
+        let all_are_well = world.peers.all_are_well();
+        // Sections in a row that go to the nearest replica, on one node: all, as a rule.
+        let mut at = 0;
+        while at < self.sections.len() {
+            let nearest = |section: &Section| {
+                let route = world.routes.of(section.partition).first();
+                route.filter(|_| all_are_well && section.first.is_none()).map(|route| route.node)
+            };
+            let Some(node) = nearest(&self.sections[at]) else {
+                self.ask(at, Reason::First, now, world);
+                at += 1;
+                continue;
+            };
+            let end = at + self.sections[at..].iter().take_while(|section| nearest(section) == Some(node)).count();
+            self.sections[at..end].iter_mut().for_each(|section| section.attempts += 1);
+            self.assigned.entry((node, Reason::First)).or_default().extend(at as u32..end as u32);
+            at = end;
         }
         self.flush(now, world);
     }
@@ -410,7 +426,7 @@ impl MultiGet {
     /// The last error of each section that has no answer.
     pub fn last_errors(&self) -> impl Iterator<Item = &ErrorBody> {
         let open = self.sections.iter().filter(|section| !matches!(section.state, State::Answered(_)));
-        open.filter_map(|section| section.last_error.as_ref())
+        open.filter_map(|section| section.last_error.as_deref())
     }
 
     /// States the invariants.
@@ -439,7 +455,7 @@ impl MultiGet {
         }
         let sections = std::mem::take(&mut ended.sections);
         for &at in &sections {
-            self.sections[at as usize].asked.retain(|&r| r as usize != request);
+            self.sections[at as usize].asked.retain(|r| *r as usize != request);
         }
         Some(sections)
     }
@@ -485,7 +501,7 @@ impl MultiGet {
             self.rejection = Some(error);
             return;
         }
-        section.last_error = Some(error);
+        section.last_error = Some(Box::new(error));
         match code {
             ErrorCode::NotReady
             | ErrorCode::SchemaNotReady
@@ -507,6 +523,11 @@ impl MultiGet {
             }
             // Retries of a busy cluster make it busier: one answer is asked again elsewhere for one token.
             ErrorCode::Overloaded if !*paid.get_or_insert_with(|| world.budget.spend()) => {
+                if section.asked.is_empty() && now.plus(retry_after) >= self.deadline {
+                    // The caller has more of knowing it now.
+                    (section.state, section.resume, self.open) = (State::GivenUp, None, self.open - 1);
+                    return;
+                }
                 let pause = jittered(ROUND_PAUSE * 4, world.random).max(retry_after);
                 self.sections[at].resume = Some(now.plus(pause));
                 return;
@@ -565,13 +586,6 @@ impl MultiGet {
         };
         // `min_by_key` keeps the first of equals: the nearest.
         let routes = world.routes.of(section.partition);
-        if section.first.is_none()
-            && section.asked.is_empty()
-            && section.failed.is_empty()
-            && world.peers.all_are_well()
-        {
-            return routes.first().map(|route| (*route, true)); // nearly always
-        }
         let best = routes.iter().filter(|route| !busy(route.node)).min_by_key(|r| worth(r));
         best.map(|route| (*route, !section.failed.contains(&route.node)))
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use stoa_env::Peer;
+use stoa_protocol::map::find_partition;
 use stoa_protocol::{ClusterMap, NodeId, PartitionId};
 
 /// A replica to ask.
@@ -19,7 +20,7 @@ pub struct Route {
 #[derive(Debug, Clone)]
 pub struct Routes {
     map: Arc<ClusterMap>,
-    partitions: BTreeMap<PartitionId, Vec<Route>>,
+    partitions: Vec<(PartitionId, Vec<Route>)>,
     zones: BTreeMap<NodeId, u16>,
 }
 
@@ -45,7 +46,7 @@ impl Routes {
             routes.sort_by_key(|route| (route.zone, route.node));
             partitions.insert(partition.id, routes);
         }
-        Self { map: Arc::new(map), partitions, zones }
+        Self { map: Arc::new(map), partitions: partitions.into_iter().collect(), zones }
     }
 
     /// The map.
@@ -55,7 +56,7 @@ impl Routes {
 
     /// The replicas of a partition, nearest first; empty if the map does not have it.
     pub fn of(&self, partition: PartitionId) -> &[Route] {
-        self.partitions.get(&partition).map_or(&[], Vec::as_slice)
+        find_partition(&self.partitions, partition).map_or(&[], Vec::as_slice)
     }
 
     /// All nodes, nearest first.

@@ -30,6 +30,7 @@ impl Rows {
     }
 
     /// Adds a row: one value for each column, in the order of [`Rows::new`]. Refused beyond [`READ_ROWS_MAX`] rows.
+    #[inline]
     pub fn push(&mut self, values: &[KeyValue]) -> Result<(), RowsError> {
         if values.len() != self.columns.len() {
             return Err(RowsError::Count { row: self.rows, given: values.len(), columns: self.columns.clone() });

@@ -93,6 +93,7 @@ impl Gauges {
 pub(crate) struct NodesState {
     pub(crate) peers: Peers,
     pub(crate) budget: HedgeBudget,
+    steps: u64,
 }
 
 impl<T: Transport> Shared<T> {
@@ -146,9 +147,11 @@ impl<T: Transport> Shared<T> {
 
     /// Runs a step of a state machine on what is known of the nodes.
     pub(crate) fn step<R>(&self, routes: &Routes, step: impl FnOnce(&mut World<'_>) -> R) -> R {
-        let random = self.entropy.next_u64();
         let mut nodes = self.nodes();
-        let NodesState { peers, budget } = &mut *nodes;
+        let NodesState { peers, budget, steps } = &mut *nodes;
+        *steps += 1;
+        // Chance enough for jitter, and no system call.
+        let random = stoa_protocol::key::partition_hash(&(self.salt ^ *steps).to_le_bytes());
         let stepped = step(&mut World { routes, peers, budget, random });
         self.gauges.hedges.note(nodes.budget.spent());
         self.gauges.note_peers(&nodes.peers);

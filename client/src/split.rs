@@ -1,10 +1,11 @@
 //! Rows become sections: which entities of which group each partition is asked for, each once, and where every row finds
 //! its answer.
 
-use std::collections::BTreeMap;
+use std::ops::Range;
 
 use stoa_protocol::codec::{Wire, put_list};
-use stoa_protocol::key::{KeyBlock, encode_key, partition_hash};
+use stoa_protocol::key::{encode_key, partition_hash};
+use stoa_protocol::map::PartitionSet;
 use stoa_protocol::read::{Projection, ReadLevel, ReadSection};
 use stoa_protocol::row_block::SectionRows;
 use stoa_protocol::value::check_value;
@@ -36,6 +37,8 @@ pub struct Split {
     pub entities: Vec<EntitySlots>,
     /// For each group of the plan: its first section; its chunks follow.
     pub first_section: Vec<u32>,
+    /// The bytes of all keys.
+    bytes: Vec<u8>,
 }
 
 /// One section: one group's features for one chunk of an entity's keys.
@@ -69,14 +72,33 @@ pub struct EntitySlots {
     pub key_of_row: Vec<u32>,
     /// For each distinct key: its chunk, and its place there.
     pub place_of_key: Vec<(u32, u32)>,
+    /// The distinct keys, chunk after chunk.
+    keys: Vec<Key>,
     chunks: Vec<Chunk>,
+}
+
+/// A distinct key.
+#[derive(Debug, Clone, Copy, Default)]
+struct Key {
+    number: u32,
+    /// The place of its partition in the set.
+    partition: u32,
+    /// Where its bytes are.
+    start: u32,
+    end: u32,
+}
+
+impl Key {
+    fn bytes(self) -> Range<usize> {
+        self.start as usize..self.end as usize
+    }
 }
 
 /// Keys of one partition, at most as many as one section may have.
 #[derive(Debug)]
 struct Chunk {
     partition: PartitionId,
-    keys: KeyBlock,
+    keys: Range<usize>,
     key_bytes: usize,
 }
 
@@ -84,27 +106,29 @@ impl Split {
     /// Splits `rows` by the partitions of `map`. `at_least` asks each partition for its part of the position.
     pub fn new(plan: &ViewPlan, rows: &Rows, map: &ClusterMap, at_least: Option<&Position>) -> Result<Self, ReadError> {
         let columns = plan.match_columns(rows.columns())?;
-        let keys = EncodedKeys::new(plan, rows, &columns)?;
+        let mut keys = EncodedKeys::new(plan, rows, &columns)?;
         let mut split = Self {
             sections: Vec::new(),
             entities: Vec::with_capacity(plan.entities.len()),
             first_section: vec![0; plan.groups.len()],
+            bytes: Vec::new(),
         };
         for (at, entity) in plan.entities.iter().enumerate() {
-            let groups: Vec<_> = plan.groups.iter().enumerate().filter(|(_, group)| group.entity == at).collect();
-            let row_bytes = groups.iter().map(|(_, group)| answer_bytes_a_row(group)).max().unwrap_or(1);
+            let groups = plan.groups.iter().enumerate().filter(|(_, group)| group.entity == at);
+            let row_bytes = groups.clone().map(|(_, group)| answer_bytes_a_row(group)).max().unwrap_or(1);
             let keys_max = (SECTION_ANSWER_BYTES_MAX / row_bytes).max(1);
-            let slots = split_entity(plan, entity, rows.len(), &keys, map, keys_max)?;
+            let slots = split_entity(plan, entity, rows.len(), &mut keys, map, keys_max)?;
             for (place, group) in groups {
                 split.first_section[place] = split.sections.len() as u32;
                 split.push_group(place, group, &slots.chunks, at_least);
             }
             split.entities.push(slots);
         }
-        Ok(split)
+        Ok(Self { bytes: keys.bytes, ..split })
     }
 
     /// Where the answer for a row of a group is: its section, and the place there.
+    #[inline]
     pub fn place(&self, plan: &ViewPlan, group: usize, row: usize) -> (usize, usize) {
         let slots = &self.entities[plan.groups[group].entity];
         let (chunk, at) = slots.place_of_key[slots.key_of_row[row] as usize];
@@ -112,17 +136,20 @@ impl Split {
     }
 
     /// The keys that a section asks for.
-    pub fn keys_of(&self, plan: &ViewPlan, section: usize) -> &KeyBlock {
+    pub fn keys_of(&self, plan: &ViewPlan, section: usize) -> impl ExactSizeIterator<Item = &[u8]> {
         let SectionPlan { group, chunk, .. } = self.sections[section];
-        &self.entities[plan.groups[group].entity].chunks[chunk].keys
+        let slots = &self.entities[plan.groups[group].entity];
+        slots.keys[slots.chunks[chunk].keys.clone()].iter().map(|key| &self.bytes[key.bytes()])
     }
 
     /// Appends the bytes of a [`ReadRequest`](stoa_protocol::read::ReadRequest) for these sections. Groups that are read by
     /// the same keys name them once.
     pub fn put_request(&self, plan: &ViewPlan, level: ReadLevel, sections: &[u32], out: &mut Vec<u8>) {
-        let (mut projections, mut keys, mut count) = (Vec::new(), Vec::new(), 0);
+        let (mut projections, mut count) = (Vec::new(), 0);
+        // Keys of an entity that lie side by side.
+        let mut runs: Vec<(usize, Range<usize>)> = Vec::new();
         let mut projection_of = vec![None; plan.groups.len()];
-        let mut first_key_of = BTreeMap::new();
+        let mut first_key_of: Vec<_> = self.entities.iter().map(|slots| vec![None; slots.chunks.len()]).collect();
         let mut asked = Vec::with_capacity(sections.len());
         for &at in sections {
             let SectionPlan { partition, at_least, group, chunk, .. } = self.sections[at as usize];
@@ -131,23 +158,41 @@ impl Split {
                 projections.push(Projection { group: id, schema_version, features: features.clone() });
                 projections.len() as u16 - 1
             });
-            let block = self.keys_of(plan, at as usize);
-            let first_key = *first_key_of.entry((plan.groups[group].entity, chunk)).or_insert_with(|| {
-                keys.push(block);
-                count += block.len() as u32;
-                count - block.len() as u32
+            let entity = plan.groups[group].entity;
+            let keys = &self.entities[entity].chunks[chunk].keys;
+            let first_key = *first_key_of[entity][chunk].get_or_insert_with(|| {
+                match runs.last_mut() {
+                    Some((of, run)) if (*of, run.end) == (entity, keys.start) => run.end = keys.end,
+                    _ => runs.push((entity, keys.clone())),
+                }
+                count += keys.len() as u32;
+                count - keys.len() as u32
             });
-            asked.push(ReadSection { partition, at_least, projection, first_key, keys: block.len() as u32 });
+            asked.push(ReadSection { partition, at_least, projection, first_key, keys: keys.len() as u32 });
         }
         level.put(out);
         put_list(&projections, out);
-        KeyBlock::put_joined(&keys, out);
+        let keys = || runs.iter().flat_map(|(entity, run)| &self.entities[*entity].keys[run.clone()]);
+        count.put(out);
+        keys().for_each(|key| (key.bytes().len() as u16).put(out));
+        keys().for_each(|key| out.extend_from_slice(&self.bytes[key.bytes()]));
         put_list(&asked, out);
     }
 
     /// Whether an answer is one to a section: as many rows and columns, of the same types, of the schema asked or a newer
     /// one. A newer one has the features asked for still at their places, some in a wider type; the whole answer is of it.
     pub fn fits(&self, plan: &ViewPlan, section: usize, answer: &SectionRows) -> Result<(), String> {
+        self.fits_as(plan, section, answer, &mut None)
+    }
+
+    /// The same of one section after the other: the columns of a block are looked at once.
+    pub(crate) fn fits_as(
+        &self,
+        plan: &ViewPlan,
+        section: usize,
+        answer: &SectionRows,
+        before: &mut Option<Fitting>,
+    ) -> Result<(), String> {
         let asked = &self.sections[section];
         let group = &plan.groups[asked.group];
         if answer.head.schema_version < group.schema_version {
@@ -161,12 +206,15 @@ impl Split {
         if answer.rows() != rows {
             return Err(format!("it has {} rows of {}, and {rows} were asked", answer.rows(), group.name));
         }
-        let newer = answer.head.schema_version > group.schema_version;
-        let same = |(found, asked): (FeatureType, &FeatureType)| found == *asked || (newer && widens(*asked, found));
-        if answer.types().len() != group.types.len() || !answer.types().zip(&group.types).all(same) {
-            return Err(format!("its columns of {} are not of the types asked", group.name));
-        }
-        for (column, ty) in group.types.iter().enumerate().filter(|(_, ty)| has_wrong_bytes(**ty)) {
+        let is_alike = |before: &Fitting| {
+            (before.group, before.rows.head.schema_version) == (asked.group, answer.head.schema_version)
+                && before.rows.lies_with(answer)
+        };
+        let fitting = match before {
+            Some(before) if is_alike(before) => before,
+            _ => before.insert(Fitting::of(plan, asked.group, answer)?),
+        };
+        for &(column, ref ty) in &fitting.doubtful {
             for value in (0..rows).filter_map(|row| answer.value(column, row)) {
                 check_value(*ty, value).map_err(|error| format!("a value of {}: {error}", group.name))?;
             }
@@ -179,6 +227,7 @@ impl Split {
 
     fn push_group(&mut self, place: usize, group: &GroupPlan, chunks: &[Chunk], at_least: Option<&Position>) {
         let row_bytes = answer_bytes_a_row(group);
+        self.sections.reserve(chunks.len());
         for (at, chunk) in chunks.iter().enumerate() {
             let weight = SectionWeight {
                 request_bytes: 64 + group.features.len() * 2 + chunk.keys.len() * 2 + chunk.key_bytes,
@@ -187,6 +236,27 @@ impl Split {
             let at_least = at_least.map_or(LogIndex(0), |position| position.index_of(chunk.partition));
             self.sections.push(SectionPlan { partition: chunk.partition, at_least, group: place, chunk: at, weight });
         }
+    }
+}
+
+/// Rows whose columns fit a group.
+pub(crate) struct Fitting {
+    group: usize,
+    rows: SectionRows,
+    /// The columns whose values are to be checked.
+    doubtful: Vec<(usize, FeatureType)>,
+}
+
+impl Fitting {
+    fn of(plan: &ViewPlan, group: usize, rows: &SectionRows) -> Result<Self, String> {
+        let GroupPlan { name, types, schema_version, .. } = &plan.groups[group];
+        let newer = rows.head.schema_version > *schema_version;
+        let same = |(found, asked): (FeatureType, &FeatureType)| found == *asked || (newer && widens(*asked, found));
+        if rows.types().len() != types.len() || !rows.types().zip(types).all(same) {
+            return Err(format!("its columns of {name} are not of the types asked"));
+        }
+        let doubtful = types.iter().copied().enumerate().filter(|(_, ty)| has_wrong_bytes(*ty)).collect();
+        Ok(Self { group, rows: rows.clone(), doubtful })
     }
 }
 
@@ -208,7 +278,7 @@ fn split_entity(
     plan: &ViewPlan,
     entity: &EntityPlan,
     rows: usize,
-    keys: &EncodedKeys,
+    keys: &mut EncodedKeys,
     map: &ClusterMap,
     keys_max: usize,
 ) -> Result<EntitySlots, ReadError> {
@@ -217,46 +287,63 @@ fn split_entity(
         bad(format!("its data lie in partition set {}, which map version {} lacks", entity.set, map.version))
     })?;
     let mut distinct = Distinct::new(rows);
-    let mut slots = EntitySlots { key_of_row: Vec::with_capacity(rows), place_of_key: Vec::new(), chunks: Vec::new() };
-    let mut chunks: Vec<Chunk> = Vec::new();
-    let mut open: BTreeMap<PartitionId, u32> = BTreeMap::new();
-    let mut key = Vec::new();
+    let (mut key_of_row, mut found) = (Vec::with_capacity(rows), Vec::<Key>::with_capacity(rows));
     for row in 0..rows {
-        key.clear();
-        let mut prefix = 0;
-        for (at, &column) in entity.columns.iter().enumerate() {
-            key.extend_from_slice(keys.get(row, column));
-            if at + 1 == entity.partition_by {
-                prefix = key.len();
-            }
-        }
+        let (bytes, prefix) = keys.key(row, entity);
+        let key = &keys.bytes[bytes.clone()];
         check_key_bytes(row, entity.columns.iter().map(|&at| &plan.keys[at]), key.len())?;
         let prefix_hash = partition_hash(&key[..prefix]);
-        let hash = if prefix == key.len() { prefix_hash } else { partition_hash(&key) };
-        let (number, new) = distinct.insert(&key, hash);
-        slots.key_of_row.push(number);
-        if !new {
-            continue;
+        let hash = if prefix == key.len() { prefix_hash } else { partition_hash(key) };
+        let (number, new) = distinct.insert(hash, |other| keys.bytes[found[other as usize].bytes()] == *key);
+        key_of_row.push(number);
+        if new {
+            let partition = set
+                .place_of(prefix_hash)
+                .ok_or_else(|| bad(format!("partition set {} has no partitions", set.name)))?;
+            found.push(Key { number, partition: partition as u32, start: bytes.start as u32, end: bytes.end as u32 });
         }
-        let partition = set
-            .partition_of(prefix_hash)
-            .ok_or_else(|| bad(format!("partition set {} has no partitions", set.name)))?;
-        let fits = |chunk: &Chunk| chunk.keys.len() < keys_max && chunk.key_bytes + key.len() <= SECTION_KEY_BYTES_MAX;
-        let at = match open.get(&partition.id) {
-            Some(&at) if fits(&chunks[at as usize]) => at,
-            _ => {
-                chunks.push(Chunk { partition: partition.id, keys: KeyBlock::new(), key_bytes: 0 });
-                open.insert(partition.id, chunks.len() as u32 - 1);
-                chunks.len() as u32 - 1
-            }
-        };
-        let chunk = &mut chunks[at as usize];
-        slots.place_of_key.push((at, chunk.keys.len() as u32));
-        chunk.keys.push(&key);
-        chunk.key_bytes += key.len();
     }
-    slots.chunks = chunks;
-    Ok(slots)
+    Ok(EntitySlots { key_of_row, ..in_chunks(by_partition(found, set.partitions.len()), set, keys_max) })
+}
+
+/// Sorts, by counting unless the keys are far fewer than the partitions.
+fn by_partition(mut keys: Vec<Key>, partitions: usize) -> Vec<Key> {
+    if keys.len() * 16 <= partitions.max(16) {
+        keys.sort_by_key(|key| key.partition);
+        return keys;
+    }
+    let mut next = vec![0u32; partitions];
+    keys.iter().for_each(|key| next[key.partition as usize] += 1);
+    next.iter_mut().fold(0, |before, count| before + std::mem::replace(count, before));
+    let mut sorted = vec![Key::default(); keys.len()];
+    for key in keys {
+        let at = &mut next[key.partition as usize];
+        sorted[*at as usize] = key;
+        *at += 1;
+    }
+    sorted
+}
+
+/// Cuts sorted keys where the partition changes, or a section is full. Without a branch: with two keys a partition none can be foreseen.
+fn in_chunks(keys: Vec<Key>, set: &PartitionSet, keys_max: usize) -> EntitySlots {
+    let mut place_of_key = vec![(0, 0); keys.len()];
+    // Of each chunk: where it ends, its keys, and their bytes.
+    let mut ends = vec![[0u32; 3]; keys.len()];
+    let (mut chunks, mut count, mut bytes, mut partition) = (0, 0, 0, u32::MAX);
+    for (at, key) in keys.iter().enumerate() {
+        let more = key.bytes().len();
+        let goes_on = (key.partition == partition) & (count < keys_max) & (bytes + more <= SECTION_KEY_BYTES_MAX);
+        let kept = |sum| std::hint::select_unpredictable(goes_on, sum, 0);
+        (chunks, count, bytes, partition) =
+            (chunks + usize::from(!goes_on), kept(count) + 1, kept(bytes) + more, key.partition);
+        place_of_key[key.number as usize] = (chunks as u32 - 1, count as u32 - 1);
+        ends[chunks - 1] = [at + 1, count, bytes].map(|number| number as u32);
+    }
+    let chunk = |end: &[u32; 3]| {
+        let [end, count, key_bytes] = end.map(|number| number as usize);
+        Chunk { partition: set.partitions[keys[end - 1].partition as usize].id, keys: end - count..end, key_bytes }
+    };
+    EntitySlots { key_of_row: Vec::new(), place_of_key, chunks: ends[..chunks].iter().map(chunk).collect(), keys }
 }
 
 /// Canonical bytes of every value of the rows, each encoded and checked once, however many groups use it.
@@ -282,9 +369,17 @@ impl EncodedKeys {
         Ok(Self { columns, ends, bytes })
     }
 
-    fn get(&self, row: usize, column: usize) -> &[u8] {
-        let at = row * self.columns + column;
-        &self.bytes[self.ends[at] as usize..self.ends[at + 1] as usize]
+    /// Where a row's key of an entity is, and how many of its bytes decide the partition. One of several columns is put together first.
+    fn key(&mut self, row: usize, entity: &EntityPlan) -> (Range<usize>, usize) {
+        let ends = &self.ends[row * self.columns..];
+        let value = |column: usize| ends[column] as usize..ends[column + 1] as usize;
+        let prefix = entity.columns[..entity.partition_by].iter().map(|column| value(*column).len()).sum();
+        if let [column] = entity.columns[..] {
+            return (value(column), prefix);
+        }
+        let start = self.bytes.len();
+        entity.columns.iter().for_each(|column| self.bytes.extend_from_within(value(*column)));
+        (start..self.bytes.len(), prefix)
     }
 }
 
@@ -351,7 +446,7 @@ pub(crate) mod tests {
                 let types: Vec<_> = entity.columns.iter().map(|&c| plan.keys[c].ty).collect();
                 let mut key = Vec::new();
                 encode_key(&types, &values, &mut key).unwrap();
-                assert_eq!(split.keys_of(&plan, section).get(at), key);
+                assert_eq!(split.keys_of(&plan, section).nth(at).unwrap(), key);
                 assert_eq!(split.sections[section].group, group);
             }
         }
@@ -370,7 +465,7 @@ pub(crate) mod tests {
             assert_eq!(request.sections.len(), sections.len());
             for (section, &at) in request.sections.iter().zip(sections) {
                 let keys = request.keys.range(section.first_key as usize, section.keys as usize);
-                assert!(keys.iter().eq(split.keys_of(&plan, at as usize).iter()));
+                assert!(keys.iter().eq(split.keys_of(&plan, at as usize)));
                 assert_eq!(section.partition, split.sections[at as usize].partition);
                 let group = &plan.groups[split.sections[at as usize].group];
                 let projection = &request.projections[usize::from(section.projection)];
@@ -396,7 +491,7 @@ pub(crate) mod tests {
                 let value = KeyValue::Int(first + row as i64);
                 encode_key(&[stoa_protocol::KeyType::Int64], &[value], &mut key).unwrap();
                 let (section, at) = split.place(&plan, group, row);
-                assert_eq!(split.keys_of(&plan, section).get(at), key, "group {group}, row {row}");
+                assert_eq!(split.keys_of(&plan, section).nth(at).unwrap(), key, "group {group}, row {row}");
             }
         }
         let all: Vec<u32> = (0..split.sections.len() as u32).collect();
@@ -460,6 +555,6 @@ pub(crate) mod tests {
         let split = Split::new(&plan, &rows, &map_of(1), None).unwrap();
         assert!(split.sections.iter().all(|section| section.weight.request_bytes < SECTION_KEY_BYTES_MAX + 8_192));
         let (section, at) = split.place(&plan, 3, 999);
-        assert!(split.keys_of(&plan, section).get(at).starts_with(b"\x50999x"));
+        assert!(split.keys_of(&plan, section).nth(at).unwrap().starts_with(b"\x50999x"));
     }
 }

@@ -8,10 +8,11 @@ use futures_util::stream::FuturesUnordered;
 use stoa_env::{BootTime, Peer, Transport};
 use stoa_protocol::limits::{DEADLINE_US_MAX, READ_DEADLINE_US_DEFAULT};
 use stoa_protocol::message::Kind;
-use stoa_protocol::read::{ConfirmBy, OnStale, ReadLevel};
+use stoa_protocol::read::{ConfirmBy, DEADLINE_URGENT_MAX, OnStale, ReadLevel};
 use stoa_protocol::row_block::{SectionRows, parse_answer};
 use stoa_protocol::{ClusterMap, ErrorBody, ErrorCode, MapVersion, Position, ViewId, Wire};
 
+use crate::admission::{Admission, First, Ticket};
 use crate::answer::ViewAnswer;
 use crate::client::Inner;
 use crate::error::{CallError, ReadError};
@@ -73,11 +74,18 @@ pub struct View<T: Transport> {
     id: ViewId,
     plan: Arc<ViewPlan>,
     turns: Arc<Turns>,
+    admission: Arc<Admission>,
 }
 
 impl<T: Transport> Clone for View<T> {
     fn clone(&self) -> Self {
-        Self { inner: self.inner.clone(), id: self.id, plan: self.plan.clone(), turns: self.turns.clone() }
+        Self {
+            inner: self.inner.clone(),
+            id: self.id,
+            plan: self.plan.clone(),
+            turns: self.turns.clone(),
+            admission: self.admission.clone(),
+        }
     }
 }
 
@@ -95,7 +103,7 @@ type Outcome = (usize, Result<Vec<Result<SectionRows, ErrorBody>>, CallError>);
 
 impl<T: Transport> View<T> {
     pub(crate) fn new(inner: Arc<Inner<T>>, id: ViewId, plan: ViewPlan) -> Self {
-        Self { inner, id, plan: Arc::new(plan), turns: Arc::default() }
+        Self { inner, id, plan: Arc::new(plan), turns: Arc::default(), admission: Arc::default() }
     }
 
     /// What the view needs and gives.
@@ -107,13 +115,32 @@ impl<T: Transport> View<T> {
     /// `Unavailable` in it. Dropping the future gives the read up.
     ///
     /// # Errors
-    /// [`ReadError`] if the rows do not fit the view, or if the cluster rejects the request as such.
+    /// [`ReadError`] if the rows do not fit the view, or if the cluster rejects the request as such;
+    /// [`ReadError::Overloaded`] at once while more reads come than are answered.
     pub async fn get(&self, rows: &Rows, options: &ReadOptions) -> Result<ViewAnswer, ReadError> {
         let shared = &*self.inner.shared;
         let started = shared.now();
         if options.deadline.is_zero() || options.deadline > Duration::from_micros(DEADLINE_US_MAX) {
             return Err(ReadError::Deadline { given: options.deadline });
         }
+        // What may wait for a leader or a position says nothing of queues.
+        let is_urgent = options.deadline <= DEADLINE_URGENT_MAX
+            && options.at_least.is_none()
+            && matches!(options.level, ReadLevel::Local { .. });
+        let ticket = is_urgent.then(|| self.admission.enter(started)).transpose();
+        let ticket = ticket.map_err(|under_way| ReadError::Overloaded { under_way })?;
+        // Boxed, so that a refusal costs next to nothing.
+        Box::pin(self.read(rows, options, started, ticket)).await
+    }
+
+    async fn read(
+        &self,
+        rows: &Rows,
+        options: &ReadOptions,
+        started: BootTime,
+        mut ticket: Option<Ticket<'_>>,
+    ) -> Result<ViewAnswer, ReadError> {
+        let shared = &*self.inner.shared;
         let _counted = shared.gauges.reads.take(1).ok_or(ReadError::Overloaded { under_way: READS_MAX })?;
         let mut maps = shared.watch_routes();
         let mut routes = maps.borrow_and_update().clone();
@@ -163,7 +190,10 @@ impl<T: Transport> View<T> {
             let wake = machine.poll_timeout(now, &mut shared.nodes().peers);
             tokio::select! {
                 biased;
-                Some((request, outcome)) = in_flight.next() => take(shared, &routes, &mut machine, request, outcome),
+                Some((request, outcome)) = in_flight.next() => {
+                    ticket.take().into_iter().for_each(|ticket| ticket.end(first(&outcome, shared.now().since(started))));
+                    take(shared, &routes, &mut machine, request, outcome);
+                }
                 Ok(()) = maps.changed() => {
                     routes = maps.borrow_and_update().clone();
                     shared.step(&routes, |world| machine.on_map(shared.now(), world));
@@ -203,26 +233,40 @@ impl<T: Transport> View<T> {
         let result = shared.call_for(to, Kind::Read, &body, limit, remaining).await;
         let results = result.and_then(|(_, body)| {
             let unfit = |what| CallError::Unfit { from: to.addr, what };
-            let answer = parse_answer(body).map_err(|error| unfit(error.to_string()))?;
+            let mut answer = parse_answer(body).map_err(|error| unfit(error.to_string()))?;
             if answer.len() != asked.len() {
                 return Err(unfit(format!("it has {} sections of {}", answer.len(), asked.len())));
             }
-            Ok(asked.iter().zip(answer).map(|(&at, result)| self.judge(split, at, result)).collect())
+            self.judge(split, &asked, &mut answer);
+            Ok(answer)
         });
         (request, results)
     }
 
-    fn judge(&self, split: &Split, at: u32, result: Result<SectionRows, ErrorBody>) -> Result<SectionRows, ErrorBody> {
-        let answer = result.inspect_err(|error| {
-            if let Some(leader) = error.leader {
-                self.inner.shared.set_leader(split.sections[at as usize].partition, leader);
+    fn judge(&self, split: &Split, asked: &[u32], results: &mut [Result<SectionRows, ErrorBody>]) {
+        let mut before = None;
+        for (&at, result) in asked.iter().zip(results) {
+            match result {
+                Ok(rows) => {
+                    if let Err(what) = split.fits_as(&self.plan, at as usize, rows, &mut before) {
+                        // Another replica may do better; this one is asked last for a while.
+                        *result = Err(ErrorBody::new(ErrorCode::NotReady, format!("the answer does not fit: {what}")));
+                    }
+                }
+                Err(ErrorBody { leader: Some(leader), .. }) => {
+                    self.inner.shared.set_leader(split.sections[at as usize].partition, *leader)
+                }
+                Err(_) => {}
             }
-        })?;
-        match split.fits(&self.plan, at as usize, &answer) {
-            Ok(()) => Ok(answer),
-            // Another replica may do better; this one is asked last for a while.
-            Err(what) => Err(ErrorBody::new(ErrorCode::NotReady, format!("the answer does not fit: {what}"))),
         }
+    }
+}
+
+fn first<V>(outcome: &Result<V, CallError>, took: Duration) -> First {
+    match outcome {
+        Ok(_) => First::Answer(took),
+        Err(CallError::Refused { error, .. }) if error.code == ErrorCode::Overloaded => First::Overloaded,
+        Err(_) => First::Nothing,
     }
 }
 

@@ -54,6 +54,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The next `n` bytes.
+    #[inline]
     pub fn take(&mut self, n: usize, field: &'static str) -> Result<&'a [u8], DecodeError> {
         if n > self.rest.len() {
             return Err(DecodeError::Short { field, missing: n - self.rest.len() });
@@ -124,9 +125,11 @@ pub trait Wire: Sized {
 macro_rules! wire_int {
     ($($t:ty),*) => {$(
         impl Wire for $t {
+            #[inline]
             fn put(&self, out: &mut Vec<u8>) {
                 out.extend_from_slice(&self.to_le_bytes());
             }
+            #[inline]
             fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
                 let bytes = input.take(size_of::<$t>(), stringify!($t))?;
                 Ok(<$t>::from_le_bytes(bytes.try_into().expect("take gives the asked length")))

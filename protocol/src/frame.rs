@@ -130,6 +130,13 @@ pub fn seal_frame(header: &FrameHeader, framed: FramedBody) -> Bytes {
     bytes.into()
 }
 
+/// What the header says, with nothing checked: for the choice of a queue, or a refusal.
+pub fn glance(bytes: &[u8]) -> Option<FrameHeader> {
+    let head: &[u8; FRAME_HEADER_BYTES] = bytes.first_chunk()?;
+    let (request_id, (cluster, (map_version, remaining_us))) = Wire::from_bytes(&head[16..56]).ok()?;
+    Some(FrameHeader { kind: u16::from_le_bytes([head[6], head[7]]), request_id, cluster, map_version, remaining_us })
+}
+
 /// Takes a frame apart and checks both checksums.
 pub fn decode_frame(bytes: &Bytes) -> Result<(FrameHeader, Bytes), FrameError> {
     if bytes.len() < FRAME_HEADER_BYTES {

@@ -230,6 +230,7 @@ const TAG_STRING: u8 = 0x50;
 const TAG_BINARY: u8 = 0x60;
 
 /// Appends the canonical bytes of `values`, checked against the entity's key columns, to `out`.
+#[inline]
 pub fn encode_key(types: &[KeyType], values: &[KeyValue], out: &mut Vec<u8>) -> Result<(), KeyError> {
     if types.len() != values.len() || types.is_empty() || types.len() > KEY_COLUMNS_MAX {
         return Err(KeyError::Count { given: values.len(), wanted: types.len() });
@@ -255,6 +256,7 @@ pub fn encode_number(ty: KeyType, given: i64) -> Option<[u8; 9]> {
     (low..=high).contains(&given).then_some(bytes)
 }
 
+#[inline]
 fn encode_column(column: usize, ty: KeyType, value: &KeyValue, out: &mut Vec<u8>) -> Result<(), KeyError> {
     let number = |given: i64, out: &mut Vec<u8>| {
         let (low, high) = ty.range();
@@ -449,6 +451,7 @@ impl KeyBlock {
     }
 
     /// Keys `first` to `first + count`; panics beyond the end.
+    #[inline]
     pub fn range(&self, first: usize, count: usize) -> KeyRange<'_> {
         assert!(first + count <= self.len(), "keys {first} to {} of {}", first + count, self.len());
         KeyRange { block: self, first, count }

@@ -72,14 +72,33 @@ crate::wire_struct!(PartitionSet { id, name, incarnation, partitions: list });
 impl PartitionSet {
     /// The partition of a key hash; `None` if the set has no partitions yet.
     pub fn partition_of(&self, hash: u64) -> Option<&PartitionInfo> {
-        let after = self.partitions.partition_point(|p| p.first_hash <= hash);
-        self.partitions.get(after.checked_sub(1)?)
+        self.partitions.get(self.place_of(hash)?)
+    }
+
+    /// The place of that partition among all.
+    #[inline]
+    pub fn place_of(&self, hash: u64) -> Option<usize> {
+        // Right if the ranges are equal.
+        let guess = ((u128::from(hash) * self.partitions.len() as u128) >> 64) as usize;
+        let reaches = |at: usize| self.partitions.get(at).is_some_and(|partition| partition.first_hash <= hash);
+        match reaches(guess) && !reaches(guess + 1) {
+            true => Some(guess),
+            false => self.partitions.partition_point(|p| p.first_hash <= hash).checked_sub(1),
+        }
     }
 
     /// The first hash of each of `count` equal ranges.
     pub fn even_ranges(count: usize) -> impl Iterator<Item = u64> {
         (0..count as u128).map(move |at| ((at << 64) / count as u128) as u64)
     }
+}
+
+/// What a list that ascends has of a partition. Without a search where numbers have no gaps.
+#[inline]
+pub fn find_partition<T>(list: &[(PartitionId, T)], partition: PartitionId) -> Option<&T> {
+    let guess = partition.0.wrapping_sub(list.first()?.0.0) as usize;
+    let searched = || list.get(list.binary_search_by_key(&partition, |(id, _)| *id).ok()?);
+    list.get(guess).filter(|(id, _)| *id == partition).or_else(searched).map(|(_, found)| found)
 }
 
 /// The whole map.

@@ -364,7 +364,14 @@ impl SectionRows {
         self.block.columns.iter().map(|column| column.ty)
     }
 
+    /// Whether both lie in one block, and so have the same columns.
+    #[inline]
+    pub fn lies_with(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.block, &other.block)
+    }
+
     /// What became of a key.
+    #[inline]
     pub fn status(&self, row: usize) -> RowStatus {
         match self.row(row)[STATUS_AT] {
             0 => RowStatus::Found,

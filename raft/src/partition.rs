@@ -86,6 +86,7 @@ impl PartitionView {
     }
 
     /// Whether any group of the partition has a time to live.
+    #[inline]
     pub fn expires(&self) -> bool {
         self.time.expires()
     }
@@ -190,6 +191,7 @@ impl Machine for PartitionMachine {
         if self.partition.groups().any(|group| group.ttl.is_some()) {
             self.view.time.set_expires(true);
         }
+        self.view.reader().supersede();
         self.view.shared.write().unwrap_or_else(|e| e.into_inner()).reader = reader;
         self.publish_definitions();
         Ok(())

@@ -55,6 +55,7 @@ impl PartitionTime {
     }
 
     /// Whether any group has a time to live.
+    #[inline]
     pub fn expires(&self) -> bool {
         self.expires.load(Ordering::Acquire)
     }

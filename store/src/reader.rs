@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use stoa_planted::planted;
 use stoa_protocol::key::{KeyBlock, KeyRange};
@@ -18,11 +18,11 @@ use crate::gather::{self, Target};
 use crate::group::Group;
 use crate::group_writer::row_logical_bytes;
 use crate::index::index_hash;
-use crate::lanes::Guard;
+use crate::lanes::{Epochs, Guard};
 use crate::memory::MemoryReport;
 use crate::partition::STATE_DIGEST_ID;
 use crate::projector::{self, Projector};
-use crate::shared::Shared;
+use crate::shared::{GroupTable, Shared};
 use crate::sweep::{self, SweepLook};
 
 /// Reads of one partition. Takes no lock and never waits for the writer; clone it for each thread.
@@ -57,7 +57,19 @@ impl PartitionReader {
         parse_answer(answer.finish(&[result]).into_body().into()).expect("what was just written").remove(0)
     }
 
+    /// Tells all who keep a reader of this partition that another one takes its place.
+    pub fn supersede(&self) {
+        self.shared.superseded.store(true, Ordering::Release);
+    }
+
+    /// Whether none has.
+    #[inline]
+    pub fn is_current(&self) -> bool {
+        !self.shared.superseded.load(Ordering::Acquire)
+    }
+
     /// The index of the last command that reads are sure to see.
+    #[inline]
     pub fn applied(&self) -> LogIndex {
         LogIndex(self.shared.applied.load(Ordering::Acquire))
     }
@@ -199,7 +211,7 @@ fn read_under_one_schema(
     answer: &mut AnswerWriter,
 ) -> Option<Vec<Result<SectionHead, ErrorBody>>> {
     let stays = Stays::enter(sources);
-    let before: Vec<_> = stays.schemas().collect();
+    let before: Vec<_> = stays.schemas(sources).collect();
     let highest = projection.features.iter().max().copied();
     let mut results = Vec::with_capacity(sources.len());
     let mut classes: Vec<Class<'_>> = Vec::with_capacity(1);
@@ -207,10 +219,10 @@ fn read_under_one_schema(
         // Before the probes, which come after all sections: every row found is at least as new.
         let applied = source.check_applied();
         let shared = &source.reader.shared;
-        let guard = stays.of(source.reader);
+        let guard = stays.of(at);
         let placed = applied.and_then(|applied| {
             let group = source.group(projection, highest, guard)?;
-            let class = Class::of(&mut classes, group, projection);
+            let class = Class::of(&mut classes, group, projection, sources.len());
             let (first_row, rows) = (class.rows, class.rows + source.keys.len());
             gather::check_answer_bytes(class.projector.layout.block_bytes(rows))?;
             class.rows = rows;
@@ -254,30 +266,54 @@ fn read_under_one_schema(
         }
         failed.into_iter().for_each(|(target, error)| results[class.sections[target]] = Err(error));
     }
-    stays.schemas().eq(before).then_some(results)
+    stays.schemas(sources).eq(before).then_some(results)
 }
 
 /// What is held while a read looks at its partitions.
-struct Stays<'a>(Vec<(&'a PartitionReader, Guard<'a>)>);
+struct Stays<'a> {
+    guards: Vec<Guard<'a>>,
+    /// The guard of each section; empty if each has its own.
+    shared: Vec<usize>,
+}
+
+/// Threads that have read.
+static THREADS: AtomicUsize = AtomicUsize::new(0);
+
+thread_local! {
+    /// Added to a reader's home, so that threads which share the reader do not share a slot.
+    static THREAD: usize = THREADS.fetch_add(1, Ordering::Relaxed);
+}
 
 impl<'a> Stays<'a> {
+    fn enter(sources: &[SectionSource<'a>]) -> Self {
+        let thread = THREAD.with(|thread| *thread);
+        let all = sources.iter().map(|source| (&*source.reader.shared.epochs, source.reader.home + thread));
+        Epochs::pin_all(all).map_or_else(|| Self::enter_crowded(sources), |guards| Self { guards, shared: Vec::new() })
+    }
+
     /// A partition has not so many places for readers as a request may have sections, so each is entered once. In one order
     /// everywhere: threads that hold the last places of some partitions never wait for each other in a circle.
-    fn enter(sources: &[SectionSource<'a>]) -> Self {
+    #[cold]
+    fn enter_crowded(sources: &[SectionSource<'a>]) -> Self {
         let mut readers: Vec<&'a PartitionReader> = sources.iter().map(|source| source.reader).collect();
         readers.sort_unstable_by_key(|reader| place(reader));
         readers.dedup_by_key(|reader| place(reader));
-        Self(readers.into_iter().map(|reader| (reader, reader.shared.epochs.pin(reader.home))).collect())
+        Self {
+            guards: readers.iter().map(|reader| reader.shared.epochs.pin(reader.home)).collect(),
+            shared: sources
+                .iter()
+                .map(|of| readers.partition_point(|reader| place(reader) < place(of.reader)))
+                .collect(),
+        }
     }
 
-    fn of(&self, reader: &PartitionReader) -> &Guard<'a> {
-        let at = self.0.binary_search_by_key(&place(reader), |stay| place(stay.0));
-        &self.0[at.expect("every partition of the read was entered")].1
+    fn of(&self, section: usize) -> &Guard<'a> {
+        &self.guards[self.shared.get(section).copied().unwrap_or(section)]
     }
 
     /// What tells the groups of each partition from those that it has after another definition.
-    fn schemas(&self) -> impl Iterator<Item = *const ()> + '_ {
-        self.0.iter().map(|(reader, guard)| std::ptr::from_ref(reader.shared.groups.load(guard)).cast())
+    fn schemas(&self, sources: &[SectionSource<'_>]) -> impl Iterator<Item = *const GroupTable> {
+        sources.iter().enumerate().map(|(at, source)| std::ptr::from_ref(source.reader.shared.groups.load(self.of(at))))
     }
 }
 
@@ -349,12 +385,20 @@ struct Class<'g> {
 
 impl<'g> Class<'g> {
     /// The class of a group, which is made if it is the first of its plan.
-    fn of<'a>(classes: &'a mut Vec<Self>, group: &Group, projection: &Projection) -> &'a mut Self {
+    fn of<'a>(classes: &'a mut Vec<Self>, group: &Group, projection: &Projection, sections: usize) -> &'a mut Self {
         let fingerprint = group.plan.fingerprint;
         let known = classes.iter().position(|class| class.fingerprint == fingerprint);
         let at = known.unwrap_or_else(|| {
             let projector = projector::compiled(&group.plan, &projection.features);
-            classes.push(Self { fingerprint, projector, sections: Vec::new(), targets: Vec::new(), rows: 0 });
+            // The first has all sections, as a rule.
+            let room = if classes.is_empty() { sections } else { 0 };
+            classes.push(Self {
+                fingerprint,
+                projector,
+                sections: Vec::with_capacity(room),
+                targets: Vec::with_capacity(room),
+                rows: 0,
+            });
             classes.len() - 1
         });
         &mut classes[at]

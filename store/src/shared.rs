@@ -36,6 +36,8 @@ pub(crate) struct Shared {
     pub time_us: AtomicI64,
     /// Whether there is something to tidy up.
     pub untidy: AtomicBool,
+    /// Whether another partition has taken the place of this one.
+    pub superseded: AtomicBool,
     published: Mutex<Published>,
 }
 
@@ -56,6 +58,7 @@ impl Shared {
             logical_bytes: AtomicU64::new(0),
             time_us: AtomicI64::new(i64::MIN),
             untidy: AtomicBool::new(false),
+            superseded: AtomicBool::new(false),
             published: Mutex::new(Published::default()),
         }
     }

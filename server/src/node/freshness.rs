@@ -72,6 +72,7 @@ impl Freshness {
 
     /// The moment whose acknowledged writes are all in what has been applied; `None` if no such moment is known. To be
     /// asked before the rows are read: they may then be newer, never older.
+    #[inline]
     pub(crate) fn reached(&self, applied: LogIndex) -> Option<BootTime> {
         if applied.0 >= self.next.load(Ordering::Acquire) {
             self.reach(applied, &mut self.lock());
@@ -111,6 +112,7 @@ impl Freshness {
     }
 
     /// Notes that the replica is read: it is kept fresh for a while.
+    #[inline]
     pub(crate) fn note_read(&self, now: BootTime) {
         // Seldom written, as many threads read it.
         if now.since(BootTime(self.read.load(Ordering::Relaxed))) > READ_LATELY / 8 {

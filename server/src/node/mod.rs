@@ -18,11 +18,13 @@
 //! - [`room`]: how full it is, here and at the nodes of followers.
 //! - [`requests`]: frames in, frames out; [`reads`], [`writes`], [`fates`], [`facts`], [`listing`] and [`questions`] do the work; [`unwritten`]: reads of groups
 //!   that a partition has never been written to.
+//! - [`at_once`]: reads that need no waiting, of the replicas in [`serving`].
 //! - [`gate`]: who asks, and whether that one may; [`rights`]: how old that knowledge is; [`audit`]: who did what.
 //! - [`clocks`]: the stamps of leaders, bounded by other nodes' calendars; [`sweeps`]: what expires, and what is removed.
 //! - [`rounds`]: leaders are asked what is committed; [`freshness`]: how old what a replica serves may be.
 //! - [`pulses`]: groups that rest, and loops that have nothing to do meanwhile.
 
+mod at_once;
 pub mod audit;
 pub mod bootstrap;
 mod clocks;
@@ -48,6 +50,7 @@ pub mod requests;
 mod rights;
 mod room;
 mod rounds;
+mod serving;
 mod state_file;
 mod strangers;
 mod sweeps;
@@ -92,6 +95,7 @@ use rights::Rights;
 pub use room::ProcessMemory;
 use room::Room;
 use rounds::Rounds;
+use serving::Serving;
 use strangers::Neighbours;
 use tell::Told;
 use unwritten::Unwritten;
@@ -322,6 +326,7 @@ pub struct Node<D: Disk, T: Transport> {
     pub(crate) state: watch::Sender<Arc<RootState>>,
     pub(crate) partitions: RwLock<BTreeMap<PartitionId, Arc<Hosted<D>>>>,
     pub(crate) rounds: Rounds,
+    serving: Serving<D>,
     /// Whether all replicas rest.
     calm: watch::Sender<bool>,
     pub(crate) requests: ClientRequests,
@@ -420,6 +425,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             state: watch::Sender::new(cached),
             partitions: RwLock::default(),
             rounds: Rounds::new(&bounds),
+            serving: Serving::new(),
             calm: watch::Sender::new(false),
             requests: ClientRequests::new(&bounds),
             gauges: NodeGauges::new(&bounds),

@@ -39,7 +39,9 @@ pub(super) async fn send<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
         let (mut elections, mut all_rest) = (ELECTIONS_MAX, true);
         let mut pulses: BTreeMap<NodeId, (Vec<Asker<D>>, PulseRequest)> = BTreeMap::new();
         let root = strong.root_replica().map(|root| (root, None));
-        let hosted = strong.all_hosted().into_iter().map(|hosted| (hosted.replica.clone(), Some(hosted)));
+        let hosted = strong.all_hosted();
+        strong.serving.renew(&hosted);
+        let hosted = hosted.into_iter().map(|hosted| (hosted.replica.clone(), Some(hosted)));
         for asker in root.into_iter().chain(hosted) {
             let beats = asker.0.beats(&mut elections);
             all_rest &= beats.is_some() && (asker.1.is_none() || asker.0.is_caught_up());

@@ -4,6 +4,7 @@
 //! confirm, or time, a position that is not applied yet, is waited for, and answered afterwards. Sections that can be
 //! answered at the same time are read together ([`read_sections`]).
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +17,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, LogIndex};
 use stoa_store::{PartitionReader, SectionSource, read_sections};
 
 use super::rounds::Confirmed;
+use super::serving::Table;
 use super::{Hosted, Node};
 
 /// What a local read allows.
@@ -39,10 +41,10 @@ impl Bound {
 }
 
 /// A section that can be answered now.
-pub(super) struct Ready {
+pub(super) struct Ready<'a> {
     /// Its place in the request.
     pub at: usize,
-    pub reader: PartitionReader,
+    pub reader: Cow<'a, PartitionReader>,
     /// How old its rows may be; `None` if the replica does not know.
     pub age: Option<Duration>,
     /// Whether that is older than the read allows.
@@ -60,16 +62,21 @@ pub(super) struct Answering<'a> {
     pub results: Vec<Option<SectionResult>>,
 }
 
-impl Answering<'_> {
+impl<'a> Answering<'a> {
+    fn new(request: &'a ReadRequest) -> Self {
+        let results = request.sections.iter().map(|_| None).collect();
+        Self { request, writer: AnswerWriter::new(request.sections.len()), results }
+    }
+
     pub(super) fn fail(&mut self, at: usize, error: ErrorBody) {
         self.results[at] = Some(SectionResult::Failed(error));
     }
 
     /// Reads sections, all of a projection together. Gives those back whose partitions do not know the group, or not as it is by now.
-    fn read(&mut self, mut ready: Vec<Ready>) -> Vec<Ready> {
+    fn read<'r>(&mut self, mut ready: Vec<Ready<'r>>) -> Vec<Ready<'r>> {
         let Self { request, writer, results } = self;
         let section = |ready: &Ready| &request.sections[ready.at];
-        ready.sort_by_key(|ready| section(ready).projection);
+        ready.sort_unstable_by_key(|ready| (section(ready).projection, ready.at));
         for same in ready.chunk_by(|a, b| section(a).projection == section(b).projection) {
             let sources = same.iter().map(|ready| {
                 let ReadSection { at_least, first_key, keys, .. } = *section(ready);
@@ -112,14 +119,36 @@ impl<D: Disk, T: Transport> Node<D, T> {
     pub(crate) async fn read(self: &Arc<Self>, request: &ReadRequest, limit: Duration) -> FramedBody {
         let came = self.env.context.clock.boot();
         let end = came.plus(limit / 4 * 3);
-        let results = vec![None; request.sections.len()];
-        let mut answering = Answering { request, writer: AnswerWriter::new(request.sections.len()), results };
+        let mut answering = Answering::new(request);
         match request.level {
             ReadLevel::Local { max_staleness, on_stale } => {
                 self.read_local(&mut answering, Bound { max_staleness, on_stale, came }, end).await;
             }
             ReadLevel::Linearizable { by } => self.read_strong(&mut answering, by, end).await,
         }
+        answering.finish(|error| error.map_version = self.map_version())
+    }
+
+    /// All sections, if all can be answered now.
+    pub(super) fn all_ready<'t>(&self, table: &'t Table<D>, request: &ReadRequest) -> Option<Vec<Ready<'t>>> {
+        let ReadLevel::Local { max_staleness, on_stale } = request.level else { return None };
+        let bound = Bound { max_staleness, on_stale, came: self.now() };
+        let mut all = Vec::with_capacity(request.sections.len());
+        for (at, section) in request.sections.iter().enumerate() {
+            let served = table.get(section.partition)?;
+            let ready = self.look_by(&served.hosted, Cow::Borrowed(&served.reader), at, Some(bound), bound.came);
+            if ready.is_broken || section.at_least > served.reader.applied() {
+                return None;
+            }
+            all.push(ready);
+        }
+        Some(all)
+    }
+
+    /// Answers what [`all_ready`](Self::all_ready) has given.
+    pub(super) fn read_all(&self, request: &ReadRequest, ready: Vec<Ready>) -> FramedBody {
+        let mut answering = Answering::new(request);
+        self.read_ready(&mut answering, ready);
         answering.finish(|error| error.map_version = self.map_version())
     }
 
@@ -186,7 +215,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         index: LogIndex,
         bound: Bound,
         end: BootTime,
-    ) -> Result<Ready, ErrorBody> {
+    ) -> Result<Ready<'static>, ErrorBody> {
         let hosted = self.serving(section)?;
         let waited = self.wait_applied(&hosted, section.at_least.max(index), end).await;
         if hosted.view.reader().applied() < section.at_least {
@@ -226,7 +255,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         section: &ReadSection,
         confirmed: &Confirmed,
         end: BootTime,
-    ) -> Result<Ready, ErrorBody> {
+    ) -> Result<Ready<'static>, ErrorBody> {
         let hosted = self.serving(section)?;
         let Some(index) = confirmed.get(&section.partition).copied() else {
             let message = format!("partition {}: no leader could confirm that it leads in time", section.partition);
@@ -248,9 +277,20 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// What a replica can answer a section with, and how old that may be at `now`.
-    fn look(&self, hosted: &Hosted<D>, at: usize, bound: Option<Bound>, now: BootTime) -> Ready {
+    fn look(&self, hosted: &Hosted<D>, at: usize, bound: Option<Bound>, now: BootTime) -> Ready<'static> {
+        self.look_by(hosted, Cow::Owned(hosted.view.reader()), at, bound, now)
+    }
+
+    #[inline]
+    fn look_by<'r>(
+        &self,
+        hosted: &Hosted<D>,
+        reader: Cow<'r, PartitionReader>,
+        at: usize,
+        bound: Option<Bound>,
+        now: BootTime,
+    ) -> Ready<'r> {
         hosted.freshness.note_read(now);
-        let reader = hosted.view.reader();
         // Before the rows are read: they may then be newer, never older.
         let reached = hosted.freshness.reached(reader.applied());
         Ready {

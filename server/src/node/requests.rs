@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use stoa_catalog::Sight;
-use stoa_env::{Bounds, Channel, Disk, Gauge, Handler, PeerIdentity, Taken, Transport};
+use stoa_env::{Bounds, Disk, Gauge, PeerIdentity, Taken, Transport};
 use stoa_protocol::codec::{Reader, Wire};
 use stoa_protocol::frame::{FRAME_HEADER_BYTES, FrameError, FrameHeader, FramedBody, decode_frame, seal_frame};
 use stoa_protocol::limits::FRAME_BYTES_MAX;
@@ -94,12 +94,6 @@ fn overloaded(what: &str) -> ErrorBody {
     ErrorBody { retry_after_ms: OVERLOADED_PAUSE_MS, ..ErrorBody::new(ErrorCode::Overloaded, message) }
 }
 
-impl<D: Disk, T: Transport> Handler for Node<D, T> {
-    async fn handle(self: Arc<Self>, from: Arc<PeerIdentity>, _channel: Channel, request: Bytes) -> Bytes {
-        self.handle_frame(&from, request).await
-    }
-}
-
 impl<D: Disk, T: Transport> Node<D, T> {
     /// Answers one frame. Bytes that are no frame get no answer.
     pub async fn handle_frame(self: &Arc<Self>, from: &PeerIdentity, request: Bytes) -> Bytes {
@@ -114,7 +108,18 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 return self.error_frame(0, ErrorBody::new(code, error.to_string()));
             }
         };
-        match self.answer(from, &header, body.clone()).await {
+        self.answer_frame(from, &header, &body, self.answer(from, &header, body.clone()).await)
+    }
+
+    /// The frame of an answer to the request of this header and body.
+    pub(super) fn answer_frame(
+        &self,
+        from: &PeerIdentity,
+        header: &FrameHeader,
+        body: &[u8],
+        answer: Result<FramedBody, ErrorBody>,
+    ) -> Bytes {
+        match answer {
             Ok(answer) if answer.len() + FRAME_HEADER_BYTES > FRAME_BYTES_MAX => {
                 let message =
                     format!("the answer of {} bytes is over the limit of a frame; ask for less", answer.len());
@@ -124,7 +129,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             Err(error) => {
                 if let (PeerIdentity::Client(principal), ErrorCode::Forbidden) = (from, error.code) {
                     let asked = Kind::from_number(header.kind).map_or_else(String::new, |kind| format!("{kind:?}"));
-                    let caller = Caller::get(&mut Reader::new(&body)).unwrap_or_default();
+                    let caller = Caller::get(&mut Reader::new(body)).unwrap_or_default();
                     let who = self.gate.who(from, &caller, &self.state().catalog).map(|who| who.to_string());
                     self.audit_refusal(who.as_ref().unwrap_or(principal), &asked, &error.message);
                 }
@@ -133,7 +138,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
     }
 
-    fn error_frame(&self, request_id: u64, error: ErrorBody) -> Bytes {
+    pub(super) fn error_frame(&self, request_id: u64, error: ErrorBody) -> Bytes {
         let error = ErrorBody { map_version: self.map_version(), ..error };
         self.frame(KIND_ERROR, request_id, error.to_bytes()[..].into())
     }
@@ -306,6 +311,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
         limit: Duration,
     ) -> Result<FramedBody, ErrorBody> {
         let (read, state) = (ReadBody::decode(body)?, self.state());
+        if let Some(answer) = self.read_at_once(from, &read) {
+            return answer;
+        }
         let admitted = self.gate.admit(from, &read, &state)?;
         self.audit_read(&admitted, read.request.keys.len());
         if let ReadLevel::Linearizable { by } = read.request.level {

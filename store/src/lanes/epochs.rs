@@ -76,22 +76,35 @@ impl Epochs {
         LongGuard { slot: self.claim(self.home()), epochs: self.clone() }
     }
 
+    /// As [`Epochs::pin`] of each, with one fence for all. It never waits: `None` unless each has a free slot near its home.
+    pub fn pin_all<'a>(all: impl ExactSizeIterator<Item = (&'a Self, usize)>) -> Option<Vec<Guard<'a>>> {
+        const NEAR: usize = 4;
+        let mut guards = Vec::with_capacity(all.len());
+        for (epochs, home) in all {
+            guards.push(Guard { epochs, slot: epochs.occupy(home, NEAR.min(READERS_MAX))? });
+        }
+        fence(Ordering::SeqCst);
+        Some(guards)
+    }
+
     fn claim(&self, home: usize) -> usize {
         loop {
-            for step in 0..READERS_MAX {
-                let at = (home + step) % READERS_MAX;
-                let slot = &self.slots[at].0;
-                if slot.load(Ordering::Relaxed) != FREE {
-                    continue;
-                }
-                let now = self.current.0.load(Ordering::Acquire);
-                if slot.compare_exchange(FREE, now, Ordering::AcqRel, Ordering::Relaxed).is_ok() {
-                    fence(Ordering::SeqCst);
-                    return at;
-                }
+            if let Some(at) = self.occupy(home, READERS_MAX) {
+                fence(Ordering::SeqCst);
+                return at;
             }
             yield_now();
         }
+    }
+
+    /// Steps (a) and (b), with the first free one of so many slots.
+    #[inline]
+    fn occupy(&self, home: usize, slots: usize) -> Option<usize> {
+        (home..home + slots).map(|at| at % READERS_MAX).find(|at| {
+            let (slot, now) = (&self.slots[*at].0, || self.current.0.load(Ordering::Acquire));
+            slot.load(Ordering::Relaxed) == FREE
+                && slot.compare_exchange(FREE, now(), Ordering::AcqRel, Ordering::Relaxed).is_ok()
+        })
     }
 
     fn leave(&self, slot: usize) {

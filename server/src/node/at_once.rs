@@ -1,0 +1,66 @@
+//! The node as its transport sees it. Reads that need no waiting, which are nearly all, are answered by the thread that has them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use stoa_env::{Channel, Disk, Handler, PeerIdentity, Transport};
+use stoa_protocol::frame::{FramedBody, decode_frame, glance};
+use stoa_protocol::limits::READ_DEADLINE_US_DEFAULT;
+use stoa_protocol::message::Kind;
+use stoa_protocol::read::{DEADLINE_URGENT_MAX, ReadBody};
+use stoa_protocol::{ErrorBody, ErrorCode};
+
+use super::Node;
+
+/// When a read that was turned away may come again: one with the usual deadline does not, so overload does not feed itself.
+const RETRY_AFTER_MS: u32 = (READ_DEADLINE_US_DEFAULT / 1_000) as u32;
+
+impl<D: Disk, T: Transport> Handler for Node<D, T> {
+    async fn handle(self: Arc<Self>, from: Arc<PeerIdentity>, _channel: Channel, request: Bytes) -> Bytes {
+        self.handle_frame(&from, request).await
+    }
+
+    fn patience(&self, request: &[u8]) -> Option<Duration> {
+        let header = glance(request).filter(|header| header.kind == Kind::Read as u16)?;
+        Some(Duration::from_micros(header.remaining_us))
+    }
+
+    fn answer_now(&self, from: &PeerIdentity, request: &Bytes, waited: Duration) -> Option<Bytes> {
+        let patience = self.patience(request)?;
+        // What is wrong with a request is told on the long way.
+        let (header, body) = decode_frame(request).ok().filter(|(header, _)| header.cluster == self.options.cluster)?;
+        let answer = match waited > patience {
+            true => {
+                Err(ErrorBody::new(ErrorCode::DeadlineExceeded, "the read's time passed while it waited for its turn"))
+            }
+            false => self.read_at_once(from, &ReadBody::decode(&body).ok()?)?,
+        };
+        Some(self.answer_frame(from, &header, &body, answer))
+    }
+
+    fn refuse(&self, request: &[u8]) -> Option<Bytes> {
+        let header =
+            glance(request).filter(|header| Duration::from_micros(header.remaining_us) <= DEADLINE_URGENT_MAX)?;
+        let error = ErrorBody::new(ErrorCode::Overloaded, "this node gets more reads than it can answer");
+        Some(self.error_frame(header.request_id, ErrorBody { retry_after_ms: RETRY_AFTER_MS, ..error }))
+    }
+}
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    /// `None`, and nothing is counted or charged, unless every section can be answered now.
+    pub(super) fn read_at_once(
+        &self,
+        from: &PeerIdentity,
+        read: &ReadBody<'_>,
+    ) -> Option<Result<FramedBody, ErrorBody>> {
+        let table = self.serving.table();
+        let ready = self.all_ready(&table, &read.request)?;
+        Some(self.gate.admit(from, read, &self.state()).map(|admitted| {
+            self.audit_read(&admitted, read.request.keys.len());
+            let answer = self.read_all(&read.request, ready);
+            admitted.answered(answer.len());
+            answer
+        }))
+    }
+}
