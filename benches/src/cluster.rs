@@ -13,6 +13,7 @@ use clap::Args;
 use serde_json::{Value, json};
 use stoa::local_cluster::ZONES;
 use stoa_client::{Hedging, ReadOptions};
+use stoa_env::Over;
 
 use crate::fixture::FixtureOptions;
 use crate::load::Schedule;
@@ -21,7 +22,7 @@ use crate::measure::{Measured, Repetitions, closed, micros, open};
 use crate::process::interruptible;
 use crate::rows::Zipf;
 use crate::scene::{Scene, parse_time};
-use crate::workload::{Keys, Workload};
+use crate::workload::{Keys, Reads, Spread, Workload};
 
 /// Measures reads from a cluster of local processes.
 #[derive(Debug, Args)]
@@ -65,12 +66,23 @@ pub struct ClusterBench {
     /// Never ask another replica beside one that is slow.
     #[arg(long)]
     no_hedging: bool,
+    /// What reads go over: tcp, quic, or either.
+    #[arg(long, default_value = "either", value_parser = parse_over)]
+    over: Over,
+    /// Clients, each with connections of its own, which are asked in turn.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=3_000))]
+    clients: u16,
     /// Partitions of the cluster.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=256))]
     partitions: u64,
     /// Print one JSON object instead of a table.
     #[arg(long)]
     json: bool,
+}
+
+fn parse_over(text: &str) -> Result<Over, &'static str> {
+    let is_meant = |over: &Over| format!("{over:?}").eq_ignore_ascii_case(text);
+    [Over::Tcp, Over::Quic, Over::Either].into_iter().find(is_meant).ok_or("it may be tcp, quic or either")
 }
 
 fn parse_theta(text: &str) -> Result<f64, String> {
@@ -112,7 +124,12 @@ impl ClusterBench {
             let hedging = if self.no_hedging { Hedging::Off } else { Hedging::On };
             let deadline = Duration::from_millis(self.deadline_ms);
             let options = ReadOptions { deadline, hedging, ..ReadOptions::default() };
-            let reads = Arc::new(scene.reads(zone, keys, options).await?);
+            fixture.over = self.over;
+            let mut reads = Vec::new();
+            for _ in 0..self.clients {
+                reads.push(Reads::new(&fixture.client(&self.zone).await?, scene.shape, keys, options.clone()).await?);
+            }
+            let reads = Arc::new(Spread(reads));
             let server = fixture.cluster.process_id(fixture.node_in(ZONES[zone])?)?;
             let measured = Duration::from_secs(self.seconds);
             let mut all = Vec::new();
@@ -150,7 +167,7 @@ impl ClusterBench {
                 "repetitions": self.repetitions, "zipf": self.zipf, "deadline_ms": self.deadline_ms,
                 "partitions": self.partitions, "one_way_us": self.one_way.as_micros() as u64,
                 "jitter_us": self.jitter.as_micros() as u64, "zone": self.zone, "hedging": !self.no_hedging,
-                "optimised": !cfg!(debug_assertions),
+                "over": format!("{:?}", self.over).to_lowercase(), "clients": self.clients, "optimised": !cfg!(debug_assertions),
             },
             "requests_per_s": figure(|m| m.summary.rate),
             "server_us_per_request": figure(Measured::server_us),

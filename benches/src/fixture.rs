@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::Context;
 use stoa::local_cluster::{LocalCluster, LocalClusterOptions, ZONES};
 use stoa_client::Client;
-use stoa_env::{Bounds, OsEntropy, QuicOptions, QuicTransport, RealClock};
+use stoa_env::{Bounds, OsEntropy, Over, QuicOptions, QuicTransport, RealClock};
 use stoa_protocol::message::Caller;
 
 use crate::counted::{Counted, Counts};
@@ -55,6 +55,8 @@ impl FixtureOptions {
 pub struct Fixture {
     /// Its processes. Nodes are started by [`start_node`](Self::start_node), on the servers' core.
     pub cluster: LocalCluster,
+    /// What clients call over that are made from now on.
+    pub over: Over,
     plan: ZonePlan,
     cores: Cores,
 }
@@ -80,7 +82,7 @@ impl Fixture {
         let started = cluster.start_all(FORM_LIMIT).await;
         cores.go_to_load()?;
         started?;
-        Ok(Self { cluster, plan, cores: cores.clone() })
+        Ok(Self { cluster, over: Over::default(), plan, cores: cores.clone() })
     }
 
     /// Runs `measure` and stops the cluster; if it fails, the ends of the nodes' logs are printed.
@@ -139,7 +141,7 @@ impl Fixture {
         only: Option<SocketAddr>,
     ) -> anyhow::Result<(BenchClient, Arc<Counts>)> {
         let bounds = Bounds::default();
-        let options = QuicOptions { bounds: bounds.clone(), ..QuicOptions::default() };
+        let options = QuicOptions { over: self.over, bounds: bounds.clone(), ..QuicOptions::default() };
         let quic = QuicTransport::client_only(self.cluster.client_credentials()?, options)?;
         let transport = Counted::new(Directed::new(Delayed::new(quic, self.plan.clone(), here)?, only));
         let counts = transport.counts();

@@ -75,7 +75,7 @@ enum What {
     Smoke(smoke::SmokeCommand),
     /// Loads a cluster that lives with one of its views; shows what comes of it, and writes it down.
     Against(against::AgainstCommand),
-    /// P1 to P11 of the design, each beside its bar, with the peers in the same run.
+    /// P1 to P13 of the design, each beside its bar, with the peers in the same run.
     Bars(bars::BarsCommand),
     /// One partition as it grows, in a process of its own: part of `bars`.
     #[command(hide = true)]

@@ -74,6 +74,11 @@ impl Measured {
         Ok(Self { summary, server: share(server), client: share(client), server_per_request })
     }
 
+    /// Microseconds of this process for a request.
+    pub fn client_us(&self) -> f64 {
+        self.client * 1e6 / self.summary.rate
+    }
+
     /// Microseconds of a request.
     pub fn server_us(&self) -> f64 {
         self.server_per_request.as_secs_f64() * 1e6

@@ -22,7 +22,7 @@ const LOOKED_FOR: usize = 1_000;
 /// After writes the nodes are looked at so often, for so long each time, until they take less than this share of a core.
 const QUIET_LOOKS: usize = 40;
 const QUIET_LOOK: Duration = Duration::from_secs(1);
-const QUIET_SHARE: f64 = 0.6;
+const QUIET_SHARE: f64 = 0.1;
 /// How long a read that nobody times may take.
 const PATIENT: Duration = Duration::from_secs(10);
 
@@ -74,8 +74,7 @@ impl Scene {
         Fixture::with(options, cores, measure).await
     }
 
-    /// Waits until the nodes have done what writes left them to do, such as snapshots: until they take less than a core
-    /// together, or the time is over, as it is where heartbeats alone take as much.
+    /// Waits until the nodes have done what writes left them to do, such as snapshots: until they take next to nothing, or the time is over.
     pub async fn wait_until_quiet(&self, fixture: &Fixture) -> anyhow::Result<()> {
         quiet(&fixture.processes()?).await
     }

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use clap::ValueEnum;
-use stoa_client::{Client, Group, ReadOptions, Rows, View, ViewAnswer};
+use stoa_client::{Client, Group, ReadOptions, Rows, RowsError, View, ViewAnswer};
 use stoa_env::Transport;
 use stoa_protocol::catalog::{
     Definition, Entity, Feature, GroupDefinition, KeyColumn, ProjectDefinition, ViewDefinition, ViewFeatureDefinition,
 };
 use stoa_protocol::{FeatureType, KeyType, Value};
 
+use crate::fixture::BenchTransport;
 use crate::load::{Outcome, Service};
 use crate::rows::{Picks, Zipf, key_value, value};
 
@@ -168,10 +169,27 @@ fn compare_row(id: u64, got: &[Option<f32>], wanted: impl Iterator<Item = f32>) 
 
 /// Reads through the client, as a model does.
 pub struct Reads<T: Transport> {
-    view: View<T>,
+    /// What is read.
+    pub view: View<T>,
     shape: Shape,
     keys: Keys,
     options: ReadOptions,
+}
+
+/// Reads through several clients in turn.
+pub struct Spread(pub Vec<Reads<BenchTransport>>);
+
+impl Service for Spread {
+    async fn call(&self, n: u64) -> Outcome {
+        self.0[n as usize % self.0.len()].call(n).await
+    }
+}
+
+/// The keys of these rows.
+pub fn rows_of(ids: &[u64]) -> Result<Rows, RowsError> {
+    let mut rows = Rows::new(&[KEY]);
+    ids.iter().try_for_each(|id| rows.push(&[key_value(*id)]))?;
+    Ok(rows)
 }
 
 /// Which rows are asked for.
@@ -202,11 +220,7 @@ impl<T: Transport> Reads<T> {
 
     /// Reads these rows.
     pub async fn get(&self, ids: &[u64]) -> Result<ViewAnswer, Box<dyn std::error::Error + Send + Sync>> {
-        let mut rows = Rows::new(&[KEY]);
-        for &id in ids {
-            rows.push(&[key_value(id)])?;
-        }
-        Ok(self.view.get(&rows, &self.options).await?)
+        Ok(self.view.get(&rows_of(ids)?, &self.options).await?)
     }
 
     async fn read(&self, n: u64) -> Result<Outcome, Box<dyn std::error::Error + Send + Sync>> {

@@ -17,7 +17,7 @@ use super::plan::Plan;
 use crate::fixture::{BenchTransport, Fixture, FixtureOptions};
 use crate::health::wait_until_healthy;
 use crate::load::{
-    Outcome, Pace, Schedule, Service, Summary, closed_loop, histogram, open_loop, open_loop_until, open_loop_watched,
+    Pace, Schedule, Summary, closed_loop, histogram, open_loop, open_loop_until, open_loop_watched,
 };
 use crate::machine::Cores;
 use crate::measure::micros;
@@ -25,7 +25,7 @@ use crate::process::step;
 use crate::profile::profile;
 use crate::report::model::{Event, Run, Timeline, ZoneRow};
 use crate::scene::Scene;
-use crate::workload::{Keys, Reads};
+use crate::workload::{Keys, Reads, Spread};
 use crate::writes::{Writes, versions};
 
 /// How far zones are apart, one way, and the jitter.
@@ -115,15 +115,6 @@ impl SilentZone {
         let event = Event { at_s: self.at.as_secs_f64(), what: format!("zone {} {what}", ZONES[0]) };
         let name = format!("Zone {} {what}, at {} requests/s", ZONES[0], self.rate);
         Timeline { name, events: vec![event], slots: self.run.slots.clone() }
-    }
-}
-
-/// Reads through clients of all zones in turn.
-struct Spread(Vec<Reads<BenchTransport>>);
-
-impl Service for Spread {
-    async fn call(&self, n: u64) -> Outcome {
-        self.0[n as usize % self.0.len()].call(n).await
     }
 }
 

@@ -81,6 +81,11 @@ pub fn shape() -> Shape {
     Workload::Vectors.shape(0)
 }
 
+/// How one node is read at its peak.
+pub fn alone() -> ReadOptions {
+    ReadOptions { deadline: DEADLINE, hedging: Hedging::Off, ..ReadOptions::default() }
+}
+
 /// Measures all of it.
 pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Big> {
     let rows = (shape(), plan.rows());
@@ -89,8 +94,7 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Big> {
         let server = fixture.cluster.process_id(node)?;
         // One node alone answers, and nobody helps it: what it costs is what the reads cost.
         let (client, counts) = fixture.counted_client_of_node(node).await?;
-        let options = ReadOptions { deadline: DEADLINE, hedging: Hedging::Off, ..ReadOptions::default() };
-        let reads = Arc::new(Reads::new(&client, scene.shape, Keys::Uniform(scene.rows), options).await?);
+        let reads = Arc::new(Reads::new(&client, scene.shape, Keys::Uniform(scene.rows), alone()).await?);
         let node_bytes_per_row = resident_bytes(server)? as f64 / scene.rows as f64;
         step("reads at their peak");
         let others: Vec<u32> = fixture.processes()?.into_iter().filter(|process| *process != server).collect();

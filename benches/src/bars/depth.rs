@@ -11,7 +11,7 @@ use stoa_protocol::LogIndex;
 use stoa_store::{Command, Partition, PartitionReader, StoreOptions};
 
 use crate::layouts::{Layout, Near};
-use crate::machine::Cores;
+use crate::machine::{Cores, Place};
 use crate::profile::profile;
 use crate::rows::{Floats, Picks};
 use crate::store::{FEATURES, StoreBench, fill, in_turn, visit};
@@ -188,7 +188,9 @@ fn resident_bytes() -> anyhow::Result<u64> {
 }
 
 /// Runs it in a process of its own.
-pub async fn run_apart(rows: u64) -> anyhow::Result<Depth> {
+pub async fn run_apart(rows: u64, cores: &Cores) -> anyhow::Result<Depth> {
+    // It has the cores that this process has.
+    cores.place(std::process::id(), Place::All)?;
     let mut command = tokio::process::Command::new(std::env::current_exe()?);
     let out = command.args(["depth", "--rows", &rows.to_string()]).kill_on_drop(true).output().await?;
     anyhow::ensure!(out.status.success(), "stoa-bench depth: {}", String::from_utf8_lossy(&out.stderr));

@@ -30,7 +30,7 @@ const ABOVE_WAY_MS: f64 = 1.0;
 const LOSS_WINDOW: Duration = Duration::from_secs(5);
 
 /// What repeats one bar.
-fn repeat(id: &str) -> String {
+pub fn repeat(id: &str) -> String {
     format!("cargo run --release -p stoa-bench -- bars --only {id} --json {}.json", id.to_lowercase())
 }
 
@@ -45,7 +45,7 @@ fn client_was_the_limit(all: &Repetitions) -> Option<String> {
 
 fn server_was_idle(all: &Repetitions) -> Option<String> {
     let busy = all.median(|one| one.server);
-    (busy < BUSY_MIN).then(|| format!("Redis had its core for {:.0} % of the time", busy * 100.0))
+    (busy < BUSY_MIN).then(|| format!("the peer had its core for {:.0} % of the time", busy * 100.0))
 }
 
 /// Reads: CPU beside an echo, and rates beside Redis.
@@ -55,7 +55,7 @@ pub fn p1(big: &Big, peers: &Peers) -> Row {
     let (ours_rate, ours_cpu) = (rate("Stoa", &big.reads), cpu("Stoa", &big.reads));
     // Of our own side only what is wrong voids it, or a client that was too slow; what fails or is slow is a figure.
     let ours = || big.reads.wrong().or(client_was_the_limit(&big.reads));
-    let cpu_bar = (Bar::AtMost, 1.5, "x a quinn echo of the same bytes");
+    let cpu_bar = (Bar::AtMost, 1.1, "x a quinn echo of the same bytes");
     let mut parts = vec![match &peers.quic {
         Ok(echo) => void_if(ratio(CPU, ours_cpu, cpu("echo", echo), cpu_bar), ours().or(echo.void())),
         Err(_) => void_if(part(CPU, f64::NAN, "x", cpu_bar), missing(&peers.quic)),
@@ -64,6 +64,8 @@ pub fn p1(big: &Big, peers: &Peers) -> Row {
     for (name, redis, bar) in [
         ("Redis MGET", mget, (Bar::AtLeast, 3.0, "x Redis MGET of packed rows")),
         ("Redis HMGET", peers.hmget.as_ref(), (Bar::AtLeast, 25.0, "x Redis HMGET")),
+        ("Valkey MGET", peers.valkey.as_ref(), (Bar::AtLeast, 3.0, "x Valkey MGET of packed rows")),
+        ("memcached", peers.memcached.as_ref(), (Bar::AtLeast, 2.0, "x a multi-get of memcached")),
     ] {
         parts.push(match redis {
             Ok(redis) => {
@@ -369,7 +371,7 @@ pub fn p8(quiet: &Quiet) -> Row {
     let mut row = row("P8", &format!("{} quiet partitions in one process", quiet.partitions), &repeat("P8"), parts);
     let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
     row.notes = vec![format!(
-        "A node with {} partitions has {:.0} MiB resident, one with {} {:.0} MiB, both without rows. Quiet groups do not hibernate yet.",
+        "A node with {} partitions has {:.0} MiB resident, one with {} {:.0} MiB, both without rows.",
         quiet.partitions,
         mib(many),
         quiet.few,
@@ -493,10 +495,12 @@ mod tests {
 
     fn peers() -> Peers {
         Peers {
-            quic: Ok(repetitions(40_000.0, 25.0, 0.9, 1.0)),
+            quic: Ok(repetitions(40_000.0, 30.0, 0.9, 1.0)),
             tls: Ok(repetitions(80_000.0, 12.0, 0.9, 1.0)),
             mget: Ok((repetitions(8_000.0, 120.0, 0.99, 0.5), Curve::default())),
             hmget: Ok(repetitions(800.0, 1_200.0, 0.99, 0.5)),
+            valkey: Ok(repetitions(10_000.0, 100.0, 0.99, 0.5)),
+            memcached: Ok(repetitions(12_000.0, 80.0, 0.99, 0.5)),
             writes: Ok(WRITES.map(|(batch, _)| (batch, repetitions(80.0, 1.0, 0.99, 0.5))).into()),
         }
     }
@@ -508,7 +512,7 @@ mod tests {
     #[test]
     fn reads_are_judged_by_medians_cpu_from_above_and_rates_from_below() {
         let row = p1(&big(0.5), &peers());
-        assert_eq!(values(&row), [(1.2, Some(true)), (3.75, Some(true)), (37.5, Some(true))]);
+        assert_eq!(values(&row), [1.0, 3.75, 37.5, 3.0, 2.5].map(|value| (value, Some(true))));
         assert_eq!((row.holds, row.bound_by.len()), (Some(true), 0));
         let mut slow = peers();
         slow.mget = Ok((repetitions(20_000.0, 120.0, 0.99, 0.5), Curve::default()));

@@ -1,4 +1,4 @@
-//! `stoa-bench bars`: P1 to P11 of the design, each beside its bar, in one run on this machine.
+//! `stoa-bench bars`: P1 to P13 of the design, each beside its bar, in one run on this machine.
 //!
 //! | file | duty |
 //! |---|---|
@@ -9,6 +9,7 @@
 //! | `apart.rs` | zones that are apart: P2, P10, P11, a slow replica |
 //! | `kills.rs` | P6 |
 //! | `quiet.rs` | P8 |
+//! | `partitions.rs`, `overload.rs`, `idle.rs` | P12, P13 and an idle node, each with its row |
 //! | `judge.rs`, `parts.rs` | figures become rows of the table; nothing is measured there |
 //!
 //! A part of the run that fails voids its rows, and the others go on.
@@ -16,8 +17,11 @@
 mod apart;
 mod big;
 mod depth;
+mod idle;
 mod judge;
 mod kills;
+mod overload;
+mod partitions;
 mod parts;
 mod peers;
 mod plan;
@@ -41,7 +45,7 @@ pub use depth::DepthBench;
 use plan::Plan;
 
 /// The bars, what each is, and its bar.
-const BARS: [(&str, &str); 11] = [
+const BARS: [(&str, &str); 14] = [
     ("P1", "100 rows x 48 Float32, uniform keys, one node on one core"),
     ("P2", "open loop, three zones apart, one goes silent half way"),
     ("P3", "bytes a row, 48 Float32 with an Int64 key, under writes with a snapshot"),
@@ -53,9 +57,12 @@ const BARS: [(&str, &str); 11] = [
     ("P9", "cost of a key read at 20 M rows"),
     ("P10", "an acknowledged write is read in all zones"),
     ("P11", "a rolling restart and the loss of a zone"),
+    ("P12", partitions::TITLE),
+    ("P13", overload::TITLE),
+    ("IDLE", idle::TITLE),
 ];
 
-/// Measures P1 to P11 and prints them beside their bars.
+/// Measures P1 to P13 and prints them beside their bars.
 #[derive(Debug, Args)]
 pub struct BarsCommand {
     /// Write all figures there, as JSON.
@@ -120,11 +127,35 @@ impl BarsCommand {
     }
 
     async fn measure(&self, cores: &Cores, report: &mut Report) {
-        let plan = Plan { scale: self.scale };
+        let (plan, mut why, mut idle) = (Plan { scale: self.scale }, String::new(), None);
+        if self.wants(&["IDLE"]) {
+            step(idle::TITLE);
+            idle = self.keep(report, &["IDLE"], idle::Idle::begin(plan, cores).await, &mut why);
+        }
+        if self.wants(&["P12"]) {
+            step(partitions::TITLE);
+            let row = self.keep(report, &["P12"], partitions::measure(plan, cores).await, &mut why);
+            report.rows.extend(row);
+        }
+        if self.wants(&["P13"]) {
+            step(overload::TITLE);
+            let row = self.keep(report, &["P13"], overload::measure(plan, cores).await, &mut why);
+            report.rows.extend(row);
+        }
+        self.save_so_far(cores, report);
+        self.measure_to_p11(plan, cores, report).await;
+        if let Some(idle) = idle {
+            step("the memory of the idle node");
+            let row = self.keep(report, &["IDLE"], idle.end(plan).await, &mut why);
+            report.rows.extend(row);
+        }
+    }
+
+    async fn measure_to_p11(&self, plan: Plan, cores: &Cores, report: &mut Report) {
         let (mut depth, mut why) = (None, "it was not asked for".to_owned());
         if self.wants(&["P3", "P5", "P9"]) {
             step(&format!("one partition in memory, up to {} rows", plan.depth_rows()));
-            depth = self.keep(report, &["P3", "P9"], depth::run_apart(plan.depth_rows()).await, &mut why);
+            depth = self.keep(report, &["P3", "P9"], depth::run_apart(plan.depth_rows(), cores).await, &mut why);
         }
         let mut big = None;
         if self.wants(&["P1", "P4", "P5", "P7"]) {
@@ -243,9 +274,9 @@ mod tests {
     #[test]
     fn ids_are_known_in_either_case_and_others_are_told_which_there_are() {
         let ids: BTreeSet<&str> = BARS.iter().map(|(id, _)| *id).collect();
-        assert_eq!(ids.len(), 11);
+        assert_eq!(ids.len(), 14);
         assert_eq!(parse_id("p4"), Ok("P4".to_owned()));
-        assert!(parse_id("P12").is_err_and(|why| why.contains("P11")));
+        assert!(parse_id("P14").is_err_and(|why| why.contains("P11")));
     }
 
     #[test]

@@ -26,7 +26,7 @@ impl Plan {
         self.scaled(200_000, 20_000)
     }
 
-    /// Rows of Redis' hashes: a tenth, since each is 921 bytes there. Fewer rows are faster for it, if anything.
+    /// Rows of P12 and P13, and of Redis' hashes: a tenth, since each is 921 bytes there. Fewer rows are faster for it, if anything.
     pub fn hash_rows(self) -> u64 {
         self.scaled(1_000_000, 20_000)
     }
@@ -59,6 +59,11 @@ impl Plan {
     /// Partitions of P8, and how long they are quiet.
     pub fn quiet(self) -> (u64, Duration) {
         (self.scaled(1_000, 30), Duration::from_secs(self.scaled(60, 3)))
+    }
+
+    /// How long the CPU of an idle node is measured, and after how long its memory.
+    pub fn idle(self) -> (Duration, Duration) {
+        (Duration::from_secs(self.scaled(20, 10)), Duration::from_secs(self.scaled(900, 10)))
     }
 
     /// The other workloads, for the table of runs.

@@ -22,11 +22,11 @@ const FIRST_WRITES: usize = 100;
 /// How long they may take, all together.
 const FIRST_WRITES_LIMIT: Duration = Duration::from_secs(60);
 /// What is left alone first, so that what the load caused is over.
-const SETTLE: Duration = Duration::from_secs(5);
+pub const SETTLE: Duration = Duration::from_secs(5);
 /// How long a quiet node is profiled.
 const PROFILED: Duration = Duration::from_secs(5);
 /// Partitions of the cluster that the memory is compared with.
-const FEW: u64 = 4;
+pub const FEW: u64 = 4;
 
 /// What was found.
 #[derive(Debug)]

@@ -3,6 +3,7 @@
 //! of the transport.
 
 pub mod echo;
+pub mod memcached;
 pub mod reads;
 pub mod redis;
 pub mod resp;

@@ -10,13 +10,13 @@ use crate::load::{Outcome, Service};
 use crate::rows::{Picks, key_value, value};
 
 /// Rows of one call that loads.
-const LOAD_ROWS: u64 = 1_000;
+pub(super) const LOAD_ROWS: u64 = 1_000;
 /// Such calls under way at once.
 const LOAD_CALLS: usize = 4;
 /// The version of all rows.
 const VERSION: i64 = 1;
 /// Every so many answers one is checked, value by value; of the others, only how many values they have and how long they are.
-const CHECK_EVERY: u64 = 16;
+pub(super) const CHECK_EVERY: u64 = 16;
 
 /// How a row lies in Redis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,7 +29,8 @@ pub enum Form {
 
 /// Reads of `rows_per_request` rows, all alike.
 pub struct RedisReads {
-    pipes: Pipes,
+    /// Its connections.
+    pub pipes: Pipes,
     form: Form,
     floats: u16,
     fields: Vec<String>,
@@ -42,7 +43,7 @@ fn key(id: u64) -> [u8; 8] {
     key.to_le_bytes()
 }
 
-fn packed(id: u64, floats: u16) -> Vec<u8> {
+pub(super) fn packed(id: u64, floats: u16) -> Vec<u8> {
     (0..floats).flat_map(|at| value(id, at, VERSION).to_le_bytes()).collect()
 }
 

@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::resp::{consent, end_of, number, put_command, told};
 
 /// How long a server may take to answer for the first time, and a replica to come up to its primary.
-const START_LIMIT: Duration = Duration::from_secs(20);
+pub(super) const START_LIMIT: Duration = Duration::from_secs(20);
 /// How long the answers to one request may take: of a peer that hangs the run must end, and say so.
 const ANSWER_LIMIT: Duration = Duration::from_secs(60);
 /// Requests that may wait for one connection, to be sent and once more to be answered.
@@ -66,7 +66,11 @@ impl Redis {
 
     /// Starts the servers on the core that this thread is on, and waits until they answer and the replicas have come up.
     pub async fn start(durability: Durability) -> anyhow::Result<Self> {
-        let program = Self::find()?;
+        Self::start_of(Self::find()?, durability).await
+    }
+
+    /// The same of another program that speaks as Redis does.
+    pub async fn start_of(program: PathBuf, durability: Durability) -> anyhow::Result<Self> {
         let mut redis = Self { servers: Vec::new() };
         let replicas = if let Durability::Replicated(replicas) = durability { replicas } else { 0 };
         for _ in 0..=replicas {
@@ -92,7 +96,7 @@ impl Redis {
     }
 
     async fn replicas_come_up(&self, replicas: usize) -> anyhow::Result<()> {
-        let pipe = Pipe::open(self.addr()).await?;
+        let pipe = Pipe::open(self.addr(), end_of).await?;
         let come_up = async {
             loop {
                 // A write is needed for WAIT to have something to wait for.
@@ -128,14 +132,15 @@ impl Server {
         if let Some(primary) = primary {
             command.args(["--replicaof", "127.0.0.1", &primary.port().to_string()]);
         }
-        let process = command.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true).spawn()?;
+        let process = command.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true).spawn();
+        let process = process.with_context(|| format!("starting {}", program.display()))?;
         Ok(Self { process, addr, _dir: dir })
     }
 
     async fn first_answer(&self) -> anyhow::Result<()> {
         let answers = async {
             loop {
-                if let Ok(pipe) = Pipe::open(self.addr).await {
+                if let Ok(pipe) = Pipe::open(self.addr, end_of).await {
                     let ping: [&[u8]; 1] = [b"PING"];
                     return pipe.ask(1, |out| put_command(out, ping.into_iter()), consent).await;
                 }
@@ -148,6 +153,9 @@ impl Server {
 
 /// Judges the answers to one request, all of them in one piece, and keeps what it wants of them.
 type Judge = Box<dyn FnOnce(anyhow::Result<&[u8]>) + Send>;
+
+/// Where the answer that begins at a place ends, if it is whole.
+type EndOf = fn(&[u8], usize) -> anyhow::Result<Option<usize>>;
 
 struct Ask {
     commands: Vec<u8>,
@@ -165,12 +173,12 @@ pub struct Pipe {
 
 impl Pipe {
     /// Connects.
-    pub async fn open(addr: SocketAddr) -> anyhow::Result<Self> {
+    pub async fn open(addr: SocketAddr, end_of: EndOf) -> anyhow::Result<Self> {
         let stream = TcpStream::connect(addr).await?;
         stream.set_nodelay(true)?;
         let (asks, asked) = mpsc::channel(WAITING_MAX);
         let mut driver = JoinSet::new();
-        driver.spawn(drive(stream, asked));
+        driver.spawn(drive(stream, asked, end_of));
         Ok(Self { asks, under_way: AtomicUsize::new(0), _driver: driver })
     }
 
@@ -191,11 +199,11 @@ impl Pipe {
         put(&mut commands);
         let ask = Ask { commands, answers, judge };
         if self.asks.send(ask).await.is_err() {
-            bail!("the connection to Redis has ended");
+            bail!("the connection to the peer has ended");
         }
         let told = tokio::time::timeout(ANSWER_LIMIT, told).await;
         told.with_context(|| format!("Redis has not answered within {ANSWER_LIMIT:?}"))?
-            .context("the connection to Redis has ended")?
+            .context("the connection to the peer has ended")?
     }
 }
 
@@ -218,29 +226,40 @@ impl Drop for UnderWay<'_> {
 /// Several connections.
 pub struct Pipes {
     pipes: Vec<Pipe>,
+    /// How many of them are used.
+    pub used: AtomicUsize,
 }
 
 impl Pipes {
     /// Opens `count` to the primary.
     pub async fn open(redis: &Redis, count: usize) -> anyhow::Result<Self> {
+        Self::to(redis.addr(), count, end_of).await
+    }
+
+    /// Opens `count` to a server of any protocol whose answers come in order.
+    pub async fn to(addr: SocketAddr, count: usize, end_of: EndOf) -> anyhow::Result<Self> {
         let mut pipes = Vec::new();
         for _ in 0..count {
-            pipes.push(Pipe::open(redis.addr()).await?);
+            pipes.push(Pipe::open(addr, end_of).await?);
         }
-        Ok(Self { pipes })
+        Ok(Self { pipes, used: count.into() })
     }
 
     /// The one that has the fewest requests under way: what waits there would wait behind them.
     pub fn pick(&self) -> &Pipe {
         let under_way = |pipe: &&Pipe| pipe.under_way.load(Ordering::Relaxed);
-        self.pipes.iter().min_by_key(under_way).expect("there is one connection at the least")
+        self.pipes
+            .iter()
+            .take(self.used.load(Ordering::Relaxed))
+            .min_by_key(under_way)
+            .expect("there is one connection at the least")
     }
 }
 
 /// Writes what is asked and gives answers to whom they are for, until nobody asks any more or the connection ends.
-async fn drive(mut stream: TcpStream, mut asked: mpsc::Receiver<Ask>) {
+async fn drive(mut stream: TcpStream, mut asked: mpsc::Receiver<Ask>, end_of: EndOf) {
     let mut waiting: VecDeque<Ask> = VecDeque::new();
-    if let Err(error) = exchange(&mut stream, &mut asked, &mut waiting).await {
+    if let Err(error) = exchange(&mut stream, &mut asked, &mut waiting, end_of).await {
         let why = format!("{error:#}");
         asked.close();
         while let Ok(ask) = asked.try_recv() {
@@ -248,7 +267,7 @@ async fn drive(mut stream: TcpStream, mut asked: mpsc::Receiver<Ask>) {
         }
         waiting
             .into_iter()
-            .for_each(|ask| (ask.judge)(Err(anyhow::anyhow!("the connection to Redis has ended: {why}"))));
+            .for_each(|ask| (ask.judge)(Err(anyhow::anyhow!("the connection to the peer has ended: {why}"))));
     }
 }
 
@@ -256,13 +275,14 @@ async fn exchange(
     stream: &mut TcpStream,
     asked: &mut mpsc::Receiver<Ask>,
     waiting: &mut VecDeque<Ask>,
+    end_of: EndOf,
 ) -> anyhow::Result<()> {
     let (mut input, mut out) = (Input::default(), Vec::new());
     let (mut from, mut to) = stream.split();
     loop {
         tokio::select! {
             biased;
-            count = from.read(input.room()) => input.take(count?, waiting)?,
+            count = from.read(input.room()) => input.take(count?, waiting, end_of)?,
             ask = asked.recv(), if waiting.len() < WAITING_MAX => {
                 let Some(ask) = ask else { return Ok(()) };
                 let mut next = Some(ask);
@@ -296,7 +316,7 @@ impl Input {
     }
 
     /// So many bytes more have come.
-    fn take(&mut self, count: usize, waiting: &mut VecDeque<Ask>) -> anyhow::Result<()> {
+    fn take(&mut self, count: usize, waiting: &mut VecDeque<Ask>, end_of: EndOf) -> anyhow::Result<()> {
         ensure!(count > 0, "the server has closed it");
         self.filled += count;
         let mut done = 0;

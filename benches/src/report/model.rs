@@ -31,7 +31,7 @@ pub struct Report {
 /// One of the figures that must hold, beside its bar.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Row {
-    /// `P1` to `P11`.
+    /// `P1` to `P13`, or `IDLE`.
     pub id: String,
     /// What is measured.
     pub title: String,

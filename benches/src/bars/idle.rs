@@ -1,0 +1,71 @@
+//! What a node costs that nobody asks. Its CPU is measured before anything else runs; then it stays, for its memory, beside the other bars.
+#![allow(clippy::disallowed_methods)] // a measurement is in true time
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::big::{PARTITIONS, resident_bytes};
+use super::judge::repeat;
+use super::parts::{Bar, part, row};
+use super::plan::Plan;
+use super::quiet::{FEW, SETTLE};
+use crate::cpu;
+use crate::fixture::{Fixture, FixtureOptions};
+use crate::machine::Cores;
+use crate::report::model::Row;
+
+/// What the row is about.
+pub const TITLE: &str = "a node with 64 partitions that nobody asks";
+
+/// A cluster that is left alone.
+pub struct Idle {
+    fixture: Fixture,
+    since: Instant,
+    /// The largest share of a core that a node took.
+    core: f64,
+    /// Bytes of a node with few partitions, and of one of these at first.
+    bytes: (f64, f64),
+}
+
+impl Idle {
+    /// Starts it, and measures its CPU.
+    pub async fn begin(plan: Plan, cores: &Cores) -> anyhow::Result<Self> {
+        let settled = async |fixture: &mut Fixture| {
+            sleep(SETTLE).await;
+            mean_bytes(fixture)
+        };
+        let few = Fixture::with(FixtureOptions::new(FEW), cores, settled).await?;
+        let mut fixture = Fixture::start(FixtureOptions::new(PARTITIONS), cores).await?;
+        let bytes = (few, settled(&mut fixture).await?);
+        let cpu_of =
+            || fixture.processes()?.into_iter().map(cpu::of_process).collect::<anyhow::Result<Vec<Duration>>>();
+        let (since, before) = (Instant::now(), cpu_of()?);
+        sleep(plan.idle().0).await;
+        let most = cpu_of()?.into_iter().zip(before).map(|(after, before)| after - before).max().unwrap_or_default();
+        Ok(Self { core: most.div_duration_f64(since.elapsed()), fixture, since, bytes })
+    }
+
+    /// Waits until it has had its time, and judges it.
+    pub async fn end(mut self, plan: Plan) -> anyhow::Result<Row> {
+        sleep_until(self.since + plan.idle().1).await;
+        let last = mean_bytes(&self.fixture)?;
+        self.fixture.cluster.stop().await;
+        let each = (last - self.bytes.0) / (PARTITIONS - FEW) as f64 / 1024.0;
+        let parts = vec![
+            part("CPU of a node", self.core * 100.0, "%", (Bar::Below, 1.0, "% of a core")),
+            part("memory of a partition", each, "KiB", (Bar::Below, 100.0, "KiB")),
+        ];
+        let [few, first, last] = [self.bytes.0, self.bytes.1, last].map(|bytes| bytes / f64::from(1 << 20));
+        let minutes = self.since.elapsed().as_secs() / 60;
+        let note = format!(
+            "A node has {first:.1} MiB resident at first and {last:.1} after {minutes} minutes; a new one with {FEW} partitions has {few:.1}."
+        );
+        Ok(Row { notes: vec![note], ..row("IDLE", TITLE, &repeat("IDLE"), parts) })
+    }
+}
+
+fn mean_bytes(fixture: &Fixture) -> anyhow::Result<f64> {
+    let nodes = fixture.processes()?;
+    Ok(nodes.iter().map(|node| resident_bytes(*node)).sum::<anyhow::Result<u64>>()? as f64 / nodes.len() as f64)
+}

@@ -1,0 +1,231 @@
+//! P13: more reads are offered than a node answers. Through the client, which refuses most of them itself; and as bare frames, as a crowd of
+//! small clients would send them, of which the node must refuse each.
+#![allow(clippy::disallowed_methods)] // a measurement is in true time
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use hdrhistogram::Histogram;
+use stoa_client::split::Split;
+use stoa_client::{ReadError, ReadLevel, ReadOptions, Rows, View};
+use stoa_env::{Channel, JoinSet, Peer, QuicOptions, RealTransport, Transport};
+use stoa_protocol::Wire;
+use stoa_protocol::frame::{FrameHeader, encode_frame, glance};
+use stoa_protocol::message::{Caller, KIND_ERROR, Kind};
+
+use super::big::{PARTITIONS, READERS, alone, node_a, shape};
+use super::judge::repeat;
+use super::parts::{Bar, part, ratio, row, side, void_if};
+use super::plan::Plan;
+use crate::fixture::{BenchClient, BenchTransport, Fixture, FixtureOptions};
+use crate::load::{GOOD, closed_loop, histogram};
+use crate::machine::Cores;
+use crate::report::model::{Part, Row};
+use crate::rows::Picks;
+use crate::scene::Scene;
+use crate::workload::{Keys, Reads, rows_of};
+
+/// What the row is about.
+pub const TITLE: &str = "reads offered at 3 and 10 times the peak of a node";
+/// Requests that are made beforehand and sent in turn: their rows are far more than any cache holds.
+const REQUESTS: u64 = 4_096;
+/// Connections of the bare frames.
+const CONNECTIONS: usize = 4;
+/// Requests that are begun before answers have their turn.
+const AT_ONCE_MAX: u64 = 2_048;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Fate {
+    Answered,
+    Refused,
+    Failed,
+}
+
+/// Times of the requests by their fate, from when they were due.
+struct Offered {
+    times: [Histogram<u64>; 3],
+    took: Duration,
+    /// When the last one was due that was not answered.
+    last_lost: Duration,
+}
+
+impl Offered {
+    fn rate(&self, fate: Fate) -> f64 {
+        self.times[fate as usize].len() as f64 / self.took.as_secs_f64()
+    }
+
+    fn ms(&self, fate: Fate, quantile: f64) -> f64 {
+        self.times[fate as usize].value_at_quantile(quantile) as f64 / 1e6
+    }
+
+    fn note(&mut self, (due, done, fate): (Duration, Duration, Fate)) {
+        self.times[fate as usize].saturating_record(done.saturating_sub(due).as_nanos() as u64);
+        if fate != Fate::Answered {
+            self.last_lost = self.last_lost.max(due);
+        }
+    }
+}
+
+/// An open loop in which a request that ends at once costs no task.
+async fn offer<F: Future<Output = Fate> + Send + 'static>(
+    rate: f64,
+    time: Duration,
+    call: impl Fn(usize) -> F,
+) -> anyhow::Result<Offered> {
+    let mut found = Offered { times: std::array::from_fn(|_| histogram()), took: time, last_lost: Duration::ZERO };
+    let (start, mut under_way, mut next) = (Instant::now(), JoinSet::new(), 0);
+    while let now = start.elapsed()
+        && now < time
+    {
+        let end = ((now.as_secs_f64() * rate) as u64).min(next + AT_ONCE_MAX);
+        for n in std::mem::replace(&mut next, end)..end {
+            let (due, mut request) =
+                (Duration::from_nanos((n as f64 * 1e9 / rate) as u64), Box::pin(call((n % REQUESTS) as usize)));
+            match tokio::task::coop::unconstrained(&mut request).now_or_never() {
+                Some(fate) => found.note((due, now, fate)),
+                None => under_way.spawn(request.map(move |fate| (due, start.elapsed(), fate))),
+            }
+        }
+        while let Some(ended) = under_way.try_join_next() {
+            found.note(ended?);
+        }
+        tokio::task::yield_now().await;
+    }
+    while let Some(ended) = under_way.join_next().await {
+        found.note(ended?);
+    }
+    Ok(found)
+}
+
+/// Overload sets in, is measured, and falls to half of the peak.
+async fn overload<F: Future<Output = Fate> + Send + 'static>(
+    plan: Plan,
+    name: &str,
+    (peak, times): (f64, f64),
+    call: impl Fn(usize) -> F,
+) -> anyhow::Result<([Part; 3], String)> {
+    let first = offer(peak * times, plan.repetition() / 4, &call).await?;
+    let run = offer(peak * times, plan.repetition(), &call).await?;
+    let after = offer(peak / 2.0, plan.repetition(), &call).await?;
+    let [answered, refused, failed] = [Fate::Answered, Fate::Refused, Fate::Failed].map(|fate| run.rate(fate));
+    let made = (answered + refused + failed) / peak;
+    let void = (made < times * 0.95).then(|| format!("the load came to {made:.1} times the peak"));
+    let name = format!("{times} x, {name}");
+    let parts = [
+        ratio(
+            &format!("{name}: goodput"),
+            side("answered", answered, "req/s"),
+            side("peak", peak, "req/s"),
+            (Bar::AtLeast, 0.9, "x the peak"),
+        ),
+        part(
+            &format!("{name}: p99 of what is answered"),
+            run.ms(Fate::Answered, 0.99),
+            "ms",
+            (Bar::Below, GOOD.as_secs_f64() * 1e3, "ms"),
+        ),
+        part(
+            &format!("{name}: all are answered again after"),
+            after.last_lost.as_secs_f64(),
+            "s",
+            (Bar::AtMost, 2.0, "s"),
+        ),
+    ];
+    let note = format!(
+        "{name}: {refused:.0} a second were refused, after {:.2} ms (p50) and {:.2} (p99); {failed:.0} failed otherwise. p99 of answers: {:.1} ms in the \
+         second in which overload set in, {:.1} ms afterwards at half of the peak.",
+        run.ms(Fate::Refused, 0.5),
+        run.ms(Fate::Refused, 0.99),
+        first.ms(Fate::Answered, 0.99),
+        after.ms(Fate::Answered, 0.99)
+    );
+    Ok((parts.map(|part| void_if(part, void.clone())), note))
+}
+
+/// Measures and judges it.
+pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Row> {
+    Scene::with(FixtureOptions::new(PARTITIONS), cores, (shape(), plan.hash_rows()), async |fixture, scene| {
+        let client = fixture.client_of_node(node_a(fixture)?).await?;
+        let reads = Arc::new(Reads::new(&client, scene.shape, Keys::Uniform(scene.rows), alone()).await?);
+        let peak = closed_loop(reads.clone(), READERS, plan.repetition() / 5, plan.repetition()).await.rate;
+        let ids =
+            |n: u64| Picks::new(n * scene.shape.rows as u64, scene.rows).take(scene.shape.rows).collect::<Vec<_>>();
+        let rows = (0..REQUESTS).map(|n| rows_of(&ids(n))).collect::<Result<Vec<Rows>, _>>()?;
+        let frames = Arc::new(Frames::of(fixture, &client, &reads.view, &rows)?);
+        let asked = Arc::new((reads.view.clone(), rows, ReadOptions::default()));
+        let read = |at: usize| {
+            let asked = asked.clone();
+            async move {
+                match asked.0.get(&asked.1[at], &asked.2).await {
+                    Ok(answer) if answer.is_complete() => Fate::Answered,
+                    Err(ReadError::Overloaded { .. }) => Fate::Refused,
+                    _ => Fate::Failed,
+                }
+            }
+        };
+        let runs = [
+            overload(plan, "the client", (peak, 3.0), read).await?,
+            overload(plan, "the client", (peak, 10.0), read).await?,
+            overload(plan, "bare frames", (peak, 3.0), |at| frames.clone().send(at)).await?,
+        ];
+        let (parts, notes): (Vec<_>, _) = runs.into_iter().unzip();
+        Ok(Row { notes, ..row("P13", TITLE, &repeat("P13"), parts.concat()) })
+    })
+    .await
+}
+
+struct Frames {
+    to: Peer,
+    transports: Vec<RealTransport>,
+    frames: Vec<Bytes>,
+}
+
+impl Frames {
+    fn of(fixture: &Fixture, client: &BenchClient, view: &View<BenchTransport>, rows: &[Rows]) -> anyhow::Result<Self> {
+        let (map, remaining_us) = (client.map(), ReadOptions::default().deadline.as_micros() as u64);
+        let header = FrameHeader {
+            kind: Kind::Read as u16,
+            request_id: 1,
+            cluster: map.cluster,
+            map_version: map.version,
+            remaining_us,
+        };
+        let frame = |rows| {
+            let split = Split::new(view.plan(), rows, &map, None)?;
+            let mut body =
+                Caller { project: fixture.cluster.options().project.clone(), principal: String::new() }.to_bytes();
+            split.put_request(
+                view.plan(),
+                ReadLevel::default(),
+                &Vec::from_iter(0..split.sections.len() as u32),
+                &mut body,
+            );
+            Ok(encode_frame(&header, &body))
+        };
+        let transport =
+            |_| Ok(RealTransport::client_only(fixture.cluster.client_credentials()?, QuicOptions::default())?);
+        Ok(Self {
+            to: Peer { addr: fixture.cluster.addr(node_a(fixture)?)?, node: None },
+            transports: (0..CONNECTIONS).map(transport).collect::<anyhow::Result<_>>()?,
+            frames: rows.iter().map(frame).collect::<anyhow::Result<_>>()?,
+        })
+    }
+
+    async fn send(self: Arc<Self>, at: usize) -> Fate {
+        let sent = self.transports[at % CONNECTIONS].call(
+            self.to,
+            Channel::Client,
+            self.frames[at].clone(),
+            ReadOptions::default().deadline,
+        );
+        match sent.await {
+            Ok(answer) if glance(&answer).is_some_and(|header| header.kind == KIND_ERROR) => Fate::Refused,
+            Ok(answer) if answer.len() > shape().rows * usize::from(shape().floats) * size_of::<f32>() => {
+                Fate::Answered
+            }
+            _ => Fate::Failed,
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! P12: what partitions cost a read. Two clusters with the same rows are asked in turn.
+
+use std::sync::Arc;
+
+use super::big::{PARTITIONS, READERS, alone, node_a, shape};
+use super::judge::repeat;
+use super::parts::{Bar, ratio, row, void_if};
+use super::plan::Plan;
+use crate::fixture::{Fixture, FixtureOptions};
+use crate::machine::Cores;
+use crate::measure::{Measured, Repetitions, closed};
+use crate::report::model::Row;
+use crate::scene::Scene;
+use crate::workload::{Keys, Reads, Shape};
+
+/// What the row is about.
+pub const TITLE: &str = "reads of 64 partitions beside reads of 3";
+const FEW: u64 = 3;
+
+/// Measures and judges it.
+pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Row> {
+    let rows = (shape(), plan.hash_rows());
+    Scene::with(FixtureOptions::new(FEW), cores, rows, async |few, _| {
+        Scene::with(FixtureOptions::new(PARTITIONS), cores, rows, async |many, _| {
+            let mut found = Vec::new();
+            for rows in [shape().rows, 1] {
+                let (mut of_many, mut of_few) = (Repetitions::default(), Repetitions::default());
+                for _ in 0..plan.repetitions() {
+                    of_many.0.push(peak(plan, many, rows).await?);
+                    of_few.0.push(peak(plan, few, rows).await?);
+                }
+                found.push((rows, of_many, of_few));
+            }
+            Ok(judge(&found))
+        })
+        .await
+    })
+    .await
+}
+
+async fn peak(plan: Plan, fixture: &Fixture, rows: usize) -> anyhow::Result<Measured> {
+    let node = node_a(fixture)?;
+    let client = fixture.client_of_node(node).await?;
+    let reads = Reads::new(&client, Shape { rows, ..shape() }, Keys::Uniform(plan.hash_rows()), alone()).await?;
+    closed(Arc::new(reads), READERS, plan.repetition() / 2, &[fixture.cluster.process_id(node)?]).await
+}
+
+fn judge(found: &[(usize, Repetitions, Repetitions)]) -> Row {
+    let (mut parts, mut notes) = (Vec::new(), Vec::new());
+    for (rows, many, few) in found {
+        let of = if *rows == 1 { "1 row".to_owned() } else { format!("{rows} rows") };
+        let rate = |name, all: &Repetitions| all.side(name, "req/s", |one| one.summary.rate);
+        let (client, server) =
+            (many.side("client", "us", Measured::client_us), many.side("server", "us", Measured::server_us));
+        let both = [
+            ratio(
+                &of,
+                rate("64 partitions", many),
+                rate("3 partitions", few),
+                (Bar::AtLeast, 0.9, "x with 3 partitions"),
+            ),
+            ratio(&format!("{of}, CPU of the client"), client, server, (Bar::AtMost, 1.0, "x that of the server")),
+        ];
+        parts.extend(both.map(|part| void_if(part, many.void().or(few.void()))));
+        let (server, client) = (few.median(Measured::server_us), few.median(Measured::client_us));
+        notes.push(format!("{of} of 3 partitions: the server takes {server:.1} us, the client {client:.1}."));
+    }
+    notes.push(
+        "The client's CPU is that of its whole process, which also makes keys and checks every 16th answer.".to_owned(),
+    );
+    Row { notes, ..row("P12", TITLE, &repeat("P12"), parts) }
+}
