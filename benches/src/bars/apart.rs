@@ -16,9 +16,7 @@ use super::big::{READERS, node_a, shape};
 use super::plan::Plan;
 use crate::fixture::{BenchTransport, Fixture, FixtureOptions};
 use crate::health::wait_until_healthy;
-use crate::load::{
-    Pace, Schedule, Summary, closed_loop, histogram, open_loop, open_loop_until, open_loop_watched,
-};
+use crate::load::{Pace, Schedule, Summary, closed_loop, histogram, open_loop, open_loop_until, open_loop_watched};
 use crate::machine::Cores;
 use crate::measure::micros;
 use crate::process::step;

@@ -15,6 +15,7 @@ pub mod root_states;
 pub mod row_batches;
 pub mod schemas;
 pub mod snapshots;
+pub mod tcp_messages;
 pub mod texts;
 pub mod values;
 pub mod wal;
@@ -55,6 +56,7 @@ targets!(
     row_batches,
     schemas,
     snapshots,
+    tcp_messages,
     texts,
     values,
     wal,

@@ -1,0 +1,182 @@
+//! What is otherwise over TCP, and the choice between the two.
+
+use std::io::{Read, Write};
+
+use stoa_env::transport::tcp::messages::{FRAME, Head};
+use stoa_env::{Bounds, JoinSet};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::*;
+
+fn over(over: Over, credentials: Credentials) -> QuicTransport {
+    QuicTransport::client_only(credentials, QuicOptions { over, ..QuicOptions::default() }).unwrap()
+}
+
+async fn handled(node: &Node, count: usize) {
+    eventually("requests are handled", async || (node.handler.handled.load(Ordering::SeqCst) >= count).then_some(()))
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn more_calls_than_a_connection_carries_each_get_their_own_answer_whatever_their_size() {
+    let ca = Ca::new("one");
+    let (node, anna) = (node(&ca, 1), over(Over::Tcp, ca.client("anna")));
+    let mut calls = JoinSet::new();
+    for (n, bytes) in (0..1_000).map(|n| 8 + n * 70).chain([FRAME_BYTES_MAX]).enumerate() {
+        let (anna, peer) = (anna.clone(), node.peer);
+        let request = Bytes::from(format!("e{n:07}").repeat(bytes / 8));
+        calls.spawn(async move { ask(&anna, peer, request.clone()).await.map(|answer| answer == request) });
+    }
+    while let Some(same) = calls.join_next().await {
+        assert_eq!(same.unwrap(), Ok(true));
+    }
+    assert_eq!(ask(&anna, node.peer, "w").await.unwrap(), r#"Client("anna") on Client"#);
+}
+
+#[tokio::test]
+async fn a_call_that_fails_or_is_given_up_leaves_the_one_beside_it_alone() {
+    let ca = Ca::new("one");
+    let node = node_with(&ca, 1, any_port(), QuicOptions { frame_bytes_max: 1_000, ..QuicOptions::default() }).unwrap();
+    let anna = over(Over::Tcp, ca.client("anna"));
+    let (waited, ()) = tokio::join!(ask(&anna, node.peer, "n"), async {
+        handled(&node, 1).await;
+        for request in ["p", "qp", "0"] {
+            assert!(matches!(ask(&anna, node.peer, request).await, Err(TransportError::Broken { .. })), "{request}");
+        }
+        for request in [vec![b'e'; 20_000], vec![b'b']] {
+            assert!(matches!(
+                ask(&anna, node.peer, request).await,
+                Err(TransportError::TooLarge { bytes: 20_000, .. })
+            ));
+        }
+        // Before it is sent, and after.
+        for turns in (0..1_000).map(|n| n % 3) {
+            tokio::select! {
+                biased;
+                _ = ask(&anna, node.peer, "e1") => {}
+                () = async { for _ in 0..turns { tokio::task::yield_now().await } } => {}
+            }
+        }
+        assert_eq!(ask(&anna, node.peer, "e2").await.unwrap(), "e2");
+        node.handler.released.notify_one();
+    });
+    assert_eq!(waited.unwrap(), "n");
+}
+
+#[tokio::test]
+async fn both_ends_check_certificates_and_renewed_ones_count() {
+    let (ours, theirs) = (Ca::new("ours"), Ca::new("theirs"));
+    let node = node(&ours, 1);
+    let asked = async |credentials, to| ask(&over(Over::Tcp, credentials), to, "e").await;
+    assert_untrusted(asked(theirs.client("anna"), node.peer).await, "the certificate is not signed");
+    assert_untrusted(
+        asked(ours.client("anna"), Peer { node: Some(2), ..node.peer }).await,
+        "the certificate names node-1",
+    );
+    let (cert, key) = theirs.issue(&Leaf::client("anna"));
+    let trusting =
+        Credentials::from_pem(&format!("{}{}", ours.pem, theirs.pem), &cert, &key, RealClock.wall()).unwrap();
+    assert_untrusted(asked(trusting, node.peer).await, "it refused our certificate");
+    assert_eq!(node.handler.handled.load(Ordering::SeqCst), 0);
+    node.transport.renew(theirs.node(1));
+    assert_eq!(asked(theirs.client("anna"), node.peer).await.unwrap(), "e");
+}
+
+#[tokio::test]
+async fn a_client_comes_to_use_tcp_and_is_answered_by_the_thread_that_reads() {
+    let ca = Ca::new("one");
+    let (node, anna) = (node(&ca, 1), over(Over::default(), ca.client("anna")));
+    eventually("TCP is used", async || (ask(&anna, node.peer, "q").await.unwrap() == "at once").then_some(())).await;
+}
+
+#[tokio::test]
+async fn where_tcp_gets_no_answer_quic_carries_the_calls() {
+    let ca = Ca::new("one");
+    let silent = TcpListener::bind(any_port()).await.unwrap();
+    let node = node_with(&ca, 1, silent.local_addr().unwrap(), QuicOptions::default()).unwrap();
+    assert_eq!(ask(&over(Over::Either, ca.client("anna")), node.peer, "q").await.unwrap(), "later");
+    let outcome = ask(&over(Over::Tcp, ca.client("anna")), node.peer, "q").await;
+    assert!(matches!(outcome, Err(TransportError::NotSent { .. })), "{outcome:?}");
+}
+
+#[tokio::test]
+async fn where_udp_gets_no_answer_tcp_carries_the_calls_until_it_falls_silent_too() {
+    let ca = Ca::new("one");
+    let (node, anna) = (node(&ca, 1), over(Over::Either, ca.client("anna")));
+    let relay = TcpListener::bind(any_port()).await.unwrap();
+    let peer = Peer { addr: relay.local_addr().unwrap(), ..node.peer };
+    let mut relayed = std::pin::pin!(async {
+        let (mut near, mut far) = (relay.accept().await?.0, TcpStream::connect(node.peer.addr).await?);
+        tokio::io::copy_bidirectional(&mut near, &mut far).await
+    });
+    tokio::select! {
+        answer = ask(&anna, peer, "q") => assert_eq!(answer.unwrap(), "at once"),
+        ended = &mut relayed => panic!("{ended:?}"),
+    }
+    // The relay keeps its sockets, and is not run any more.
+    let outcome = ask(&anna, peer, "q").await;
+    assert!(matches!(&outcome, Err(TransportError::Broken { reason, .. }) if reason.contains("silent")), "{outcome:?}");
+}
+
+#[tokio::test]
+async fn a_node_that_ends_breaks_its_calls_and_the_next_one_at_its_port_is_reached() {
+    let ca = Ca::new("one");
+    let (node, anna) = (node(&ca, 1), over(Over::Tcp, ca.client("anna")));
+    let peer = node.peer;
+    let (outcome, ()) = tokio::join!(ask(&anna, peer, "n"), async move {
+        handled(&node, 1).await;
+        node.transport.close().await;
+    });
+    assert!(matches!(outcome, Err(TransportError::Broken { .. })), "{outcome:?}");
+    let _next =
+        eventually("the port is free", async || node_with(&ca, 1, peer.addr, QuicOptions::default()).ok()).await;
+    eventually("it answers", async || ask(&anna, peer, "e").await.ok()).await;
+}
+
+#[tokio::test]
+async fn a_thread_that_stays_behind_refuses_and_answers_all_again_afterwards() {
+    let ca = Ca::new("one");
+    let (node, anna) = (node(&ca, 1), over(Over::Tcp, ca.client("anna")));
+    let mut callers = JoinSet::new();
+    for _ in 0..200 {
+        let (anna, peer) = (anna.clone(), node.peer);
+        callers.spawn(async move { while ask(&anna, peer, "qs").await.unwrap() != "refused" {} });
+    }
+    tokio::time::timeout(PATIENCE, callers.join_next()).await.unwrap().unwrap().unwrap();
+    drop(callers);
+    eventually("it answers", async || (ask(&anna, node.peer, "q").await.unwrap() == "at once").then_some(())).await;
+}
+
+#[tokio::test]
+async fn clients_over_both_share_one_limit() {
+    let ca = Ca::new("one");
+    let node = node_with(&ca, 1, any_port(), QuicOptions { inbound_clients_max: 1, ..QuicOptions::default() }).unwrap();
+    let (anna, bert) = (over(Over::Tcp, ca.client("anna")), over(Over::Either, ca.client("bert")));
+    assert_eq!(ask(&anna, node.peer, "e").await.unwrap(), "e");
+    assert!(matches!(ask(&bert, node.peer, "e").await, Err(TransportError::NotSent { .. })));
+    drop(anna);
+    eventually("her place is free", async || ask(&bert, node.peer, "e").await.ok()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_stops_in_a_request_or_reads_no_answer_loses_its_connection() {
+    const BYTES: usize = 12 << 20;
+    let (ca, soon) = (Ca::new("one"), Duration::from_millis(300));
+    for (sent, request_within, reply_within) in [(100, soon, PATIENCE * 9), (BYTES, PATIENCE * 9, soon)] {
+        let (bounds, idle_max) = (Bounds::default(), PATIENCE * 9);
+        let options =
+            QuicOptions { bounds: bounds.clone(), request_within, reply_within, idle_max, ..QuicOptions::default() };
+        let clients =
+            bounds.node_gauge("transport: inbound connections of clients", options.inbound_clients_max as u64);
+        let node = node_with(&ca, 1, any_port(), options).unwrap();
+        let (cert, key) = ca.issue(&Leaf::client("loris"));
+        let tls = rustls::ClientConnection::new(Arc::new(raw_tls(&ca, &cert, &key)), ANY_NODE_NAME.try_into().unwrap());
+        let mut stream = rustls::StreamOwned::new(tls.unwrap(), std::net::TcpStream::connect(node.peer.addr).unwrap());
+        stream.read_exact(&mut [0; 8]).unwrap();
+        assert_eq!(clients.now(), 1);
+        stream
+            .write_all(&[&Head { bytes: BYTES as u32, call: 0, kind: FRAME }.encode()[..], &vec![b'e'; sent]].concat())
+            .unwrap();
+        eventually("it is closed", async || (clients.now() == 0).then_some(())).await;
+    }
+}
