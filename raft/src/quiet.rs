@@ -24,15 +24,14 @@ impl<D: Disk> Replica<D> {
         self.with_rest(|rest, _| !rest.ticks())
     }
 
-    /// Once in each [pulse](crate::RaftTiming::pulse): what to ask of which nodes. One that misses its leader wakes and campaigns, for
-    /// one of the `elections` that its node begins in this pulse.
-    pub fn beats(&self, elections: &mut usize) -> Option<[(NodeId, Beat); 2]> {
+    /// Once in each [pulse](crate::RaftTiming::pulse): what to ask of which nodes. One that misses its leader wakes and campaigns, if
+    /// its node says that one of its rank may: 0 is the follower whose turn it is, 1 the other.
+    pub fn beats(&self, may_campaign: impl FnOnce(u32) -> bool) -> Option<[(NodeId, Beat); 2]> {
         let led = self.leads().then(|| self.settled()).flatten().filter(|settled| !self.hands_over(settled.at.term));
         let (role, Settled { at, others }) = self.with_rest(|rest, now| {
             rest.on_pulse(led, now);
             self.wake_if_moved(rest, now);
-            if rest.misses_leader(now) && *elections > 0 {
-                *elections -= 1;
+            if rest.misses_leader(now).is_some_and(may_campaign) {
                 rest.wake(now);
             }
             rest.state()
@@ -98,6 +97,8 @@ impl<D: Disk> Replica<D> {
             self.wake_if_moved(rest, now);
             if answer.is_followed() {
                 rest.on_heartbeat(now);
+            } else if let RaftAnswer::Transfer(_) = answer {
+                rest.on_handover(now);
             }
         });
     }

@@ -31,9 +31,9 @@ pub(crate) enum Role {
     /// Sends beats, and heartbeats still.
     Offers,
     Leads,
-    /// Wakes when its leader has been silent for so long.
+    /// Of two followers the one of rank 0 campaigns first: both at once would split the vote.
     Follows {
-        patience: Duration,
+        rank: u32,
     },
 }
 
@@ -103,12 +103,16 @@ impl Rest {
         self.since = self.since.max(asked);
     }
 
-    /// Its leader rests. Of two followers the one of `rank` 0 campaigns first: both at once would split the vote.
+    /// Its leader rests.
     pub fn follow(&mut self, settled: Settled, rank: u32, now: BootTime) {
-        // As long as Raft waits, on average, though it is looked at only once in a pulse.
-        let first = self.timing.lease() + self.timing.election_min - self.timing.pulse() / 2;
-        let patience = first + self.timing.pulse() * 2 * rank;
-        (self.state, self.since) = (Some((Role::Follows { patience }, settled)), now);
+        (self.state, self.since) = (Some((Role::Follows { rank }, settled)), now);
+    }
+
+    /// Its leader hands over: if nobody takes over, its lease need not be waited for.
+    pub fn on_handover(&mut self, now: BootTime) {
+        if let Some((Role::Follows { .. }, _)) = self.state {
+            self.since = BootTime(now.0.saturating_sub(self.timing.lease().as_nanos() as u64));
+        }
     }
 
     /// A heartbeat has come.
@@ -116,14 +120,18 @@ impl Rest {
         self.since = now;
     }
 
-    /// Whether it is time to campaign.
-    pub fn misses_leader(&self, now: BootTime) -> bool {
-        matches!(self.state, Some((Role::Follows { patience }, _)) if now.since(self.since) > patience)
+    /// Its rank, if it is time to campaign.
+    pub fn misses_leader(&self, now: BootTime) -> Option<u32> {
+        let (Role::Follows { rank }, _) = self.state? else { return None };
+        // As long as Raft waits, on average, though it is looked at only once in a pulse.
+        let first = self.timing.lease() + self.timing.election_min - self.timing.pulse() / 2;
+        (now.since(self.since) > first + self.timing.pulse() * 2 * rank).then_some(rank)
     }
 
     /// Whether it knows that the leader lives, which Raft, without heartbeats, does not.
     pub fn stands_by_leader(&self, now: BootTime) -> bool {
-        !self.ticks() && now.since(self.since) < self.timing.lease()
+        let heard = if self.ticks() { self.confirmed.filter(|_| self.has_just_woken(now)) } else { Some(self.since) };
+        heard.is_some_and(|heard| now.since(heard) < self.timing.lease())
     }
 }
 
@@ -154,16 +162,30 @@ mod tests {
     }
 
     #[test]
+    fn a_leader_that_wakes_grants_no_vote_before_its_heartbeats_are_answered() {
+        let mut rest = Rest::new(RaftTiming::default(), ms(0));
+        rest.on_pulse(Some(SETTLED), ms(1_000));
+        rest.on_followed(ms(1_000));
+        rest.on_pulse(Some(SETTLED), ms(1_200));
+        rest.wake(ms(1_300));
+        assert!(rest.stands_by_leader(ms(1_350)) && !rest.stands_by_leader(ms(1_600)));
+    }
+
+    #[test]
     fn the_second_follower_would_vote_and_does_not_campaign_when_the_first_does() {
         let [first, second] = [0, 1].map(|rank| {
             let mut rest = Rest::new(RaftTiming::default(), ms(0));
             rest.follow(SETTLED, rank, ms(0));
             rest
         });
-        assert!(second.stands_by_leader(ms(500)) && !first.misses_leader(ms(900)));
+        assert!(second.stands_by_leader(ms(500)) && first.misses_leader(ms(900)).is_none());
         for now in [ms(901), ms(1_100)] {
-            assert!(first.misses_leader(now) && !second.misses_leader(now) && !second.stands_by_leader(now));
+            assert!(
+                first.misses_leader(now).is_some()
+                    && second.misses_leader(now).is_none()
+                    && !second.stands_by_leader(now)
+            );
         }
-        assert!(second.misses_leader(ms(1_301)));
+        assert!(second.misses_leader(ms(1_301)).is_some());
     }
 }

@@ -157,7 +157,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         // Pulses keep one fresh that rests, unless they fail.
         let awaits_pulse = |hosted: &Hosted<D>| {
             let asked = BootTime(hosted.freshness.asked.load(Ordering::Relaxed));
-            now.since(asked) < FRESH_EVERY * 3 / 2 && hosted.replica.rests()
+            now.since(asked) < FRESH_EVERY * 3 / 2 && !hosted.view.expires() && hosted.replica.rests()
         };
         let is_due = |hosted: &Arc<Hosted<D>>| {
             hosted.freshness.is_due(now) && hosted.replica.is_caught_up() && !awaits_pulse(hosted)

@@ -11,7 +11,7 @@ use stoa_protocol::codec::Wire;
 use stoa_protocol::message::{Caller, Kind, encode_request};
 use stoa_protocol::pulse::{Beat, Echo, PulseAnswer, PulseRequest};
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId, ROOT_PARTITION};
-use stoa_raft::{CallError, Replica};
+use stoa_raft::{CallError, Peers, Replica};
 
 use super::{Hosted, Node};
 
@@ -28,7 +28,7 @@ type Asker<D> = (Arc<Replica<D>>, Option<Arc<Hosted<D>>>);
 /// Sends pulses. None waits for the one before: a node that is silent must not make this one seem so.
 pub(super) async fn send<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     let mut sent = JoinSet::new();
-    let mut seen = None;
+    let (mut seen, mut elections) = (None, 0);
     loop {
         let Some(strong) = node.upgrade() else { return };
         while let Some(ended) = sent.try_join_next() {
@@ -36,14 +36,19 @@ pub(super) async fn send<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
         }
         // Before any log is looked at: ages count from here.
         let asked = strong.now();
-        let (mut elections, mut all_rest) = (ELECTIONS_MAX, true);
+        // While it is behind with its own turns, so is the other follower's node.
+        let (is_behind, mut all_rest) = (std::mem::take(&mut elections) > ELECTIONS_MAX, true);
         let mut pulses: BTreeMap<NodeId, (Vec<Asker<D>>, PulseRequest)> = BTreeMap::new();
         let root = strong.root_replica().map(|root| (root, None));
         let hosted = strong.all_hosted();
         strong.serving.renew(&hosted);
         let hosted = hosted.into_iter().map(|hosted| (hosted.replica.clone(), Some(hosted)));
         for asker in root.into_iter().chain(hosted) {
-            let beats = asker.0.beats(&mut elections);
+            let beats = asker.0.beats(|rank| {
+                let is_turn = rank == 0 || !is_behind;
+                elections += usize::from(is_turn);
+                is_turn && elections <= ELECTIONS_MAX
+            });
             all_rest &= beats.is_some() && (asker.1.is_none() || asker.0.is_caught_up());
             for (to, beat) in beats.into_iter().flatten() {
                 let (askers, request) = pulses.entry(to).or_default();
@@ -56,7 +61,7 @@ pub(super) async fn send<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
         let calm = all_rest && is_same && !pulses.is_empty() && state.moves.is_empty();
         strong.calm.send_if_modified(|was| std::mem::replace(was, calm) != calm);
         for (to, (askers, request)) in pulses.into_iter().filter(|(to, _)| strong.is_vouched_by(*to)) {
-            sent.spawn(strong.clone().pulse(to, askers, request, asked));
+            sent.spawn(pulse(strong.env.peers.clone(), (to, strong.options.timing.lease()), askers, request, asked));
         }
         let pause = strong.options.timing.pulse();
         drop((strong, state));
@@ -103,23 +108,29 @@ impl<D: Disk, T: Transport> Node<D, T> {
         };
         Ok(PulseAnswer { echoes: request.beats.iter().map(|beat| echo(beat).unwrap_or(Echo::Absent)).collect() })
     }
+}
 
-    async fn pulse(self: Arc<Self>, to: NodeId, askers: Vec<Asker<D>>, request: PulseRequest, asked: BootTime) {
-        let body = encode_request(&Caller::default(), &request);
-        let answer = self.env.peers.call(to, Channel::Liveness, Kind::Pulse, &body, self.options.timing.lease()).await;
-        let echoes = match answer.map(|bytes| PulseAnswer::from_bytes(&bytes)) {
-            Ok(Ok(answer)) if answer.echoes.len() == askers.len() => answer.echoes,
-            // It lives, and needs heartbeats: its program knows no pulses, or it has just started.
-            Ok(_) | Err(CallError::Refused(_)) => vec![Echo::Differs; askers.len()],
-            Err(_) => return,
-        };
-        for (((replica, hosted), beat), echo) in askers.iter().zip(&request.beats).zip(echoes) {
-            replica.on_echo(beat, echo, asked);
-            // Where rows expire, readers go on asking the leader, which keeps the time going for them.
-            if let Some(hosted) = hosted.as_ref().filter(|hosted| echo == Echo::Same && !hosted.view.expires()) {
-                hosted.freshness.note(asked, beat.index);
-                hosted.freshness.set_in_doubt(false);
-            }
+async fn pulse<D: Disk, T: Transport>(
+    peers: Peers<T>,
+    (to, limit): (NodeId, Duration),
+    askers: Vec<Asker<D>>,
+    request: PulseRequest,
+    asked: BootTime,
+) {
+    let body = encode_request(&Caller::default(), &request);
+    let answer = peers.call(to, Channel::Liveness, Kind::Pulse, &body, limit).await;
+    let echoes = match answer.map(|bytes| PulseAnswer::from_bytes(&bytes)) {
+        Ok(Ok(answer)) if answer.echoes.len() == askers.len() => answer.echoes,
+        // It lives, and needs heartbeats: its program knows no pulses, or it has just started.
+        Ok(_) | Err(CallError::Refused(_)) => vec![Echo::Differs; askers.len()],
+        Err(_) => return,
+    };
+    for (((replica, hosted), beat), echo) in askers.iter().zip(&request.beats).zip(echoes) {
+        replica.on_echo(beat, echo, asked);
+        // Where rows expire, readers go on asking the leader, which keeps the time going for them.
+        if let Some(hosted) = hosted.as_ref().filter(|hosted| echo == Echo::Same && !hosted.view.expires()) {
+            hosted.freshness.note(asked, beat.index);
+            hosted.freshness.set_in_doubt(false);
         }
     }
 }

@@ -1,5 +1,5 @@
-//! A group rests, and each time something else befalls it: a write that one voter does not hear of, a voter that starts anew, the
-//! silence of its leader. Its leader changes for the last of these alone.
+//! A group rests, and each time something else befalls it: a write that one voter does not hear of, a voter that starts anew, a
+//! hand-over, the silence of its leader. Its leader changes for the last two alone.
 
 use std::time::Duration;
 
@@ -50,7 +50,13 @@ pub fn play(seed: u64) -> Vec<Broken> {
                 }
             }
 
-            rest(stage, &[0, 1, 2]).await?;
+            for to in [cast.voter, cast.leader] {
+                rest(stage, &[0, 1, 2]).await?;
+                stage.cast(Some(to)).await?;
+            }
+            if rest(stage, &[0, 1, 2]).await? != term + 2 {
+                return Err("a hand-over took more than one election".into());
+            }
             stage.world.machines[cast.leader].hold();
             stage.until_one_leads(&[cast.heir, cast.voter], Duration::from_millis(1_500)).await?;
             stage.write_at_last(cast.heir).await?;
