@@ -27,7 +27,8 @@ const OVER_AFTER: Duration = Duration::from_millis(200);
 pub(crate) enum First {
     Answer(Duration),
     Overloaded,
-    /// Its deadline, or its caller.
+    Deadline,
+    /// Its caller, or an error that says nothing of queues.
     Nothing,
 }
 
@@ -54,8 +55,8 @@ struct Window {
     began: BootTime,
     answered: u64,
     fastest: Option<Duration>,
-    any_refused: bool,
-    any_missed: bool,
+    refused: u64,
+    missed: u64,
 }
 
 impl Admission {
@@ -84,12 +85,14 @@ impl State {
         if let Some(fastest) = window.fastest {
             self.way = if self.waiting <= LIMIT_MIN { fastest } else { self.way.min(fastest) };
         }
+        // More than the budget of hedges can ask for elsewhere.
+        let are_many = |count: u64| count * 1_000 > window.answered * crate::budget::HEDGE_PER_MILLE;
         let is_slow = window.fastest.is_none_or(|fastest| fastest > self.way + QUEUED);
         self.crowd = (self.waiting > CROWD && is_slow).then(|| self.crowd.unwrap_or((now, self.waiting)));
         let grows = |(since, then): (BootTime, u64)| {
-            now.since(since) >= BURST && (self.waiting > then + then / 4 || window.any_missed)
+            now.since(since) >= BURST && (self.waiting > then + then / 4 || are_many(window.missed))
         };
-        let begins = window.any_refused || self.crowd.is_some_and(grows);
+        let begins = are_many(window.refused) || self.crowd.is_some_and(grows);
         let refused = self.limit.map(|(_, refused)| refused).max(begins.then_some(window.began));
         let fitting = window.answered as f64 * (self.way + QUEUED).div_duration_f64(now.since(window.began));
         self.limit = refused.filter(|at| now.since(*at) < OVER_AFTER).map(|at| (LIMIT_MIN.max(fitting as u64), at));
@@ -111,8 +114,9 @@ impl Drop for Ticket<'_> {
                 window.answered += 1;
                 window.fastest = Some(window.fastest.map_or(took, |fastest| fastest.min(took)));
             }
-            First::Overloaded => window.any_refused = true,
-            First::Nothing => window.any_missed = true,
+            First::Overloaded => window.refused += 1,
+            First::Deadline => window.missed += 1,
+            First::Nothing => {}
         }
     }
 }

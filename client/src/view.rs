@@ -22,7 +22,7 @@ use crate::routes::Routes;
 use crate::rows::Rows;
 use crate::shared::{READS_MAX, Shared, peer_failure};
 use crate::split::Split;
-use crate::turns::Turns;
+use crate::turns::{Turn, Turns};
 
 /// How a read is to be done.
 #[derive(Debug, Clone)]
@@ -123,14 +123,20 @@ impl<T: Transport> View<T> {
         if options.deadline.is_zero() || options.deadline > Duration::from_micros(DEADLINE_US_MAX) {
             return Err(ReadError::Deadline { given: options.deadline });
         }
-        // What may wait for a leader or a position says nothing of queues.
-        let is_urgent = options.deadline <= DEADLINE_URGENT_MAX
-            && options.at_least.is_none()
-            && matches!(options.level, ReadLevel::Local { .. });
-        let ticket = is_urgent.then(|| self.admission.enter(started)).transpose();
-        let ticket = ticket.map_err(|under_way| ReadError::Overloaded { under_way })?;
+        // What may wait for a leader, a position or its quota says nothing of queues.
+        let turn = self.turns.take(started);
+        let may_wait = options.at_least.is_some() || options.level != ReadLevel::default() || turn.is_some();
+        let is_urgent = options.deadline <= DEADLINE_URGENT_MAX && !may_wait;
+        let ticket = match is_urgent.then(|| self.admission.enter(started)).transpose() {
+            Ok(ticket) => ticket,
+            Err(under_way) => {
+                // A caller that asks again at once must leave the runtime to the reads that are under way.
+                tokio::task::coop::consume_budget().await;
+                return Err(ReadError::Overloaded { under_way });
+            }
+        };
         // Boxed, so that a refusal costs next to nothing.
-        Box::pin(self.read(rows, options, started, ticket)).await
+        Box::pin(self.read(rows, options, started, turn, ticket)).await
     }
 
     async fn read(
@@ -138,6 +144,7 @@ impl<T: Transport> View<T> {
         rows: &Rows,
         options: &ReadOptions,
         started: BootTime,
+        turn: Option<Turn>,
         mut ticket: Option<Ticket<'_>>,
     ) -> Result<ViewAnswer, ReadError> {
         let shared = &*self.inner.shared;
@@ -161,7 +168,7 @@ impl<T: Transport> View<T> {
             machine.prefer(|partition| leaders.get(&partition).copied());
         }
         let mut in_flight = FuturesUnordered::new();
-        match self.turns.take(started) {
+        match turn {
             Some(turn) => shared.step(&routes, |world| machine.start_in_turn(turn, shared.now(), world)),
             None => shared.step(&routes, |world| machine.start(shared.now(), world)),
         }
@@ -206,6 +213,7 @@ impl<T: Transport> View<T> {
         drop(in_flight);
         shared.gauges.section_attempts.note(machine.attempts_worst().into());
         let now = shared.now();
+        ticket.filter(|_| now >= deadline).into_iter().for_each(|ticket| ticket.end(First::Deadline));
         machine.turn(now).into_iter().for_each(|turn| self.turns.leave(turn, now));
         let finished = shared.step(&routes, |world| machine.finish(now, world));
         let (sections, mut stats) =

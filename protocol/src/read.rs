@@ -15,7 +15,7 @@ use crate::limits::{GROUP_FEATURES_MAX, READ_ROWS_MAX, READ_SECTIONS_MAX};
 use crate::message::Caller;
 
 /// A read with a longer deadline is of a job for which no person waits: under overload it waits, where others are refused.
-pub const DEADLINE_URGENT_MAX: Duration = Duration::from_secs(1);
+pub const DEADLINE_URGENT_MAX: Duration = Duration::from_millis(100);
 
 /// How new the answer to a read must be. A section's `at_least` comes on top of it, at every level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

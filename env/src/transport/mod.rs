@@ -140,6 +140,15 @@ pub trait Transport: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<Bytes, TransportError>> + Send;
 }
 
+/// What becomes of a request when too many wait before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Haste {
+    /// It is refused. Its caller waits for so long.
+    Urgent(Duration),
+    /// It leaves its place to urgent ones, and [`Handler::handle`] gets it.
+    Patient,
+}
+
 /// Answers requests. An empty answer closes the stream without one.
 pub trait Handler: Send + Sync + 'static {
     /// Answers one request. `from` is proven; `request` is foreign bytes.
@@ -150,8 +159,8 @@ pub trait Handler: Send + Sync + 'static {
         request: Bytes,
     ) -> impl Future<Output = Bytes> + Send;
 
-    /// How long its caller waits, if this is a request that [`answer_now`](Self::answer_now) may answer. Must not panic.
-    fn patience(&self, _request: &[u8]) -> Option<Duration> {
+    /// `None` unless this is a request that [`answer_now`](Self::answer_now) may answer. Must not panic.
+    fn haste(&self, _request: &[u8]) -> Option<Haste> {
         None
     }
 
@@ -161,8 +170,8 @@ pub trait Handler: Send + Sync + 'static {
         None
     }
 
-    /// The answer to a request that would wait too long for that thread; `None` has [`handle`](Self::handle) get it. Must not panic.
-    fn refuse(&self, _request: &[u8]) -> Option<Bytes> {
-        None
+    /// The answer to an urgent request that would wait too long for that thread. Must not panic.
+    fn refuse(&self, _request: &[u8]) -> Bytes {
+        Bytes::new()
     }
 }

@@ -222,7 +222,10 @@ impl Shared {
         if has_quic {
             return Ok(None);
         }
-        if let Ok(Ok(link)) = tokio::time::timeout(HEAD_START, attempt.outcome(to.addr)).await {
+        let alone = attempt.began().plus(HEAD_START).since(self.options.clock.boot());
+        if !alone.is_zero()
+            && let Ok(Ok(link)) = tokio::time::timeout(alone, attempt.outcome(to.addr)).await
+        {
             return Ok(Some(link));
         }
         let over_quic = tokio::select! {

@@ -19,8 +19,8 @@ use rcgen::{
 };
 use stoa_env::transport::credentials::{ANY_NODE_NAME, CLIENT_NAME, node_name};
 use stoa_env::{
-    BindError, Channel, Clock, Credentials, CredentialsError, FRAME_BYTES_MAX, Handler, Over, Peer, PeerIdentity,
-    QuicOptions, QuicTransport, RealClock, Transport, TransportError, WallTime,
+    BindError, Channel, Clock, Credentials, CredentialsError, FRAME_BYTES_MAX, Handler, Haste, Over, Peer,
+    PeerIdentity, QuicOptions, QuicTransport, RealClock, Transport, TransportError, WallTime,
 };
 use tokio::sync::Notify;
 
@@ -125,8 +125,8 @@ impl Handler for Scripted {
         }
     }
 
-    fn patience(&self, request: &[u8]) -> Option<Duration> {
-        request.starts_with(b"q").then_some(PATIENCE)
+    fn haste(&self, request: &[u8]) -> Option<Haste> {
+        request.starts_with(b"q").then_some(Haste::Urgent(PATIENCE))
     }
 
     fn answer_now(&self, _: &PeerIdentity, request: &Bytes, _: Duration) -> Option<Bytes> {
@@ -139,8 +139,8 @@ impl Handler for Scripted {
         Some("at once".into())
     }
 
-    fn refuse(&self, _: &[u8]) -> Option<Bytes> {
-        Some("refused".into())
+    fn refuse(&self, _: &[u8]) -> Bytes {
+        "refused".into()
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa_env::{Channel, Disk, Handler, PeerIdentity, Transport};
+use stoa_env::{Channel, Disk, Handler, Haste, PeerIdentity, Transport};
 use stoa_protocol::frame::{FramedBody, decode_frame, glance};
 use stoa_protocol::limits::READ_DEADLINE_US_DEFAULT;
 use stoa_protocol::message::Kind;
@@ -16,34 +16,37 @@ use super::Node;
 /// When a read that was turned away may come again: one with the usual deadline does not, so overload does not feed itself.
 const RETRY_AFTER_MS: u32 = (READ_DEADLINE_US_DEFAULT / 1_000) as u32;
 
+/// Values of a read behind which others may wait: half a millisecond of work.
+const VALUES_MAX: usize = 128 << 10;
+
 impl<D: Disk, T: Transport> Handler for Node<D, T> {
     async fn handle(self: Arc<Self>, from: Arc<PeerIdentity>, _channel: Channel, request: Bytes) -> Bytes {
         self.handle_frame(&from, request).await
     }
 
-    fn patience(&self, request: &[u8]) -> Option<Duration> {
+    fn haste(&self, request: &[u8]) -> Option<Haste> {
         let header = glance(request).filter(|header| header.kind == Kind::Read as u16)?;
-        Some(Duration::from_micros(header.remaining_us))
+        let patience = Duration::from_micros(header.remaining_us);
+        Some(if patience <= DEADLINE_URGENT_MAX { Haste::Urgent(patience) } else { Haste::Patient })
     }
 
     fn answer_now(&self, from: &PeerIdentity, request: &Bytes, waited: Duration) -> Option<Bytes> {
-        let patience = self.patience(request)?;
+        self.haste(request)?;
         // What is wrong with a request is told on the long way.
         let (header, body) = decode_frame(request).ok().filter(|(header, _)| header.cluster == self.options.cluster)?;
-        let answer = match waited > patience {
+        let answer = match waited > Duration::from_micros(header.remaining_us) {
             true => {
                 Err(ErrorBody::new(ErrorCode::DeadlineExceeded, "the read's time passed while it waited for its turn"))
             }
-            false => self.read_at_once(from, &ReadBody::decode(&body).ok()?)?,
+            false => self.read_at_once(from, &ReadBody::decode(&body).ok().filter(is_small)?)?,
         };
         Some(self.answer_frame(from, &header, &body, answer))
     }
 
-    fn refuse(&self, request: &[u8]) -> Option<Bytes> {
-        let header =
-            glance(request).filter(|header| Duration::from_micros(header.remaining_us) <= DEADLINE_URGENT_MAX)?;
+    fn refuse(&self, request: &[u8]) -> Bytes {
+        let request_id = glance(request).map_or(0, |header| header.request_id);
         let error = ErrorBody::new(ErrorCode::Overloaded, "this node gets more reads than it can answer");
-        Some(self.error_frame(header.request_id, ErrorBody { retry_after_ms: RETRY_AFTER_MS, ..error }))
+        self.error_frame(request_id, ErrorBody { retry_after_ms: RETRY_AFTER_MS, ..error })
     }
 }
 
@@ -63,4 +66,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
             answer
         }))
     }
+}
+
+fn is_small(ReadBody { request, .. }: &ReadBody<'_>) -> bool {
+    let values = request
+        .sections
+        .iter()
+        .map(|of| of.keys as usize * request.projections[usize::from(of.projection)].features.len());
+    values.sum::<usize>() <= VALUES_MAX
 }

@@ -19,11 +19,15 @@ use crate::{BootTime, Channel, Credentials, Gauge, Peer, QuicOptions, TaskGroup,
 
 pub(in crate::transport) type Dialled = Result<Arc<Link>, TransportError>;
 
-/// An attempt to connect: what came of it and when, once it has ended.
+/// An attempt to connect: what came of it and when, once it has ended; and when it began.
 #[derive(Clone)]
-pub(in crate::transport) struct Attempt(watch::Receiver<Option<(Dialled, BootTime)>>);
+pub(in crate::transport) struct Attempt(watch::Receiver<Option<(Dialled, BootTime)>>, BootTime);
 
 impl Attempt {
+    pub fn began(&self) -> BootTime {
+        self.1
+    }
+
     pub async fn outcome(&mut self, addr: SocketAddr) -> Dialled {
         let ended = self.0.wait_for(Option::is_some).await.ok().and_then(|ended| ended.clone());
         ended.ok_or_else(|| TransportError::NotSent { addr, reason: "the transport was closed".to_owned() })?.0
@@ -82,7 +86,7 @@ impl Dialer {
             return entry.attempt.clone();
         }
         let (tell, told) = watch::channel(None);
-        let Some(config) = state.config.clone() else { return Attempt(told) };
+        let Some(config) = state.config.clone() else { return Attempt(told, now) };
         if state.entries.len() >= self.options.outbound_connections_max {
             state.entries.retain(|_, entry| !entry.attempt.is_over(Duration::ZERO, now));
         }
@@ -105,9 +109,9 @@ impl Dialer {
                 Err(error) => drop(tell.send_replace(Some((Err(not_connected(to.addr, &error)), now)))),
             }
         });
-        state.entries.insert(key, Entry { attempt: Attempt(told.clone()), _task: task });
+        state.entries.insert(key, Entry { attempt: Attempt(told.clone(), now), _task: task });
         self.counted.note_len(state.entries.len());
-        Attempt(told)
+        Attempt(told, now)
     }
 
     pub fn renew(&self, credentials: &Credentials) {

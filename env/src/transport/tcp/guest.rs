@@ -39,7 +39,7 @@ pub(super) struct Guest<'a> {
     /// Answers since the last write.
     unflushed: usize,
     /// Since when the socket has taken nothing, and the bytes that wait for it.
-    stuck: Option<(BootTime, Taken<'a>)>,
+    stuck: Option<(BootTime, Option<Taken<'a>>)>,
 }
 
 impl<'a> Guest<'a> {
@@ -91,9 +91,7 @@ impl<'a> Guest<'a> {
             Ok(answer) if answer.len() > self.options.frame_bytes_max => {
                 self.reset(call, ResetCode::AnswerTooLarge(answer.len()))
             }
-            Ok(answer) if self.arrival.pipe.unsent() + answer.len() > ANSWER_BYTES_MAX => {
-                self.reset(call, ResetCode::ReaderTooSlow)
-            }
+            Ok(answer) if !self.has_room(answer.len()) => self.reset(call, ResetCode::ReaderTooSlow),
             Ok(answer) => self.arrival.pipe.send(FRAME, call, &answer),
             Err(code) => self.reset(call, code),
         }
@@ -106,12 +104,11 @@ impl<'a> Guest<'a> {
         let written = pipe.flush(socket)?;
         self.unflushed = 0;
         let since = self.stuck.take().filter(|_| written == 0).map_or(now, |(since, _)| since);
-        if pipe.unsent() > 0 {
-            // Resets come on top of answers.
-            let is_bounded = pipe.unsent() <= ANSWER_BYTES_MAX + SMALL_REQUEST_BYTES;
-            let taken = self.counted.client_answers.take(pipe.unsent() as u64).filter(|_| is_bounded);
-            self.stuck = Some((since, taken.ok_or_else(|| io::Error::other("answers are not read fast enough"))?));
+        // Resets come on top of answers.
+        if pipe.unsent() > ANSWER_BYTES_MAX + SMALL_REQUEST_BYTES {
+            return Err(io::Error::other("it asks on, and reads nothing"));
         }
+        self.stuck = (pipe.unsent() > 0).then(|| (since, self.counted.client_answers.take(pipe.unsent() as u64)));
         Ok(())
     }
 
@@ -126,6 +123,16 @@ impl<'a> Guest<'a> {
             true => Err(io::Error::other("nobody takes its answers")),
             false => Ok(()),
         }
+    }
+
+    /// For an answer. A small one to a client that reads is not held up by others that do not.
+    fn has_room(&self, bytes: usize) -> bool {
+        let fits = || self.counted.client_answers.take(bytes as u64).is_some();
+        let among_all = match &self.stuck {
+            None => bytes <= SMALL_REQUEST_BYTES || fits(),
+            Some((_, counted)) => counted.is_some() && fits(),
+        };
+        among_all && self.arrival.pipe.unsent() + bytes <= ANSWER_BYTES_MAX
     }
 
     fn reset(&mut self, call: u16, code: ResetCode) {

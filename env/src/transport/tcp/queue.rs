@@ -6,16 +6,16 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::BootTime;
+use crate::{BootTime, Haste};
 
 /// The wait under overload: less than half of the 10 ms of a read.
 const WAIT_MAX: Duration = Duration::from_millis(4);
 /// For so long the wait may be longer before that is overload, and it is until nothing was turned away for so long.
 const BURST: Duration = Duration::from_millis(100);
-/// So many may always wait: a few callers of large reads are no overload.
+/// So many may always wait: a few callers of large reads are no overload. Patient ones have half of these places.
 const LENGTH_MIN: usize = 64;
-/// And never more, however little each is thought to take: up to 512 MiB.
-const LENGTH_MAX: usize = 8_192;
+/// And never more, however little each is thought to take: up to 128 MiB.
+const LENGTH_MAX: usize = 2_048;
 
 pub(super) struct Queue<T> {
     waiting: VecDeque<(T, BootTime)>,
@@ -41,18 +41,18 @@ impl<T> Queue<T> {
         self.waiting.is_empty()
     }
 
-    /// Lets one wait whose caller does for `patience`, or gives it back.
-    pub fn offer(&mut self, request: T, patience: Duration, now: BootTime) -> Result<(), T> {
+    /// Lets one wait, or gives it back.
+    pub fn offer(&mut self, request: T, haste: Haste, now: BootTime) -> Result<(), T> {
         let length = self.waiting.len();
         let wait = self.cost * length as u32;
-        if length >= LENGTH_MAX {
+        if length >= if haste == Haste::Patient { LENGTH_MIN / 2 } else { LENGTH_MAX } {
             return Err(request);
         } else if length < LENGTH_MIN || wait <= WAIT_MAX {
             self.long_since = None;
         } else if now < self.overloaded_until || now.since(*self.long_since.get_or_insert(now)) > BURST {
             self.overloaded_until = now.plus(BURST);
             return Err(request);
-        } else if wait > patience {
+        } else if matches!(haste, Haste::Urgent(patience) if wait > patience) {
             return Err(request);
         }
         self.waiting.push_back((request, now));
@@ -83,7 +83,7 @@ mod tests {
     fn run(queue: &mut Queue<()>, now: &mut BootTime, each: usize, steps: usize) -> (usize, Duration) {
         let (mut refused, mut wait) = (0, Duration::ZERO);
         for _ in 0..steps {
-            refused += (0..each).filter(|_| queue.offer((), PATIENCE, *now).is_err()).count();
+            refused += (0..each).filter(|_| queue.offer((), Haste::Urgent(PATIENCE), *now).is_err()).count();
             *now = now.plus(COST);
             if let Some(((), came)) = queue.pop() {
                 queue.done(came, *now);

@@ -16,7 +16,7 @@ use super::queue::Queue;
 use crate::transport::accept::{Acceptor, report};
 use crate::transport::limits::SMALL_REQUEST_BYTES;
 use crate::transport::stream::ResetCode;
-use crate::{BootTime, Channel, Handler, JoinSet};
+use crate::{BootTime, Channel, Handler, Haste, JoinSet};
 
 /// How long requests are answered before the sockets are looked at again: so soon what is too much is refused.
 const TURN: Duration = Duration::from_micros(400);
@@ -196,15 +196,16 @@ impl<'a, H: Handler> Thread<'a, H> {
 
     fn admit(&mut self, request: Request) {
         let handler = &self.node.handler;
-        let Some(patience) = handler.patience(&request.bytes).filter(|_| request.bytes.len() <= SMALL_REQUEST_BYTES)
-        else {
+        let Some(haste) = handler.haste(&request.bytes).filter(|_| request.bytes.len() <= SMALL_REQUEST_BYTES) else {
             return self.hand_over(request);
         };
-        let Err(request) = self.queue.offer(request, patience, self.now) else { return };
-        match handler.refuse(&request.bytes) {
-            Some(refusal) => drop(self.with(request.token, |guest, _| Ok(guest.reply(request.call, Ok(refusal))))),
-            None => self.hand_over(request),
+        let Err(request) = self.queue.offer(request, haste, self.now) else { return };
+        if haste == Haste::Patient {
+            return self.hand_over(request);
         }
+        // Written with all other refusals of this turn.
+        let refusal = handler.refuse(&request.bytes);
+        self.with(request.token, |guest, _| Ok(guest.reply(request.call, Ok(refusal))));
     }
 
     /// Answers requests for a turn.
