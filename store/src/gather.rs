@@ -38,6 +38,8 @@ pub(crate) struct Target<'g> {
     pub first_row: usize,
     /// How its rows expire; `None` if they do not.
     pub expiry: Option<Expiry>,
+    /// Whether some of them have not been taken into memory.
+    pub is_cold: bool,
 }
 
 /// One key on its way: a line of the cache and a bit, as each step goes over all of them.
@@ -45,7 +47,7 @@ struct Probe<'g> {
     of: &'g Target<'g>,
     key: &'g [u8],
     hash: u64,
-    /// Its segment of the index.
+    /// Its segment of the index, from the second step on.
     place: Place,
     /// Where its entry is, or the first part of the way to it.
     line: Option<ProbeLine<'g>>,
@@ -75,7 +77,8 @@ impl<'g> Probe<'g> {
     #[inline]
     fn new(of: &'g Target<'g>, key: &'g [u8], to: usize) -> Self {
         let hash = index_hash(of.seed, key);
-        let place = of.index.place(hash);
+        of.index.prefetch_place(hash);
+        let place = Place::of_number(0);
         Self { of, key, hash, place, line: None, head: Slot::EMPTY, row: 0, to: to as u32, found: Found::Nothing }
     }
 
@@ -137,7 +140,7 @@ pub(crate) fn gather<'g>(
     let run = Run {
         targets,
         projector,
-        cold: targets.iter().any(|target| target.group.cold.is_some()),
+        cold: targets.iter().any(|target| target.is_cold),
         expires: targets.iter().any(|target| target.expiry.is_some()),
     };
     for of in targets {
@@ -182,7 +185,10 @@ impl<'g> Run<'g, '_> {
 /// behind it in the program goes on meanwhile. So the more of them lie close together, the more wait at once.
 fn fetch(chunk: &mut [Probe<'_>], projector: &Projector, block: &mut BlockWriter<'_>) {
     // A loop of its own, too: the directory of many rows does not fit the first cache, and its entries have come meanwhile.
-    chunk.iter_mut().for_each(|probe| probe.line = Some(probe.segment().first_line(probe.hash)));
+    chunk.iter_mut().for_each(|probe| {
+        probe.place = probe.of.index.place(probe.hash);
+        probe.line = Some(probe.segment().first_line(probe.hash));
+    });
     chunk.iter().for_each(|probe| probe.line().prefetch());
     // The places of keys that may have more than one row, and of those whose first line is full and has none.
     let (mut several, mut behind): (u128, u128) = (0, 0);
@@ -232,9 +238,10 @@ fn fetch(chunk: &mut [Probe<'_>], projector: &Projector, block: &mut BlockWriter
 /// Finds out which of the rows that may be a key's are, and copies those, into their rows of the block.
 #[inline(always)]
 fn for_each_row<'g>(chunk: &mut [Probe<'g>], block: &mut BlockWriter<'_>, copy: impl Fn(&Probe<'g>, &mut [u8])) {
+    // All have one plan, and so their keys at one place.
+    let Some(any) = chunk.first().map(|probe| probe.of.group) else { return };
     for probe in chunk.iter_mut().filter(|probe| probe.found == Found::Row) {
-        let Target { group, arena, .. } = probe.of;
-        if !group.is_key_of(probe.head, probe.key, arena) && !find_behind(probe) {
+        if !any.is_key_of(probe.head, probe.key, probe.of.arena) && !find_behind(probe) {
             continue;
         }
         if probe.head.word(FLAGS_AT / 8) as u8 & FLAG_TOMBSTONE != 0 {
@@ -531,14 +538,25 @@ mod tests {
         let (mut restored, _) = Partition::restore(StoreOptions::default(), chunks).unwrap();
         let shared = restored.shared.clone();
         let guard = shared.epochs.pin(0);
-        let group = &shared.groups.load(&guard)[&FeatureGroupId(1)];
+        let group = shared.groups.load(&guard).get(&FeatureGroupId(1)).unwrap();
         let index = group.index.view(&guard);
         // A reader that has come as far as this; then all rows are taken in, and the directory is replaced some times.
         while restored.thaw(100).unwrap() {}
         let keys = keys.range(0, keys.len());
         let (arena, seed) = (&*shared.arena, shared.seed);
         let heads = &group.lanes[0];
-        let targets = [Target { group, heads, index, arena, guard: &guard, seed, keys, first_row: 0, expiry: None }];
+        let targets = [Target {
+            group,
+            heads,
+            index,
+            arena,
+            guard: &guard,
+            seed,
+            keys,
+            first_row: 0,
+            expiry: None,
+            is_cold: false,
+        }];
         let projector = Projector::new(&group.plan, &[0]);
         let mut answer = AnswerWriter::new(1);
         let (_, mut block) = answer.block(&projector.layout, keys.len());

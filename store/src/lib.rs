@@ -21,6 +21,7 @@ mod fate;
 mod gather;
 mod group;
 mod group_writer;
+mod groups;
 mod index;
 mod lane_order;
 mod lane_plan;

@@ -11,11 +11,12 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex
 
 use crate::digest::{Digest, state_digest};
 use crate::group_writer::{GroupWriter, Rule};
+use crate::groups::Groups;
 use crate::lanes::{Dead, Epochs};
 use crate::memory::{MemoryReport, map_bytes};
 use crate::reader::PartitionReader;
 use crate::sessions::{Sessions, StepVerdict, content_hash};
-use crate::shared::{GroupTable, PublishedGroup, Shared};
+use crate::shared::{PublishedGroup, Shared};
 use crate::space::Space;
 use crate::tidy::Tidy;
 use crate::{Command, Outcome, RestoreError, SnapshotBase, SnapshotSource, StoreOptions};
@@ -408,8 +409,8 @@ impl Partition {
 
     /// Lets readers see the groups as they are; so many bytes go with those that they saw before, besides their table.
     pub(crate) fn publish_groups(&mut self, old_bytes: usize) {
-        let table: GroupTable = self.groups.iter().map(|(id, writer)| (*id, writer.group.clone())).collect();
-        let old_bytes = old_bytes + Shared::table_bytes(table.len());
+        let table = Groups::new(self.groups.values().map(|writer| &writer.group));
+        let old_bytes = old_bytes + Shared::table_bytes(self.groups.len());
         self.shared.groups.replace(Arc::new(table), old_bytes, &mut self.space.trash);
     }
 

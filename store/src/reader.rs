@@ -17,12 +17,13 @@ use crate::expiry::Expiry;
 use crate::gather::{self, Target};
 use crate::group::Group;
 use crate::group_writer::row_logical_bytes;
+use crate::groups::{Groups, Listed};
 use crate::index::index_hash;
-use crate::lanes::{Epochs, Guard};
+use crate::lanes::{Epochs, Guard, prefetch};
 use crate::memory::MemoryReport;
 use crate::partition::STATE_DIGEST_ID;
 use crate::projector::{self, Projector};
-use crate::shared::{GroupTable, Shared};
+use crate::shared::Shared;
 use crate::sweep::{self, SweepLook};
 
 /// Reads of one partition. Takes no lock and never waits for the writer; clone it for each thread.
@@ -212,7 +213,8 @@ fn read_under_one_schema(
 ) -> Option<Vec<Result<SectionHead, ErrorBody>>> {
     let stays = Stays::enter(sources);
     let before: Vec<_> = stays.schemas(sources).collect();
-    let highest = projection.features.iter().max().copied();
+    stays.bring_near(sources, projection.group);
+    let mut fitting = None;
     let mut results = Vec::with_capacity(sources.len());
     let mut classes: Vec<Class<'_>> = Vec::with_capacity(1);
     for (at, source) in sources.iter().enumerate() {
@@ -221,28 +223,30 @@ fn read_under_one_schema(
         let shared = &source.reader.shared;
         let guard = stays.of(at);
         let placed = applied.and_then(|applied| {
-            let group = source.group(projection, highest, guard)?;
-            let class = Class::of(&mut classes, group, projection, sources.len());
+            let listed = source.group(projection, &mut fitting, guard)?;
+            let group = &*listed.group;
+            let class = Class::of(&mut classes, listed, projection, sources.len());
             let (first_row, rows) = (class.rows, class.rows + source.keys.len());
             gather::check_answer_bytes(class.projector.layout.block_bytes(rows))?;
             class.rows = rows;
             class.sections.push(at);
             class.targets.push(Target {
                 group,
-                heads: &group.lanes[0],
-                index: group.index.view(guard),
+                heads: &listed.heads,
+                index: listed.index.view(guard),
+                is_cold: listed.is_cold,
                 arena: &shared.arena,
                 guard,
                 seed: shared.seed,
                 keys: source.keys,
                 first_row,
-                expiry: group.definition.ttl.map(|ttl| Expiry {
+                expiry: listed.expires.then_some(group).and_then(|group| group.definition.ttl).map(|ttl| Expiry {
                     before: group.definition.expired_before(source.time_us),
                     on_expired: ttl.on_expired,
                 }),
             });
             Ok(SectionHead {
-                schema_version: group.definition.schema_version,
+                schema_version: listed.schema_version,
                 applied,
                 incarnation: shared.incarnation,
                 // Nobody here knows the time, nor what the leader has: the node adds it.
@@ -288,6 +292,7 @@ impl<'a> Stays<'a> {
     fn enter(sources: &[SectionSource<'a>]) -> Self {
         let thread = THREAD.with(|thread| *thread);
         let all = sources.iter().map(|source| (&*source.reader.shared.epochs, source.reader.home + thread));
+        all.clone().for_each(|(epochs, home)| epochs.prefetch(home));
         Epochs::pin_all(all).map_or_else(|| Self::enter_crowded(sources), |guards| Self { guards, shared: Vec::new() })
     }
 
@@ -311,8 +316,26 @@ impl<'a> Stays<'a> {
         &self.guards[self.shared.get(section).copied().unwrap_or(section)]
     }
 
+    /// Asks for the way to a group's rows, one step in all partitions and then the next: so their misses overlap.
+    fn bring_near(&self, sources: &[SectionSource<'_>], group: FeatureGroupId) {
+        if sources.len() < 2 {
+            return;
+        }
+        let tables = || {
+            sources.iter().enumerate().map(|(at, source)| (source.reader.shared.groups.load(self.of(at)), self.of(at)))
+        };
+        tables().for_each(|(groups, _)| prefetch(groups));
+        tables().for_each(|(groups, _)| groups.prefetch());
+        let listed = || tables().filter_map(|(groups, guard)| Some((groups.listed(&group)?, guard)));
+        for (listed, _) in listed() {
+            listed.index.prefetch();
+            listed.heads.prefetch_firsts();
+        }
+        listed().for_each(|(listed, guard)| listed.index.view(guard).prefetch());
+    }
+
     /// What tells the groups of each partition from those that it has after another definition.
-    fn schemas(&self, sources: &[SectionSource<'_>]) -> impl Iterator<Item = *const GroupTable> {
+    fn schemas(&self, sources: &[SectionSource<'_>]) -> impl Iterator<Item = *const Groups> {
         sources.iter().enumerate().map(|(at, source)| std::ptr::from_ref(source.reader.shared.groups.load(self.of(at))))
     }
 }
@@ -332,45 +355,59 @@ impl SectionSource<'_> {
         Ok(applied)
     }
 
-    /// The group, if the section fits it; `highest` is the last of the features that are asked for, if there are any.
+    /// The group, if the section fits it; `fitting` is one that the projection is known to fit.
     fn group<'g>(
         &'g self,
         projection: &Projection,
-        highest: Option<u16>,
+        fitting: &mut Option<&'g Listed>,
         guard: &'g Guard<'_>,
-    ) -> Result<&'g Group, ErrorBody> {
+    ) -> Result<&'g Listed, ErrorBody> {
         let groups = self.reader.shared.groups.load(guard);
-        let Some(group) = groups.get(&projection.group) else {
+        let Some(group) = groups.listed(&projection.group) else {
             let message = format!("the partition has not learnt feature group {} yet", projection.group);
             return Err(ErrorBody::new(ErrorCode::SchemaNotReady, message));
         };
-        let definition = &group.definition;
-        if projection.schema_version > definition.schema_version {
-            let message = format!(
-                "schema {} of {} was asked for, and the partition has learnt {}",
-                projection.schema_version,
-                definition.full_name(),
-                definition.schema_version
-            );
-            return Err(ErrorBody::new(ErrorCode::SchemaNotReady, message));
-        }
-        let count = definition.features.len();
-        if let Some(feature) = highest.filter(|feature| usize::from(*feature) >= count) {
-            let message = format!("{} has no feature {feature}, only 0 to {}", definition.full_name(), count - 1);
-            return Err(ErrorBody::new(ErrorCode::NotFound, message));
-        }
-        let dropped = |at: &&u16| definition.features[usize::from(**at)].dropped;
-        let any_dropped = !group.plan.dropped.is_empty();
-        if let Some(feature) = any_dropped.then(|| projection.features.iter().find(dropped)).flatten() {
-            let (name, schema) = (&definition.features[usize::from(*feature)].name, definition.schema_version);
-            let message =
-                format!("{name} was dropped: {} has none since schema {schema} or before", definition.full_name());
-            return Err(ErrorBody::new(ErrorCode::NotFound, message));
-        }
+        // A schema of a group is the same in all partitions.
+        let alike = match *fitting {
+            Some(alike) if (alike.schema_version, alike.fingerprint) == (group.schema_version, group.fingerprint) => {
+                alike
+            }
+            _ => {
+                check_projection(projection, &group.group)?;
+                fitting.insert(group)
+            }
+        };
         let bad = |(at, error)| ErrorBody::new(ErrorCode::BadKey, format!("key {at} of the section: {error}"));
-        self.keys.check(&group.key_types).map_err(bad)?;
+        self.keys.check(&alike.group.key_types).map_err(bad)?;
         Ok(group)
     }
+}
+
+fn check_projection(projection: &Projection, group: &Group) -> Result<(), ErrorBody> {
+    let definition = &group.definition;
+    if projection.schema_version > definition.schema_version {
+        let message = format!(
+            "schema {} of {} was asked for, and the partition has learnt {}",
+            projection.schema_version,
+            definition.full_name(),
+            definition.schema_version
+        );
+        return Err(ErrorBody::new(ErrorCode::SchemaNotReady, message));
+    }
+    let count = definition.features.len();
+    if let Some(feature) = projection.features.iter().copied().max().filter(|feature| usize::from(*feature) >= count) {
+        let message = format!("{} has no feature {feature}, only 0 to {}", definition.full_name(), count - 1);
+        return Err(ErrorBody::new(ErrorCode::NotFound, message));
+    }
+    let dropped = |at: &&u16| definition.features[usize::from(**at)].dropped;
+    let any_dropped = !group.plan.dropped.is_empty();
+    if let Some(feature) = any_dropped.then(|| projection.features.iter().find(dropped)).flatten() {
+        let (name, schema) = (&definition.features[usize::from(*feature)].name, definition.schema_version);
+        let message =
+            format!("{name} was dropped: {} has none since schema {schema} or before", definition.full_name());
+        return Err(ErrorBody::new(ErrorCode::NotFound, message));
+    }
+    Ok(())
 }
 
 /// Sections whose groups have one lane plan.
@@ -385,11 +422,11 @@ struct Class<'g> {
 
 impl<'g> Class<'g> {
     /// The class of a group, which is made if it is the first of its plan.
-    fn of<'a>(classes: &'a mut Vec<Self>, group: &Group, projection: &Projection, sections: usize) -> &'a mut Self {
-        let fingerprint = group.plan.fingerprint;
+    fn of<'a>(classes: &'a mut Vec<Self>, listed: &Listed, projection: &Projection, sections: usize) -> &'a mut Self {
+        let fingerprint = listed.fingerprint;
         let known = classes.iter().position(|class| class.fingerprint == fingerprint);
         let at = known.unwrap_or_else(|| {
-            let projector = projector::compiled(&group.plan, &projection.features);
+            let projector = projector::compiled(&listed.group.plan, &projection.features);
             // The first has all sections, as a rule.
             let room = if classes.is_empty() { sections } else { 0 };
             classes.push(Self {

@@ -8,13 +8,10 @@ use stoa_protocol::{FeatureGroupId, LogIndex};
 
 use crate::arena::Arena;
 use crate::facts::Latest;
-use crate::group::Group;
+use crate::groups::{Groups, Listed};
 use crate::lane_order::LaneOrders;
 use crate::lanes::{EpochCell, Epochs, sync};
 use crate::memory::{ARC_BYTES, MemoryReport, map_bytes};
-
-/// The groups that readers see.
-pub(crate) type GroupTable = BTreeMap<FeatureGroupId, Arc<Group>>;
 
 /// What the writer and the readers have in common.
 pub(crate) struct Shared {
@@ -28,7 +25,7 @@ pub(crate) struct Shared {
     pub tidy_bytes_min: usize,
     pub epochs: Arc<Epochs>,
     pub arena: Arc<Arena>,
-    pub groups: EpochCell<GroupTable>,
+    pub groups: EpochCell<Groups>,
     /// The index of the last command that readers can rely on: stored with release after all its rows.
     pub applied: sync::AtomicU64,
     pub logical_bytes: AtomicU64,
@@ -53,7 +50,7 @@ impl Shared {
             tidy_bytes_min: options.tidy_bytes_min,
             epochs,
             arena,
-            groups: EpochCell::new(Arc::new(GroupTable::new())),
+            groups: EpochCell::new(Arc::new(Groups::default())),
             applied: sync::AtomicU64::new(0),
             logical_bytes: AtomicU64::new(0),
             time_us: AtomicI64::new(i64::MIN),
@@ -73,7 +70,7 @@ impl Shared {
 
     /// Bytes of a table of so many groups.
     pub fn table_bytes(groups: usize) -> usize {
-        ARC_BYTES + size_of::<GroupTable>() + map_bytes(groups, size_of::<(FeatureGroupId, Arc<Group>)>())
+        ARC_BYTES + size_of::<Groups>() + groups * size_of::<Listed>()
     }
 
     /// The figures for status and scrub. Reads never come here.

@@ -22,7 +22,7 @@ pub(crate) use segment::{First, Place, ProbeLine, Segment, UNIT_ENTRIES_MAX};
 pub(crate) use writer::{Found, IndexWriter, Rehash};
 
 use crate::lanes::sync::{AtomicU32, Ordering};
-use crate::lanes::{EpochCell, Guard};
+use crate::lanes::{EpochCell, Guard, prefetch};
 use crate::memory::ARC_BYTES;
 use segment::Segments;
 
@@ -73,6 +73,13 @@ impl Index {
         IndexView { segments: &self.segments, directory: self.directory.load(guard) }
     }
 
+    /// Asks for what a probe begins with.
+    #[inline]
+    pub fn prefetch(&self) {
+        prefetch(&self.directory);
+        self.segments.prefetch();
+    }
+
     /// The rows of a segment that cannot be filled again meanwhile, in no order.
     pub fn rows(&self, place: Place) -> impl Iterator<Item = u32> {
         self.segments.at(place).rows()
@@ -96,6 +103,18 @@ impl<'g> IndexView<'g> {
     #[inline]
     pub fn segment(self, hash: u64) -> Segment<'g> {
         self.at(self.place(hash))
+    }
+
+    /// Asks for the directory.
+    #[inline]
+    pub fn prefetch(self) {
+        prefetch(self.directory);
+    }
+
+    /// Asks for the entry of a hash in it.
+    #[inline]
+    pub fn prefetch_place(self, hash: u64) {
+        prefetch(&self.directory.places[prefix(hash, self.directory.depth)]);
     }
 
     /// Where the segment of a hash lies.

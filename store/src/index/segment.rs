@@ -105,6 +105,12 @@ impl Segments {
         self.units.release(units);
     }
 
+    /// Asks for what tells where they lie.
+    #[inline]
+    pub fn prefetch(&self) {
+        self.units.prefetch_firsts();
+    }
+
     /// The segment at a place.
     #[inline]
     pub fn at(&self, place: Place) -> Segment<'_> {

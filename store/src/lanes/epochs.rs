@@ -87,6 +87,13 @@ impl Epochs {
         Some(guards)
     }
 
+    /// Asks for what a pin looks at.
+    #[inline]
+    pub fn prefetch(&self, home: usize) {
+        super::prefetch(&self.current);
+        super::prefetch(&self.slots[home % READERS_MAX]);
+    }
+
     fn claim(&self, home: usize) -> usize {
         loop {
             if let Some(at) = self.occupy(home, READERS_MAX) {

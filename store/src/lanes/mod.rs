@@ -25,6 +25,7 @@ mod words;
 
 pub(crate) use cell::EpochCell;
 pub(crate) use epochs::{Epochs, Guard, LongGuard};
+pub(crate) use prefetch::prefetch;
 pub(crate) use slab::{Growth, Slab, Slot, copy_few};
 pub(crate) use trash::{Dead, Trash};
 pub(crate) use wide::{Copied, Copies, Single};

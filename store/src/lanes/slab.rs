@@ -9,7 +9,7 @@
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicPtr;
 
-use super::prefetch::prefetch_all;
+use super::prefetch::{prefetch, prefetch_all};
 use super::sync::{AtomicU64, Ordering};
 use super::wide;
 use super::words::{HUGE_PAGE_BYTES, Words};
@@ -35,6 +35,7 @@ impl Growth {
 }
 
 /// Fixed-width slots, numbered by a u32, zero until they are written.
+#[repr(C)] // what readers need comes first
 pub(crate) struct Slab {
     words: usize,
     growth: Growth,
@@ -69,7 +70,10 @@ impl Slab {
 
     /// Gives all slots up to `slot` their memory; to be called before the first write to a slot.
     pub fn reserve(&self, slot: u32) {
-        let (segment, _) = self.growth.locate(slot);
+        let (segment, offset) = self.growth.locate(slot);
+        if let Some(words) = self.segments[segment].get() {
+            words.fill(offset * self.words..(offset + 1) * self.words);
+        }
         for at in (0..=segment).rev() {
             if self.segments[at].get().is_some() {
                 break;
@@ -141,6 +145,14 @@ impl Slab {
         let bytes = bytes.clamp(1, PREFETCH_BYTES_MAX);
         let last = ((offset + bytes).div_ceil(WORD) - 1).min(self.words - 1);
         self.slot(slot).prefetch(offset / WORD, last);
+    }
+
+    /// Asks for what tells where its first million slots lie.
+    #[inline]
+    pub fn prefetch_firsts(&self) {
+        prefetch(&self.words);
+        prefetch(&self.firsts[5]);
+        prefetch(&self.firsts[13]);
     }
 
     /// A slot, to look into.

@@ -50,7 +50,7 @@ impl Words {
         let is_huge = cfg!(target_os = "linux") && bytes >= huge_bytes_min;
         let page_bytes = if is_huge { HUGE_PAGE_BYTES } else { PAGE_BYTES };
         // Whole pages, and room to begin at the border of one where the system does not do that by itself.
-        let room = if is_huge { HUGE_PAGE_BYTES } else { 0 };
+        let room = if bytes >= HUGE_PAGE_BYTES || is_huge { HUGE_PAGE_BYTES } else { 0 };
         let map = || MmapOptions::new().len(bytes.next_multiple_of(page_bytes) + room).map_anon().ok();
         // A system that maps nothing more refuses the heap, too; that then says so.
         match (bytes >= MAPPED_BYTES_MIN).then(map).flatten() {
@@ -65,7 +65,8 @@ impl Words {
             // A wish: without it everything works, slower.
             let _ = map.advise(memmap2::Advice::HugePage);
         }
-        let start = map.as_mut_ptr().align_offset(page_bytes);
+        let border = if count * WORD_BYTES >= HUGE_PAGE_BYTES { HUGE_PAGE_BYTES } else { page_bytes };
+        let start = map.as_mut_ptr().align_offset(border);
         assert!(start + count * WORD_BYTES <= map.len(), "a mapping has room to begin at the border of a page");
         // SAFETY: `start` is within the mapping, as asserted.
         let first = unsafe { map.as_mut_ptr().add(start) };
@@ -96,6 +97,21 @@ impl Words {
         match &self.memory {
             Memory::Heap(words) => words.len() * WORD_BYTES,
             Memory::Map { page_bytes, .. } => (written.min(self.count) * WORD_BYTES).next_multiple_of(*page_bytes),
+        }
+    }
+
+    /// These words are about to be written, after all before them. Small pages that are full with that become a huge one, which wastes
+    /// nothing then: so the rows of many small partitions are read as fast as those of a large one. It costs a copy of them.
+    pub fn fill(&self, words: std::ops::Range<usize>) {
+        let [page, next] = [words.start, words.end.min(self.count)].map(|word| word * WORD_BYTES / HUGE_PAGE_BYTES);
+        #[cfg(target_os = "linux")]
+        if next > page && matches!(self.memory, Memory::Map { page_bytes: PAGE_BYTES, .. }) {
+            /// Since Linux 6.1; not every C library names it.
+            const MADV_COLLAPSE: libc::c_int = 25;
+            let first = self.first.as_ptr().wrapping_byte_add(page * HUGE_PAGE_BYTES);
+            // SAFETY: the range ends within the words, so it lies in our own mapping; neither its addresses nor its bytes change.
+            // A wish: without it everything works, slower.
+            let _ = unsafe { libc::madvise(first.cast(), HUGE_PAGE_BYTES, MADV_COLLAPSE) };
         }
     }
 
