@@ -143,13 +143,21 @@ impl Shape {
             return Err(format!("{} rows instead of {}", answer.rows(), ids.len()));
         }
         let columns: Vec<_> = answer.columns().collect();
+        let matrix = answer.matrix(&columns, f32::NAN).unwrap_or_default();
         for (row, &id) in ids.iter().enumerate() {
+            let version = answer.event_time(row, 0).filter(|version| *version >= VERSION);
+            let version = version.ok_or_else(|| format!("row {id} is not there, or has no event time"))?;
+            let floats = usize::from(self.floats);
+            if matrix
+                .get(row * floats..(row + 1) * floats)
+                .is_some_and(|got| got.iter().copied().eq(self.floats_of(id, version)))
+            {
+                continue;
+            }
             let got: Vec<Option<f32>> = match self.array {
                 true => columns[0].f32_array(row).map(|items| items.map(Some).collect()).unwrap_or_default(),
                 false => columns.iter().map(|column| column.f32(row)).collect(),
             };
-            let version = answer.event_time(row, 0).filter(|version| *version >= VERSION);
-            let version = version.ok_or_else(|| format!("row {id} is not there, or has no event time"))?;
             compare_row(id, &got, self.floats_of(id, version))?;
         }
         Ok(())

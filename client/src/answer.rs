@@ -85,6 +85,31 @@ impl ViewAnswer {
         Some(Column { answer: self, at })
     }
 
+    /// These columns as the input of a model: Float32, row after row, with `missing` where no value is. Several times as fast as
+    /// value by value. `None` unless all are integers, floats or Bool. Panics if one is of another answer.
+    pub fn matrix(&self, columns: &[Column<'_>], missing: f32) -> Option<Vec<f32>> {
+        use FeatureType as T;
+        let mut by_group = vec![Vec::new(); self.plan.groups.len()];
+        for (place, column) in columns.iter().enumerate() {
+            assert!(std::ptr::eq(column.answer, self), "{} is a column of another answer", column.name());
+            if !matches!(column.ty(), T::Bool | T::Int8 | T::Int16 | T::Int32 | T::Int64 | T::Float32 | T::Float64) {
+                return None;
+            }
+            by_group[column.group()].push((self.plan.columns[column.at].place, place));
+        }
+        let mut matrix = vec![missing; self.rows * columns.len()];
+        for (group, wanted) in by_group.iter().enumerate().filter(|(_, wanted)| !wanted.is_empty()) {
+            for (row, out) in matrix.chunks_exact_mut(columns.len()).enumerate() {
+                if let Some((section, at)) =
+                    self.section(row, group).filter(|(of, at)| of.status(*at) != RowStatus::NotFound)
+                {
+                    section.numbers(at, wanted, |place, number| out[place] = number);
+                }
+            }
+        }
+        Some(matrix)
+    }
+
     /// The full names of the groups that were read; their places are the `group` of [`ViewAnswer::event_time`].
     pub fn groups(&self) -> impl ExactSizeIterator<Item = &str> {
         self.plan.groups.iter().map(|group| group.name.as_str())
@@ -324,6 +349,7 @@ impl<'a> Column<'a> {
         self.value(row).map(|_| text::value(self.ty(), &self.to_value(row)))
     }
 
+    #[inline]
     fn value_of(&self, row: usize, wanted: impl Fn(FeatureType) -> bool) -> Option<&'a [u8]> {
         if wanted(self.ty()) { self.value(row) } else { None }
     }

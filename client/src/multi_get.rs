@@ -455,7 +455,10 @@ impl MultiGet {
         }
         let sections = std::mem::take(&mut ended.sections);
         for &at in &sections {
-            self.sections[at as usize].asked.retain(|r| *r as usize != request);
+            match &mut self.sections[at as usize].asked {
+                alone if alone.len() == 1 => alone.clear(),
+                asked => asked.retain(|r| *r as usize != request),
+            }
         }
         Some(sections)
     }

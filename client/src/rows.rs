@@ -38,7 +38,10 @@ impl Rows {
         if self.rows == READ_ROWS_MAX {
             return Err(RowsError::TooMany { rows: self.rows + 1 });
         }
-        self.values.extend_from_slice(values);
+        for value in values {
+            // Without a call for what most keys are.
+            self.values.push(if let KeyValue::Int(number) = value { KeyValue::Int(*number) } else { value.clone() });
+        }
         self.rows += 1;
         Ok(())
     }

@@ -49,6 +49,7 @@ pub struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     /// Begins at the start of `bytes`.
+    #[inline]
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes, total: bytes.len() }
     }
@@ -211,6 +212,18 @@ impl<A: Wire, B: Wire> Wire for (A, B) {
     fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Ok((A::get(input)?, B::get(input)?))
     }
+}
+
+/// Appends fields of `N` bytes together, with one look at the room: for what a read has one of for each partition.
+#[inline(always)]
+pub(crate) fn put_fields<const N: usize>(fields: &[&[u8]], out: &mut Vec<u8>) {
+    let (mut all, mut at) = ([0; N], 0);
+    for field in fields {
+        all[at..at + field.len()].copy_from_slice(field);
+        at += field.len();
+    }
+    assert_eq!(at, N);
+    out.extend_from_slice(&all);
 }
 
 /// Appends a u32 length and the bytes.

@@ -5,7 +5,7 @@
 //!  4  u16  protocol version        40  u64  map version of the sender
 //!  6  u16  kind                    48  u64  remaining time, microseconds
 //!  8  u32  body length             56  u32  CRC-32 of the body
-//! 12  u32  flags, 0                60  u32  CRC-32 of bytes 0..60
+//! 12  u32  flags                   60  u32  CRC-32 of bytes 0..60
 //! 16  u64  request id
 //! ```
 //!
@@ -16,6 +16,7 @@ use bytes::Bytes;
 use crate::codec::{DecodeError, Reader, Wire};
 use crate::ids::{ClusterId, MapVersion};
 use crate::limits::{DEADLINE_US_MAX, FRAME_BYTES_MAX};
+use crate::message::{ANSWER, Kind};
 
 /// "STOA" in little-endian order.
 pub const FRAME_MAGIC: u32 = u32::from_le_bytes(*b"STOA");
@@ -23,6 +24,9 @@ pub const FRAME_MAGIC: u32 = u32::from_le_bytes(*b"STOA");
 pub const PROTOCOL_VERSION: u16 = 1;
 /// Bytes of the header.
 pub const FRAME_HEADER_BYTES: usize = 64;
+
+/// The flag of an answer to a read whose body has no checksum.
+const UNCHECKED: u32 = 1;
 
 /// The header of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,6 +68,7 @@ pub enum FrameError {
 pub struct FramedBody {
     /// The room, then the body.
     bytes: Vec<u8>,
+    flags: u32,
 }
 
 impl FramedBody {
@@ -71,7 +76,14 @@ impl FramedBody {
     pub fn with_capacity(bytes: usize) -> Self {
         let mut room = Vec::with_capacity(FRAME_HEADER_BYTES + bytes);
         room.resize(FRAME_HEADER_BYTES, 0);
-        Self { bytes: room }
+        Self { bytes: room, flags: 0 }
+    }
+
+    /// Leaves the checksum out, of an answer to a read that goes straight into TLS over TCP, which has a better one. Every client that
+    /// speaks TCP takes that.
+    #[must_use]
+    pub fn unchecked(self) -> Self {
+        Self { flags: UNCHECKED, ..self }
     }
 
     /// Where to append to. What is there already must stay.
@@ -111,7 +123,7 @@ pub fn encode_frame(header: &FrameHeader, body: &[u8]) -> Bytes {
 
 /// The same of a body that has room for the header.
 pub fn seal_frame(header: &FrameHeader, framed: FramedBody) -> Bytes {
-    let FramedBody { mut bytes } = framed;
+    let FramedBody { mut bytes, flags } = framed;
     assert!(bytes.len() <= FRAME_BYTES_MAX, "a body must be checked against the frame limit");
     let body = &bytes[FRAME_HEADER_BYTES..];
     let mut head = Vec::with_capacity(FRAME_HEADER_BYTES);
@@ -119,12 +131,12 @@ pub fn seal_frame(header: &FrameHeader, framed: FramedBody) -> Bytes {
     PROTOCOL_VERSION.put(&mut head);
     header.kind.put(&mut head);
     (body.len() as u32).put(&mut head);
-    0u32.put(&mut head);
+    flags.put(&mut head);
     header.request_id.put(&mut head);
     header.cluster.put(&mut head);
     header.map_version.put(&mut head);
     header.remaining_us.put(&mut head);
-    crc32fast::hash(body).put(&mut head);
+    (if flags == UNCHECKED { 0 } else { crc32fast::hash(body) }).put(&mut head);
     crc32fast::hash(&head).put(&mut head);
     bytes[..FRAME_HEADER_BYTES].copy_from_slice(&head);
     bytes.into()
@@ -165,7 +177,8 @@ pub fn decode_frame(bytes: &Bytes) -> Result<(FrameHeader, Bytes), FrameError> {
     if length != bytes.len() - FRAME_HEADER_BYTES || bytes.len() > FRAME_BYTES_MAX {
         return Err(FrameError::Damaged("the length does not fit"));
     }
-    if flags != 0 {
+    let is_unchecked = (flags, kind) == (UNCHECKED, Kind::Read as u16 | ANSWER);
+    if flags != 0 && !is_unchecked {
         return Err(DecodeError::invalid("the frame's flags", flags, "0 in this version").into());
     }
     if remaining_us > DEADLINE_US_MAX {
@@ -174,7 +187,7 @@ pub fn decode_frame(bytes: &Bytes) -> Result<(FrameHeader, Bytes), FrameError> {
         );
     }
     let body = bytes.slice(FRAME_HEADER_BYTES..);
-    if crc32fast::hash(&body) != body_crc {
+    if !is_unchecked && crc32fast::hash(&body) != body_crc {
         return Err(FrameError::Damaged("the body's checksum does not fit"));
     }
     Ok((FrameHeader { kind, request_id, cluster, map_version, remaining_us }, body))

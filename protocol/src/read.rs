@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use crate::codec::{DecodeError, Reader, Wire, get_list, put_list};
+use crate::codec::{DecodeError, Reader, Wire, get_list, put_fields, put_list};
 use crate::error::ErrorBody;
 use crate::ids::{FeatureGroupId, LogIndex, PartitionId};
 use crate::key::KeyBlock;
@@ -147,7 +147,31 @@ pub struct ReadSection {
     /// How many keys it has.
     pub keys: u32,
 }
-crate::wire_struct!(ReadSection { partition, at_least, projection, first_key, keys });
+
+const SECTION_BYTES: usize = 26;
+
+impl Wire for ReadSection {
+    #[inline]
+    fn put(&self, out: &mut Vec<u8>) {
+        let [partition, at_least] = [self.partition.0, self.at_least.0].map(u64::to_le_bytes);
+        let [first_key, keys] = [self.first_key, self.keys].map(u32::to_le_bytes);
+        put_fields::<SECTION_BYTES>(&[&partition, &at_least, &self.projection.to_le_bytes(), &first_key, &keys], out);
+    }
+
+    #[inline(always)]
+    fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        // Of a known length, so that no field is checked by itself.
+        let input = &mut Reader::new(input.take(SECTION_BYTES, "a section")?);
+        let (partition, at_least) = (PartitionId(u64::get(input)?), LogIndex(u64::get(input)?));
+        Ok(Self {
+            partition,
+            at_least,
+            projection: u16::get(input)?,
+            first_key: u32::get(input)?,
+            keys: u32::get(input)?,
+        })
+    }
+}
 
 /// All that one multi-get asks of one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -275,19 +299,22 @@ pub struct SectionHead {
     pub rows: u32,
 }
 
+const HEAD_BYTES: usize = 35;
+
 impl Wire for SectionHead {
+    #[inline]
     fn put(&self, out: &mut Vec<u8>) {
-        self.schema_version.put(out);
-        self.applied.put(out);
-        self.incarnation.put(out);
-        self.age.map_or(AGE_UNKNOWN, |age| micros(age).min(AGE_UNKNOWN - 1)).put(out);
-        self.stale.put(out);
-        self.block.put(out);
-        self.first_row.put(out);
-        self.rows.put(out);
+        let age = self.age.map_or(AGE_UNKNOWN, |age| micros(age).min(AGE_UNKNOWN - 1));
+        let [applied, age] = [self.applied.0, age].map(u64::to_le_bytes);
+        let [schema, incarnation, first_row, rows] =
+            [self.schema_version, self.incarnation, self.first_row, self.rows].map(u32::to_le_bytes);
+        let (stale, block) = ([self.stale.into()], self.block.to_le_bytes());
+        put_fields::<HEAD_BYTES>(&[&schema, &applied, &incarnation, &age, &stale, &block, &first_row, &rows], out);
     }
 
+    #[inline(always)]
     fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let input = &mut Reader::new(input.take(HEAD_BYTES, "the head of a section")?);
         let (schema_version, applied, incarnation) = (Wire::get(input)?, Wire::get(input)?, Wire::get(input)?);
         let age = u64::get(input)?;
         Ok(Self {
@@ -295,7 +322,7 @@ impl Wire for SectionHead {
             applied,
             incarnation,
             age: (age != AGE_UNKNOWN).then(|| Duration::from_micros(age)),
-            stale: Wire::get(input)?,
+            stale: bool::from_bytes(input.take(1, "a truth value")?)?,
             block: Wire::get(input)?,
             first_row: Wire::get(input)?,
             rows: Wire::get(input)?,

@@ -29,7 +29,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::codec::{DecodeError, Reader, Wire, get_list, put_list};
+use crate::codec::{DecodeError, Reader, Wire, put_list};
 use crate::error::ErrorBody;
 use crate::frame::FramedBody;
 use crate::limits::{GROUP_FEATURES_MAX, READ_SECTIONS_MAX};
@@ -320,6 +320,24 @@ fn reference(row: &[u8], offset: usize) -> (u32, u32) {
     (number(start), number(length))
 }
 
+#[inline]
+fn first<const N: usize>(bytes: &[u8]) -> [u8; N] {
+    *bytes.first_chunk().expect("a column lies within its row")
+}
+
+/// A value of another type as a Float32; NaN if it is no number.
+#[inline(never)]
+fn number(ty: FeatureType, value: &[u8]) -> f32 {
+    match ty {
+        FeatureType::Float64 => f64::from_le_bytes(first(value)) as f32,
+        FeatureType::Bool | FeatureType::Int8 => i8::from_le_bytes(first(value)).into(),
+        FeatureType::Int16 => i16::from_le_bytes(first(value)).into(),
+        FeatureType::Int32 => i32::from_le_bytes(first(value)) as f32,
+        FeatureType::Int64 => i64::from_le_bytes(first(value)) as f32,
+        _ => f32::NAN,
+    }
+}
+
 /// The rows that answer one section. Clones share the bytes.
 #[derive(Debug, Clone)]
 pub struct SectionRows {
@@ -337,8 +355,6 @@ pub fn parse_answer(body: Bytes) -> Result<Vec<Result<SectionRows, ErrorBody>>, 
     }
     let blocks: Result<Vec<_>, _> = (0..count).map(|_| Block::parse(&mut input, &body).map(Arc::new)).collect();
     let blocks = blocks?;
-    let results: Vec<SectionResult> = get_list(&mut input, "sections")?;
-    input.finish()?;
     let section = |result| match result {
         SectionResult::Failed(error) => Ok(Err(error)),
         SectionResult::Rows(head) => {
@@ -349,7 +365,13 @@ pub fn parse_answer(body: Bytes) -> Result<Vec<Result<SectionRows, ErrorBody>>, 
             }
         }
     };
-    results.into_iter().map(section).collect()
+    let count = input.count(1, "sections")?;
+    let mut sections = Vec::with_capacity(count.min(READ_SECTIONS_MAX));
+    for _ in 0..count {
+        sections.push(section(SectionResult::get(&mut input)?)?);
+    }
+    input.finish()?;
+    Ok(sections)
 }
 
 /// Rows and columns beyond the ends panic.
@@ -399,6 +421,23 @@ impl SectionRows {
                 let (start, length) = reference(row, offset);
                 let at = self.block.heap_at + start as usize;
                 Some(&self.block.body[at..at + length as usize])
+            }
+        }
+    }
+
+    /// Hands each number that a row has to `put`, as a Float32, behind the place that `columns` pairs its column with.
+    #[inline]
+    pub fn numbers(&self, row: usize, columns: &[(usize, usize)], mut put: impl FnMut(usize, f32)) {
+        let (row, all) = (self.row(row), &self.block.columns[..]);
+        for &(column, place) in columns {
+            let BlockColumn { ty, offset, bit } = &all[column];
+            if !is_present(row, *bit) {
+                continue;
+            }
+            let value = &row[*offset as usize..];
+            match ty {
+                FeatureType::Float32 => put(place, f32::from_le_bytes(first(value))),
+                other => put(place, number(*other, value)),
             }
         }
     }

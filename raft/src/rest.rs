@@ -10,8 +10,6 @@
 //! All go back to `Awake` when the log or the term moves, or when nobody is heard any more. Rest decides when elections begin and
 //! heartbeats are sent, and nothing of who may win or what is committed: it gives no lease.
 
-use std::time::Duration;
-
 use stoa_env::BootTime;
 use stoa_protocol::{NodeId, ReplicaId};
 

@@ -331,6 +331,15 @@ fn an_overloaded_cluster_is_not_asked_more_than_the_budget_allows() {
 }
 
 #[test]
+fn a_read_that_is_to_come_back_after_its_deadline_ends_at_once() {
+    let mut script = Script::new(4);
+    while script.budget.spend() {}
+    let error = ErrorBody { retry_after_ms: 60_000, ..ErrorBody::new(ErrorCode::Overloaded, "") };
+    script.step(|read, now, world| read.on_failure(0, RequestFailure::Refused(error), now, world));
+    assert!(script.read.is_done(script.now) && script.sent.len() == 1);
+}
+
+#[test]
 fn a_stale_map_is_asked_for_anew_and_the_new_one_is_followed() {
     let mut script = Script::new(1);
     for request in 0..3 {

@@ -28,6 +28,8 @@ pub fn run(data: &[u8]) {
     let frame = Bytes::from(frame);
     let decoded = decode_frame(&frame);
     match &decoded {
+        // An answer to a read that has no checksum of its body.
+        Ok((header, _)) if frame[12] == 1 => assert_eq!(header.kind, 12 | stoa_protocol::message::ANSWER),
         Ok((header, body)) => {
             assert!(header.remaining_us <= DEADLINE_US_MAX && frame.len() <= FRAME_BYTES_MAX);
             assert_eq!(encode_frame(header, body), frame);

@@ -40,7 +40,7 @@ impl<D: Disk, T: Transport> Handler for Node<D, T> {
             }
             false => self.read_at_once(from, &ReadBody::decode(&body).ok().filter(is_small)?)?,
         };
-        Some(self.answer_frame(from, &header, &body, answer))
+        Some(self.answer_frame(from, &header, &body, answer.map(FramedBody::unchecked)))
     }
 
     fn refuse(&self, request: &[u8]) -> Bytes {

@@ -281,7 +281,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.look_by(hosted, Cow::Owned(hosted.view.reader()), at, bound, now)
     }
 
-    #[inline]
+    #[inline(always)]
     fn look_by<'r>(
         &self,
         hosted: &Hosted<D>,
