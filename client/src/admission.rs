@@ -12,7 +12,7 @@ use stoa_env::BootTime;
 /// The time in queues under overload. Less than nodes allow, so that they need not refuse one client's reads.
 const QUEUED: Duration = Duration::from_micros(2_500);
 /// So many may always wait.
-const LIMIT_MIN: u64 = 64;
+const LIMIT_MIN: u64 = 24;
 /// With fewer than a connection carries, only a node can say that there is overload.
 const CROWD: u64 = 256;
 /// How often it is looked at.
@@ -28,7 +28,7 @@ pub(crate) enum First {
     Answer(Duration),
     Overloaded,
     Deadline,
-    /// Its caller, or an error that says nothing of queues.
+    /// Its caller, or an error in what it asks.
     Nothing,
 }
 
@@ -95,7 +95,10 @@ impl State {
         let begins = are_many(window.refused) || self.crowd.is_some_and(grows);
         let refused = self.limit.map(|(_, refused)| refused).max(begins.then_some(window.began));
         let fitting = window.answered as f64 * (self.way + QUEUED).div_duration_f64(now.since(window.began));
-        self.limit = refused.filter(|at| now.since(*at) < OVER_AFTER).map(|at| (LIMIT_MIN.max(fitting as u64), at));
+        // A limit that nothing came up against says nothing of what nodes can do.
+        let is_slack = |(_, refused): &(u64, BootTime)| *refused < window.began && !begins;
+        let fitting = self.limit.filter(is_slack).map_or(fitting as u64, |(limit, _)| limit.saturating_mul(2));
+        self.limit = refused.filter(|at| now.since(*at) < OVER_AFTER).map(|at| (LIMIT_MIN.max(fitting), at));
     }
 }
 

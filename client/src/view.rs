@@ -198,7 +198,9 @@ impl<T: Transport> View<T> {
             tokio::select! {
                 biased;
                 Some((request, outcome)) = in_flight.next() => {
-                    ticket.take().into_iter().for_each(|ticket| ticket.end(first(&outcome, shared.now().since(started))));
+                    if let Some(first) = first(&outcome, shared.now().since(started)) {
+                        ticket.take().into_iter().for_each(|ticket| ticket.end(first));
+                    }
                     take(shared, &routes, &mut machine, request, outcome);
                 }
                 Ok(()) = maps.changed() => {
@@ -270,11 +272,13 @@ impl<T: Transport> View<T> {
     }
 }
 
-fn first<V>(outcome: &Result<V, CallError>, took: Duration) -> First {
+fn first<V>(outcome: &Result<V, CallError>, took: Duration) -> Option<First> {
     match outcome {
-        Ok(_) => First::Answer(took),
-        Err(CallError::Refused { error, .. }) if error.code == ErrorCode::Overloaded => First::Overloaded,
-        Err(_) => First::Nothing,
+        Ok(_) => Some(First::Answer(took)),
+        Err(CallError::Refused { error, .. }) if error.code == ErrorCode::Overloaded => Some(First::Overloaded),
+        Err(CallError::Refused { .. }) => Some(First::Nothing),
+        // It goes on to another queue.
+        Err(_) => None,
     }
 }
 

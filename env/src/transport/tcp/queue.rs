@@ -12,8 +12,10 @@ use crate::{BootTime, Haste};
 const WAIT_MAX: Duration = Duration::from_millis(4);
 /// For so long the wait may be longer before that is overload, and it is until nothing was turned away for so long.
 const BURST: Duration = Duration::from_millis(100);
-/// So many may always wait: a few callers of large reads are no overload. Patient ones have half of these places.
-const LENGTH_MIN: usize = 64;
+/// So many may always wait: a few callers of large reads are no overload.
+const LENGTH_MIN: usize = 40;
+/// With so many, patient ones leave the rest to urgent ones.
+const PATIENT_MAX: usize = 32;
 /// And never more, however little each is thought to take: up to 128 MiB.
 const LENGTH_MAX: usize = 2_048;
 
@@ -45,7 +47,7 @@ impl<T> Queue<T> {
     pub fn offer(&mut self, request: T, haste: Haste, now: BootTime) -> Result<(), T> {
         let length = self.waiting.len();
         let wait = self.cost * length as u32;
-        if length >= if haste == Haste::Patient { LENGTH_MIN / 2 } else { LENGTH_MAX } {
+        if length >= if haste == Haste::Patient { PATIENT_MAX } else { LENGTH_MAX } {
             return Err(request);
         } else if length < LENGTH_MIN || wait <= WAIT_MAX {
             self.long_since = None;

@@ -19,11 +19,13 @@ use crate::transport::stream::ResetCode;
 use crate::{BootTime, Channel, Handler, Haste, JoinSet};
 
 /// How long requests are answered before the sockets are looked at again: so soon what is too much is refused.
-const TURN: Duration = Duration::from_micros(400);
+const TURN: Duration = Duration::from_micros(600);
 /// Bytes that are read of one connection in a turn.
 const READ_BYTES: usize = 256 << 10;
 /// Connections that are heard of in a turn.
 const EVENTS_MAX: usize = 1_024;
+/// How much less nice than the others the thread is, where the process may do that: on a core that both want, it gets nine tenths.
+const PRECEDENCE: i32 = 10;
 const INBOX: Token = Token(0);
 
 /// Bounded by the connections of the node, and their open requests.
@@ -57,6 +59,8 @@ impl Server {
         let (server, runtime) = (Self(inbox.clone()), tokio::runtime::Handle::current());
         std::thread::Builder::new().name("reads".to_owned()).spawn(move || {
             let _inside = runtime.enter();
+            // On Linux it is a thread's own.
+            let _not_allowed = rustix::process::nice(-PRECEDENCE);
             let (guests, readable, unflushed) = Default::default();
             let (queue, handlers, now) = (Queue::new(), JoinSet::new(), node.options.clock.boot());
             let thread = Thread {
