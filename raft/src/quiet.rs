@@ -27,7 +27,13 @@ impl<D: Disk> Replica<D> {
     /// Once in each [pulse](crate::RaftTiming::pulse): what to ask of which nodes. One that misses its leader wakes and campaigns, if
     /// its node says that one of its rank may: 0 is the follower whose turn it is, 1 the other.
     pub fn beats(&self, may_campaign: impl FnOnce(u32) -> bool) -> Option<[(NodeId, Beat); 2]> {
-        let led = self.leads().then(|| self.settled()).flatten().filter(|settled| !self.hands_over(settled.at.term));
+        // What a group has settled on stays true for as long as the log does not move.
+        let led = match self.with_rest(|rest, _| rest.state()) {
+            Some((Role::Follows { .. }, _)) => None,
+            _ if !self.leads() => None,
+            resting => resting.map(|(_, settled)| settled).or_else(|| self.settled()),
+        };
+        let led = led.filter(|settled| !self.hands_over(settled.at.term));
         let (role, Settled { at, others }) = self.with_rest(|rest, now| {
             rest.on_pulse(led, now);
             self.wake_if_moved(rest, now);
@@ -48,7 +54,14 @@ impl<D: Disk> Replica<D> {
         if !self.log.ends_at(place_of(beat)) && !planted!(EchoWithoutLooking) {
             return Echo::Differs;
         }
-        if beat.leads {
+        let goes_on = |rest: &mut Rest, now| {
+            let follows = matches!(rest.state(), Some((Role::Follows { .. }, settled)) if settled.at == place_of(beat));
+            if follows {
+                rest.on_heartbeat(now);
+            }
+            follows
+        };
+        if beat.leads && !self.with_rest(goes_on) {
             let settled = self.settled().filter(|settled| settled.at == place_of(beat) && self.leader() == Some(from));
             let Some(settled) = settled else { return Echo::Differs };
             // In turns, so that two nodes share what a third has led.

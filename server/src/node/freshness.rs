@@ -146,8 +146,11 @@ pub(super) async fn keep_fresh<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     loop {
         let Some(strong) = node.upgrade() else { return };
         strong.refresh();
+        let pulses_do = strong.options.timing.pulse() <= FRESH_EVERY
+            && !strong.all_hosted().iter().any(|hosted| hosted.view.expires());
+        let lull = strong.lull(FRESH_EVERY / 2);
         drop(strong);
-        stoa_env::sleep(FRESH_EVERY / 2).await;
+        if pulses_do { lull.await } else { stoa_env::sleep(FRESH_EVERY / 2).await }
     }
 }
 

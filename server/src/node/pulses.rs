@@ -19,8 +19,8 @@ use super::{Hosted, Node};
 /// too late.
 const ELECTIONS_MAX: usize = 128;
 
-/// How often loops look while all groups rest and the root state stays as it is.
-const CALM_PAUSE: Duration = Duration::from_secs(1);
+/// Loops look once in so many pulses while all groups rest and the root state stays as it is. All at once: to wake costs more than they do.
+const CALM_PULSES: u64 = 8;
 
 /// A replica, with its rows unless it is of the root group.
 type Asker<D> = (Arc<Replica<D>>, Option<Arc<Hosted<D>>>);
@@ -29,7 +29,7 @@ type Asker<D> = (Arc<Replica<D>>, Option<Arc<Hosted<D>>>);
 pub(super) async fn send<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     let mut sent = JoinSet::new();
     let (mut seen, mut elections) = (None, 0);
-    loop {
+    for number in 0_u64.. {
         let Some(strong) = node.upgrade() else { return };
         while let Some(ended) = sent.try_join_next() {
             ended.unwrap_or_else(|error: tokio::task::JoinError| std::panic::resume_unwind(error.into_panic()));
@@ -59,7 +59,7 @@ pub(super) async fn send<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
         let state = strong.state();
         let is_same = seen.replace(state.map.version) == Some(state.map.version);
         let calm = all_rest && is_same && !pulses.is_empty() && state.moves.is_empty();
-        strong.calm.send_if_modified(|was| std::mem::replace(was, calm) != calm);
+        strong.calm.send_if_modified(|was| std::mem::replace(was, calm) != calm || number.is_multiple_of(CALM_PULSES));
         for (to, (askers, request)) in pulses.into_iter().filter(|(to, _)| strong.is_vouched_by(*to)) {
             sent.spawn(pulse(strong.env.peers.clone(), (to, strong.options.timing.lease()), askers, request, asked));
         }
@@ -81,7 +81,6 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 biased;
                 _ = calm.changed() => {}
                 _ = state.changed() => {}
-                () = stoa_env::sleep(CALM_PAUSE.max(usual)) => {}
             }
         }
     }

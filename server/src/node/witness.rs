@@ -328,8 +328,9 @@ pub(super) async fn tell<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     loop {
         let Some(strong) = node.upgrade() else { return };
         let all_vouch = strong.tell_witnesses().await;
+        let lull = strong.lull(TELL_PAUSE);
         drop(strong);
-        stoa_env::sleep(if all_vouch { TELL_PAUSE } else { LOOP_PAUSE }).await;
+        if all_vouch { lull.await } else { stoa_env::sleep(LOOP_PAUSE).await }
     }
 }
 
