@@ -284,14 +284,14 @@ struct Stays<'a> {
 static THREADS: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
-    /// Added to a reader's home, so that threads which share the reader do not share a slot.
+    /// The slot that a thread's reads try first: threads may share a reader.
     static THREAD: usize = THREADS.fetch_add(1, Ordering::Relaxed);
 }
 
 impl<'a> Stays<'a> {
     fn enter(sources: &[SectionSource<'a>]) -> Self {
         let thread = THREAD.with(|thread| *thread);
-        let all = sources.iter().map(|source| (&*source.reader.shared.epochs, source.reader.home + thread));
+        let all = sources.iter().map(|source| (&*source.reader.shared.epochs, thread));
         all.clone().for_each(|(epochs, home)| epochs.prefetch(home));
         Epochs::pin_all(all).map_or_else(|| Self::enter_crowded(sources), |guards| Self { guards, shared: Vec::new() })
     }

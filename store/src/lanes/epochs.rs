@@ -37,6 +37,7 @@ const FREE: u64 = 0;
 struct Padded(AtomicU64);
 
 /// The current epoch and the readers' slots.
+#[repr(C)] // the epoch in one page with the first slots
 pub(crate) struct Epochs {
     current: Padded,
     slots: [Padded; READERS_MAX],
