@@ -340,6 +340,62 @@ pub enum SectionResult {
 }
 crate::wire_enum!(SectionResult { 0 => Rows(head), 1 => Failed(error) });
 
+/// The tag of a head that differs from the one before it in index, age and number of rows alone, and whose rows follow that one's.
+const LIKE_BEFORE: u8 = 2;
+/// The tag, u48 index, u24 age and u8 rows.
+const SHORT_BYTES: usize = 11;
+
+/// Appends a list of results, short where they can be.
+pub(crate) fn put_results_short(results: &[SectionResult], out: &mut Vec<u8>) {
+    (results.len() as u32).put(out);
+    let mut before: Option<&SectionHead> = None;
+    for result in results {
+        let SectionResult::Rows(head) = result else {
+            result.put(out);
+            continue;
+        };
+        let age = head.age.map_or(AGE_UNKNOWN, micros);
+        let is_small = head.applied.0 >> 48 == 0 && age >> 24 == 0 && head.rows >> 8 == 0;
+        match before
+            .replace(head)
+            .is_some_and(|before| is_small && before.next(head.applied, head.age, head.rows) == *head)
+        {
+            true => put_fields::<SHORT_BYTES>(
+                &[&[LIKE_BEFORE], &head.applied.0.to_le_bytes()[..6], &age.to_le_bytes()[..3], &[head.rows as u8]],
+                out,
+            ),
+            false => result.put(out),
+        }
+    }
+}
+
+/// Reads a result of either length; `before` is the last head so far.
+#[inline(always)]
+pub(crate) fn get_result(
+    input: &mut Reader<'_>,
+    before: &mut Option<SectionHead>,
+) -> Result<SectionResult, DecodeError> {
+    let result = match before {
+        Some(before) if u8::get(&mut input.clone())? == LIKE_BEFORE => {
+            let short = input.take(SHORT_BYTES, "the head of a section")?;
+            let number = |bytes: &[u8]| bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte));
+            let age = Duration::from_micros(number(&short[7..10]));
+            SectionResult::Rows(before.next(LogIndex(number(&short[1..7])), Some(age), short[10].into()))
+        }
+        _ => SectionResult::get(input)?,
+    };
+    if let SectionResult::Rows(head) = result {
+        *before = Some(head);
+    }
+    Ok(result)
+}
+
+impl SectionHead {
+    fn next(&self, applied: LogIndex, age: Option<Duration>, rows: u32) -> Self {
+        Self { applied, age, rows, first_row: self.first_row.saturating_add(self.rows), ..*self }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -411,6 +467,42 @@ mod tests {
         for section in outside {
             let request = ReadRequest { sections: vec![section], ..request.clone() };
             assert!(ReadRequest::from_bytes(&request.to_bytes()).is_err(), "{section:?}");
+        }
+    }
+
+    #[test]
+    fn results_come_back_whether_they_can_be_short_or_not() {
+        let age = |us| Some(Duration::from_micros(us));
+        let first = SectionHead {
+            schema_version: 2,
+            applied: LogIndex(9),
+            incarnation: 1,
+            age: age(5),
+            stale: false,
+            block: 0,
+            first_row: 0,
+            rows: 3,
+        };
+        let short = first.next(LogIndex((1 << 48) - 2), age((1 << 24) - 3), 255);
+        let seconds = [
+            short,
+            SectionHead { applied: LogIndex(1 << 48), ..short },
+            SectionHead { age: age(1 << 24), ..short },
+            SectionHead { age: None, ..short },
+            SectionHead { rows: 256, ..short },
+            SectionHead { stale: true, ..short },
+            SectionHead { first_row: 4, ..short },
+        ];
+        for second in seconds {
+            let failed = SectionResult::Failed(ErrorBody::new(crate::ErrorCode::NotHere, "moved"));
+            let results = [SectionResult::Rows(first), failed, SectionResult::Rows(second)];
+            let (mut bytes, mut full) = (Vec::new(), Vec::new());
+            put_results_short(&results, &mut bytes);
+            put_list(&results, &mut full);
+            assert_eq!(bytes.len() < full.len(), second == short);
+            let (mut input, mut before) = (Reader::new(&bytes[4..]), None);
+            assert_eq!([(); 3].map(|()| get_result(&mut input, &mut before).unwrap()), results);
+            assert_eq!(input.left(), 0);
         }
     }
 }

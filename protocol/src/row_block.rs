@@ -33,7 +33,7 @@ use crate::codec::{DecodeError, Reader, Wire, put_list};
 use crate::error::ErrorBody;
 use crate::frame::FramedBody;
 use crate::limits::{GROUP_FEATURES_MAX, READ_SECTIONS_MAX};
-use crate::read::{RowStatus, SectionHead, SectionResult};
+use crate::read::{RowStatus, SectionHead, SectionResult, get_result, put_results_short};
 use crate::types::{FeatureType, Width};
 
 /// Where a row's status stands in it.
@@ -116,6 +116,15 @@ impl BlockLayout {
     }
 }
 
+/// What the receiver of an answer understands.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Form {
+    /// Every client does.
+    Full,
+    /// Those that call over TCP do: short results, and [no checksum](FramedBody::unchecked).
+    Short,
+}
+
 /// Writes the answer to a read, block by block.
 #[derive(Debug)]
 pub struct AnswerWriter {
@@ -153,8 +162,17 @@ impl AnswerWriter {
 
     /// Ends the answer with the results of the sections.
     pub fn finish(self, sections: &[SectionResult]) -> FramedBody {
+        self.finish_as(Form::Full, sections)
+    }
+
+    /// The same, in either form.
+    pub fn finish_as(self, form: Form, sections: &[SectionResult]) -> FramedBody {
         let Self { mut out, start, blocks, .. } = self;
         out.out()[start..start + 4].copy_from_slice(&u32::from(blocks).to_le_bytes());
+        if form == Form::Short {
+            put_results_short(sections, out.out());
+            return out.unchecked();
+        }
         put_list(sections, out.out());
         out
     }
@@ -367,8 +385,9 @@ pub fn parse_answer(body: Bytes) -> Result<Vec<Result<SectionRows, ErrorBody>>, 
     };
     let count = input.count(1, "sections")?;
     let mut sections = Vec::with_capacity(count.min(READ_SECTIONS_MAX));
+    let mut before = None;
     for _ in 0..count {
-        sections.push(section(SectionResult::get(&mut input)?)?);
+        sections.push(section(get_result(&mut input, &mut before)?)?);
     }
     input.finish()?;
     Ok(sections)

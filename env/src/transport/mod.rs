@@ -164,7 +164,7 @@ pub trait Handler: Send + Sync + 'static {
         None
     }
 
-    /// Answers on the thread that has read the request, `waited` ago, if nothing has to be waited for. Else it does nothing, and
+    /// Answers on the thread that has read the request from TCP, `waited` ago, if nothing has to be waited for. Else it does nothing, and
     /// [`handle`](Self::handle) gets the request.
     fn answer_now(&self, _from: &PeerIdentity, _request: &Bytes, _waited: Duration) -> Option<Bytes> {
         None

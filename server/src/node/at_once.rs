@@ -9,6 +9,7 @@ use stoa_protocol::frame::{FramedBody, decode_frame, glance};
 use stoa_protocol::limits::READ_DEADLINE_US_DEFAULT;
 use stoa_protocol::message::Kind;
 use stoa_protocol::read::{DEADLINE_URGENT_MAX, ReadBody};
+use stoa_protocol::row_block::Form;
 use stoa_protocol::{ErrorBody, ErrorCode};
 
 use super::Node;
@@ -38,9 +39,9 @@ impl<D: Disk, T: Transport> Handler for Node<D, T> {
             true => {
                 Err(ErrorBody::new(ErrorCode::DeadlineExceeded, "the read's time passed while it waited for its turn"))
             }
-            false => self.read_at_once(from, &ReadBody::decode(&body).ok().filter(is_small)?)?,
+            false => self.read_at_once(from, &ReadBody::decode(&body).ok().filter(is_small)?, Form::Short)?,
         };
-        Some(self.answer_frame(from, &header, &body, answer.map(FramedBody::unchecked)))
+        Some(self.answer_frame(from, &header, &body, answer))
     }
 
     fn refuse(&self, request: &[u8]) -> Bytes {
@@ -56,12 +57,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
         &self,
         from: &PeerIdentity,
         read: &ReadBody<'_>,
+        form: Form,
     ) -> Option<Result<FramedBody, ErrorBody>> {
         let table = self.serving.table();
         let ready = self.all_ready(&table, &read.request)?;
         Some(self.gate.admit(from, read, &self.state()).map(|admitted| {
             self.audit_read(&admitted, read.request.keys.len());
-            let answer = self.read_all(&read.request, ready);
+            let answer = self.read_all(&read.request, ready, form);
             admitted.answered(answer.len());
             answer
         }))

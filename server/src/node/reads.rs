@@ -12,7 +12,7 @@ use std::time::Duration;
 use stoa_env::{BootTime, Disk, Transport, planted};
 use stoa_protocol::frame::FramedBody;
 use stoa_protocol::read::{ConfirmBy, OnStale, ReadLevel, ReadRequest, ReadSection, SectionHead, SectionResult};
-use stoa_protocol::row_block::AnswerWriter;
+use stoa_protocol::row_block::{AnswerWriter, Form};
 use stoa_protocol::{ErrorBody, ErrorCode, LogIndex};
 use stoa_store::{PartitionReader, SectionSource, read_sections};
 
@@ -100,7 +100,7 @@ impl<'a> Answering<'a> {
         ready
     }
 
-    fn finish(self, node: impl Fn(&mut ErrorBody)) -> FramedBody {
+    fn finish(self, form: Form, node: impl Fn(&mut ErrorBody)) -> FramedBody {
         let result = |result: Option<SectionResult>| {
             let mut result = result.expect("every section was answered, or failed");
             if let SectionResult::Failed(error) = &mut result {
@@ -108,7 +108,7 @@ impl<'a> Answering<'a> {
             }
             result
         };
-        self.writer.finish(&self.results.into_iter().map(result).collect::<Vec<_>>())
+        self.writer.finish_as(form, &self.results.into_iter().map(result).collect::<Vec<_>>())
     }
 }
 
@@ -126,7 +126,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
             ReadLevel::Linearizable { by } => self.read_strong(&mut answering, by, end).await,
         }
-        answering.finish(|error| error.map_version = self.map_version())
+        answering.finish(Form::Full, |error| error.map_version = self.map_version())
     }
 
     /// All sections, if all can be answered now.
@@ -146,10 +146,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Answers what [`all_ready`](Self::all_ready) has given.
-    pub(super) fn read_all(&self, request: &ReadRequest, ready: Vec<Ready>) -> FramedBody {
+    pub(super) fn read_all(&self, request: &ReadRequest, ready: Vec<Ready>, form: Form) -> FramedBody {
         let mut answering = Answering::new(request);
         self.read_ready(&mut answering, ready);
-        answering.finish(|error| error.map_version = self.map_version())
+        answering.finish(form, |error| error.map_version = self.map_version())
     }
 
     fn read_ready(&self, answering: &mut Answering<'_>, ready: Vec<Ready>) {

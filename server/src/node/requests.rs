@@ -15,6 +15,7 @@ use stoa_protocol::message::{
 };
 use stoa_protocol::operations::{Operation, Right, of};
 use stoa_protocol::read::{ReadBody, ReadLevel};
+use stoa_protocol::row_block::Form;
 use stoa_protocol::versions::FIRST_VERSION;
 use stoa_protocol::{ClusterId, ClusterMap, ErrorBody, ErrorCode, MapVersion, NodeId, ROOT_PARTITION};
 use stoa_raft::root::command::Definitions;
@@ -311,7 +312,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         limit: Duration,
     ) -> Result<FramedBody, ErrorBody> {
         let (read, state) = (ReadBody::decode(body)?, self.state());
-        if let Some(answer) = self.read_at_once(from, &read) {
+        if let Some(answer) = self.read_at_once(from, &read, Form::Full) {
             return answer;
         }
         let admitted = self.gate.admit(from, &read, &state)?;
