@@ -99,7 +99,7 @@ async fn nodes_of_two_programs_hold_the_same_until_all_are_of_the_new_one() -> a
     let Some(released) = std::env::var_os("STOA_TEST_RELEASED").map(PathBuf::from) else {
         return skip("STOA_TEST_RELEASED names no program of an earlier release");
     };
-    let mut cluster = start_released(released).await?;
+    let mut cluster = start_released(released.clone()).await?;
     let client = cluster.client(ZONES[0]).await?;
     client.apply(parse_definitions("the catalog", CATALOG)?, LIMIT).await?;
     let mut round = 0;
@@ -121,6 +121,11 @@ async fn nodes_of_two_programs_hold_the_same_until_all_are_of_the_new_one() -> a
     let whole = [Value::Int(round), Value::String(format!("city {round}"))];
     ensure!(last.iter().all(|row| *row == whole), "{last:?}");
     equal_digests(&client).await?;
+    let mut get = tokio::process::Command::new(released);
+    get.args(["get", "shop/visits@1", &format!("visitor_id={}", round * VISITORS), "--deadline-ms", "20000"]);
+    get.env("STOA_SEEDS", cluster.seeds()[0].to_string()).env("STOA_CERTS", cluster.certs());
+    let got = get.output().await?;
+    ensure!(String::from_utf8_lossy(&got.stdout).contains(&format!("city {round}")), "the released client: {got:?}");
     for (round, before) in (0..).zip(&shown) {
         let after = read(&client, round * VISITORS..(round + 1) * VISITORS).await?;
         ensure!(

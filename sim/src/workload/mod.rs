@@ -86,6 +86,9 @@ const READ_PATIENCE_MS: [u64; 6] = [50, 50, 150, 150, 500, 2_000];
 const WRITE_PATIENCE_MS: [u64; 3] = [400, 1_000, 2_000];
 /// By so much clients are faster once the planned time is over, and they have not done enough.
 const HURRY: u32 = 4;
+/// In every fourth run with faults, each third stretch of this length has local reads alone: faults strike groups that rest, too.
+const LULL: Duration = Duration::from_secs(4);
+
 /// By so much a call may be late: timers have a grain.
 const GRACE: Duration = Duration::from_millis(10);
 const IN_TIME: &str = "a call ends by its deadline";
@@ -101,6 +104,8 @@ pub struct Shared {
     calm: bool,
     /// Whether calendars may be so far behind that a leader takes an event for one of the future.
     calendars_jump: bool,
+    /// Whether there are [lulls](LULL).
+    lulls: bool,
     start: Instant,
 }
 
@@ -148,7 +153,14 @@ impl Shared {
             extra: ExtraCounts::default(),
         };
         let (calm, calendars_jump) = (plan.faults.is_empty(), plan.faults.iter().any(|kind| kind.jumps_calendars()));
-        Self { inner: Arc::new(Mutex::new(inner)), trace, calm, calendars_jump, start: now() }
+        Self {
+            inner: Arc::new(Mutex::new(inner)),
+            trace,
+            calm,
+            calendars_jump,
+            lulls: !calm && plan.seed % 4 == 3,
+            start: now(),
+        }
     }
 
     /// As in a run in which something strikes: nobody promises that every read is answered.
@@ -238,7 +250,14 @@ impl Worker {
     /// Works until it is told to stop, and is then as it was: with the group and the view that it opened at first.
     pub async fn work(mut self, stop: Arc<AtomicBool>) -> Self {
         while !stop.load(Ordering::Relaxed) {
+            let is_lull = self.shared.lulls
+                && now() < self.late
+                && (now() - self.shared.start).as_secs() / LULL.as_secs() % 3 == 2;
             match self.chance.below(10) {
+                _ if is_lull => {
+                    let keys = self.some_keys(ROWS_OF_READ_MAX);
+                    self.read_at(&keys, Demand::Any, ReadLevel::default(), self.deadline).await;
+                }
                 0..=2 => self.write().await,
                 3..=7 => self.read(Demand::Any).await,
                 _ => self.read(Demand::OwnWrites).await,
