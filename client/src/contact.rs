@@ -30,8 +30,9 @@ pub(crate) async fn first_contact<T: Transport>(
     let started = clock.boot();
     let deadline = started.plus(CONNECT_DEADLINE);
     let mut backoff = Backoff::default();
+    let (mut last, mut tried) = (None, Vec::new());
     loop {
-        let (mut last, mut tried, mut unknown) = (None, Vec::new(), None);
+        let mut unknown = None;
         for seed in seeds {
             let found = match stoa_env::timeout(deadline.since(clock.boot()), seed.look_up()).await {
                 Ok(Ok(found)) => found,
@@ -50,10 +51,14 @@ pub(crate) async fn first_contact<T: Transport>(
                     unknown = Some(format!("there was no time to ask {seed}"));
                     continue;
                 }
-                tried.push(addr);
+                if !tried.contains(&addr) {
+                    tried.push(addr);
+                }
                 match ask_for_map(transport, addr, caller, entropy, limit).await {
                     Ok(map) => return Ok(map),
                     Err(error) if error.class() == ErrorClass::Reject => return Err(ConnectError::Refused(error)),
+                    // That our own time has run out says less than what was heard before.
+                    Err(_) if last.is_some() && clock.boot() >= deadline => {}
                     Err(error) => last = Some(error),
                 }
             }
