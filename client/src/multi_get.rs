@@ -249,13 +249,13 @@ impl MultiGet {
 
     /// Asks for all sections. Called once, first.
     pub fn start(&mut self, now: BootTime, world: &mut World<'_>) {
-        let all_are_well = world.peers.all_are_well();
-        // Sections in a row that go to the nearest replica, on one node: all, as a rule.
+        let (ejected, all_are_ready) = (world.peers.ejected(), world.peers.all_are_ready(now));
+        // Sections in a row that go to the nearest replica in use, on one node: all, as a rule.
         let mut at = 0;
         while at < self.sections.len() {
             let nearest = |section: &Section| {
-                let route = world.routes.of(section.partition).first();
-                route.filter(|_| all_are_well && section.first.is_none()).map(|route| route.node)
+                let route = world.routes.of(section.partition).iter().find(|route| !ejected.contains(&route.node));
+                route.filter(|_| all_are_ready && section.first.is_none()).map(|route| route.node)
             };
             let Some(node) = nearest(&self.sections[at]) else {
                 self.ask(at, Reason::First, now, world);
