@@ -24,42 +24,42 @@ pub struct Idle {
     since: Instant,
     /// The largest share of a core that a node took.
     core: f64,
-    /// Bytes of a node with few partitions, and of one of these at first.
-    bytes: (f64, f64),
+    /// One of the same age with few partitions.
+    few: Fixture,
+    /// Bytes of a node at first.
+    bytes: f64,
 }
 
 impl Idle {
     /// Starts it, and measures its CPU.
     pub async fn begin(plan: Plan, cores: &Cores) -> anyhow::Result<Self> {
-        let settled = async |fixture: &mut Fixture| {
-            sleep(SETTLE).await;
-            mean_bytes(fixture)
-        };
-        let few = Fixture::with(FixtureOptions::new(FEW), cores, settled).await?;
-        let mut fixture = Fixture::start(FixtureOptions::new(PARTITIONS), cores).await?;
-        let bytes = (few, settled(&mut fixture).await?);
+        let few = Fixture::start(FixtureOptions::new(FEW), cores).await?;
+        let fixture = Fixture::start(FixtureOptions::new(PARTITIONS), cores).await?;
+        sleep(SETTLE).await;
+        let bytes = mean_bytes(&fixture)?;
         let cpu_of =
             || fixture.processes()?.into_iter().map(cpu::of_process).collect::<anyhow::Result<Vec<Duration>>>();
         let (since, before) = (Instant::now(), cpu_of()?);
         sleep(plan.idle().0).await;
         let most = cpu_of()?.into_iter().zip(before).map(|(after, before)| after - before).max().unwrap_or_default();
-        Ok(Self { core: most.div_duration_f64(since.elapsed()), fixture, since, bytes })
+        Ok(Self { core: most.div_duration_f64(since.elapsed()), fixture, few, since, bytes })
     }
 
     /// Waits until it has had its time, and judges it.
     pub async fn end(mut self, plan: Plan) -> anyhow::Result<Row> {
         sleep_until(self.since + plan.idle().1).await;
-        let last = mean_bytes(&self.fixture)?;
+        let (last, few) = (mean_bytes(&self.fixture)?, mean_bytes(&self.few)?);
+        self.few.cluster.stop().await;
         self.fixture.cluster.stop().await;
-        let each = (last - self.bytes.0) / (PARTITIONS - FEW) as f64 / 1024.0;
+        let each = (last - few) / (PARTITIONS - FEW) as f64 / 1024.0;
         let parts = vec![
             part("CPU of a node", self.core * 100.0, "%", (Bar::Below, 1.0, "% of a core")),
             part("memory of a partition", each, "KiB", (Bar::Below, 100.0, "KiB")),
         ];
-        let [few, first, last] = [self.bytes.0, self.bytes.1, last].map(|bytes| bytes / f64::from(1 << 20));
+        let [few, first, last] = [few, self.bytes, last].map(|bytes| bytes / f64::from(1 << 20));
         let minutes = self.since.elapsed().as_secs() / 60;
         let note = format!(
-            "A node has {first:.1} MiB resident at first and {last:.1} after {minutes} minutes; a new one with {FEW} partitions has {few:.1}."
+            "A node has {first:.1} MiB resident at first and {last:.1} after {minutes} minutes; one with {FEW} partitions has {few:.1} then."
         );
         Ok(Row { notes: vec![note], ..row("IDLE", TITLE, &repeat("IDLE"), parts) })
     }

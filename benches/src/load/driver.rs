@@ -19,6 +19,9 @@ const IN_FLIGHT_MAX: usize = 16_384;
 /// How far before its time a request is waited for without sleeping: a timer's grain is a millisecond.
 const SPIN: Duration = Duration::from_micros(1_500);
 
+/// Requests whose time has come that are begun before others run. One at a time, a generator that is late would stay so.
+const LATE_AT_ONCE: u64 = 16;
+
 /// What is asked.
 pub trait Service: Send + Sync + 'static {
     /// Sends request `n` and judges its answer. It must end by itself: the driver has no limit of its own.
@@ -64,7 +67,9 @@ pub async fn open_loop_watched<S: Service>(
     let start = Instant::now();
     for n in 0.. {
         let Some(due) = schedule.due(n).filter(|_| !*stop.borrow()) else { break };
-        wait_until(start + due, pace).await;
+        if pace == Pace::Timer || start.elapsed() < due || n % LATE_AT_ONCE == 0 {
+            wait_until(start + due, pace).await;
+        }
         while let Some(ended) = under_way.try_join_next() {
             take(&mut recorder, schedule, ended, &mut watch);
         }
