@@ -152,6 +152,11 @@ impl Peers {
         self.peers.get(&node).is_some_and(|peer| peer.ejected.is_some())
     }
 
+    /// Whether no node is ejected and no replica is known to be unready.
+    pub fn all_are_well(&self) -> bool {
+        self.unready.is_empty() && self.peers.values().all(|peer| peer.ejected.is_none())
+    }
+
     /// The nodes that are out of use.
     pub(crate) fn ejected(&self) -> Vec<NodeId> {
         self.peers.iter().filter(|(_, peer)| peer.ejected.is_some()).map(|(node, _)| *node).collect()
