@@ -2,6 +2,7 @@
 //!
 //! Start reading at [`node`] (what a process of the cluster is), then [`cli`] (what a person types).
 
+mod api_key;
 pub mod certs;
 pub mod cli;
 pub mod config;
@@ -12,3 +13,4 @@ pub mod load;
 pub mod local_cluster;
 mod machine;
 pub mod node;
+mod survey;

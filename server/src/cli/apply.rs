@@ -8,8 +8,9 @@ use stoa_env::QuicTransport;
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::versions::CATALOG_VERSION;
 
-use super::changes::{Changes, Delete, Files};
+use super::files::Files;
 use super::{Connect, say};
+use crate::definitions::{Changes, Delete};
 
 /// An election, and a machine that has much else to do, end earlier.
 const APPLY_DEADLINE: Duration = Duration::from_secs(30);

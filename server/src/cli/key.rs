@@ -4,16 +4,10 @@ use anyhow::{Context, bail};
 use clap::{Args, Subcommand, ValueEnum};
 use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
-use ring::digest::{SHA256, digest};
-use stoa_env::{Clock, Entropy, OsEntropy, RealClock};
-use stoa_protocol::access::{ApiKey, KEY_MARK, KEY_PREFIX_BYTES, KeyName, KeysRequest, Role};
+use stoa_protocol::access::{ApiKey, KeyName, KeysRequest, Role};
 use stoa_protocol::text;
 
 use super::{Connect, say};
-
-/// Letters of a key that are secret: each is one of 62, so that 33 of them have more than 192 bits of chance.
-const SECRET_BYTES: usize = 33;
-const LETTERS: &[u8] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
 const EXAMPLES: &str = "Examples:
   STOA_API_KEY=$(stoa key create ranker --project shop --role reader --days 90)
@@ -105,34 +99,11 @@ fn project_of(connect: &Connect) -> anyhow::Result<String> {
 impl CreateCommand {
     async fn run(self) -> anyhow::Result<u8> {
         let project = project_of(&self.connect)?;
-        let whole = format!("{KEY_MARK}{}", letters(KEY_PREFIX_BYTES + SECRET_BYTES));
-        let end = self.days.map(|days| RealClock.wall().0 + i64::from(days) * 86_400_000_000);
-        let key = ApiKey {
-            prefix: whole[KEY_MARK.len()..][..KEY_PREFIX_BYTES].to_owned(),
-            name: self.name,
-            project,
-            role: self.role.into(),
-            hash: digest(&SHA256, whole.as_bytes()).as_ref().to_vec(),
-            expires_us: end,
-        };
+        let (whole, key) = crate::api_key::make(project, self.name, self.role.into(), self.days);
         self.connect.client().await?.keys(&KeysRequest::Add(key)).await?;
         say(&whole)?;
         Ok(0)
     }
-}
-
-/// Letters by chance, each as likely as any other.
-fn letters(count: usize) -> String {
-    let mut out = String::with_capacity(count);
-    while out.len() < count {
-        let fair = |byte: &u8| usize::from(*byte) < 256 / LETTERS.len() * LETTERS.len();
-        let bytes = OsEntropy.next_u64().to_le_bytes();
-        out.extend(
-            bytes.iter().filter(|byte| fair(byte)).map(|byte| char::from(LETTERS[usize::from(*byte) % LETTERS.len()])),
-        );
-    }
-    out.truncate(count);
-    out
 }
 
 impl ListCommand {

@@ -3,7 +3,6 @@
 mod apply;
 mod audit;
 mod certificate;
-mod changes;
 mod completions;
 mod connect;
 mod delete;
@@ -11,6 +10,7 @@ mod describe;
 mod drop;
 mod export;
 mod facts;
+mod files;
 mod get;
 mod key;
 mod keys;

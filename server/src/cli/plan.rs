@@ -2,8 +2,9 @@
 
 use clap::Args;
 
-use super::changes::{Changes, Files};
+use super::files::Files;
 use super::{Connect, say};
+use crate::definitions::Changes;
 
 /// The exit status of `--check` if something would change.
 const WOULD_CHANGE: u8 = 3;

@@ -6,15 +6,15 @@ use std::time::Duration;
 use clap::Args;
 use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
-use stoa_client::Client;
-use stoa_env::{Clock, QuicTransport, RealClock};
+use stoa_env::{Clock, RealClock};
 use stoa_protocol::access::OpenAnswer;
 use stoa_protocol::ids::ROOT_PARTITION;
 use stoa_protocol::map::SHARED_POOL;
-use stoa_protocol::message::{MoveInfo, NodeStatus, ReplicaStatus, RoomAnswer};
-use stoa_protocol::{ClusterMap, NodeId, PartitionId};
+use stoa_protocol::message::RoomAnswer;
+use stoa_protocol::{ClusterMap, NodeId};
 
 use super::{Connect, memory, quotas, say};
+use crate::survey::{Nodes, ask, by_partition, lacks, moves};
 
 const STATUS_DEADLINE: Duration = Duration::from_secs(2);
 /// Between two looks at a cluster that is waited for.
@@ -34,8 +34,6 @@ type Open = BTreeMap<NodeId, OpenAnswer>;
 
 /// For how long a node may not have heard of the root group before that is worth a word.
 const HEARD_US_MAX: u64 = 5_000_000;
-
-type Nodes = BTreeMap<NodeId, Result<NodeStatus, String>>;
 
 /// Asks every node of the map how it is.
 #[derive(Debug, Args)]
@@ -67,7 +65,7 @@ impl StatusCommand {
         };
         let (map, nodes) = loop {
             let map = client.map();
-            let nodes = ask(&client, &map).await;
+            let nodes = ask(&client, &map, STATUS_DEADLINE).await;
             if serves(&map, &nodes) || is_over() {
                 break (map, nodes);
             }
@@ -106,38 +104,9 @@ impl StatusCommand {
     }
 }
 
-async fn ask(client: &Client<QuicTransport>, map: &ClusterMap) -> Nodes {
-    let mut nodes = Nodes::new();
-    for node in &map.nodes {
-        let status = client.status(node.id, STATUS_DEADLINE).await.map_err(|error| error.to_string());
-        nodes.insert(node.id, status);
-    }
-    nodes
-}
-
 /// Whether every replica that the map knows is there and serves.
 fn serves(map: &ClusterMap, nodes: &Nodes) -> bool {
     nodes.iter().all(|(node, status)| status.as_ref().is_ok_and(|status| lacks(map, *node, status).is_none()))
-}
-
-/// What a node lacks to serve all that it should, in words. A node that has just started does not have its replicas yet, and says
-/// nothing of them.
-fn lacks(map: &ClusterMap, node: NodeId, status: &NodeStatus) -> Option<String> {
-    let of_root = map.root.iter().filter(|replica| replica.node == node).map(|_| ROOT_PARTITION);
-    let of_sets = map.sets.iter().flat_map(|set| &set.partitions);
-    let of_sets = of_sets.filter(|partition| partition.replicas.iter().any(|replica| replica.node == node));
-    let wanted: Vec<PartitionId> = of_root.chain(of_sets.map(|partition| partition.id)).collect();
-    let is_there = |id: &PartitionId| status.replicas.iter().any(|replica| replica.partition == *id);
-    let missing = wanted.iter().filter(|id| !is_there(id)).count();
-    let trouble = status.replicas.iter().filter(|replica| !replica.trouble.is_empty()).count();
-    let mut lacks = Vec::new();
-    if missing > 0 {
-        lacks.push(format!("{missing} of {} replicas have not started", wanted.len()));
-    }
-    if trouble > 0 {
-        lacks.push(format!("{trouble} replicas in trouble"));
-    }
-    (!lacks.is_empty()).then(|| lacks.join(", "))
 }
 
 /// Which nodes are kept for some projects.
@@ -233,22 +202,6 @@ fn text(map: &ClusterMap, nodes: &Nodes, rooms: &Rooms) -> String {
         text = format!("{text}\n{table}");
     }
     text
-}
-
-/// The moves that are under way, by the node whose map is the newest.
-fn moves(nodes: &Nodes) -> Vec<MoveInfo> {
-    let newest = nodes.values().filter_map(|status| status.as_ref().ok()).max_by_key(|status| status.map_version);
-    newest.map(|status| status.moves.clone()).unwrap_or_default()
-}
-
-fn by_partition(nodes: &Nodes) -> BTreeMap<PartitionId, Vec<(NodeId, ReplicaStatus)>> {
-    let mut out: BTreeMap<PartitionId, Vec<_>> = BTreeMap::new();
-    for (node, status) in nodes.iter().filter_map(|(node, status)| Some((*node, status.as_ref().ok()?))) {
-        for replica in &status.replicas {
-            out.entry(replica.partition).or_default().push((node, replica.clone()));
-        }
-    }
-    out
 }
 
 fn json(map: &ClusterMap, nodes: &Nodes, rooms: &Rooms, memory: &memory::Answers, open: &Open) -> serde_json::Value {

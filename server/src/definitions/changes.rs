@@ -1,51 +1,15 @@
 //! What files of definitions would change in a catalog, and what that is for people.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 
 use anyhow::bail;
-use clap::Args;
 use stoa_client::Client;
-use stoa_env::QuicTransport;
+use stoa_env::Transport;
 use stoa_protocol::about::{About, DefinitionId, Subject};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::change::{ChangeRequest, Seen};
 
-use crate::definitions::{load_files, write_definition};
-
-/// Which files, and whether what is in none of them goes.
-#[derive(Debug, Args)]
-pub struct Files {
-    /// YAML files, documents divided by `---`; of directories all .yaml and .yml files in them and below.
-    #[arg(value_name = "FILE", required_unless_present = "file")]
-    paths: Vec<PathBuf>,
-    /// The same.
-    #[arg(short = 'f', long = "file", value_name = "FILE")]
-    file: Vec<PathBuf>,
-    /// Take away what the catalog has of the projects that the files define, and the files do not: groups, grants and views, with their
-    /// rows.
-    #[arg(long)]
-    delete: bool,
-    /// The same, even if a project loses all of several groups.
-    #[arg(long, conflicts_with = "delete")]
-    delete_all: bool,
-}
-
-impl Files {
-    /// The definitions of all files.
-    pub fn load(&self) -> anyhow::Result<Vec<Definition>> {
-        load_files(&[&self.paths[..], &self.file[..]].concat())
-    }
-
-    /// What is to be taken away.
-    pub fn deletes(&self) -> Delete {
-        match (self.delete, self.delete_all) {
-            (_, true) => Delete::All,
-            (true, _) => Delete::Some,
-            _ => Delete::Nothing,
-        }
-    }
-}
+use super::write_definition;
 
 /// What goes of what no file has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,7 +39,11 @@ pub struct Changes {
 
 impl Changes {
     /// Compares definitions with what the catalog has.
-    pub async fn find(client: &Client<QuicTransport>, wanted: Vec<Definition>, delete: Delete) -> anyhow::Result<Self> {
+    pub async fn find(
+        client: &Client<impl Transport>,
+        wanted: Vec<Definition>,
+        delete: Delete,
+    ) -> anyhow::Result<Self> {
         let deletes = delete != Delete::Nothing;
         let all_of = |definitions: &[Definition]| {
             let said = |definition: &Definition| match definition.id() {

@@ -1,0 +1,33 @@
+//! How a key is made.
+
+use ring::digest::{SHA256, digest};
+use stoa_env::{Clock, Entropy, OsEntropy, RealClock};
+use stoa_protocol::access::{ApiKey, KEY_MARK, KEY_PREFIX_BYTES, Role};
+use stoa_protocol::calendar::DAY_US;
+
+/// Letters of a key that are secret: each is one of 62, so that 33 of them have more than 192 bits of chance.
+const SECRET_BYTES: usize = 33;
+const LETTERS: &[u8] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
+
+/// A key as its holder has it, and as the cluster does.
+pub fn make(project: String, name: String, role: Role, days: Option<u32>) -> (String, ApiKey) {
+    let prefix = letters(KEY_PREFIX_BYTES);
+    let whole = format!("{KEY_MARK}{prefix}{}", letters(SECRET_BYTES));
+    let expires_us = days.map(|days| RealClock.wall().0.saturating_add(DAY_US.saturating_mul(days.into())));
+    let hash = digest(&SHA256, whole.as_bytes()).as_ref().to_vec();
+    (whole, ApiKey { prefix, name, project, role, hash, expires_us })
+}
+
+/// Letters by chance, each as likely as any other.
+pub fn letters(count: usize) -> String {
+    let mut out = String::with_capacity(count);
+    while out.len() < count {
+        let fair = |byte: &u8| usize::from(*byte) < 256 / LETTERS.len() * LETTERS.len();
+        let bytes = OsEntropy.next_u64().to_le_bytes();
+        out.extend(
+            bytes.iter().filter(|byte| fair(byte)).map(|byte| char::from(LETTERS[usize::from(*byte) % LETTERS.len()])),
+        );
+    }
+    out.truncate(count);
+    out
+}

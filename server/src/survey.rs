@@ -1,0 +1,55 @@
+//! What all nodes say of themselves, put together.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use stoa_client::Client;
+use stoa_env::Transport;
+use stoa_protocol::message::{MoveInfo, NodeStatus, ReplicaStatus};
+use stoa_protocol::{ClusterMap, NodeId, PartitionId, ROOT_PARTITION};
+
+pub type Nodes = BTreeMap<NodeId, Result<NodeStatus, String>>;
+
+/// Asks all at once.
+pub async fn ask(client: &Client<impl Transport>, map: &ClusterMap, limit: Duration) -> Nodes {
+    let ask = |node| async move { (node, client.status(node, limit).await.map_err(|error| error.to_string())) };
+    let nodes: Vec<NodeId> = map.nodes.iter().map(|node| node.id).collect();
+    join_all(nodes.into_iter().map(ask)).await.into_iter().collect()
+}
+
+/// What a node lacks to serve all that it should, in words. A node that has just started does not have its replicas yet, and says
+/// nothing of them.
+pub fn lacks(map: &ClusterMap, node: NodeId, status: &NodeStatus) -> Option<String> {
+    let of_root = map.root.iter().filter(|replica| replica.node == node).map(|_| ROOT_PARTITION);
+    let of_sets = map.sets.iter().flat_map(|set| &set.partitions);
+    let of_sets = of_sets.filter(|partition| partition.replicas.iter().any(|replica| replica.node == node));
+    let wanted: Vec<PartitionId> = of_root.chain(of_sets.map(|partition| partition.id)).collect();
+    let is_there = |id: &PartitionId| status.replicas.iter().any(|replica| replica.partition == *id);
+    let missing = wanted.iter().filter(|id| !is_there(id)).count();
+    let trouble = status.replicas.iter().filter(|replica| !replica.trouble.is_empty()).count();
+    let mut lacks = Vec::new();
+    if missing > 0 {
+        lacks.push(format!("{missing} of {} replicas have not started", wanted.len()));
+    }
+    if trouble > 0 {
+        lacks.push(format!("{trouble} replicas in trouble"));
+    }
+    (!lacks.is_empty()).then(|| lacks.join(", "))
+}
+
+/// The moves that are under way, by the node whose map is the newest.
+pub fn moves(nodes: &Nodes) -> Vec<MoveInfo> {
+    let newest = nodes.values().filter_map(|status| status.as_ref().ok()).max_by_key(|status| status.map_version);
+    newest.map(|status| status.moves.clone()).unwrap_or_default()
+}
+
+pub fn by_partition(nodes: &Nodes) -> BTreeMap<PartitionId, Vec<(NodeId, ReplicaStatus)>> {
+    let mut out: BTreeMap<PartitionId, Vec<_>> = BTreeMap::new();
+    for (node, status) in nodes.iter().filter_map(|(node, status)| Some((*node, status.as_ref().ok()?))) {
+        for replica in &status.replicas {
+            out.entry(replica.partition).or_default().push((node, replica.clone()));
+        }
+    }
+    out
+}
