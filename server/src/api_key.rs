@@ -31,3 +31,15 @@ pub fn letters(count: usize) -> String {
     out.truncate(count);
     out
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_are_letters_and_never_the_same() {
+        let [one, two] = [letters(45), letters(45)];
+        assert_ne!(one, two);
+        assert!(one.len() == 45 && one.bytes().all(|byte| byte.is_ascii_alphanumeric()));
+    }
+}

@@ -53,3 +53,63 @@ pub fn by_partition(nodes: &Nodes) -> BTreeMap<PartitionId, Vec<(NodeId, Replica
     }
     out
 }
+
+#[cfg(test)]
+mod tests {
+    use stoa_protocol::map::{NodeInfo, PartitionInfo, PartitionSet, ReplicaInfo};
+    use stoa_protocol::message::ReplicaStatus;
+    use stoa_protocol::{ClusterId, LogIndex, MapVersion, PartitionSetId, ReplicaId};
+
+    use super::*;
+
+    const NODE: NodeId = NodeId(7);
+
+    fn status(replicas: &[(u64, &str)]) -> NodeStatus {
+        let replica = |(partition, trouble): &(u64, &str)| ReplicaStatus {
+            partition: PartitionId(*partition),
+            leader: Some(NODE),
+            term: 1,
+            last: LogIndex(1),
+            committed: LogIndex(1),
+            applied: LogIndex(1),
+            rows: 0,
+            bytes: 0,
+            trouble: (*trouble).to_owned(),
+        };
+        let addr = "127.0.0.1:1".parse().unwrap();
+        NodeStatus {
+            node: NodeInfo { id: NODE, zone: "a".into(), addr, incarnation: 1 },
+            build: String::new(),
+            map_version: MapVersion(1),
+            cluster_version: 1,
+            replicas: replicas.iter().map(replica).collect(),
+            moves: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn a_node_serves_when_all_replicas_of_the_map_are_there_and_none_is_in_trouble() {
+        let replicas = vec![ReplicaInfo { id: ReplicaId(1), node: NODE }];
+        let partition = |id| PartitionInfo { id: PartitionId(id), first_hash: 0, replicas: replicas.clone() };
+        let set = PartitionSet {
+            id: PartitionSetId(1),
+            name: "shared".into(),
+            incarnation: 0,
+            partitions: vec![partition(2), partition(3)],
+        };
+        let map = ClusterMap {
+            cluster: ClusterId(1),
+            version: MapVersion(1),
+            nodes: vec![status(&[]).node],
+            root: replicas.clone(),
+            sets: vec![set],
+        };
+        let lacks = |replicas: &[(u64, &str)]| lacks(&map, NODE, &status(replicas)).unwrap_or_default();
+        assert_eq!(lacks(&[(1, ""), (2, ""), (3, "")]), "");
+        assert_eq!(lacks(&[(1, "")]), "2 of 3 replicas have not started");
+        assert_eq!(lacks(&[(1, ""), (2, "catching up")]), "1 of 3 replicas have not started, 1 replicas in trouble");
+        let nodes = |replicas| Nodes::from([(NODE, Ok(status(replicas)))]);
+        assert!(super::serves(&map, &nodes(&[(1, ""), (2, ""), (3, "")])) && !super::serves(&map, &nodes(&[(1, "")])));
+        assert!(!super::serves(&map, &Nodes::from([(NODE, Err("no answer".into()))])));
+    }
+}

@@ -143,15 +143,3 @@ impl DeleteCommand {
         Ok(0)
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn keys_are_letters_and_never_the_same() {
-        let [one, two] = [letters(45), letters(45)];
-        assert_ne!(one, two);
-        assert!(one.len() == 45 && one.bytes().all(|byte| byte.is_ascii_alphanumeric()));
-    }
-}
