@@ -54,6 +54,11 @@ pub fn by_partition(nodes: &Nodes) -> BTreeMap<PartitionId, Vec<(NodeId, Replica
     out
 }
 
+/// Whether every replica that the map knows is there and serves.
+pub fn serves(map: &ClusterMap, nodes: &Nodes) -> bool {
+    nodes.iter().all(|(node, status)| status.as_ref().is_ok_and(|status| lacks(map, *node, status).is_none()))
+}
+
 #[cfg(test)]
 mod tests {
     use stoa_protocol::map::{NodeInfo, PartitionInfo, PartitionSet, ReplicaInfo};

@@ -14,7 +14,7 @@ use stoa_protocol::message::RoomAnswer;
 use stoa_protocol::{ClusterMap, NodeId};
 
 use super::{Connect, memory, quotas, say};
-use crate::survey::{Nodes, ask, by_partition, lacks, moves};
+use crate::survey::{Nodes, ask, by_partition, lacks, moves, serves};
 
 const STATUS_DEADLINE: Duration = Duration::from_secs(2);
 /// Between two looks at a cluster that is waited for.
@@ -102,11 +102,6 @@ impl StatusCommand {
         }
         Ok(u8::from(!serves(&map, &nodes) || memory.values().any(Result::is_err)))
     }
-}
-
-/// Whether every replica that the map knows is there and serves.
-fn serves(map: &ClusterMap, nodes: &Nodes) -> bool {
-    nodes.iter().all(|(node, status)| status.as_ref().is_ok_and(|status| lacks(map, *node, status).is_none()))
 }
 
 /// Which nodes are kept for some projects.
