@@ -12,6 +12,7 @@ use stoa_protocol::message::{
     AbortMove, ApplyAnswer, ApplyRequest, DigestAnswer, DigestRequest, Empty, Kind, NodeMemory, NodeStatus,
     PlacementAnswer, PlacementRequest, ReplaceNode, ReplaceReplica, RoomAnswer,
 };
+use stoa_protocol::traffic::TrafficAnswer;
 use stoa_protocol::{ClusterMap, ErrorClass, NodeId, PartitionId, Wire};
 
 use crate::client::{Client, OPEN_DEADLINE};
@@ -141,6 +142,14 @@ impl<T: Transport> Client<T> {
     pub async fn room(&self, node: NodeId, deadline: Duration) -> Result<RoomAnswer, AdminError> {
         let to = self.peer(node)?;
         self.ask("how full the memory is", to, Kind::Room, &Empty, deadline).await
+    }
+
+    /// What a node has answered in the last hour.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected by a node of an earlier version, which does not know the question.
+    pub async fn traffic(&self, node: NodeId, deadline: Duration) -> Result<TrafficAnswer, AdminError> {
+        self.ask("the traffic", self.peer(node)?, Kind::Traffic, &Empty, deadline).await
     }
 
     /// Which projects are open to everybody, as a node knows it.

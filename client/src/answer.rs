@@ -115,6 +115,18 @@ impl ViewAnswer {
         self.plan.groups.iter().map(|group| group.name.as_str())
     }
 
+    /// What became of a row in a group: the status of each of its values that is not `Null`. Panics beyond the ends.
+    #[inline]
+    pub fn status(&self, row: usize, group: usize) -> ValueStatus {
+        let Some((section, at)) = self.section(row, group) else { return ValueStatus::Unavailable };
+        match section.status(at) {
+            _ if section.head.stale => ValueStatus::Stale,
+            RowStatus::Found => ValueStatus::Present,
+            RowStatus::NotFound => ValueStatus::NotFound,
+            RowStatus::Expired => ValueStatus::Expired,
+        }
+    }
+
     /// The event time of a row in a group, microseconds since 1970-01-01T00:00:00Z; `None` if there is no row, or no
     /// answer. Panics beyond the ends.
     pub fn event_time(&self, row: usize, group: usize) -> Option<i64> {
@@ -201,7 +213,7 @@ impl ViewAnswer {
     }
 
     #[inline]
-    fn section(&self, row: usize, group: usize) -> Option<(&SectionRows, usize)> {
+    pub(crate) fn section(&self, row: usize, group: usize) -> Option<(&SectionRows, usize)> {
         assert!(row < self.rows, "row {row} of {}", self.rows);
         let (section, at) = self.split.place(&self.plan, group, row);
         self.sections[section].as_ref().map(|answer| (answer, at))
@@ -274,15 +286,16 @@ impl<'a> Column<'a> {
         self.answer.plan.columns[self.at].group
     }
 
+    /// Its place among the columns of its group.
+    pub(crate) fn place(&self) -> usize {
+        self.answer.plan.columns[self.at].place
+    }
+
     /// What became of a row's value.
     pub fn status(&self, row: usize) -> ValueStatus {
-        let Some((section, column, at)) = self.find(row) else { return ValueStatus::Unavailable };
-        match section.status(at) {
-            _ if section.head.stale => ValueStatus::Stale,
-            RowStatus::Found if section.value(column, at).is_some() => ValueStatus::Present,
-            RowStatus::Found => ValueStatus::Null,
-            RowStatus::NotFound => ValueStatus::NotFound,
-            RowStatus::Expired => ValueStatus::Expired,
+        match self.answer.status(row, self.group()) {
+            ValueStatus::Present if self.value(row).is_none() => ValueStatus::Null,
+            status => status,
         }
     }
 

@@ -54,7 +54,7 @@ impl<T: Transport> Clone for Client<T> {
 
 pub(crate) struct Inner<T> {
     pub(crate) shared: Arc<Shared<T>>,
-    _tasks: TaskGroup,
+    tasks: Arc<TaskGroup>,
 }
 
 impl<T: Transport> Client<T> {
@@ -104,7 +104,19 @@ impl<T: Transport> Client<T> {
         let shared = Arc::new(Shared::new(transport, clock, entropy, caller, zone, map, bounds));
         let tasks = TaskGroup::new();
         tasks.spawn("client housekeeper", housekeep(shared.clone(), seeds));
-        Ok(Self { inner: Arc::new(Inner { shared, _tasks: tasks }) })
+        Ok(Self { inner: Arc::new(Inner { shared, tasks: Arc::new(tasks) }) })
+    }
+
+    /// A client on the same connections that asks as somebody else: for a service that is handed the keys or tokens of its own callers.
+    #[must_use]
+    pub fn on_behalf(&self, caller: Caller) -> Self {
+        let Inner { shared, tasks } = &*self.inner;
+        Self { inner: Arc::new(Inner { shared: Arc::new(shared.on_behalf(caller)), tasks: tasks.clone() }) }
+    }
+
+    /// Goes by this map if it is newer: for a client inside of a node, which hears of maps first.
+    pub fn take_map(&self, map: ClusterMap) {
+        self.inner.shared.take_map(map);
     }
 
     /// The map that the client goes by.
@@ -134,9 +146,23 @@ impl<T: Transport> Client<T> {
                 ErrorClass::Reject => ReadError::Rejected { view: name.to_owned(), error: error.to_body() },
                 _ => ReadError::Unreachable { view: name.to_owned(), waited: OPEN_DEADLINE, last: error.into() },
             })?;
-        let plan = ViewPlan::new(&definition).map_err(|what| ReadError::View { view: name.to_owned(), what })?;
         self.wait_for_sets(&definition.groups).await;
+        self.view_of(&definition)
+    }
+
+    /// Opens a view whose definition is at hand, without a question to the cluster.
+    ///
+    /// # Errors
+    /// [`ReadError::View`] if it does not hold together.
+    pub fn view_of(&self, definition: &ViewDefinition) -> Result<View<T>, ReadError> {
+        let plan =
+            ViewPlan::new(definition).map_err(|what| ReadError::View { view: definition.view.full_name(), what })?;
         Ok(View::new(self.inner.clone(), definition.view.id, plan))
+    }
+
+    /// The same of a group.
+    pub fn group_of(&self, definition: FeatureGroup) -> Group<T> {
+        Group::new(self.clone(), definition)
     }
 
     /// Opens a feature group for writing by its full name, such as `shop/product_activity@1`.

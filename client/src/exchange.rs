@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use stoa_env::trace::{Span, SpanKind};
 use stoa_env::{Channel, Peer, Transport};
 use stoa_protocol::access::{KEY_MARK, TOKEN_MARK};
 use stoa_protocol::frame::{FRAME_HEADER_BYTES, FrameHeader, decode_frame, encode_frame};
 use stoa_protocol::limits::{DEADLINE_US_MAX, FRAME_BYTES_MAX};
 use stoa_protocol::message::{ANSWER, KIND_ERROR, Kind};
-use stoa_protocol::{ClusterId, ErrorBody, MapVersion, Wire};
+use stoa_protocol::traffic::TraceHead;
+use stoa_protocol::{ClusterId, ErrorBody, ErrorCode, MapVersion, Wire};
 
 use crate::error::CallError;
 
@@ -32,12 +34,47 @@ pub(crate) async fn exchange<T: Transport>(
     body: &[u8],
     limit: Duration,
 ) -> Result<(FrameHeader, Bytes), CallError> {
+    match Span::begin(SpanKind::Client, || format!("stoa/{:?}", ask.kind)) {
+        None => send(transport, to, ask, (ask.kind, body), limit).await,
+        Some(span) => Box::pin(send_traced(transport, to, ask, body, limit, span)).await,
+    }
+}
+
+async fn send_traced<T: Transport>(
+    transport: &T,
+    to: Peer,
+    ask: Ask,
+    body: &[u8],
+    limit: Duration,
+    mut span: Box<Span>,
+) -> Result<(FrameHeader, Bytes), CallError> {
+    span.attributes.push(("server.address", to.addr.to_string()));
+    let head = TraceHead { trace: span.trace.id, span: span.id, kind: ask.kind as u16 };
+    let mut outcome = send(transport, to, ask, (Kind::Traced, &[&head.to_bytes(), body].concat()), limit).await;
+    // Nothing came of it, and the head may be the cause: an earlier node does not know it.
+    let is_unfit = |error: &CallError| {
+        matches!(error, CallError::TooLarge { .. }) || error.to_body().code == ErrorCode::BadRequest
+    };
+    if outcome.as_ref().is_err_and(is_unfit) {
+        outcome = send(transport, to, ask, (ask.kind, body), limit).await;
+    }
+    span.error = outcome.as_ref().err().map(|error| format!("{:?}", error.to_body().code));
+    outcome
+}
+
+async fn send<T: Transport>(
+    transport: &T,
+    to: Peer,
+    ask: Ask,
+    (kind, body): (Kind, &[u8]),
+    limit: Duration,
+) -> Result<(FrameHeader, Bytes), CallError> {
     let limit_bytes = FRAME_BYTES_MAX - FRAME_HEADER_BYTES;
     if body.len() > limit_bytes {
         return Err(CallError::TooLarge { bytes: body.len(), limit: limit_bytes });
     }
     let header = FrameHeader {
-        kind: ask.kind as u16,
+        kind: kind as u16,
         request_id: ask.request_id,
         cluster: ask.cluster,
         map_version: ask.map_version,

@@ -6,12 +6,14 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use stoa_env::Transport;
 use stoa_protocol::about::{About, FullName, Subject};
-use stoa_protocol::facts::{FactsAnswer, FactsRequest, ReaderFacts, RowFacts};
+use stoa_protocol::facts::{ExamplesRequest, FactsAnswer, FactsRequest, ReaderFacts, RowFacts};
+use stoa_protocol::key::{KeyBlock, decode_key};
 use stoa_protocol::map::PartitionInfo;
 use stoa_protocol::message::Kind;
-use stoa_protocol::{FeatureGroup, NodeId, PartitionId};
+use stoa_protocol::{FeatureGroup, KeyValue, NodeId, PartitionId};
 
-use crate::client::Client;
+use crate::admin::failed;
+use crate::client::{Client, OPEN_DEADLINE};
 use crate::error::AdminError;
 
 /// How long a node is waited for.
@@ -50,6 +52,16 @@ impl<T: Transport> Client<T> {
     /// As [`group_facts`](Self::group_facts).
     pub async fn view_facts(&self, view: FullName) -> Result<Facts, AdminError> {
         self.facts(&Subject::View(view), &[]).await
+    }
+
+    /// A few keys that have rows in a group, to try a read with; none if the nearest node that holds a part of it has no rows.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected unless the caller has a role in the group's project and may read all of its features.
+    pub async fn examples(&self, group: &FeatureGroup) -> Result<Vec<Vec<KeyValue>>, AdminError> {
+        let answer = self.fetch_heard(Kind::Examples, &ExamplesRequest { group: group.id }).await;
+        let keys: KeyBlock = answer.map_err(|error| failed("the question for examples", error, OPEN_DEADLINE, 1))?;
+        Ok(keys.iter().filter_map(|key| decode_key(&group.entity.key_types(), key).ok()).collect())
     }
 
     async fn facts(&self, of: &Subject, partitions: &[PartitionInfo]) -> Result<Facts, AdminError> {

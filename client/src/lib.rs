@@ -13,7 +13,7 @@
 //! | `routes.rs`, `leaders.rs`, `retry.rs` | nearest replicas; the search for a leader; pauses |
 //! | `exchange.rs`, `shared.rs`, `housekeeper.rs` | one frame and its answer; the client's state; pings and maps |
 //! | `client.rs`, `connect.rs`, `contact.rs` | a client, over any transport; over the network; how it finds the cluster |
-//! | `view.rs`, `answer.rs` | reads; their columns |
+//! | `view.rs`, `answer.rs`, `columnar.rs` | reads; their columns, value by value and whole |
 //! | `writer.rs`, `group_writer.rs`, `fates.rs` | batches; many rows; what became of keys |
 //! | `admin.rs`, `drops.rs` | definitions, placement, what nodes know of themselves; what leaves the catalog |
 //! | `definitions.rs` | definitions as files have them, search, lineage |
@@ -52,6 +52,7 @@ mod admission;
 pub mod answer;
 pub mod budget;
 pub mod client;
+mod columnar;
 mod connect;
 mod contact;
 mod definitions;
@@ -80,6 +81,7 @@ pub mod writer;
 
 pub use answer::{Column, ValueStatus, ViewAnswer};
 pub use client::Client;
+pub use columnar::Columnar;
 pub use connect::credentials;
 pub use drops::Droppable;
 pub use error::{AdminError, CallError, ConnectError, ReadError, RowsError, WriteError};
@@ -88,6 +90,7 @@ pub use group_writer::{BatchResult, GroupWriter, WriteRow, WriterOptions};
 pub use multi_get::{Hedging, ReadStats};
 pub use rows::Rows;
 pub use shared::{READS_MAX, WRITES_MAX};
+pub use stoa_env::trace::{Span, Trace};
 pub use stoa_env::{Credentials, CredentialsError};
 pub use stoa_protocol::read::{ConfirmBy, OnStale, ReadLevel};
 pub use view::{ReadOptions, View};

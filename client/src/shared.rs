@@ -32,10 +32,23 @@ pub const READS_MAX: u64 = 16_384;
 pub const WRITES_MAX: u64 = 2 * SET_PARTITIONS_MAX as u64;
 
 pub(crate) struct Shared<T> {
+    pub(crate) caller: watch::Sender<Caller>,
+    common: Arc<Common<T>>,
+}
+
+impl<T> std::ops::Deref for Shared<T> {
+    type Target = Common<T>;
+
+    fn deref(&self) -> &Common<T> {
+        &self.common
+    }
+}
+
+/// What is the same whoever asks.
+pub(crate) struct Common<T> {
     pub(crate) transport: T,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,
-    pub(crate) caller: watch::Sender<Caller>,
     cluster: ClusterId,
     zone: String,
     salt: u64,
@@ -107,7 +120,7 @@ impl<T: Transport> Shared<T> {
         bounds: Bounds,
     ) -> Self {
         let salt = entropy.next_u64();
-        Self {
+        let common = Common {
             cluster: map.cluster,
             routes: watch::Sender::new(Arc::new(Routes::new(map, zone, salt))),
             next_request: AtomicU64::new(entropy.next_u64()),
@@ -123,9 +136,13 @@ impl<T: Transport> Shared<T> {
             transport,
             clock,
             entropy,
-            caller: watch::Sender::new(caller),
             salt,
-        }
+        };
+        Self { caller: watch::Sender::new(caller), common: Arc::new(common) }
+    }
+
+    pub(crate) fn on_behalf(&self, caller: Caller) -> Self {
+        Self { caller: watch::Sender::new(caller), common: self.common.clone() }
     }
 
     pub(crate) fn now(&self) -> BootTime {

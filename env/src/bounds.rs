@@ -60,6 +60,13 @@ impl Bounds {
         self.lock().iter().map(tell).collect()
     }
 
+    /// What those hold now that are counted for the whole node.
+    pub fn held(&self) -> Vec<(&'static str, u64)> {
+        let marks = self.lock();
+        let in_use = marks.iter().filter(|(_, named)| Arc::strong_count(&named.shared.now) > 1);
+        in_use.map(|(name, named)| (*name, named.shared.now())).collect()
+    }
+
     fn named<V>(&self, name: &'static str, bound: u64, pick: impl FnOnce(&Named) -> V) -> V {
         let mut marks = self.lock();
         let named = marks.entry(name).or_insert_with(|| {

@@ -15,6 +15,7 @@ pub mod disk;
 pub mod entropy;
 pub mod task;
 pub mod timer;
+pub mod trace;
 pub mod transport;
 
 pub use bounds::{Bounded, Bounds, Gauge, Hold, Taken};

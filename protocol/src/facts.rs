@@ -1,7 +1,7 @@
 //! What is so now of a group or a view, beside what its definition says: its rows, and who reads them.
 
 use crate::about::{About, Subject};
-use crate::ids::PartitionId;
+use crate::ids::{FeatureGroupId, PartitionId};
 
 /// Asks a node for the facts that it has.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -12,6 +12,17 @@ pub struct FactsRequest {
     pub partitions: Vec<PartitionId>,
 }
 crate::wire_struct!(FactsRequest { of, partitions: list });
+
+/// Keys that are told as examples: enough to try a read, and no way to list a group.
+pub const EXAMPLES_MAX: usize = 5;
+
+/// Asks a node for keys that have rows there.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ExamplesRequest {
+    /// Of this group.
+    pub group: FeatureGroupId,
+}
+crate::wire_struct!(ExamplesRequest { group });
 
 /// The facts that one node has.
 #[derive(Debug, Clone, PartialEq, Eq)]

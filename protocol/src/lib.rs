@@ -42,6 +42,7 @@ pub mod row_block;
 pub mod search;
 pub mod storage;
 pub mod text;
+pub mod traffic;
 pub mod types;
 pub mod unit;
 pub mod value;

@@ -7,8 +7,9 @@ use crate::catalog::FeatureGroup;
 use crate::change::{ChangeAnswer, ChangeRequest, DefinitionsAnswer, DefinitionsRequest};
 use crate::codec::{DecodeError, Reader, Wire};
 use crate::drops::{DropAnswer, DropRequest};
-use crate::facts::{FactsAnswer, FactsRequest};
+use crate::facts::{ExamplesRequest, FactsAnswer, FactsRequest};
 use crate::fate::{FatesAnswer, FatesRequest};
+use crate::key::KeyBlock;
 use crate::listing::{ListAnswer, ListRequest};
 use crate::map::ClusterMap;
 use crate::message::{
@@ -21,6 +22,7 @@ use crate::message::{
 use crate::pulse::{PulseAnswer, PulseRequest};
 use crate::read::ReadRequest;
 use crate::search::{LineageAnswer, LineageRequest, SearchAnswer, SearchRequest};
+use crate::traffic::TrafficAnswer;
 
 /// What somebody must be allowed to do whose request is answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -177,6 +179,12 @@ operations! {
     Audit = 27, AuditRequest => AuditAnswer, Operate, Freely;
     /// The rows of a group, and who reads a group or a view.
     Facts = 28, FactsRequest => FactsAnswer, Find, Freely;
+    /// What a node has answered in the last hour.
+    Traffic = 29, Empty => TrafficAnswer, Look, Freely;
+    /// Some keys that have rows in a group.
+    Examples = 30, ExamplesRequest => KeyBlock, Read, Freely;
+    /// Another request behind a [`TraceHead`](crate::traffic::TraceHead); its right, answer and repetition are those of the other.
+    Traced = 31, Encoded => Encoded, Nothing, InSession;
     /// Node to node: a Raft message; its body is the raft crate's.
     Raft = 32, Encoded => Encoded, BeNode, Freely;
     /// Node to node: joins the cluster: [`JoinRequest`], [`ClusterMap`](crate::map::ClusterMap) back.

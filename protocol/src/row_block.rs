@@ -461,8 +461,15 @@ impl SectionRows {
         }
     }
 
+    /// Where the columns lie in each [`row`](Self::row).
     #[inline]
-    fn row(&self, row: usize) -> &[u8] {
+    pub fn columns(&self) -> &[BlockColumn] {
+        &self.block.columns
+    }
+
+    /// The bytes of a row.
+    #[inline]
+    pub fn row(&self, row: usize) -> &[u8] {
         assert!(row < self.rows(), "row {row} of {}", self.rows());
         self.block.row(self.head.first_row as usize + row)
     }

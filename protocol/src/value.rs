@@ -190,7 +190,7 @@ pub fn check_value(ty: FeatureType, bytes: &[u8]) -> Result<(), ValueError> {
 }
 
 /// The bytes of an array's items; `None` once where an item is cut off.
-fn array_items(item: ItemType, bytes: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
+pub fn array_items(item: ItemType, bytes: &[u8]) -> impl Iterator<Item = Option<&[u8]>> + Clone {
     let mut rest = Some(bytes);
     std::iter::from_fn(move || {
         let left = rest.take()?;

@@ -2,8 +2,10 @@
 
 use stoa_protocol::FeatureGroupId;
 use stoa_protocol::facts::RowFacts;
+use stoa_protocol::key::KeyBlock;
 
 use crate::PartitionReader;
+use crate::group::Group;
 use crate::row::RowBuffer;
 
 /// The latest times that a replica has seen of a group since its start.
@@ -21,36 +23,49 @@ impl PartitionReader {
     /// Rows that still lie in the snapshot of the last start are counted, and not looked at.
     pub fn facts(&self, id: FeatureGroupId, sample: usize) -> RowFacts {
         let Some(published) = self.shared.published().groups.get(&id).copied() else { return RowFacts::default() };
-        let guard = self.shared.epochs.pin(self.home);
-        let Some(group) = self.shared.groups.load(&guard).get(&id) else { return RowFacts::default() };
-        let (plan, features, index) = (&group.plan, &group.definition.features, group.index.view(&guard));
-        let next = |(_, last_hash): &(_, u64)| Some(index.segment_with_end(last_hash.checked_add(1)?));
-        let rows = std::iter::successors(Some(index.segment_with_end(0)), next).flat_map(|(segment, _)| segment.rows());
-        let (mut sampled, mut nulls, mut version) = (0, vec![0; features.len()], RowBuffer::default());
-        for row in rows.take(sample * TOMBSTONES_A_ROW_MAX) {
-            group.load(row, &mut version);
-            if version.tombstone(plan).is_some() {
-                continue;
-            }
-            for (at, feature) in features.iter().enumerate().filter(|(_, feature)| !feature.dropped) {
+        let (mut sampled, mut nulls) = (0, Vec::new());
+        self.look_at(id, sample, |Group { plan, definition, .. }, version| {
+            nulls.resize(definition.features.len(), None);
+            for (at, feature) in definition.features.iter().enumerate().filter(|(_, feature)| !feature.dropped) {
                 let has_default = feature.default.is_some() && !version.is_null(plan, &plan.features[at]);
-                nulls[at] += u32::from(!version.holds(plan, at) && !has_default);
+                *nulls[at].get_or_insert(0) += u32::from(!version.holds(plan, at) && !has_default);
             }
             sampled += 1;
-            if sampled == sample {
-                break;
-            }
-        }
+        });
         RowFacts {
             rows: published.memory.rows,
             written_us: published.latest.written_us,
             newest_event_us: published.latest.event_us,
-            sampled: sampled as u32,
-            nulls: nulls
-                .into_iter()
-                .zip(features)
-                .map(|(nulls, feature)| (!feature.dropped).then_some(nulls))
-                .collect(),
+            sampled,
+            nulls,
+        }
+    }
+
+    /// Adds the keys of up to `count` rows, those that [`facts`](Self::facts) looks at first.
+    pub fn examples(&self, id: FeatureGroupId, count: usize, keys: &mut KeyBlock) {
+        self.look_at(id, count, |group, version| {
+            let mut key = Vec::new();
+            version.key(&group.plan, &self.shared.arena, &mut key);
+            keys.push(&key);
+        });
+    }
+
+    fn look_at(&self, id: FeatureGroupId, count: usize, mut look: impl FnMut(&Group, &RowBuffer)) {
+        let guard = self.shared.epochs.pin(self.home);
+        let Some(group) = self.shared.groups.load(&guard).get(&id) else { return };
+        let index = group.index.view(&guard);
+        let next = |(_, last_hash): &(_, u64)| Some(index.segment_with_end(last_hash.checked_add(1)?));
+        let rows = std::iter::successors(Some(index.segment_with_end(0)), next).flat_map(|(segment, _)| segment.rows());
+        let (mut left, mut version) = (count, RowBuffer::default());
+        for row in rows.take(count * TOMBSTONES_A_ROW_MAX) {
+            group.load(row, &mut version);
+            if version.tombstone(&group.plan).is_none() {
+                look(group, &version);
+                left -= 1;
+            }
+            if left == 0 {
+                break;
+            }
         }
     }
 }

@@ -28,6 +28,7 @@ use bytes::Bytes;
 pub use self::address::{Address, NoAddress};
 pub use self::limits::Over;
 pub use self::real::RealTransport;
+pub use self::tls::{caller_of, https_config};
 
 /// Where a message goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

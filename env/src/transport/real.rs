@@ -70,6 +70,7 @@ impl RealTransport {
         if let PeerIdentity::Client(principal) = credentials.identity() {
             return Err(BindError::NotANode { addr: listen, principal: principal.clone() });
         }
+        let options = QuicOptions { over: Over::Quic, ..options };
         let (socket, listener) = bind_both(listen, options.socket_buffer_bytes)?;
         Self::on(socket, listener, credentials, options).map_err(|source| BindError::System { addr: listen, source })
     }
@@ -196,10 +197,7 @@ impl Shared {
         request: Bytes,
         stage: &mut Stage,
     ) -> Result<Bytes, TransportError> {
-        if self.options.over != Over::Quic
-            && channel == Channel::Client
-            && matches!(self.identity, PeerIdentity::Client(_))
-        {
+        if self.options.over != Over::Quic && channel == Channel::Client {
             let link = match self.dialer.link(to, request.len()) {
                 None => Box::pin(self.choose(to, request.len())).await?,
                 link => link,

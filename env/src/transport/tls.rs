@@ -113,7 +113,23 @@ impl fmt::Debug for Trust {
 
 /// TLS of a node that accepts connections.
 pub(super) fn server_config(credentials: &Credentials, clock: &Arc<dyn Clock>) -> rustls::ServerConfig {
-    let verifier = Arc::new(DialerVerifier { trust: credentials.trust.clone() });
+    accepting(credentials, clock, Arc::new(DialerVerifier { trust: credentials.trust.clone(), is_needed: true }))
+}
+
+/// The same for HTTPS, where a caller may prove itself in other ways than by a certificate.
+pub fn https_config(credentials: &Credentials, clock: &Arc<dyn Clock>) -> rustls::ServerConfig {
+    let mut config =
+        accepting(credentials, clock, Arc::new(DialerVerifier { trust: credentials.trust.clone(), is_needed: false }));
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    config
+}
+
+/// Whom the caller's certificate names, once hands are shaken.
+pub fn caller_of(tls: &rustls::ServerConnection) -> Option<PeerIdentity> {
+    identity_of(tls.peer_certificates()?.first()?).ok()
+}
+
+fn accepting(credentials: &Credentials, clock: &Arc<dyn Clock>, verifier: Arc<DialerVerifier>) -> rustls::ServerConfig {
     let mut config = rustls::ServerConfig::builder_with_details(Arc::new(provider()), calendar(clock))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("the provider has suites of TLS 1.3")
@@ -265,9 +281,14 @@ impl ServerCertVerifier for NodeVerifier {
 #[derive(Debug)]
 struct DialerVerifier {
     trust: Arc<Trust>,
+    is_needed: bool,
 }
 
 impl ClientCertVerifier for DialerVerifier {
+    fn client_auth_mandatory(&self) -> bool {
+        self.is_needed
+    }
+
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.trust.clients.root_hint_subjects()
     }

@@ -67,8 +67,10 @@ pub fn run(data: &[u8]) {
         Kind::Open => drop(canonical::<OpenAnswer>(body)),
         Kind::Audit => drop(canonical::<AuditAnswer>(body)),
         Kind::Facts => drop(canonical::<FactsAnswer>(body)),
+        Kind::Traffic => drop(canonical::<stoa_protocol::traffic::TrafficAnswer>(body)),
+        Kind::Examples => drop(canonical::<stoa_protocol::key::KeyBlock>(body)),
         Kind::Follow => drop(canonical::<FollowAnswer>(body)),
-        Kind::Raft => {}
+        Kind::Raft | Kind::Traced => {}
     }
 }
 

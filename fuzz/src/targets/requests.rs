@@ -59,6 +59,9 @@ pub fn run(data: &[u8]) {
         Kind::Keys => drop(canonical::<KeysRequest>(body)),
         Kind::Audit => drop(canonical::<AuditRequest>(body)),
         Kind::Facts => drop(canonical::<FactsRequest>(body)),
+        Kind::Traffic => drop(canonical::<Empty>(body)),
+        Kind::Examples => drop(canonical::<stoa_protocol::facts::ExamplesRequest>(body)),
+        Kind::Traced => drop(canonical::<stoa_protocol::traffic::TraceHead>(body)),
         Kind::Follow => drop(canonical::<FollowRequest>(body)),
     }
 }
