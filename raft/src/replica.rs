@@ -442,6 +442,14 @@ impl<D: Disk> Replica<D> {
         }
     }
 
+    /// Entries that the slowest follower lacks, if this one leads.
+    pub fn followers_lack(&self) -> u64 {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let reached = metrics.replication.iter().flatten().map(|(_, id)| id.as_ref().map_or(0, |id| id.index)).min();
+        metrics.last_log_index.zip(reached).map_or(0, |(last, reached)| last.saturating_sub(reached))
+    }
+
     /// Why the replica has halted, if it has.
     pub fn trouble(&self) -> Option<String> {
         self.trouble.get().cloned()

@@ -32,6 +32,14 @@ pub fn letters(count: usize) -> String {
     out
 }
 
+/// The prefix of a whole key that somebody gives where its name belongs, which would be written down; else the name.
+pub fn without_secret(name: String) -> String {
+    let whole = name.strip_prefix(KEY_MARK).filter(|rest| {
+        rest.len() == KEY_PREFIX_BYTES + SECRET_BYTES && rest.bytes().all(|byte| LETTERS.contains(&byte))
+    });
+    whole.map_or(&*name, |rest| &rest[..KEY_PREFIX_BYTES]).to_owned()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -18,6 +18,7 @@
 //! left of it when two clocks drift apart as far as is declared outlives the round that renews it, a heartbeat and its
 //! answer; that follows from the relations above, and is asserted.
 
+mod http;
 mod oidc;
 
 use std::fs::File;
@@ -35,6 +36,7 @@ use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_protocol::{ClusterId, NodeId};
 use stoa_raft::{RaftTiming, TimingError};
 
+pub use http::{HttpConfig, LoginConfig, TracesConfig, WebUrl};
 pub use oidc::{KeySource, OidcConfig};
 
 /// Bytes of a configuration file: a hundred times what one needs.
@@ -95,6 +97,10 @@ pub struct Config {
     pub audit: AuditConfig,
     /// Whose tokens are believed; nobody's unless given.
     pub oidc: Option<OidcConfig>,
+    /// The HTTP port; without it, none opens.
+    pub http: Option<HttpConfig>,
+    /// Where spans go; without it, nowhere.
+    pub traces: Option<TracesConfig>,
     /// How long a replica must have been out for good before it is built anew by itself, in seconds; 0 for never.
     pub rebuild_after_s: u64,
     /// Threads of the runtime; the number of cores unless given.
@@ -315,6 +321,15 @@ pub enum ConfigProblem {
     /// A name is not of the protocol's form.
     #[error(transparent)]
     Name(#[from] DecodeError),
+    /// Guests would come from other machines.
+    #[error("http.guests lets anybody in, and http.listen is {listen}, which is not on loopback; give out keys")]
+    Guests {
+        /// The port's address.
+        listen: SocketAddr,
+    },
+    /// There is nowhere to sign in.
+    #[error("http.login needs the issuer that people sign in at; add `oidc`")]
+    Login,
     /// The cluster id is not 32 hexadecimal digits.
     #[error("cluster.id is {given:?}; give 32 hexadecimal digits")]
     ClusterId {
@@ -589,6 +604,8 @@ struct ConfigFile {
     #[serde(default)]
     audit: AuditConfig,
     oidc: Option<OidcConfig>,
+    http: Option<HttpConfig>,
+    traces: Option<TracesConfig>,
     rebuild_after_s: Option<u64>,
     threads: Option<u16>,
 }
@@ -670,6 +687,8 @@ impl ConfigFile {
             log: self.log,
             memory: self.memory,
             audit: self.audit,
+            http: self.http.map(|http| http.resolve(base, self.oidc.as_ref())).transpose()?,
+            traces: self.traces.map(|traces| TracesConfig { ca: traces.ca.map(|ca| base.join(ca)), ..traces }),
             oidc: self.oidc.map(|oidc| oidc.resolve(base)),
             rebuild_after_s: self.rebuild_after_s.unwrap_or(REBUILD_AFTER_S),
             threads: self.threads,

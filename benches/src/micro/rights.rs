@@ -3,10 +3,12 @@
 
 use std::hint::black_box;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use stoa::definitions::parse_definitions;
 use stoa::node::gate::Gate;
+use stoa::node::metrics::{Answered, Metrics};
 use stoa_env::{BootTime, Clock, PeerIdentity, WallTime};
 use stoa_protocol::frame::{decode_frame, encode_frame, seal_frame};
 use stoa_protocol::map::{PartitionSet, SHARED_POOL};
@@ -27,11 +29,12 @@ const KEYS: u64 = 100;
 const GUARDED: &str = "access: {readers: [ranker], audit_reads: 0.001}, \
     quota: {requests_per_s: 4000000000, rows_per_s: 4000000000, mib_per_s: 4000000000, at_once: 100}";
 
-/// Without the gate, and with it.
+/// Without the gate, with it, and with metrics too.
 pub fn subjects() -> Vec<Subject> {
     vec![
-        Subject::new("rights/off", KEYS, |_| reads(None)).counted(1_000),
-        Subject::new("rights/on", KEYS, |_| reads(Some(Gate::new(NodeId(1), Arc::new(Stopped))))).counted(1_000),
+        Subject::new("rights/off", KEYS, |_| reads(None, None)).counted(1_000),
+        Subject::new("rights/on", KEYS, |_| reads(Some(gate()), None)).counted(1_000),
+        Subject::new("metrics/on", KEYS, |_| reads(Some(gate()), Some(Metrics::default()))).counted(1_000),
     ]
 }
 
@@ -47,7 +50,11 @@ impl Clock for Stopped {
     }
 }
 
-fn reads(gate: Option<Gate>) -> Box<dyn Work> {
+fn gate() -> Gate {
+    Gate::new(NodeId(1), Arc::new(Stopped))
+}
+
+fn reads(gate: Option<Gate>, metrics: Option<Metrics>) -> Box<dyn Work> {
     let table = Table::filled(FEATURES, SMALL_ROWS);
     let ids: Vec<u64> = (0..KEYS).map(|at| at * 37).collect();
     let mut state = RootState {
@@ -73,6 +80,15 @@ fn reads(gate: Option<Gate>) -> Box<dyn Work> {
         let answer = ask.answer(&table.reader);
         if let Some(admitted) = admitted {
             black_box(admitted.record());
+            if let Some(metrics) = &metrics {
+                let answered = Answered { age: Some(Duration::from_millis(40)), failure: None };
+                admitted.count(
+                    metrics,
+                    &read.request,
+                    black_box(answered),
+                    BootTime(0).plus(Duration::from_micros(200)),
+                );
+            }
             admitted.answered(answer.len());
         }
         black_box(seal_frame(&header, answer));

@@ -226,6 +226,11 @@ impl Wal {
         self.handle.queue.stats()
     }
 
+    /// Tells how long each sync takes from now on. Panics if somebody is told already.
+    pub fn on_sync(&self, tell: impl Fn(std::time::Duration) + Send + Sync + 'static) {
+        assert!(self.handle.queue.on_sync.set(Box::new(tell)).is_ok(), "one is told of syncs");
+    }
+
     /// How far the log reaches durably: all that was acknowledged lies below. It rises with all that is acknowledged, and
     /// with each start.
     pub fn height(&self) -> LogHeight {

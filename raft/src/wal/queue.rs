@@ -1,7 +1,8 @@
 //! The one ordered queue between the callers and the writer.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Mutex, MutexGuard, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::Notify;
@@ -81,6 +82,8 @@ pub(super) struct Queue {
     wake: Notify,
     /// Wakes those who wait for the end of the log.
     end: Notify,
+    /// Is told how long each sync took.
+    pub(super) on_sync: OnceLock<Box<dyn Fn(Duration) + Send + Sync>>,
 }
 
 #[derive(Default)]
@@ -112,7 +115,7 @@ impl Queue {
     pub(super) fn new(options: WalOptions, next: BTreeMap<u64, Option<u64>>, suspects: Vec<u64>) -> Self {
         let stats = WalStats { groups_worst: next.len() as u64, ..WalStats::default() };
         let state = State { next, suspects: suspects.into_iter().collect(), stats, ..State::default() };
-        Self { options, state: Mutex::new(state), wake: Notify::new(), end: Notify::new() }
+        Self { options, state: Mutex::new(state), wake: Notify::new(), end: Notify::new(), on_sync: OnceLock::new() }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

@@ -1,7 +1,5 @@
 //! What the log says about itself.
 
-use std::time::Duration;
-
 use stoa_protocol::message::LogHeight;
 
 /// Figures of the log since it was opened.
@@ -19,8 +17,6 @@ pub struct WalStats {
     pub syncs: u64,
     /// Frames they made durable; divided by `syncs`, how well the group commit works.
     pub frames_synced: u64,
-    /// The longest a sync took.
-    pub sync_worst: Duration,
     /// Bytes waiting in the queue now, or being written.
     pub queue_bytes: u64,
     /// The most there ever were.

@@ -409,8 +409,8 @@ impl<D: Disk> Writer<D> {
             stats.height = height;
             stats.syncs += 1;
             stats.frames_synced += frames;
-            stats.sync_worst = stats.sync_worst.max(took);
         });
+        self.queue.on_sync.get().into_iter().for_each(|tell| tell(took));
         Ok(())
     }
 

@@ -40,7 +40,7 @@ impl PlanCommand {
             client.plan(&changes.request()).await?;
         }
         match self.json {
-            true => say(&changes.json().to_string())?,
+            true => say(&serde_json::json!(changes.list()).to_string())?,
             false => {
                 let [new, differ, go, stay] = changes.counts();
                 let summary = format!("{new} to create, {differ} to change, {go} to delete; {stay} stay as they are");

@@ -1,6 +1,5 @@
 //! Whose tokens a node believes.
 
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
@@ -38,8 +37,7 @@ impl KeySource {
     /// Whether nothing leaves this machine to get it.
     pub fn is_local(&self) -> bool {
         let Self::Url(url) = self else { return true };
-        let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
-        host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+        crate::web::is_local(url)
     }
 }
 

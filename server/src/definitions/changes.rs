@@ -29,6 +29,17 @@ struct Pair {
     after: (Option<Definition>, Option<Definition>),
 }
 
+/// What becomes of one definition.
+#[derive(Debug, serde::Serialize, utoipa::ToSchema)]
+pub struct Change {
+    /// `create`, `change` or `delete`.
+    action: &'static str,
+    name: String,
+    /// Its YAML.
+    before: Option<String>,
+    after: Option<String>,
+}
+
 /// What is to be done to a catalog.
 #[derive(Debug)]
 pub struct Changes {
@@ -157,19 +168,26 @@ impl Changes {
     }
 
     /// The same for programs.
-    pub fn json(&self) -> serde_json::Value {
-        let name = |pair: &Pair| match (pair.is_new(), pair.goes()) {
+    pub fn list(&self) -> Vec<Change> {
+        let action = |pair: &Pair| match (pair.is_new(), pair.goes()) {
             (true, _) => "create",
             (_, true) => "delete",
             _ => "change",
         };
-        let all = self.pairs.iter().filter(|(_, pair)| !pair.stays()).map(|(id, pair)| {
-            let text = |side: &(Option<Definition>, Option<Definition>)| side.0.as_ref().map(|_| document(side));
-            serde_json::json!({
-                "action": name(pair), "name": id.to_string(), "before": text(&pair.before), "after": text(&pair.after),
-            })
-        });
-        all.collect()
+        let text = |side: &(Option<Definition>, Option<Definition>)| side.0.as_ref().map(|_| document(side));
+        let all = self.pairs.iter().filter(|(_, pair)| !pair.stays());
+        all.map(|(id, pair)| Change {
+            action: action(pair),
+            name: id.to_string(),
+            before: text(&pair.before),
+            after: text(&pair.after),
+        })
+        .collect()
+    }
+
+    /// The documents that the catalog has of all that was compared.
+    pub fn before(&self) -> impl Iterator<Item = String> {
+        self.pairs.values().filter(|pair| !pair.is_new()).map(|pair| document(&pair.before))
     }
 }
 

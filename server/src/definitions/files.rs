@@ -43,8 +43,13 @@ pub fn load_files(paths: &[PathBuf]) -> anyhow::Result<Vec<Definition>> {
     if !wrong.is_empty() {
         bail!("{}", wrong.join("\n"));
     }
+    Ok(in_order(definitions))
+}
+
+/// Each behind those that it may refer to.
+pub(crate) fn in_order(mut definitions: Vec<Definition>) -> Vec<Definition> {
     definitions.sort_by_key(rank);
-    Ok(definitions)
+    definitions
 }
 
 /// Whether what comes earlier may refer to what comes later.

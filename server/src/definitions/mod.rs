@@ -18,8 +18,9 @@ mod parse;
 mod views;
 mod write;
 
-pub(crate) use changes::{Changes, Delete};
+pub(crate) use changes::{Change, Changes, Delete};
 pub use error::{DefinitionError, DefinitionErrors};
+pub(crate) use files::in_order;
 pub use files::load_files;
 pub use parse::{DEFINITIONS_BYTES_MAX, DOCUMENTS_MAX, load_definitions, parse_definitions};
 pub use write::write_definition;

@@ -5,6 +5,8 @@
 
 mod place;
 
+use std::io;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +18,7 @@ use stoa_client::Client;
 use stoa_env::{Clock, QuicTransport, RealClock};
 
 use crate::cli::say;
+use crate::config::{Config, HttpConfig};
 use crate::local_cluster::lack_of_room;
 use crate::machine::{DataDir, DataDirError, RealNode};
 pub(crate) use place::{DIR, Place};
@@ -24,6 +27,7 @@ pub(crate) use place::{DIR, Place};
 const FORM_LIMIT: Duration = Duration::from_secs(60);
 /// How often it is asked whether it does.
 const ASK_EVERY: Duration = Duration::from_millis(20);
+const HTTP_PORT: u16 = 8080;
 
 /// Runs a cluster on this machine until Ctrl-C; its data stays for the next time.
 #[derive(Debug, Args)]
@@ -34,6 +38,9 @@ pub struct DevCommand {
     /// Throw away what the cluster holds, and begin anew.
     #[arg(long)]
     fresh: bool,
+    /// The port of the console and the REST interface, on loopback; unless given 8080, or a free one if that is taken.
+    #[arg(long, value_name = "PORT")]
+    http: Option<u16>,
 }
 
 impl DevCommand {
@@ -53,10 +60,10 @@ impl DevCommand {
         let found = Place::open(&self.dir)?;
         let is_new = found.is_none();
         let place = found.map_or_else(|| Place::create(&self.dir), Ok)?;
-        let starts = place.nodes.iter().map(|config| async move {
-            let node = RealNode::start(config, Arc::new(RealClock), |_, transport| Ok(transport)).await;
-            node.with_context(|| format!("starting node {}", config.node))
-        });
+        let starts = place
+            .nodes
+            .iter()
+            .map(|config| async { self.start(config).await.with_context(|| format!("starting node {}", config.node)) });
         let nodes = try_join_all(starts).await?;
         let ended = tokio::select! {
             biased;
@@ -66,6 +73,28 @@ impl DevCommand {
         join_all(nodes.into_iter().map(RealNode::stop)).await;
         ended.map(|()| 0)
     }
+
+    /// The first node has a port for guests, unless somebody has given it one in its configuration.
+    async fn start(&self, config: &Config) -> anyhow::Result<RealNode<QuicTransport>> {
+        let on = |port| async move {
+            let listen = (Ipv4Addr::LOCALHOST, port).into();
+            let http = HttpConfig { listen, tls: None, guests: true, open_metrics: None, drain_s: 0, login: None };
+            let config =
+                Config { http: config.http.clone().or((config.node.0 == 1).then_some(http)), ..config.clone() };
+            RealNode::start(&config, Arc::new(RealClock), |_, transport| Ok(transport)).await
+        };
+        match on(self.http.unwrap_or(HTTP_PORT)).await {
+            Err(error)
+                if self.http.is_none()
+                    && error
+                        .downcast_ref::<io::Error>()
+                        .is_some_and(|error| error.kind() == io::ErrorKind::AddrInUse) =>
+            {
+                on(0).await
+            }
+            started => started,
+        }
+    }
 }
 
 /// Waits for the cluster, says so, and watches its nodes; comes back only if something is wrong.
@@ -73,7 +102,7 @@ async fn run(place: &Place, nodes: &[RealNode<QuicTransport>], is_new: bool) -> 
     let fatal = async { select_all(nodes.iter().map(|node| Box::pin(node.wait_fatal()))).await.0 };
     let ready = async {
         wait_until_it_answers(place).await?;
-        say(&next_steps(place, is_new))?;
+        say(&next_steps(place, nodes[0].url(), is_new))?;
         std::future::pending::<anyhow::Result<()>>().await
     };
     tokio::select! {
@@ -109,10 +138,11 @@ async fn wait_until_it_answers(place: &Place) -> anyhow::Result<()> {
 }
 
 /// What a person would type next, as it can be typed.
-fn next_steps(place: &Place, is_new: bool) -> String {
+fn next_steps(place: &Place, url: Option<String>, is_new: bool) -> String {
     let (dir, seeds) = (place.dir.display(), place.seeds());
     let addrs: Vec<String> = seeds.iter().map(ToString::to_string).collect();
     let mut text = format!("Three nodes in three zones run here ({}); their data is in {dir}.\n", addrs.join(", "));
+    text.extend(url.map(|url| format!("The console is at {url} and the REST interface at {url}/docs\n")));
     let other = if place.dir == Path::new(DIR) { String::new() } else { other_place(place) };
     if is_new {
         text += &format!(

@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::Context;
 use stoa_env::{BootTime, Clock, Credentials, PeerIdentity, QuicTransport, RealClock};
 use stoa_protocol::NodeId;
+use tokio::sync::watch;
 
 use crate::certs::ensure_local;
 use crate::config::{Config, TlsConfig};
@@ -30,7 +31,7 @@ const WARN_EVERY: Duration = Duration::from_hours(24);
 pub(super) struct Certificates {
     node: NodeId,
     files: Files,
-    credentials: Credentials,
+    credentials: watch::Sender<Credentials>,
     /// What the files held when these were read.
     contents: Vec<Vec<u8>>,
     /// What they held since, and could not be used, as the log was told.
@@ -91,12 +92,17 @@ impl Certificates {
         let files = Files::of(config)?;
         // Before they are loaded: what is replaced in between is then seen as new.
         let contents = files.contents().unwrap_or_default();
-        let credentials = files.credentials(config.node)?;
+        let credentials = watch::Sender::new(files.credentials(config.node)?);
         Ok(Self { node: config.node, files, credentials, contents, refused: Vec::new() })
     }
 
     pub(super) fn credentials(&self) -> Credentials {
-        self.credentials.clone()
+        self.credentials.borrow().clone()
+    }
+
+    /// The same, and all that take their place.
+    pub(super) fn watch(&self) -> watch::Receiver<Credentials> {
+        self.credentials.subscribe()
     }
 
     /// Looks after the certificates of `transport` for ever.
@@ -104,7 +110,7 @@ impl Certificates {
         let mut warned: Option<BootTime> = None;
         loop {
             let now = RealClock.boot();
-            let (from, until) = self.credentials.validity();
+            let (from, until) = self.credentials.borrow().validity();
             let (left_us, whole_us) = (until.0 - RealClock.wall().0, until.0 - from.0);
             // What is made for some days is renewed within its last third.
             if left_us < (WARN_BEFORE.as_micros() as i64).min(whole_us / 3)
@@ -132,7 +138,8 @@ impl Certificates {
         match self.files.credentials(self.node) {
             Ok(credentials) => {
                 transport.renew(credentials.clone());
-                (self.credentials, self.contents) = (credentials, contents);
+                self.credentials.send_replace(credentials);
+                self.contents = contents;
                 tracing::info!(cert = %self.files.cert.display(), "the certificates were renewed");
                 true
             }

@@ -9,7 +9,6 @@ use std::time::Duration;
 use anyhow::Context;
 use stoa_env::{Clock, RealClock, RealDisk, Transport};
 use ureq::http::Uri;
-use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
 
 use super::apart;
 use crate::config::{KeySource, OidcConfig};
@@ -20,8 +19,6 @@ use crate::node::gate::Issuer;
 const LOOK_EVERY: Duration = Duration::from_secs(3);
 /// How often a server is asked otherwise: so long a key stays good that it has withdrawn.
 const FETCH_EVERY: Duration = Duration::from_mins(5);
-/// How long a server may take.
-const FETCH_LIMIT: Duration = Duration::from_secs(10);
 /// Bytes of a key set: some hundred keys with their certificates.
 const KEY_SET_BYTES_MAX: u64 = 1 << 20;
 
@@ -115,22 +112,7 @@ fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
 
 fn fetch(config: &OidcConfig, url: &Uri) -> anyhow::Result<Vec<u8>> {
     // Keys come from where the operator has said, and from nowhere that a server points to.
-    let mut agent = ureq::Agent::config_builder().timeout_global(Some(FETCH_LIMIT)).max_redirects(0);
-    if config.keys.is_local() {
-        agent = agent.proxy(None);
-    }
-    let mut tls =
-        TlsConfig::builder().unversioned_rustls_crypto_provider(Arc::new(stoa_env::transport::quic::web_provider()));
-    if let Some(ca) = &config.ca {
-        let mut authorities = Vec::new();
-        for item in parse_pem(&read(ca)?) {
-            if let PemItem::Certificate(authority) = item.context("oidc.ca")? {
-                authorities.push(authority);
-            }
-        }
-        tls = tls.root_certs(RootCerts::new_with_certs(&authorities));
-    }
-    let mut answer = agent.tls_config(tls.build()).build().new_agent().get(url).call()?;
+    let mut answer = crate::web::agent(url, config.ca.as_deref()).context("oidc.ca")?.get(url).call()?;
     anyhow::ensure!(answer.status().is_success(), "it answers {}; give the URL where the keys are", answer.status());
     Ok(answer.body_mut().with_config().limit(KEY_SET_BYTES_MAX).read_to_vec()?)
 }

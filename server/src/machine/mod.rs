@@ -6,12 +6,14 @@
 //! - [`issuer`]: the keys by which tokens are checked.
 //! - [`names`]: where this node and its neighbours are.
 //! - [`memory`]: what the process has, and may have.
+//! - [`telemetry`]: the last hour, and spans.
 
 mod certificates;
 mod data_dir;
 mod issuer;
 mod memory;
 mod names;
+mod telemetry;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +24,7 @@ use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_raft::wal::WalOptions;
 
 use crate::config::Config;
+use crate::http::Port;
 use crate::node::audit::AuditOptions;
 use crate::node::{Node, NodeOptions, World};
 use certificates::Certificates;
@@ -43,6 +46,7 @@ const PARTITION_BYTES_MAX: u64 = 64 << 30;
 pub struct RealNode<T: Transport> {
     node: Arc<Node<RealDisk, T>>,
     transport: QuicTransport,
+    port: Option<Port>,
     _upkeep: TaskGroup,
     // The last field: the directory is given up when nothing uses it any more.
     _data_dir: DataDir,
@@ -62,6 +66,7 @@ impl<T: Transport> RealNode<T> {
             tracing::warn!("{doubt}");
         }
         let certificates = Certificates::of(config)?;
+        let port = config.http.as_ref().map(|http| Port::open(config, http, certificates.watch())).transpose()?;
         let bounds = Bounds::default();
         let transport_options = QuicOptions { bounds: bounds.clone(), ..QuicOptions::default() };
         let transport =
@@ -69,6 +74,8 @@ impl<T: Transport> RealNode<T> {
         let data_dir = DataDir::take(&config.data_dir)?;
         let disk = RealDisk::counted(&config.data_dir, bounds.clone())
             .with_context(|| format!("opening the data directory {}", config.data_dir.display()))?;
+        let spans =
+            config.traces.as_ref().map(|traces| telemetry::export(traces, config)).transpose().context("traces")?;
         let sends = over(config, transport.clone())?;
         let world = World { disk, transport: sends, clock, entropy: Arc::new(OsEntropy), bounds };
         let node = Node::start(options(config).await?, world).await?;
@@ -77,11 +84,21 @@ impl<T: Transport> RealNode<T> {
         if let Some(oidc) = &config.oidc {
             upkeep.spawn("follow the issuer", issuer::watch(&node, oidc.clone(), &config.data_dir));
         }
+        if let Some(spans) = spans {
+            node.spans.get_or_init(|| spans);
+        }
         transport.serve(node.clone());
+        port.iter().try_for_each(|port| port.serve(node.clone()))?;
+        upkeep.spawn("keep the last hour", telemetry::turn(Arc::downgrade(&node)));
         upkeep.spawn("renew certificates", certificates.renew(transport.clone()));
         upkeep.spawn("watch memory", memory::watch(Arc::downgrade(&node), memory::budget(config.memory.max_mib)));
         upkeep.spawn("look up names", names::watch(Arc::downgrade(&node), config.clone()));
-        Ok(Self { node, transport, _upkeep: upkeep, _data_dir: data_dir })
+        Ok(Self { node, transport, port, _upkeep: upkeep, _data_dir: data_dir })
+    }
+
+    /// Where its HTTP port is.
+    pub fn url(&self) -> Option<String> {
+        self.port.as_ref().map(Port::url)
     }
 
     /// Waits until the node cannot go on, and says why.
@@ -89,13 +106,17 @@ impl<T: Transport> RealNode<T> {
         self.node.wait_fatal().await
     }
 
-    /// Leaves what the node leads to others, if any of them can take it soon.
+    /// Drains its HTTP port, and leaves what the node leads to others, if any of them can take it soon.
     pub async fn hand_over(&self) {
+        if let Some(port) = &self.port {
+            port.drain().await;
+        }
         self.node.hand_over_all(HAND_OVER_LIMIT).await;
     }
 
     /// Ends the node in order, or anyhow after [`SHUTDOWN_LIMIT`].
     pub async fn stop(self) {
+        drop(self.port);
         if tokio::time::timeout(SHUTDOWN_LIMIT, self.node.shutdown()).await.is_err() {
             tracing::warn!("the node did not end in order within {SHUTDOWN_LIMIT:?}");
         }
@@ -104,7 +125,10 @@ impl<T: Transport> RealNode<T> {
 }
 
 /// Works on a thread of its own: a device or a server may hang, and the runtime's threads carry the node.
-async fn apart<V: Send + 'static>(name: &str, work: impl FnOnce() -> V + Send + 'static) -> std::io::Result<V> {
+pub(crate) async fn apart<V: Send + 'static>(
+    name: &str,
+    work: impl FnOnce() -> V + Send + 'static,
+) -> std::io::Result<V> {
     let (send, receive) = tokio::sync::oneshot::channel();
     std::thread::Builder::new().name(name.to_owned()).spawn(move || drop(send.send(work())))?;
     receive.await.map_err(std::io::Error::other)

@@ -39,12 +39,13 @@ impl<D: Disk, T: Transport> Handler for Node<D, T> {
             true => {
                 Err(ErrorBody::new(ErrorCode::DeadlineExceeded, "the read's time passed while it waited for its turn"))
             }
-            false => self.read_at_once(from, &ReadBody::decode(&body).ok().filter(is_small)?, Form::Short)?,
+            false => self.read_at_once(from, &ReadBody::decode(&body).ok().filter(is_small)?, Form::Short, waited)?,
         };
         Some(self.answer_frame(from, &header, &body, answer))
     }
 
     fn refuse(&self, request: &[u8]) -> Bytes {
+        self.metrics.refused(ErrorCode::Overloaded);
         let request_id = glance(request).map_or(0, |header| header.request_id);
         let error = ErrorBody::new(ErrorCode::Overloaded, "this node gets more reads than it can answer");
         self.error_frame(request_id, ErrorBody { retry_after_ms: RETRY_AFTER_MS, ..error })
@@ -58,12 +59,14 @@ impl<D: Disk, T: Transport> Node<D, T> {
         from: &PeerIdentity,
         read: &ReadBody<'_>,
         form: Form,
+        waited: Duration,
     ) -> Option<Result<FramedBody, ErrorBody>> {
         let table = self.serving.table();
         let ready = self.all_ready(&table, &read.request)?;
         Some(self.gate.admit(from, read, &self.state()).map(|admitted| {
             self.audit_read(&admitted, read.request.keys.len());
-            let answer = self.read_all(&read.request, ready, form);
+            let (answer, answered) = self.read_all(&read.request, ready, form);
+            admitted.count(&self.metrics, &read.request, answered, self.now().plus(waited));
             admitted.answered(answer.len());
             answer
         }))

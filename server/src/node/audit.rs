@@ -230,7 +230,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Writes down what a request was refused, soon.
-    pub(super) fn audit_refusal(&self, who: &str, what: &str, why: &str) {
+    pub(crate) fn audit_refusal(&self, who: &str, what: &str, why: &str) {
         // The second, and how many there were in it.
         let now = Duration::from_nanos(self.now().0).as_secs();
         let before = self.audit.refusals.load(Ordering::Relaxed);

@@ -6,9 +6,10 @@ use std::collections::BTreeSet;
 use stoa_catalog::{Catalog, Who};
 use stoa_env::{Disk, Transport};
 use stoa_protocol::about::{FullName, Subject};
-use stoa_protocol::facts::{FactsAnswer, FactsRequest, ReaderFacts, RowFacts};
+use stoa_protocol::facts::{EXAMPLES_MAX, FactsAnswer, FactsRequest, ReaderFacts, RowFacts};
+use stoa_protocol::key::KeyBlock;
 use stoa_protocol::message::{GroupRequest, ViewRequest};
-use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, PartitionId};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, PartitionId};
 use stoa_raft::root::RootState;
 
 use super::Node;
@@ -54,6 +55,33 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
             other => Err(ErrorBody::new(ErrorCode::BadRequest, format!("{other} has no facts; groups and views have"))),
         }
+    }
+
+    /// Keys say who has a row, so they are for those of the group's project from whom nothing of it is kept.
+    pub(super) fn examples(&self, id: FeatureGroupId, who: &Who, state: &RootState) -> Result<KeyBlock, ErrorBody> {
+        let catalog = &state.catalog;
+        let Some(group) =
+            catalog.group(id).map(|known| &known.group).filter(|group| catalog.role(who, &group.project).is_some())
+        else {
+            return Err(ErrorBody::new(
+                ErrorCode::Forbidden,
+                format!("keys of a group are shown within its project, where {who} has no role"),
+            ));
+        };
+        catalog.may_read(who, id, &group.live_features().map(|(at, _)| at).collect::<Vec<_>>())?;
+        let partitions = state.map.set(group.set).into_iter().flat_map(|set| &set.partitions);
+        let hosted: Vec<_> = partitions.filter_map(|partition| self.hosted(partition.id)).collect();
+        if hosted.is_empty() {
+            return Err(ErrorBody::new(
+                ErrorCode::NotHere,
+                format!("node {} has no rows of {}", self.info.id, group.full_name()),
+            ));
+        }
+        let mut keys = KeyBlock::new();
+        for hosted in hosted {
+            hosted.view.reader().examples(id, EXAMPLES_MAX - keys.len(), &mut keys);
+        }
+        Ok(keys)
     }
 
     async fn look_at_rows(

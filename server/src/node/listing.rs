@@ -17,7 +17,7 @@ enum Known<'a> {
 }
 
 /// The items behind the one that the asker has, as many as an answer takes.
-pub(super) fn list(state: &RootState, request: &ListRequest, who: &Who) -> ListAnswer {
+pub(crate) fn list(state: &RootState, request: &ListRequest, who: &Who) -> ListAnswer {
     let catalog = &state.catalog;
     let is_after = |kind, name: &String| request.after.as_ref().is_none_or(|(k, n)| (kind, name) > (*k, n));
     let projects = catalog.projects().map(|project| (ItemKind::Project, project.name.clone(), Known::Project(project)));

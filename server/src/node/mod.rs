@@ -23,6 +23,7 @@
 //! - [`clocks`]: the stamps of leaders, bounded by other nodes' calendars; [`sweeps`]: what expires, and what is removed.
 //! - [`rounds`]: leaders are asked what is committed; [`freshness`]: how old what a replica serves may be.
 //! - [`pulses`]: groups that rest, and loops that have nothing to do meanwhile.
+//! - [`metrics`], [`vitals`], [`traced`]: what is counted, what is so now, and single requests that are followed.
 
 mod at_once;
 pub mod audit;
@@ -38,8 +39,9 @@ mod freshness;
 pub mod gate;
 pub mod hosting;
 pub mod identity;
-mod listing;
+pub(crate) mod listing;
 mod memory;
+pub mod metrics;
 mod moves;
 mod preflight;
 mod pulses;
@@ -55,9 +57,11 @@ mod state_file;
 mod strangers;
 mod sweeps;
 mod tell;
+mod traced;
 mod unwritten;
 mod upkeep;
 mod versions;
+mod vitals;
 mod witness;
 pub mod writes;
 
@@ -69,9 +73,10 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, RwLock, Weak};
+use std::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
 use std::time::Duration;
 
+use stoa_env::trace::SpanSink;
 use stoa_env::{BootTime, Bounded, Bounds, Channel, Clock, Disk, Entropy, Gauge, TaskGroup, Transport};
 use stoa_protocol::limits::{NODES_MAX, SET_PARTITIONS_MAX, WRITER_SESSIONS_MAX};
 use stoa_protocol::map::NodeInfo;
@@ -348,6 +353,9 @@ pub struct Node<D: Disk, T: Transport> {
     pub(crate) searched: Searched,
     pub(crate) rights: Rights,
     pub(crate) gate: Gate,
+    pub(crate) metrics: metrics::Metrics,
+    /// Where spans go, if anywhere.
+    pub(crate) spans: OnceLock<SpanSink>,
     pub(crate) audit: Audit<D>,
     pub(crate) fatal: watch::Sender<Option<String>>,
     tasks: TaskGroup,
@@ -439,6 +447,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
             searched: Searched::default(),
             rights: Rights::default(),
             gate,
+            metrics: metrics::Metrics::default(),
+            spans: OnceLock::new(),
             audit: Audit::default(),
             fatal: watch::Sender::new(None),
             tasks: TaskGroup::new(),
@@ -446,6 +456,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if let Some(why) = node.cannot_speak(&node.state()) {
             return Err(NodeError::Version { why });
         }
+        let syncs = node.metrics.syncs.clone();
+        node.env.wal.on_sync(move |took| syncs.observe(took.as_secs_f64()));
         node.note_heard();
         node.spawn_vital("tell witnesses", witness::tell(Arc::downgrade(&node)));
         node.spawn_vital("write down sightings", witness::write_down(Arc::downgrade(&node)));

@@ -16,6 +16,7 @@ use stoa_protocol::row_block::{AnswerWriter, Form};
 use stoa_protocol::{ErrorBody, ErrorCode, LogIndex};
 use stoa_store::{PartitionReader, SectionSource, read_sections};
 
+use super::metrics::Answered;
 use super::rounds::Confirmed;
 use super::serving::Table;
 use super::{Hosted, Node};
@@ -100,15 +101,18 @@ impl<'a> Answering<'a> {
         ready
     }
 
-    fn finish(self, form: Form, node: impl Fn(&mut ErrorBody)) -> FramedBody {
+    fn finish(self, form: Form, node: impl Fn(&mut ErrorBody)) -> (FramedBody, Answered) {
+        let mut answered = Answered::default();
         let result = |result: Option<SectionResult>| {
             let mut result = result.expect("every section was answered, or failed");
             if let SectionResult::Failed(error) = &mut result {
                 node(error);
             }
+            answered.note(&result);
             result
         };
-        self.writer.finish_as(form, &self.results.into_iter().map(result).collect::<Vec<_>>())
+        let results: Vec<_> = self.results.into_iter().map(result).collect();
+        (self.writer.finish_as(form, &results), answered)
     }
 }
 
@@ -116,7 +120,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Answers all sections, in order, within `limit`; gives the answer's bytes. What can be answered at once is; then
     /// sections that have to wait are waited for, all within three quarters of the caller's time, so that the answer still
     /// reaches it in time with everything else in it.
-    pub(crate) async fn read(self: &Arc<Self>, request: &ReadRequest, limit: Duration) -> FramedBody {
+    pub(crate) async fn read(self: &Arc<Self>, request: &ReadRequest, limit: Duration) -> (FramedBody, Answered) {
         let came = self.env.context.clock.boot();
         let end = came.plus(limit / 4 * 3);
         let mut answering = Answering::new(request);
@@ -146,7 +150,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Answers what [`all_ready`](Self::all_ready) has given.
-    pub(super) fn read_all(&self, request: &ReadRequest, ready: Vec<Ready>, form: Form) -> FramedBody {
+    pub(super) fn read_all(&self, request: &ReadRequest, ready: Vec<Ready>, form: Form) -> (FramedBody, Answered) {
         let mut answering = Answering::new(request);
         self.read_ready(&mut answering, ready);
         answering.finish(form, |error| error.map_version = self.map_version())

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use stoa_catalog::Sight;
+use stoa_env::trace::{Span, SpanKind};
 use stoa_env::{Bounds, Disk, Gauge, PeerIdentity, Taken, Transport};
 use stoa_protocol::codec::{Reader, Wire};
 use stoa_protocol::frame::{FRAME_HEADER_BYTES, FrameError, FrameHeader, FramedBody, decode_frame, seal_frame};
@@ -109,6 +110,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 return self.error_frame(0, ErrorBody::new(code, error.to_string()));
             }
         };
+        if header.kind == Kind::Traced as u16 {
+            return Box::pin(self.answer_traced(from, header, body)).await;
+        }
         self.answer_frame(from, &header, &body, self.answer(from, &header, body.clone()).await)
     }
 
@@ -128,14 +132,26 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
             Ok(answer) => self.frame(header.kind | ANSWER, header.request_id, answer),
             Err(error) => {
-                if let (PeerIdentity::Client(principal), ErrorCode::Forbidden) = (from, error.code) {
-                    let asked = Kind::from_number(header.kind).map_or_else(String::new, |kind| format!("{kind:?}"));
-                    let caller = Caller::get(&mut Reader::new(body)).unwrap_or_default();
-                    let who = self.gate.who(from, &caller, &self.state().catalog).map(|who| who.to_string());
-                    self.audit_refusal(who.as_ref().unwrap_or(principal), &asked, &error.message);
+                let kind = Kind::from_number(header.kind);
+                // A node asks what clients ask for those who come by HTTP.
+                if matches!(from, PeerIdentity::Client(_)) || kind.is_some_and(|kind| kind.right() != Right::BeNode) {
+                    self.note_refusal(from, kind, body, &error);
                 }
                 self.error_frame(header.request_id, error)
             }
+        }
+    }
+
+    fn note_refusal(&self, from: &PeerIdentity, kind: Option<Kind>, body: &[u8], error: &ErrorBody) {
+        self.metrics.refused(error.code);
+        if error.code == ErrorCode::Forbidden {
+            let caller = Caller::get(&mut Reader::new(body)).unwrap_or_default();
+            let who = match (self.gate.who(from, &caller, &self.state().catalog), from) {
+                (Ok(who), _) => who.to_string(),
+                (Err(_), PeerIdentity::Client(principal)) => principal.clone(),
+                (Err(_), PeerIdentity::Node(node)) => format!("a caller of node {node}"),
+            };
+            self.audit_refusal(&who, &kind.map_or_else(String::new, |kind| format!("{kind:?}")), &error.message);
         }
     }
 
@@ -155,7 +171,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         seal_frame(&header, body)
     }
 
-    async fn answer(
+    pub(super) async fn answer(
         self: &Arc<Self>,
         from: &PeerIdentity,
         header: &FrameHeader,
@@ -208,7 +224,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     /// Waits until this node's copy of the catalog is as new as what the caller has heard of: what one node has accepted,
     /// another must not deny.
-    pub(super) async fn wait_version(&self, version: MapVersion, limit: Duration) -> Result<(), ErrorBody> {
+    pub(crate) async fn wait_version(&self, version: MapVersion, limit: Duration) -> Result<(), ErrorBody> {
         let mut watch = self.state.subscribe();
         let waited = stoa_env::timeout(limit, watch.wait_for(|state| state.map.version >= version)).await;
         match waited {
@@ -312,7 +328,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         limit: Duration,
     ) -> Result<FramedBody, ErrorBody> {
         let (read, state) = (ReadBody::decode(body)?, self.state());
-        if let Some(answer) = self.read_at_once(from, &read, Form::Full) {
+        let _span = Span::begin(SpanKind::Internal, || "read replicas".into());
+        if let Some(answer) = self.read_at_once(from, &read, Form::Full, Duration::ZERO) {
             return answer;
         }
         let admitted = self.gate.admit(from, &read, &state)?;
@@ -320,7 +337,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if let ReadLevel::Linearizable { by } = read.request.level {
             self.check_known(by)?;
         }
-        let answer = self.read(&read.request, limit).await;
+        let (answer, answered) = self.read(&read.request, limit).await;
+        admitted.count(&self.metrics, &read.request, answered, self.now());
         admitted.answered(answer.len());
         if self.map_version() != state.map.version {
             // It may have waited for long, and a right that it began with may be gone.
@@ -392,6 +410,14 @@ impl<D: Disk, T: Transport> Node<D, T> {
             Kind::Facts => {
                 let (who, request) = asked!(Facts);
                 self.facts(&request, &who, &state).await.map(|answer| answer.to_bytes())
+            }
+            Kind::Examples => {
+                let (who, request) = asked!(Examples);
+                self.examples(request.group, &who, &state).map(|keys| keys.to_bytes())
+            }
+            Kind::Traffic => {
+                let (_, Empty) = asked!(Traffic);
+                Ok(self.metrics.traffic().to_bytes())
             }
             Kind::Keys => {
                 let (who, request) = asked!(Keys);

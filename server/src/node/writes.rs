@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use stoa_catalog::Who;
+use stoa_env::trace::{Span, SpanKind};
 use stoa_env::{BootTime, Disk, Transport};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::codec::Wire;
@@ -32,7 +33,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         heard: MapVersion,
         limit: Duration,
     ) -> Result<WriteAnswer, ErrorBody> {
-        let end = self.now().plus(limit);
+        let came = self.now();
+        let end = came.plus(limit);
         let hosted = self.hosted_leader(request.partition)?;
         let batch = RowBatch::parse(Bytes::from(request.batch))?;
         self.refuse_dropped(batch.group())?;
@@ -51,10 +53,16 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.check_range(request.partition, &batch, &group)?;
         hosted.view.reader().admits(&batch)?;
         self.check_room(&hosted, &batch)?;
+        let mut span = Span::begin(SpanKind::Internal, || "replicate and apply".into());
+        span.iter_mut().for_each(|span| span.attributes.push(("stoa.partition", request.partition.to_string())));
+        let rows = batch.rows();
         let command = Command::Write { stamp_us: stamp.us, step: request.step, batch };
         let reply = hosted.replica.propose(partition_entry(command, self.state().cluster_version), limit).await?;
         match reply.outcome {
-            Some(Ok(bytes)) => Ok(WriteAnswer::from_bytes(&bytes)?),
+            Some(Ok(bytes)) => {
+                self.metrics.written(rows, self.now().since(came));
+                Ok(WriteAnswer::from_bytes(&bytes)?)
+            }
             Some(Err(error)) => Err(error),
             None => Err(ErrorBody::new(ErrorCode::OutcomeUnknown, "the entry carried no command")),
         }

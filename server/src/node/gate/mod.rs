@@ -85,7 +85,7 @@ impl Gate {
     }
 
     /// Who asks: a caller speaks for itself, and nodes for anybody. A key or a token counts for what it stands for, whoever brings it.
-    pub(super) fn who(&self, from: &PeerIdentity, caller: &Caller, catalog: &Catalog) -> Result<Who, ErrorBody> {
+    pub(crate) fn who(&self, from: &PeerIdentity, caller: &Caller, catalog: &Catalog) -> Result<Who, ErrorBody> {
         self.prove(from, caller, catalog).map(|proven| proven.who)
     }
 

@@ -3,12 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use serde_json::{Value, json};
 use stoa_catalog::{Catalog, Who};
 use stoa_env::{BootTime, PeerIdentity, planted};
-use stoa_protocol::read::ReadBody;
+use stoa_protocol::read::{ReadBody, ReadRequest};
 use stoa_protocol::{ErrorBody, FeatureGroup, FeatureGroupId, FeatureView, MapVersion};
 use stoa_raft::root::RootState;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -16,6 +16,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::quotas::{Account, Charged};
 use super::readers::{Meter, Reader};
 use super::{Gate, Proven};
+use crate::node::metrics::{Answered, Metrics, ViewMetrics};
 
 /// Bytes of all passes: some ten thousand callers with a view each. Beyond, all are judged anew.
 const PASSES_BYTES_MAX: usize = 16 << 20;
@@ -54,6 +55,8 @@ struct Pass {
     account: Option<Account>,
     audited: Option<Audited>,
     meter: Arc<Meter>,
+    view: String,
+    metrics: OnceLock<Arc<ViewMetrics>>,
     /// About what it holds.
     bytes: usize,
 }
@@ -92,6 +95,12 @@ impl Admitted {
     pub fn record(&self) -> Option<(&Who, Value)> {
         let Audited { every, record } = self.pass.audited.as_ref()?;
         self.number.is_multiple_of(*every).then(|| (&self.pass.proven.who, record.clone()))
+    }
+
+    /// Counts it under its view, with the time from when it was let through.
+    pub fn count(&self, metrics: &Metrics, request: &ReadRequest, answered: Answered, until: BootTime) {
+        let view = self.pass.metrics.get_or_init(|| metrics.of_view(&self.pass.view));
+        metrics.read(view, request, answered, until.since(self.at));
     }
 
     /// The answer has so many bytes.
@@ -173,6 +182,8 @@ impl Gate {
             issuers,
             account: quota.map(|quota| self.quotas.account(quota)),
             audited,
+            view: reader.view.clone(),
+            metrics: OnceLock::new(),
             meter: self.readers.meter(reader),
             proven,
         })

@@ -1,0 +1,209 @@
+//! Who is who, and who did what: sessions, keys, the audit.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU16;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use serde::{Deserialize, Serialize};
+use stoa_protocol::access::{self, AuditChain, AuditRequest, KeyName, KeysRequest};
+use stoa_protocol::{ErrorCode, NodeId, text};
+use utoipa::{IntoParams, ToSchema};
+
+use super::Answer;
+use crate::http::Door;
+use crate::http::input::{At, Sent, With};
+use crate::http::problem::Problem;
+use crate::http::visitors::{Asker, bearer};
+
+/// For a node to read some of its records.
+const AUDIT_LIMIT: Duration = Duration::from_secs(10);
+
+/// Each may do what those before it may.
+#[derive(Serialize, Deserialize, ToSchema, Clone, Copy)]
+#[serde(rename_all = "snake_case")]
+enum Role {
+    Reader,
+    Writer,
+    Owner,
+}
+
+impl From<access::Role> for Role {
+    fn from(role: access::Role) -> Self {
+        match role {
+            access::Role::Reader => Self::Reader,
+            access::Role::Writer => Self::Writer,
+            access::Role::Owner => Self::Owner,
+        }
+    }
+}
+
+#[derive(Serialize, ToSchema)]
+pub struct Session {
+    /// Null if the caller is not known.
+    who: Option<String>,
+    /// The caller's role in each project.
+    roles: BTreeMap<String, Role>,
+    /// Whether the request has the cookie of a session.
+    signed_in: bool,
+    /// Whether `/login` leads to an issuer.
+    has_login: bool,
+}
+
+/// Who am I
+#[utoipa::path(get, path = "/v1/session", tag = "access", security((), ("bearer" = [])), responses((status = 200, description = "The caller", body = Session)))]
+pub(super) async fn get_session(
+    State(door): State<Arc<Door>>,
+    asker: Result<Asker, Problem>,
+    headers: HeaderMap,
+) -> Answer<Session> {
+    let who = match asker {
+        Err(problem) if problem.error.code == ErrorCode::Forbidden && !headers.contains_key(header::AUTHORIZATION) => {
+            None
+        }
+        asker => Some(asker?.who.clone()),
+    };
+    let catalog = &door.inside()?.state().catalog;
+    let roles = catalog
+        .projects()
+        .filter_map(|project| Some((project.name.clone(), catalog.role(who.as_ref()?, &project.name)?.into())));
+    Ok(Json(Session {
+        roles: roles.collect(),
+        who: who.map(|who| who.to_string()),
+        signed_in: door.sessions.principal(&headers).is_some(),
+        has_login: door.http.login.is_some(),
+    }))
+}
+
+/// Sign in
+///
+/// Trades the key or token of `Authorization` for a cookie that scripts cannot read. It is good at this node, for 12 hours.
+#[utoipa::path(post, path = "/v1/session", tag = "access", responses((status = 204, description = "Signed in")))]
+pub(super) async fn sign_in(State(door): State<Arc<Door>>, headers: HeaderMap) -> Result<Response, Problem> {
+    let principal =
+        bearer(&headers)?.ok_or_else(|| Problem::unknown_caller("sign in by `Authorization: Bearer KEY`"))?;
+    Ok((StatusCode::NO_CONTENT, [(header::SET_COOKIE, door.sign_in(principal, &headers).await?)]).into_response())
+}
+
+/// Sign out
+#[utoipa::path(delete, path = "/v1/session", tag = "access", security(()), responses((status = 204, description = "There is no session any more")))]
+pub(super) async fn sign_out(State(door): State<Arc<Door>>, headers: HeaderMap) -> Response {
+    (StatusCode::NO_CONTENT, [(header::SET_COOKIE, door.sign_out(&headers))]).into_response()
+}
+
+#[derive(Serialize, ToSchema)]
+pub struct ApiKey {
+    name: String,
+    /// The letters by which it is known; they are no secret.
+    prefix: String,
+    role: Role,
+    expires: Option<String>,
+    /// The key itself: told once, when it is made.
+    secret: Option<String>,
+}
+
+impl From<access::ApiKey> for ApiKey {
+    fn from(key: access::ApiKey) -> Self {
+        Self {
+            name: key.name,
+            prefix: key.prefix,
+            role: key.role.into(),
+            expires: key.expires_us.map(text::timestamp),
+            secret: None,
+        }
+    }
+}
+
+#[derive(Serialize, ToSchema)]
+pub struct ApiKeys {
+    keys: Vec<ApiKey>,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(examples(json!({"name": "ranker", "role": "reader", "days": 90})))]
+pub struct KeyRequest {
+    #[schema(pattern = "^[a-z][a-z0-9_]*$", max_length = 64)]
+    name: String,
+    role: Role,
+    /// For how long it is good; for ever unless given.
+    #[schema(value_type = Option<u16>, minimum = 1, maximum = 65535)]
+    days: Option<NonZeroU16>,
+}
+
+/// List the keys of a project
+#[utoipa::path(get, path = "/v1/projects/{project}/keys", tag = "access", params(("project" = String, Path, example = "shop")),
+    responses((status = 200, description = "Its keys", body = ApiKeys)))]
+pub(super) async fn list_keys(asker: Asker, At(project): At<String>) -> Answer<ApiKeys> {
+    let keys = asker.client.keys(&KeysRequest::List(project)).await?.keys;
+    Ok(Json(ApiKeys { keys: keys.into_iter().map(ApiKey::from).collect() }))
+}
+
+/// Make a key
+#[utoipa::path(post, path = "/v1/projects/{project}/keys", tag = "access", params(("project" = String, Path, example = "shop")),
+    request_body = KeyRequest, responses((status = 201, description = "The key, with its secret", body = ApiKey)))]
+pub(super) async fn create_key(asker: Asker, At(project): At<String>, sent: Sent) -> Result<Response, Problem> {
+    let KeyRequest { name, role, days } = sent.json()?;
+    let role = match role {
+        Role::Reader => access::Role::Reader,
+        Role::Writer => access::Role::Writer,
+        Role::Owner => access::Role::Owner,
+    };
+    let (secret, key) = crate::api_key::make(project, name, role, days.map(|days| days.get().into()));
+    key.check()?;
+    asker.client.keys(&KeysRequest::Add(key.clone())).await?;
+    asker.inside().wait_until(|state| state.catalog.key(&key.prefix).is_some()).await;
+    Ok((StatusCode::CREATED, Json(ApiKey { secret: Some(secret), ..key.into() })).into_response())
+}
+
+/// End keys
+#[utoipa::path(delete, path = "/v1/projects/{project}/keys/{key}", tag = "access",
+    params(("project" = String, Path, example = "shop"), ("key" = String, Path, description = "The prefix of one, or the name of several.")),
+    responses((status = 204, description = "Ended")))]
+pub(super) async fn delete_key(asker: Asker, At((project, name)): At<(String, String)>) -> Result<StatusCode, Problem> {
+    let gone = asker
+        .client
+        .keys(&KeysRequest::Remove(KeyName { project, name: crate::api_key::without_secret(name) }))
+        .await?
+        .keys;
+    let first = gone.first().ok_or_else(|| Problem::new(ErrorCode::NotFound, "the project has no such key"))?;
+    asker.inside().wait_until(|state| state.catalog.key(&first.prefix).is_none()).await;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct Trail {
+    /// Whose records; those of the node that is asked unless given.
+    node: Option<u64>,
+    /// Reads and refusals, in the place of changes.
+    reads: Option<bool>,
+    /// The `next` of the page before.
+    cursor: Option<u64>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub struct Records {
+    #[schema(value_type = Vec<BTreeMap<String, Value>>)]
+    records: Vec<serde_json::Value>,
+    next: u64,
+    /// Whether there are more by now.
+    more: bool,
+}
+
+/// Who did what at a node
+#[utoipa::path(get, path = "/v1/audit", tag = "access", params(Trail), responses((status = 200, description = "A page", body = Records)))]
+pub(super) async fn get_audit(asker: Asker, With(trail): With<Trail>) -> Answer<Records> {
+    let node = trail.node.map_or(asker.inside().host().info().id, NodeId);
+    let chain = if trail.reads == Some(true) { AuditChain::Reads } else { AuditChain::Changes };
+    let answer =
+        asker.client.audit(node, &AuditRequest { chain, from: trail.cursor.unwrap_or(0) }, AUDIT_LIMIT).await?;
+    let record = |line| serde_json::from_str(line).unwrap_or_else(|_| serde_json::json!({"damaged": line}));
+    let lines = String::from_utf8_lossy(&answer.lines);
+    Ok(Json(Records { records: lines.lines().map(record).collect(), next: answer.next, more: answer.more }))
+}

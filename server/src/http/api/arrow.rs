@@ -1,0 +1,191 @@
+//! The answer to a read as a stream of Arrow IPC with one batch: the features in view order, and then three columns for each group.
+//!
+//! Arrow's library makes the schema, once for a view, and the header of the batch. The buffers are filled here: arrays in between would
+//! cost several allocations and one more copy for each column.
+
+use std::borrow::Cow;
+use std::sync::OnceLock;
+
+use arrow_ipc::writer::StreamWriter;
+use arrow_ipc::{
+    Buffer, FieldNode, Message, MessageArgs, MessageHeader, MetadataVersion, RecordBatch, RecordBatchArgs,
+};
+use arrow_schema::{DataType, Field, Schema, TimeUnit};
+use stoa_client::plan::ViewPlan;
+use stoa_client::{Column, Columnar, ValueStatus, ViewAnswer};
+use stoa_protocol::row_block::bytes_in_row;
+use stoa_protocol::value::array_items;
+use stoa_protocol::{FeatureType, Width};
+
+pub const ARROW: &str = "application/vnd.apache.arrow.stream";
+/// Before the length of each message.
+const CONTINUATION: [u8; 4] = [0xff; 4];
+
+/// `kept` holds the schema of answers whose types are those of the plan.
+pub(super) fn stream(plan: &ViewPlan, kept: &OnceLock<Vec<u8>>, answer: &ViewAnswer) -> Vec<u8> {
+    let schema = match answer.columns().zip(&plan.columns).all(|(found, planned)| found.ty() == planned.ty) {
+        true => Cow::Borrowed(kept.get_or_init(|| schema(answer))),
+        false => Cow::Owned(schema(answer)),
+    };
+    let (rows, fields) = (answer.rows(), plan.columns.len() + 3 * plan.groups.len());
+    let row_bytes = plan.columns.iter().map(|column| bytes_in_row(column.ty)).sum::<usize>() + 17 * plan.groups.len();
+    let mut batch = Batch {
+        nodes: Vec::with_capacity(fields),
+        buffers: Vec::with_capacity(2 * fields),
+        body: Vec::with_capacity(rows * row_bytes + fields * (rows / 8 + 16)),
+    };
+    let whole = Columnar::new(answer);
+    answer.columns().for_each(|column| batch.feature(&whole, column, rows));
+    for group in 0..plan.groups.len() {
+        batch.field(rows, |_| 0);
+        batch.buffer(|out| out.extend((0..rows).map(|row| number_of(answer.status(row, group)))));
+        batch.numbers((0..rows).map(|row| answer.event_time(row, group)).collect());
+        batch.numbers((0..rows).map(|row| answer.age(row, group).map(|age| age.as_micros() as i64)).collect());
+    }
+    batch.finish(&schema, rows)
+}
+
+fn number_of(status: ValueStatus) -> u8 {
+    match status {
+        ValueStatus::Present | ValueStatus::Null => 0,
+        ValueStatus::NotFound => 1,
+        ValueStatus::Expired => 2,
+        ValueStatus::Stale => 3,
+        ValueStatus::Unavailable => 4,
+    }
+}
+
+fn schema(answer: &ViewAnswer) -> Vec<u8> {
+    let mut fields: Vec<Field> =
+        answer.columns().map(|column| Field::new(column.name(), type_of(column.ty()), true)).collect();
+    for group in 0..answer.groups().len() {
+        fields.push(Field::new(format!("stoa.status.{group}"), DataType::Int8, false));
+        fields.push(Field::new(format!("stoa.event_time.{group}"), type_of(FeatureType::Timestamp), true));
+        fields.push(Field::new(format!("stoa.age_us.{group}"), DataType::Int64, true));
+    }
+    let group_of: Vec<String> = answer.columns().map(|column| column.group().to_string()).collect();
+    let mut schema = Schema::new(fields);
+    schema.metadata.insert("stoa.groups".to_owned(), answer.groups().collect::<Vec<_>>().join(","));
+    schema.metadata.insert("stoa.group_of".to_owned(), group_of.join(","));
+    StreamWriter::try_new(Vec::new(), &schema).expect("it goes into memory").get_ref().clone()
+}
+
+fn type_of(ty: FeatureType) -> DataType {
+    match ty {
+        FeatureType::Bool => DataType::Boolean,
+        FeatureType::Int8 => DataType::Int8,
+        FeatureType::Int16 => DataType::Int16,
+        FeatureType::Int32 => DataType::Int32,
+        FeatureType::Int64 => DataType::Int64,
+        FeatureType::Float32 => DataType::Float32,
+        FeatureType::Float64 => DataType::Float64,
+        FeatureType::Decimal128 { scale } => DataType::Decimal128(38, scale as i8),
+        FeatureType::Date => DataType::Date32,
+        FeatureType::Timestamp => DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into())),
+        FeatureType::String | FeatureType::Json => DataType::Utf8,
+        FeatureType::Binary => DataType::Binary,
+        FeatureType::Array(item) => DataType::new_list(type_of(item.as_feature_type()), true),
+        FeatureType::FixedArray { items } => DataType::new_fixed_size_list(DataType::Float32, items.into(), true),
+    }
+}
+
+struct Batch {
+    nodes: Vec<FieldNode>,
+    buffers: Vec<Buffer>,
+    body: Vec<u8>,
+}
+
+impl Batch {
+    fn feature(&mut self, whole: &Columnar<'_>, column: Column<'_>, rows: usize) {
+        self.field(rows, |out| whole.put_validity(column, out));
+        let values = (0..rows).map(|row| column.value(row).unwrap_or_default());
+        match column.ty() {
+            FeatureType::Array(item) => {
+                let lists = values.map(|list| array_items(item, list).flatten());
+                self.offsets(lists.clone().map(Iterator::count));
+                self.field(lists.clone().flatten().count(), |_| 0);
+                self.values(item.as_feature_type(), || lists.clone().flatten());
+            }
+            FeatureType::FixedArray { items } => {
+                self.field(rows * usize::from(items), |_| 0);
+                self.buffer(|out| whole.put_values(column, out));
+            }
+            ty if ty == FeatureType::Bool || ty.width() == Width::Variable => self.values(ty, || values.clone()),
+            _ => self.buffer(|out| whole.put_values(column, out)),
+        }
+    }
+
+    fn values<'a, I: Iterator<Item = &'a [u8]>>(&mut self, ty: FeatureType, all: impl Fn() -> I) {
+        if ty.width() == Width::Variable {
+            self.offsets(all().map(<[u8]>::len));
+        }
+        match ty {
+            FeatureType::Bool => self.buffer(|out| put_bits(all().map(|value| value == [1]), out)),
+            _ => self.buffer(|out| all().for_each(|value| out.extend_from_slice(value))),
+        }
+    }
+
+    fn numbers(&mut self, all: Vec<Option<i64>>) {
+        self.field(all.len(), |out| {
+            put_bits(all.iter().map(Option::is_some), out);
+            all.iter().filter(|number| number.is_none()).count()
+        });
+        self.buffer(|out| out.extend(all.iter().flat_map(|number| number.unwrap_or(0).to_le_bytes())));
+    }
+
+    fn offsets(&mut self, lengths: impl Iterator<Item = usize>) {
+        let mut end = 0;
+        self.buffer(|out| {
+            for length in std::iter::once(0).chain(lengths) {
+                end += length as i32;
+                out.extend_from_slice(&end.to_le_bytes());
+            }
+        });
+    }
+
+    /// Begins one; `validity` says how many values are null, and appends their bits if any are.
+    fn field(&mut self, length: usize, validity: impl FnOnce(&mut Vec<u8>) -> usize) {
+        let nulls = self.buffer(validity);
+        self.nodes.push(FieldNode::new(length as i64, nulls as i64));
+    }
+
+    fn buffer<V>(&mut self, fill: impl FnOnce(&mut Vec<u8>) -> V) -> V {
+        let (start, said) = (self.body.len(), fill(&mut self.body));
+        self.buffers.push(Buffer::new(start as i64, (self.body.len() - start) as i64));
+        self.body.resize(self.body.len().next_multiple_of(8), 0);
+        said
+    }
+
+    fn finish(self, schema: &[u8], rows: usize) -> Vec<u8> {
+        let mut header =
+            flatbuffers::FlatBufferBuilder::with_capacity(16 * (self.nodes.len() + self.buffers.len()) + 256);
+        let (nodes, buffers) = (Some(header.create_vector(&self.nodes)), Some(header.create_vector(&self.buffers)));
+        let batch = RecordBatch::create(
+            &mut header,
+            &RecordBatchArgs { length: rows as i64, nodes, buffers, ..Default::default() },
+        );
+        let message = MessageArgs {
+            version: MetadataVersion::V5,
+            header_type: MessageHeader::RecordBatch,
+            header: Some(batch.as_union_value()),
+            bodyLength: self.body.len() as i64,
+            custom_metadata: None,
+        };
+        let message = Message::create(&mut header, &message);
+        header.finish(message, None);
+        let header = header.finished_data();
+        assert!(header.len().is_multiple_of(8), "a flat buffer is padded to its widest member");
+        [schema, &CONTINUATION, &(header.len() as i32).to_le_bytes(), header, &self.body, &CONTINUATION, &[0; 4]]
+            .concat()
+    }
+}
+
+fn put_bits(bits: impl Iterator<Item = bool>, out: &mut Vec<u8>) {
+    let start = out.len();
+    for (at, bit) in bits.enumerate() {
+        if at % 8 == 0 {
+            out.push(0);
+        }
+        out[start + at / 8] |= u8::from(bit) << (at % 8);
+    }
+}

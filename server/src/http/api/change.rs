@@ -1,0 +1,204 @@
+//! Definitions as YAML: read, planned, applied and dropped.
+//!
+//! An `ETag` stands for a set of documents as the catalog has them, in whatever order. So that of a `GET`, and that of a plan, is good for
+//! `If-Match` of a change that has the same documents.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use axum::Json;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use serde::{Deserialize, Serialize};
+use stoa_client::{AdminError, Droppable};
+use stoa_protocol::ErrorCode;
+use stoa_protocol::about::{DefinitionId, FullName, Subject};
+use stoa_protocol::catalog::Definition;
+use utoipa::{IntoParams, ToSchema};
+
+use super::find::Kind;
+use super::named::Named;
+use crate::definitions::{Change, Changes, Delete, in_order, parse_definitions, write_definition};
+use crate::http::input::{At, Sent, With, has_tag, tag};
+use crate::http::problem::{Problem, Told};
+use crate::http::visitors::Asker;
+
+/// Within that of the request.
+const DEADLINE_DEFAULT: Duration = Duration::from_secs(20);
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct Which {
+    /// Those of this project alone.
+    project: Option<String>,
+    /// With `name`: one definition.
+    #[param(inline)]
+    kind: Option<Kind>,
+    /// Such as `shop` or `shop/rank@1`.
+    name: Option<String>,
+}
+
+/// Export definitions
+#[utoipa::path(get, path = "/v1/definitions", tag = "changes", params(Which), responses(
+    (status = 200, description = "YAML documents", content_type = "text/plain", body = String, headers(("ETag" = String))),
+    (status = 304, description = "As `If-None-Match` has it")))]
+pub(super) async fn get_definitions(asker: Asker, With(which): With<Which>) -> Result<Response, Problem> {
+    let subject = match (which.kind, which.name) {
+        (None, None) => None,
+        (Some(Kind::Project), Some(name)) => Some(Subject::Project(name)),
+        (Some(Kind::Entity), Some(name)) => Some(Subject::Entity(name)),
+        (Some(Kind::Group), Some(name)) => Some(Subject::Group(FullName::parse("the name", &name)?)),
+        (Some(Kind::View), Some(name)) => Some(Subject::View(FullName::parse("the name", &name)?)),
+        _ => return Err(Problem::unfit("give both kind and name, of a project, entity, group or view; or neither")),
+    };
+    let only: Vec<_> =
+        subject.iter().flat_map(|of| [DefinitionId::Of(of.clone()), DefinitionId::About(of.clone())]).collect();
+    let (all, wants_some) = (asker.client.definitions(&only).await?, subject.is_some() || which.project.is_some());
+    let documents = apart(move || documents(&all, which.project.as_deref())).await?;
+    if documents.is_empty() && wants_some {
+        return Err(Problem::new(
+            ErrorCode::NotFound,
+            format!("there is no such definition that {} may see", asker.who),
+        ));
+    }
+    Ok(([(header::ETAG, tag_of(&documents))], documents.join("---\n")).into_response())
+}
+
+fn documents(all: &[Definition], project: Option<&str>) -> Vec<String> {
+    let said = all
+        .iter()
+        .filter_map(|one| if let Definition::About(about) = one { Some((&about.subject, about)) } else { None });
+    let said: BTreeMap<_, _> = said.collect();
+    let is_wanted = |of: Option<&str>| project.is_none() || of == project;
+    let document = |definition: &Definition| match definition.id() {
+        DefinitionId::Of(subject) if is_wanted(subject.project()) => {
+            Some(write_definition(definition, said.get(&subject).copied()))
+        }
+        DefinitionId::Grant(grant) if is_wanted(Some(&grant.project)) => Some(write_definition(definition, None)),
+        _ => None,
+    };
+    all.iter().filter_map(document).collect()
+}
+
+fn tag_of(documents: impl IntoIterator<Item: AsRef<str>>) -> String {
+    tag(documents
+        .into_iter()
+        .map(|text| xxhash_rust::xxh3::xxh3_64(text.as_ref().as_bytes()))
+        .fold(0, u64::wrapping_add))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct Deleting {
+    /// Take away the groups, grants and views that the body has not, of the projects that it defines.
+    delete: Option<bool>,
+    /// The same, even if a project loses all of several groups.
+    delete_all: Option<bool>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub struct Plan {
+    changes: Vec<Change>,
+    /// Definitions that stay as they are.
+    unchanged: usize,
+    /// The differences line by line, as `stoa plan` prints them.
+    text: String,
+}
+
+impl From<&Changes> for Plan {
+    fn from(changes: &Changes) -> Self {
+        Self { changes: changes.list(), unchanged: changes.counts()[3], text: changes.text() }
+    }
+}
+
+/// Show what definitions would change
+#[utoipa::path(post, path = "/v1/definitions/plan", tag = "changes", params(Deleting),
+    request_body(content = String, content_type = "text/plain", description = "YAML documents", example = "kind: project\nname: shop\n"),
+    responses((status = 200, description = "Nothing has changed", body = Plan, headers(("ETag" = String, description = "For `If-Match`")))))]
+pub(super) async fn plan(asker: Asker, With(deleting): With<Deleting>, sent: Sent) -> Result<Response, Problem> {
+    let changes = changes(&asker, deleting, sent).await?;
+    if !changes.is_empty() {
+        asker.client.plan(&changes.request()).await?;
+    }
+    Ok(([(header::ETAG, tag_of(changes.before()))], Json(Plan::from(&changes))).into_response())
+}
+
+/// Apply definitions
+///
+/// All of them, or none.
+#[utoipa::path(post, path = "/v1/definitions/apply", tag = "changes",
+    params(Deleting, ("If-Match" = Option<String>, Header, nullable = false, description = "The `ETag` of a plan or export of the same documents.")),
+    request_body(content = String, content_type = "text/plain", description = "YAML documents", example = "kind: project\nname: shop\n"),
+    responses((status = 200, description = "What has changed", body = Plan),
+        (status = 412, description = "Somebody has changed them since", body = Told, content_type = "application/problem+json")))]
+pub(super) async fn apply(
+    asker: Asker,
+    With(deleting): With<Deleting>,
+    headers: HeaderMap,
+    sent: Sent,
+) -> Result<Json<Plan>, Problem> {
+    let changes = changes(&asker, deleting, sent).await?;
+    if headers.get(header::IF_MATCH).is_some_and(|seen| !has_tag(seen, &tag_of(changes.before()))) {
+        let problem = Problem::new(
+            ErrorCode::Conflict,
+            "these definitions are not as If-Match has seen them; look at them again",
+        );
+        return Err(problem.with(StatusCode::PRECONDITION_FAILED));
+    }
+    if !changes.is_empty() {
+        let done = asker.client.change(&changes.request(), asker.call.left(DEADLINE_DEFAULT)?).await?;
+        asker.inside().catch_up(done.version).await;
+    }
+    Ok(Json(Plan::from(&changes)))
+}
+
+async fn changes(asker: &Asker, deleting: Deleting, sent: Sent) -> Result<Changes, Problem> {
+    let delete = match (deleting.delete, deleting.delete_all) {
+        (_, Some(true)) => Delete::All,
+        (Some(true), _) => Delete::Some,
+        _ => Delete::Nothing,
+    };
+    let wanted = apart(move || parse_definitions("body", sent.text()?).map_err(Problem::unfit)).await??;
+    let changes = Changes::find(&asker.client, in_order(wanted), delete).await;
+    changes.map_err(|error| {
+        error.downcast::<AdminError>().map_or_else(|why| Problem::new(ErrorCode::Conflict, why), Problem::from)
+    })
+}
+
+/// Megabytes of YAML take their time, and reads must not wait for that.
+async fn apart<V: Send + 'static>(work: impl FnOnce() -> V + Send + 'static) -> Result<V, Problem> {
+    #[expect(clippy::disallowed_methods, reason = "no simulation has the port")]
+    tokio::task::spawn_blocking(work).await.map_err(|error| Problem::new(ErrorCode::NotReady, error))
+}
+
+/// Drop a view
+#[utoipa::path(delete, path = "/v1/views/{project}/{name}", tag = "changes", params(Named), responses((status = 204, description = "Dropped")))]
+pub(super) async fn drop_view(asker: Asker, At(named): At<Named>) -> Result<StatusCode, Problem> {
+    drop(&asker, Droppable::View(named.full()?.to_string())).await
+}
+
+/// Drop a group with its rows
+///
+/// Refused while views read it or projects are granted it.
+#[utoipa::path(delete, path = "/v1/groups/{project}/{name}", tag = "changes", params(Named), responses((status = 204, description = "Dropped")))]
+pub(super) async fn drop_group(asker: Asker, At(named): At<Named>) -> Result<StatusCode, Problem> {
+    drop(&asker, Droppable::Group(named.full()?.to_string())).await
+}
+
+/// Take back what a project was granted of a group
+#[utoipa::path(delete, path = "/v1/groups/{project}/{name}/grants/{to}", tag = "changes",
+    params(Named, ("to" = String, Path, description = "The other project.")), responses((status = 204, description = "It has no grant any more")))]
+pub(super) async fn drop_grant(
+    asker: Asker,
+    At((project, name, to)): At<(String, String, String)>,
+) -> Result<StatusCode, Problem> {
+    drop(&asker, Droppable::Grant { group: Named { project, name }.full()?.to_string(), to }).await
+}
+
+async fn drop(asker: &Asker, what: Droppable) -> Result<StatusCode, Problem> {
+    let done = asker.client.drop(&what, asker.call.left(DEADLINE_DEFAULT)?).await?;
+    asker.inside().catch_up(done.version).await;
+    Ok(StatusCode::NO_CONTENT)
+}

@@ -1,0 +1,272 @@
+//! The cluster as its nodes tell of it: now, with what is wrong and what to do, and over the last hour.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use futures_util::future::{join, join_all};
+use serde::Serialize;
+use stoa_protocol::map::{NodeInfo, ReplicaInfo};
+use stoa_protocol::message::{MoveStage, ReplicaStatus, RoomAnswer};
+use stoa_protocol::traffic::{AGES_S, DURATIONS_S, INTERVAL_US, Interval, quantile};
+use stoa_protocol::{ClusterMap, NodeId, PartitionId, ROOT_PARTITION};
+use utoipa::ToSchema;
+
+use super::Answer;
+use crate::http::Door;
+use crate::http::visitors::Asker;
+use crate::survey::{self, Nodes};
+
+/// A node that says nothing for so long counts as down.
+const NODE_LIMIT: Duration = Duration::from_secs(1);
+/// The share of its memory from which a node is worth a word.
+const MEMORY_HIGH: f64 = 0.85;
+
+#[derive(Serialize, ToSchema)]
+pub struct Cluster {
+    name: String,
+    /// The node that was asked.
+    asked: u64,
+    nodes: Vec<Node>,
+    /// The first one is the root group, which holds the catalog.
+    partitions: Vec<Partition>,
+    moves: Vec<Move>,
+    /// What is wrong, the worst first.
+    findings: Vec<Finding>,
+}
+
+#[derive(Serialize, ToSchema, PartialEq, Clone, Copy)]
+#[serde(rename_all = "snake_case")]
+enum Health {
+    Serves,
+    Troubled,
+    Down,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Node {
+    node: u64,
+    zone: String,
+    pool: String,
+    /// For the native client.
+    address: String,
+    health: Health,
+    /// Why it does not serve.
+    trouble: Option<String>,
+    version: Option<String>,
+    rows: Option<u64>,
+    memory_used_bytes: Option<u64>,
+    memory_limit_bytes: Option<u64>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Partition {
+    partition: u64,
+    /// The node that leads it.
+    leader: Option<u64>,
+    replicas: Vec<Replica>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Replica {
+    node: u64,
+    health: Health,
+    trouble: Option<String>,
+    /// Committed entries that it has not applied.
+    lag: Option<u64>,
+    rows: Option<u64>,
+}
+
+/// A replica on its way from one node to another.
+#[derive(Serialize, ToSchema)]
+struct Move {
+    partition: u64,
+    from: u64,
+    to: u64,
+    stage: &'static str,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Finding {
+    /// Whether requests fail for it now.
+    critical: bool,
+    what: String,
+    /// What to do; commands stand between backticks.
+    advice: String,
+}
+
+/// Zones, nodes and partitions
+#[utoipa::path(get, path = "/v1/cluster", tag = "cluster", responses((status = 200, description = "As it is now", body = Cluster)))]
+pub(super) async fn get_cluster(door: State<Arc<Door>>, asker: Asker) -> Answer<Cluster> {
+    let (state, client) = (asker.inside().state(), &asker.client);
+    let map = &state.map;
+    let rooms = join_all(ids(map).map(|node| client.room(node, NODE_LIMIT)));
+    let (told, rooms) = join(survey::ask(client, map, NODE_LIMIT), rooms).await;
+    let nodes: Vec<_> = map
+        .nodes
+        .iter()
+        .zip(rooms)
+        .map(|(info, room)| node(map, &told, info, state.pool_of(info.id), room.ok()))
+        .collect();
+    let of_sets = map.sets.iter().flat_map(|set| &set.partitions).map(|partition| (partition.id, &partition.replicas));
+    let replicas = survey::by_partition(&told);
+    let all = std::iter::once((ROOT_PARTITION, &map.root)).chain(of_sets);
+    let partitions: Vec<_> =
+        all.map(|(id, placed)| partition(id, placed, replicas.get(&id).map_or(&[], |told| told))).collect();
+    let stage = |stage| if stage == MoveStage::Adding { "catching up" } else { "changing voters" };
+    let moves = survey::moves(&told).into_iter().map(|of| Move {
+        partition: of.partition.0,
+        from: of.from.node.0,
+        to: of.to.node.0,
+        stage: stage(of.stage),
+    });
+    let mut findings: Vec<_> = without_leader(&partitions).chain(nodes.iter().filter_map(finding)).collect();
+    findings.sort_by_key(|finding| !finding.critical);
+    Ok(Json(Cluster {
+        name: door.config.cluster_name.clone(),
+        asked: door.config.node.0,
+        nodes,
+        partitions,
+        moves: moves.collect(),
+        findings,
+    }))
+}
+
+fn ids(map: &ClusterMap) -> std::vec::IntoIter<NodeId> {
+    map.nodes.iter().map(|node| node.id).collect::<Vec<_>>().into_iter()
+}
+
+fn node(map: &ClusterMap, told: &Nodes, info: &NodeInfo, pool: &str, room: Option<RoomAnswer>) -> Node {
+    let status = told[&info.id].as_ref();
+    let (health, trouble) = match status.map(|status| (survey::lacks(map, info.id, status), &status.replicas)) {
+        Ok((None, _)) => (Health::Serves, None),
+        Ok((Some(lacks), replicas)) => {
+            let first = replicas.iter().find(|replica| !replica.trouble.is_empty());
+            (
+                Health::Troubled,
+                Some(lacks + &first.map(|replica| format!(" (the first: {})", replica.trouble)).unwrap_or_default()),
+            )
+        }
+        Err(why) => (Health::Down, Some(why.clone())),
+    };
+    Node {
+        node: info.id.0,
+        zone: info.zone.clone(),
+        pool: pool.into(),
+        address: info.addr.to_string(),
+        health,
+        trouble,
+        version: status.ok().map(|status| status.build.clone()),
+        rows: status.ok().map(|status| status.replicas.iter().map(|replica| replica.rows).sum()),
+        memory_used_bytes: room.as_ref().map(|room| room.used),
+        memory_limit_bytes: room.map(|room| room.max).filter(|max| *max > 0),
+    }
+}
+
+fn partition(id: PartitionId, placed: &[ReplicaInfo], told: &[(NodeId, ReplicaStatus)]) -> Partition {
+    let committed = told.iter().map(|(_, status)| status.committed.0).max().unwrap_or(0);
+    let replica = |placed: &ReplicaInfo| {
+        let status = told.iter().find(|(node, _)| *node == placed.node).map(|(_, status)| status);
+        let trouble = status.map(|status| status.trouble.clone()).filter(|trouble| !trouble.is_empty());
+        Replica {
+            node: placed.node.0,
+            health: status.map_or(Health::Down, |_| if trouble.is_some() { Health::Troubled } else { Health::Serves }),
+            trouble,
+            lag: status.map(|status| committed.saturating_sub(status.applied.0)),
+            rows: status.map(|status| status.rows),
+        }
+    };
+    // One that nobody follows may still believe that it leads.
+    let is_followed = |node: &NodeId| told.iter().filter(|(_, status)| status.leader == Some(*node)).count() > 1;
+    let leader = told.iter().map(|(node, _)| *node).find(is_followed).map(|node| node.0);
+    Partition { partition: id.0, leader, replicas: placed.iter().map(replica).collect() }
+}
+
+fn without_leader(partitions: &[Partition]) -> impl Iterator<Item = Finding> {
+    let mut lost: BTreeSet<u64> = partitions.iter().filter(|of| of.leader.is_none()).map(|of| of.partition).collect();
+    let of_root =
+        lost.remove(&ROOT_PARTITION.0).then(|| "The catalog has no leader, and cannot be changed.".to_owned());
+    let of_rows = (!lost.is_empty()).then(|| {
+        format!(
+            "No leader for {} of {} partitions: writes to them wait, and reads may be old.",
+            lost.len(),
+            partitions.len() - 1
+        )
+    });
+    let advice =
+        "An election takes about two seconds. If this lasts, bring nodes back until two zones reach each other.";
+    of_rows.into_iter().chain(of_root).map(move |what| Finding { critical: true, what, advice: advice.into() })
+}
+
+fn finding(of: &Node) -> Option<Finding> {
+    let Node { node, zone, .. } = of;
+    let full = of.memory_used_bytes.zip(of.memory_limit_bytes).map_or(0.0, |(used, limit)| used as f64 / limit as f64);
+    let (what, advice) = match (of.health, &of.trouble) {
+        (Health::Down, _) => (
+            format!("Node {node} in zone {zone} does not answer."),
+            format!("Start it again, and restart no node of another zone meanwhile. If its data is lost: `stoa replica replace --node {node}`."),
+        ),
+        _ if full >= MEMORY_HIGH => (
+            format!("Node {node} uses {:.0} % of its memory; writes are refused when it is full.", full * 100.0),
+            "See what takes it with `stoa status --memory`. Delete rows, or give the node more.".into(),
+        ),
+        (_, Some(trouble)) => (
+            format!("Node {node} in zone {zone}: {trouble}."),
+            "After a start this passes by itself. If it lasts, read the node's log, and check its disk and its way to the other zones.".into(),
+        ),
+        (_, None) => return None,
+    };
+    Some(Finding { critical: full >= 1.0, what, advice })
+}
+
+#[derive(Serialize, ToSchema)]
+pub struct Traffic {
+    interval_s: f64,
+    /// The oldest first. Each node has its own part, since its start.
+    points: Vec<Point>,
+    /// Nodes whose parts are left out.
+    nodes_missing: Vec<u64>,
+}
+
+/// One interval. Times are those at the nodes, estimated from histograms; null without reads.
+#[derive(Serialize, ToSchema)]
+struct Point {
+    /// Microseconds since 1970-01-01T00:00:00Z.
+    end_us: i64,
+    reads_per_s: f64,
+    rows_written_per_s: f64,
+    /// Requests that nodes refused or failed; a client may have got its answer from another.
+    errors_per_s: f64,
+    latency_p50_ms: Option<f64>,
+    latency_p99_ms: Option<f64>,
+    /// How far reads may have been behind.
+    age_p50_ms: Option<f64>,
+    age_p99_ms: Option<f64>,
+}
+
+/// Requests, latency, errors and freshness
+#[utoipa::path(get, path = "/v1/cluster/traffic", tag = "cluster", responses((status = 200, description = "The last hour", body = Traffic)))]
+pub(super) async fn get_traffic(asker: Asker) -> Answer<Traffic> {
+    let nodes = ids(&asker.client.map());
+    let answers = join_all(nodes.clone().map(|node| asker.client.traffic(node, NODE_LIMIT))).await;
+    let mut sums: BTreeMap<i64, Interval> = BTreeMap::new();
+    for interval in answers.iter().flatten().flat_map(|answer| &answer.intervals) {
+        sums.entry(interval.end_us).or_default().combine(interval, u64::saturating_add);
+    }
+    let interval_s = INTERVAL_US as f64 / 1e6;
+    let ms = |counts: &[u64], ends: &[f64], share| quantile(counts, ends, share).map(|seconds| seconds * 1e3);
+    let point = |(end_us, sum): (i64, Interval)| Point {
+        end_us,
+        reads_per_s: sum.durations.iter().sum::<u64>() as f64 / interval_s,
+        rows_written_per_s: sum.rows_written as f64 / interval_s,
+        errors_per_s: sum.refusals as f64 / interval_s,
+        latency_p50_ms: ms(&sum.durations, &DURATIONS_S, 0.5),
+        latency_p99_ms: ms(&sum.durations, &DURATIONS_S, 0.99),
+        age_p50_ms: ms(&sum.ages, &AGES_S, 0.5),
+        age_p99_ms: ms(&sum.ages, &AGES_S, 0.99),
+    };
+    let nodes_missing = nodes.zip(&answers).filter(|(_, answer)| answer.is_err()).map(|(node, _)| node.0).collect();
+    Ok(Json(Traffic { interval_s, points: sums.into_iter().map(point).collect(), nodes_missing }))
+}

@@ -1,0 +1,155 @@
+//! What the catalog says of one group or view, as far as the caller may see it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use axum::Json;
+use serde::Serialize;
+use stoa_catalog::{Catalog, Sight, Who};
+use stoa_protocol::about::{About, AboutFeature, FullName, Subject};
+use stoa_protocol::{FeatureGroup, KeyColumn};
+use utoipa::ToSchema;
+
+use super::Answer;
+use super::named::Named;
+use crate::http::input::At;
+use crate::http::visitors::Asker;
+
+/// A group or a view. What is not said of it is empty.
+#[derive(Serialize, ToSchema, Default)]
+pub struct Description {
+    name: String,
+    description: String,
+    keys: Vec<Key>,
+    features: Vec<Feature>,
+    owner: String,
+    tags: Vec<String>,
+    /// That it goes out of use, in words.
+    deprecated: String,
+    /// Of a group.
+    entity: Option<String>,
+    /// The column of a group's event time.
+    event_time: Option<String>,
+    /// How long a group's rows live.
+    ttl_us: Option<i64>,
+    /// Whether the caller may write its rows.
+    may_write: bool,
+    /// Whether the caller may change its definition.
+    may_change: bool,
+}
+
+#[derive(Serialize, ToSchema)]
+pub struct Key {
+    name: String,
+    r#type: String,
+}
+
+impl Key {
+    pub fn all(keys: &[KeyColumn]) -> Vec<Self> {
+        keys.iter().map(|key| Self { name: key.name.clone(), r#type: key.ty.to_string() }).collect()
+    }
+}
+
+#[derive(Serialize, ToSchema)]
+struct Feature {
+    name: String,
+    r#type: String,
+    description: String,
+    group: String,
+    /// Its name in that group.
+    feature: String,
+    owner: String,
+    tags: Vec<String>,
+    personal: bool,
+    /// Whether the caller may read its values.
+    may_read: bool,
+}
+
+/// Describe a group
+#[utoipa::path(get, path = "/v1/groups/{project}/{name}", tag = "catalog", params(Named),
+    responses((status = 200, description = "The group", body = Description)))]
+pub(super) async fn get_group(asker: Asker, At(named): At<Named>) -> Answer<Description> {
+    let (group, state) = (asker.group(&named).await?, asker.inside().state());
+    let (seen, sight) = (Seen::new(&state.catalog, &asker.who, &group), state.catalog.sight(&asker.who, &group));
+    let shown = group
+        .live_features()
+        .filter(|(at, _)| sight == Sight::All || matches!(&sight, Sight::Some(some) if some.contains(at)));
+    Ok(Json(Description {
+        name: group.full_name(),
+        features: shown.map(|(at, feature)| seen.feature(&feature.name, at)).collect(),
+        keys: Key::all(&group.entity.keys),
+        description: group.description,
+        entity: Some(group.entity.name),
+        event_time: group.event_time,
+        ttl_us: group.ttl.map(|ttl| ttl.after_us),
+        may_write: state.catalog.may_write(&asker.who, group.id).is_ok(),
+        ..said(&state.catalog, &asker.who, Subject::Group(named.full()?))
+    }))
+}
+
+/// Describe a view
+#[utoipa::path(get, path = "/v1/views/{project}/{name}", tag = "catalog", params(Named),
+    responses((status = 200, description = "The view", body = Description)))]
+pub(super) async fn get_view(asker: Asker, At(named): At<Named>) -> Answer<Description> {
+    let (found, state) = (asker.view(&named).await?, asker.inside().state());
+    let groups: BTreeMap<_, _> =
+        found.groups.iter().map(|group| (group.id, Seen::new(&state.catalog, &asker.who, group))).collect();
+    Ok(Json(Description {
+        name: found.view.full_name(),
+        features: found.view.features.iter().map(|of| groups[&of.group].feature(&of.name, of.feature)).collect(),
+        keys: Key::all(&found.view.keys),
+        description: found.view.description,
+        ..said(&state.catalog, &asker.who, Subject::View(named.full()?))
+    }))
+}
+
+fn said(catalog: &Catalog, who: &Who, of: Subject) -> Description {
+    let may_change = of.project().is_some_and(|project| catalog.may_define(who, project).is_ok());
+    let About { owner, tags, deprecated, .. } = catalog.about(&of).cloned().unwrap_or_else(|| About::nothing(of));
+    Description {
+        owner,
+        tags,
+        deprecated: deprecated.map(|end| end.to_string()).unwrap_or_default(),
+        may_change,
+        ..Default::default()
+    }
+}
+
+/// The features of a group, for one caller.
+struct Seen<'a> {
+    group: &'a FeatureGroup,
+    owner: &'a str,
+    said: BTreeMap<u16, &'a AboutFeature>,
+    readable: BTreeSet<u16>,
+}
+
+impl<'a> Seen<'a> {
+    fn new(catalog: &'a Catalog, who: &Who, group: &'a FeatureGroup) -> Self {
+        let name = FullName { project: group.project.clone(), name: group.name.clone(), version: group.version };
+        let (about, places) = (catalog.about(&Subject::Group(name)), group.places());
+        let said = about
+            .into_iter()
+            .flat_map(|about| &about.features)
+            .filter_map(|said| Some((*places.get(said.name.as_str())?, said)));
+        Self {
+            group,
+            owner: about.map_or("", |about| &about.owner),
+            said: said.collect(),
+            readable: catalog.readable(who, group.id),
+        }
+    }
+
+    fn feature(&self, name: &str, at: u16) -> Feature {
+        let (feature, said) = (&self.group.features[usize::from(at)], self.said.get(&at));
+        Feature {
+            name: name.into(),
+            r#type: feature.ty.to_string(),
+            description: feature.description.clone(),
+            group: self.group.full_name(),
+            feature: feature.name.clone(),
+            owner: said.filter(|said| !said.owner.is_empty()).map_or(self.owner, |said| &said.owner).into(),
+            tags: said.map(|said| said.tags.clone()).unwrap_or_default(),
+            personal: said.is_some_and(|said| said.personal == Some(true)),
+            may_read: self.readable.contains(&at),
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! What is so now of a group or view, and keys to try it with.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use axum::Json;
+use serde::Serialize;
+use stoa_env::{Clock, RealClock};
+use stoa_protocol::{ErrorCode, KeyValue};
+use utoipa::ToSchema;
+
+use super::Answer;
+use super::given::Keys;
+use super::named::Named;
+use crate::http::input::At;
+use crate::http::problem::Problem;
+use crate::http::visitors::Asker;
+
+/// Times are microseconds since 1970-01-01T00:00:00Z. A view has readers alone.
+#[derive(Serialize, ToSchema)]
+pub struct Facts {
+    /// Whether every node and partition has answered.
+    complete: bool,
+    rows: Option<u64>,
+    /// Null if that was before the snapshots that the nodes started from.
+    last_write_us: Option<i64>,
+    newest_event_us: Option<i64>,
+    /// How old the newest event may be, by its owner's promise.
+    freshness_us: Option<i64>,
+    /// Whether that is kept.
+    fresh: Option<bool>,
+    /// From 0 to 1, in a sample; of the features that the caller may read.
+    null_shares: BTreeMap<String, f64>,
+    reads_per_s: f64,
+    /// The busiest first; told to owners.
+    readers: Vec<Reader>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Reader {
+    who: String,
+    view: String,
+    reads_per_s: f64,
+    /// Since the last read.
+    idle_us: u64,
+}
+
+impl From<stoa_client::Facts> for Facts {
+    fn from(facts: stoa_client::Facts) -> Self {
+        let (promised, newest) = (facts.about.and_then(|about| about.fresh_us), facts.rows.newest_event_us);
+        let reads_per_s = facts.readers.iter().fold(0.0, |sum, reader| sum + reader.per_minute as f64 / 60.0);
+        let named = facts.readers.into_iter().filter(|reader| !reader.who.is_empty());
+        Self {
+            complete: facts.nodes_missing.is_empty() && facts.partitions_missing.is_empty(),
+            rows: None,
+            last_write_us: facts.rows.written_us,
+            newest_event_us: newest,
+            freshness_us: promised,
+            fresh: promised
+                .map(|promised| newest.is_some_and(|newest| RealClock.wall().0.saturating_sub(newest) <= promised)),
+            null_shares: BTreeMap::new(),
+            reads_per_s,
+            readers: named
+                .map(|of| Reader {
+                    who: of.who,
+                    view: of.view,
+                    reads_per_s: of.per_minute as f64 / 60.0,
+                    idle_us: of.idle_us,
+                })
+                .collect(),
+        }
+    }
+}
+
+/// The rows of a group, and who reads them
+#[utoipa::path(get, path = "/v1/groups/{project}/{name}/facts", tag = "catalog", params(Named),
+    responses((status = 200, description = "What the nodes know now", body = Facts)))]
+pub(super) async fn group_facts(asker: Asker, At(named): At<Named>) -> Answer<Facts> {
+    let group = asker.group(&named).await?;
+    let facts = asker.client.group_facts(&group).await?;
+    let shares = group
+        .live_features()
+        .filter_map(|(at, feature)| Some((feature.name.clone(), facts.rows.null_share(at.into())?)));
+    Ok(Json(Facts { rows: Some(facts.rows.rows), null_shares: shares.collect(), ..facts.into() }))
+}
+
+/// Who reads by a view
+#[utoipa::path(get, path = "/v1/views/{project}/{name}/facts", tag = "catalog", params(Named),
+    responses((status = 200, description = "What the nodes know now", body = Facts)))]
+pub(super) async fn view_facts(asker: Asker, At(named): At<Named>) -> Answer<Facts> {
+    asker.view(&named).await?;
+    Ok(Json(asker.client.view_facts(named.full()?).await?.into()))
+}
+
+/// The body of a read.
+#[derive(Serialize, ToSchema)]
+pub struct Examples {
+    /// Up to five.
+    #[schema(value_type = Vec<BTreeMap<String, Value>>)]
+    rows: Vec<Keys>,
+}
+
+/// Keys that have rows in a group
+///
+/// For those of its project who may read all of its features.
+#[utoipa::path(get, path = "/v1/groups/{project}/{name}/examples", tag = "rows", params(Named),
+    responses((status = 200, description = "Some keys", body = Examples)))]
+pub(super) async fn group_examples(asker: Asker, At(named): At<Named>) -> Answer<Examples> {
+    let group = asker.group(&named).await?;
+    let row = |key: &Vec<KeyValue>| {
+        group.entity.keys.iter().map(|column| column.name.clone()).zip(key.iter().map(json)).collect()
+    };
+    Ok(Json(Examples { rows: asker.client.examples(&group).await?.iter().map(row).collect() }))
+}
+
+/// Keys that have rows in a view
+///
+/// From those of its groups whose keys the caller may see; none unless these have every key column.
+#[utoipa::path(get, path = "/v1/views/{project}/{name}/examples", tag = "rows", params(Named),
+    responses((status = 200, description = "Some keys", body = Examples)))]
+pub(super) async fn view_examples(asker: Asker, At(named): At<Named>) -> Answer<Examples> {
+    let found = asker.view(&named).await?;
+    let view = asker.client.view_of(&found)?;
+    let plan = view.plan();
+    let mut sources: Vec<_> =
+        plan.groups.iter().map(|group| (group.id, &plan.entities[group.entity].columns)).collect();
+    // A product in a store is a product too.
+    sources.sort_by_key(|(_, columns)| Reverse(columns.len()));
+    let mut values = vec![Vec::new(); plan.keys.len()];
+    for (id, columns) in sources {
+        let is_needed = columns.iter().any(|column| values[*column].is_empty());
+        let Some(group) = found.groups.iter().find(|group| is_needed && group.id == id) else { continue };
+        let keys = match asker.client.examples(group).await.map_err(Problem::from) {
+            Err(problem) if problem.error.code == ErrorCode::Forbidden => continue,
+            keys => keys?,
+        };
+        keys.iter()
+            .flat_map(|key| columns.iter().zip(key))
+            .for_each(|(column, value)| values[*column].push(json(value)));
+    }
+    let row =
+        |at: usize| plan.keys.iter().zip(&values).map(|(column, all)| (column.name.clone(), all[at].clone())).collect();
+    Ok(Json(Examples { rows: (0..values.iter().map(Vec::len).min().unwrap_or(0)).map(row).collect() }))
+}
+
+fn json(key: &KeyValue) -> serde_json::Value {
+    match key {
+        KeyValue::Bool(value) => (*value).into(),
+        // JavaScript would make another key of a larger one.
+        KeyValue::Int(value) if value.unsigned_abs() < 1 << 53 => (*value).into(),
+        other => other.to_string().into(),
+    }
+}

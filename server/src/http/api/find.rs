@@ -1,0 +1,208 @@
+//! Lists, search and lineage.
+
+use axum::Json;
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use serde::{Deserialize, Serialize};
+use stoa_protocol::about::Subject;
+use stoa_protocol::listing::{CatalogItem, ItemKind, ListAnswer, ListRequest};
+use stoa_protocol::search::{self, FOUND_MAX, FoundKind, LineageRequest, SearchRequest};
+use utoipa::{IntoParams, ToSchema};
+
+use super::Answer;
+use super::describe::Key;
+use super::named::Named;
+use crate::http::input::{At, With, seal, tag, unseal};
+use crate::http::problem::Problem;
+use crate::http::visitors::Asker;
+
+const PAGE_DEFAULT: u32 = 100;
+
+#[derive(Serialize, Deserialize, ToSchema, Clone, Copy, PartialEq)]
+#[serde(rename_all = "snake_case")]
+pub enum Kind {
+    Project,
+    Entity,
+    Group,
+    View,
+    Feature,
+}
+
+const KINDS: [(Kind, FoundKind); 5] = [
+    (Kind::Project, FoundKind::Project),
+    (Kind::Entity, FoundKind::Entity),
+    (Kind::Group, FoundKind::Group),
+    (Kind::View, FoundKind::View),
+    (Kind::Feature, FoundKind::Feature),
+];
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct Page {
+    /// The `next` of the page before.
+    cursor: Option<String>,
+    /// 100 unless given.
+    #[param(minimum = 1, maximum = 1000)]
+    limit: Option<u32>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub struct Items {
+    items: Vec<Item>,
+    /// The cursor of the next page, if there is one.
+    next: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Item {
+    kind: Kind,
+    name: String,
+    keys: Vec<Key>,
+    /// The entity of a group; the groups of a view.
+    of: Vec<String>,
+    features: u32,
+    description: String,
+}
+
+/// List the catalog
+///
+/// Projects, entities, groups and views that the caller may see, in this order and by name.
+#[utoipa::path(get, path = "/v1/catalog", tag = "catalog", params(Page),
+    responses((status = 200, description = "A page", body = Items, headers(("ETag" = String))), (status = 304, description = "As `If-None-Match` has it")))]
+pub(super) async fn list_catalog(asker: Asker, With(page): With<Page>) -> Result<Response, Problem> {
+    let (limit, after) = (limit_of(page.limit)? as usize, unseal("the cursor", page.cursor.as_deref())?);
+    let mut found = crate::node::listing::list(&asker.inside().state(), &ListRequest { after }, &asker.who);
+    found.more |= found.items.len() > limit;
+    found.items.truncate(limit);
+    let tag = tag(xxhash_rust::xxh3::xxh3_64(&stoa_protocol::Wire::to_bytes(&found)));
+    let ListAnswer { items, more } = found;
+    let next = items.last().filter(|_| more).map(|last| seal(&(last.kind, last.name.clone())));
+    let item = |CatalogItem { kind, name, keys, of, features, description }| {
+        let kind = match kind {
+            ItemKind::Project => Kind::Project,
+            ItemKind::Entity => Kind::Entity,
+            ItemKind::Group => Kind::Group,
+            ItemKind::View => Kind::View,
+        };
+        Item { kind, name, keys: Key::all(&keys), of, features, description }
+    };
+    Ok(([(header::ETAG, tag)], Json(Items { items: items.into_iter().map(item).collect(), next })).into_response())
+}
+
+fn limit_of(given: Option<u32>) -> Result<u32, Problem> {
+    let limit = Some(given.unwrap_or(PAGE_DEFAULT)).filter(|limit| (1..=FOUND_MAX).contains(limit));
+    limit.ok_or_else(|| Problem::malformed(format!("limit is from 1 to {FOUND_MAX}")))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct Sought {
+    /// Words in any order, their beginnings, or misspelt by a letter or two.
+    q: Option<String>,
+    #[param(inline)]
+    kind: Option<Kind>,
+    project: Option<String>,
+    owner: Option<String>,
+    tag: Option<String>,
+    entity: Option<String>,
+    /// Of features, such as `Float32`.
+    r#type: Option<String>,
+    /// 100 unless given.
+    #[param(minimum = 1, maximum = 1000)]
+    limit: Option<u32>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub struct Finds {
+    /// The best first.
+    found: Vec<Found>,
+    /// How many there are.
+    total: u32,
+}
+
+/// What is not said of it is empty.
+#[derive(Serialize, ToSchema)]
+struct Found {
+    kind: Kind,
+    /// `project/name@version` of groups and views, with `.feature` behind it of features.
+    name: String,
+    r#type: String,
+    description: String,
+    owner: String,
+    tags: Vec<String>,
+    entity: String,
+    /// Views that read it.
+    readers: u32,
+    /// That it goes out of use, in words.
+    deprecated: String,
+}
+
+/// Search the catalog
+#[utoipa::path(get, path = "/v1/search", tag = "catalog", params(Sought), responses((status = 200, description = "What was found", body = Finds)))]
+pub(super) async fn search(asker: Asker, With(sought): With<Sought>) -> Answer<Finds> {
+    let Sought { q, kind, project, owner, tag, entity, r#type, limit } = sought;
+    let kind = KINDS.iter().find(|(ours, _)| Some(*ours) == kind).map(|(_, theirs)| *theirs);
+    let request = SearchRequest {
+        text: q.unwrap_or_default(),
+        kind,
+        project,
+        owner,
+        tag,
+        entity,
+        ty: r#type,
+        limit: limit_of(limit)?,
+    };
+    let answer = asker.client.search(&request).await?;
+    let found = |search::Found { kind, name, ty, description, owner, tags, entity, readers, deprecated }| {
+        let kind = KINDS.iter().find(|(_, theirs)| *theirs == kind).expect("the table has every kind").0;
+        Found { kind, name, r#type: ty, description, owner, tags, entity, readers, deprecated }
+    };
+    Ok(Json(Finds { found: answer.found.into_iter().map(found).collect(), total: answer.total }))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct OfFeature {
+    /// Of this feature alone.
+    feature: Option<String>,
+}
+
+/// Each name begins with `source`, `group`, `feature`, `view` or `model`, and a blank.
+#[derive(Serialize, ToSchema)]
+pub struct Lineage {
+    /// What was asked for.
+    name: String,
+    /// Links that lead to it.
+    above: Vec<Link>,
+    /// Links that lead away from it.
+    below: Vec<Link>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Link {
+    from: String,
+    to: String,
+}
+
+/// What a group is made of, and what reads it
+#[utoipa::path(get, path = "/v1/groups/{project}/{name}/lineage", tag = "catalog", params(Named, OfFeature),
+    responses((status = 200, description = "The links", body = Lineage)))]
+pub(super) async fn group_lineage(asker: Asker, At(named): At<Named>, With(of): With<OfFeature>) -> Answer<Lineage> {
+    lineage(&asker, Subject::Group(named.full()?), of).await
+}
+
+/// What a view is made of, and what reads it
+#[utoipa::path(get, path = "/v1/views/{project}/{name}/lineage", tag = "catalog", params(Named, OfFeature),
+    responses((status = 200, description = "The links", body = Lineage)))]
+pub(super) async fn view_lineage(asker: Asker, At(named): At<Named>, With(of): With<OfFeature>) -> Answer<Lineage> {
+    lineage(&asker, Subject::View(named.full()?), of).await
+}
+
+async fn lineage(asker: &Asker, of: Subject, OfFeature { feature }: OfFeature) -> Answer<Lineage> {
+    let answer = asker.client.lineage(&LineageRequest { of, feature }).await?;
+    let links = |all: Vec<search::Link>| all.into_iter().map(|link| Link { from: link.from, to: link.to }).collect();
+    Ok(Json(Lineage { name: answer.name, above: links(answer.above), below: links(answer.below) }))
+}

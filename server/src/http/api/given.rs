@@ -1,0 +1,199 @@
+//! Keys and values as JSON has them. Each may also stand in quotes, in the spelling of definitions. Nothing is guessed: a number is a time
+//! only where the definition names its unit.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value as Json;
+use serde_json::value::RawValue;
+use stoa_client::{Rows, RowsError};
+use stoa_protocol::calendar::DAY_US;
+use stoa_protocol::{ErrorCode, FeatureType, KeyColumn, KeyType, KeyValue, Unit, Value};
+
+use crate::http::problem::Problem;
+
+/// By the names of key columns.
+pub type Keys = BTreeMap<String, Json>;
+
+/// From here on a float is not the only whole number that it may have been.
+const WHOLE_FLOAT_MAX: f64 = (1_u64 << 53) as f64;
+const TIME_AS_TEXT: &str = "give a date or time as text, such as \"2026-12-24\" or \"2026-12-24T17:05:00Z\"";
+
+/// The rows that are given by columns or one by one, with their values in the order of `columns`.
+pub(super) fn rows(
+    of: &str,
+    columns: &[KeyColumn],
+    by_columns: Option<&Keys>,
+    by_rows: Option<&[Keys]>,
+) -> Result<Rows, Problem> {
+    let mut rows = Rows::new(&columns.iter().map(|column| column.name.as_str()).collect::<Vec<_>>());
+    let mut values = Vec::with_capacity(columns.len());
+    let mut push = |given: &[&[Json]], at: usize| {
+        values.clear();
+        for (column, given) in columns.iter().zip(given) {
+            values.push(key(rows.len(), column, given.get(at).unwrap_or(&given[0]))?);
+        }
+        rows.push(&values)
+    };
+    match (by_columns, by_rows) {
+        (Some(keys), None) => {
+            let given =
+                in_order(of, columns, keys, |json| json.as_array().map_or(std::slice::from_ref(json), Vec::as_slice))?;
+            let count = given.iter().map(|all| all.len()).find(|count| *count != 1).unwrap_or(1);
+            if let Some((column, other)) = columns.iter().zip(&given).find(|(_, all)| ![1, count].contains(&all.len()))
+            {
+                let (name, other) = (&column.name, other.len());
+                return Err(Problem::unfit(format!(
+                    "key column {name} has {other} values, and another has {count}: give one for all, or one for each"
+                )));
+            }
+            (0..count).try_for_each(|at| push(&given, at))?;
+        }
+        (None, Some(all)) => {
+            all.iter().try_for_each(|keys| push(&in_order(of, columns, keys, std::slice::from_ref)?, 0))?
+        }
+        _ => {
+            return Err(Problem::unfit(format!(
+                "give either `keys` or `rows`, such as {{\"keys\": {{{:?}: […]}}}}",
+                columns[0].name
+            )));
+        }
+    }
+    Ok(rows)
+}
+
+fn in_order<'a>(
+    of: &str,
+    columns: &[KeyColumn],
+    keys: &'a Keys,
+    values: fn(&Json) -> &[Json],
+) -> Result<Vec<&'a [Json]>, RowsError> {
+    let wanted = || columns.iter().map(|column| format!("{} {}", column.name, column.ty)).collect();
+    if let Some(name) = keys.keys().find(|name| !columns.iter().any(|column| column.name == **name)) {
+        return Err(RowsError::Unknown { column: name.clone(), of: of.into(), wanted: wanted() });
+    }
+    let missing =
+        |column: &KeyColumn| RowsError::Missing { column: column.name.clone(), of: of.into(), wanted: wanted() };
+    columns.iter().map(|column| keys.get(&column.name).map(values).ok_or_else(|| missing(column))).collect()
+}
+
+#[inline]
+pub(super) fn key(row: usize, column: &KeyColumn, json: &Json) -> Result<KeyValue, RowsError> {
+    use KeyType as T;
+    let value = match (column.ty, json) {
+        (T::Int8 | T::Int16 | T::Int32 | T::Int64, Json::Number(number)) => {
+            let exact = number.as_i64().or_else(|| whole(number.as_f64()?));
+            exact.map(KeyValue::Int).ok_or_else(|| format!("{number} is no exact whole number of 64 bits"))
+        }
+        (T::Date | T::Timestamp, Json::Number(_)) => Err(TIME_AS_TEXT.into()),
+        (T::Timestamp, Json::String(text)) if text.parse::<i64>().is_ok() => Err(TIME_AS_TEXT.into()),
+        (T::String, Json::Number(number)) if !number.is_f64() => Ok(KeyValue::String(number.to_string())),
+        (T::Bool, Json::Bool(value)) => Ok(KeyValue::Bool(*value)),
+        (ty, Json::String(text)) => stoa_files::parse_key(ty, text),
+        (_, Json::Null) => Err("the key is null".into()),
+        (ty, other) => Err(format!("{:.60} is not a key of type {ty}", other.to_string())),
+    };
+    value.map_err(|why| RowsError::Key { row, column: column.name.clone(), ty: column.ty, why })
+}
+
+/// A value from its very digits, so that no decimal goes through a float.
+pub(super) fn value(
+    row: usize,
+    name: &str,
+    (ty, unit): (FeatureType, Option<Unit>),
+    json: &RawValue,
+) -> Result<Value, Problem> {
+    parse(ty, unit, json.get()).map_err(|why| Problem::new(ErrorCode::BadValue, format!("row {row}, {name}: {why}")))
+}
+
+fn parse(ty: FeatureType, unit: Option<Unit>, json: &str) -> Result<Value, String> {
+    use FeatureType as T;
+    let wrong = || format!("{json:.60} is not a value of type {ty}");
+    let quoted: Option<String> =
+        json.starts_with('"').then(|| serde_json::from_str(json)).transpose().map_err(|_| wrong())?;
+    let text = quoted.as_deref().unwrap_or(json);
+    let items = |of| {
+        let all: Vec<&RawValue> = serde_json::from_str(text).map_err(|_| wrong())?;
+        let all: Vec<Value> = all.iter().map(|item| parse(of, unit, item.get())).collect::<Result<_, _>>()?;
+        if all.contains(&Value::Null) { Err("an item of an array cannot be null".to_owned()) } else { Ok(all) }
+    };
+    match ty {
+        _ if json == "null" => Ok(Value::Null),
+        T::String | T::Binary if quoted.is_none() => Err(format!("{}; give it in quotes", wrong())),
+        T::String => Ok(Value::String(text.into())),
+        T::Json => serde_json::from_str::<&RawValue>(text).map(|_| Value::String(text.into())).map_err(|_| wrong()),
+        T::Binary if text.is_empty() => Ok(Value::Binary(Vec::new())),
+        T::Array(item) => items(item.as_feature_type()).map(Value::Array),
+        T::FixedArray { .. } => {
+            let float = |item| if let Value::Float32(value) = item { Some(value) } else { None };
+            Ok(Value::FixedArray(items(T::Float32)?.into_iter().filter_map(float).collect()))
+        }
+        T::Int8 | T::Int16 | T::Int32 | T::Int64 => {
+            text.parse().ok().or_else(|| whole(text.parse().ok()?)).map(Value::Int).ok_or_else(wrong)
+        }
+        T::Date | T::Timestamp if text.parse::<f64>().is_ok() => {
+            let unit =
+                unit.ok_or_else(|| format!("{TIME_AS_TEXT}, or name the unit of its numbers in the definition"))?;
+            match (ty, text.parse().ok().and_then(|number| unit.to_us(number)).ok_or_else(wrong)?) {
+                (T::Timestamp, us) => Ok(Value::Timestamp(us)),
+                (_, us) => (us % DAY_US == 0).then_some(Value::Date((us / DAY_US) as i32)).ok_or_else(wrong),
+            }
+        }
+        T::Timestamp if text.len() == "2026-12-24".len() => {
+            stoa_files::parse_value(ty, &format!("{text}T00:00:00Z")).map_err(|_| wrong())
+        }
+        T::Decimal128 { .. } if text.contains('.') => {
+            stoa_files::parse_value(ty, text.trim_end_matches('0')).map_err(|_| wrong())
+        }
+        _ => match stoa_files::parse_value(ty, text)? {
+            Value::Float32(f32::INFINITY | f32::NEG_INFINITY) | Value::Float64(f64::INFINITY | f64::NEG_INFINITY)
+                if text.contains(|sign: char| sign.is_ascii_digit()) =>
+            {
+                Err(format!("{json:.60} is too large for {ty}"))
+            }
+            value => Ok(value),
+        },
+    }
+}
+
+/// Data frames make floats of integers that have a gap.
+fn whole(number: f64) -> Option<i64> {
+    (number.fract() == 0.0 && number.abs() < WHOLE_FLOAT_MAX).then_some(number as i64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of(ty: &str, json: &str) -> Result<Value, String> {
+        parse(FeatureType::parse(ty).unwrap(), None, json)
+    }
+
+    #[test]
+    fn ordinary_spellings_give_the_very_value() {
+        assert_eq!(of("Int64", "9007199254740993"), Ok(Value::Int(9_007_199_254_740_993)));
+        assert_eq!(of("Int32", "5.0"), of("Int32", "\"5\""));
+        assert_eq!(
+            of("Decimal128(2)", "12345678901234567890.100"),
+            Ok(Value::Decimal128(1_234_567_890_123_456_789_010))
+        );
+        assert_eq!(of("Decimal128(0)", "100.0"), Ok(Value::Decimal128(100)));
+        assert_eq!(of("String", "\"\""), Ok(Value::String(String::new())));
+        assert_eq!(of("Timestamp", "\"1970-01-02\""), Ok(Value::Timestamp(DAY_US)));
+        assert_eq!(parse(FeatureType::Timestamp, Some(Unit::Seconds), "2"), Ok(Value::Timestamp(2_000_000)));
+    }
+
+    #[test]
+    fn what_would_have_to_be_guessed_or_rounded_is_refused() {
+        for (ty, json) in [
+            ("Int32", "5.5"),
+            ("Int64", "9007199254740993.0"),
+            ("Decimal128(2)", "1.999"),
+            ("Timestamp", "1766595900"),
+            ("Float32", "1e39"),
+            ("String", "7"),
+            ("Json", "\"{\""),
+        ] {
+            assert!(of(ty, json).is_err(), "{json} as {ty}");
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! The answer to a read as JSON. Values are written from where they lie.
+
+use serde::{Deserialize, Serialize, Serializer};
+use stoa_client::plan::ViewPlan;
+use stoa_client::{Column, ValueStatus, ViewAnswer};
+use stoa_protocol::{FeatureType, Value, text};
+use utoipa::ToSchema;
+
+/// Whether an answer in JSON has `rows`, which is the default, or `columns`.
+#[derive(Deserialize, ToSchema, Default, Clone, Copy, PartialEq)]
+#[serde(rename_all = "snake_case")]
+pub enum Layout {
+    #[default]
+    Rows,
+    Columns,
+}
+
+/// The rows in the order in which they were asked for. Decimals, dates, times, JSON, hexadecimal binaries, `NaN` and `inf` are texts.
+#[derive(Serialize, ToSchema)]
+pub struct ReadAnswer<'a> {
+    /// Whether no value is `unavailable`.
+    complete: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    rows: Option<Vec<AnswerRow<'a>>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    columns: Option<Vec<AnswerColumn<'a>>>,
+    /// The groups that were read.
+    groups: Vec<AnswerGroup<'a>>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct AnswerRow<'a> {
+    /// By the names of the features.
+    #[schema(value_type = BTreeMap<String, Value>)]
+    values: Line<'a, Cell>,
+    #[schema(value_type = BTreeMap<String, Status>)]
+    status: Line<'a, Status>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct AnswerColumn<'a> {
+    name: &'a str,
+    r#type: String,
+    /// Its place in `groups`.
+    group: usize,
+    #[schema(value_type = Vec<Value>)]
+    values: Line<'a, Cell>,
+    #[schema(value_type = Vec<Status>)]
+    status: Line<'a, Status>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct AnswerGroup<'a> {
+    name: &'a str,
+    /// For each row, microseconds since 1970-01-01T00:00:00Z; null where there is none.
+    event_time_us: Vec<Option<i64>>,
+    /// For each row, how far it may be behind; null where that is not known.
+    age_us: Vec<Option<i64>>,
+}
+
+/// What became of a value. One that is `expired` or `stale` may be there all the same.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+enum Status {
+    Present,
+    Null,
+    NotFound,
+    Expired,
+    Stale,
+    Unavailable,
+}
+
+impl<'a> ReadAnswer<'a> {
+    pub fn new(plan: &'a ViewPlan, answer: &'a ViewAnswer, layout: Layout) -> Self {
+        let count = answer.rows();
+        let row = |row| AnswerRow { values: Line::Row(answer, row, cell), status: Line::Row(answer, row, status) };
+        let column = |of: Column<'a>| AnswerColumn {
+            name: of.name(),
+            r#type: of.ty().to_string(),
+            group: of.group(),
+            values: Line::Column(of, count, cell),
+            status: Line::Column(of, count, status),
+        };
+        let group = |at: usize| AnswerGroup {
+            name: &plan.groups[at].name,
+            event_time_us: (0..count).map(|row| answer.event_time(row, at)).collect(),
+            age_us: (0..count).map(|row| answer.age(row, at).map(|age| age.as_micros() as i64)).collect(),
+        };
+        Self {
+            complete: answer.is_complete(),
+            rows: (layout == Layout::Rows).then(|| (0..count).map(row).collect()),
+            columns: (layout == Layout::Columns).then(|| answer.columns().map(column).collect()),
+            groups: (0..plan.groups.len()).map(group).collect(),
+        }
+    }
+}
+
+/// What a function says of each value of a row, or of a column of so many rows.
+enum Line<'a, V> {
+    Row(&'a ViewAnswer, usize, fn(Column<'_>, usize) -> V),
+    Column(Column<'a>, usize, fn(Column<'_>, usize) -> V),
+}
+
+impl<V: Serialize> Serialize for Line<'_, V> {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        match *self {
+            Self::Row(answer, row, of) => {
+                out.collect_map(answer.columns().map(|column| (column.name(), of(column, row))))
+            }
+            Self::Column(column, rows, of) => out.collect_seq((0..rows).map(|row| of(column, row))),
+        }
+    }
+}
+
+fn status(column: Column<'_>, row: usize) -> Status {
+    match column.status(row) {
+        ValueStatus::Present => Status::Present,
+        ValueStatus::Null => Status::Null,
+        ValueStatus::NotFound => Status::NotFound,
+        ValueStatus::Expired => Status::Expired,
+        ValueStatus::Stale => Status::Stale,
+        ValueStatus::Unavailable => Status::Unavailable,
+    }
+}
+
+fn cell(column: Column<'_>, row: usize) -> Cell {
+    Cell(column.ty(), column.f32(row).map_or_else(|| column.to_value(row), Value::Float32))
+}
+
+struct Cell(FeatureType, Value);
+
+impl Serialize for Cell {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        match (self.0, &self.1) {
+            (_, Value::Null) => out.serialize_none(),
+            (_, Value::Bool(value)) => out.serialize_bool(*value),
+            (_, Value::Int(value)) => out.serialize_i64(*value),
+            (_, Value::Float32(value)) if value.is_finite() => out.serialize_f32(*value),
+            (_, Value::Float64(value)) if value.is_finite() => out.serialize_f64(*value),
+            (_, Value::String(value)) => out.serialize_str(value),
+            (_, Value::FixedArray(items)) => {
+                out.collect_seq(items.iter().map(|item| Self(FeatureType::Float32, Value::Float32(*item))))
+            }
+            (FeatureType::Array(of), Value::Array(items)) => {
+                out.collect_seq(items.iter().map(|item| Self(of.as_feature_type(), item.clone())))
+            }
+            (ty, value) => out.serialize_str(&text::value(ty, value)),
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! All under `/v1`. The comments of handlers and of their types are the text of the OpenAPI document.
+//!
+//! | file | duty |
+//! |---|---|
+//! | `named.rs` | groups and views by their names |
+//! | `read.rs`, `write.rs` | rows |
+//! | `given.rs`, `json.rs`, `arrow.rs` | keys and values that come as JSON; answers as JSON, and as Arrow |
+//! | `find.rs`, `describe.rs`, `facts.rs` | lists, search, lineage; one group or view; what is so of it now |
+//! | `change.rs`, `access.rs` | definitions; sessions, keys, the audit |
+//! | `cluster.rs` | nodes, partitions, the last hour |
+
+mod access;
+mod arrow;
+mod change;
+mod cluster;
+mod describe;
+mod facts;
+mod find;
+mod given;
+mod json;
+mod named;
+mod read;
+mod write;
+
+use std::sync::Arc;
+
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::Door;
+use super::problem::Problem;
+pub(super) use arrow::ARROW;
+pub(super) use named::OpenViews;
+
+type Answer<V> = Result<axum::Json<V>, Problem>;
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Door>> {
+    let all = [
+        routes!(read::read_view),
+        routes!(read::read_row),
+        routes!(read::read_group),
+        routes!(write::write_rows),
+        routes!(write::delete_rows),
+        routes!(find::list_catalog),
+        routes!(find::search),
+        routes!(find::view_lineage),
+        routes!(find::group_lineage),
+        routes!(describe::get_view, change::drop_view),
+        routes!(describe::get_group, change::drop_group),
+        routes!(facts::view_facts),
+        routes!(facts::group_facts),
+        routes!(facts::view_examples),
+        routes!(facts::group_examples),
+        routes!(change::get_definitions),
+        routes!(change::plan),
+        routes!(change::apply),
+        routes!(change::drop_grant),
+        routes!(access::get_session, access::sign_in, access::sign_out),
+        routes!(access::list_keys, access::create_key),
+        routes!(access::delete_key),
+        routes!(access::get_audit),
+        routes!(cluster::get_cluster),
+        routes!(cluster::get_traffic),
+    ];
+    all.into_iter().fold(OpenApiRouter::new(), OpenApiRouter::routes)
+}

@@ -1,0 +1,108 @@
+//! Groups and views by their names, from this node's copy of the catalog. What that denies, the cluster is asked for: it may be new, and
+//! a refusal is then written down as any other.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, OnceLock};
+
+use serde::Deserialize;
+use stoa_client::View;
+use stoa_protocol::about::FullName;
+use stoa_protocol::message::{GroupRequest, ViewAnswer, ViewRequest};
+use stoa_protocol::view::ViewFeature;
+use stoa_protocol::{ErrorCode, FeatureGroup, FeatureView, ViewId};
+use utoipa::IntoParams;
+
+use crate::http::host::Way;
+use crate::http::lock;
+use crate::http::problem::Problem;
+use crate::http::visitors::Asker;
+
+/// Views that are kept open for one caller; beyond, all are opened anew.
+const OPEN_MAX: usize = 64;
+
+#[derive(Deserialize, IntoParams, PartialEq, Eq, PartialOrd, Ord)]
+#[into_params(parameter_in = Path)]
+pub struct Named {
+    /// Its project.
+    #[param(pattern = "^[a-z][a-z0-9_]*$", example = "shop")]
+    pub project: String,
+    /// Its name and version, such as `rank@1`.
+    #[param(pattern = "^[a-z][a-z0-9_]*@[0-9]+$")]
+    pub name: String,
+}
+
+impl Named {
+    pub fn full(&self) -> Result<FullName, Problem> {
+        Ok(FullName::parse("the name", &format!("{}/{}", self.project, self.name))?)
+    }
+}
+
+#[derive(Default)]
+pub struct OpenViews(Mutex<BTreeMap<Named, Arc<Open>>>);
+
+/// A view that is ready to be read.
+pub(super) struct Open {
+    pub view: View<Way>,
+    /// What its answers in Arrow begin with.
+    pub schema: OnceLock<Vec<u8>>,
+}
+
+impl Asker {
+    pub(super) async fn group(&self, named: &Named) -> Result<FeatureGroup, Problem> {
+        let FullName { project, name, version } = named.full()?;
+        match self.inside().state().catalog.open_group(&self.who, &GroupRequest { project, name, version }) {
+            Ok(group) => Ok(group),
+            Err(_) => Ok(self.client.group(&named.full()?.to_string()).await?.definition().clone()),
+        }
+    }
+
+    pub(super) async fn view(&self, named: &Named) -> Result<ViewAnswer, Problem> {
+        let FullName { project, name, version } = named.full()?;
+        let request = ViewRequest { project, name, version };
+        let look = || self.inside().state().catalog.open_view(&self.who, &request);
+        if let Ok(view) = look() {
+            return Ok(view);
+        }
+        self.client.view(&named.full()?.to_string()).await?;
+        self.inside().wait_until(|state| state.catalog.open_view(&self.who, &request).is_ok()).await;
+        look().map_err(|_| Problem::new(ErrorCode::NotReady, "this node has not heard of that view yet"))
+    }
+
+    pub(super) async fn open_view(&self, named: Named) -> Result<Arc<Open>, Problem> {
+        if let Some(open) = lock(&self.views.0).get(&named) {
+            return Ok(open.clone());
+        }
+        let open = Arc::new(self.open(&Box::pin(self.view(&named)).await?)?);
+        let mut all = lock(&self.views.0);
+        if all.len() >= OPEN_MAX {
+            all.clear();
+        }
+        Ok(all.entry(named).or_insert(open).clone())
+    }
+
+    /// A view that no catalog has, of those features of a group that the caller may read. Nodes judge it by them.
+    pub(super) async fn open_group(&self, named: &Named) -> Result<Open, Problem> {
+        let group = self.group(named).await?;
+        let readable = self.inside().state().catalog.readable(&self.who, group.id);
+        // Who may read none asks for all, and is told whom to ask.
+        let wanted = group.live_features().filter(|(at, _)| readable.is_empty() || readable.contains(at));
+        let features =
+            wanted.map(|(feature, of)| ViewFeature { name: of.name.clone(), group: group.id, feature }).collect();
+        let (FullName { project, name, version }, keys) = (named.full()?, group.entity.keys.clone());
+        let view = FeatureView {
+            id: ViewId(u64::MAX),
+            project,
+            name,
+            version,
+            keys,
+            features,
+            description: String::new(),
+            roles: Vec::new(),
+        };
+        self.open(&ViewAnswer { view, groups: vec![group] })
+    }
+
+    fn open(&self, definition: &ViewAnswer) -> Result<Open, Problem> {
+        Ok(Open { view: self.client.view_of(definition)?, schema: OnceLock::new() })
+    }
+}

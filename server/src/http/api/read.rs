@@ -1,0 +1,155 @@
+//! Reads.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, header};
+use axum::response::{IntoResponse, Response};
+use serde::Deserialize;
+use stoa_client::{ConfirmBy, OnStale, ReadLevel, ReadOptions};
+use stoa_protocol::{ErrorCode, FeatureType};
+use utoipa::ToSchema;
+
+use super::arrow::{self, ARROW};
+use super::given::{self, Keys};
+use super::json::{Layout, ReadAnswer};
+use super::named::{Named, Open};
+use crate::http::input::{At, Sent, With, accepts, unseal};
+use crate::http::problem::Problem;
+use crate::http::visitors::Asker;
+
+/// Of those who name none, and are people more often than not.
+const DEADLINE_DEFAULT: Duration = Duration::from_secs(1);
+/// Values of one answer, with the items of embeddings: 4,096 rows of 512.
+const VALUES_MAX: usize = 2 << 20;
+/// Bytes of its texts and lists. A row that is asked for many times comes from a node once, and goes out each time.
+const VARIABLE_BYTES_MAX: usize = 32 << 20;
+
+/// Which rows to read, by `keys` or by `rows`: up to 4,096.
+#[derive(Deserialize, ToSchema, Default)]
+#[serde(deny_unknown_fields)]
+#[schema(examples(json!({"keys": {"product_id": [1, 2, 3]}})))]
+pub struct ReadRequest {
+    /// For each key column a list with a value for each row, or one value for all rows.
+    #[schema(value_type = Option<BTreeMap<String, Value>>)]
+    keys: Option<Keys>,
+    /// For each row an object with its key columns.
+    #[schema(value_type = Option<Vec<BTreeMap<String, Value>>>)]
+    rows: Option<Vec<Keys>>,
+    #[serde(default)]
+    layout: Layout,
+    /// Whether the answer must have everything that was acknowledged before the request. Else the nearest replica answers.
+    #[serde(default)]
+    linearizable: bool,
+    /// Values that may be further behind than this have the status `stale`.
+    #[schema(maximum = 4294967295_u32, format = Int64)]
+    max_staleness_ms: Option<u32>,
+    /// Whether other replicas are asked then, and the status is `unavailable` if none is new enough.
+    #[serde(default)]
+    refuse_stale: bool,
+    /// The `position` of a write that the answer must have.
+    at_least: Option<String>,
+}
+
+/// The form of the answer, by `Accept`.
+pub enum Wanted {
+    Json,
+    Arrow,
+}
+
+impl<S: Sync> FromRequestParts<S> for Wanted {
+    type Rejection = std::convert::Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Self::Rejection> {
+        Ok(if accepts(&parts.headers, header::ACCEPT, ARROW) { Self::Arrow } else { Self::Json })
+    }
+}
+
+/// Read rows of a view
+///
+/// What is missing at the deadline has the status `unavailable`. With `Accept: application/vnd.apache.arrow.stream` the answer is Arrow.
+#[utoipa::path(post, path = "/v1/views/{project}/{name}/read", tag = "rows", params(Named), request_body = ReadRequest,
+    responses((status = 200, description = "The values", content((ReadAnswer = "application/json"), ("application/vnd.apache.arrow.stream")))))]
+pub(super) async fn read_view(
+    asker: Asker,
+    At(named): At<Named>,
+    wanted: Wanted,
+    sent: Sent,
+) -> Result<Response, Problem> {
+    let open = asker.open_view(named).await?;
+    read(&asker, &open, sent.json()?, wanted).await
+}
+
+/// Read one row of a view
+///
+/// Its key columns are the parameters, as in `?product_id=1`. Proxies log addresses: keys of people belong into a body.
+#[utoipa::path(get, path = "/v1/views/{project}/{name}/row", tag = "rows",
+    params(Named, ("keys" = BTreeMap<String, String>, Query, style = Form, explode, description = "A value for each key column.")),
+    responses((status = 200, description = "The values", body = ReadAnswer)))]
+pub(super) async fn read_row(
+    asker: Asker,
+    At(named): At<Named>,
+    With(given): With<Vec<(String, String)>>,
+) -> Result<Response, Problem> {
+    let (open, mut keys) = (asker.open_view(named).await?, Keys::new());
+    for (column, value) in given {
+        if keys.insert(column.clone(), value.into()).is_some() {
+            return Err(Problem::unfit(format!("{column} is given twice; several rows are read by POST to …/read")));
+        }
+    }
+    read(&asker, &open, ReadRequest { keys: Some(keys), ..Default::default() }, Wanted::Json).await
+}
+
+/// Read rows of a group
+///
+/// With all features that the caller may read: to look at them. Models read views, whose columns never change.
+#[utoipa::path(post, path = "/v1/groups/{project}/{name}/read", tag = "rows", params(Named), request_body = ReadRequest,
+    responses((status = 200, description = "The values", content((ReadAnswer = "application/json"), ("application/vnd.apache.arrow.stream")))))]
+pub(super) async fn read_group(
+    asker: Asker,
+    At(named): At<Named>,
+    wanted: Wanted,
+    sent: Sent,
+) -> Result<Response, Problem> {
+    let open = asker.open_group(&named).await?;
+    read(&asker, &open, sent.json()?, wanted).await
+}
+
+async fn read(asker: &Asker, open: &Open, asked: ReadRequest, wanted: Wanted) -> Result<Response, Problem> {
+    let plan = open.view.plan();
+    let rows = given::rows(&plan.name, &plan.keys, asked.keys.as_ref(), asked.rows.as_deref())?;
+    let items = |ty| if let FeatureType::FixedArray { items } = ty { usize::from(items) } else { 1 };
+    check_size("values", rows.len() * plan.columns.iter().map(|column| items(column.ty)).sum::<usize>(), VALUES_MAX)?;
+    let level = match asked.linearizable {
+        true => ReadLevel::Linearizable { by: ConfirmBy::ReadIndex },
+        false => ReadLevel::Local {
+            max_staleness: asked.max_staleness_ms.map(|ms| Duration::from_millis(ms.into())),
+            on_stale: if asked.refuse_stale { OnStale::Refuse } else { OnStale::Serve },
+        },
+    };
+    let (deadline, at_least) = (asker.call.left(DEADLINE_DEFAULT)?, unseal("at_least", asked.at_least.as_deref())?);
+    let answer = open.view.get(&rows, &ReadOptions { deadline, at_least, level, ..ReadOptions::default() }).await?;
+    let variable = answer.columns().filter(|column| column.ty().width() == stoa_protocol::Width::Variable);
+    let bytes =
+        variable.flat_map(|column| (0..rows.len()).filter_map(move |row| column.value(row))).map(<[u8]>::len).sum();
+    check_size("bytes of texts and lists", bytes, VARIABLE_BYTES_MAX)?;
+    Ok(match wanted {
+        Wanted::Json => Json(ReadAnswer::new(plan, &answer, asked.layout)).into_response(),
+        Wanted::Arrow => {
+            ([(header::CONTENT_TYPE, HeaderValue::from_static(ARROW))], arrow::stream(plan, &open.schema, &answer))
+                .into_response()
+        }
+    })
+}
+
+fn check_size(what: &str, count: usize, max: usize) -> Result<(), Problem> {
+    match count <= max {
+        true => Ok(()),
+        false => Err(Problem::new(
+            ErrorCode::TooLarge,
+            format!("the answer would have {count} {what}, and may have {max}; ask for fewer rows"),
+        )),
+    }
+}

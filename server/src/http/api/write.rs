@@ -1,0 +1,193 @@
+//! Writes and deletes.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use axum::Json;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use stoa_client::{WriteRow, WriterOptions};
+use stoa_env::{Clock, RealClock};
+use stoa_protocol::limits::{BATCH_ROWS_MAX, EVENT_FUTURE_US_MAX};
+use stoa_protocol::position::PartitionPosition;
+use stoa_protocol::{ErrorCode, Feature, FeatureGroup, FeatureType, KeyColumn, Position, Value};
+use utoipa::ToSchema;
+
+use super::Answer;
+use super::given::{self, Keys};
+use super::named::Named;
+use crate::http::input::{At, Sent, seal};
+use crate::http::problem::Problem;
+use crate::http::visitors::Asker;
+
+/// An election ends earlier.
+const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
+/// Rows that are parsed between two chances for reads to run.
+const ROWS_AT_ONCE: usize = 64;
+
+type Row<'a> = BTreeMap<String, &'a RawValue>;
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(examples(json!({"rows": [{"product_id": 4, "title": "Wool scarf", "price": "24.90"}]})))]
+pub struct WriteRequest<'a> {
+    /// Up to 16,384 objects with the same members: the key columns, the group's event time if it has one, and any of its features.
+    #[serde(borrow)]
+    #[schema(value_type = Vec<BTreeMap<String, Value>>)]
+    rows: Vec<&'a RawValue>,
+}
+
+/// Which rows to delete, by `keys` or by `rows` as in a read.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(examples(json!({"keys": {"product_id": [4]}})))]
+pub struct DeleteRequest<'a> {
+    #[schema(value_type = Option<BTreeMap<String, Value>>)]
+    keys: Option<Keys>,
+    #[schema(value_type = Option<Vec<BTreeMap<String, Value>>>)]
+    rows: Option<Vec<Keys>>,
+    /// The event time of the delete, such as `2026-12-24T17:05:00Z`; now unless given. Newer values stay.
+    #[serde(borrow)]
+    #[schema(value_type = Option<String>)]
+    at: Option<&'a RawValue>,
+}
+
+/// All rows are durable in two zones or more.
+#[derive(Serialize, ToSchema)]
+pub struct Written {
+    /// Rows that took effect.
+    applied: u32,
+    /// The places of those that did not, since a newer event is there.
+    older: Vec<u32>,
+    /// For `at_least` of a read that must see them.
+    position: String,
+}
+
+/// Write rows
+///
+/// The newest event time wins. Features that the rows do not name stay as they are. If a row does not fit, none is written. After an
+/// error of the cluster some may be: send them all again.
+#[utoipa::path(post, path = "/v1/groups/{project}/{name}/write", tag = "rows", params(Named), request_body = WriteRequest,
+    responses((status = 200, description = "Written", body = Written)))]
+pub(super) async fn write_rows(asker: Asker, At(named): At<Named>, sent: Sent) -> Answer<Written> {
+    let (group, asked): (_, WriteRequest) = (asker.group(&named).await?, sent.json()?);
+    if asked.rows.len() > BATCH_ROWS_MAX {
+        return Err(Problem::new(
+            ErrorCode::TooLarge,
+            format!("{} rows, and a request has up to {BATCH_ROWS_MAX}", asked.rows.len()),
+        ));
+    }
+    let parse = |at: usize| {
+        serde_json::from_str::<Row>(asked.rows[at].get())
+            .map_err(|_| Problem::malformed(format!("row {at} is no object")))
+    };
+    let first = if asked.rows.is_empty() { Row::new() } else { parse(0)? };
+    let (features, now_us) = (features_of(&group, &first)?, RealClock.wall().0);
+    let mut rows = Vec::with_capacity(asked.rows.len());
+    for at in 0..asked.rows.len() {
+        let row = parse(at)?;
+        if !row.keys().eq(first.keys())
+            && let Some(name) =
+                row.keys().chain(first.keys()).find(|name| row.contains_key(*name) != first.contains_key(*name))
+        {
+            return Err(Problem::unfit(format!(
+                "one of rows 0 and {at} has {name}, and the other has not; give null for no value, or send them apart"
+            )));
+        }
+        rows.push(row_of(&group, &features, (at, &row), now_us)?);
+        if rows.len().is_multiple_of(ROWS_AT_ONCE) {
+            tokio::task::yield_now().await;
+        }
+    }
+    let names: Vec<&str> = features.iter().map(|(name, _)| *name).collect();
+    send(&asker, &group, &names, &rows).await
+}
+
+/// Delete rows
+#[utoipa::path(post, path = "/v1/groups/{project}/{name}/delete", tag = "rows", params(Named), request_body = DeleteRequest,
+    responses((status = 200, description = "Deleted", body = Written)))]
+pub(super) async fn delete_rows(asker: Asker, At(named): At<Named>, sent: Sent) -> Answer<Written> {
+    let (group, asked): (_, DeleteRequest) = (asker.group(&named).await?, sent.json()?);
+    let keys = given::rows(&group.full_name(), &group.entity.keys, asked.keys.as_ref(), asked.rows.as_deref())?;
+    let event_time = asked.at.map_or(Ok(RealClock.wall().0), |at| event_time(&group, 0, "at", at))?;
+    let key = |row| (0..keys.columns().len()).map(|column| keys.value(row, column).clone()).collect();
+    let rows: Vec<_> =
+        (0..keys.len()).map(|row| WriteRow { key: key(row), event_time, sequence: 0, values: None }).collect();
+    send(&asker, &group, &[], &rows).await
+}
+
+/// The features that a row names.
+fn features_of<'a>(group: &'a FeatureGroup, row: &'a Row) -> Result<Vec<(&'a str, &'a Feature)>, Problem> {
+    let (places, mut features) = (group.places(), Vec::new());
+    let others = || group.entity.keys.iter().map(|key| &key.name).chain(&group.event_time);
+    for name in row.keys() {
+        if let Some(place) = places.get(name.as_str()) {
+            features.push((name.as_str(), &group.features[usize::from(*place)]));
+        } else if !others().any(|other| other == name) {
+            let known: Vec<&str> = others().map(String::as_str).chain(places.into_keys()).collect();
+            return Err(Problem::unfit(format!(
+                "{} has no column {name}; it has {}",
+                group.full_name(),
+                known.join(", ")
+            )));
+        }
+    }
+    Ok(features)
+}
+
+fn row_of(
+    group: &FeatureGroup,
+    features: &[(&str, &Feature)],
+    (at, row): (usize, &Row),
+    now_us: i64,
+) -> Result<WriteRow, Problem> {
+    let needed = |name: &str| {
+        row.get(name)
+            .ok_or_else(|| Problem::unfit(format!("row {at} has no {name}, which {} needs", group.full_name())))
+    };
+    let key = |column: &KeyColumn| {
+        Ok(given::key(at, column, &serde_json::from_str(needed(&column.name)?.get()).map_err(Problem::unfit)?)?)
+    };
+    let values =
+        features.iter().map(|(name, feature)| given::value(at, name, (feature.ty, feature.unit), needed(name)?));
+    Ok(WriteRow {
+        key: group.entity.keys.iter().map(key).collect::<Result<_, Problem>>()?,
+        event_time: group.event_time.as_ref().map_or(Ok(now_us), |name| event_time(group, at, name, needed(name)?))?,
+        sequence: 0,
+        values: Some(values.collect::<Result<_, _>>()?),
+    })
+}
+
+fn event_time(group: &FeatureGroup, row: usize, name: &str, json: &RawValue) -> Result<i64, Problem> {
+    match given::value(row, name, (FeatureType::Timestamp, group.event_time_unit), json)? {
+        Value::Timestamp(us) if us <= RealClock.wall().0 + EVENT_FUTURE_US_MAX => Ok(us),
+        Value::Timestamp(_) => Err(Problem::new(
+            ErrorCode::EventInFuture,
+            format!("row {row}, {name}: {json} lies in the future; a time without an offset is UTC"),
+        )),
+        _ => Err(Problem::new(ErrorCode::BadValue, format!("row {row}, {name}: an event time cannot be null"))),
+    }
+}
+
+async fn send(asker: &Asker, group: &FeatureGroup, features: &[&str], rows: &[WriteRow]) -> Answer<Written> {
+    let options = WriterOptions { deadline: asker.call.left(DEADLINE_DEFAULT)?, ..WriterOptions::default() };
+    let batches = asker.client.group_of(group.clone()).writer(features, options)?.write_rows(rows).await?;
+    let taken: usize = batches.iter().filter(|batch| batch.result.is_ok()).map(|batch| batch.rows.len()).sum();
+    let (mut applied, mut older, mut position) = (0, Vec::new(), Position::new());
+    for batch in batches {
+        let answer = batch.result.map_err(Problem::from).map_err(|mut problem| {
+            problem.error.message.extend((taken > 0).then(|| format!("; {taken} other rows were written")));
+            problem
+        })?;
+        applied += answer.applied;
+        older.extend(answer.older.iter().filter_map(|at| batch.rows.get(*at as usize)));
+        position.raise(PartitionPosition {
+            set: group.set,
+            incarnation: answer.incarnation,
+            partition: batch.partition,
+            index: answer.index,
+        });
+    }
+    older.sort_unstable();
+    Ok(Json(Written { applied, older, position: seal(&position) }))
+}

@@ -1,0 +1,187 @@
+//! What every request passes on its way to a handler, and every answer on its way back.
+
+use std::io::Write;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::{Body, HttpBody};
+use axum::extract::MatchedPath;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use hyper::body::Incoming;
+use stoa_env::trace::{Span, SpanKind, Trace};
+use stoa_env::{BootTime, Clock, Entropy, OsEntropy, RealClock};
+use stoa_protocol::ErrorCode;
+use stoa_protocol::limits::DEADLINE_US_MAX;
+use tower_service::Service;
+
+use super::connections::Connection;
+use super::input::{accepts, has_tag, text};
+use super::problem::Problem;
+use super::{Door, api, console, health, login, openapi};
+
+pub(super) const DEADLINE: &str = "stoa-deadline-ms";
+/// Of requests that name none: an election, and a change behind it, end earlier.
+const DEADLINE_DEFAULT: Duration = Duration::from_secs(30);
+/// After the deadline, for a handler that keeps it by itself to say what it has.
+const GRACE: Duration = Duration::from_millis(20);
+/// Less fits a packet as it is.
+const PACKED_BYTES_MIN: u64 = 1_400;
+
+/// What is known of a request beside its bytes.
+pub(super) struct Call {
+    pub connection: Arc<Connection>,
+    /// Whom the connection's certificate names.
+    pub principal: Option<Arc<str>>,
+    /// Its pattern, once a proven caller has reached a handler of the API.
+    pub route: OnceLock<MatchedPath>,
+    came: BootTime,
+    deadline: Option<Duration>,
+}
+
+impl Call {
+    /// What is left of the caller's time, or `default` if the caller names none.
+    pub fn left(&self, default: Duration) -> Result<Duration, Problem> {
+        let left = self.deadline.map_or(default, |deadline| self.came.plus(deadline).since(RealClock.boot()));
+        if left.is_zero() { Err(late()) } else { Ok(left) }
+    }
+}
+
+pub(super) struct Front {
+    pub door: Arc<Door>,
+    router: Router,
+}
+
+impl Front {
+    pub fn new(door: Arc<Door>) -> Self {
+        let (api, described) = api::routes().split_for_parts();
+        let router = api
+            .merge(openapi::routes(&described))
+            .merge(health::routes())
+            .merge(login::routes())
+            .merge(console::routes());
+        let wrong =
+            async || Problem::malformed("this address takes other methods").with(StatusCode::METHOD_NOT_ALLOWED);
+        let none =
+            async || Problem::new(ErrorCode::NotFound, "there is nothing at this address; /docs tells what there is");
+        Self { router: router.method_not_allowed_fallback(wrong).fallback(none).with_state(door.clone()), door }
+    }
+
+    pub async fn answer(
+        &self,
+        mut request: Request<Incoming>,
+        connection: Arc<Connection>,
+        principal: Option<Arc<str>>,
+    ) -> Response {
+        let (method, headers) = (request.method().clone(), request.headers());
+        let takes_gzip = accepts(headers, header::ACCEPT_ENCODING, "gzip");
+        let known = headers.get(header::IF_NONE_MATCH).filter(|_| method.is_safe()).cloned();
+        let checked = if method.is_safe() { Ok(()) } else { check_site(headers) }.and_then(|()| deadline(headers));
+        let deadline = *checked.as_ref().unwrap_or(&None);
+        let call = Arc::new(Call { connection, principal, route: OnceLock::new(), came: RealClock.boot(), deadline });
+        let span = self.span(&request);
+        request.extensions_mut().insert(call.clone());
+        let handled = async {
+            checked?;
+            let Ok(answer) =
+                tokio::time::timeout(deadline.unwrap_or(DEADLINE_DEFAULT) + GRACE, self.router.clone().call(request))
+                    .await
+                    .map_err(|_| late())?;
+            Ok::<_, Problem>(answer)
+        };
+        let mut answer = match &span {
+            Some(span) => Box::pin(span.within().over(handled)).await.into_response(),
+            None => handled.await.into_response(),
+        };
+        if known.zip(text(answer.headers(), header::ETAG)).is_some_and(|(known, tag)| has_tag(&known, tag)) {
+            (*answer.status_mut(), *answer.body_mut()) = (StatusCode::NOT_MODIFIED, Body::empty());
+            answer.headers_mut().remove(header::CONTENT_LENGTH);
+        }
+        if answer.body().size_hint().lower() >= PACKED_BYTES_MIN
+            && text(answer.headers(), header::CONTENT_TYPE) != Some(api::ARROW)
+        {
+            set(answer.headers_mut(), header::VARY, "accept-encoding");
+            answer = if takes_gzip { Box::pin(pack(answer)).await } else { answer };
+        }
+        self.guard(answer.headers_mut());
+        let (route, status) = (call.route.get().map_or("other", MatchedPath::as_str), answer.status());
+        self.door.metrics.count(route, status, RealClock.boot().since(call.came));
+        if let Some(mut span) = span {
+            span.name = call.route.get().map_or_else(|| "HTTP".into(), |_| format!("{method} {route}"));
+            span.attributes = vec![("http.route", route.into()), ("http.response.status_code", status.as_str().into())];
+            span.error = status.is_server_error().then(|| status.to_string());
+        }
+        answer
+    }
+
+    fn span(&self, request: &Request<Incoming>) -> Option<Box<Span>> {
+        let one_in = self.door.config.traces.as_ref().filter(|_| request.uri().path().starts_with("/v1/"))?.one_in;
+        let sink = self.door.inside.get()?.host().spans()?.clone();
+        let trace = match text(request.headers(), "traceparent") {
+            Some(header) => Trace::of_header(header, sink)?,
+            None if one_in > 0 && OsEntropy.next_u64().is_multiple_of(one_in) => {
+                Trace { id: OsEntropy.next_u128(), parent: 0, sink }
+            }
+            None => return None,
+        };
+        Some(Box::new(trace.span(SpanKind::Server, "HTTP".into())))
+    }
+
+    fn guard(&self, headers: &mut HeaderMap) {
+        set(headers, header::X_CONTENT_TYPE_OPTIONS, "nosniff");
+        set(headers, header::CACHE_CONTROL, "no-store");
+        set(headers, header::CONTENT_SECURITY_POLICY, "default-src 'none'; frame-ancestors 'none'");
+        if self.door.is_draining() {
+            set(headers, header::CONNECTION, "close");
+        }
+    }
+}
+
+/// Unless the handler has said otherwise.
+fn set(headers: &mut HeaderMap, name: HeaderName, value: &'static str) {
+    headers.entry(name).or_insert(HeaderValue::from_static(value));
+}
+
+fn late() -> Problem {
+    Problem::new(ErrorCode::DeadlineExceeded, "the deadline has passed; what was to be changed may have been")
+}
+
+fn deadline(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
+    let Some(given) = headers.get(DEADLINE) else { return Ok(None) };
+    let most = DEADLINE_US_MAX / 1_000;
+    match given.to_str().ok().and_then(|text| text.parse().ok()).filter(|ms| (1..=most).contains(ms)) {
+        Some(ms) => Ok(Some(Duration::from_millis(ms))),
+        None => Err(Problem::malformed(format!("Stoa-Deadline-Ms is a whole number from 1 to {most}"))),
+    }
+}
+
+/// A browser adds cookies and certificates to what the page of another site sends, and says where that came from. Programs say nothing.
+fn check_site(headers: &HeaderMap) -> Result<(), Problem> {
+    let is_own = match (headers.get("sec-fetch-site"), headers.get(header::ORIGIN)) {
+        (Some(site), _) => site == "same-origin" || site == "none",
+        (None, Some(origin)) => origin
+            .to_str()
+            .ok()
+            .and_then(|origin| origin.split_once("://"))
+            .is_some_and(|(_, host)| Some(host) == text(headers, header::HOST)),
+        (None, None) => true,
+    };
+    if is_own {
+        Ok(())
+    } else {
+        Err(Problem::new(ErrorCode::Forbidden, "the pages of other sites may not send requests here"))
+    }
+}
+
+async fn pack(answer: Response) -> Response {
+    let (mut parts, body) = answer.into_parts();
+    let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    for piece in axum::body::to_bytes(body, usize::MAX).await.expect("answers are whole in memory").chunks(128 << 10) {
+        packed.write_all(piece).expect("it goes into memory");
+        tokio::task::yield_now().await;
+    }
+    parts.headers.remove(header::CONTENT_LENGTH);
+    set(&mut parts.headers, header::CONTENT_ENCODING, "gzip");
+    Response::from_parts(parts, packed.finish().expect("it goes into memory").into())
+}

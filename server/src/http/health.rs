@@ -1,0 +1,98 @@
+//! For machines: the probes of Kubernetes, and metrics for Prometheus.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use prometheus::{HistogramOpts, HistogramVec, IntCounterVec, IntGauge, Opts, Registry, TextEncoder};
+use stoa_protocol::ErrorCode;
+use stoa_protocol::traffic::DURATIONS_S;
+
+use super::Door;
+use super::problem::Problem;
+use super::visitors::{Asker, names_this_machine};
+use crate::node::metrics::register;
+
+/// A node whose threads take up nothing for so long hangs.
+const STIR_LIMIT: Duration = Duration::from_secs(5);
+const WELL: &str = "ok\n";
+
+pub(super) fn routes() -> Router<Arc<Door>> {
+    Router::new()
+        .route("/livez", get(live))
+        .route("/startupz", get(async |door: State<Arc<Door>>| door.inside().map(|_| WELL)))
+        .route("/readyz", get(async |door: State<Arc<Door>>| ready(&door)))
+        .route("/metrics", get(metrics))
+}
+
+async fn live(State(door): State<Arc<Door>>) -> Result<&'static str, Problem> {
+    match door.inside.get() {
+        Some(inside) if !inside.stirs(STIR_LIMIT).await => {
+            Err(Problem::new(ErrorCode::Halted, "the node's threads hang"))
+        }
+        _ => Ok(WELL),
+    }
+}
+
+fn ready(door: &Door) -> Result<&'static str, Problem> {
+    let lack = if door.is_draining() { Some("it is about to end".into()) } else { door.inside()?.host().lack() };
+    lack.map_or(Ok(WELL), |why| Err(Problem::new(ErrorCode::NotReady, format!("the node is not ready: {why}"))))
+}
+
+async fn metrics(
+    State(door): State<Arc<Door>>,
+    asker: Result<Asker, Problem>,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    if !door.http.open_metrics.unwrap_or(door.http.listen.ip().is_loopback() && names_this_machine(&headers)) {
+        asker?;
+    }
+    let own = &door.metrics;
+    own.ready.set(ready(&door).is_ok().into());
+    own.connections.set(door.connections.count() as i64);
+    own.certificate_end.set(door.credentials.borrow().validity().1.0 / 1_000_000);
+    let mut all = door.inside.get().map(|inside| inside.host().metrics()).unwrap_or_default();
+    all.extend(own.registry.gather());
+    let text = TextEncoder.encode_to_string(&all).expect("a registry gives no empty family");
+    Ok(([(header::CONTENT_TYPE, prometheus::TEXT_FORMAT)], text).into_response())
+}
+
+pub(super) struct HttpMetrics {
+    registry: Registry,
+    requests: IntCounterVec,
+    durations: HistogramVec,
+    ready: IntGauge,
+    connections: IntGauge,
+    certificate_end: IntGauge,
+}
+
+impl Default for HttpMetrics {
+    fn default() -> Self {
+        let registry = Registry::new();
+        let gauge = |name: &str, help: &str| register(&registry, IntGauge::new(name, help));
+        let requests = Opts::new("stoa_http_requests_total", "Requests over HTTP.");
+        let durations = HistogramOpts::new("stoa_http_request_duration_seconds", "From their headers to their answer.");
+        Self {
+            requests: register(&registry, IntCounterVec::new(requests, &["route", "status"])),
+            durations: register(&registry, HistogramVec::new(durations.buckets(DURATIONS_S.into()), &["route"])),
+            ready: gauge("stoa_ready", "1 while the node serves its share."),
+            connections: gauge("stoa_http_connections", "Open connections of the HTTP port."),
+            certificate_end: gauge(
+                "stoa_certificate_expiry_timestamp_seconds",
+                "When the node's certificate or its authority ends.",
+            ),
+            registry,
+        }
+    }
+}
+
+impl HttpMetrics {
+    pub fn count(&self, route: &str, status: StatusCode, took: Duration) {
+        self.requests.with_label_values(&[route, status.as_str()]).inc();
+        self.durations.with_label_values(&[route]).observe(took.as_secs_f64());
+    }
+}

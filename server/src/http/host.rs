@@ -1,0 +1,171 @@
+//! The node as the port sees it, whatever its transport is, and the port's client of the cluster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use prometheus::proto::MetricFamily;
+use stoa_catalog::Who;
+use stoa_client::Client;
+use stoa_env::trace::SpanSink;
+use stoa_env::{
+    Channel, Credentials, Handler, OsEntropy, Peer, PeerIdentity, QuicOptions, RealClock, RealDisk, RealTransport,
+    Transport, TransportError,
+};
+use stoa_protocol::map::NodeInfo;
+use stoa_protocol::message::Caller;
+use stoa_protocol::{ErrorBody, ErrorCode, MapVersion};
+use stoa_raft::root::RootState;
+use tokio::runtime::Handle;
+use tokio::sync::{OnceCell, watch};
+
+use super::problem::Problem;
+use crate::node::Node;
+
+/// How long an answer waits until this node's copy of the catalog has a change.
+const CATCH_UP_LIMIT: Duration = Duration::from_secs(2);
+
+pub(super) trait Host: Send + Sync {
+    fn info(&self) -> &NodeInfo;
+    fn states(&self) -> &watch::Sender<Arc<RootState>>;
+    /// Who somebody is; a refusal is written down.
+    fn who(&self, caller: &Caller) -> Result<Who, ErrorBody>;
+    fn at_once(&self, request: &Bytes) -> Option<Bytes>;
+    fn answer(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Bytes>;
+    fn lack(&self) -> Option<String>;
+    fn metrics(&self) -> Vec<MetricFamily>;
+    fn spans(&self) -> Option<&SpanSink>;
+}
+
+impl<T: Transport> Host for Node<RealDisk, T> {
+    fn info(&self) -> &NodeInfo {
+        &self.info
+    }
+
+    fn states(&self) -> &watch::Sender<Arc<RootState>> {
+        &self.state
+    }
+
+    fn who(&self, caller: &Caller) -> Result<Who, ErrorBody> {
+        let who = self.gate.who(&PeerIdentity::Node(self.info.id.0), caller, &self.state().catalog);
+        who.inspect_err(|error| self.audit_refusal("a caller by HTTP", "SignIn", &error.message))
+    }
+
+    fn at_once(&self, request: &Bytes) -> Option<Bytes> {
+        self.answer_now(&PeerIdentity::Node(self.info.id.0), request, Duration::ZERO)
+    }
+
+    fn answer(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Bytes> {
+        Box::pin(async move { self.handle_frame(&PeerIdentity::Node(self.info.id.0), request).await })
+    }
+
+    fn lack(&self) -> Option<String> {
+        Node::lack(self)
+    }
+
+    fn metrics(&self) -> Vec<MetricFamily> {
+        self.gather()
+    }
+
+    fn spans(&self) -> Option<&SpanSink> {
+        self.spans.get()
+    }
+}
+
+/// To this node without a socket; to others by connections that no replica shares.
+#[derive(Clone)]
+pub(super) struct Way {
+    host: Arc<dyn Host>,
+    of_node: Handle,
+    others: RealTransport,
+}
+
+impl Transport for Way {
+    async fn call(&self, to: Peer, channel: Channel, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
+        if to.node.is_some_and(|node| node != self.host.info().id.0) {
+            return Box::pin(self.others.call(to, channel, request, limit)).await;
+        }
+        if let Some(answer) = self.host.at_once(&request) {
+            return Ok(answer);
+        }
+        // It runs on when its caller has gone: it may be half-way through an effect.
+        let answer = tokio::time::timeout(limit, self.of_node.spawn(self.host.clone().answer(request))).await;
+        let answer = answer.map_err(|_| TransportError::TimedOut { addr: to.addr, limit })?;
+        answer.map_err(|error| TransportError::Broken { addr: to.addr, reason: error.to_string() })
+    }
+}
+
+pub(super) struct Inside {
+    way: Way,
+    /// With the rights of a node, so it never leaves this file.
+    client: OnceCell<Client<Way>>,
+}
+
+impl Inside {
+    pub fn new(
+        host: Arc<dyn Host>,
+        of_node: Handle,
+        mut credentials: watch::Receiver<Credentials>,
+    ) -> anyhow::Result<Self> {
+        let others = RealTransport::client_only(credentials.borrow_and_update().clone(), QuicOptions::default())?;
+        let renewed = others.clone();
+        stoa_env::spawn("renew the port's certificate", async move {
+            while credentials.changed().await.is_ok() {
+                renewed.renew(credentials.borrow_and_update().clone());
+            }
+        });
+        Ok(Self { way: Way { host, of_node, others }, client: OnceCell::new() })
+    }
+
+    pub fn host(&self) -> &dyn Host {
+        &*self.way.host
+    }
+
+    pub fn state(&self) -> Arc<RootState> {
+        self.host().states().borrow().clone()
+    }
+
+    /// Waits for a moment until this node's copy of the catalog is so.
+    pub async fn wait_until(&self, is_so: impl Fn(&RootState) -> bool) {
+        let _behind =
+            tokio::time::timeout(CATCH_UP_LIMIT, self.host().states().subscribe().wait_for(|state| is_so(state)))
+                .await
+                .is_err();
+    }
+
+    /// So that who has changed something sees that here.
+    pub async fn catch_up(&self, version: MapVersion) {
+        self.wait_until(|state| state.map.version >= version).await;
+    }
+
+    /// Whether the node's own threads take up a task within `limit`.
+    pub async fn stirs(&self, limit: Duration) -> bool {
+        matches!(tokio::time::timeout(limit, self.way.of_node.spawn(async {})).await, Ok(Ok(())))
+    }
+
+    /// A client with the rights of `caller`, and this node's map.
+    pub async fn client(&self, caller: Caller) -> Result<Client<Way>, Problem> {
+        assert!(!caller.principal.is_empty(), "who names nobody has the rights of a node");
+        let (me, state) = (self.host().info(), self.state());
+        if state.map.sets.is_empty() {
+            return Err(Problem::new(ErrorCode::NotFormed, "the cluster has not been formed yet"));
+        }
+        let connect = || {
+            Client::with(
+                self.way.clone(),
+                vec![me.addr],
+                &me.zone,
+                Caller::default(),
+                Arc::new(RealClock),
+                Arc::new(OsEntropy),
+            )
+        };
+        let client =
+            self.client.get_or_try_init(connect).await.map_err(|error| Problem::new(ErrorCode::NotReady, error))?;
+        if client.map().version < state.map.version {
+            client.take_map(state.map.clone());
+        }
+        Ok(client.on_behalf(caller))
+    }
+}

@@ -1,0 +1,176 @@
+//! Bodies, parameters and headers, each with a refusal that names its cause.
+
+use std::future::poll_fn;
+use std::io::Read;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, HttpBody};
+use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
+use axum::http::header::{self, AsHeaderName};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use stoa_protocol::limits::FRAME_BYTES_MAX;
+use stoa_protocol::{ErrorCode, Wire};
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::Door;
+use super::problem::Problem;
+
+/// Bytes of a body, packed and unpacked: what a frame has.
+pub(super) const BODY_BYTES_MAX: usize = FRAME_BYTES_MAX;
+/// Bytes of all bodies of the port. What is made of them is up to ten times that.
+pub(super) const BODIES_BYTES_MAX: usize = 8 * BODY_BYTES_MAX;
+/// Time for a body: the largest at 7 Mbit/s.
+const BODY_LIMIT: Duration = Duration::from_secs(10);
+
+/// The body of a request.
+pub(super) struct Sent {
+    bytes: Vec<u8>,
+    room: OwnedSemaphorePermit,
+}
+
+impl FromRequest<Arc<Door>> for Sent {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, door: &Arc<Door>) -> Result<Self, Problem> {
+        let is_packed = match text(request.headers(), header::CONTENT_ENCODING).map(str::to_ascii_lowercase).as_deref()
+        {
+            None | Some("identity") => false,
+            Some("gzip") => true,
+            Some(_) => {
+                return Err(Problem::malformed("a body is packed by gzip, or not at all")
+                    .with(StatusCode::UNSUPPORTED_MEDIA_TYPE));
+            }
+        };
+        let room = door.body_bytes.clone().try_acquire_many_owned(0).expect("it is never closed");
+        let mut sent = Self { bytes: Vec::new(), room };
+        let slow = |_| {
+            Problem::malformed(format!("the body did not come within {BODY_LIMIT:?}")).with(StatusCode::REQUEST_TIMEOUT)
+        };
+        tokio::time::timeout(BODY_LIMIT, sent.receive(request.into_body())).await.map_err(slow)??;
+        if is_packed {
+            let (packed, mut plain) = (std::mem::take(&mut sent.bytes), Vec::new());
+            let read =
+                flate2::read::MultiGzDecoder::new(&packed[..]).take(BODY_BYTES_MAX as u64 + 1).read_to_end(&mut plain);
+            read.map_err(|error| Problem::malformed(format!("unpacking the body: {error}")))?;
+            sent.add(&plain)?;
+        }
+        Ok(sent)
+    }
+}
+
+impl Sent {
+    pub fn text(&self) -> Result<&str, Problem> {
+        let text = std::str::from_utf8(&self.bytes)
+            .map_err(|error| Problem::malformed(format!("send the body as UTF-8: {error}")))?;
+        Ok(text.trim_start_matches('\u{feff}'))
+    }
+
+    pub fn json<'a, V: Deserialize<'a>>(&'a self) -> Result<V, Problem> {
+        let text = self.text()?;
+        // serde would take a list for the fields in their order.
+        if !text.trim_start().starts_with('{') {
+            return Err(Problem::malformed("the body is no JSON object"));
+        }
+        serde_json::from_str(text).map_err(|error| Problem::malformed(format!("the JSON of the body: {error}")))
+    }
+
+    async fn receive(&mut self, mut body: Body) -> Result<(), Problem> {
+        check_size(body.size_hint().lower())?;
+        while !body.is_end_stream()
+            && let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await
+        {
+            self.add(frame.map_err(Problem::malformed)?.data_ref().map_or(&[], |data| data))?;
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, more: &[u8]) -> Result<(), Problem> {
+        check_size((self.bytes.len() + more.len()) as u64)?;
+        let room = self.room.semaphore().clone().try_acquire_many_owned(more.len() as u32);
+        self.room.merge(
+            room.map_err(|_| {
+                Problem::new(ErrorCode::Overloaded, "this node holds as many bytes of requests as it may")
+            })?,
+        );
+        self.bytes.extend_from_slice(more);
+        Ok(())
+    }
+}
+
+fn check_size(bytes: u64) -> Result<(), Problem> {
+    match bytes <= BODY_BYTES_MAX as u64 {
+        true => Ok(()),
+        false => Err(Problem::new(
+            ErrorCode::TooLarge,
+            format!("a body has up to {BODY_BYTES_MAX} bytes; send several requests"),
+        )),
+    }
+}
+
+/// The parameters of the path.
+pub(super) struct At<V>(pub V);
+
+impl<V: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for At<V> {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
+        Path::from_request_parts(parts, state)
+            .await
+            .map(|path| Self(path.0))
+            .map_err(|error| Problem::malformed(error.body_text()))
+    }
+}
+
+/// Those of the query.
+pub(super) struct With<V>(pub V);
+
+impl<V: DeserializeOwned, S: Sync> FromRequestParts<S> for With<V> {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
+        Query::try_from_uri(&parts.uri)
+            .map(|query| Self(query.0))
+            .map_err(|error| Problem::malformed(error.body_text()))
+    }
+}
+
+pub(super) fn text(headers: &HeaderMap, name: impl AsHeaderName) -> Option<&str> {
+    headers.get(name)?.to_str().ok()
+}
+
+/// Whether a header of the `Accept` family names something, with a weight above 0.
+pub(super) fn accepts(headers: &HeaderMap, name: impl AsHeaderName, wanted: &str) -> bool {
+    text(headers, name).unwrap_or_default().split(',').any(|item| {
+        let mut parts = item.split(';').map(str::trim);
+        parts.next().is_some_and(|named| named.eq_ignore_ascii_case(wanted))
+            && !parts.filter_map(|part| part.strip_prefix("q=")).any(|weight| weight.parse() == Ok(0.0))
+    })
+}
+
+/// An `ETag`.
+pub(super) fn tag(hash: u64) -> String {
+    format!("\"{hash:016x}\"")
+}
+
+/// Whether `If-Match` or `If-None-Match` has a tag. Proxies that pack an answer mark its tag as weak.
+pub(super) fn has_tag(list: &HeaderValue, tag: &str) -> bool {
+    let mut all = list.to_str().unwrap_or_default().split(',').map(|one| one.trim().trim_start_matches("W/"));
+    all.any(|one| one == "*" || one.trim_matches('"') == tag.trim_matches('"'))
+}
+
+/// A cursor or a position, as callers get it.
+pub(super) fn seal(value: &impl Wire) -> String {
+    BASE64_URL_SAFE_NO_PAD.encode(value.to_bytes())
+}
+
+pub(super) fn unseal<V: Wire>(name: &str, text: Option<&str>) -> Result<Option<V>, Problem> {
+    let value = |text| BASE64_URL_SAFE_NO_PAD.decode(text).ok().and_then(|bytes| V::from_bytes(&bytes).ok());
+    text.map(|text| value(text).ok_or_else(|| Problem::unfit(format!("{name} is not as an answer gave it"))))
+        .transpose()
+}

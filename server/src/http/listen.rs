@@ -1,0 +1,148 @@
+//! Sockets: accepted, with TLS or without, and handed to hyper when their first byte has come.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use hyper::server::conn::http1;
+use hyper_util::rt::TokioIo;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use stoa_env::transport::{caller_of, https_config};
+use stoa_env::{Clock, Credentials, PeerIdentity, QuicOptions, RealClock};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::Semaphore;
+use tokio_rustls::TlsAcceptor;
+
+use super::Door;
+use super::connections::{Connection, Phase, Watched};
+use super::front::Front;
+use super::input::BODY_BYTES_MAX;
+
+/// Connections at the most; an idle one takes some KiB.
+const CONNECTIONS_MAX: u64 = 16_384;
+/// Open files that are left to log and snapshots.
+const FILES_KEPT: u64 = 1_024;
+/// Bytes of a request's line and headers: twice the longest token.
+const HEAD_BYTES_MAX: usize = 64 << 10;
+/// Connections that wait to be accepted.
+const BACKLOG: u32 = 4_096;
+/// The pause after the system has given no connection.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// How long the rest of a refused request is thrown away: a reset would take the refusal from who sends first and reads then.
+const LINGER: Duration = Duration::from_secs(2);
+const NO_TLS: &str = "HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\nThis port speaks TLS: use https://\n";
+
+/// As many as leave the node its own files and connections, once the process has taken all files that it may.
+pub(super) fn connections_max() -> usize {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    let _stays = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let left = files.saturating_sub(FILES_KEPT + QuicOptions::default().inbound_connections_max as u64);
+    left.clamp((files / 8).min(128), CONNECTIONS_MAX) as usize
+}
+
+pub(super) fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(addr)?;
+    socket.listen(BACKLOG)
+}
+
+pub(super) async fn listen(listener: TcpListener, door: Arc<Door>) {
+    let (front, clock): (_, Arc<dyn Clock>) = (Arc::new(Front::new(door.clone())), Arc::new(RealClock));
+    let accepting =
+        |of: &Credentials| door.http.has_tls().then(|| TlsAcceptor::from(Arc::new(https_config(of, &clock))));
+    let mut credentials = door.credentials.clone();
+    let mut tls = accepting(&credentials.borrow_and_update());
+    // One that makes room has its file until its task has run.
+    let files = Arc::new(Semaphore::new(door.connections.max + 1));
+    let mut seconds = tokio::time::interval(Duration::from_secs(1));
+    seconds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            biased;
+            () = door.connections.closed.notified() => return,
+            _ = seconds.tick() => door.connections.tick(),
+            Ok(()) = credentials.changed() => tls = accepting(&credentials.borrow_and_update()),
+            (file, accepted) = async { (files.clone().acquire_owned().await, listener.accept().await) } => match accepted {
+                Ok((socket, _)) => {
+                    let served = serve(socket, tls.clone(), door.connections.add(), front.clone());
+                    stoa_env::task::spawn_unwatched(served.map(|()| drop(file)));
+                }
+                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+            },
+        }
+    }
+}
+
+async fn serve(socket: TcpStream, tls: Option<TlsAcceptor>, connection: Arc<Connection>, front: Arc<Front>) {
+    let work = async {
+        socket.readable().await?;
+        Box::pin(begin(socket, tls, &connection, &front)).await
+    };
+    tokio::select! {
+        biased;
+        () = connection.end.notified() => {}
+        _ended_or_logged = AssertUnwindSafe(work).catch_unwind() => {}
+    }
+    front.door.connections.remove(&connection);
+}
+
+async fn begin(
+    mut socket: TcpStream,
+    tls: Option<TlsAcceptor>,
+    connection: &Arc<Connection>,
+    front: &Front,
+) -> io::Result<()> {
+    socket.set_nodelay(true)?;
+    let Some(tls) = tls else { return converse(socket, None, connection, front).await };
+    connection.enter(Phase::Head);
+    let mut first = [0];
+    socket.peek(&mut first).await?;
+    if first[0].is_ascii_uppercase() {
+        socket.write_all(NO_TLS.as_bytes()).await?;
+        return linger(socket).await;
+    }
+    let stream = tls.accept(socket).await?;
+    connection.enter(Phase::Idle);
+    let principal = match caller_of(stream.get_ref().1) {
+        Some(PeerIdentity::Client(principal)) => Some(principal.into()),
+        Some(PeerIdentity::Node(_)) | None => None,
+    };
+    converse(stream, principal, connection, front).await
+}
+
+async fn converse(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    principal: Option<Arc<str>>,
+    connection: &Arc<Connection>,
+    front: &Front,
+) -> io::Result<()> {
+    let answer = hyper::service::service_fn(|request| {
+        connection.enter(Phase::Answering);
+        front.answer(request, connection.clone(), principal.clone()).map(|answer| {
+            connection.enter(Phase::Idle);
+            Ok::<_, Infallible>(answer)
+        })
+    });
+    let watched = TokioIo::new(Watched(&mut stream, connection));
+    let _callers_affair = http1::Builder::new()
+        .max_buf_size(HEAD_BYTES_MAX)
+        .header_read_timeout(None)
+        .serve_connection(watched, answer)
+        .await;
+    linger(stream).await
+}
+
+async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
+    let rest = async {
+        stream.shutdown().await?;
+        tokio::io::copy(&mut stream.take(8 * BODY_BYTES_MAX as u64), &mut tokio::io::sink()).await
+    };
+    tokio::time::timeout(LINGER, rest).await?.map(drop)
+}

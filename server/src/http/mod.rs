@@ -1,0 +1,148 @@
+//! The HTTP port. It is a client of the cluster that asks on behalf of its callers, so it has no rights, quotas or audit of its own: the
+//! nodes that it asks judge each request as they judge any other. It has threads of its own, on which no replication waits.
+//!
+//! | file | duty |
+//! |---|---|
+//! | `listen.rs`, `connections.rs` | sockets and TLS; how many there may be, and how slow |
+//! | `front.rs` | what every request passes: cross-site checks, the deadline, traces, compression, headers |
+//! | `visitors.rs`, `sessions.rs`, `login.rs` | who asks; cookies; signing in at an issuer |
+//! | `host.rs` | the node, and the way to it and to the others |
+//! | `input.rs`, `problem.rs` | bodies and parameters; errors |
+//! | `api/`, `openapi.rs` | all under `/v1`; its description |
+//! | `health.rs`, `console.rs` | for machines; for people |
+
+mod api;
+mod connections;
+mod console;
+mod front;
+mod health;
+mod host;
+mod input;
+mod listen;
+mod login;
+mod openapi;
+mod problem;
+mod sessions;
+mod visitors;
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use anyhow::Context;
+use stoa_env::{Credentials, RealDisk, Transport};
+use stoa_protocol::ErrorCode;
+use tokio::runtime::Runtime;
+use tokio::sync::{Semaphore, watch};
+
+use crate::config::{Config, HttpConfig};
+use crate::node::Node;
+use host::Inside;
+use problem::Problem;
+
+/// How long the end waits for requests that are being answered.
+const FINISH_LIMIT: Duration = Duration::from_secs(2);
+
+/// An open port, which closes when this is dropped.
+pub struct Port {
+    door: Arc<Door>,
+    addr: SocketAddr,
+    runtime: Option<Runtime>,
+}
+
+/// What all requests share.
+struct Door {
+    config: Config,
+    http: HttpConfig,
+    credentials: watch::Receiver<Credentials>,
+    /// From when the node has started.
+    inside: OnceLock<Inside>,
+    is_draining: AtomicBool,
+    connections: connections::Connections,
+    visitors: visitors::Visitors,
+    sessions: sessions::Sessions,
+    logins: Arc<Semaphore>,
+    body_bytes: Arc<Semaphore>,
+    metrics: health::HttpMetrics,
+}
+
+impl Port {
+    /// Opens it before the node starts, which may take its time: it says so meanwhile.
+    pub fn open(config: &Config, http: &HttpConfig, credentials: watch::Receiver<Credentials>) -> anyhow::Result<Self> {
+        let door = Arc::new(Door {
+            config: config.clone(),
+            http: http.clone(),
+            credentials,
+            inside: OnceLock::new(),
+            is_draining: AtomicBool::new(false),
+            connections: connections::Connections::new(listen::connections_max()),
+            visitors: Default::default(),
+            sessions: Default::default(),
+            logins: Arc::new(Semaphore::new(login::AT_ONCE_MAX)),
+            body_bytes: Arc::new(Semaphore::new(input::BODIES_BYTES_MAX)),
+            metrics: Default::default(),
+        });
+        let threads = tokio::runtime::Handle::current().metrics().num_workers();
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(threads)
+            .max_blocking_threads(threads)
+            .thread_name("http")
+            .enable_all()
+            .build()?;
+        let handle = runtime.handle().clone();
+        let mut port = Self { door: door.clone(), addr: http.listen, runtime: Some(runtime) };
+        let _inside = handle.enter();
+        let listener = listen::bind(http.listen).with_context(|| format!("http.listen: opening {}", http.listen))?;
+        port.addr = listener.local_addr()?;
+        stoa_env::spawn("listen for HTTP", listen::listen(listener, door));
+        tracing::info!("the HTTP port is open at {}", port.url());
+        Ok(port)
+    }
+
+    /// Where it is.
+    pub fn url(&self) -> String {
+        format!("{}://{}", if self.door.http.has_tls() { "https" } else { "http" }, self.addr)
+    }
+
+    /// Answers for this node from now on. To be called on the node's runtime.
+    pub fn serve<T: Transport>(&self, node: Arc<Node<RealDisk, T>>) -> anyhow::Result<()> {
+        let of_node = tokio::runtime::Handle::current();
+        let _inside = self.runtime.as_ref().map(Runtime::enter);
+        let inside = Inside::new(node, of_node, self.door.credentials.clone())?;
+        assert!(self.door.inside.set(inside).is_ok(), "a port has one node");
+        Ok(())
+    }
+
+    /// Says that the node is not ready, answers on until balancers have heard that, and finishes what it has begun.
+    pub async fn drain(&self) {
+        self.door.is_draining.store(true, Ordering::Relaxed);
+        tokio::time::sleep(Duration::from_secs(self.door.http.drain_s.into())).await;
+        let _cut_off = tokio::time::timeout(FINISH_LIMIT, self.door.connections.finish()).await;
+    }
+}
+
+impl Drop for Port {
+    fn drop(&mut self) {
+        self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
+    }
+}
+
+impl Door {
+    fn inside(&self) -> Result<&Inside, Problem> {
+        self.inside.get().ok_or_else(|| Problem::new(ErrorCode::NotReady, "the node is starting"))
+    }
+
+    fn is_draining(&self) -> bool {
+        self.is_draining.load(Ordering::Relaxed)
+    }
+}
+
+fn lock<V>(mutex: &Mutex<V>) -> MutexGuard<'_, V> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// What a secret is looked up by, so that the time of a search says nothing of it.
+fn digest(secret: &str) -> [u8; 32] {
+    ring::digest::digest(&ring::digest::SHA256, secret.as_bytes()).as_ref().try_into().expect("SHA-256 has 32 bytes")
+}

@@ -1,0 +1,150 @@
+//! Errors in the form of RFC 9457, with the codes of the protocol.
+
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use serde::Serialize;
+use stoa_client::{AdminError, ReadError, RowsError, WriteError};
+use stoa_protocol::{DecodeError, ErrorBody, ErrorClass, ErrorCode};
+use utoipa::ToSchema;
+
+pub(super) const PROBLEM_JSON: &str = "application/problem+json";
+
+#[derive(Debug)]
+pub(super) struct Problem {
+    status: StatusCode,
+    pub error: ErrorBody,
+}
+
+/// What went wrong (RFC 9457).
+#[derive(Serialize, ToSchema)]
+#[schema(as = Problem)]
+pub(super) struct Told {
+    /// `urn:stoa:error:` and the code.
+    r#type: String,
+    title: &'static str,
+    status: u16,
+    /// What was wrong, where, and what would be right.
+    detail: String,
+    /// The name of Stoa's error code, such as `NotFound`.
+    code: String,
+    /// Its number. One from 3000 to 3999 stays wrong; for all others a later attempt, or another node, may do.
+    number: u16,
+    /// How long to wait before that; 0 if the node cannot say.
+    retry_after_ms: u32,
+}
+
+impl Problem {
+    pub fn new(code: ErrorCode, message: impl ToString) -> Self {
+        ErrorBody::new(code, message.to_string()).into()
+    }
+
+    /// Of a request that is not as the description says. One that is, and does not fit the catalog, has status 422.
+    pub fn malformed(message: impl ToString) -> Self {
+        Self::unfit(message).with(StatusCode::BAD_REQUEST)
+    }
+
+    pub fn unfit(message: impl ToString) -> Self {
+        Self::new(ErrorCode::BadRequest, message)
+    }
+
+    pub fn unknown_caller(message: impl ToString) -> Self {
+        Self::new(ErrorCode::Forbidden, message).with(StatusCode::UNAUTHORIZED)
+    }
+
+    pub fn with(self, status: StatusCode) -> Self {
+        Self { status, ..self }
+    }
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        let Self { status, error: ErrorBody { code, message, retry_after_ms, .. } } = self;
+        let told = Told {
+            r#type: format!("urn:stoa:error:{code:?}"),
+            title: status.canonical_reason().unwrap_or_default(),
+            status: status.as_u16(),
+            detail: message,
+            code: format!("{code:?}"),
+            number: code.number(),
+            retry_after_ms,
+        };
+        let mut answer = (status, [(header::CONTENT_TYPE, PROBLEM_JSON)], axum::Json(told)).into_response();
+        answer.headers_mut().extend(match status.as_u16() {
+            401 => Some((header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))),
+            408 | 413 => Some((header::CONNECTION, HeaderValue::from_static("close"))),
+            429 | 503 => Some((header::RETRY_AFTER, retry_after_ms.div_ceil(1_000).max(1).into())),
+            _ => None,
+        });
+        answer
+    }
+}
+
+impl From<ErrorBody> for Problem {
+    fn from(error: ErrorBody) -> Self {
+        let status = match error.code {
+            ErrorCode::Forbidden => StatusCode::FORBIDDEN,
+            ErrorCode::NotFound => StatusCode::NOT_FOUND,
+            ErrorCode::Conflict | ErrorCode::SchemaMismatch => StatusCode::CONFLICT,
+            ErrorCode::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+            ErrorCode::QuotaExceeded => StatusCode::TOO_MANY_REQUESTS,
+            ErrorCode::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+            code if code.class() == ErrorClass::Reject => StatusCode::UNPROCESSABLE_ENTITY,
+            _ => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Self { status, error }
+    }
+}
+
+impl From<DecodeError> for Problem {
+    fn from(error: DecodeError) -> Self {
+        Self::unfit(error)
+    }
+}
+
+impl From<RowsError> for Problem {
+    fn from(error: RowsError) -> Self {
+        let code = match error {
+            RowsError::TooMany { .. } => ErrorCode::TooLarge,
+            RowsError::Key { .. } | RowsError::KeyTooLong { .. } => ErrorCode::BadKey,
+            RowsError::Value { .. } | RowsError::Storage { .. } => ErrorCode::BadValue,
+            _ => ErrorCode::BadRequest,
+        };
+        Self::new(code, error)
+    }
+}
+
+impl From<ReadError> for Problem {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Rows(error) => error.into(),
+            ReadError::Rejected { error, .. } => error.into(),
+            ReadError::Unreachable { last, .. } => last.to_body().into(),
+            ReadError::Overloaded { .. } => Self::new(ErrorCode::Overloaded, error),
+            _ => Self::unfit(error),
+        }
+    }
+}
+
+impl From<WriteError> for Problem {
+    fn from(error: WriteError) -> Self {
+        match error {
+            WriteError::Rows(error) => error.into(),
+            WriteError::Group { error, .. } => error.into(),
+            WriteError::Rejected(last) | WriteError::NotTaken { last, .. } => last.to_body().into(),
+            WriteError::OutcomeUnknown { .. } => Self::new(ErrorCode::OutcomeUnknown, error),
+            WriteError::Overloaded { .. } => Self::new(ErrorCode::Overloaded, error),
+            _ if error.class() == ErrorClass::Reject => Self::unfit(error),
+            _ => Self::new(ErrorCode::NotReady, error),
+        }
+    }
+}
+
+impl From<AdminError> for Problem {
+    fn from(error: AdminError) -> Self {
+        match error {
+            AdminError::Rejected { error: last, .. } | AdminError::NotDone { last, .. } => last.to_body().into(),
+            AdminError::NoNode { .. } => Self::new(ErrorCode::NotFound, error),
+            _ => Self::unfit(error),
+        }
+    }
+}

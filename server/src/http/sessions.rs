@@ -1,0 +1,80 @@
+//! People who have signed in to the console. The cookie is a number by chance; the key or token stays in this node's memory.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use axum::http::{HeaderMap, header};
+use stoa_env::{BootTime, Clock, RealClock};
+
+use super::input::text;
+use super::problem::Problem;
+use super::{Door, digest, lock};
+
+const COOKIE: &str = "stoa_session";
+/// A working day. A session ends earlier with its key or token.
+const LASTS: Duration = Duration::from_hours(12);
+/// Beyond so many the oldest ends: of the same person, if there is one.
+const SESSIONS_MAX: usize = 4_096;
+/// Of 62: 256 bits.
+pub(super) const SECRET_LETTERS: usize = 43;
+
+#[derive(Default)]
+pub(super) struct Sessions(Mutex<BTreeMap<[u8; 32], Session>>);
+
+struct Session {
+    who: String,
+    principal: String,
+    until: BootTime,
+}
+
+impl Sessions {
+    /// The key or token of a request's session.
+    pub fn principal(&self, headers: &HeaderMap) -> Option<String> {
+        let key = digest(cookie(headers, COOKIE)?);
+        lock(&self.0)
+            .get(&key)
+            .filter(|session| RealClock.boot() < session.until)
+            .map(|session| session.principal.clone())
+    }
+}
+
+impl Door {
+    /// Begins a session in the place of the request's, if its key or token is good; gives `Set-Cookie`.
+    pub(super) async fn sign_in(&self, principal: String, headers: &HeaderMap) -> Result<String, Problem> {
+        let who = self.visitors.find(self.inside()?, principal.clone()).await?.who.to_string();
+        self.sign_out(headers);
+        let (secret, now, mut all) =
+            (crate::api_key::letters(SECRET_LETTERS), RealClock.boot(), lock(&self.sessions.0));
+        all.retain(|_, session| now < session.until);
+        if all.len() >= SESSIONS_MAX
+            && let Some((&oldest, _)) = all.iter().min_by_key(|(_, of)| (of.who != who, of.until))
+        {
+            all.remove(&oldest);
+        }
+        all.insert(digest(&secret), Session { who, principal, until: now.plus(LASTS) });
+        Ok(self.set_cookie(&format!("{COOKIE}={secret}; Path=/; SameSite=Strict"), LASTS, headers))
+    }
+
+    /// Ends the session of a request; gives `Set-Cookie`.
+    pub(super) fn sign_out(&self, headers: &HeaderMap) -> String {
+        if let Some(secret) = cookie(headers, COOKIE) {
+            lock(&self.sessions.0).remove(&digest(secret));
+        }
+        self.set_cookie(&format!("{COOKIE}=; Path=/; SameSite=Strict"), Duration::ZERO, headers)
+    }
+
+    pub(super) fn set_cookie(&self, cookie: &str, lasts: Duration, headers: &HeaderMap) -> String {
+        // TLS may end at a proxy.
+        let seen_at = text(headers, header::ORIGIN).or(self.http.login.as_ref().map(|login| login.url.0.as_str()));
+        let is_secure = self.http.has_tls() || seen_at.is_some_and(|url| url.starts_with("https:"));
+        format!("{cookie}; Max-Age={}; HttpOnly{}", lasts.as_secs(), if is_secure { "; Secure" } else { "" })
+    }
+}
+
+pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    let all = headers.get_all(header::COOKIE).into_iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    all.filter_map(|one| std::str::from_utf8(one).ok()?.trim().split_once('='))
+        .find(|(known, _)| *known == name)
+        .map(|(_, value)| value)
+}

@@ -1,0 +1,136 @@
+//! Who asks. What a key, token or certificate stands for is remembered for a second, and until the catalog changes.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use axum::extract::{FromRequestParts, MatchedPath};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, header};
+use stoa_catalog::Who;
+use stoa_client::Client;
+use stoa_env::{BootTime, Clock, RealClock};
+use stoa_protocol::access::{KEY_MARK, TOKEN_MARK};
+use stoa_protocol::message::Caller;
+use stoa_protocol::{ErrorCode, MapVersion};
+
+use super::api::OpenViews;
+use super::front::Call;
+use super::host::{Inside, Way};
+use super::input::text;
+use super::problem::Problem;
+use super::{Door, digest, lock};
+
+/// The principal of those who bring nothing, where they are let in.
+const GUEST: &str = "guest";
+/// Beyond so many, all are forgotten.
+const VISITORS_MAX: usize = 1_024;
+/// So long after its end a key or token may still find things in the catalog. Rows and changes are judged by the node, each time.
+const PROOF_LASTS: Duration = Duration::from_secs(1);
+/// After so long without a request somebody's open views are given up.
+const KEPT: Duration = Duration::from_secs(60);
+
+/// Each with the end of its proof.
+#[derive(Default)]
+pub(super) struct Visitors(Mutex<BTreeMap<[u8; 32], Proven>>);
+
+type Proven = (Arc<Visitor>, BootTime);
+
+/// Somebody under one version of the catalog.
+pub(super) struct Visitor {
+    pub who: Who,
+    pub client: Client<Way>,
+    pub views: OpenViews,
+    version: MapVersion,
+}
+
+impl Visitors {
+    /// `principal` is as a [`Caller`] has it.
+    pub async fn find(&self, inside: &Inside, principal: String) -> Result<Arc<Visitor>, Problem> {
+        let (key, now, version) = (digest(&principal), RealClock.boot(), inside.state().map.version);
+        let known = lock(&self.0).get(&key).filter(|(known, _)| known.version == version).cloned();
+        let known = match known {
+            Some((known, until)) if now < until => return Ok(known),
+            other => other.map(|(known, _)| known),
+        };
+        let caller = Caller { project: String::new(), principal };
+        let who = inside.host().who(&caller).map_err(|error| match error.code {
+            ErrorCode::Forbidden => Problem::unknown_caller(error.message),
+            _ => error.into(),
+        })?;
+        let visitor = match known {
+            Some(known) => known,
+            None => Arc::new(Visitor {
+                who,
+                client: Box::pin(inside.client(caller)).await?,
+                views: OpenViews::default(),
+                version,
+            }),
+        };
+        let mut all = lock(&self.0);
+        let has_room = all.len() < VISITORS_MAX;
+        all.retain(|_, (_, until)| has_room && now < until.plus(KEPT));
+        all.insert(key, (visitor.clone(), now.plus(PROOF_LASTS)));
+        Ok(visitor)
+    }
+}
+
+/// A request of a proven caller.
+pub(super) struct Asker {
+    door: Arc<Door>,
+    visitor: Arc<Visitor>,
+    pub call: Arc<Call>,
+}
+
+impl Asker {
+    pub fn inside(&self) -> &Inside {
+        self.door.inside.get().expect("the node has said who asks")
+    }
+}
+
+impl std::ops::Deref for Asker {
+    type Target = Visitor;
+
+    fn deref(&self) -> &Visitor {
+        &self.visitor
+    }
+}
+
+impl FromRequestParts<Arc<Door>> for Asker {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, door: &Arc<Door>) -> Result<Self, Problem> {
+        let call: Arc<Call> = parts.extensions.get().cloned().expect("every request has passed the front");
+        let principal = bearer(&parts.headers)?
+            .or_else(|| door.sessions.principal(&parts.headers))
+            .or_else(|| call.principal.as_deref().filter(|name| !name.is_empty()).map(str::to_owned))
+            .or_else(|| (door.http.guests && names_this_machine(&parts.headers)).then(|| GUEST.to_owned()))
+            .ok_or_else(|| {
+                Problem::unknown_caller("say who asks, by `Authorization: Bearer KEY`; `stoa key create` makes a key")
+            })?;
+        let visitor = door.visitors.find(door.inside()?, principal).await?;
+        door.connections.prove(&call.connection);
+        if let Some(route) = parts.extensions.get::<MatchedPath>() {
+            call.route.get_or_init(|| route.clone());
+        }
+        Ok(Self { door: door.clone(), visitor, call })
+    }
+}
+
+/// The key or token of `Authorization`, always behind a mark: a bare name would be believed.
+pub(super) fn bearer(headers: &HeaderMap) -> Result<Option<String>, Problem> {
+    let Some(given) = headers.get(header::AUTHORIZATION) else { return Ok(None) };
+    let parts = given.to_str().ok().and_then(|given| given.split_once(' '));
+    match parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).map(|(_, secret)| secret.trim()) {
+        Some(key) if key.starts_with(KEY_MARK) => Ok(Some(key.to_owned())),
+        Some(token) if token.contains('.') => Ok(Some(format!("{TOKEN_MARK}{token}"))),
+        _ => Err(Problem::unknown_caller(format!(
+            "Authorization is `Bearer` and then a key, which begins with {KEY_MARK}, or a token"
+        ))),
+    }
+}
+
+/// Another site can point its own name at the loopback address, and its pages then count as this port's own.
+pub(super) fn names_this_machine(headers: &HeaderMap) -> bool {
+    text(headers, header::HOST).and_then(|host| host.parse().ok()).is_some_and(|host| crate::web::is_local(&host))
+}

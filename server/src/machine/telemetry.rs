@@ -1,0 +1,70 @@
+//! What a node keeps and sends of its own work: the intervals of the last hour, and spans as OTLP in JSON.
+
+use std::sync::mpsc::sync_channel;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use stoa_env::trace::{Span, SpanSink};
+use stoa_env::{Clock, RealClock, RealDisk, Transport};
+use stoa_protocol::traffic::INTERVAL_US;
+
+use crate::config::{Config, TracesConfig};
+use crate::node::Node;
+
+/// Spans that wait for the collector. More are dropped: no request waits for it.
+const WAITING_MAX: usize = 2_048;
+/// How long a span waits for others to go with.
+const GATHER: Duration = Duration::from_millis(200);
+
+/// Ends intervals by the calendar, so that those of all nodes can be added.
+pub(super) async fn turn<T: Transport>(node: Weak<Node<RealDisk, T>>) {
+    loop {
+        let now_us = RealClock.wall().0;
+        let left_us = INTERVAL_US - now_us.rem_euclid(INTERVAL_US);
+        tokio::time::sleep(Duration::from_micros(left_us.unsigned_abs())).await;
+        let Some(node) = node.upgrade() else { return };
+        node.metrics.turn(now_us + left_us);
+    }
+}
+
+/// Starts a thread that sends spans, until the last handle of the sink is gone.
+pub(super) fn export(traces: &TracesConfig, of: &Config) -> anyhow::Result<SpanSink> {
+    let url = format!("{}/v1/traces", traces.endpoint.0.trim_end_matches("/v1/traces"));
+    let agent = crate::web::agent(&url.parse()?, traces.ca.as_deref())?;
+    let resource = attributes(&[
+        ("service.name", "stoa".into()),
+        ("service.namespace", of.cluster_name.clone()),
+        ("service.instance.id", of.node.to_string()),
+        ("cloud.availability_zone", of.zone.clone()),
+    ]);
+    let (put, waiting) = sync_channel(WAITING_MAX);
+    std::thread::Builder::new().name("traces".into()).spawn(move || {
+        let mut has_failed = false;
+        while let Ok(first) = waiting.recv() {
+            std::thread::sleep(GATHER);
+            let spans: Vec<Value> = std::iter::once(first).chain(waiting.try_iter().take(WAITING_MAX)).collect();
+            let scope = json!({"scope": {"name": "stoa"}, "spans": spans});
+            let body = json!({"resourceSpans": [{"resource": {"attributes": resource}, "scopeSpans": [scope]}]});
+            let sent = agent.post(&url).content_type("application/json").send(body.to_string());
+            if let (false, Err(error)) = (std::mem::replace(&mut has_failed, sent.is_err()), sent) {
+                tracing::warn!(%error, "traces.endpoint takes no spans; they are dropped until it does");
+            }
+        }
+    })?;
+    Ok(Arc::new(move |span| drop(put.try_send(otlp(span)))))
+}
+
+fn otlp(span: &Span) -> Value {
+    let parent = if span.trace.parent == 0 { String::new() } else { format!("{:016x}", span.trace.parent) };
+    json!({
+        "traceId": format!("{:032x}", span.trace.id), "spanId": format!("{:016x}", span.id), "parentSpanId": parent,
+        "name": span.name, "kind": span.kind as u8, "attributes": attributes(&span.attributes),
+        "startTimeUnixNano": format!("{}000", span.start.0), "endTimeUnixNano": format!("{}000", span.end.0),
+        "status": span.error.as_ref().map_or(json!({}), |error| json!({"code": 2, "message": error})),
+    })
+}
+
+fn attributes(all: &[(&str, String)]) -> Value {
+    all.iter().map(|(key, value)| json!({"key": key, "value": {"stringValue": value}})).collect()
+}
