@@ -53,6 +53,10 @@ const ACK_DELAY_MAX: Duration = Duration::from_millis(2);
 /// Packets that are received without an acknowledgement: an answer of 20 KB then costs one or two, not seven.
 const ACK_ELICITING_MAX: u32 = 10;
 
+/// Largest UDP payload that is sent, in bytes. quinn hands the kernel up to ten datagrams as one (GSO), and the kernel takes 64 KiB
+/// with all headers. Larger ones would be lost whenever there is much to send, and quinn would fall back to 1,200 bytes.
+const UDP_PAYLOAD_BYTES_MAX: u16 = 6_500;
+
 /// Handshakes in progress beyond which a dialer must first prove that it receives at its address (QUIC's Retry).
 pub(super) const HANDSHAKES_UNPROVEN_MAX: usize = 64;
 
@@ -149,7 +153,7 @@ pub struct QuicOptions {
     pub outbound_connections_max: usize,
     /// Bytes asked from the kernel for the socket's buffer, each way; 4 MiB: 200 answers of 20 KB that come at once.
     pub socket_buffer_bytes: usize,
-    /// Largest UDP payload that is tried on a path, in bytes; 8,900: jumbo frames where the network has them.
+    /// Largest UDP payload that is tried on a path, in bytes; 6,500, and no more: jumbo frames where the network has them.
     pub udp_payload_bytes_max: u16,
 }
 
@@ -176,7 +180,7 @@ impl QuicOptions {
             client_answer_bytes_max: 8 * ANSWER_BYTES_MAX,
             outbound_connections_max: 4096,
             socket_buffer_bytes: 4 << 20,
-            udp_payload_bytes_max: 8900,
+            udp_payload_bytes_max: UDP_PAYLOAD_BYTES_MAX,
         }
     }
 
@@ -218,7 +222,7 @@ impl QuicOptions {
         let mut acks = AckFrequencyConfig::default();
         acks.ack_eliciting_threshold(VarInt::from_u32(ACK_ELICITING_MAX)).max_ack_delay(Some(ACK_DELAY_MAX));
         let mut mtu = MtuDiscoveryConfig::default();
-        mtu.upper_bound(self.udp_payload_bytes_max);
+        mtu.upper_bound(self.udp_payload_bytes_max.min(UDP_PAYLOAD_BYTES_MAX));
         let idle = IdleTimeout::try_from(self.idle_max).expect("`check` holds the idle time below 600 s");
         let mut config = TransportConfig::default();
         config

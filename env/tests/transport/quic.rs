@@ -541,3 +541,24 @@ async fn what_the_transport_bounds_is_counted_under_its_names() {
     ];
     assert_eq!(counted(of_node.table()), wanted);
 }
+
+#[tokio::test]
+async fn large_datagrams_stay_in_use_when_many_are_sent_at_once() {
+    let ca = Ca::new("one");
+    let (node, (cert, key)) = (node(&ca, 1), ca.issue(&Leaf::client("anna")));
+    let tls = quinn::crypto::rustls::QuicClientConfig::try_from(raw_tls(&ca, &cert, &key)).unwrap();
+    let mut config = quinn::ClientConfig::new(Arc::new(tls));
+    config.transport_config(Arc::new(QuicOptions::default().common()));
+    let endpoint = quinn::Endpoint::client(any_port()).unwrap();
+    let connection = endpoint.connect_with(config, node.peer.addr, ANY_NODE_NAME).unwrap().await.unwrap();
+    // More than the kernel takes in one call, and less than a socket's buffer holds.
+    let request = vec![b'w'; 100_000];
+    for _ in 0..200 {
+        let (mut send, mut recv) = connection.open_bi().await.unwrap();
+        send.write_all(&request).await.unwrap();
+        send.finish().unwrap();
+        recv.read_to_end(100).await.unwrap();
+    }
+    let path = connection.stats().path;
+    assert!(path.black_holes_detected == 0 && path.current_mtu > 1_200, "{path:?}");
+}
