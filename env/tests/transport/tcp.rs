@@ -2,7 +2,7 @@
 
 use std::io::{Read, Write};
 
-use stoa_env::transport::tcp::messages::{FRAME, Head};
+use stoa_env::transport::tcp::messages::{FRAME, Head, Messages, PING, RESET};
 use stoa_env::{Bounds, JoinSet};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -10,6 +10,30 @@ use super::*;
 
 fn over(over: Over, credentials: Credentials) -> QuicTransport {
     QuicTransport::client_only(credentials, QuicOptions { over, ..QuicOptions::default() }).unwrap()
+}
+
+/// A client that the node has let in, and that keeps to no limit by itself.
+fn raw_stream(ca: &Ca, node: &Node) -> impl Read + Write {
+    let (cert, key) = ca.issue(&Leaf::client("loris"));
+    let tls = rustls::ClientConnection::new(Arc::new(raw_tls(ca, &cert, &key)), ANY_NODE_NAME.try_into().unwrap());
+    let mut stream = rustls::StreamOwned::new(tls.unwrap(), std::net::TcpStream::connect(node.peer.addr).unwrap());
+    stream.read_exact(&mut [0; 8]).unwrap();
+    stream
+}
+
+fn raw_request(stream: &mut impl Write, call: u16, letter: u8) {
+    stream.write_all(&[&Head { bytes: 1, call, kind: FRAME }.encode()[..], &[letter]].concat()).unwrap();
+}
+
+/// Call, kind and body of the next message that is no ping.
+fn raw_answer(stream: &mut impl Read) -> (u16, u16, Vec<u8>) {
+    let (mut messages, mut byte) = (Messages::default(), [0]);
+    loop {
+        stream.read_exact(&mut byte).unwrap();
+        if let Some((head, body)) = messages.take(&mut &byte[..], |head| head.kind != PING) {
+            return (head.call, head.kind, body);
+        }
+    }
 }
 
 async fn handled(node: &Node, count: usize) {
@@ -169,14 +193,27 @@ async fn a_client_that_stops_in_a_request_or_reads_no_answer_loses_its_connectio
         let clients =
             bounds.node_gauge("transport: inbound connections of clients", options.inbound_clients_max as u64);
         let node = node_with(&ca, 1, any_port(), options).unwrap();
-        let (cert, key) = ca.issue(&Leaf::client("loris"));
-        let tls = rustls::ClientConnection::new(Arc::new(raw_tls(&ca, &cert, &key)), ANY_NODE_NAME.try_into().unwrap());
-        let mut stream = rustls::StreamOwned::new(tls.unwrap(), std::net::TcpStream::connect(node.peer.addr).unwrap());
-        stream.read_exact(&mut [0; 8]).unwrap();
+        let mut stream = raw_stream(&ca, &node);
         assert_eq!(clients.now(), 1);
         stream
             .write_all(&[&Head { bytes: BYTES as u32, call: 0, kind: FRAME }.encode()[..], &vec![b'e'; sent]].concat())
             .unwrap();
         eventually("it is closed", async || (clients.now() == 0).then_some(())).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_beyond_those_that_may_be_open_is_reset_until_one_is_answered() {
+    const OPEN_MAX: u16 = 256;
+    const REQUESTS_TOO_MANY: u64 = 7;
+    let ca = Ca::new("one");
+    let node = node_with(&ca, 1, any_port(), QuicOptions { idle_max: PATIENCE, ..QuicOptions::default() }).unwrap();
+    let mut stream = raw_stream(&ca, &node);
+    (0..OPEN_MAX).for_each(|call| raw_request(&mut stream, call, b'n'));
+    raw_request(&mut stream, OPEN_MAX, b'e');
+    assert_eq!(raw_answer(&mut stream), (OPEN_MAX, RESET, REQUESTS_TOO_MANY.to_le_bytes().into()));
+    node.handler.released.notify_one();
+    assert_eq!(raw_answer(&mut stream).2, b"n");
+    raw_request(&mut stream, OPEN_MAX, b'e');
+    assert_eq!(raw_answer(&mut stream), (OPEN_MAX, FRAME, b"e".into()));
 }
