@@ -1,0 +1,110 @@
+"""Three real nodes with HTTP ports on loopback. STOA_PROGRAM names the program."""
+
+import os
+import re
+import socket
+import subprocess
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any, Self, TypeVar
+
+import requests
+
+REPOSITORY = Path(__file__).resolve().parents[2]
+NODES = (1, 2, 3)
+T = TypeVar("T")
+
+
+def until(what: str, look: Callable[[], T | None], limit_s: float = 90) -> T:
+    """Waits until `look` gives something that is true."""
+    end = time.monotonic() + limit_s
+    while True:
+        try:
+            if found := look():
+                return found
+        except requests.ConnectionError:
+            pass
+        assert time.monotonic() < end, f"waited in vain for {what}"
+        time.sleep(0.1)
+
+
+def free_ports(count: int) -> list[int]:
+    with ExitStack() as held:
+        return [held.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
+
+
+class Cluster:
+    """`http` goes into each node's `http: {…}` and `config` to the end of its file; $URL in them is the node's own."""
+
+    def __init__(self, directory: Path, http: str = "", config: str = "", partitions: int = 4) -> None:
+        self.dir = directory
+        self.certs = directory / "certs"
+        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        ports = free_ports(6)
+        self.seeds = [f"127.0.0.1:{port}" for port in ports[:3]]
+        self.ports = dict(zip(NODES, ports[3:], strict=True))
+        root = ", ".join(f'{{node: {n}, zone: {"abc"[n - 1]}, addr: "{self.seeds[n - 1]}"}}' for n in NODES)
+        for n in NODES:
+            text = (
+                f'cluster: {{name: test, id: "{ports[0]:032x}"}}\nnode: {n}\nzone: {"abc"[n - 1]}\nthreads: 1\n'
+                f'listen: "{self.seeds[n - 1]}"\ndata_dir: node-{n}\ntls: {{dir: certs, create: true}}\n'
+                f"root: [{root}]\nbootstrap: {{partitions: {partitions}, nodes: 3}}\n"
+                f'http: {{listen: "127.0.0.1:{self.ports[n]}", {http}}}\n{config}'
+            )
+            (directory / f"node-{n}.yaml").write_text(text.replace("$URL", self.url(n)))
+
+    def __enter__(self) -> Self:
+        for node in NODES:
+            self.start(node)
+        try:
+            until("certificates", (self.certs / "client-admin.pem").exists)
+            self.stoa("status", "--wait", "90")
+            until("the newest cluster version", lambda: not re.search(r'"cluster_version":[1-5]\b', self.stoa("status", "--wait", "90", "--json")))
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for node in list(self.processes):
+            self.kill(node)
+
+    def start(self, node: int) -> None:
+        command = [os.environ["STOA_PROGRAM"], "node", "--end-with-stdin", "--config", f"node-{node}.yaml"]
+        with (self.dir / f"node-{node}.log").open("ab") as log:
+            self.processes[node] = subprocess.Popen(command, cwd=self.dir, stdin=subprocess.PIPE, stderr=log)
+
+    def kill(self, node: int) -> None:
+        with self.processes.pop(node) as process:
+            process.kill()
+
+    def url(self, node: int = 1) -> str:
+        return f"http://127.0.0.1:{self.ports[node]}"
+
+    def stoa(self, *arguments: str | Path) -> str:
+        """The command line, as `admin`."""
+        env = {**os.environ, "STOA_SEEDS": ",".join(self.seeds), "STOA_CERTS": str(self.certs)}
+        done = subprocess.run([os.environ["STOA_PROGRAM"], *arguments], env=env, capture_output=True, text=True, check=False)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    def apply(self, definitions: str) -> None:
+        (self.dir / "definitions.yaml").write_text(definitions)
+        self.stoa("apply", self.dir / "definitions.yaml")
+
+    def load_example(self) -> None:
+        """The shop of README.md."""
+        self.stoa("apply", REPOSITORY / "server/src/dev/example/shop.yaml")
+        self.stoa("load", "shop/products@1", REPOSITORY / "server/src/dev/example/products.csv")
+
+    def key(self, project: str, role: str) -> str:
+        """A new key, once all nodes know it."""
+        key = self.stoa("key", "create", role, "--project", project, "--role", role).strip()
+        until("the key", lambda: all(self.ask("GET", "/v1/session", key, node).ok for node in self.processes))
+        return key
+
+    def ask(self, method: str, path: str, key: str = "", node: int = 1, **more: Any) -> requests.Response:
+        headers = {"Stoa-Deadline-Ms": "30000", "Authorization": f"Bearer {key}" if key else None, **more.pop("headers", {})}
+        return requests.request(method, self.url(node) + path, headers=headers, timeout=60, **more)
