@@ -179,6 +179,8 @@ impl AsyncRuntime for StoaRuntime {
         let is_loop = std::any::type_name::<T>().contains(TICK_LOOP);
         let ticks = TICKS.try_with(|ticks| Ticks { is_loop, ..*ticks });
         let ticks = ticks.unwrap_or(Ticks { every: Duration::ZERO, is_loop });
+        // Else the task would have room for it twice: before it runs, and while it does.
+        let future = Box::pin(future);
         NodeJoinHandle(stoa_env::task::spawn_unwatched(async move { context.run(TICKS.scope(ticks, future)).await }))
     }
 
