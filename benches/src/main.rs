@@ -14,6 +14,7 @@ mod directed;
 mod files;
 mod fixture;
 mod health;
+mod http;
 mod layouts;
 mod load;
 mod machine;
@@ -67,6 +68,11 @@ enum What {
     Start(start::StartBench),
     /// A cluster of local processes: rows loaded and read through the client, on a schedule or at its peak.
     Cluster(cluster::ClusterBench),
+    /// Reads over HTTP beside the native client, Feast and an echo; native reads while the port is abused.
+    Http(http::HttpBench),
+    /// A bare axum that answers with so many bytes: part of `http`.
+    #[command(hide = true)]
+    HttpEcho(http::EchoServer),
     /// A large catalog: searches, changes, starts, memory.
     Catalog(catalog::CatalogBench),
     /// Every workload: its peak, and its latencies at half of that.
@@ -102,6 +108,8 @@ fn main() -> ExitCode {
         What::LoadOnce(once) => once.run(),
         What::Start(bench) => bench.run(),
         What::Cluster(bench) => bench.run(),
+        What::Http(bench) => bench.run(),
+        What::HttpEcho(server) => server.run(),
         What::Catalog(bench) => bench.run(),
         What::Workloads(command) => command.run(),
         What::Smoke(command) => command.run(),

@@ -282,6 +282,17 @@ impl LocalCluster {
         Ok(std::fs::read_to_string(&self.members[self.at(node)?].log)?)
     }
 
+    /// Where a node has opened its HTTP port at its last start.
+    pub fn http(&self, node: u64) -> anyhow::Result<SocketAddr> {
+        let log = self.log(node)?;
+        let line = log.lines().rfind(|line| line.contains("the HTTP port is open"));
+        Ok(line
+            .and_then(|line| line.split_once("://"))
+            .with_context(|| format!("node {node} has opened no HTTP port"))?
+            .1
+            .parse()?)
+    }
+
     fn at(&self, node: u64) -> anyhow::Result<usize> {
         let at = self.members.iter().position(|member| member.node == node);
         at.with_context(|| format!("the cluster has no node {node}; it has {:?}", self.nodes()))

@@ -149,7 +149,11 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Row> {
     Scene::with(FixtureOptions::new(PARTITIONS), cores, (shape(), plan.hash_rows()), async |fixture, scene| {
         let client = fixture.client_of_node(node_a(fixture)?).await?;
         let reads = Arc::new(Reads::new(&client, scene.shape, Keys::Uniform(scene.rows), alone()).await?);
-        let peak = closed_loop(reads.clone(), READERS, plan.repetition() / 5, plan.repetition()).await.rate;
+        // The best of several: one that a busy host has lowered would flatter the goodput.
+        let mut peak = 0_f64;
+        for _ in 0..plan.repetitions() {
+            peak = peak.max(closed_loop(reads.clone(), READERS, plan.repetition() / 5, plan.repetition()).await.rate);
+        }
         let ids =
             |n: u64| Picks::new(n * scene.shape.rows as u64, scene.rows).take(scene.shape.rows).collect::<Vec<_>>();
         let rows = (0..REQUESTS).map(|n| rows_of(&ids(n))).collect::<Result<Vec<Rows>, _>>()?;

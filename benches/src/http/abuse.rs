@@ -1,0 +1,93 @@
+//! Native reads of a node whose HTTP port has idle connections, slow senders, bodies past the limit and malformed JSON.
+#![allow(clippy::disallowed_methods)] // a measurement is in true time
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use serde_json::{Value, json};
+use tokio::net::TcpStream;
+
+use super::PATH;
+use super::caller::{Line, post};
+use crate::load::{Pace, Schedule, Service, histogram, median_and_spread, open_loop};
+use crate::measure::micros;
+
+const IDLE: usize = 10_000;
+/// Each sends about a byte a second.
+const SLOW: usize = 100;
+/// Between two rounds of a malformed body, one past the limit, and a slow byte.
+const ROUND: Duration = Duration::from_millis(10);
+const NATIVE_RATE: u32 = 2_000;
+/// For the node to take or close the connections.
+const SETTLE: Duration = Duration::from_millis(700);
+const BAR: f64 = 1.2;
+
+pub async fn measure<S: Service>(
+    port: SocketAddr,
+    key: &str,
+    native: Arc<S>,
+    time: Duration,
+    repetitions: u64,
+) -> anyhow::Result<Value> {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
+    let p99 = async || {
+        let summary =
+            open_loop(native.clone(), Schedule { rate: NATIVE_RATE, warm_up: SETTLE, measured: time }, Pace::Exact)
+                .await;
+        anyhow::ensure!(
+            summary.failed + summary.wrong + summary.dropped == 0,
+            "native reads failed: {:?}",
+            summary.first_failure
+        );
+        Ok(micros(summary.p99))
+    };
+    let (mut calm, mut abused, mut refusals) = (Vec::new(), Vec::new(), histogram());
+    for _ in 0..repetitions {
+        calm.push(p99().await?);
+        let mut open = Vec::new();
+        for _ in 0..SLOW + IDLE {
+            let socket = TcpStream::connect(port).await.context("opening idle connections; see ulimit -n")?;
+            // Else their ports would be taken for a minute.
+            rustix::net::sockopt::set_socket_linger(&socket, Some(Duration::ZERO))?;
+            open.push(socket);
+        }
+        tokio::select! {
+            biased;
+            found = p99() => abused.push(found?),
+            failed = abuse(port, key, &open[..SLOW], |took| refusals.saturating_record(took.as_nanos() as u64)) => failed?,
+        }
+    }
+    let [calm, abused] = [calm, abused].map(|all| median_and_spread(&all));
+    Ok(json!({
+        "idle_connections": IDLE, "slow_senders": SLOW, "refusals": refusals.len(),
+        "refusal_p50_us": refusals.value_at_quantile(0.5) / 1_000, "refusal_p99_us": refusals.value_at_quantile(0.99) / 1_000,
+        "native_p99_us": {"calm": calm.0, "calm_spread": calm.1, "abused": abused.0, "abused_spread": abused.1},
+        "ratio": abused.0 / calm.0, "bar": BAR, "holds": abused.0 / calm.0 <= BAR,
+    }))
+}
+
+/// Ends if a refusal is not the right one.
+async fn abuse(
+    port: SocketAddr,
+    key: &str,
+    slow: &[TcpStream],
+    mut refused: impl FnMut(Duration),
+) -> anyhow::Result<()> {
+    let malformed = post(PATH, key, &format!("{{\"keys\": {{\"id\": [{}", "1234567, ".repeat(100)));
+    let large = post(PATH, key, "").replace("content-length: 0", "content-length: 1000000000");
+    for slow in slow.iter().cycle() {
+        let mut line = Line::open(port).await?;
+        for (request, status) in [(&malformed, 400), (&large, 413)] {
+            let sent = Instant::now();
+            line.ask(request, status).await?;
+            refused(sent.elapsed());
+        }
+        let _cut_off_by_now = slow.try_write(b"G");
+        tokio::time::sleep(ROUND).await;
+    }
+    Ok(())
+}
