@@ -61,7 +61,10 @@ class Cluster:
         try:
             until("certificates", (self.certs / "client-admin.pem").exists)
             self.stoa("status", "--wait", "90")
-            until("the newest cluster version", lambda: not re.search(r'"cluster_version":[1-5]\b', self.stoa("status", "--wait", "90", "--json")))
+            until(
+                "the newest cluster version",
+                lambda: not re.search(r'"cluster_version":[1-5]\b', self.stoa("status", "--wait", "90", "--json")),
+            )
         except BaseException:
             self.__exit__()
             raise
@@ -86,7 +89,9 @@ class Cluster:
     def stoa(self, *arguments: str | Path) -> str:
         """The command line, as `admin`."""
         env = {**os.environ, "STOA_SEEDS": ",".join(self.seeds), "STOA_CERTS": str(self.certs)}
-        done = subprocess.run([os.environ["STOA_PROGRAM"], *arguments], env=env, capture_output=True, text=True, check=False)
+        done = subprocess.run(
+            [os.environ["STOA_PROGRAM"], *arguments], env=env, capture_output=True, text=True, check=False
+        )
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
 
@@ -106,5 +111,9 @@ class Cluster:
         return key
 
     def ask(self, method: str, path: str, key: str = "", node: int = 1, **more: Any) -> requests.Response:
-        headers = {"Stoa-Deadline-Ms": "30000", "Authorization": f"Bearer {key}" if key else None, **more.pop("headers", {})}
+        headers = {
+            "Stoa-Deadline-Ms": "30000",
+            "Authorization": f"Bearer {key}" if key else None,
+            **more.pop("headers", {}),
+        }
         return requests.request(method, self.url(node) + path, headers=headers, timeout=60, **more)
