@@ -17,7 +17,35 @@ macro_rules! files {
     ($($name:literal),* $(,)?) => { &[$(($name, include_str!(concat!("../../console/", $name)))),*] };
 }
 
-const FILES: &[(&str, &str)] = files!["index.html"];
+const FILES: &[(&str, &str)] = files![
+    "api.js",
+    "base.css",
+    "changes.js",
+    "chart.js",
+    "cluster.js",
+    "definition.js",
+    "docs.js",
+    "dom.js",
+    "example.js",
+    "find.js",
+    "format.js",
+    "forms.js",
+    "freshness.js",
+    "icon.svg",
+    "index.html",
+    "lineage.js",
+    "loading.js",
+    "main.js",
+    "new-view.js",
+    "pages.css",
+    "parts.js",
+    "pictures.css",
+    "projects.js",
+    "review.js",
+    "sign-in.js",
+    "snippets.js",
+    "yaml.js",
+];
 
 pub(super) fn routes() -> Router<Arc<Door>> {
     FILES.iter().fold(Router::new(), |router, &(name, content)| {

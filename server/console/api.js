@@ -1,0 +1,52 @@
+// Requests to the node that served the page.
+
+/** A person waits longer than a model does. */
+const DEADLINE_MS = 20_000;
+
+export class Problem extends Error {
+  /** @param {number} status 0 if nothing was answered. @param {string} detail */
+  constructor(status, detail) {
+    super(detail);
+    this.status = status;
+  }
+}
+
+/** @type {Session} */
+export const session = { who: null, roles: {}, signed_in: false, has_login: false };
+
+/** @param {string} path Below /v1. @param {RequestInit} init */
+export async function send(path, init = {}) {
+  const headers = { "Stoa-Deadline-Ms": String(DEADLINE_MS), ...init.headers };
+  const signal = AbortSignal.timeout(DEADLINE_MS + 5000);
+  const answer = await fetch(`/v1/${path}`, { ...init, headers, signal }).catch(() => {
+    throw new Problem(0, "Check the network, or open the console at another node.");
+  });
+  if (answer.ok) return answer;
+  const told = await answer.json().catch(() => ({}));
+  throw new Problem(answer.status, told.detail ?? `The answer has the status ${answer.status}.`);
+}
+
+/** Integers that JavaScript would round arrive as strings, which the node also takes back.
+ * @param {string} path @param {RequestInit} [init] */
+export async function ask(path, init) {
+  const text = await (await send(path, init)).text();
+  const exact = text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g, (token) =>
+    /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token)) ? `"${token}"` : token,
+  );
+  return JSON.parse(exact);
+}
+
+/** @param {string} path @param {unknown} body */
+export const post = (path, body) =>
+  ask(path, { method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify(body) });
+
+/** @param {Record<string, string>} values Empty ones are left out. */
+export const query = (values) => String(new URLSearchParams(Object.entries(values).filter(([, value]) => value)));
+
+/** @param {Record<string, string>} which */
+export const exported = async (which) => (await send(`definitions?${query(which)}`)).text();
+
+export const ownedProjects = () => Object.keys(session.roles).filter((project) => session.roles[project] === "owner");
+
+/** Somebody has to be offered the first project of an empty catalog. */
+export const mayDefine = () => ownedProjects().length > 0 || Object.keys(session.roles).length === 0;

@@ -1,0 +1,159 @@
+// The cluster: what is wrong first, then where everything lies, then the last hour.
+
+import { ask } from "./api.js";
+import { Chart } from "./chart.js";
+import { fill, h } from "./dom.js";
+import { bytes, count, whole } from "./format.js";
+import { live, renew } from "./loading.js";
+import { badge, choice, heading, note, prose, section, table } from "./parts.js";
+
+const [CLUSTER_EVERY_MS, TRAFFIC_EVERY_MS] = [3000, 10_000];
+
+export function clusterPage() {
+  const [title, zones, moves, partitions] = [h("span", "", "Cluster"), h("div", "zones"), h("div"), h("div")];
+  const words = h("div", { class: "stack", role: "status" });
+  const details = h("details", { toggle: showPartitions }, h("summary", "", "All partitions as a table"), partitions);
+  /** @type {Cluster | undefined} */
+  let last;
+  function showPartitions() {
+    if (last && details.open) renew(partitions, partitionTable(last));
+  }
+  async function update() {
+    /** @type {Cluster} */
+    const cluster = await ask("cluster");
+    last = cluster;
+    fill(title, `Cluster ${cluster.name}, as node ${cluster.asked} sees it`);
+    renew(words, findings(cluster));
+    renew(
+      zones,
+      [...new Set(cluster.nodes.map((node) => node.zone))].sort().map((name) => zone(name, cluster)),
+    );
+    const rows = cluster.moves.map((move) => [move.partition, `node ${move.from}`, `node ${move.to}`, move.stage]);
+    renew(moves, rows.length > 0 && section("What is moving", table(["Partition", "From", "To", "Stage"], rows)));
+    showPartitions();
+  }
+  const legend = note("Each tile is a replica of a partition; filled ones lead. C holds the catalog.");
+  return [
+    heading(title, "How things stand"),
+    live(CLUSTER_EVERY_MS, update),
+    words,
+    moves,
+    section("Zones and nodes", zones, legend, details),
+    traffic(),
+  ];
+}
+
+/** @param {Cluster} cluster */
+function findings({ findings, nodes, moves }) {
+  if (findings.length)
+    return findings.map((one) =>
+      h(
+        "div",
+        `notice ${one.critical ? "down" : "troubled"}`,
+        h("strong", "", prose(one.what), " ", one.critical && badge("requests fail", "down")),
+        h("p", "", prose(one.advice)),
+      ),
+    );
+  const serving = nodes.filter((node) => node.health === "serves").length;
+  const moving = moves.length ? `${count(moves.length, "replica")} on the move.` : "Nothing is moving.";
+  return h(
+    "div",
+    "notice serves",
+    h("strong", "", "All is well"),
+    h("p", "", `${serving} of ${count(nodes.length, "node")} serve. ${moving}`),
+  );
+}
+
+/** @param {string} name @param {Cluster} cluster */
+function zone(name, { nodes, partitions }) {
+  return h(
+    "div",
+    "zone stack",
+    h("h3", "", `Zone ${name}`),
+    nodes.filter((node) => node.zone === name).map((node) => nodeCard(node, partitions)),
+  );
+}
+
+/** @param {ClusterNode} node @param {Partition[]} partitions */
+function nodeCard(node, partitions) {
+  const tiles = partitions.map(({ partition, leader, replicas }, at) => {
+    const replica = replicas.find((one) => one.node === node.node);
+    if (!replica) return null;
+    const title = `Partition ${partition}: ${replica.trouble ?? replica.health}, ${count(replica.rows, "row")}`;
+    return h("span", { class: `tile ${replica.health} ${leader === node.node ? "leads" : ""}`, title }, at ? partition : "C");
+  });
+  const [used, limit] = [node.memory_used_bytes, node.memory_limit_bytes];
+  return h(
+    "article",
+    { class: "card padded stack", "aria-label": `Node ${node.node}` },
+    h(
+      "div",
+      "",
+      h("div", "row apart", h("strong", "", `Node ${node.node}`), badge(node.health, node.health)),
+      h("small", "muted", [node.address, node.pool, node.version].filter(Boolean).join(" · ")),
+    ),
+    h("div", "tiles", tiles),
+    node.trouble && h("small", "muted", node.trouble),
+    used != null &&
+      h(
+        "div",
+        "",
+        h(
+          "small",
+          "row apart muted",
+          h("span", "", count(node.rows, "row")),
+          bytes(used),
+          limit != null && ` of ${bytes(limit)}`,
+        ),
+        limit != null && h("progress", { value: used, max: limit, "aria-label": "Memory in use" }),
+      ),
+  );
+}
+
+/** @param {Cluster} cluster */
+function partitionTable({ partitions }) {
+  const rows = partitions.map(({ partition, leader, replicas }, at) => [
+    at ? partition : `${partition} (catalog)`,
+    leader == null ? badge("none", "down") : `node ${leader}`,
+    whole(replicas.find((one) => one.node === leader)?.rows ?? null),
+    replicas.map((one) => [
+      badge(`node ${one.node}: ${one.trouble ?? one.health}${one.lag ? `, ${whole(one.lag)} behind` : ""}`, one.health),
+      " ",
+    ]),
+  ]);
+  return table(["Partition", "Leader", "Rows", "Replicas"], rows);
+}
+
+function traffic() {
+  const charts = [
+    new Chart("Latency", "ms", { latency_p50_ms: "median", latency_p99_ms: "p99" }),
+    new Chart("Requests", "a second", { reads_per_s: "reads" }),
+    new Chart("Errors", "a second", { errors_per_s: "refused or failed" }),
+    new Chart("Freshness", "ms that reads may be behind", { age_p50_ms: "median", age_p99_ms: "p99" }),
+    new Chart("Writes", "a second", { rows_written_per_s: "rows" }),
+  ];
+  const missing = note();
+  /** @type {Traffic} */
+  let last = { interval_s: 10, points: [], nodes_missing: [] };
+  let minutes = 60;
+  const draw = () => charts.forEach((chart) => chart.show(last, minutes));
+  async function update() {
+    last = await ask("cluster/traffic");
+    fill(missing, last.nodes_missing.length > 0 && `Without the part of node ${last.nodes_missing.join(", ")}.`);
+    draw();
+  }
+  const range = choice("Time shown", { 5: "5 min", 15: "15 min", 60: "Last hour" }, "60", (chosen) => {
+    minutes = Number(chosen);
+    draw();
+  });
+  return section(
+    "Traffic",
+    h("div", "row apart", range, missing),
+    live(TRAFFIC_EVERY_MS, update),
+    h(
+      "div",
+      "charts",
+      charts.map((chart) => chart.element),
+    ),
+  );
+}

@@ -1,0 +1,98 @@
+// The page of a group, a view or a feature.
+
+import { ask, Problem, query } from "./api.js";
+import { definitionActions } from "./changes.js";
+import { h } from "./dom.js";
+import { example } from "./example.js";
+import { filterLink } from "./find.js";
+import { ago, short, span, whole } from "./format.js";
+import { lineagePicture } from "./lineage.js";
+import { later, live, renew } from "./loading.js";
+import { badge, heading, link, longTable, note, pairs, section, table } from "./parts.js";
+
+const FACTS_EVERY_MS = 10_000;
+
+/** @param {Kind} kind @param {string} name @param {string} featureName */
+export async function definitionPage(kind, name, featureName = "") {
+  const path = `${kind}s/${name}`;
+  /** @type {Description} */
+  const described = await ask(path);
+  const feature = described.features.find((one) => one.name === featureName);
+  if (featureName && !feature) throw new Problem(404, `${name} has no feature ${featureName} that you may see.`);
+  const [project, own] = name.split("/");
+  const place = feature
+    ? ["Feature of ", link("group", name)]
+    : [kind === "group" ? "Group in " : "View in ", link("project", project)];
+  const lineage = () => ask(`${path}/lineage?${query({ feature: featureName })}`);
+  return [
+    h(
+      "div",
+      "stack",
+      heading(place, feature?.name ?? own, (feature ?? described).description),
+      described.deprecated && h("p", "notice troubled", described.deprecated),
+      summary(described, feature),
+      definitionActions(kind, described, feature),
+    ),
+    section("Live facts", liveFacts(kind, path, featureName)),
+    section(
+      "Lineage",
+      later(async () => lineagePicture(await lineage())),
+    ),
+    !feature && section("Features", features(kind, described.features)),
+    later(() => example(kind, described, feature)),
+  ];
+}
+
+/** @param {Description} described @param {Feature} [feature] */
+function summary(described, feature) {
+  const { owner, tags } = feature ?? described;
+  const terms = {
+    Type: feature && h("code", "", feature.type),
+    Owner: owner ? filterLink("owner", owner) : "nobody named",
+    Entity: described.entity && link("entity", described.entity),
+    Keys: h("code", "", described.keys.map((key) => key.name).join(", ")),
+    "Rows live": described.ttl_us && span(described.ttl_us),
+    Tags: tags.length > 0 && tags.map((tag) => [filterLink("tag", tag, badge(tag)), " "]),
+    Privacy: feature?.personal && badge("personal", "troubled"),
+  };
+  return pairs(terms, "summary");
+}
+
+/** @param {Kind} kind @param {string} path @param {string} feature */
+function liveFacts(kind, path, feature) {
+  const place = h("div", "stack");
+  async function update() {
+    /** @type {Facts} */
+    const facts = await ask(`${path}/facts`);
+    const readers = facts.readers.map((one) => [one.who, one.view || "–", short(one.reads_per_s), `${span(one.idle_us)} ago`]);
+    renew(
+      place,
+      pairs({ ...(kind === "group" && rowFacts(facts, feature)), "Reads a second": short(facts.reads_per_s) }, "card figures"),
+      !facts.complete && note("Not all nodes have answered, so these figures may be too low."),
+      readers.length > 0 && table(["Read by", "View", "Reads a second", "Last read"], readers),
+    );
+  }
+  return [live(FACTS_EVERY_MS, update), place];
+}
+
+/** @param {Facts} facts @param {string} feature */
+function rowFacts(facts, feature) {
+  const verdict = facts.fresh != null && (facts.fresh ? badge("kept", "serves") : badge("late", "troubled"));
+  return {
+    Rows: whole(facts.rows),
+    "Newest event": ago(facts.newest_event_us),
+    "Last write": ago(facts.last_write_us),
+    "Promised freshness": facts.freshness_us && [span(facts.freshness_us), " ", verdict],
+    "Nulls in a sample": Object.hasOwn(facts.null_shares, feature) && `${short(facts.null_shares[feature] * 100)} %`,
+  };
+}
+
+/** @param {Kind} kind @param {Feature[]} all */
+function features(kind, all) {
+  return longTable(["Name", "Type", kind === "view" ? "Group" : "Owner", "Description"], all, (one) => [
+    [link("feature", `${one.group}.${one.feature}`, one.name), " ", one.personal && badge("personal", "troubled")],
+    h("code", "", one.type),
+    kind === "view" ? link("group", one.group) : one.owner || "–",
+    h("p", "muted", one.description),
+  ]);
+}

@@ -1,0 +1,126 @@
+// One field over the whole catalog. The node searches; the page holds no more than it shows.
+
+import { ask, query } from "./api.js";
+import { fill, h } from "./dom.js";
+import { count, whole } from "./format.js";
+import { forgetResults, freshness } from "./freshness.js";
+import { failure, skeleton } from "./loading.js";
+import { badge, button, choice, empty, heading, link, pairs } from "./parts.js";
+
+const KINDS = { "": "All", feature: "Features", group: "Groups", view: "Views", project: "Projects" };
+const FILTER = /\b(project|owner|tag|entity|type):(?:"([^"]*)"|(\S+))/g;
+const FIRST = 30;
+/** The most that the node gives. */
+const FOUND_MAX = 1000;
+const TYPING_PAUSE_MS = 120;
+
+/** @type {(filter: string, value: string, label?: Child) => HTMLElement} */
+export const filterLink = (filter, value, label = value) =>
+  h("a", { href: `/#/?${query({ q: `${filter}:"${value}"` })}` }, label);
+
+/** @param {URLSearchParams} parameters */
+export function findPage(parameters) {
+  let kind = parameters.get("kind") ?? "";
+  let [searches, timer] = [0, 0];
+  const input = h("input", {
+    id: "search",
+    type: "search",
+    "aria-label": "Search the catalog",
+    placeholder: "Words, or owner: tag: type: project:",
+    autocomplete: "off",
+    value: parameters.get("q") ?? "",
+    input: changed,
+  });
+  const total = h("p", { class: "muted", role: "status" });
+  const list = h("div", "stack", skeleton());
+
+  function changed() {
+    history.replaceState(null, "", `#/?${query({ q: input.value, kind })}`);
+    clearTimeout(timer);
+    timer = setTimeout(search, TYPING_PAUSE_MS, FIRST);
+  }
+  /** @param {number} limit */
+  async function search(limit) {
+    const mine = ++searches;
+    try {
+      /** @type {Finds} */
+      const finds = await ask(`search?${query({ ...terms(input.value), kind, limit: String(limit) })}`);
+      if (mine !== searches) return;
+      const isCut = finds.total > finds.found.length;
+      fill(total, isCut && `The best ${whole(finds.found.length)} of `, count(finds.total, "result"));
+      fill(
+        list,
+        finds.total ? results(finds.found) : nothing(input.value + kind),
+        isCut && limit < FOUND_MAX && button("Show more", () => more(limit)),
+      );
+    } catch (error) {
+      if (mine === searches)
+        fill(
+          list,
+          failure(error, () => search(limit)),
+        );
+    }
+  }
+  /** @param {number} shown */
+  async function more(shown) {
+    await search(Math.min(shown * 3, FOUND_MAX));
+    list.querySelectorAll("a")[shown]?.focus();
+  }
+
+  search(FIRST);
+  const kinds = choice("Kind", KINDS, kind, (chosen) => {
+    kind = chosen;
+    changed();
+  });
+  const page = h("div", "stack", h("div", { role: "search" }, input), h("div", "row apart", kinds, total), list);
+  page.addEventListener("keydown", (event) => walk(event, [input, ...list.querySelectorAll("a")]));
+  return [heading("Catalog", "Find a feature"), page];
+}
+
+/** @param {Found[]} found */
+export function results(found) {
+  forgetResults();
+  return h("ul", "card results", found.map(result));
+}
+
+/** @param {Found} found */
+function result(found) {
+  const [group, feature] = found.name.split(".");
+  const hasRows = found.kind === "feature" || found.kind === "group";
+  const title = h(
+    "div",
+    "row",
+    link(found.kind, found.name, feature ?? group),
+    feature ? h("small", "muted", group) : badge(found.kind, "accent"),
+    found.deprecated && badge("deprecated", "troubled"),
+  );
+  const facts = {
+    Owner: found.owner || "–",
+    Type: found.type && h("code", "", found.type),
+    Entity: found.kind === "group" && found.entity,
+    "Newest event": hasRows && freshness(group),
+    "Used by": hasRows && count(found.readers, "view"),
+  };
+  return h("li", "", h("div", "", title, h("p", "muted clamp", found.description)), pairs(facts, ""));
+}
+
+/** @param {string} text */
+function terms(text) {
+  const filters = [...text.matchAll(FILTER)].map(([, name, quoted, bare]) => [name, quoted ?? bare]);
+  return { ...Object.fromEntries(filters), q: text.replace(FILTER, "").trim() };
+}
+
+/** @param {string} asked */
+function nothing(asked) {
+  if (asked) return empty("Nothing found", "Try fewer words. Closed projects show only what you may see.");
+  return empty("Nothing here yet", "Define a first group under Change or with `stoa apply`, or sign in to see closed projects.");
+}
+
+/** @param {KeyboardEvent} event @param {HTMLElement[]} stops */
+function walk(event, stops) {
+  const at = stops.findIndex((stop) => stop === event.target);
+  const step = { ArrowDown: 1, ArrowUp: -1 }[event.key];
+  if (at < 0 || !step) return;
+  event.preventDefault();
+  stops[at + step]?.focus();
+}

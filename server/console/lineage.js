@@ -1,0 +1,84 @@
+// Lineage as columns of boxes, from sources on the left to models on the right.
+
+import { h, svg } from "./dom.js";
+
+const KINDS = ["source", "group", "feature", "view", "model"];
+const [HEIGHT, GAP_X, GAP_Y, LETTER, LETTERS_MAX] = [50, 56, 12, 7.3, 32];
+/** A longer column ends in one box for all the rest, which unfolds it. */
+const BOXES_MAX = 7;
+
+/** @typedef {{kind: string, name: string, isRest: boolean, x: number, y: number, width: number}} Box */
+
+/** @param {Lineage} lineage @returns {HTMLElement} */
+export function lineagePicture(lineage, boxesMax = BOXES_MAX) {
+  const links = [...lineage.above, ...lineage.below];
+  const { boxes, width, height } = arrange(
+    [...new Set([lineage.name, ...links.flatMap(({ from, to }) => [from, to])])],
+    boxesMax,
+  );
+  const curves = [...new Set(links.map(({ from, to }) => curve(boxes[from], boxes[to])))].map((d) => svg("path", { d }));
+  /** @param {Event} event */
+  function unfold(event) {
+    event.preventDefault();
+    const larger = lineagePicture(lineage, boxesMax * 8);
+    frame.replaceWith(larger);
+    larger.focus();
+  }
+  const drawn = [...new Set(Object.values(boxes))].map((box) => {
+    if (box === boxes[lineage.name]) return svg("g", "self", shape(box));
+    if (box.isRest) return svg("a", { href: location.hash, click: unfold }, shape(box));
+    if (box.kind === "source" || box.kind === "model") return svg("g", "outside", shape(box));
+    return svg("a", { href: `/#/${box.kind}/${box.name}` }, shape(box));
+  });
+  const picture = svg("svg", { width, height, role: "group", "aria-label": "From sources to models" }, curves, drawn);
+  const frame = h("div", { class: "card padded scroll lineage", tabindex: 0 }, picture);
+  // A narrow screen starts with the subject in sight.
+  const subject = boxes[lineage.name];
+  requestAnimationFrame(() => frame.scrollTo(subject.x + (subject.width - frame.clientWidth) / 2, 0));
+  return frame;
+}
+
+/** @param {string[]} ids Each a kind, a blank and a name. @param {number} boxesMax */
+function arrange(ids, boxesMax) {
+  const columns = KINDS.map((kind) => ({ kind, own: ids.filter((id) => id.startsWith(`${kind} `)) })).filter(
+    ({ own }) => own.length,
+  );
+  const heightOf = (/** @type {string[]} */ own) => Math.min(own.length, boxesMax) * (HEIGHT + GAP_Y) - GAP_Y;
+  const height = Math.max(...columns.map(({ own }) => heightOf(own)));
+  /** @type {Record<string, Box>} */
+  const boxes = {};
+  let x = 0;
+  for (const { kind, own } of columns) {
+    const names = own.slice(0, boxesMax).map((id) => id.slice(kind.length + 1));
+    const width = 26 + LETTER * Math.max(12, ...names.map((name) => label(kind, name).length));
+    const top = (height - heightOf(own)) / 2;
+    const column = names.map((name, at) => ({ kind, name, isRest: false, x, y: top + at * (HEIGHT + GAP_Y), width }));
+    if (own.length > boxesMax) Object.assign(column[boxesMax - 1], { isRest: true, name: `${own.length - boxesMax + 1} more…` });
+    own.forEach((id, at) => (boxes[id] = column[Math.min(at, boxesMax - 1)]));
+    x += width + GAP_X;
+  }
+  return { boxes, width: x - GAP_X, height };
+}
+
+/** @param {string} kind @param {string} name */
+function label(kind, name) {
+  const text = kind === "feature" ? name.slice(name.indexOf(".") + 1) : name;
+  return text.length > LETTERS_MAX ? `${text.slice(0, LETTERS_MAX - 1)}…` : text;
+}
+
+/** @param {Box} box */
+function shape({ kind, name, x, y, width }) {
+  return [
+    svg("title", "", `${kind} ${name}`),
+    svg("rect", { x, y, width, height: HEIGHT, rx: 8 }),
+    svg("text", { x: x + 13, y: y + 19, class: "kind" }, kind),
+    svg("text", { x: x + 13, y: y + 37 }, label(kind, name)),
+  ];
+}
+
+/** @param {Box} from @param {Box} to */
+function curve(from, to) {
+  const [start, y0, y1] = [from.x + from.width, from.y + HEIGHT / 2, to.y + HEIGHT / 2];
+  const middle = (start + to.x) / 2;
+  return `M${start} ${y0}C${middle} ${y0} ${middle} ${y1} ${to.x - 8} ${y1}h6m-5 -4l5 4l-5 4`;
+}

@@ -1,0 +1,89 @@
+// What is shown while an answer is on its way, and when none comes.
+
+import { Problem } from "./api.js";
+import { fill, h } from "./dom.js";
+import { button, prose } from "./parts.js";
+
+/** @type {Record<number, string>} */
+const TITLES = {
+  0: "The node does not answer",
+  401: "You are not signed in",
+  403: "You do not have the right",
+  404: "Not there, or not for you to see",
+  412: "Somebody was quicker",
+};
+
+/** Draws the page anew, after the catalog or the session has changed. @param {string} hash */
+export function refresh(hash = location.hash) {
+  if (hash === location.hash) dispatchEvent(new Event("hashchange"));
+  else location.hash = hash;
+}
+
+/** @param {unknown} error @param {() => unknown} [retry] */
+export function failure(error, retry) {
+  const status = error instanceof Problem ? error.status : -1;
+  const mayPass = status === 0 || status >= 429;
+  return h(
+    "div",
+    { class: "notice down", role: "alert" },
+    h("strong", "", TITLES[status] ?? "That did not work"),
+    h("p", "", prose(error instanceof Error ? error.message : String(error))),
+    retry && mayPass && button("Try again", retry),
+    retry && status === 401 && button("Sign in", () => refresh()),
+  );
+}
+
+export const skeleton = () => h("div", { class: "skeleton", role: "img", "aria-label": "Loading" });
+
+/** A place that fills itself. @param {() => Promise<Child>} load */
+export function later(load) {
+  const place = h("div", "stack");
+  async function run() {
+    fill(place, skeleton());
+    fill(place, await load().catch((error) => failure(error, run)));
+  }
+  run();
+  return place;
+}
+
+/** Runs `update` for as long as the page has the returned place, which tells of failures. A hidden tab asks nothing.
+ * @param {number} everyMs @param {() => Promise<void>} update */
+export function live(everyMs, update) {
+  const place = h("div", "stack", skeleton());
+  let told = "";
+  async function run() {
+    try {
+      await update();
+      told = "";
+      fill(place);
+    } catch (error) {
+      if (told !== String(error))
+        fill(
+          place,
+          failure(error, () => refresh()),
+        );
+      told = String(error);
+    }
+    place.classList.toggle("outdated", told !== "");
+    setTimeout(again, everyMs);
+  }
+  function again() {
+    if (!place.isConnected) return;
+    if (document.hidden) setTimeout(again, 500);
+    else run();
+  }
+  run();
+  return place;
+}
+
+/** Like `fill`, but leaves alone what is the same, and keeps the keyboard's place.
+ * @param {Element} place @param {Child[]} children */
+export function renew(place, ...children) {
+  const next = /** @type {Element} */ (place.cloneNode());
+  fill(next, children);
+  if (next.isEqualNode(place)) return;
+  const stops = () => /** @type {HTMLElement[]} */ ([...place.querySelectorAll("a, button, [tabindex]")]);
+  const at = stops().findIndex((stop) => stop === document.activeElement);
+  fill(place, [...next.childNodes]);
+  stops()[at]?.focus({ preventScroll: true });
+}

@@ -1,0 +1,67 @@
+// Every change goes the same way: its YAML, what the node says would differ, and only then the button that does it.
+
+import { exported, Problem, send } from "./api.js";
+import { h } from "./dom.js";
+import { count } from "./format.js";
+import { area, field, form } from "./forms.js";
+import { later, refresh } from "./loading.js";
+import { code, empty, note, toast } from "./parts.js";
+
+/** @param {string} yaml @param {string} [next] The page to show afterwards. */
+export async function review(yaml, next) {
+  const answer = await send("definitions/plan", { method: "POST", body: yaml });
+  /** @type {Plan} */
+  const plan = await answer.json();
+  if (!plan.changes.length) return empty("Nothing would change", "The catalog says this already.");
+  async function apply() {
+    await send("definitions/apply", { method: "POST", body: yaml, headers: { "If-Match": answer.headers.get("ETag") ?? "" } });
+    toast(`Applied ${count(plan.changes.length, "change")}`);
+    refresh(next);
+  }
+  return [
+    h("h3", "", "The YAML that does it"),
+    code(yaml),
+    h("h3", "", "What would change"),
+    difference(plan.text),
+    form(null, "Apply", apply),
+  ];
+}
+
+/** @param {Record<string, string>} which */
+export function editor(which) {
+  return later(async () => {
+    const before = await exported(which);
+    return form(area("YAML", "yaml", before, 14), "Review", async ({ yaml }) => {
+      const reviewed = await review(yaml);
+      // The plan's tag guards the time from now on; this guards the time that the typing took.
+      if ((await exported(which)) !== before)
+        throw new Problem(412, "This was changed while you edited it. Copy your text and open it again.");
+      return reviewed;
+    });
+  });
+}
+
+/** @param {{name: string, yaml: string, path: string, warning: string, next?: string}} what */
+export function removal({ name, yaml, path, warning, next }) {
+  /** @param {Record<string, string>} values */
+  async function drop({ typed }) {
+    if (typed.trim() !== name) throw new Error(`That is not ${name}. Nothing was dropped.`);
+    await send(path, { method: "DELETE" });
+    toast("Dropped");
+    refresh(next);
+  }
+  return [
+    note(warning),
+    difference(yaml.trimEnd().replace(/^/gm, "- ")),
+    form(field(`Type ${name} to confirm`, "typed", { required: true }), "Drop for good", drop),
+  ];
+}
+
+/** @param {string} text */
+function difference(text) {
+  const lines = text
+    .trimEnd()
+    .split("\n")
+    .map((line) => h("span", { "+": "serves", "-": "down" }[line.trimStart()[0]], `${line}\n`));
+  return h("pre", { class: "difference", tabindex: 0 }, lines);
+}

@@ -1,0 +1,80 @@
+// What the console uses of /openapi.json. For the type checker alone: this file is not served.
+
+type Child = Node | string | number | null | undefined | false | Child[];
+type Maybe = number | null;
+type Row = Record<string, unknown>;
+type Kind = "group" | "view";
+type Health = "serves" | "troubled" | "down";
+type Key = { name: string; type: string };
+type About = { name: string; description: string; owner: string; tags: string[] };
+type Session = { who: string | null; roles: Record<string, string>; signed_in: boolean; has_login: boolean };
+type Found = About & { kind: string; type: string; entity: string; readers: number; deprecated: string };
+type Finds = { found: Found[]; total: number };
+type Feature = About & { type: string; group: string; feature: string; personal: boolean; may_read: boolean };
+type Description = About & {
+  deprecated: string;
+  entity: string | null;
+  keys: Key[];
+  features: Feature[];
+  ttl_us: Maybe;
+  may_change: boolean;
+};
+type Reader = { who: string; view: string; reads_per_s: number; idle_us: number };
+type Facts = {
+  complete: boolean;
+  rows: Maybe;
+  fresh: boolean | null;
+  freshness_us: Maybe;
+  last_write_us: Maybe;
+  newest_event_us: Maybe;
+  null_shares: Record<string, number>;
+  reads_per_s: number;
+  readers: Reader[];
+};
+type Link = { from: string; to: string };
+type Lineage = { name: string; above: Link[]; below: Link[] };
+type ReadAnswer = { complete: boolean; rows: { values: Row; status: Record<string, string> }[] };
+type Plan = { changes: { action: string; name: string }[]; text: string };
+type ApiKey = { name: string; prefix: string; role: string; expires: string | null; secret: string | null };
+type Member = { node: number; health: Health; trouble: string | null; rows: Maybe };
+type ClusterNode = Member & {
+  zone: string;
+  pool: string;
+  address: string;
+  version: string | null;
+  memory_used_bytes: Maybe;
+  memory_limit_bytes: Maybe;
+};
+type Partition = { partition: number; leader: Maybe; replicas: (Member & { lag: Maybe })[] };
+type Cluster = {
+  name: string;
+  asked: number;
+  nodes: ClusterNode[];
+  partitions: Partition[];
+  findings: { what: string; advice: string; critical: boolean }[];
+  moves: { partition: number; from: number; to: number; stage: string }[];
+};
+type Point = { end_us: number; [measure: string]: Maybe };
+type Traffic = { interval_s: number; points: Point[]; nodes_missing: number[] };
+type Schema = {
+  $ref?: string;
+  type?: string | string[];
+  description?: string;
+  enum?: string[];
+  items?: Schema;
+  properties?: Record<string, Schema>;
+  required?: string[];
+  example?: unknown;
+  examples?: unknown[];
+};
+type Content = Record<string, { schema?: Schema; example?: unknown }>;
+type Parameter = { name: string; in: string; required?: boolean; description?: string; example?: string; schema: Schema };
+type Operation = {
+  summary: string;
+  description?: string;
+  tags: string[];
+  parameters?: Parameter[];
+  requestBody?: { content: Content };
+  responses: Record<string, { description: string; content?: Content }>;
+};
+type OpenApi = { paths: Record<string, Record<string, Operation>>; components: { schemas: Record<string, Schema> } };

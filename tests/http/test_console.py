@@ -1,0 +1,255 @@
+"""The console in Chromium, against real nodes. With STOA_CONSOLE_DIR, its files come from there."""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import Browser, Locator, Page, Route, expect, sync_playwright
+
+from cluster import REPOSITORY, Cluster, until
+
+AXE = Path(__file__).parent / "node_modules/axe-core/axe.min.js"
+MARKUP = '<img src=x onerror="alert(1)">, <b>bold</b>}'
+ODD_KEY = 'it\'s "$HOME" `id` \\n é!'
+LARGE = 2**63 - 1
+CRM = f"""
+{{kind: project, name: crm, access: {{owners: [admin]}}}}
+---
+{{kind: entity, name: person, keys: [{{name: handle, type: String}}, {{name: id, type: Int64}}]}}
+---
+kind: feature_group
+project: crm
+name: people
+version: 1
+entity: person
+features:
+  - {{name: points, type: Int64, description: {json.dumps(MARKUP)}, tags: [a, b]}}
+  - {{name: email, type: String, personal: true}}
+"""
+expect.set_options(timeout=60_000)
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    if not (chromium := shutil.which("chromium")):
+        pytest.skip("needs chromium")
+    with sync_playwright() as playwright:
+        yield playwright.chromium.launch(executable_path=chromium)
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with Cluster(tmp_path_factory.mktemp("console"), http="guests: true") as cluster:
+        cluster.load_example()
+        cluster.apply(CRM)
+        rows = [{"handle": ODD_KEY, "id": LARGE - 2, "points": LARGE, "email": "anna@example.com"}]
+        cluster.ask(
+            "POST", "/v1/groups/crm/people@1/write", cluster.key("crm", "owner"), json={"rows": rows}
+        ).raise_for_status()
+        yield cluster
+
+
+@pytest.fixture
+def page(browser: Browser, cluster: Cluster) -> Iterator[Page]:
+    """Every test fails by an uncaught error, a breach of the content policy, or a request to another host."""
+    faults: list[str] = []
+    with browser.new_context(base_url=cluster.url()) as context:
+        page = context.new_page()
+        page.set_default_timeout(60_000)
+        page.on("pageerror", lambda error: faults.append(str(error)))
+        page.on("request", lambda sent: None if sent.url.startswith(cluster.url() + "/") else faults.append(sent.url))
+        page.add_init_script("addEventListener('securitypolicyviolation', e => { throw Error(e.violatedDirective) })")
+        if directory := os.environ.get("STOA_CONSOLE_DIR"):
+            serve_from(page, cluster, Path(directory))
+        yield page
+    assert not faults
+
+
+def serve_from(page: Page, cluster: Cluster, directory: Path) -> None:
+    headers = {"Content-Security-Policy": cluster.ask("GET", "/").headers["Content-Security-Policy"]}
+
+    def serve(route: Route) -> None:
+        route.fulfill(path=directory / (route.request.url.partition("/console/")[2] or "index.html"), headers=headers)
+
+    page.route(re.compile(r":\d+/(docs|console/.*)?$"), serve)
+
+
+def press(within: Page | Locator, *buttons: str) -> None:
+    for name in buttons:
+        within.get_by_role("button", name=name, exact=True).click()
+
+
+def enter(within: Page | Locator, fields: dict[str, str]) -> None:
+    for label, text in fields.items():
+        within.locator("label", has_text=re.compile(f"^{label}")).locator("input, textarea").fill(text)
+
+
+def region(page: Page, name: str) -> Locator:
+    return page.get_by_role("region", name=name)
+
+
+def sign_in(page: Page, key: str) -> None:
+    page.goto("/#/sign-in")
+    enter(page, {"Key or token": key})
+    press(page, "Sign in")
+    expect(page.get_by_role("button", name="Sign out")).to_be_visible()
+
+
+def change(page: Page, action: str, fields: dict[str, str], difference: str) -> None:
+    press(page, action)
+    enter(page.get_by_role("dialog"), fields)
+    press(page, "Review")
+    expect(page.locator(".difference, dialog [role=alert], dialog .empty")).to_contain_text(difference)
+    press(page, "Apply")
+    expect(page.get_by_role("dialog")).to_have_count(0)
+
+
+def test_the_program_has_every_file(cluster: Cluster) -> None:
+    if "STOA_CONSOLE_DIR" in os.environ:
+        pytest.skip("the files come from a directory")
+    for file in (REPOSITORY / "server/console").iterdir():
+        if file.suffix in (".js", ".css", ".svg"):
+            assert cluster.ask("GET", f"/console/{file.name}").content == file.read_bytes(), file.name
+
+
+def test_a_feature_is_found_and_read_by_keyboard(page: Page) -> None:
+    page.goto("/#/change")
+    page.keyboard.press("/")
+    expect(page.get_by_role("searchbox")).to_be_focused()
+    page.keyboard.type("units type:Int32")
+    expect(page.get_by_role("listitem")).to_have_text([re.compile("units_28d.*Int32.* ago.*1 view")])
+    page.keyboard.press("ArrowDown")
+    page.keyboard.press("Enter")
+    expect(region(page, "Lineage").get_by_role("link", name="shop/rank@1")).to_be_visible()
+    expect(region(page, "Live facts")).to_contain_text("Rows3")
+    expect(region(page, "Example read")).to_contain_text(re.compile(r"units_28d\d+present"))
+    enter(page, {"product_id": "-99"})
+    page.keyboard.press("Enter")
+    expect(region(page, "Example read")).to_contain_text("not found")
+    press(page, "Rust")
+    expect(region(page, "In your code")).to_contain_text("(-99_i64).into()")
+
+
+def test_visitors_are_refused_what_they_may_not_see(page: Page, cluster: Cluster) -> None:
+    page.goto("/#/?q=email")
+    expect(page.get_by_text("Nothing found")).to_be_visible()
+    page.goto("/#/group/crm/people@1")
+    expect(page.get_by_role("alert")).to_contain_text(re.compile("not for you|not have the right"))
+    key = cluster.key("crm", "reader")
+    sign_in(page, key)
+    assert key not in page.content() + page.url
+    assert page.evaluate("[document.cookie, localStorage.length, sessionStorage.length]") == ["", 0, 0]
+    page.goto("/#/feature/crm/people@1.email")
+    expect(page.get_by_text("You may not read these values")).to_be_visible()
+    assert page.get_by_role("button", name="Describe").count() == 0
+    press(page, "Sign out")
+    expect(page.get_by_role("heading", name="This page cannot be shown")).to_be_visible()
+
+
+def test_odd_text_and_large_integers_survive_page_forms_and_code(page: Page, cluster: Cluster) -> None:
+    if not shutil.which("curl"):
+        pytest.skip("needs curl")
+    key = cluster.key("crm", "owner")
+    sign_in(page, key)
+    page.goto("/#/feature/crm/people@1.points")
+    change(page, "Describe", {"Tags": "c, no"}, "tags: [c")
+    expect(page.locator(".lead")).to_have_text(MARKUP)
+    assert page.locator(".value").inner_text() == str(LARGE)
+    for language, program in (("curl", "sh"), ("Python", sys.executable)):
+        press(page, language)
+        command = [program, "-c", region(page, "In your code").locator("pre").inner_text()]
+        assert str(LARGE) in subprocess.check_output(command, env={**os.environ, "STOA_API_KEY": key}, text=True)
+
+
+def test_an_owner_changes_the_catalog_by_forms(page: Page, cluster: Cluster) -> None:
+    page.goto("/#/group/shop/products@1")
+    change(page, "Add a feature", {"Name": "weight", "Type": "Float32"}, "name: weight")
+    page.get_by_role("link", name="weight").click()
+    expect(page.locator("h1")).to_have_text("weight")
+    change(page, "Grant", {"To project": "crm"}, "grant")
+    change(page, "New view", {"Name": "parcels"}, "shop/parcels@1")
+    change(page, "Deprecate", {"Ends on": "2040-01-01"}, "2040-01-01")
+    assert "2040" in cluster.ask("GET", "/v1/views/shop/parcels@1").json()["deprecated"]
+    press(page, "Drop")
+    enter(page, {"Type": "shop/parcels@1"})
+    press(page, "Drop for good", "Show grants", "Take back")
+    enter(page, {"Type": "crm"})
+    press(page, "Drop for good", "New key")
+    assert not re.search("parcels|kind: grant", cluster.ask("GET", "/v1/definitions?project=shop").text)
+    enter(page, {"Name": "ranker"})
+    press(page, "Make key")
+    key = page.locator("dialog pre").inner_text()
+    until("the key", lambda: cluster.ask("GET", "/v1/session", key).ok)
+    press(page, "Close", "End key", "End for good")
+    until("its end", lambda: not cluster.ask("GET", "/v1/session", key).ok)
+
+
+def test_a_change_does_not_overwrite_a_quicker_one(page: Page, cluster: Cluster) -> None:
+    page.goto("/#/project/shop")
+    press(page, "Edit YAML")
+    enter(page, {"YAML": "{kind: project, name: shop, owner: slow}"})
+    press(page, "Review")
+    expect(page.locator(".difference")).to_contain_text("+ owner: slow")
+    cluster.ask("POST", "/v1/definitions/apply", data="{kind: project, name: shop, owner: quick}").raise_for_status()
+    with page.expect_response("**/apply") as applied:
+        press(page, "Apply")
+    assert applied.value.status == 412
+    press(page, "Review")
+    expect(page.get_by_role("alert")).to_contain_text("changed while you edited")
+
+
+def test_every_operation_has_a_form_and_reads_can_be_tried(page: Page, cluster: Cluster) -> None:
+    page.goto("/docs")
+    for path, more in (("row", {"keys": "product_id=1"}), ("read", {"Body": '{"keys": {"product_id": 1}}'})):
+        operation = page.locator("details", has_text="/v1/views/{project}/{name}/" + path)
+        operation.locator("summary").click()
+        enter(operation, {"project": "shop", "name": "rank@1", "Stoa-Deadline-Ms": "30000", **more})
+        press(operation, "Send")
+        expect(operation.locator("pre")).to_contain_text('"price": "present"')
+    page.locator("details").evaluate_all("all => all.forEach(one => one.open = true)")
+    paths = cluster.ask("GET", "/openapi.json").json()["paths"]
+    expect(page.locator("form")).to_have_count(sum(map(len, paths.values())))
+
+
+@pytest.mark.parametrize(("theme", "width"), [("light", 1280), ("dark", 360)])
+def test_pages_fit_and_axe_finds_no_serious_fault(page: Page, theme: str, width: int) -> None:
+    if not AXE.exists():
+        pytest.skip("needs `npm ci` in tests/http")
+    page.set_viewport_size({"width": width, "height": 800})
+    page.emulate_media(color_scheme="dark" if theme == "dark" else "light")
+    page.add_init_script(path=AXE)
+
+    def check() -> None:
+        expect(page.locator(".skeleton")).to_have_count(0)
+        found = page.evaluate("axe.run({preload: false, resultTypes: ['violations']}).then(all => all.violations)")
+        assert not [(one["id"], one["nodes"][0]["html"]) for one in found if one["impact"] in ("serious", "critical")]
+        assert page.evaluate("document.documentElement.scrollWidth") <= width, page.url
+
+    titles = {"docs": "Try", "#/": "Find", "#/sign-in": "Sign", "#/cluster": "How", "#/change": "Change"}
+    for address, title in {**titles, "#/view/shop/rank@1": "rank"}.items():
+        page.goto(f"/{address}")
+        expect(page.locator("h1")).to_contain_text(title)
+        check()
+    press(page, "Drop")
+    check()
+
+
+def test_a_killed_node_is_shown_as_down_and_comes_back(page: Page, cluster: Cluster) -> None:
+    page.goto("/#/cluster")
+    health = page.get_by_role("article", name="Node 3").locator(".badge")
+    expect(health).to_have_text("serves")
+    chart = page.get_by_role("slider", name="Requests")
+    expect(chart).to_have_attribute("aria-valuetext", re.compile(r"reads \d"))
+    chart.press("Home")
+    expect(chart).to_have_attribute("aria-valuenow", "0")
+    cluster.kill(3)
+    expect(health).to_have_text("down")
+    expect(page.get_by_role("main").get_by_role("status")).to_contain_text(re.compile("[Nn]ode 3"))
+    cluster.start(3)
+    expect(health).to_have_text("serves")
