@@ -53,7 +53,8 @@ function describe(which, described, feature) {
     // Untouched fields are not written: a feature's owner may be that of its group, and must go on following it.
     /** @type {Row} */
     const changed = Object.fromEntries(Object.entries(values).filter(([name, value]) => value !== before[name]));
-    if ("tags" in changed) changed.tags = values.tags.split(",").flatMap((tag) => tag.trim() || []);
+    const tags = values.tags.split(",").flatMap((tag) => tag.trim() || []);
+    if ("tags" in changed) changed.tags = tags.length ? tags : undefined;
     const yaml = await exported(which);
     return review(feature ? withFeatureFields(yaml, feature.name, changed) : withFields(yaml, changed));
   });

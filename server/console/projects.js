@@ -120,11 +120,13 @@ function keys(project) {
  * @param {string} project */
 function grants(project) {
   const place = h("div");
-  /** @param {string} yaml */
-  function row(yaml) {
-    const [group, to, features] = ["group", "to", "features"].map(
-      (name) => new RegExp(`^${name}: (.*)`, "m").exec(yaml)?.[1].replace(/["[\]]/g, "") ?? "",
-    );
+  /** @param {string} yaml @param {string} name */
+  const said = (yaml, name) => new RegExp(`^${name}: (.*)`, "m").exec(yaml)?.[1].replace(/["[\]]/g, "") ?? "";
+  /** @param {string[]} documents All grants of one group to one project: they are taken back together. */
+  function row(documents) {
+    const yaml = documents.join("---\n");
+    const [group, to] = [said(yaml, "group"), said(yaml, "to")];
+    const features = documents.map((one) => said(one, "features")).join(", ");
     const what = {
       name: to,
       yaml,
@@ -134,10 +136,8 @@ function grants(project) {
     return [link("group", `${project}/${group}`), to, features, action("Take back", () => removal(what), "danger")];
   }
   async function list() {
-    const rows = (await exported({ project }))
-      .split(/^---\n/m)
-      .filter((yaml) => yaml.startsWith("kind: grant"))
-      .map(row);
+    const all = (await exported({ project })).split(/^---\n/m).filter((yaml) => yaml.startsWith("kind: grant"));
+    const rows = [...Map.groupBy(all, (yaml) => `${said(yaml, "group")} ${said(yaml, "to")}`).values()].map(row);
     return rows.length
       ? table(["Group", "To", "Features", "Action"], rows)
       : note("Nothing is granted. A group's page has the form.");

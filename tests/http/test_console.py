@@ -159,6 +159,7 @@ def test_odd_text_and_large_integers_survive_page_forms_and_code(page: Page, clu
     sign_in(page, key)
     page.goto("/#/feature/crm/people@1.points")
     change(page, "Describe", {"Tags": "c, no"}, "tags: [c")
+    change(page, "Describe", {"Tags": ""}, "tags: [c")
     expect(page.locator(".lead")).to_have_text(MARKUP)
     assert page.locator(".value").inner_text() == str(LARGE)
     for language, program in (("curl", "sh"), ("Python", sys.executable)):
