@@ -9,7 +9,7 @@ use stoa_protocol::position::PartitionPosition;
 use stoa_protocol::read::{RowStatus, SectionHead, SectionResult};
 use stoa_protocol::row_block::{AnswerWriter, BlockLayout, SectionRows, parse_answer};
 use stoa_protocol::widen::{widen, widens};
-use stoa_protocol::{FeatureType, LogIndex, Position, Value, text};
+use stoa_protocol::{ErrorBody, FeatureType, LogIndex, Position, Value, text};
 
 use crate::multi_get::ReadStats;
 use crate::plan::ViewPlan;
@@ -47,6 +47,7 @@ pub struct ViewAnswer {
     widened: Option<Vec<Vec<FeatureType>>>,
     rows: usize,
     stats: ReadStats,
+    pub(crate) failure: Option<ErrorBody>,
 }
 
 /// One column of an answer.
@@ -66,7 +67,7 @@ impl ViewAnswer {
     ) -> Self {
         assert_eq!(sections.len(), split.sections.len());
         let widened = widen_all(&plan, &split, &mut sections);
-        Self { plan, split, sections, widened, rows, stats }
+        Self { plan, split, sections, widened, rows, stats, failure: None }
     }
 
     /// Number of rows, those asked for.
@@ -143,6 +144,11 @@ impl ViewAnswer {
     /// Whether every section was answered: no value is `Unavailable`.
     pub fn is_complete(&self) -> bool {
         self.sections.iter().all(Option::is_some)
+    }
+
+    /// Why values are `Unavailable`, if more is known than that the deadline came.
+    pub fn failure(&self) -> Option<&ErrorBody> {
+        self.failure.as_ref()
     }
 
     /// How far a row of a group may be behind: everything that was acknowledged this long before the replica read it is in

@@ -429,6 +429,15 @@ impl MultiGet {
         open.filter_map(|section| section.last_error.as_deref())
     }
 
+    /// Why a section has no answer.
+    pub(crate) fn failure(&self, now: BootTime) -> Option<ErrorBody> {
+        let Some((due, node)) = self.turn(now).filter(|_| self.open > 0) else {
+            return self.last_errors().next().cloned();
+        };
+        let error = ErrorBody::new(ErrorCode::QuotaExceeded, format!("the project has used its quota at node {node}"));
+        Some(ErrorBody { retry_after_ms: due.since(now).as_micros().div_ceil(1_000) as u32, ..error })
+    }
+
     /// States the invariants.
     pub fn check(&self) {
         let open = self.sections.iter().filter(|section| matches!(section.state, State::Open)).count();

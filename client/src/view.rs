@@ -217,11 +217,14 @@ impl<T: Transport> View<T> {
         let now = shared.now();
         ticket.filter(|_| now >= deadline).into_iter().for_each(|ticket| ticket.end(First::Deadline));
         machine.turn(now).into_iter().for_each(|turn| self.turns.leave(turn, now));
+        let failure = machine.failure(now);
         let finished = shared.step(&routes, |world| machine.finish(now, world));
         let (sections, mut stats) =
             finished.map_err(|error| ReadError::Rejected { view: self.plan.name.clone(), error })?;
         stats.elapsed = now.since(started);
-        Ok(ViewAnswer::new(self.plan.clone(), split, sections, rows.len(), stats))
+        let mut answer = ViewAnswer::new(self.plan.clone(), split, sections, rows.len(), stats);
+        answer.failure = failure;
+        Ok(answer)
     }
 
     /// The bytes of a [`ReadRequest`](stoa_protocol::read::ReadRequest), behind who asks.

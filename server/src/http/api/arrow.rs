@@ -146,12 +146,12 @@ impl Batch {
     /// Begins one; `validity` says how many values are null, and appends their bits if any are.
     fn field(&mut self, length: usize, validity: impl FnOnce(&mut Vec<u8>) -> usize) {
         let nulls = self.buffer(validity);
-        self.nodes.push(FieldNode::new(length as i64, nulls as i64));
+        self.nodes.push(FieldNode(pair(length, nulls)));
     }
 
     fn buffer<V>(&mut self, fill: impl FnOnce(&mut Vec<u8>) -> V) -> V {
         let (start, said) = (self.body.len(), fill(&mut self.body));
-        self.buffers.push(Buffer::new(start as i64, (self.body.len() - start) as i64));
+        self.buffers.push(Buffer(pair(start, self.body.len() - start)));
         self.body.resize(self.body.len().next_multiple_of(8), 0);
         said
     }
@@ -188,4 +188,9 @@ fn put_bits(bits: impl Iterator<Item = bool>, out: &mut Vec<u8>) {
         }
         out[start + at / 8] |= u8::from(bit) << (at % 8);
     }
+}
+
+/// Two numbers of 64 bits. The library's constructors are neither inlined nor optimised.
+fn pair(first: usize, second: usize) -> [u8; 16] {
+    (first as u128 | (second as u128) << 64).to_le_bytes()
 }

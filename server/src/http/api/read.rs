@@ -8,7 +8,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
-use stoa_client::{ConfirmBy, OnStale, ReadLevel, ReadOptions};
+use stoa_client::{ConfirmBy, OnStale, ReadLevel, ReadOptions, ValueStatus, ViewAnswer};
 use stoa_protocol::{ErrorCode, FeatureType};
 use utoipa::ToSchema;
 
@@ -131,6 +131,7 @@ async fn read(asker: &Asker, open: &Open, asked: ReadRequest, wanted: Wanted) ->
     };
     let (deadline, at_least) = (asker.call.left(DEADLINE_DEFAULT)?, unseal("at_least", asked.at_least.as_deref())?);
     let answer = open.view.get(&rows, &ReadOptions { deadline, at_least, level, ..ReadOptions::default() }).await?;
+    check_refusal(&answer)?;
     let variable = answer.columns().filter(|column| column.ty().width() == stoa_protocol::Width::Variable);
     let bytes =
         variable.flat_map(|column| (0..rows.len()).filter_map(move |row| column.value(row))).map(<[u8]>::len).sum();
@@ -142,6 +143,15 @@ async fn read(asker: &Asker, open: &Open, asked: ReadRequest, wanted: Wanted) ->
                 .into_response()
         }
     })
+}
+
+/// Who is to slow down hears that, unless there are values to tell.
+fn check_refusal(answer: &ViewAnswer) -> Result<(), Problem> {
+    let lacks = |group| (0..answer.rows()).all(|row| answer.status(row, group) == ValueStatus::Unavailable);
+    match answer.failure().filter(|error| matches!(error.code, ErrorCode::QuotaExceeded | ErrorCode::Overloaded)) {
+        Some(error) if (0..answer.groups().len()).all(lacks) => Err(error.clone().into()),
+        _ => Ok(()),
+    }
 }
 
 fn check_size(what: &str, count: usize, max: usize) -> Result<(), Problem> {
