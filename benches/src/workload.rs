@@ -79,6 +79,13 @@ impl Shape {
         (0..self.floats).map(move |at| value(id, at, version))
     }
 
+    /// The first rows as they are loaded, for a peer: a list of `[key, [floats]]`.
+    pub fn json(&self, rows: u64) -> String {
+        let row =
+            |id| serde_json::json!([crate::rows::mix(id) as i64, self.floats_of(id, VERSION).collect::<Vec<_>>()]);
+        serde_json::Value::from_iter((0..rows).map(row)).to_string()
+    }
+
     /// The values of row `id` in a version.
     pub fn values(&self, id: u64, version: i64) -> Vec<Value> {
         match self.array {

@@ -80,8 +80,7 @@ impl HttpBench {
         let of_arrow = format!("{key}accept: application/vnd.apache.arrow.stream\r\n");
         let body = |keys: &[i64]| json!({"keys": {"id": keys}, "layout": "columns"});
         let arrow = Requests::new(port, (PATH, &of_arrow), self.rows, body, Some(arrow_columns));
-        let as_json =
-            Requests::new(port, (PATH, &key), self.rows, body, Some(|bytes| json_columns(bytes, "columns", 0)));
+        let as_json = Requests::new(port, (PATH, &key), self.rows, body, Some(json_columns));
         let bytes = arrow.first().await?.len();
         let echo = peers::echo(bytes, cores).await?;
         let echoes = Requests::new(echo.addr, (PATH, &of_arrow), self.rows, body, None);
@@ -138,9 +137,8 @@ fn arrow_columns(bytes: &[u8]) -> anyhow::Result<Columns> {
     Ok(floats.map(|column| column.iter().flatten().collect()).collect())
 }
 
-/// The `values` of each member of a list, from the `first` on.
-fn json_columns(bytes: &[u8], list: &str, first: usize) -> anyhow::Result<Columns> {
+fn json_columns(bytes: &[u8]) -> anyhow::Result<Columns> {
     let mut answer: Value = serde_json::from_slice(bytes)?;
-    let columns = answer[list].as_array_mut().into_iter().flatten().skip(first);
+    let columns = answer["columns"].as_array_mut().into_iter().flatten();
     columns.map(|column| Ok(serde_json::from_value(column["values"].take())?)).collect()
 }

@@ -8,18 +8,16 @@ use anyhow::Context;
 use bytes::Bytes;
 use clap::Args;
 use hyper_util::rt::TokioIo;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tower_service::Service;
 
-use super::caller::Requests;
-use super::{PATH, json_columns, shape};
+use super::caller::{Columns, Requests};
+use super::{PATH, shape};
 use crate::machine::Cores;
 use crate::measure::{Repetitions, closed};
 use crate::peers::redis::{Durability, Redis};
-use crate::rows::{mix, value};
-use crate::workload::VERSION;
 
 /// Feast writes some hundred rows a second. That they fit a cache is in its favour.
 const FEAST_ROWS: u64 = 2_000;
@@ -88,22 +86,26 @@ pub async fn feast(cores: &Cores, time: Duration) -> anyhow::Result<Repetitions>
     let redis = Redis::start(Durability::Memory).await;
     cores.go_to_load()?;
     let (redis, dir) = (redis?, tempfile::tempdir()?);
-    let row = |id| (mix(id) as i64, (0..shape().floats).map(|at| value(id, at, VERSION)).collect::<Vec<_>>());
-    std::fs::write(dir.path().join("rows.json"), serde_json::to_vec(&(0..FEAST_ROWS).map(row).collect::<Vec<_>>())?)?;
+    std::fs::write(dir.path().join("rows.json"), shape().json(FEAST_ROWS))?;
     let arguments = ["-c", include_str!("feast_server.py"), &redis.addr().to_string()];
     let server = Server::start(Command::new(python).args(arguments).current_dir(dir.path()), cores).await?;
     let body = |keys: &[i64]| json!({"feature_service": "rank", "entities": {"id": keys}});
-    let requests = Requests::new(
-        server.addr,
-        ("/get-online-features", ""),
-        FEAST_ROWS,
-        body,
-        Some(|bytes| json_columns(bytes, "results", 1)),
-    );
+    let requests = Requests::new(server.addr, ("/get-online-features", ""), FEAST_ROWS, body, Some(feast_columns));
     requests.first().await?;
     let (processes, mut all) = ([server.processes()?, redis.process_ids()?].concat(), Repetitions::default());
     for _ in 0..3 {
         all.0.push(closed(requests.clone(), FEAST_CALLERS, time, &processes).await?);
     }
     Ok(all)
+}
+
+/// By their names: Feast has an order of its own.
+fn feast_columns(bytes: &[u8]) -> anyhow::Result<Columns> {
+    let mut answer: Value = serde_json::from_slice(bytes)?;
+    let names: Vec<String> = serde_json::from_value(answer["metadata"]["feature_names"].take())?;
+    let column = |at| {
+        let place = names.iter().position(|name| *name == format!("f{at:02}")).context("a feature is missing")?;
+        Ok(serde_json::from_value(answer["results"][place]["values"].clone())?)
+    };
+    (0..shape().floats).map(column).collect()
 }
