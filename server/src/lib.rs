@@ -10,6 +10,7 @@ pub mod definitions;
 pub mod demo;
 mod dev;
 mod http;
+mod import;
 pub mod load;
 pub mod local_cluster;
 mod machine;

@@ -12,6 +12,7 @@ mod export;
 mod facts;
 mod files;
 mod get;
+mod import;
 mod key;
 mod keys;
 mod lineage;
@@ -118,6 +119,8 @@ enum Command {
     Plan(plan::PlanCommand),
     /// Write what the catalog has as YAML files.
     Export(export::ExportCommand),
+    /// Turn the definitions of Hopsworks or Feast into YAML for `plan` and `apply`.
+    Import(import::ImportCommand),
     /// Load a Parquet or CSV file into a feature group.
     Load(load::LoadCommand),
     /// Read a feature view.
@@ -169,6 +172,7 @@ impl Cli {
             Command::Certificate(command) => command.run(),
             Command::Plan(command) => finish(Box::pin(command.run())),
             Command::Export(command) => finish(Box::pin(command.run())),
+            Command::Import(command) => command.run(),
             Command::Search(command) => finish(Box::pin(command.run())),
             Command::Lineage(command) => finish(Box::pin(command.run())),
             Command::Load(command) => finish(Box::pin(command.run())),

@@ -1,0 +1,194 @@
+//! Definitions in the making. Each passes the parser of definitions, so what is printed can be read again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value as Json, json};
+use stoa_protocol::about::FullName;
+use stoa_protocol::catalog::Definition;
+use stoa_protocol::limits::DESCRIPTION_BYTES_MAX;
+
+use super::{fit, is_set, list, text};
+use crate::definitions::{parse_definitions, write_definition};
+
+/// Names and types.
+pub(super) type Keys = Vec<(String, String)>;
+
+#[derive(Default)]
+pub struct Draft {
+    projects: BTreeMap<String, String>,
+    entities: BTreeMap<String, (Keys, String)>,
+    groups: BTreeMap<FullName, Group>,
+    /// The features of a group that the views of another project read.
+    grants: BTreeMap<(FullName, String), BTreeSet<String>>,
+    views: BTreeMap<FullName, String>,
+    notes: Vec<String>,
+}
+
+struct Group {
+    entity: String,
+    features: BTreeSet<String>,
+    yaml: String,
+}
+
+/// A feature of a view.
+pub(super) struct Pick {
+    pub group: FullName,
+    pub feature: String,
+    pub name: String,
+    /// For key columns of the group, the names under which callers give them.
+    pub keys: BTreeMap<String, String>,
+}
+
+impl Draft {
+    pub fn notes(&self) -> &[String] {
+        &self.notes
+    }
+
+    /// `None` if nothing was taken over.
+    pub fn yaml(&self) -> Option<String> {
+        let grants = self.grants.iter().map(|((of, to), features)| {
+            let group = format!("{}@{}", of.name, of.version);
+            let grant = json!({"kind": "grant", "project": of.project, "group": group, "features": features, "to": to});
+            render(grant).expect("its names have passed in a view")
+        });
+        let first = self.projects.values().chain(self.entities.values().map(|(_, yaml)| yaml));
+        let first = first.chain(self.groups.values().map(|group| &group.yaml)).cloned();
+        let all: Vec<_> = first.chain(grants).chain(self.views.values().cloned()).collect();
+        (!self.groups.is_empty()).then(|| all.join("---\n"))
+    }
+
+    pub(super) fn note(&mut self, of: &str, what: impl std::fmt::Display) {
+        self.notes.push(format!("{of}: {what}"));
+    }
+
+    /// Notes those of some members that say anything.
+    pub(super) fn pass_over(&mut self, of: &str, json: &Json, members: &[&str]) {
+        for member in members.iter().filter(|member| is_set(&json[**member])) {
+            self.note(of, format!("{member} is not taken over"));
+        }
+    }
+
+    /// Takes something over, or notes why not.
+    pub(super) fn attempt(&mut self, of: &str, take: impl FnOnce(&mut Self, &str) -> Result<(), String>) {
+        if let Err(why) = take(self, of) {
+            self.note(of, format!("left out: {why}"));
+        }
+    }
+
+    pub(super) fn name(&mut self, of: &str, name: &str) -> String {
+        let fitted = fit(name);
+        if fitted != name {
+            self.note(of, format!("{name} is called {fitted}"));
+        }
+        fitted
+    }
+
+    pub(super) fn description<'a>(&mut self, of: &str, json: &'a Json) -> &'a str {
+        let whole = text(&json["description"]);
+        if whole.len() > DESCRIPTION_BYTES_MAX {
+            self.note(of, format!("a description is cut to {DESCRIPTION_BYTES_MAX} bytes"));
+        }
+        &whole[..whole.floor_char_boundary(DESCRIPTION_BYTES_MAX)]
+    }
+
+    /// `fields` are those of a definition, but for names and entity. That gets the name `entity` unless other keys have it.
+    pub(super) fn group(&mut self, name: FullName, entity: &str, keys: Keys, mut fields: Json) -> Result<(), String> {
+        if self.groups.contains_key(&name) {
+            return Err(format!("another one is called {name}"));
+        }
+        // Room for a number behind it.
+        let entity = free_name(&format!("{:.60}", fit(entity)), |name| {
+            self.entities.get(name).is_none_or(|(known, _)| *known == keys)
+        });
+        let columns: Vec<_> = keys.iter().map(|(name, ty)| json!({"name": name, "type": ty})).collect();
+        let of_entity = render(json!({"kind": "entity", "name": entity, "keys": columns}))?;
+        let features = list(&fields["features"]).iter().map(|feature| text(&feature["name"]).to_owned()).collect();
+        fields["entity"] = json!(entity);
+        let yaml = self.define("feature_group", &name, fields)?;
+        self.entities.insert(entity.clone(), (keys, of_entity));
+        self.groups.insert(name, Group { entity, features, yaml });
+        Ok(())
+    }
+
+    /// Whole or not at all: a model cannot do with some of its features.
+    pub(super) fn view(&mut self, of: &str, name: FullName, picks: &[Pick], mut fields: Json) -> Result<(), String> {
+        if self.views.contains_key(&name) {
+            return Err(format!("another one is called {name}"));
+        }
+        let (mut roles, mut features, mut names) = (Vec::new(), Vec::new(), BTreeSet::new());
+        for pick in picks {
+            let role = self.role(pick, &mut roles)?;
+            let called = free_name(&pick.name, |name| !names.contains(name));
+            if called != pick.name {
+                self.note(of, format!("{} of {} is called {called}", pick.name, pick.group));
+            }
+            let alias = (called != pick.feature).then_some(&called);
+            features.push(json!({"group": pick.group.to_string(), "feature": pick.feature, "of": role, "as": alias}));
+            names.insert(called);
+        }
+        roles.iter_mut().filter(|role| role["as"] == role["entity"]).for_each(|role| role["as"] = Json::Null);
+        (fields["entities"], fields["features"]) = (roles.into(), features.into());
+        let yaml = self.define("feature_view", &name, fields)?;
+        for pick in picks.iter().filter(|pick| pick.group.project != name.project) {
+            self.grants.entry((pick.group.clone(), name.project.clone())).or_default().insert(pick.feature.clone());
+        }
+        self.views.insert(name, yaml);
+        Ok(())
+    }
+
+    /// The name of the role by whose key a feature is read, which is added if it is new.
+    fn role(&self, pick: &Pick, roles: &mut Vec<Json>) -> Result<Json, String> {
+        let group = self.groups.get(&pick.group).filter(|group| group.features.contains(&pick.feature));
+        let entity = &group
+            .ok_or_else(|| format!("it reads {} of {}, which is not taken over", pick.feature, pick.group))?
+            .entity;
+        let renamed = self.entities[entity].0.iter().filter_map(|(key, _)| pick.keys.get_key_value(key));
+        let keys = json!(renamed.filter(|(key, given)| key != given).collect::<BTreeMap<_, _>>());
+        if let Some(known) = roles.iter().find(|role| role["entity"] == *entity && role["keys"] == keys) {
+            return Ok(known["as"].clone());
+        }
+        let name = free_name(entity, |name| roles.iter().all(|role| role["as"] != name));
+        roles.push(json!({"entity": entity, "as": name, "keys": keys}));
+        Ok(name.into())
+    }
+
+    fn define(&mut self, kind: &str, full: &FullName, mut fields: Json) -> Result<String, String> {
+        let FullName { project, name, version } = full;
+        (fields["kind"], fields["project"]) = (json!(kind), json!(project));
+        (fields["name"], fields["version"]) = (json!(name), json!(version));
+        let yaml = render(fields)?;
+        if self.projects.insert(project.clone(), render(json!({"kind": "project", "name": project}))?).is_none() {
+            self.note(
+                &format!("project {project}"),
+                "rows, rights and keys are not taken over; without `access` a new project is open",
+            );
+        }
+        Ok(yaml)
+    }
+}
+
+fn free_name(wish: &str, is_free: impl Fn(&str) -> bool) -> String {
+    let mut names = std::iter::once(wish.to_owned()).chain((2..u32::MAX).map(|number| format!("{wish}_{number}")));
+    names.find(|name| is_free(name)).expect("there are fewer definitions than numbers")
+}
+
+fn render(mut document: Json) -> Result<String, String> {
+    prune(&mut document);
+    let parsed = parse_definitions("", &format!("{document:#}")).map_err(|all| {
+        let each = all.errors.iter().map(|error| format!("{}: {}; {}", error.field, error.problem, error.right));
+        each.collect::<Vec<_>>().join(". ")
+    })?;
+    let about = if let Some(Definition::About(about)) = parsed.get(1) { Some(about) } else { None };
+    Ok(write_definition(&parsed[0], about))
+}
+
+fn prune(json: &mut Json) {
+    match json {
+        Json::Array(all) => all.iter_mut().for_each(prune),
+        Json::Object(all) => {
+            all.retain(|_, member| is_set(member));
+            all.values_mut().for_each(prune);
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,75 @@
+"""`stoa import`, on what the real packages have exported. test_rondb.py reads what comes of Hopsworks'."""
+
+import json
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from cluster import Cluster
+
+FEAST, HOPSWORKS = ((Path(__file__).parent / f"exports/{name}.json").read_text() for name in ("feast", "hopsworks"))
+
+
+def run(system, export, *more):
+    command = [os.environ["STOA_PROGRAM"], "import", system, "-", *more]
+    return subprocess.run(command, input=export, capture_output=True, text=True, check=False)
+
+
+def left_out(done):
+    return {line.split(":")[0] for line in done.stderr.splitlines() if ": left out: " in line}
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("import")) as cluster:
+        yield cluster
+
+
+def test_a_service_of_feast_is_read_by_its_own_keys(cluster):
+    cluster.apply(run("feast", FEAST).stdout)
+    cluster.stoa("plan", "--check", cluster.dir / "definitions.yaml")
+    key = cluster.key("rides", "writer")
+    rows = [{"city": city, "rate": rate, "seen": "2026-01-01"} for city, rate in (("Oslo", 1.5), ("Rome", 2.5))]
+    assert cluster.ask("POST", "/v1/groups/rides/weather@1/write", key, json={"rows": rows}).ok
+    asked = {"keys": {"from_city": "Rome", "to_city": "Oslo"}, "linearizable": True}
+    got = cluster.ask("POST", "/v1/views/rides/route@1/read", key, json=asked).json()
+    assert got["rows"][0]["values"] == {"from__rate": 2.5, "to__rate": 1.5}
+
+
+def test_what_feast_has_is_kept_or_named():
+    done = run("feast", FEAST)
+    for kept in ("ttl: 2d", "event_time: seen", "FixedArray<Float32, 3>", "Array<String>", "team=Driver Performance"):
+        assert kept in done.stdout
+    assert "Km is called km" in done.stderr and "vectorIndex" in done.stderr
+    views = {"feature view archive", "feature view world", "feature service boosted", "onDemandFeatureViews boost"}
+    assert left_out(done) == views | {"dataSources trips", "dataSources pushed"}
+
+
+def test_what_is_not_online_in_hopsworks_is_named():
+    done = run("hopsworks", HOPSWORKS)
+    assert left_out(done) == {"feature group history@1", "feature view past@1"}
+    assert "the label bought" in done.stderr
+
+
+def test_a_view_over_a_shared_store_gets_its_grants(cluster):
+    view = {**json.loads(HOPSWORKS)[0], "featurestoreId": 68}
+    assert "give --project" in run("hopsworks", json.dumps(view)).stderr
+    cluster.apply(run("hopsworks", json.dumps({"items": [view]}), "--project", "ads").stdout)
+    assert "u_age" in cluster.stoa("describe", "ads/rank@1")
+
+
+def test_serving_keys_are_not_guessed():
+    done = run("hopsworks", json.dumps({**json.loads(HOPSWORKS)[0], "servingKeys": None}))
+    assert left_out(done) == {"feature view rank@1"} and "servingKeys" in done.stderr
+
+
+def test_another_file_is_refused():
+    for system, export, why in ("feast", HOPSWORKS, "nothing"), ("hopsworks", FEAST, "nothing"), ("feast", "a", "JSON"):
+        done = run(system, export)
+        assert (done.returncode, done.stdout) == (1, "") and why in done.stderr
+
+
+def test_the_interface_of_rondb_is_off_unless_asked_for(cluster):
+    assert cluster.ask("GET", "/0.1.0/ping").status_code == 404
