@@ -27,6 +27,9 @@ pub struct HttpConfig {
     pub drain_s: u8,
     /// How people sign in to the console at the issuer of `oidc`.
     pub login: Option<LoginConfig>,
+    /// Whether it also has the REST interface of RonDB, for clients of Hopsworks.
+    #[serde(default)]
+    pub rondb: bool,
 }
 
 fn address<'de, D: Deserializer<'de>>(input: D) -> Result<SocketAddr, D::Error> {

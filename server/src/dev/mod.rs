@@ -78,7 +78,15 @@ impl DevCommand {
     async fn start(&self, config: &Config) -> anyhow::Result<RealNode<QuicTransport>> {
         let on = |port| async move {
             let listen = (Ipv4Addr::LOCALHOST, port).into();
-            let http = HttpConfig { listen, tls: None, guests: true, open_metrics: None, drain_s: 0, login: None };
+            let http = HttpConfig {
+                listen,
+                tls: None,
+                guests: true,
+                open_metrics: None,
+                drain_s: 0,
+                login: None,
+                rondb: false,
+            };
             let config =
                 Config { http: config.http.clone().or((config.node.0 == 1).then_some(http)), ..config.clone() };
             RealNode::start(&config, Arc::new(RealClock), |_, transport| Ok(transport)).await

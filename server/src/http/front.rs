@@ -19,7 +19,7 @@ use tower_service::Service;
 use super::connections::Connection;
 use super::input::{accepts, has_tag, text};
 use super::problem::Problem;
-use super::{Door, api, console, health, login, openapi};
+use super::{Door, api, console, health, login, openapi, rondb};
 
 pub(super) const DEADLINE: &str = "stoa-deadline-ms";
 /// Of requests that name none: an election, and a change behind it, end earlier.
@@ -60,6 +60,7 @@ impl Front {
             .merge(openapi::routes(&described))
             .merge(health::routes())
             .merge(login::routes())
+            .merge(if door.http.rondb { rondb::routes() } else { Router::new() })
             .merge(console::routes());
         let wrong =
             async || Problem::malformed("this address takes other methods").with(StatusCode::METHOD_NOT_ALLOWED);

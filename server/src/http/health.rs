@@ -38,7 +38,7 @@ async fn live(State(door): State<Arc<Door>>) -> Result<&'static str, Problem> {
     }
 }
 
-fn ready(door: &Door) -> Result<&'static str, Problem> {
+pub(super) fn ready(door: &Door) -> Result<&'static str, Problem> {
     let lack = if door.is_draining() { Some("it is about to end".into()) } else { door.inside()?.host().lack() };
     lack.map_or(Ok(WELL), |why| Err(Problem::new(ErrorCode::NotReady, format!("the node is not ready: {why}"))))
 }

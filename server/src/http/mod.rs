@@ -9,6 +9,7 @@
 //! | `host.rs` | the node, and the way to it and to the others |
 //! | `input.rs`, `problem.rs` | bodies and parameters; errors |
 //! | `api/`, `openapi.rs` | all under `/v1`; its description |
+//! | `rondb/` | all under `/0.1.0`, for clients of Hopsworks |
 //! | `health.rs`, `console.rs` | for machines; for people |
 
 mod api;
@@ -22,6 +23,7 @@ mod listen;
 mod login;
 mod openapi;
 mod problem;
+mod rondb;
 mod sessions;
 mod visitors;
 

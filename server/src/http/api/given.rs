@@ -77,7 +77,7 @@ fn in_order<'a>(
 }
 
 #[inline]
-pub(super) fn key(row: usize, column: &KeyColumn, json: &Json) -> Result<KeyValue, RowsError> {
+pub fn key(row: usize, column: &KeyColumn, json: &Json) -> Result<KeyValue, RowsError> {
     use KeyType as T;
     let value = match (column.ty, json) {
         (T::Int8 | T::Int16 | T::Int32 | T::Int64, Json::Number(number)) => {

@@ -16,10 +16,10 @@ mod cluster;
 mod describe;
 mod facts;
 mod find;
-mod given;
+pub(super) mod given;
 mod json;
-mod named;
-mod read;
+pub(super) mod named;
+pub(super) mod read;
 mod write;
 
 use std::sync::Arc;

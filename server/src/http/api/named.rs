@@ -41,14 +41,14 @@ impl Named {
 pub struct OpenViews(Mutex<BTreeMap<Named, Arc<Open>>>);
 
 /// A view that is ready to be read.
-pub(super) struct Open {
+pub struct Open {
     pub view: View<Way>,
     /// What its answers in Arrow begin with.
     pub schema: OnceLock<Vec<u8>>,
 }
 
 impl Asker {
-    pub(super) async fn group(&self, named: &Named) -> Result<FeatureGroup, Problem> {
+    pub async fn group(&self, named: &Named) -> Result<FeatureGroup, Problem> {
         let FullName { project, name, version } = named.full()?;
         match self.inside().state().catalog.open_group(&self.who, &GroupRequest { project, name, version }) {
             Ok(group) => Ok(group),
@@ -68,7 +68,7 @@ impl Asker {
         look().map_err(|_| Problem::new(ErrorCode::NotReady, "this node has not heard of that view yet"))
     }
 
-    pub(super) async fn open_view(&self, named: Named) -> Result<Arc<Open>, Problem> {
+    pub async fn open_view(&self, named: Named) -> Result<Arc<Open>, Problem> {
         if let Some(open) = lock(&self.views.0).get(&named) {
             return Ok(open.clone());
         }
@@ -81,7 +81,7 @@ impl Asker {
     }
 
     /// A view that no catalog has, of those features of a group that the caller may read. Nodes judge it by them.
-    pub(super) async fn open_group(&self, named: &Named) -> Result<Open, Problem> {
+    pub async fn open_group(&self, named: &Named) -> Result<Open, Problem> {
         let group = self.group(named).await?;
         let readable = self.inside().state().catalog.readable(&self.who, group.id);
         // Who may read none asks for all, and is told whom to ask.

@@ -21,9 +21,9 @@ use crate::http::problem::Problem;
 use crate::http::visitors::Asker;
 
 /// Of those who name none, and are people more often than not.
-const DEADLINE_DEFAULT: Duration = Duration::from_secs(1);
+pub const DEADLINE_DEFAULT: Duration = Duration::from_secs(1);
 /// Values of one answer, with the items of embeddings: 4,096 rows of 512.
-const VALUES_MAX: usize = 2 << 20;
+pub const VALUES_MAX: usize = 2 << 20;
 /// Bytes of its texts and lists. A row that is asked for many times comes from a node once, and goes out each time.
 const VARIABLE_BYTES_MAX: usize = 32 << 20;
 
@@ -154,7 +154,7 @@ fn check_refusal(answer: &ViewAnswer) -> Result<(), Problem> {
     }
 }
 
-fn check_size(what: &str, count: usize, max: usize) -> Result<(), Problem> {
+pub fn check_size(what: &str, count: usize, max: usize) -> Result<(), Problem> {
     match count <= max {
         true => Ok(()),
         false => Err(Problem::new(

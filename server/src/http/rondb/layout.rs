@@ -1,0 +1,119 @@
+//! What stands where in a feature vector. Clients of Hopsworks go by places, have keys among the features, and know groups by the numbers
+//! that Hopsworks gave them. Tags say all that (docs/hopsworks.md), and `stoa import` writes them.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value as Json;
+use stoa_catalog::Catalog;
+use stoa_client::plan::ViewPlan;
+use stoa_protocol::about::{FullName, Subject};
+use stoa_protocol::{FeatureGroup, FeatureType};
+
+use super::refusal::{Reason, Refusal};
+use crate::http::api::given::Keys;
+
+pub(super) struct Layout<'a> {
+    pub plan: &'a ViewPlan,
+    pub slots: Vec<Slot<'a>>,
+    /// For each group of the plan, the number that callers know.
+    pub group_ids: Vec<u64>,
+    /// For each key its names, the strongest first. Those of the plan come first; by the others nothing is read.
+    keys: Vec<Vec<&'a str>>,
+}
+
+/// A place in a vector.
+pub(super) struct Slot<'a> {
+    pub name: &'a str,
+    /// Not known of a key by which nothing is read.
+    pub ty: Option<FeatureType>,
+    pub source: Source,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Source {
+    Key(usize),
+    Column(usize),
+}
+
+impl<'a> Layout<'a> {
+    pub fn new(catalog: &'a Catalog, view: FullName, plan: &'a ViewPlan) -> Result<Self, Refusal> {
+        if catalog.view_named(&view.project, &view.name, view.version).is_none() {
+            return Err(Reason::NoView.of(format!("view {view} was dropped")));
+        }
+        let slots = plan.columns.iter().enumerate();
+        let slots =
+            slots.map(|(at, of)| Slot { name: &of.name, ty: Some(of.ty), source: Source::Column(at) }).collect();
+        let keys = plan.keys.iter().map(|key| vec![key.name.as_str()]).collect();
+        let (mut layout, mut places) = (Self { plan, slots, group_ids: Vec::new(), keys }, BTreeMap::new());
+        let wrong = |place, why| Reason::Layout.of(format!("the tags of view {}: place {place} {why}", plan.name));
+        for (left, right) in tags(catalog, &Subject::View(view)) {
+            match left.parse::<usize>() {
+                Ok(place) if places.insert(place, right).is_some() => return Err(wrong(place, "is given twice")),
+                Ok(_) => {}
+                Err(_) => layout.add_name(left, right),
+            }
+        }
+        for (place, name) in places {
+            let key = layout.key_named(name).ok_or_else(|| wrong(place, "names no key"))?;
+            if place > layout.slots.len() {
+                return Err(wrong(place, "is beyond the vector's end"));
+            }
+            let ty = plan.keys.get(key).and_then(|key| FeatureType::parse(&key.ty.to_string()).ok());
+            layout.slots.insert(place, Slot { name, ty, source: Source::Key(key) });
+        }
+        for read in &plan.groups {
+            let known =
+                catalog.group(read.id).ok_or_else(|| Reason::NoGroup.of(format!("{} was dropped", read.name)))?;
+            layout.group_ids.push(group_id(catalog, &known.group)?);
+            for (at, own) in plan.entities[read.entity].columns.iter().zip(&known.group.entity.keys) {
+                layout.keys[*at].push(&own.name);
+            }
+        }
+        Ok(layout)
+    }
+
+    /// What an entry has for each key.
+    pub fn keys_of<'e>(&self, entry: &'e Keys) -> Result<Vec<Option<&'e Json>>, Refusal> {
+        let right = || {
+            format!(
+                "those of {} are {}",
+                self.plan.name,
+                self.keys.iter().map(|names| names[0]).collect::<Vec<_>>().join(", ")
+            )
+        };
+        if entry.is_empty() {
+            return Err(Reason::NoKey.of(format!("the entry has no keys; {}", right())));
+        }
+        if let Some(name) = entry.keys().find(|name| self.key_named(name).is_none()) {
+            return Err(Reason::Key.of(format!("{name:.64} is no serving key; {}", right())));
+        }
+        let given = |names: &Vec<&str>| names.iter().find_map(|name| entry.get(*name)).filter(|json| !json.is_null());
+        Ok(self.keys.iter().map(given).collect())
+    }
+
+    fn key_named(&self, name: &str) -> Option<usize> {
+        let first = self.keys.iter().position(|names| names[0] == name);
+        first.or_else(|| self.keys.iter().position(|names| names.contains(&name)))
+    }
+
+    fn add_name(&mut self, name: &'a str, key: &'a str) {
+        match self.keys.iter_mut().find(|names| names[0] == key) {
+            Some(names) => names.push(name),
+            None => self.keys.push(vec![key, name]),
+        }
+    }
+}
+
+fn group_id(catalog: &Catalog, group: &FeatureGroup) -> Result<u64, Refusal> {
+    let name = FullName { project: group.project.clone(), name: group.name.clone(), version: group.version };
+    let subject = Subject::Group(name);
+    let said = tags(catalog, &subject).find(|(left, _)| *left == "id");
+    said.map_or(Ok(group.id.0), |(_, id)| id.parse())
+        .map_err(|_| Reason::Layout.of(format!("the tag rondb:id of {subject} is no number")))
+}
+
+/// Both sides of each `rondb:LEFT=RIGHT`.
+fn tags<'a>(catalog: &'a Catalog, of: &Subject) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
+    let all = catalog.about(of).into_iter().flat_map(|about| &about.tags);
+    all.filter_map(|tag| tag.strip_prefix("rondb:")?.split_once('='))
+}

@@ -1,0 +1,157 @@
+//! All under `/0.1.0`: the reads of RonDB's REST interface, which clients of Hopsworks speak. A feature store or database is a project,
+//! and the table `name_1` is the group `name@1`.
+//!
+//! | file | duty |
+//! |---|---|
+//! | `vectors.rs`, `layout.rs` | feature vectors of views; what stands where in them |
+//! | `tables.rs` | rows of groups |
+//! | `values.rs`, `refusal.rs` | keys, values and types in RonDB's spelling; its errors |
+
+mod layout;
+mod refusal;
+mod tables;
+mod values;
+mod vectors;
+
+use std::io::Write;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::{Body, HttpBody};
+use axum::extract::{FromRequest, FromRequestParts, Request, State};
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use serde::{Deserialize, Serialize};
+use stoa_client::plan::ViewPlan;
+use stoa_client::{ReadOptions, Rows, ValueStatus, ViewAnswer};
+use stoa_protocol::access::KEY_MARK;
+use stoa_protocol::{ErrorCode, FeatureType};
+
+use super::api::named::Open;
+use super::api::read::{DEADLINE_DEFAULT, VALUES_MAX, check_size};
+use super::input::Sent;
+use super::problem::Problem;
+use super::visitors::Asker;
+use super::{Door, health};
+use refusal::{Reason, Refusal};
+
+/// Bytes of an answer. A row that is asked for many times comes from a node once, and goes out each time.
+const ANSWER_BYTES_MAX: usize = 32 << 20;
+/// Letters before the dot in a key of Hopsworks.
+const THEIR_PREFIX_BYTES: usize = 16;
+
+pub(super) fn routes() -> Router<Arc<Door>> {
+    Router::new()
+        .route("/0.1.0/ping", get(async || ()))
+        .route("/0.1.0/health", get(health))
+        .route("/0.1.0/feature_store", post(vectors::one))
+        .route("/0.1.0/batch_feature_store", post(vectors::many))
+        .route("/0.1.0/{database}/{table}/pk-read", post(tables::one))
+        .route("/0.1.0/batch", post(tables::many))
+}
+
+async fn health(State(door): State<Arc<Door>>, body: Body) -> (StatusCode, &'static str) {
+    match health::ready(&door) {
+        _ if !body.is_end_stream() => (StatusCode::BAD_REQUEST, "this request takes no body"),
+        Ok(_) => (StatusCode::OK, "1"),
+        Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "0"),
+    }
+}
+
+/// A request of a proven caller, with its body.
+struct Asked {
+    asker: Asker,
+    sent: Sent,
+}
+
+impl FromRequest<Arc<Door>> for Asked {
+    type Rejection = Refusal;
+
+    async fn from_request(request: Request, door: &Arc<Door>) -> Result<Self, Refusal> {
+        let (mut parts, body) = request.into_parts();
+        if let Some(key) = parts.headers.remove("x-api-key") {
+            parts.headers.insert(header::AUTHORIZATION, as_bearer(key.to_str().unwrap_or_default())?);
+        }
+        let has_key = parts.headers.contains_key(header::AUTHORIZATION);
+        let asker = Asker::from_request_parts(&mut parts, door).await.map_err(|problem| match problem.error.code {
+            ErrorCode::Forbidden if !has_key => Refusal::Form("give X-API-KEY; `stoa key create` makes a key".into()),
+            _ => problem.into(),
+        })?;
+        Ok(Self { asker, sent: Sent::from_request(Request::from_parts(parts, body), door).await? })
+    }
+}
+
+impl Asked {
+    fn json<'a, V: Deserialize<'a>>(&'a self) -> Result<V, Refusal> {
+        self.sent.json().map_err(|problem| Refusal::Form(format!("Error:Field validation: {}", problem.error.message)))
+    }
+
+    /// All or nothing: these clients would take the nulls of a partition that does not answer for rows that do not exist.
+    async fn read(&self, open: &Open, rows: &Rows) -> Result<ViewAnswer, Refusal> {
+        let options = ReadOptions { deadline: self.asker.call.left(DEADLINE_DEFAULT)?, ..ReadOptions::default() };
+        let answer = open.view.get(rows, &options).await.map_err(Problem::from)?;
+        match answer.failure() {
+            _ if answer.is_complete() => Ok(answer),
+            Some(error) => Err(Problem::from(error.clone()).into()),
+            None => Err(Reason::Read.of(format!("some rows of {} did not come in time", open.view.plan().name))),
+        }
+    }
+}
+
+fn as_bearer(key: &str) -> Result<HeaderValue, Refusal> {
+    let right = format!("give one of `stoa key create`, which begins with {KEY_MARK}");
+    match key.split('.').collect::<Vec<_>>()[..] {
+        [_] if key.starts_with(KEY_MARK) => Ok(format!("Bearer {key}").try_into().expect("it came in a header")),
+        [prefix, secret] if prefix.len() == THEIR_PREFIX_BYTES && !secret.is_empty() => {
+            Err(Reason::NotShared.of(format!("X-API-KEY is a key of Hopsworks; {right}")))
+        }
+        _ => Err(Refusal::Form(format!("X-API-KEY is no key; {right}"))),
+    }
+}
+
+fn no_rows(plan: &ViewPlan) -> Rows {
+    Rows::new(&plan.keys.iter().map(|key| key.name.as_str()).collect::<Vec<_>>())
+}
+
+/// Refuses reads, each of so many rows, that are too large together.
+fn check_values<'a>(reads: impl IntoIterator<Item = (&'a ViewPlan, usize)>) -> Result<(), Problem> {
+    let items = |ty| if let FeatureType::FixedArray { items } = ty { usize::from(items) } else { 1 };
+    let width = |plan: &ViewPlan| plan.columns.iter().map(|column| items(column.ty)).sum::<usize>();
+    check_size("values", reads.into_iter().map(|(plan, rows)| rows * width(plan)).sum(), VALUES_MAX)
+}
+
+/// An expired row counts where its group serves the last values.
+fn is_found(answer: &ViewAnswer, row: usize, group: usize) -> bool {
+    match answer.status(row, group) {
+        ValueStatus::Present => true,
+        ValueStatus::NotFound => false,
+        _ => answer.columns().any(|column| column.group() == group && column.value(row).is_some()),
+    }
+}
+
+fn respond(status: StatusCode, body: &impl Serialize) -> Result<Response, Refusal> {
+    let mut out = Bounded(Vec::new());
+    serde_json::to_writer(&mut out, body).map_err(|error| match error.is_io() {
+        true => Problem::new(ErrorCode::TooLarge, error).into(),
+        false => Reason::Complex.of(error),
+    })?;
+    Ok((status, [(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))], out.0).into_response())
+}
+
+struct Bounded(Vec<u8>);
+
+impl Write for Bounded {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        if self.0.len() + bytes.len() > ANSWER_BYTES_MAX {
+            return Err(std::io::Error::other(format!(
+                "an answer has up to {ANSWER_BYTES_MAX} bytes; ask for fewer rows"
+            )));
+        }
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}

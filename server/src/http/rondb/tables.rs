@@ -1,0 +1,202 @@
+//! `pk-read` and `batch`: rows of groups by their keys.
+
+use std::collections::BTreeMap;
+
+use axum::http::StatusCode;
+use axum::response::Response;
+use futures_util::future::try_join_all;
+use serde::{Deserialize, Serialize, Serializer};
+use serde_json::Value as Json;
+use stoa_client::{Rows, ViewAnswer};
+use stoa_protocol::FeatureGroup;
+use stoa_protocol::limits::READ_ROWS_MAX;
+
+use super::refusal::{Reason, Refusal};
+use super::values::{self, Stored};
+use super::{Asked, check_values, is_found, no_rows, respond};
+use crate::http::api::named::{Named, Open};
+use crate::http::api::read::check_size;
+use crate::http::input::At;
+use crate::http::problem::Problem;
+use crate::http::visitors::Asker;
+
+/// As in RonDB.
+const OPERATION_ID_BYTES_MAX: usize = 256;
+
+pub(super) async fn one(At((database, table)): At<(String, String)>, asked: Asked) -> Result<Response, Refusal> {
+    let read: KeyRead = asked.json()?;
+    let mut table = Table::open(&asked.asker, &database, &table).await?;
+    let wanted = table.add(&read)?;
+    let answer = asked.read(&table.open, &table.rows).await?;
+    let (status, body) = wanted.of(&answer);
+    respond(status, &body)
+}
+
+/// Each table is read once, and all at the same time.
+pub(super) async fn many(asked: Asked) -> Result<Response, Refusal> {
+    let Batch { operations } = asked.json()?;
+    if operations.is_empty() {
+        return Err(Refusal::Form("Error:Field validation: operations is empty".into()));
+    }
+    check_size("rows", operations.len(), READ_ROWS_MAX)?;
+    let (mut places, mut tables, mut all) = (BTreeMap::new(), Vec::new(), Vec::new());
+    for operation in &operations {
+        let (database, table) = operation.table()?;
+        let at = *places.entry((database, table)).or_insert(tables.len());
+        if at == tables.len() {
+            tables.push(Table::open(&asked.asker, database, table).await?);
+        }
+        all.push((at, tables[at].add(&operation.body)?));
+    }
+    check_values(tables.iter().map(|table| (table.open.view.plan(), table.rows.len())))?;
+    let reads: Vec<_> = tables.iter().map(|table| asked.read(&table.open, &table.rows)).collect();
+    let answers = try_join_all(reads).await?;
+    let result = all.iter().map(|(at, wanted)| wanted.of(&answers[*at]));
+    let result: Vec<_> = result.map(|(status, body)| Outcome { code: status.as_u16(), body }).collect();
+    respond(StatusCode::OK, &BTreeMap::from([("result", result)]))
+}
+
+#[derive(Deserialize)]
+struct Batch {
+    operations: Vec<Operation>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct Operation {
+    method: String,
+    relative_url: String,
+    body: KeyRead,
+}
+
+impl Operation {
+    fn table(&self) -> Result<(&str, &str), Refusal> {
+        match self.relative_url.trim_matches('/').splitn(3, '/').collect::<Vec<_>>()[..] {
+            [database, table, "pk-read"] if self.method == "POST" => Ok((database, table)),
+            _ => Err(Reason::Input.of("an operation has the method POST and the relative-url DATABASE/TABLE/pk-read")),
+        }
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct KeyRead {
+    filters: Vec<Filter>,
+    read_columns: Option<Vec<ReadColumn>>,
+    operation_id: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Filter {
+    column: String,
+    value: Json,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ReadColumn {
+    column: String,
+    data_return_type: Option<String>,
+}
+
+/// A group, and the rows that are wanted of it.
+struct Table {
+    group: FeatureGroup,
+    open: Open,
+    rows: Rows,
+}
+
+impl Table {
+    async fn open(asker: &Asker, database: &str, table: &str) -> Result<Self, Refusal> {
+        let parts = table.rsplit_once('_').filter(|(_, version)| version.parse::<u32>().is_ok());
+        let (name, version) =
+            parts.ok_or_else(|| Reason::NoGroup.of(format!("{table:.64} is not GROUP_VERSION, as products_1 is")))?;
+        let named = Named { project: database.into(), name: format!("{name}@{version}") };
+        let unopened = |problem| Reason::NoGroup.unopened(asker, &named, problem);
+        let group = asker.group(&named).await.map_err(unopened)?;
+        let open = asker.open_group(&named).await.map_err(unopened)?;
+        Ok(Self { group, rows: no_rows(open.view.plan()), open })
+    }
+
+    fn add<'a>(&mut self, read: &'a KeyRead) -> Result<Wanted<'a>, Refusal> {
+        let (plan, row, id) = (self.open.view.plan(), self.rows.len(), read.operation_id.as_deref());
+        if id.is_some_and(|id| id.len() > OPERATION_ID_BYTES_MAX) {
+            return Err(Reason::Input.of(format!("operationId has up to {OPERATION_ID_BYTES_MAX} bytes")));
+        }
+        let wrong = || {
+            Reason::Key.of(format!("the filters of {} are {}, each once", plan.name, self.rows.columns().join(", ")))
+        };
+        if read.filters.len() != plan.keys.len() {
+            return Err(wrong());
+        }
+        let keys = plan.keys.iter().map(|key| {
+            let filter = read.filters.iter().find(|filter| filter.column == key.name).ok_or_else(wrong)?;
+            values::key(row, key, &filter.value).map_err(|why| Reason::Key.of(why))
+        });
+        let keys: Vec<_> = keys.collect::<Result<_, _>>()?;
+        let mut columns: Vec<_> =
+            read.read_columns.iter().flatten().map(|column| self.place(column)).collect::<Result<_, _>>()?;
+        columns.sort_unstable();
+        if let Some(twice) = columns.windows(2).find(|pair| pair[0] == pair[1]) {
+            return Err(Reason::Input.of(format!("readColumns has {} twice", plan.columns[twice[0]].name)));
+        }
+        self.rows.push(&keys).map_err(Problem::from)?;
+        Ok(Wanted { id, row, columns })
+    }
+
+    fn place(&self, wanted: &ReadColumn) -> Result<usize, Refusal> {
+        let (plan, name) = (self.open.view.plan(), &wanted.column);
+        if wanted.data_return_type.as_ref().is_some_and(|ty| ty != "default") {
+            return Err(Reason::Input.of("the only dataReturnType is `default`"));
+        }
+        plan.columns.iter().position(|column| column.name == *name).ok_or_else(|| {
+            if self.rows.columns().contains(name) {
+                Reason::Input.of(format!("{name} is a filter, and cannot be in readColumns too"))
+            } else if self.group.live_features().any(|(_, feature)| feature.name == *name) {
+                Reason::NotShared.of(format!("not authorized to access {name} of {}", plan.name))
+            } else {
+                Reason::NoFeature.of(format!("{} has no column {name:.64} that you may see", plan.name))
+            }
+        })
+    }
+}
+
+struct Wanted<'a> {
+    id: Option<&'a str>,
+    row: usize,
+    /// Their places, in order; none stands for all.
+    columns: Vec<usize>,
+}
+
+impl Wanted<'_> {
+    fn of<'a>(&'a self, answer: &'a ViewAnswer) -> (StatusCode, Row<'a>) {
+        let found = is_found(answer, self.row, 0).then_some(answer);
+        let status = if found.is_some() { StatusCode::OK } else { StatusCode::NOT_FOUND };
+        (status, Row { operation_id: self.id, data: Data(self, found) })
+    }
+}
+
+#[derive(Serialize)]
+struct Outcome<'a> {
+    code: u16,
+    body: Row<'a>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Row<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    operation_id: Option<&'a str>,
+    data: Data<'a>,
+}
+
+struct Data<'a>(&'a Wanted<'a>, Option<&'a ViewAnswer>);
+
+impl Serialize for Data<'_> {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        let Wanted { row, columns, .. } = self.0;
+        let all = self.1.into_iter().flat_map(ViewAnswer::columns).enumerate();
+        let wanted = all.filter(|(at, _)| columns.is_empty() || columns.binary_search(at).is_ok());
+        out.collect_map(wanted.map(|(_, column)| (column.name(), Stored(column, *row))))
+    }
+}

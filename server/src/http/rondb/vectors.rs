@@ -1,0 +1,218 @@
+//! `feature_store` and `batch_feature_store`: vectors of a view.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde::ser::SerializeSeq;
+use serde::{Deserialize, Serialize, Serializer};
+use serde_json::value::RawValue;
+use serde_json::{Value as Json, json};
+use stoa_client::{Column, Rows, ViewAnswer};
+use stoa_protocol::about::FullName;
+use stoa_protocol::limits::READ_ROWS_MAX;
+
+use super::layout::{Layout, Slot, Source};
+use super::refusal::{Reason, Refusal};
+use super::values::{self, Stored};
+use super::{Asked, check_values, is_found, no_rows, respond};
+use crate::http::api::given::Keys;
+use crate::http::api::named::{Named, Open};
+use crate::http::api::read::check_size;
+use crate::http::problem::Problem;
+
+/// Values that the caller puts in place of stored ones. They go back with their very digits.
+type Passed = BTreeMap<String, Box<RawValue>>;
+
+pub(super) async fn one(asked: Asked) -> Result<Response, Refusal> {
+    let request: Request<Keys, Passed> = asked.json()?;
+    let (name, open) = request.open(&asked).await?;
+    let state = asked.asker.inside().state();
+    let layout = Layout::new(&state.catalog, name, open.view.plan())?;
+    let mut rows = no_rows(layout.plan);
+    let entry = request.enter(&layout, &request.entries, request.passed_features.as_ref(), &mut rows)?;
+    let answer = asked.read(&open, &rows).await?;
+    let columns: Vec<_> = answer.columns().collect();
+    let vector = Vector::new(&layout, &answer, &columns, entry);
+    respond(StatusCode::OK, &request.answer(&layout, &vector, vector.status(), &vector.reads))
+}
+
+pub(super) async fn many(asked: Asked) -> Result<Response, Refusal> {
+    let request: Request<Vec<Option<Keys>>, Vec<Option<Passed>>> = asked.json()?;
+    let (count, passed) = (request.entries.len(), request.passed_features.as_deref().unwrap_or_default());
+    let (name, open) = request.open(&asked).await?;
+    if count == 0 {
+        return Err(Reason::NoKey.of("entries is empty"));
+    }
+    if ![0, count].contains(&passed.len()) {
+        return Err(Reason::Passed.of(format!("passedFeatures has {} items; give none or {count}", passed.len())));
+    }
+    check_size("rows", count, READ_ROWS_MAX)?;
+    check_values([(open.view.plan(), count)])?;
+    let state = asked.asker.inside().state();
+    let layout = Layout::new(&state.catalog, name, open.view.plan())?;
+    let mut rows = no_rows(layout.plan);
+    let enter = |at: usize| {
+        request.enter(&layout, request.entries[at].as_ref()?, passed.get(at).and_then(Option::as_ref), &mut rows).ok()
+    };
+    let entries: Vec<_> = (0..count).map(enter).collect();
+    let answer = asked.read(&open, &rows).await?;
+    let columns: Vec<_> = answer.columns().collect();
+    let vectors: Vec<_> =
+        entries.into_iter().map(|entry| Some(Vector::new(&layout, &answer, &columns, entry?))).collect();
+    let status: Vec<_> = vectors.iter().map(|vector| vector.as_ref().map_or("ERROR", Vector::status)).collect();
+    let reads: Vec<_> = vectors.iter().map(|vector| vector.as_ref().map(|vector| &vector.reads)).collect();
+    respond(StatusCode::OK, &request.answer(&layout, &vectors, status, reads))
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Request<E, P> {
+    feature_store_name: String,
+    feature_view_name: String,
+    feature_view_version: u32,
+    entries: E,
+    passed_features: Option<P>,
+    metadata_options: Option<MetadataOptions>,
+    options: Option<Options>,
+}
+
+#[derive(Deserialize, Clone, Copy)]
+#[serde(rename_all = "camelCase")]
+struct MetadataOptions {
+    feature_name: Option<bool>,
+    feature_type: Option<bool>,
+}
+
+#[derive(Deserialize, Clone, Copy)]
+#[serde(rename_all = "camelCase")]
+struct Options {
+    validate_passed_features: Option<bool>,
+    include_detailed_status: Option<bool>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Answer<F, S, D> {
+    features: F,
+    metadata: Option<Vec<Json>>,
+    status: S,
+    detailed_status: Option<D>,
+}
+
+impl<E, P> Request<E, P> {
+    async fn open(&self, asked: &Asked) -> Result<(FullName, Arc<Open>), Refusal> {
+        // Hopsworks does not mind the case of names.
+        let named = || Named {
+            project: self.feature_store_name.to_ascii_lowercase(),
+            name: format!("{}@{}", self.feature_view_name.to_ascii_lowercase(), self.feature_view_version),
+        };
+        let open = asked.asker.open_view(named()).await;
+        let open = open.map_err(|problem| Reason::NoView.unopened(&asked.asker, &named(), problem))?;
+        Ok((named().full()?, open))
+    }
+
+    /// Checks an entry, and adds its row to those that will be read.
+    fn enter<'a>(
+        &self,
+        layout: &Layout<'_>,
+        entry: &'a Keys,
+        passed: Option<&'a Passed>,
+        rows: &mut Rows,
+    ) -> Result<Entry<'a>, Refusal> {
+        let (keys, row) = (layout.keys_of(entry)?, rows.len());
+        let typed = layout.plan.keys.iter().zip(&keys).map(|(column, given)| match given {
+            Some(json) => values::key(row, column, json).map_err(|why| Reason::KeyType.of(why)),
+            None => Ok(values::any_key(column.ty)),
+        });
+        let typed: Vec<_> = typed.collect::<Result<_, _>>()?;
+        if self.options.and_then(|options| options.validate_passed_features).unwrap_or(true) {
+            passed.into_iter().flatten().try_for_each(|(name, json)| check_passed(layout, name, json))?;
+        }
+        rows.push(&typed).map_err(Problem::from)?;
+        Ok(Entry { row, keys, passed })
+    }
+
+    fn answer<F, S, D>(&self, layout: &Layout<'_>, features: F, status: S, reads: D) -> Answer<F, S, D> {
+        let metadata = self.metadata_options.map(|wanted| {
+            let describe = |slot: &Slot<'_>| {
+                json!({
+                    "featureName": (wanted.feature_name == Some(true)).then_some(slot.name),
+                    "featureType": slot.ty.filter(|_| wanted.feature_type == Some(true)).map(values::type_name),
+                })
+            };
+            layout.slots.iter().map(describe).collect()
+        });
+        let is_detailed = self.options.is_some_and(|options| options.include_detailed_status == Some(true));
+        Answer { features, metadata, status, detailed_status: is_detailed.then_some(reads) }
+    }
+}
+
+fn check_passed(layout: &Layout<'_>, name: &str, json: &RawValue) -> Result<(), Refusal> {
+    match layout.slots.iter().find(|slot| slot.name == name).map(|slot| slot.ty) {
+        None => Err(Reason::NoFeature.of(format!("view {} has no feature {name:.64}", layout.plan.name))),
+        Some(Some(ty)) if !values::is_of_kind(ty, json) => {
+            Err(Reason::PassedType.of(format!("{name}: {:.60} is no {}", json.get(), values::type_name(ty))))
+        }
+        Some(_) => Ok(()),
+    }
+}
+
+struct Entry<'a> {
+    row: usize,
+    keys: Vec<Option<&'a Json>>,
+    passed: Option<&'a Passed>,
+}
+
+struct Vector<'a> {
+    slots: &'a [Slot<'a>],
+    columns: &'a [Column<'a>],
+    entry: Entry<'a>,
+    /// For each group of the plan.
+    reads: Vec<GroupRead>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct GroupRead {
+    feature_group_id: u64,
+    http_status: u16,
+}
+
+impl<'a> Vector<'a> {
+    fn new(layout: &'a Layout<'a>, answer: &ViewAnswer, columns: &'a [Column<'a>], entry: Entry<'a>) -> Self {
+        let reads = layout.plan.groups.iter().enumerate().map(|(at, group)| {
+            let has_key = layout.plan.entities[group.entity].columns.iter().all(|key| entry.keys[*key].is_some());
+            let status = match has_key {
+                false => StatusCode::BAD_REQUEST,
+                true if is_found(answer, entry.row, at) => StatusCode::OK,
+                true => StatusCode::NOT_FOUND,
+            };
+            GroupRead { feature_group_id: layout.group_ids[at], http_status: status.as_u16() }
+        });
+        Self { slots: &layout.slots, columns, reads: reads.collect(), entry }
+    }
+
+    fn status(&self) -> &'static str {
+        if self.reads.iter().all(|read| read.http_status == StatusCode::OK) { "COMPLETE" } else { "MISSING" }
+    }
+
+    fn stored(&self, column: Column<'a>) -> Option<Stored<'a>> {
+        (self.reads[column.group()].http_status == StatusCode::OK).then_some(Stored(column, self.entry.row))
+    }
+}
+
+impl Serialize for Vector<'_> {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        let mut list = out.serialize_seq(Some(self.slots.len()))?;
+        for slot in self.slots {
+            match (self.entry.passed.and_then(|passed| passed.get(slot.name)), slot.source) {
+                (Some(passed), _) => list.serialize_element(passed)?,
+                (None, Source::Key(at)) => list.serialize_element(&self.entry.keys[at])?,
+                (None, Source::Column(at)) => list.serialize_element(&self.stored(self.columns[at]))?,
+            }
+        }
+        list.end()
+    }
+}
