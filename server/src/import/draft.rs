@@ -21,6 +21,8 @@ pub struct Draft {
     /// The features of a group that the views of another project read.
     grants: BTreeMap<(FullName, String), BTreeSet<String>>,
     views: BTreeMap<FullName, String>,
+    /// Names that several groups would have, so that a view could read the wrong one.
+    contested: BTreeSet<FullName>,
     notes: Vec<String>,
 }
 
@@ -58,7 +60,8 @@ impl Draft {
     }
 
     pub(super) fn note(&mut self, of: &str, what: impl std::fmt::Display) {
-        self.notes.push(format!("{of}: {what}"));
+        // It goes to a terminal.
+        self.notes.push(format!("{of}: {what}").replace(char::is_control, " "));
     }
 
     /// Notes those of some members that say anything.
@@ -94,6 +97,7 @@ impl Draft {
     /// `fields` are those of a definition, but for names and entity. That gets the name `entity` unless other keys have it.
     pub(super) fn group(&mut self, name: FullName, entity: &str, keys: Keys, mut fields: Json) -> Result<(), String> {
         if self.groups.contains_key(&name) {
+            self.contested.insert(name.clone());
             return Err(format!("another one is called {name}"));
         }
         // Room for a number behind it.
@@ -138,6 +142,9 @@ impl Draft {
 
     /// The name of the role by whose key a feature is read, which is added if it is new.
     fn role(&self, pick: &Pick, roles: &mut Vec<Json>) -> Result<Json, String> {
+        if self.contested.contains(&pick.group) {
+            return Err(format!("it reads {}, and several groups would be called so", pick.group));
+        }
         let group = self.groups.get(&pick.group).filter(|group| group.features.contains(&pick.feature));
         let entity = &group
             .ok_or_else(|| format!("it reads {} of {}, which is not taken over", pick.feature, pick.group))?
