@@ -12,8 +12,9 @@ from urllib.parse import parse_qsl, urlsplit
 import jwt
 import pytest
 import requests
-from cluster import NODES, Cluster, until
 from cryptography.hazmat.primitives.asymmetric import rsa
+
+from cluster import NODES, Cluster, until
 from mock_server import serving
 
 CATALOG = """

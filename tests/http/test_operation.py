@@ -5,10 +5,11 @@ import resource
 import socket
 from contextlib import ExitStack
 
-from cluster import NODES, Cluster, until
 from google.protobuf import json_format
-from mock_server import serving
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
+
+from cluster import NODES, Cluster, until
+from mock_server import serving
 
 ROW = "/v1/views/shop/rank@1/row?product_id=1"
 

@@ -41,6 +41,9 @@ pub struct DevCommand {
     /// The port of the console and the REST interface, on loopback; unless given 8080, or a free one if that is taken.
     #[arg(long, value_name = "PORT")]
     http: Option<u16>,
+    /// Ask for a key at that port. Else every user of this machine may do anything there with projects that state no access.
+    #[arg(long)]
+    no_guests: bool,
 }
 
 impl DevCommand {
@@ -81,7 +84,7 @@ impl DevCommand {
             let http = HttpConfig {
                 listen,
                 tls: None,
-                guests: true,
+                guests: !self.no_guests,
                 open_metrics: None,
                 drain_s: 0,
                 login: None,

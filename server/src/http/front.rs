@@ -5,15 +5,16 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::{Body, HttpBody};
+use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::MatchedPath;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use hyper::body::Incoming;
 use stoa_env::trace::{Span, SpanKind, Trace};
 use stoa_env::{BootTime, Clock, Entropy, OsEntropy, RealClock};
 use stoa_protocol::ErrorCode;
 use stoa_protocol::limits::DEADLINE_US_MAX;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tower_service::Service;
 
 use super::connections::Connection;
@@ -28,6 +29,10 @@ const DEADLINE_DEFAULT: Duration = Duration::from_secs(30);
 const GRACE: Duration = Duration::from_millis(20);
 /// Less fits a packet as it is.
 const PACKED_BYTES_MIN: u64 = 1_400;
+/// Less fits the buffer of a socket.
+const COUNTED_BYTES_MIN: u64 = 64 << 10;
+/// Bytes of all larger answers that their callers have not taken: four of the largest.
+const ANSWERS_BYTES_MAX: usize = 128 << 20;
 
 /// What is known of a request beside its bytes.
 pub(super) struct Call {
@@ -48,7 +53,19 @@ impl Call {
     }
 }
 
+struct Counted {
+    bytes: Bytes,
+    _room: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
 pub(super) struct Front {
+    answer_bytes: Arc<Semaphore>,
     pub door: Arc<Door>,
     router: Router,
 }
@@ -66,7 +83,11 @@ impl Front {
             async || Problem::malformed("this address takes other methods").with(StatusCode::METHOD_NOT_ALLOWED);
         let none =
             async || Problem::new(ErrorCode::NotFound, "there is nothing at this address; /docs tells what there is");
-        Self { router: router.method_not_allowed_fallback(wrong).fallback(none).with_state(door.clone()), door }
+        Self {
+            answer_bytes: Arc::new(Semaphore::new(ANSWERS_BYTES_MAX)),
+            router: router.method_not_allowed_fallback(wrong).fallback(none).with_state(door.clone()),
+            door,
+        }
     }
 
     pub async fn answer(
@@ -85,6 +106,9 @@ impl Front {
         request.extensions_mut().insert(call.clone());
         let handled = async {
             checked?;
+            if method == Method::DELETE && request.headers().contains_key(header::IF_MATCH) {
+                return Err(Problem::malformed("DELETE takes no If-Match; /v1/definitions/apply?delete=true does"));
+            }
             let Ok(answer) =
                 tokio::time::timeout(deadline.unwrap_or(DEADLINE_DEFAULT) + GRACE, self.router.clone().call(request))
                     .await
@@ -104,6 +128,9 @@ impl Front {
         {
             set(answer.headers_mut(), header::VARY, "accept-encoding");
             answer = if takes_gzip { Box::pin(pack(answer)).await } else { answer };
+        }
+        if answer.body().size_hint().lower() > COUNTED_BYTES_MIN {
+            answer = Box::pin(self.count(answer)).await.into_response();
         }
         self.guard(answer.headers_mut());
         let (route, status) = (call.route.get().map_or("other", MatchedPath::as_str), answer.status());
@@ -127,6 +154,16 @@ impl Front {
             None => return None,
         };
         Some(Box::new(trace.span(SpanKind::Server, "HTTP".into())))
+    }
+
+    /// Gives an answer a place among all that wait for their callers, until its last byte has gone.
+    async fn count(&self, answer: Response) -> Result<Response, Problem> {
+        let (parts, body) = answer.into_parts();
+        let bytes = axum::body::to_bytes(body, usize::MAX).await.expect("answers are whole in memory");
+        let room = self.answer_bytes.clone().try_acquire_many_owned(bytes.len().min(ANSWERS_BYTES_MAX) as u32);
+        let room = room
+            .map_err(|_| Problem::new(ErrorCode::Overloaded, "this node holds as many bytes of answers as it may"))?;
+        Ok(Response::from_parts(parts, Bytes::from_owner(Counted { bytes, _room: room }).into()))
     }
 
     fn guard(&self, headers: &mut HeaderMap) {

@@ -23,8 +23,10 @@ use super::problem::Problem;
 
 /// Bytes of a body, packed and unpacked: what a frame has.
 pub(super) const BODY_BYTES_MAX: usize = FRAME_BYTES_MAX;
-/// Bytes of all bodies of the port. What is made of them is up to ten times that.
+/// Bytes of all bodies of the port.
 pub(super) const BODIES_BYTES_MAX: usize = 8 * BODY_BYTES_MAX;
+/// Commas and opening brackets of what is parsed at once, each of which may become some hundred bytes: 32 for each row of the largest read.
+const ITEMS_MAX: usize = 128 << 10;
 /// Time for a body: the largest at 7 Mbit/s.
 const BODY_LIMIT: Duration = Duration::from_secs(10);
 
@@ -72,6 +74,12 @@ impl Sent {
     }
 
     pub fn json<'a, V: Deserialize<'a>>(&'a self) -> Result<V, Problem> {
+        check_items(self.text()?)?;
+        self.json_in_pieces()
+    }
+
+    /// For a type that keeps its pieces as text; each is checked before it is parsed.
+    pub fn json_in_pieces<'a, V: Deserialize<'a>>(&'a self) -> Result<V, Problem> {
         let text = self.text()?;
         // serde would take a list for the fields in their order.
         if !text.trim_start().starts_with('{') {
@@ -100,6 +108,18 @@ impl Sent {
         );
         self.bytes.extend_from_slice(more);
         Ok(())
+    }
+}
+
+/// Those within texts count too.
+pub(super) fn check_items(json: &str) -> Result<(), Problem> {
+    match json.len() <= ITEMS_MAX || json.bytes().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count() <= ITEMS_MAX
+    {
+        true => Ok(()),
+        false => Err(Problem::new(
+            ErrorCode::TooLarge,
+            format!("more than {ITEMS_MAX} commas and brackets in a request, or in a row to write; send less at once"),
+        )),
     }
 }
 

@@ -188,8 +188,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         let limit = Duration::from_micros(header.remaining_us);
         // Pings tell whether a node is there, and are answered at once; other nodes come by few connections, which bound
-        // what they can cost, and nobody is served without them.
-        let counted = matches!(from, PeerIdentity::Client(_)) && kind != Kind::Ping;
+        // what they can cost, and nobody is served without them. What they ask for callers of their HTTP ports counts.
+        let is_for_caller = matches!(kind.right(), Right::Find | Right::Read | Right::Write | Right::Define);
+        let counted = (is_for_caller || matches!(from, PeerIdentity::Client(_))) && kind != Kind::Ping;
         let is_of_catalog = kind == Kind::Map || kind.right() == Right::Find;
         if is_of_catalog && self.map_version() < header.map_version {
             // Those that bring definitions are few, and people wait for them.

@@ -53,7 +53,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         gauges.by(
             "queue",
             "stoa_queue_held",
-            "What a queue of the whole node holds now.",
+            "What a queue of the whole node holds now; 0 where only its peak is kept.",
             self.env.context.bounds.held(),
         );
         gauges.by(

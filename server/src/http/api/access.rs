@@ -14,7 +14,7 @@ use stoa_protocol::access::{self, AuditChain, AuditRequest, KeyName, KeysRequest
 use stoa_protocol::{ErrorCode, NodeId, text};
 use utoipa::{IntoParams, ToSchema};
 
-use super::Answer;
+use super::{Answer, given};
 use crate::http::Door;
 use crate::http::input::{At, Sent, With};
 use crate::http::problem::Problem;
@@ -131,6 +131,7 @@ pub struct KeyRequest {
     name: String,
     role: Role,
     /// For how long it is good; for ever unless given.
+    #[serde(default, deserialize_with = "given::integer")]
     #[schema(value_type = Option<u16>, minimum = 1, maximum = 65535)]
     days: Option<NonZeroU16>,
 }

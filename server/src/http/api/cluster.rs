@@ -149,7 +149,7 @@ fn node(map: &ClusterMap, told: &Nodes, info: &NodeInfo, pool: &str, room: Optio
                 Some(lacks + &first.map(|replica| format!(" (the first: {})", replica.trouble)).unwrap_or_default()),
             )
         }
-        Err(why) => (Health::Down, Some(why.clone())),
+        Err(_) => (Health::Down, Some(format!("no answer within {} s", NODE_LIMIT.as_secs()))),
     };
     Node {
         node: info.id.0,

@@ -3,10 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use serde::de::{Deserialize, DeserializeOwned, Deserializer, Error};
 use serde_json::Value as Json;
 use serde_json::value::RawValue;
 use stoa_client::{Rows, RowsError};
 use stoa_protocol::calendar::DAY_US;
+use stoa_protocol::limits::KEY_COLUMN_BYTES_MAX;
 use stoa_protocol::{ErrorCode, FeatureType, KeyColumn, KeyType, KeyValue, Unit, Value};
 
 use crate::http::problem::Problem;
@@ -84,6 +86,10 @@ pub fn key(row: usize, column: &KeyColumn, json: &Json) -> Result<KeyValue, Rows
             let exact = number.as_i64().or_else(|| whole(number.as_f64()?));
             exact.map(KeyValue::Int).ok_or_else(|| format!("{number} is no exact whole number of 64 bits"))
         }
+        // Before it is copied for each row. A byte may be two digits.
+        (_, Json::String(text)) if text.len() > 2 * KEY_COLUMN_BYTES_MAX => {
+            Err(format!("it is longer than {KEY_COLUMN_BYTES_MAX} bytes"))
+        }
         (T::Date | T::Timestamp, Json::Number(_)) => Err(TIME_AS_TEXT.into()),
         (T::Timestamp, Json::String(text)) if text.parse::<i64>().is_ok() => Err(TIME_AS_TEXT.into()),
         (T::String, Json::Number(number)) if !number.is_f64() => Ok(KeyValue::String(number.to_string())),
@@ -153,6 +159,13 @@ fn parse(ty: FeatureType, unit: Option<Unit>, json: &str) -> Result<Value, Strin
             value => Ok(value),
         },
     }
+}
+
+/// For a member of a body: to JSON Schema `5.0` is an integer, and to serde it is not.
+pub(super) fn integer<'de, D: Deserializer<'de>, V: DeserializeOwned>(input: D) -> Result<V, D::Error> {
+    let json = Json::deserialize(input)?;
+    let exact = json.as_f64().and_then(whole);
+    serde_json::from_value(exact.map_or(json, Json::from)).map_err(D::Error::custom)
 }
 
 /// Data frames make floats of integers that have a gap.

@@ -44,6 +44,7 @@ pub struct ReadRequest {
     #[serde(default)]
     linearizable: bool,
     /// Values that may be further behind than this have the status `stale`.
+    #[serde(default, deserialize_with = "given::integer")]
     #[schema(maximum = 4294967295_u32, format = Int64)]
     max_staleness_ms: Option<u32>,
     /// Whether other replicas are asked then, and the status is `unavailable` if none is new enough.

@@ -16,7 +16,7 @@ use utoipa::ToSchema;
 use super::Answer;
 use super::given::{self, Keys};
 use super::named::Named;
-use crate::http::input::{At, Sent, seal};
+use crate::http::input::{At, Sent, check_items, seal};
 use crate::http::problem::Problem;
 use crate::http::visitors::Asker;
 
@@ -70,13 +70,14 @@ pub struct Written {
 #[utoipa::path(post, path = "/v1/groups/{project}/{name}/write", tag = "rows", params(Named), request_body = WriteRequest,
     responses((status = 200, description = "Written", body = Written)))]
 pub(super) async fn write_rows(asker: Asker, At(named): At<Named>, sent: Sent) -> Answer<Written> {
-    let (group, asked): (_, WriteRequest) = (asker.group(&named).await?, sent.json()?);
+    let (group, asked): (_, WriteRequest) = (asker.group(&named).await?, sent.json_in_pieces()?);
     if asked.rows.len() > BATCH_ROWS_MAX {
         return Err(Problem::new(
             ErrorCode::TooLarge,
             format!("{} rows, and a request has up to {BATCH_ROWS_MAX}", asked.rows.len()),
         ));
     }
+    asked.rows.iter().try_for_each(|row| check_items(row.get()))?;
     let parse = |at: usize| {
         serde_json::from_str::<Row>(asked.rows[at].get())
             .map_err(|_| Problem::malformed(format!("row {at} is no object")))

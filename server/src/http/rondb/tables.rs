@@ -22,6 +22,8 @@ use crate::http::visitors::Asker;
 
 /// As in RonDB.
 const OPERATION_ID_BYTES_MAX: usize = 256;
+/// Of one batch: each holds a copy of its definition.
+const TABLES_MAX: usize = 128;
 
 pub(super) async fn one(At((database, table)): At<(String, String)>, asked: Asked) -> Result<Response, Refusal> {
     let read: KeyRead = asked.json()?;
@@ -44,6 +46,7 @@ pub(super) async fn many(asked: Asked) -> Result<Response, Refusal> {
         let (database, table) = operation.table()?;
         let at = *places.entry((database, table)).or_insert(tables.len());
         if at == tables.len() {
+            check_size("tables", at + 1, TABLES_MAX)?;
             tables.push(Table::open(&asked.asker, database, table).await?);
         }
         all.push((at, tables[at].add(&operation.body)?));
