@@ -1,0 +1,45 @@
+package stoa.client;
+
+import com.fasterxml.jackson.databind.JsonNode;
+import com.fasterxml.jackson.databind.ObjectMapper;
+import java.io.IOException;
+import java.io.Serializable;
+import java.time.Duration;
+
+/**
+ * An error as a node told it (RFC 9457).
+ *
+ * @param status of HTTP
+ * @param code such as {@code NotFound}; empty if something else answered, such as a proxy
+ * @param number of that code, or 0
+ * @param detail what was wrong, and what would be right
+ * @param retryAfter zero if the node cannot say
+ */
+public record Problem(int status, String code, int number, String detail, Duration retryAfter) implements Serializable {
+    private static final ObjectMapper JSON = new ObjectMapper();
+
+    @Override
+    public String toString() {
+        return (status + " " + code).strip() + ": " + detail;
+    }
+
+    static Problem parse(int status, byte[] body) {
+        JsonNode told;
+        try {
+            told = JSON.readTree(body);
+        } catch (IOException notJson) {
+            told = JSON.missingNode();
+        }
+        return new Problem(
+                status,
+                told.path("code").asText(),
+                told.path("number").asInt(),
+                told.path("detail").asText("the answer is no error of Stoa"),
+                Duration.ofMillis(told.path("retry_after_ms").asInt()));
+    }
+
+    /** Whether every node would say the same. A 404 of whatever else has taken a node's port is not. */
+    boolean isFinal() {
+        return number != 0 && status / 100 == 4 && status != 408 && status != 429;
+    }
+}

@@ -1,0 +1,123 @@
+package stoa.client;
+
+import com.fasterxml.jackson.databind.ObjectMapper;
+import java.io.IOException;
+import java.time.Duration;
+import java.time.Instant;
+import java.time.LocalDate;
+import java.util.Arrays;
+import java.util.HexFormat;
+import java.util.LinkedHashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Objects;
+import java.util.regex.Pattern;
+
+/** Which rows of a view to read, up to 4,096, and how new they must be. Immutable: each method gives a new one. */
+public final class Read {
+    private static final Pattern VIEW = Pattern.compile("\\w[\\w.-]*/\\w[\\w.-]*@\\d+");
+    private static final ObjectMapper JSON = new ObjectMapper();
+
+    private final String view;
+    private final Map<String, List<Object>> keys;
+    private final Map<String, Object> options;
+
+    private Read(String view, Map<String, List<Object>> keys, Map<String, Object> options) {
+        this.view = view;
+        this.keys = keys;
+        this.options = options;
+    }
+
+    /** Such as {@code shop/rank@1}. */
+    public static Read view(String name) {
+        if (!VIEW.matcher(name).matches()) {
+            throw new IllegalArgumentException(name + " is not of the form PROJECT/VIEW@VERSION");
+        }
+        return new Read(name, Map.of(), Map.of());
+    }
+
+    /** A key column: a value for each row, or one for all. Integers, String, Boolean, byte[], LocalDate, Instant. */
+    public Read keys(String column, List<?> values) {
+        return new Read(
+                view,
+                with(
+                        keys,
+                        column,
+                        values.stream().map(value -> spell(column, value)).toList()),
+                options);
+    }
+
+    public Read keys(String column, long... values) {
+        return keys(column, Arrays.stream(values).boxed().toList());
+    }
+
+    public Read keys(String column, String... values) {
+        return keys(column, Arrays.asList(values));
+    }
+
+    /** The answer has all that was acknowledged before the read. Else the nearest replica answers. */
+    public Read linearizable() {
+        return option("linearizable", true);
+    }
+
+    /** Values that may be further behind are {@link Status#STALE}. */
+    public Read maxStaleness(Duration most) {
+        return option("max_staleness_ms", most.toMillis());
+    }
+
+    /** Other replicas are asked for stale values, which are {@link Status#UNAVAILABLE} if none is new enough. */
+    public Read refuseStale() {
+        return option("refuse_stale", true);
+    }
+
+    /** The answer has the write that gave this {@code position}. */
+    public Read atLeast(String position) {
+        return option("at_least", Objects.requireNonNull(position, "position"));
+    }
+
+    int rows() {
+        return keys.values().stream()
+                .mapToInt(List::size)
+                .filter(size -> size != 1)
+                .findFirst()
+                .orElse(1);
+    }
+
+    String path() {
+        return "v1/views/" + view + "/read";
+    }
+
+    byte[] json() {
+        try {
+            return JSON.writeValueAsBytes(with(options, "keys", keys));
+        } catch (IOException unfit) {
+            throw new IllegalArgumentException("the keys cannot be written as JSON", unfit);
+        }
+    }
+
+    private Read option(String name, Object value) {
+        return new Read(view, keys, with(options, name, value));
+    }
+
+    private static <V> Map<String, V> with(Map<String, V> old, String name, V value) {
+        Map<String, V> all = new LinkedHashMap<>(old);
+        all.put(name, value);
+        return all;
+    }
+
+    private static Object spell(String column, Object key) {
+        boolean whole = key instanceof Long || key instanceof Integer || key instanceof Short || key instanceof Byte;
+        if (whole || key instanceof String || key instanceof Boolean) {
+            return key;
+        }
+        if (key instanceof LocalDate || key instanceof Instant) {
+            return key.toString();
+        }
+        if (key instanceof byte[] bytes) {
+            return HexFormat.of().formatHex(bytes);
+        }
+        String found = key == null ? "null" : key.getClass().getName();
+        throw new IllegalArgumentException(
+                column + ": a key is an integer, String, Boolean, byte[], LocalDate or Instant, not " + found);
+    }
+}

@@ -1,0 +1,112 @@
+package stoa.client;
+
+import java.io.BufferedInputStream;
+import java.io.ByteArrayOutputStream;
+import java.io.DataInputStream;
+import java.io.IOException;
+import java.net.InetAddress;
+import java.net.ServerSocket;
+import java.net.Socket;
+import java.nio.ByteBuffer;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.Callable;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.Semaphore;
+import javax.net.ServerSocketFactory;
+import org.apache.arrow.memory.RootAllocator;
+import org.apache.arrow.vector.BigIntVector;
+import org.apache.arrow.vector.TimeStampVector;
+import org.apache.arrow.vector.TinyIntVector;
+import org.apache.arrow.vector.VectorSchemaRoot;
+import org.apache.arrow.vector.ipc.ArrowStreamWriter;
+import org.apache.arrow.vector.types.pojo.ArrowType;
+import org.apache.arrow.vector.types.pojo.Field;
+import org.apache.arrow.vector.types.pojo.Schema;
+
+/** A port on loopback that sends the bytes it is given, however few, and then waits for the client to hang up. */
+final class MockNode implements AutoCloseable {
+    final BlockingQueue<String> requests = new LinkedBlockingQueue<>();
+    final Semaphore hangUps = new Semaphore(0);
+    private final ServerSocket port;
+
+    MockNode(ServerSocketFactory sockets, Callable<byte[]> reply) throws IOException {
+        port = sockets.createServerSocket(0, 256, InetAddress.getByName("127.0.0.1"));
+        listen(reply);
+    }
+
+    String url() {
+        return "http://127.0.0.1:" + port.getLocalPort();
+    }
+
+    @Override
+    public void close() throws IOException {
+        port.close();
+    }
+
+    static byte[] reply(int status, byte[] body) {
+        byte[] head = "HTTP/1.1 %d X\r\nConnection: close\r\nContent-Length: %d\r\n\r\n"
+                .formatted(status, body.length)
+                .getBytes();
+        return ByteBuffer.allocate(head.length + body.length)
+                .put(head)
+                .put(body)
+                .array();
+    }
+
+    static byte[] problem(int status, String code, int number, int retryAfterMs) {
+        String json = "{\"code\": \"%s\", \"number\": %d, \"detail\": \"why\", \"retry_after_ms\": %d}";
+        return reply(status, json.formatted(code, number, retryAfterMs).getBytes());
+    }
+
+    /** A row for each status. The first has the value 7, the event time 8 µs and the age 9 µs. */
+    static byte[] arrow(int... statuses) throws IOException {
+        var fields = List.of(
+                Field.nullable("units", new ArrowType.Int(64, true)),
+                Field.nullable("stoa.status.0", new ArrowType.Int(8, true)),
+                Field.nullable(
+                        "stoa.event_time.0",
+                        new ArrowType.Timestamp(org.apache.arrow.vector.types.TimeUnit.MICROSECOND, "UTC")),
+                Field.nullable("stoa.age_us.0", new ArrowType.Int(64, true)));
+        var schema = new Schema(fields, Map.of("stoa.groups", "shop/products@1", "stoa.group_of", "0"));
+        var out = new ByteArrayOutputStream();
+        try (var allocator = new RootAllocator();
+                var batch = VectorSchemaRoot.create(schema, allocator);
+                var writer = new ArrowStreamWriter(batch, null, out)) {
+            ((BigIntVector) batch.getVector(0)).setSafe(0, 7);
+            ((TimeStampVector) batch.getVector(2)).setSafe(0, 8);
+            ((BigIntVector) batch.getVector(3)).setSafe(0, 9);
+            for (int row = 0; row < statuses.length; row++) {
+                ((TinyIntVector) batch.getVector(1)).setSafe(row, statuses[row]);
+            }
+            batch.setRowCount(statuses.length);
+            writer.writeBatch();
+        }
+        return out.toByteArray();
+    }
+
+    private void listen(Callable<byte[]> reply) {
+        Thread thread = new Thread(() -> serve(reply));
+        thread.setDaemon(true);
+        thread.start();
+    }
+
+    private void serve(Callable<byte[]> reply) {
+        try (Socket socket = port.accept()) {
+            listen(reply);
+            var in = new DataInputStream(new BufferedInputStream(socket.getInputStream()));
+            var request = new StringBuilder();
+            // The keys come last in the body.
+            while (request.indexOf("]}}") < 0) {
+                request.append((char) in.readByte());
+            }
+            requests.add(request.toString());
+            socket.getOutputStream().write(reply.call());
+            in.readAllBytes();
+        } catch (Exception ended) {
+            // A reset is a way to hang up.
+        }
+        hangUps.release();
+    }
+}
