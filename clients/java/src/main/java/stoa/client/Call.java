@@ -57,10 +57,11 @@ final class Call {
             deadline.cancel(false);
             abandon();
         });
-        transport.execute(guarded(() -> {
+        Runnable begin = guarded(() -> {
             request = new Request(read, token);
             beginRound();
-        }));
+        });
+        transport.execute(() -> transport.inTurn(leftNs(), begin));
         return result;
     }
 

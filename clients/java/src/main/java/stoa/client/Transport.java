@@ -16,6 +16,8 @@ final class Transport {
     private static final long LINGER_NS = 1_000_000_000;
     /** Each holds a socket, perhaps to a node that will never answer. */
     private static final int LINGERING_MAX = 64;
+    /** Reads that ask for their token at once: more than there are cores. */
+    private static final int BEGINNING_MAX = 128;
 
     // After close(), the JDK still needs its tasks run to end connections.
     private final ThreadPoolExecutor workers = new ThreadPoolExecutor(
@@ -28,6 +30,7 @@ final class Transport {
             (task, pool) -> daemon(task).start());
     private final ScheduledThreadPoolExecutor timer = new ScheduledThreadPoolExecutor(1, Transport::daemon);
     private final Semaphore lingering = new Semaphore(LINGERING_MAX);
+    private final Semaphore beginning = new Semaphore(BEGINNING_MAX);
     private final HttpClient http;
 
     Transport(SSLContext tls) {
@@ -61,6 +64,18 @@ final class Transport {
             end.cancel(false);
             lingering.release();
         });
+    }
+
+    /** A supplier of tokens that hangs keeps a few threads; all others give up at their deadline. */
+    void inTurn(long limitNs, Runnable task) {
+        try {
+            if (beginning.tryAcquire(limitNs, TimeUnit.NANOSECONDS)) {
+                task.run();
+                beginning.release();
+            }
+        } catch (InterruptedException interrupted) {
+            Thread.currentThread().interrupt();
+        }
     }
 
     void execute(Runnable task) {
