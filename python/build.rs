@@ -1,0 +1,43 @@
+//! Puts the program `stoa` where maturin takes it into the wheel: the one that `STOA_PROGRAM` names, or one built now.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{env, fs};
+
+fn main() {
+    println!("cargo::rerun-if-env-changed=STOA_PROGRAM");
+    let out = PathBuf::from(variable("OUT_DIR"));
+    let program = env::var_os("STOA_PROGRAM").map_or_else(|| build(&out), PathBuf::from);
+    println!("cargo::rerun-if-changed={}", program.display());
+    if let Err(error) = fs::copy(&program, out.join("stoa")) {
+        panic!("copying the program {} (STOA_PROGRAM): {error}", program.display());
+    }
+}
+
+fn build(out: &Path) -> PathBuf {
+    let root = Path::new(&variable("CARGO_MANIFEST_DIR")).join("..").canonicalize().expect("python/ has a parent");
+    let mut dir = root.join("target");
+    // The cargo that runs this script holds the lock of its directory: a second one would wait there for ever.
+    if dir.canonicalize().is_ok_and(|dir| out.canonicalize().is_ok_and(|out| out.starts_with(dir))) {
+        dir.push("wheel-program");
+    }
+    let mut cargo = Command::new(variable("CARGO"));
+    cargo.current_dir(&root).args(["build", "--release", "--locked", "--package", "stoa", "--target-dir"]).arg(&dir);
+    cargo.env("CARGO_BUILD_BUILD_DIR", &dir);
+    // These are meant for the extension, and would have all that the workspace has built be built anew.
+    for name in ["CARGO_ENCODED_RUSTFLAGS", "CARGO_BUILD_TARGET", "RUSTC_WORKSPACE_WRAPPER"] {
+        cargo.env_remove(name);
+    }
+    if variable("TARGET") != variable("HOST") {
+        cargo.args(["--target", &variable("TARGET")]);
+        dir.push(variable("TARGET"));
+    }
+    assert!(cargo.status().is_ok_and(|status| status.success()), "the program was not built: {cargo:?}");
+    // A file that is never there: only that cargo knows whether the program is up to date, so it is asked every time.
+    println!("cargo::rerun-if-changed={}", out.join("always").display());
+    dir.join("release/stoa")
+}
+
+fn variable(name: &str) -> String {
+    env::var(name).expect("cargo sets it for build scripts")
+}

@@ -1,0 +1,70 @@
+"""Stoa serves machine-learning features to models while a person waits.
+
+client = stoa.local()
+client.apply("shop.yaml")
+client.group("shop/products@1").write(frame)
+client.view("shop/rank@1").get({"product_id": [1, 2]}).to_pandas()
+"""
+
+from . import _native, types
+from ._answer import Answer, Status
+from ._client import Client, connect
+from ._group import Group
+from ._local import LocalClient, local
+from ._reports import Applied, BadRow, Change, Plan, WriteReport
+from ._view import View
+from .definitions import (
+    Access,
+    Deprecated,
+    Entity,
+    EventTime,
+    Feature,
+    FeatureGroup,
+    FeatureView,
+    Grant,
+    Project,
+    Quota,
+    Role,
+    ViewFeature,
+    to_yaml,
+)
+from .errors import BadRows, Conflict, Forbidden, InvalidInput, NotFound, Overloaded, StoaError, Unavailable
+
+__version__ = _native.VERSION
+__all__ = [
+    "Access",
+    "Answer",
+    "Applied",
+    "BadRow",
+    "BadRows",
+    "Change",
+    "Client",
+    "Conflict",
+    "Deprecated",
+    "Entity",
+    "EventTime",
+    "Feature",
+    "FeatureGroup",
+    "FeatureView",
+    "Forbidden",
+    "Grant",
+    "Group",
+    "InvalidInput",
+    "LocalClient",
+    "NotFound",
+    "Overloaded",
+    "Plan",
+    "Project",
+    "Quota",
+    "Role",
+    "Status",
+    "StoaError",
+    "Unavailable",
+    "View",
+    "ViewFeature",
+    "WriteReport",
+    "connect",
+    "local",
+    "to_yaml",
+    "types",
+]

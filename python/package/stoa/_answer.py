@@ -1,0 +1,165 @@
+"""What a read gives, in the forms that people want it in."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from enum import Enum
+from html import escape
+from typing import TYPE_CHECKING, Any
+
+from . import _native
+from .errors import InvalidInput
+
+if TYPE_CHECKING:
+    from datetime import datetime, timedelta
+
+    import pandas as pd
+    import polars as pl
+    import pyarrow as pa
+    from numpy.typing import DTypeLike, NDArray
+
+_ROWS_SHOWN = 10
+
+
+class Status(str, Enum):
+    """What became of a value. It equals its text."""
+
+    PRESENT = "present"
+    NULL = "null"
+    NOT_FOUND = "not_found"
+    EXPIRED = "expired"
+    STALE = "stale"
+    UNAVAILABLE = "unavailable"
+
+    def __str__(self) -> str:
+        return self.value
+
+
+class Answer:
+    """The features of a view in its order, with one row for each key that was asked for.
+
+    With `details=True`, each column NAME of a table is followed by NAME.status, NAME.event_time and NAME.age.
+    """
+
+    __slots__ = ("_found", "_index", "_name", "_table")
+
+    def __init__(self, name: str, found: _native.Answer, index: Any) -> None:
+        self._name, self._found, self._index = name, found, index
+        self._table: pa.Table | None = None
+
+    @property
+    def columns(self) -> list[str]:
+        """The names of the features."""
+        return [name for name, _ in self._found.columns()]
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether no value is `unavailable`."""
+        return self._found.failure() is None
+
+    def to_arrow(self, *, details: bool = False) -> pa.Table:
+        """A table that shares the memory of this answer."""
+        from . import _arrow
+
+        if self._table is None:
+            self._table = _arrow.table(self._found)
+        if not details:
+            return self._table
+        statuses = {name: [status.value for status in self.status(name)] for name in self.columns}
+        return _arrow.with_details(self._table, self._found, statuses)
+
+    def to_pandas(self, *, details: bool = False) -> pd.DataFrame:
+        """With nullable integers and booleans, and with the index of the keys if they were of pandas."""
+        import pandas as pd
+
+        types = {"bool": pd.BooleanDtype(), "int8": pd.Int8Dtype(), "int16": pd.Int16Dtype()}
+        types |= {"int32": pd.Int32Dtype(), "int64": pd.Int64Dtype()}
+        frame = self.to_arrow(details=details).to_pandas(types_mapper=lambda kind: types.get(str(kind)))
+        if self._index is not None:
+            frame.index = self._index
+        return frame
+
+    def to_polars(self, *, details: bool = False) -> pl.DataFrame:
+        """Needs the package polars."""
+        import polars as pl
+
+        return pl.DataFrame(self.to_arrow(details=details))
+
+    def to_dict(self, *, details: bool = False) -> dict[str, list[Any]]:
+        """A list for each feature, with None where no value is."""
+        return dict(self.to_arrow(details=details).to_pydict())
+
+    def to_numpy(
+        self, columns: Sequence[str] | None = None, *, dtype: DTypeLike | None = None, missing: float = math.nan
+    ) -> NDArray[Any]:
+        """A matrix for a model, with `missing` where no value is. A FixedArray takes a column for each item.
+
+        Unless `dtype` says otherwise it is float32, the fastest, if that holds all the types exactly, else float64.
+        """
+        import numpy as np
+
+        names = [columns] if isinstance(columns, str) else columns
+        places = None if names is None else self._places(names)
+        if dtype is None:
+            dtype = np.float32 if self._found.is_narrow(places) else np.float64
+        if np.dtype(dtype).char == "f" and (matrix := self._found.matrix(places, missing)) is not None:
+            return matrix
+        from . import _arrow
+
+        return _arrow.matrix(self.to_arrow() if places is None else self.to_arrow().select(places), dtype, missing)
+
+    def status(self, column: str) -> list[Status]:
+        """What became of each value of a feature."""
+        of_rows, statuses = self._found.statuses(self._group(column)), list(Status)
+        nulls = self.to_arrow()[column].is_null().to_pylist()
+        return [statuses[of_row or is_null] for of_row, is_null in zip(of_rows, nulls, strict=True)]
+
+    def event_time(self, column: str) -> list[datetime | None]:
+        """The time of the newest event of each row in the feature's group."""
+        import pyarrow as pa
+
+        return list(pa.array(self._found.event_times(self._group(column)), pa.timestamp("us", "UTC")).to_pylist())
+
+    def age(self, column: str) -> list[timedelta | None]:
+        """How far the replica that gave each value may have been behind; None if it did not know."""
+        import pyarrow as pa
+
+        return list(pa.array(self._found.ages(self._group(column)), pa.duration("us")).to_pylist())
+
+    def __len__(self) -> int:
+        return self._found.rows()
+
+    def __arrow_c_stream__(self, requested_schema: object = None) -> object:
+        return self.to_arrow().__arrow_c_stream__(requested_schema)
+
+    def __array__(self, dtype: DTypeLike | None = None, copy: bool | None = None) -> NDArray[Any]:
+        return self.to_numpy(dtype=dtype)
+
+    def __reduce__(self) -> str:
+        raise TypeError("an answer stays in its process; pass on its to_arrow(), to_pandas() or to_numpy()")
+
+    def __repr__(self) -> str:
+        return f"{self._name}: {len(self):,} rows\n{self._shown()}"
+
+    def _repr_html_(self) -> str:
+        return f"<p>{escape(self._name)}: {len(self):,} rows</p>{self._shown()._repr_html_()}"
+
+    def _shown(self) -> pd.DataFrame:
+        import pandas as pd
+
+        def cell(value: object, status: Status) -> str:
+            return str(value) if status is Status.PRESENT else f"({status})" if value is None else f"{value} ({status})"
+
+        first = self.to_arrow().slice(0, _ROWS_SHOWN).to_pydict()
+        return pd.DataFrame({name: list(map(cell, values, self.status(name))) for name, values in first.items()})
+
+    def _group(self, column: str) -> int:
+        return self._found.columns()[self._places([column])[0]][1]
+
+    def _places(self, names: Sequence[str]) -> list[int]:
+        places = {name: place for place, name in enumerate(self.columns)}
+        try:
+            return [places[name] for name in names]
+        except KeyError as name:
+            raise InvalidInput(f"{self._name} has no feature {name}; it has {', '.join(places)}") from None

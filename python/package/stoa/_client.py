@@ -1,0 +1,164 @@
+"""A client of one cluster."""
+
+import json
+import os
+import tempfile
+import textwrap
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from operator import methodcaller
+from pathlib import Path
+from typing import Any, Literal, TypeVar
+
+from . import _program
+from ._group import Group
+from ._link import Link
+from ._reports import Applied, Change, Plan
+from ._settings import DEV_DIRECTORY, Settings, of_dev
+from ._view import View
+from .definitions import Definition, FeatureGroup, FeatureView, to_yaml
+from .errors import InvalidInput
+
+Source = str | os.PathLike[str] | Definition
+Self = TypeVar("Self", bound="Client")
+
+
+def connect(
+    seeds: str | Sequence[str] | None = None,
+    *,
+    certs: str | os.PathLike[str] | None = None,
+    principal: str | None = None,
+    zone: str | None = None,
+    project: str | None = None,
+    api_key: str | None = None,
+    token: str | None = None,
+) -> "Client":
+    """Connects to the cluster that any of `seeds`, each HOST:PORT, belongs to.
+
+    `certs` is the directory with ca.pem, client-PRINCIPAL.pem and client-PRINCIPAL.key. Replicas in `zone` are read
+    first. With `api_key` or `token` the client has their rights and no others. What is not given comes from
+    STOA_SEEDS, STOA_CERTS and so on, or else from the cluster of `stoa dev` in this directory.
+    """
+    certs = certs or os.getenv("STOA_CERTS")
+    usual = (None if certs else of_dev(Path(DEV_DIRECTORY))) or Settings([], "certs")
+    seeds = seeds or os.getenv("STOA_SEEDS") or usual.seeds
+    if not seeds:
+        raise InvalidInput("no cluster is named: give seeds or set STOA_SEEDS; stoa.local() starts one on this machine")
+    if api_key is None and token is None:
+        api_key, token = os.getenv("STOA_API_KEY"), os.getenv("STOA_TOKEN")
+    if api_key is not None and token is not None:
+        raise InvalidInput("both api_key and token are given; a client has the rights of one")
+    settings = Settings(
+        seeds=[seed.strip() for seed in (seeds.split(",") if isinstance(seeds, str) else seeds)],
+        certs=str(Path(certs or usual.certs).expanduser().absolute()),
+        principal=principal or os.getenv("STOA_PRINCIPAL") or usual.principal,
+        zone=zone or os.getenv("STOA_ZONE") or usual.zone,
+        project=project or os.getenv("STOA_PROJECT") or usual.project,
+        api_key=api_key,
+        token=token,
+    )
+    return Client(settings)
+
+
+class Client:
+    """Made by `stoa.connect` or `stoa.local`. Threads share it; forked or pickled, it connects anew by itself."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._link = Link(settings)
+        self._link.connection()
+
+    @property
+    def seeds(self) -> list[str]:
+        """The nodes of the first contact."""
+        return list(self._link.settings.seeds)
+
+    @property
+    def certs(self) -> str:
+        """The directory of the certificates."""
+        return self._link.settings.certs
+
+    def view(self, name: str | FeatureView) -> View:
+        """Opens a view, such as `shop/rank@1`. That asks the cluster: open it once, and read it often."""
+        name = name if isinstance(name, str) else name.full_name
+        return View(self._link, name, methodcaller("view", name))
+
+    def group(self, name: str | FeatureGroup) -> Group:
+        """Opens a feature group, such as `shop/products@1`."""
+        name = name if isinstance(name, str) else name.full_name
+        return Group(self._link, name, methodcaller("group", name))
+
+    def apply(self, *sources: Source | Iterable[Source], delete: bool = False) -> Applied:
+        """Takes all definitions into the catalog, or none: objects, YAML text, .yaml and .py files, directories.
+
+        `delete` takes away the groups, grants and views that they lack, of the projects that they define.
+        """
+        done = self._define(["apply", *["--delete"] * delete], sources)
+        return Applied(done["defined"], done["unchanged"], done["deleted"], done["version"])
+
+    def plan(self, *sources: Source | Iterable[Source], delete: bool = False) -> Plan:
+        """What `apply` would change."""
+        changes = self._define(["plan", *["--delete"] * delete], sources)
+        return Plan(Change(one["action"], one["name"], one.get("before"), one.get("after")) for one in changes)
+
+    def names(self, kind: Literal["project", "entity", "group", "view"]) -> list[str]:
+        """What the catalog has of a kind, as far as this client may know."""
+        return [item["name"] for item in json.loads(self._run(["list", "--json", f"--kind={kind}"], {}))]
+
+    def drop(self, kind: Literal["group", "view"], name: str) -> None:
+        """Takes a view, or a group with its rows, out of the catalog; refused while something reads it."""
+        self._run(["drop", kind, "--", name], {})
+
+    def set_token(self, token: str) -> None:
+        """Asks with this OpenID Connect token from now on; so do the views and groups that are open."""
+        self._link.set_token(token)
+
+    def close(self) -> None:
+        """Ends the connections, once the calls that are under way have ended."""
+        self._link.close()
+
+    def __enter__(self: Self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def __repr__(self) -> str:
+        settings = self._link.settings
+        who = "with a key" if settings.api_key else "with a token" if settings.token else f"as {settings.principal}"
+        return f"<stoa.Client of {', '.join(self.seeds)} {who}{', closed' if self._link.is_closed else ''}>"
+
+    def _define(self, command: list[str], sources: Iterable[Source | Iterable[Source]]) -> Any:
+        files, names = [], {}
+        with tempfile.TemporaryDirectory(prefix="stoa-") as directory:
+            for place, source in enumerate(_flatten(sources)):
+                file = Path(directory, f"{place}.yaml")
+                if isinstance(source, Definition):
+                    file.write_text(to_yaml(source), encoding="utf-8")
+                    names[str(file)] = f"<{type(source).__name__} {source.full_name}>"
+                elif isinstance(source, str) and ("\n" in source or ":" in source) and not os.path.exists(source):
+                    file.write_text(textwrap.dedent(source), encoding="utf-8")
+                    names[str(file)] = "<text>"
+                elif source:
+                    file = Path(source).expanduser()
+                else:
+                    continue
+                files.append(str(file))
+            if not files:
+                raise InvalidInput("no definitions are given")
+            return json.loads(self._run([*command, "--json", "--", *files], names))
+
+    def _run(self, arguments: list[str], names: Mapping[str, str]) -> str:
+        self._link.here()
+        ended = _program.run(self._link.settings, arguments)
+        if ended.status:
+            raise ended.error(names)
+        return ended.output
+
+
+def _flatten(sources: Iterable[Source | Iterable[Source]]) -> Iterator[Source]:
+    for source in sources:
+        if isinstance(source, str | os.PathLike | Definition):
+            yield source
+        elif isinstance(source, Iterable) and not isinstance(source, Mapping | bytes):
+            yield from _flatten(source)
+        else:
+            raise InvalidInput(f"a {type(source).__name__} is no definition, YAML text or path")

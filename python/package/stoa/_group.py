@@ -1,0 +1,137 @@
+"""Writing to a feature group."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import tempfile
+import uuid
+import warnings
+from collections.abc import Mapping, Sequence
+from contextlib import closing
+from dataclasses import fields
+from datetime import datetime, timezone
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Literal, TypedDict
+
+from . import _native, _program
+from ._keys import key_lists, microseconds
+from ._link import Handle
+from ._progress import Meter, Progress
+from ._reports import BadRow, WriteReport
+from .definitions import Unit
+from .errors import BadRows, InvalidInput
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+# The exit status of a load whose rows no read shows; its report says why.
+_NOTHING_READABLE = 4
+
+
+class WriteOptions(TypedDict, total=False):
+    """Those of `stoa load`."""
+
+    name: str
+    on_bad: Literal["abort", "skip"]
+    ignore_unknown: bool
+    dry_run: bool
+    map: Mapping[str, str]
+    unit: Mapping[str, Unit]
+    dates: Literal["day-first", "month-first", "year-first"]
+    decimal: Literal["point", "comma"]
+    delimiter: str
+    encoding: str
+    at: datetime
+    rows_per_batch: int
+
+
+class Group(Handle[_native.Group]):
+    """A feature group, ready to be written. `keys` and `features` are names with their types, in order."""
+
+    def write(self, frame: Any, *, progress: Progress = True, **options: Unpack[WriteOptions]) -> WriteReport:
+        """Writes a frame of pandas, polars or Arrow, a dict of columns, a list of dicts, or a file, as `stoa load`.
+
+        A write that was interrupted goes on when it is called again. One that had ended is made anew, unless it has a
+        `name`. `progress` is a bar on long work, or a function of the phase, the rows done and all rows.
+
+        Raises `BadRows`, and writes nothing, if a row does not fit, unless `on_bad="skip"`.
+        """
+        return self._write(frame, Meter(progress), options)
+
+    async def write_async(
+        self, frame: Any, *, progress: Progress = True, **options: Unpack[WriteOptions]
+    ) -> WriteReport:
+        """As `write`, for asyncio. Cancelling it interrupts the write."""
+        meter = Meter(progress)
+        try:
+            return await asyncio.to_thread(self._write, frame, meter, options)
+        finally:
+            meter.is_cancelled = True
+
+    def delete(self, keys: Any, *, at: datetime | None = None) -> None:
+        """Deletes rows, by keys as `View.get` takes them. Values of events after `at`, by default now, stay."""
+        lists, time = key_lists(keys, self.keys), microseconds(at or datetime.now(timezone.utc))
+        if newer := self._put([], lists, [(time, 0, None)] * len(lists[0])):
+            warnings.warn(f"{self.name}: {newer} rows have newer events, and stay; give a later `at`", stacklevel=2)
+
+    def _put(
+        self, features: list[str], keys: list[list[Any]], events: Sequence[tuple[int, int, list[Any] | None]]
+    ) -> int:
+        older = self._open().put(features, keys, events)
+        self._link.note_write()
+        return older
+
+    def _write(self, frame: Any, meter: Meter, options: WriteOptions) -> WriteReport:
+        arguments = [word for name, value in options.items() for word in _option(name, value)]
+        # As it is now: features may have been added since it was opened.
+        group = self._opener(self._link.connection())
+        with tempfile.TemporaryDirectory(prefix="stoa-") as directory, closing(meter):
+            if isinstance(frame, str | os.PathLike):
+                file, names = Path(frame).expanduser(), {}
+            else:
+                from ._frames import write_parquet
+
+                file = Path(directory, "frame.parquet")
+                names = {str(file): "the frame", "the file": "the frame"}
+                times = [(column, "Timestamp")] if (column := group.event_time()) else []
+                types = dict(times + group.aliases() + group.keys() + group.features())
+                write_parquet(frame, file, types, options.get("map") or {})
+            report = self._load(file, arguments, names, meter)
+            if report.loaded_before and not options.get("name"):
+                # Who runs a cell again wants its values back, whatever other cells have written since.
+                report = self._load(file, [*arguments, f"--name={uuid.uuid4()}"], names, meter)
+        if report.warning and report.rows_read:
+            warnings.warn(f"{self.name}: {report}", stacklevel=3)
+        return report
+
+    def _load(self, file: Path, arguments: list[str], names: dict[str, str], meter: Meter) -> WriteReport:
+        command = ["load", "--json", *arguments, "--", self.name, str(file)]
+        ended = _program.run(self._link.settings, command, meter.watch)
+        self._link.note_write()
+        if not ended.output:
+            raise ended.error(names)
+        told = json.loads(ended.output) | {"dry_run": "--dry-run" in arguments}
+        told["bad"] = [BadRow(bad["line"] - (1 if names else 0), bad["reason"]) for bad in told["bad"]]
+        report = WriteReport(**{field.name: told[field.name] for field in fields(WriteReport)})
+        if ended.status in (0, _NOTHING_READABLE):
+            return report
+        if not report.bad or "--on-bad=skip" in arguments:
+            raise ended.error(names)
+        error = BadRows("\n".join([ended.message(names), *(f"row {bad.row}: {bad.reason}" for bad in report.bad)]))
+        error.report = report
+        raise error
+
+
+def _option(name: str, value: object) -> list[str]:
+    if name not in WriteOptions.__annotations__:
+        raise TypeError(f"write() has no option {name}; it has {', '.join(WriteOptions.__annotations__)}")
+    if name == "on_bad" and value not in ("abort", "skip"):
+        raise InvalidInput(f'on_bad is {value!r}; it may be "abort" or "skip"')
+    option = "--" + name.replace("_", "-")
+    if isinstance(value, Mapping):
+        return [f"{option}={column}={meaning}" for column, meaning in value.items()]
+    if value is None or isinstance(value, bool):
+        return [option] if value else []
+    return [f"{option}={microseconds(value) if isinstance(value, datetime) else value}"]

@@ -1,0 +1,112 @@
+"""Keys in the forms that people have them in, as one list for each key column."""
+
+import sys
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from datetime import date, datetime, timedelta, timezone
+from typing import Any
+
+from .errors import InvalidInput
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+_DAY_US = 86_400_000_000
+
+
+def key_lists(keys: Any, wanted: Mapping[str, str]) -> list[list[Any]]:
+    columns = keys if type(keys) is dict else _columns(keys, list(wanted))
+    lists, rows = [], None
+    for name in wanted:
+        if name not in columns:
+            raise InvalidInput(f"the keys have no column {name}, but {list(columns)}; wanted are {list(wanted)}")
+        values = _plain(columns[name])
+        if type(values) is list:
+            if rows is not None and rows != len(values):
+                raise InvalidInput(f"key column {name} has {len(values)} values, and those before it have {rows}")
+            rows = len(values)
+        lists.append(values)
+    for place, (name, kind) in enumerate(wanted.items()):
+        if type(lists[place]) is not list:
+            lists[place] = [lists[place]] * (1 if rows is None else rows)
+        if kind in ("Date", "Timestamp"):
+            lists[place] = [_time(value, kind, name, row) for row, value in enumerate(lists[place])]
+    return lists
+
+
+def is_a(value: object, module: str, name: str) -> bool:
+    """Without importing a library that the caller does not use."""
+    return isinstance(value, getattr(sys.modules.get(module), name, ()))
+
+
+def index_of(keys: Any) -> Any:
+    if type(keys) is not dict and (is_a(keys, "pandas", "DataFrame") or is_a(keys, "pandas", "Series")):
+        return keys.index
+    return None
+
+
+def microseconds(time: datetime) -> int:
+    """Since 1970. A time without a zone is UTC, as in loads."""
+    return ((time if time.tzinfo else time.replace(tzinfo=timezone.utc)) - _EPOCH) // timedelta(microseconds=1)
+
+
+def _columns(keys: Any, names: list[str]) -> Mapping[str, Any]:
+    if isinstance(keys, Mapping):
+        return keys
+    if is_a(keys, "pandas", "MultiIndex") and any(keys.names):
+        keys = keys.to_frame(index=False)
+    if is_a(keys, "pandas", "DataFrame"):
+        if twice := set(keys.columns[keys.columns.duplicated()]).intersection(names):
+            raise InvalidInput(f"the keys have the column {twice.pop()} twice")
+        return {name: keys.index.get_level_values(name) for name in keys.index.names if name} | dict(keys.items())
+    if is_a(keys, "pandas", "Series") and all(name in keys.index for name in names):
+        raise InvalidInput("the keys are one row of a frame, whose types pandas has mixed; give frame.iloc[[row]]")
+    if is_a(keys, "polars", "DataFrame"):
+        return dict(keys.to_dict())
+    if hasattr(keys, "column_names"):
+        return {name: keys[name] for name in keys.column_names}
+    if fields := getattr(getattr(keys, "dtype", None), "names", None):
+        return {name: keys[name] for name in fields}
+    rows = _plain(keys)
+    return _of_rows(rows if type(rows) is list else [rows], names)
+
+
+def _of_rows(rows: list[Any], names: list[str]) -> Mapping[str, Any]:
+    if len(names) == 1 and not (rows and isinstance(rows[0], Mapping | tuple | list)):
+        return {names[0]: rows}
+    found = []
+    for place, given in enumerate(rows):
+        row = given._asdict() if hasattr(given, "_asdict") else given
+        values = [row[name] for name in names if name in row] if isinstance(row, Mapping) else row
+        if not isinstance(values, tuple | list) or len(values) != len(names):
+            raise InvalidInput(f"row {place} is {given!r}; a key has one value for each of {names}")
+        found.append(values)
+    return {name: [values[place] for values in found] for place, name in enumerate(names)}
+
+
+def _plain(values: Any) -> Any:
+    """A list, or one value that stands for all rows."""
+    if type(values) is list or isinstance(values, int | str | bytes):
+        return values
+    if (is_a(values, "numpy", "ndarray") or is_a(values, "numpy", "datetime64")) and values.dtype.kind == "M":
+        # Nanoseconds would become bare numbers.
+        return values.astype("datetime64[us]").tolist()
+    for method in ("tolist", "to_pylist", "to_list", "as_py"):
+        if hasattr(values, method):
+            return getattr(values, method)()
+    if isinstance(values, set | frozenset | Mapping):
+        raise InvalidInput(f"keys are given as a {type(values).__name__}; give a list, whose order the answer has")
+    return list(values) if isinstance(values, Iterable) else values
+
+
+def _time(given: Any, kind: str, name: str, row: int) -> int:
+    value = _plain(given)
+    if isinstance(value, str):
+        with suppress(ValueError):
+            value = datetime.fromisoformat(value.replace("Z", "+00:00"))
+    # The NaT of pandas is a datetime that differs from itself.
+    if isinstance(value, date) and value == value:
+        time = microseconds(value if isinstance(value, datetime) else datetime(value.year, value.month, value.day))
+        if kind == "Timestamp":
+            return time
+        if time % _DAY_US == 0:
+            return time // _DAY_US
+    raise InvalidInput(f"row {row}, key column {name}: {given!r} is not a key of type {kind}")

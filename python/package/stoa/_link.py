@@ -1,0 +1,94 @@
+"""The connection behind a client: one for each process that uses it, made when it first does."""
+
+import math
+import os
+import threading
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from html import escape
+from typing import Any, Generic, TypeVar
+from weakref import WeakKeyDictionary
+
+from . import _native
+from ._settings import Settings
+from .errors import StoaError
+
+# For so long after a write, reads ask for it. Replicas in good health are milliseconds behind.
+_OWN_WRITES_S = 10.0
+
+Native = TypeVar("Native", _native.View, _native.Group)
+
+
+class _OfProcess:
+    def __init__(self) -> None:
+        self.lock = threading.RLock()
+        self.connection: _native.Connection | None = None
+        # Kept here, so that closing a client frees its sockets whoever still has a view.
+        self.opened: WeakKeyDictionary[object, Any] = WeakKeyDictionary()
+
+
+class Link:
+    def __init__(self, settings: Settings) -> None:
+        self.settings = settings
+        self.is_closed = False
+        self._written = -math.inf
+        self._processes: dict[int, _OfProcess] = {}
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Link, (self.settings,)
+
+    def here(self) -> _OfProcess:
+        if self.is_closed:
+            raise StoaError("the client is closed")
+        process = os.getpid()
+        return self._processes.get(process) or self._processes.setdefault(process, _OfProcess())
+
+    def connection(self) -> _native.Connection:
+        here = self.here()
+        with here.lock:
+            here.connection = here.connection or _native.Connection(self.settings)
+            return here.connection
+
+    def set_token(self, token: str) -> None:
+        self.settings = replace(self.settings, token=token, api_key=None)
+        self.connection().set_token(token)
+
+    def note_write(self) -> None:
+        self._written = time.monotonic()
+
+    def max_age(self, wanted: float | None) -> float | None:
+        """A replica that is less far behind than the last write is old has that write."""
+        since = time.monotonic() - self._written
+        if since > _OWN_WRITES_S:
+            return wanted
+        return since if wanted is None else min(wanted, since)
+
+    def close(self) -> None:
+        self.is_closed = True
+        self._processes.clear()
+
+
+class Handle(Generic[Native]):
+    """A view or group. `keys` and `features` are names with their types, in order."""
+
+    def __init__(self, link: Link, name: str, opener: Callable[[_native.Connection], Native]) -> None:
+        self._link = link
+        self._opener: Callable[[_native.Connection], Native] = opener
+        self.name = name
+        self.keys: dict[str, str] = dict(self._open().keys())
+        self.features: dict[str, str] = dict(self._open().features())
+
+    def __repr__(self) -> str:
+        keys = ", ".join(f"{name} {kind}" for name, kind in self.keys.items())
+        return f"<stoa.{type(self).__name__} {self.name}: {len(self.features)} features by {keys}>"
+
+    def _repr_html_(self) -> str:
+        columns = [*((name, f"{kind}, key") for name, kind in self.keys.items()), *self.features.items()]
+        rows = "".join(f"<tr><td>{escape(name)}</td><td>{escape(kind)}</td></tr>" for name, kind in columns)
+        return f"<table><caption>{escape(self.name)}</caption>{rows}</table>"
+
+    def _open(self) -> Native:
+        opened = self._link.here().opened
+        native: Native = opened.get(self) or opened.setdefault(self, self._opener(self._link.connection()))
+        return native

@@ -1,0 +1,155 @@
+"""A cluster on this machine, by `stoa dev`."""
+
+import atexit
+import fcntl
+import os
+import re
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from ._client import Client
+from ._program import PROGRAM
+from ._settings import DEV_DIRECTORY, of_dev
+from .errors import InvalidInput, StoaError, Unavailable
+
+_LOG = "dev.log"
+# Longer than `stoa dev` itself waits for its nodes, so that its own words are heard.
+_WAIT_S_MAX = 90.0
+_LOOK_EVERY_S = 0.02
+
+# The clusters that end with a process, by that process and their directory.
+_tied: dict[tuple[int, Path], subprocess.Popen[bytes]] = {}
+
+
+def local(
+    directory: str | os.PathLike[str] = DEV_DIRECTORY, *, keep: bool = False, fresh: bool = False
+) -> "LocalClient":
+    """Finds the cluster that runs in `directory`, or starts one. Its data stays there for the next time.
+
+    One that is started ends with this process, however that ends, unless `keep` is set. `fresh` throws its data away.
+    """
+    place = Path(directory).expanduser().resolve()
+    place.mkdir(parents=True, exist_ok=True)
+    with _locked(place, fcntl.LOCK_EX):
+        if (keep or fresh) and (own := _tied.pop((os.getpid(), place), None)):
+            _end(own)
+        if not _runs(place):
+            _start(place, keep=keep, fresh=fresh)
+        elif fresh:
+            raise InvalidInput(f"the cluster in {place} runs, and others may use it; stop() it before it begins anew")
+        _wait((place / "certs" / "client-admin.pem").exists, f"the cluster in {place} has no certificates")
+        return LocalClient(place)
+
+
+class LocalClient(Client):
+    """A client of the cluster in `directory`. `console` is the address of its console, if Python has started it."""
+
+    def __init__(self, directory: Path) -> None:
+        settings = of_dev(directory)
+        if settings is None:
+            raise InvalidInput(f"what runs in {directory} was not made by `stoa dev`; stoa.connect() reaches it")
+        super().__init__(settings)
+        self.directory = directory
+        self.console: str | None = None
+        log = directory / _LOG
+        # An older log is of an earlier run.
+        if log.exists() and log.stat().st_mtime >= (directory / "lock").stat().st_mtime:
+            self.console = next(iter(re.findall(r"console is at (\S+)", log.read_text(errors="replace"))), None)
+
+    def stop(self) -> None:
+        """Ends the cluster, whoever has started it. Its data stays."""
+        self.close()
+        with _locked(self.directory, fcntl.LOCK_EX):
+            if _runs(self.directory):
+                with suppress(ProcessLookupError):
+                    os.kill(int((self.directory / "lock").read_text()), signal.SIGTERM)
+                _wait(lambda: not _runs(self.directory), f"the cluster in {self.directory} has not ended")
+
+    def __repr__(self) -> str:
+        state = ", closed" if self._link.is_closed else f", console at {self.console}" if self.console else ""
+        return f"<stoa.LocalClient of {self.directory}{state}>"
+
+
+def _start(place: Path, *, keep: bool, fresh: bool) -> None:
+    tie = [] if keep else [sys.executable, "-IS", str(Path(__file__).with_name("_tied.py")), str(os.getpid())]
+    command = [*tie, str(PROGRAM), "dev", f"--dir={place}", *["--fresh"] * fresh]
+    log = place / _LOG
+    started: Future[subprocess.Popen[bytes]] = Future()
+    threading.Thread(target=_parent, args=(command, log, started), name="stoa dev", daemon=True).start()
+    process = started.result()
+    try:
+        _wait(lambda: process.poll() is not None or b"run here" in log.read_bytes(), f"no cluster answers (see {log})")
+        if process.returncode is not None:
+            raise StoaError(f"the cluster in {place} did not start: {log.read_text(errors='replace').strip()}")
+    except BaseException:
+        _end(process)
+        raise
+    if not keep:
+        _tied[os.getpid(), place] = process
+
+
+def _parent(command: list[str], log: Path, started: Future[subprocess.Popen[bytes]]) -> None:
+    """A thread that lives as long as the cluster, which is tied to it: the caller's may end any time."""
+    try:
+        with log.open("wb") as out:
+            # In a session of its own, where Ctrl-C for a cell does not reach it.
+            process = subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, stdout=out, stderr=out, start_new_session=True
+            )
+    except Exception as error:
+        started.set_exception(error)
+    else:
+        started.set_result(process)
+        process.wait()
+
+
+def _end(process: subprocess.Popen[bytes]) -> None:
+    process.terminate()
+    with suppress(subprocess.TimeoutExpired):
+        process.wait(10)
+    process.kill()
+    process.wait()
+
+
+@atexit.register
+def _end_all() -> None:
+    for (owner, _), process in list(_tied.items()):
+        if owner == os.getpid():
+            _end(process)
+
+
+def _runs(place: Path) -> bool:
+    try:
+        with _locked(place / "lock", fcntl.LOCK_SH | fcntl.LOCK_NB):
+            return False
+    except FileNotFoundError:
+        return False
+    except BlockingIOError:
+        return True
+
+
+@contextmanager
+def _locked(path: Path, how: int) -> Iterator[None]:
+    file = os.open(path, os.O_RDONLY)
+    try:
+        fcntl.flock(file, how)
+        yield
+    finally:
+        # Closing is not enough if a thread has forked meanwhile.
+        fcntl.flock(file, fcntl.LOCK_UN)
+        os.close(file)
+
+
+def _wait(is_done: Callable[[], bool], otherwise: str) -> None:
+    end = time.monotonic() + _WAIT_S_MAX
+    while not is_done():
+        if time.monotonic() > end:
+            raise Unavailable(f"{otherwise} after {_WAIT_S_MAX:.0f} s")
+        time.sleep(_LOOK_EVERY_S)

@@ -1,0 +1,42 @@
+"""How far a load has come."""
+
+import re
+import sys
+import time
+from collections.abc import Callable
+
+Progress = bool | Callable[[str, int, int], object]
+
+_QUIET_S = 1.0
+_REDRAW_S = 0.2
+_WIDTH = 30
+
+
+class Meter:
+    """Reads the bar of the program, and draws one that notebooks show too, or tells a function."""
+
+    def __init__(self, progress: Progress) -> None:
+        is_watched = "ipykernel" in sys.modules or (sys.stderr is not None and sys.stderr.isatty())
+        self._tell = progress if callable(progress) else self._draw if progress and is_watched else None
+        self._due = time.monotonic() + _QUIET_S
+        self._last = None
+        self._drawn = 0
+        self.is_cancelled = False
+
+    def watch(self, said: str) -> None:
+        if self.is_cancelled:
+            raise InterruptedError("the write was cancelled")
+        bars = re.findall(r"(checking|loading) \D*([\d,]+)/([1-9][\d,]*) rows", said)
+        if self._tell and bars and bars[-1] != self._last:
+            phase, rows, total = self._last = bars[-1]
+            self._tell(phase, int(rows.replace(",", "")), int(total.replace(",", "")))
+
+    def close(self) -> None:
+        if self._drawn:
+            print("\r" + " " * self._drawn, end="\r", file=sys.stderr, flush=True)
+
+    def _draw(self, phase: str, rows: int, total: int) -> None:
+        if time.monotonic() >= self._due:
+            line = f"{phase:9}{'█' * (_WIDTH * rows // total):░<{_WIDTH}} {rows:,}/{total:,} rows".ljust(self._drawn)
+            print("\r" + line, end="", file=sys.stderr, flush=True)
+            self._due, self._drawn = time.monotonic() + _REDRAW_S, len(line)

@@ -1,0 +1,80 @@
+"""What plans, changes and writes come to."""
+
+import difflib
+from dataclasses import dataclass
+from typing import Literal
+
+
+@dataclass(frozen=True)
+class Applied:
+    """Numbers of definitions, and the version of the catalog that has them."""
+
+    defined: int
+    unchanged: int
+    deleted: int
+    version: int
+
+
+@dataclass(frozen=True)
+class Change:
+    """One definition that would change; `before` and `after` are YAML."""
+
+    action: Literal["create", "change", "delete"]
+    name: str
+    before: str | None
+    after: str | None
+
+    def __str__(self) -> str:
+        lines = difflib.unified_diff((self.before or "").splitlines(), (self.after or "").splitlines())
+        return "\n  ".join([f"{self.action} {self.name}", *(line for line in list(lines)[2:] if line[0] != "@")])
+
+
+class Plan(list[Change]):
+    """What `apply` would change."""
+
+    def __repr__(self) -> str:
+        return "\n".join(map(str, self)) or "nothing would change"
+
+
+@dataclass(frozen=True)
+class BadRow:
+    """`row` counts from 0 in a frame, as `iloc` does; of a file it is the line."""
+
+    row: int
+    reason: str
+
+
+@dataclass(frozen=True, repr=False)
+class WriteReport:
+    """What became of every row, in the words of `stoa load --json`."""
+
+    rows_read: int
+    rows_written: int
+    rows_unchanged: int
+    rows_before: int
+    rows_deleted: int
+    rows_expired: int
+    rows_bad: int
+    bad: list[BadRow]
+    notes: list[str]
+    ignored_columns: list[str]
+    loaded_before: bool
+    warning: str | None
+    dry_run: bool
+
+    def __repr__(self) -> str:
+        others = {
+            "unchanged or older": self.rows_unchanged,
+            "kept out by a delete": self.rows_deleted,
+            "expired": self.rows_expired,
+            "refused": self.rows_bad,
+        }
+        lines = [f"{self.rows_read:,} rows read: {self.rows_written:,} {'can be ' if self.dry_run else ''}written"]
+        lines[0] += "".join(f", {rows:,} {what}" for what, rows in others.items() if rows)
+        lines += [f"row {bad.row}: {bad.reason}" for bad in self.bad]
+        lines += [f"note: {note}" for note in self.notes]
+        if self.ignored_columns:
+            lines.append(f"columns not read: {', '.join(self.ignored_columns)}")
+        if self.warning:
+            lines.append(self.warning)
+        return "\n".join(lines)

@@ -1,0 +1,35 @@
+"""Where a cluster is, and who asks it."""
+
+import os
+import re
+import sys
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+
+DEV_DIRECTORY = "stoa-data"
+
+
+@dataclass(frozen=True)
+class Settings:
+    seeds: list[str]
+    certs: str
+    principal: str = "admin"
+    zone: str = ""
+    project: str = ""
+    api_key: str | None = field(default=None, repr=False)
+    token: str | None = field(default=None, repr=False)
+
+    def environment(self) -> dict[str, str]:
+        """For the program: other users can read its arguments, but not this."""
+        own = {f"STOA_{name.upper()}": value for name, value in asdict(self).items()}
+        own |= {"STOA_SEEDS": ",".join(self.seeds), "STOA_PYTHON": sys.executable}
+        return {name: value for name, value in (os.environ | own).items() if value is not None}
+
+
+def of_dev(directory: Path) -> Settings | None:
+    """Those of the cluster that `stoa dev` has made there."""
+    if not (directory / "made-by-stoa-dev").is_file():
+        return None
+    nodes = "\n".join(file.read_text() for file in sorted(directory.glob("node-*.yaml")))
+    seeds, zones = (re.findall(rf"^{name}: *[\"']?([^\"'\s]+)", nodes, re.MULTILINE) for name in ("listen", "zone"))
+    return Settings(seeds, str(directory.absolute() / "certs"), zone=zones[0]) if zones else None

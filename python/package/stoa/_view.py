@@ -1,0 +1,75 @@
+"""Reading a view."""
+
+import asyncio
+import os
+from typing import Any
+from weakref import WeakValueDictionary
+
+from . import _native
+from ._answer import Answer
+from ._keys import index_of, key_lists
+from ._link import Handle
+from .errors import Unavailable, _from_message
+
+
+class View(Handle[_native.View]):
+    """A feature view, ready to be read. `keys` and `features` are names with their types, in order."""
+
+    def get(self, keys: Any, *, timeout: float = 5.0, max_age: float | None = None, partial: bool = False) -> Answer:
+        """Reads one row for each key, in their order. Other threads run meanwhile.
+
+        keys: a dict of columns, in which a single value stands for all rows; a list of values, tuples or dicts; a
+            frame of pandas, polars or Arrow. Other columns than the keys are passed over.
+        timeout: seconds for each 4,096 rows, up to 60.
+        max_age: how many seconds a replica may be behind before its values are `stale`; 0 is linearizable.
+        partial: what no replica gives in time has the status `unavailable`, in place of the exception `Unavailable`.
+        """
+        found = self._open().get(key_lists(keys, self.keys), timeout, self._link.max_age(max_age))
+        return Answer(self.name, found if partial else self._whole(found), index_of(keys))
+
+    async def get_async(
+        self, keys: Any, *, timeout: float = 5.0, max_age: float | None = None, partial: bool = False
+    ) -> Answer:
+        """As `get`, for asyncio. Cancelling it gives the read up."""
+        native = self._link.here().opened.get(self) or await asyncio.to_thread(self._open)
+        loop = asyncio.get_running_loop()
+        reads = _reads.get(id(loop)) or _reads.setdefault(id(loop), _Reads(loop))
+        number = native.begin(key_lists(keys, self.keys), timeout, self._link.max_age(max_age), reads.mailbox)
+        found = await reads.wait(number)
+        return Answer(self.name, found if partial else self._whole(found), index_of(keys))
+
+    def _whole(self, found: _native.Answer) -> _native.Answer:
+        if why := found.failure():
+            raise _from_message(f"reading {self.name}: {why}; partial=True gives what there is", Unavailable)
+        return found
+
+
+class _Reads:
+    """The reads of one event loop, which keeps this alive until it is closed."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.mailbox = _native.Mailbox()
+        self._loop = loop
+        self._process = os.getpid()
+        self._waiting: dict[int, asyncio.Future[_native.Answer | Exception]] = {}
+        loop.add_reader(self.mailbox.fileno(), self._deliver)
+
+    async def wait(self, number: int) -> _native.Answer:
+        self._waiting[number] = self._loop.create_future()
+        try:
+            outcome = await self._waiting[number]
+        finally:
+            # A forked child gets here when it collects the coroutines of its parent.
+            if self._waiting.pop(number, None) and self._process == os.getpid():
+                self.mailbox.cancel(number)
+        if isinstance(outcome, Exception):
+            raise outcome
+        return outcome
+
+    def _deliver(self) -> None:
+        for number, outcome in self.mailbox.take():
+            if (future := self._waiting.pop(number, None)) and not future.done():
+                future.set_result(outcome)
+
+
+_reads: WeakValueDictionary[int, _Reads] = WeakValueDictionary()

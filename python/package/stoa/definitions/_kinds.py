@@ -1,0 +1,179 @@
+"""What can be defined. A field that is None is not said; other definitions are given as objects or by name."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import KW_ONLY, dataclass
+from datetime import date, timedelta
+from typing import Literal
+
+from ..errors import InvalidInput
+from ..types import FeatureType, KeyType
+
+Unit = Literal["s", "ms", "us", "ns", "date"]
+
+
+@dataclass(frozen=True)
+class Deprecated:
+    """From which day on something is gone, and what to use then."""
+
+    on: date | str
+    use: "str | FeatureGroup | FeatureView | None" = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Access:
+    """Who may do what in a project."""
+
+    owners: Sequence[str] | None = None
+    writers: Sequence[str] | None = None
+    readers: Sequence[str] | None = None
+    personal: Sequence[str] | None = None
+    audit_reads: float | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Quota:
+    """What a project may use of each node."""
+
+    requests_per_s: int | None = None
+    rows_per_s: int | None = None
+    mib_per_s: int | None = None
+    at_once: int | None = None
+
+
+@dataclass(frozen=True)
+class _Named:
+    name: str
+    _: KW_ONLY
+    description: str | None = None
+    owner: str | None = None
+    tags: Sequence[str] | None = None
+    deprecated: Deprecated | None = None
+
+    @property
+    def full_name(self) -> str:
+        """The name by which others refer to it."""
+        return self.name
+
+
+@dataclass(frozen=True, kw_only=True)
+class Project(_Named):
+    """A team's space."""
+
+    access: Access | None = None
+    quota: Quota | None = None
+    pool: str | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Entity(_Named):
+    """What features are about: `Entity("product", keys={"product_id": Int64})`."""
+
+    keys: Mapping[str, KeyType]
+    partition_by: Sequence[str] | None = None
+
+
+@dataclass(frozen=True)
+class Feature:
+    """A column of a group."""
+
+    name: str
+    type: FeatureType
+    _: KW_ONLY
+    description: str | None = None
+    default: object = None
+    aliases: Sequence[str] | None = None
+    unit: Unit | None = None
+    storage: Literal["float16", "int8_scaled"] | None = None
+    dropped: bool | None = None
+    owner: str | None = None
+    tags: Sequence[str] | None = None
+    personal: bool | None = None
+
+
+@dataclass(frozen=True)
+class EventTime:
+    """A column of event times, and what its numbers count."""
+
+    column: str
+    unit: Unit | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Versioned(_Named):
+    project: Project | str
+    version: int = 1
+
+    @property
+    def full_name(self) -> str:
+        """PROJECT/NAME@VERSION."""
+        return f"{name_of(self.project)}/{self.name}@{self.version}"
+
+
+@dataclass(frozen=True, kw_only=True)
+class FeatureGroup(_Versioned):
+    """Features of one entity that are written together. `group["price"]` is one of them, for a view."""
+
+    entity: Entity | str
+    features: Sequence[Feature]
+    event_time: str | EventTime | None = None
+    ttl: timedelta | str | None = None
+    on_expired: Literal["expire", "serve_last"] | None = None
+    late_horizon: timedelta | str | None = None
+    sources: Sequence[str] | None = None
+    freshness: timedelta | str | None = None
+
+    def __getitem__(self, feature: str) -> "ViewFeature":
+        names = [name for one in self.features if not one.dropped for name in (one.name, *(one.aliases or ()))]
+        if feature not in names:
+            raise InvalidInput(f"{self.full_name} has no feature {feature}; it has {', '.join(names)}")
+        return ViewFeature(self.full_name, feature)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Role:
+    """An entity in one of several roles; `keys` gives its key columns other names."""
+
+    entity: Entity | str
+    as_: str | None = None
+    keys: Mapping[str, str] | None = None
+
+
+@dataclass(frozen=True)
+class ViewFeature:
+    """A feature in a view: under the name `as_`, and read by the key of the role `of`."""
+
+    group: FeatureGroup | str
+    feature: str
+    _: KW_ONLY
+    of: str | None = None
+    as_: str | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class FeatureView(_Versioned):
+    """What a model reads. A group among `features` stands for all that it has."""
+
+    entities: Sequence[Entity | Role | str]
+    features: Sequence[ViewFeature | FeatureGroup]
+    models: Sequence[str] | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Grant:
+    """Features of a group, PROJECT/NAME@VERSION, that the views of another project may read."""
+
+    group: FeatureGroup | str
+    features: Sequence[str]
+    to: Project | str
+
+    @property
+    def full_name(self) -> str:
+        """What is granted to whom."""
+        return f"{name_of(self.group)} to {name_of(self.to)}"
+
+
+Definition = Project | Entity | FeatureGroup | Grant | FeatureView
+
+
+def name_of(named: Definition | str) -> str:
+    return named if isinstance(named, str) else named.full_name

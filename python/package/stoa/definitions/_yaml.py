@@ -1,0 +1,82 @@
+"""Definitions as YAML, in the part of it that is JSON: there no text is taken for a number or a boolean."""
+
+import json
+import re
+from collections.abc import Iterable, Mapping
+from dataclasses import fields, is_dataclass
+from datetime import date, timedelta
+from decimal import Decimal
+from typing import Any
+
+from ..errors import InvalidInput
+from ._kinds import Definition, Entity, Feature, FeatureGroup, FeatureView, Grant, Project, name_of
+
+_KINDS = {
+    Project: "project",
+    Entity: "entity",
+    FeatureGroup: "feature_group",
+    Grant: "grant",
+    FeatureView: "feature_view",
+}
+
+
+def to_yaml(*definitions: Definition) -> str:
+    """The documents that `stoa apply` takes for these."""
+    documents = (_document(one, word) for kind, word in _KINDS.items() for one in definitions if isinstance(one, kind))
+    return "---\n".join("".join(_lines(name, value) for name, value in document.items()) for document in documents)
+
+
+def _document(definition: object, kind: str) -> dict[str, Any]:
+    said = {"kind": kind} | _said(definition)
+    if isinstance(definition, Entity) and isinstance(definition.keys, Mapping):
+        said["keys"] = [{"name": name, "type": of} for name, of in definition.keys.items()]
+    elif isinstance(definition, Grant):
+        said["project"], _, said["group"] = name_of(definition.group).rpartition("/")
+    elif isinstance(definition, FeatureView):
+        said["features"] = [feature for given in definition.features for feature in _features(given)]
+    return said
+
+
+def _features(given: object) -> list[Any]:
+    if isinstance(given, FeatureGroup):
+        return [given[feature.name] for feature in given.features if not feature.dropped]
+    return [given]
+
+
+def _said(part: Any) -> dict[str, Any]:
+    said = {field.name.rstrip("_"): value for field in fields(part) if (value := getattr(part, field.name)) is not None}
+    if isinstance(part, Feature) and part.type == "Json" and isinstance(part.default, dict | list):
+        said["default"] = json.dumps(part.default)
+    return said
+
+
+def _lines(name: str, value: object) -> str:
+    if isinstance(value, list | tuple) and value:
+        return f"{name}:\n" + "".join(f"  - {_json(item)}\n" for item in value)
+    return f"{name}: {_json(value)}\n"
+
+
+def _json(value: object) -> str:
+    # YAML knows no pairs of surrogates, so only what it does not take as it is gets an escape.
+    text = json.dumps(value, default=_plain, ensure_ascii=False)
+    return re.sub("[\x7f-\x9f\u2028\u2029\ufeff]", lambda found: f"\\u{ord(found[0]):04x}", text)
+
+
+def _plain(value: Any) -> object:
+    if isinstance(value, Definition):
+        return value.full_name
+    if is_dataclass(value):
+        return _said(value)
+    if isinstance(value, timedelta):
+        return f"{value.total_seconds():f}".removesuffix(".000000") + "s"
+    if isinstance(value, date):
+        return value.isoformat()
+    if isinstance(value, Decimal):
+        return f"{value:f}"
+    if isinstance(value, bytes):
+        return value.hex()
+    if hasattr(value, "tolist"):
+        return value.tolist()
+    if isinstance(value, Iterable):
+        return dict(value) if isinstance(value, Mapping) else list(value)
+    raise InvalidInput(f"{value!r} cannot stand in a definition; types are those of stoa.types")

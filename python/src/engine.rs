@@ -1,0 +1,94 @@
+//! Who drives a connection. A thread that waits for a call drives it itself, since waking another one costs as much as a read.
+//! A keeper thread does so between calls, for the pings, and while calls of asyncio are under way.
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::thread::{self, Thread};
+use std::time::Duration;
+
+use pyo3::prelude::*;
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+
+/// How long Ctrl-C may go unheard.
+const SIGNALS_EVERY: Duration = Duration::from_millis(100);
+/// Well below the second after which a connection wants a ping.
+const KEEPER_PAUSE: Duration = Duration::from_millis(200);
+const KEEPER_TURN: Duration = Duration::from_millis(1);
+
+pub struct Engine {
+    runtime: Arc<Runtime>,
+    keeper: Thread,
+    /// Each spawned call holds a receiver.
+    calls: Arc<watch::Sender<()>>,
+}
+
+impl Engine {
+    pub fn start() -> std::io::Result<Arc<Self>> {
+        let runtime = Arc::new(Builder::new_current_thread().enable_all().build()?);
+        let calls = Arc::new(watch::Sender::new(()));
+        let (driven, alive) = (runtime.clone(), Arc::downgrade(&calls));
+        let keeper = thread::Builder::new().name("stoa".into()).spawn(move || {
+            while let Some(calls) = alive.upgrade() {
+                driven.block_on(async move {
+                    stoa_env::sleep(KEEPER_TURN).await;
+                    calls.closed().await;
+                });
+                thread::park_timeout(KEEPER_PAUSE);
+            }
+        })?;
+        Ok(Arc::new(Self { runtime, keeper: keeper.thread().clone(), calls }))
+    }
+
+    /// Waits without the GIL. If the handler of a signal raises, the call is given up.
+    pub fn wait<V: Send>(&self, py: Python<'_>, call: impl Future<Output = V> + Send) -> PyResult<V> {
+        let _context = self.runtime.enter();
+        let mut call = std::pin::pin!(call);
+        loop {
+            match py.detach(|| self.runtime.block_on(stoa_env::timeout(SIGNALS_EVERY, &mut call))) {
+                Ok(value) => return Ok(value),
+                Err(_elapsed) => py.check_signals()?,
+            }
+        }
+    }
+
+    pub fn spawn(&self, call: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
+        let under_way = self.calls.subscribe();
+        let task = self.runtime.spawn(async move {
+            call.await;
+            drop(under_way);
+        });
+        self.keeper.unpark();
+        task.abort_handle()
+    }
+}
+
+/// What only the process that made it may drop. A forked child shares its parent's sockets and poller, and has copies of locks
+/// that nobody will release.
+pub struct OfProcess<T> {
+    value: Option<T>,
+    process: u32,
+}
+
+impl<T> From<T> for OfProcess<T> {
+    fn from(value: T) -> Self {
+        Self { value: Some(value), process: std::process::id() }
+    }
+}
+
+impl<T> Deref for OfProcess<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        self.value.as_ref().expect("only drop takes it")
+    }
+}
+
+impl<T> Drop for OfProcess<T> {
+    fn drop(&mut self) {
+        if self.process != std::process::id() {
+            std::mem::forget(self.value.take());
+        }
+    }
+}

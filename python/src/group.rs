@@ -1,0 +1,77 @@
+//! Writes and deletes of rows that need no load.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pyo3::prelude::*;
+use stoa_client::{OnLostAnswer, WriteRow, WriterOptions};
+use stoa_env::RealTransport;
+
+use crate::engine::{Engine, OfProcess};
+use crate::error::{invalid, of_write};
+use crate::values::{Keys, put_key, value};
+
+/// An election, and a machine that has much else to do, end earlier.
+const WRITE_DEADLINE: Duration = Duration::from_secs(30);
+
+/// Event time, sequence, and values; none for a delete.
+type Event<'py> = (i64, u64, Option<Vec<Bound<'py, PyAny>>>);
+
+#[pyclass(frozen)]
+pub struct Group {
+    pub group: OfProcess<stoa_client::Group<RealTransport>>,
+    pub engine: OfProcess<Arc<Engine>>,
+}
+
+#[pymethods]
+impl Group {
+    fn keys(&self) -> Vec<(&str, String)> {
+        self.group.definition().entity.keys.iter().map(|key| (key.name.as_str(), key.ty.to_string())).collect()
+    }
+
+    fn features(&self) -> Vec<(&str, String)> {
+        self.group.definition().live_features().map(|(_, of)| (of.name.as_str(), of.ty.to_string())).collect()
+    }
+
+    fn aliases(&self) -> Vec<(&str, String)> {
+        let features = self.group.definition().live_features();
+        features.flat_map(|(_, of)| of.aliases.iter().map(|alias| (alias.as_str(), of.ty.to_string()))).collect()
+    }
+
+    fn event_time(&self) -> Option<&str> {
+        self.group.definition().event_time.as_deref()
+    }
+
+    fn description(&self) -> &str {
+        &self.group.definition().description
+    }
+
+    /// Says how many rows were older than what stands.
+    fn put(&self, py: Python<'_>, features: Vec<String>, keys: Keys<'_>, events: Vec<Event<'_>>) -> PyResult<usize> {
+        // No session: partitions remember few, and loads need theirs. Rows have their times, so a repeat undoes nothing newer.
+        let options = WriterOptions { deadline: WRITE_DEADLINE, session: None, on_lost_answer: OnLostAnswer::Resend };
+        let names: Vec<&str> = features.iter().map(String::as_str).collect();
+        let writer = self.group.writer(&names, options).map_err(of_write)?;
+        let rows = self.rows(&names, &keys, events)?;
+        let batches = self.engine.wait(py, writer.write_rows(&rows))?.map_err(of_write)?;
+        batches.into_iter().map(|batch| Ok(batch.result.map_err(of_write)?.older.len())).sum()
+    }
+}
+
+impl Group {
+    fn rows(&self, names: &[&str], keys: &Keys<'_>, events: Vec<Event<'_>>) -> PyResult<Vec<WriteRow>> {
+        let (group, mut rows) = (self.group.definition(), Vec::with_capacity(events.len()));
+        let places = group.places();
+        let features: Vec<_> = names.iter().map(|name| (name, group.features[usize::from(places[name])].ty)).collect();
+        for (row, (event_time, sequence, values)) in events.into_iter().enumerate() {
+            let mut key = Vec::new();
+            put_key(&group.entity.keys, keys, row, &mut key)?;
+            let convert = |(given, &(name, ty))| {
+                value(ty, &given).ok_or_else(|| invalid(format!("row {row}, feature {name}: {given:?} is no {ty}")))
+            };
+            let values = values.map(|values| values.into_iter().zip(&features).map(convert).collect()).transpose()?;
+            rows.push(WriteRow { key, event_time, sequence, values });
+        }
+        Ok(rows)
+    }
+}

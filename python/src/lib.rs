@@ -1,0 +1,23 @@
+//! `stoa._native`: the client for Rust, as the package `stoa` calls it.
+//!
+//! It must never know frames, files or definitions: those belong to the package and the program. No thread that it starts touches
+//! the interpreter. Start reading at [`engine`].
+
+mod answer;
+mod arrow;
+mod connection;
+mod engine;
+mod error;
+mod group;
+mod mailbox;
+mod values;
+mod view;
+
+#[pyo3::pymodule]
+mod _native {
+    #[pymodule_export]
+    use crate::{answer::Answer, connection::Connection, group::Group, mailbox::Mailbox, view::View};
+
+    #[pymodule_export]
+    const VERSION: &str = env!("CARGO_PKG_VERSION");
+}

@@ -1,0 +1,57 @@
+"""One cluster for most tests; each has groups of its own in it."""
+
+import itertools
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import pytest
+
+import stoa
+from support import Define
+
+_numbers = itertools.count()
+
+# No test may find the cluster of whoever runs it.
+for _name in [name for name in os.environ if name.startswith("STOA_")]:
+    del os.environ[_name]
+
+
+@pytest.fixture(autouse=True)
+def here(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+    with TemporaryDirectory() as directory:
+        monkeypatch.chdir(directory)
+        yield Path(directory)
+
+
+@pytest.fixture(scope="session")
+def client() -> Iterator[stoa.LocalClient]:
+    with TemporaryDirectory() as directory:
+        client = stoa.local(directory)
+        client.apply(stoa.Project("p", owner="tests"))
+        yield client
+        client.stop()
+
+
+@pytest.fixture(scope="session")
+def define(client: stoa.Client) -> Define:
+    def define(features: dict[str, Any], keys: Any = None, **more: Any) -> tuple[stoa.Group, stoa.View]:
+        name = f"t{next(_numbers)}"
+        entity = stoa.Entity(name, keys=keys or {"id": "Int64"})
+        columns = [stoa.Feature(*feature) for feature in features.items()]
+        group = stoa.FeatureGroup(name, project="p", entity=entity, features=columns, **more)
+        view = stoa.FeatureView(f"{name}_view", project="p", entities=[entity], features=[group])
+        client.apply(entity, group, view)
+        return client.group(group), client.view(view)
+
+    return define
+
+
+@pytest.fixture(scope="session")
+def doubles(define: Define) -> stoa.View:
+    """x is twice the id, for ids below 5,000."""
+    group, view = define({"x": "Float32"})
+    group.write({"id": range(5000), "x": range(0, 10000, 2)})
+    return view

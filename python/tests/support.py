@@ -1,0 +1,54 @@
+"""What tests share."""
+
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import stoa
+
+Define = Callable[..., tuple[stoa.Group, stoa.View]]
+
+
+def eventually(holds: Callable[[], object]) -> None:
+    end = time.monotonic() + 60
+    while not holds():
+        assert time.monotonic() < end, "it never held"
+        time.sleep(0.05)
+
+
+def process_of(directory: Path) -> int:
+    return int((directory / "lock").read_text())
+
+
+def state_of(process: int | str) -> str:
+    try:
+        return Path(f"/proc/{process}/stat").read_text().rsplit(") ", 1)[1][0]
+    except OSError:
+        return "Z"
+
+
+@contextmanager
+def frozen(client: stoa.LocalClient) -> Iterator[Callable[[], None]]:
+    """The cluster answers nothing until the end, or until the function is called."""
+    process = process_of(client.directory)
+    os.kill(process, signal.SIGSTOP)
+    try:
+        eventually(lambda: all(state_of(thread) in "TZ" for thread in os.listdir(f"/proc/{process}/task")))
+        yield lambda: os.kill(process, signal.SIGCONT)
+    finally:
+        os.kill(process, signal.SIGCONT)
+
+
+def variables(client: stoa.Client) -> dict[str, str]:
+    return os.environ | {"STOA_SEEDS": ",".join(client.seeds), "STOA_CERTS": client.certs}
+
+
+def command(client: stoa.Client, *arguments: str) -> str:
+    return subprocess.check_output(
+        [Path(sys.executable).with_name("stoa"), *arguments], env=variables(client), text=True
+    )

@@ -1,0 +1,102 @@
+"""Definitions in Python are those of the YAML."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import stoa
+from support import command
+
+PYTHON = """
+from datetime import date, timedelta
+from decimal import Decimal
+from stoa import *
+from stoa.types import *
+from theirs import foreign
+
+print("no: document")
+market = Project("market", description="no: 🛒", access=Access(owners=["admin"]), quota=Quota(at_once=9))
+user = Entity("user", keys={"land": String, "id": Int64}, partition_by=["land"], tags=["null"])
+stats = FeatureGroup(
+    "stats", project=market, version=2, entity=user, event_time=EventTime("At", "ms"), ttl=timedelta(days=30),
+    on_expired="serve_last", late_horizon="1h", sources=["kafka:a"], freshness="15m", owner="us",
+    deprecated=Deprecated(date(2099, 3, 1)),
+    features=[
+        Feature("spend", Decimal128(2), default=Decimal("1.50"), aliases=["Spend, EUR"], personal=True),
+        Feature("taste", FixedArray(Float32, 2), storage="float16", default=[0, 0.5]),
+        Feature("code", String, default="007"),
+        Feature("small", Float64, default=1e-9),
+        Feature("words", Array(String)),
+    ],
+)
+seller = Role(entity=user, as_="seller", keys={"id": "seller_id"})
+more = [
+    Grant(group=stats, features=["code"], to="p"),
+    FeatureView("deal", project=market, entities=[seller], models=["ranker@3"],
+                features=[stats["code"], ViewFeature(stats, "spend", of="seller", as_="sold")]),
+]
+"""
+YAML = """
+{kind: project, name: market, description: "no: 🛒", access: {owners: [admin]}, quota: {at_once: 9}}
+---
+{kind: entity, name: user, keys: [{name: land, type: String}, {name: id, type: Int64}], partition_by: [land],
+ tags: ["null"]}
+---
+{kind: feature_group, project: market, name: stats, version: 2, entity: user, event_time: {column: At, unit: ms},
+ ttl: 30d, on_expired: serve_last, late_horizon: 1h, sources: ["kafka:a"], freshness: 15m, owner: us,
+ deprecated: {on: 2099-03-01}, features: [
+  {name: spend, type: Decimal128(2), default: 1.5, aliases: ["Spend, EUR"], personal: true},
+  {name: taste, type: "FixedArray<Float32, 2>", storage: float16, default: [0, 0.5]},
+  {name: code, type: String, default: "007"},
+  {name: small, type: Float64, default: 0.000000001},
+  {name: words, type: Array<String>}]}
+---
+{kind: grant, project: market, group: stats@2, features: [code], to: p}
+---
+{kind: feature_view, project: market, name: deal, version: 1, models: [ranker@3],
+ entities: [{entity: user, as: seller, keys: {id: seller_id}}],
+ features: [{group: market/stats@2, feature: code}, {group: market/stats@2, feature: spend, of: seller, as: sold}]}
+"""
+
+
+@pytest.fixture(autouse=True)
+def files(here: Path) -> None:
+    (here / "ours.py").write_text(PYTHON)
+    (here / "theirs.py").write_text("import stoa\nforeign = stoa.Project('foreign')")
+
+
+def printed(file: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run([sys.executable, "-m", "stoa.definitions", file], capture_output=True, text=True)
+
+
+def test_python_and_yaml_come_to_the_same(client: stoa.Client) -> None:
+    text = printed("ours.py").stdout
+    assert client.plan(text) == client.plan(YAML)
+    assert client.apply(text).defined == 5
+    Path("ours.yaml").write_text(YAML)
+    assert client.plan("ours.yaml") == []
+    assert "+ttl: 31d" in repr(client.plan(YAML.replace("30d", "31d")))
+    with pytest.raises(stoa.Conflict, match="deal"):
+        client.drop("group", "market/stats@2")
+
+
+def test_the_program_takes_a_file_of_python(client: stoa.Client) -> None:
+    assert "1 to create" in command(client, "plan", "theirs.py")
+    assert client.apply("theirs.py").defined == 1
+
+
+def test_mistakes_are_told_with_their_place(client: stoa.Client) -> None:
+    for source, why in [
+        (stoa.Entity("e", keys={"id": "Int65"}), "<Entity e>.*Int65"),
+        (stoa.Entity("e", keys={"id": int}), "stoa.types"),
+        ("kind: projekt", "<text>.*projekt"),
+        ("missing.yaml", "missing.yaml"),
+        ([], "no definitions"),
+    ]:
+        with pytest.raises(stoa.InvalidInput, match=why):
+            client.apply(source)
+    Path("wrong.py").write_text("from ours import stats\nstats['typo']")
+    ended = printed("wrong.py")
+    assert ended.returncode == 1 and '"wrong.py", line 2' in ended.stderr and "no feature typo" in ended.stderr

@@ -1,0 +1,145 @@
+"""Frames as people have them are written right, or refused with the cause."""
+
+import asyncio
+from datetime import date, datetime, timezone
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pandas as pd
+import polars as pl
+import pytest
+
+import stoa
+from support import Define
+
+Pair = tuple[stoa.Group, stoa.View]
+NOON = datetime(2024, 3, 2, 12, tzinfo=timezone.utc)
+BERLIN = pd.Timestamp("2024-03-02 13:00", tz="Europe/Berlin")
+
+
+@pytest.fixture(scope="module")
+def pair(define: Define) -> Pair:
+    kinds = {"n": "Int64", "f": "Float64", "s": "String", "b": "Bool", "t": "Timestamp", "j": "Json"}
+    return define(kinds | {"d": "Decimal128(2)", "a": "Array<String>"})
+
+
+def objects(*values: object) -> pd.Series:
+    return pd.Series(values, dtype=object)
+
+
+@pytest.mark.parametrize(
+    ("name", "given", "expected"),
+    [
+        ("n", pd.array([2**62 + 1, None], "Int64"), [2**62 + 1, None]),
+        ("n", [1, np.nan], [1, None]),
+        ("n", objects(2**62 + 1, None, np.nan, pd.NA), [2**62 + 1, None, None, None]),
+        ("n", pd.Categorical([7, None, 5]), [7, None, 5]),
+        ("n", pd.arrays.SparseArray([0, 3]), [0, 3]),
+        ("f", [0.5, np.nan], [0.5, None]),
+        ("s", pd.Categorical(["b", None, "a"]), ["b", None, "a"]),
+        ("s", objects(np.nan, "nan", None, ""), [None, "nan", None, ""]),
+        ("s", [np.nan, np.nan], [None, None]),
+        ("s", pd.array(["a", None], "string[pyarrow]"), ["a", None]),
+        ("b", objects(True, np.nan, np.False_), [True, None, False]),
+        ("t", [BERLIN, pd.NaT], [NOON, None]),
+        ("t", pd.to_datetime(["2024-03-02 12:00"]), [NOON]),
+        ("t", objects(date(2024, 3, 2), BERLIN, BERLIN.tz_convert("Asia/Tokyo")), [NOON.replace(hour=0), NOON, NOON]),
+        ("j", [{"a": 1}, None, [2]], ['{"a": 1}', None, "[2]"]),
+        ("d", [Decimal("1.5"), np.nan, 3], [Decimal("1.5"), None, 3]),
+        ("a", objects(["a"], np.nan, np.array(["b", "c"])), [["a"], None, ["b", "c"]]),
+        ("a", objects([], []), [[], []]),
+    ],
+)
+def test_a_column_of_pandas_is_written_right(pair: Pair, name: str, given: Any, expected: list[Any]) -> None:
+    ids = range(len(expected))
+    assert pair[0].write(pd.DataFrame({"id": ids, name: given})).rows_written == len(ids)
+    assert pair[1].get(ids).to_dict()[name] == expected
+
+
+@pytest.mark.parametrize(
+    ("frame", "why"),
+    [
+        ({"id": [1, 2], "n": [1, 2.5]}, "row 1: column n.*2.5"),
+        ({"id": [None, 2], "n": [1, 2]}, "row 0: .*id"),
+        ({"id": [1, 2], "s": ["a", 5]}, r"column s: it mixes 'a' \(row 0\) and 5 \(row 1\)"),
+        ({"id": [1, 2], "t": [NOON, 5]}, "column t: it mixes"),
+        ({"id": [1, 2], "a": [["a"], "bc"]}, "column a: it mixes"),
+        ({"id": [1], "n": [2**70]}, "column n"),
+        ({"id": [1], "n": pd.to_timedelta(["1s"])}, "Duration"),
+        ({"id": [1], "t": pd.period_range("2024-01", periods=1, freq="M")}, "to_timestamp"),
+        ({"id": [1], "n": [1], "typo": [1]}, "typo.*ignore_unknown=True"),
+        ({"id": [1, 2], "n": [1]}, "length"),
+        ({"id": [1, 2], "s": "ab"}, "give a list"),
+        (pd.DataFrame({"n": [1]}), "the frame.*id"),
+        (pd.DataFrame([[1, 2, 3]], columns=["id", "n", "n"]), "n twice"),
+        (5, "no frame"),
+    ],
+)
+def test_what_does_not_fit_is_refused_with_the_cause(pair: Pair, frame: Any, why: str) -> None:
+    with pytest.raises(stoa.InvalidInput, match=why) as refusal:
+        pair[0].write(frame)
+    assert "frame.parquet" not in str(refusal.value)
+
+
+def test_an_index_is_a_key_and_the_newest_of_duplicates_stands(define: Define) -> None:
+    group, view = define({"x": "Int8"}, event_time="ts")
+    frame = pd.DataFrame({"ID": [1, 1, 2, 2], "ts": [NOON, NOON.replace(hour=1), NOON, NOON], "x": [1, 2, 3, 4]})
+    group.write(frame.set_index(["ID", "ts"]))
+    group.write(pd.DataFrame({"ts": NOON, "x": 5}, index=pd.RangeIndex(3, 4, name="id")))
+    assert view.get([1, 2, 3]).to_dict() == {"x": [1, 4, 5]}
+
+
+def test_bad_rows_stop_all_unless_they_are_to_be_skipped(define: Define) -> None:
+    group, view = define({"x": "Int8"})
+    frame = {"key": [1, 2], "x": [1, 300], "other": [object(), 1]}
+    options: Any = {"map": {"key": "id"}, "ignore_unknown": True}
+    with pytest.raises(stoa.BadRows, match='on_bad="skip"') as refusal:
+        group.write(frame, **options)
+    assert [bad.row for bad in refusal.value.report.bad] == [1]
+    assert "1 can be written, 1 refused" in repr(group.write(frame, on_bad="skip", dry_run=True, **options))
+    assert view.get([1]).status("x") == ["not_found"]
+    assert group.write(frame, on_bad="skip", **options).ignored_columns == ["other"]
+    assert view.get([1, 2]).to_dict() == {"x": [1, None]}
+
+
+def test_a_frame_is_written_again_unless_its_write_has_a_name(define: Define) -> None:
+    group, view = define({"x": "String"})
+    first = pl.DataFrame({"id": [1], "x": ["a"]}).cast({"x": pl.Categorical})
+    Path("second.csv").write_text("id,x\n1,b\n")
+    for options, expected in [({}, "a"), ({"name": "once"}, "b")]:
+        for frame in (first, "second.csv", first):
+            asyncio.run(group.write_async(frame, **options))
+        assert view.get([1]).to_dict() == {"x": [expected]}
+
+
+def test_a_client_reads_its_own_deletes(define: Define) -> None:
+    group, view = define({"x": "Int8"})
+    group.write({"id": range(100), "x": range(100)})
+    for key in range(99):
+        group.delete([key])
+        assert view.get([key, key + 1]).status("x") == ["not_found", "present"]
+    with pytest.warns(UserWarning, match="newer events"):
+        group.delete([99], at=NOON)
+
+
+def test_rows_that_no_read_shows_are_warned_of(define: Define) -> None:
+    group, _ = define({"x": "Int8"}, event_time="ts", ttl="1h")
+    assert group.write(pd.DataFrame({"id": [], "ts": [], "x": []})).rows_read == 0
+    with pytest.warns(UserWarning, match="too old"):
+        group.write({"id": [1], "ts": [NOON], "x": [1]})
+
+
+def test_an_interrupted_write_goes_on(define: Define) -> None:
+    def interrupt(phase: str, rows: int, total: int) -> None:
+        assert total == 3000
+        if phase == "loading" and rows:
+            raise KeyboardInterrupt
+
+    group, view = define({"x": "Int32"})
+    frame = {"id": range(3000), "x": range(3000)}
+    with pytest.raises(KeyboardInterrupt):
+        group.write(frame, progress=interrupt, rows_per_batch=5)
+    assert group.write(frame, rows_per_batch=5).rows_before > 0
+    assert view.get(frame).to_dict()["x"] == list(frame["x"])

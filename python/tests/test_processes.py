@@ -1,0 +1,147 @@
+"""Threads, event loops, signals and forks neither hang nor leak."""
+
+import asyncio
+import gc
+import multiprocessing
+import os
+import signal
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+import stoa
+from support import eventually, frozen, process_of, state_of
+
+
+def read(view: stoa.View, key: int) -> None:
+    assert view.get([key], timeout=30).to_numpy().item() == 2 * key
+    assert asyncio.run(view.get_async([key], timeout=30)).to_numpy().item() == 2 * key
+
+
+def test_many_threads_and_loops_get_their_own_answers_and_leave_nothing(
+    client: stoa.Client, doubles: stoa.View
+) -> None:
+    def held() -> int:
+        gc.collect()
+        return len(os.listdir("/proc/self/fd")) + len(os.listdir("/proc/self/task"))
+
+    before, views = held(), []
+    for _ in range(10):
+        with stoa.connect(client.seeds, certs=client.certs) as own, ThreadPoolExecutor(32) as pool:
+            views.append(own.view(doubles.name))
+            list(pool.map(read, views[-1:] * 64, range(64)))
+    # The shared client may have opened a connection to a node meanwhile.
+    eventually(lambda: held() < before + len(views))
+
+
+def test_other_threads_run_while_a_read_waits(client: stoa.LocalClient, doubles: stoa.View) -> None:
+    with frozen(client) as thaw:
+        threading.Timer(0.2, thaw).start()
+        read(doubles, 1)
+
+
+def test_a_loop_runs_while_reads_wait_and_may_cancel_them(client: stoa.LocalClient, doubles: stoa.View) -> None:
+    async def scene() -> list[float]:
+        with frozen(client):
+            reads = [asyncio.create_task(doubles.get_async([key], timeout=30)) for key in range(200)]
+            await asyncio.sleep(0)
+            assert all(task.cancel() for task in reads[1::2])
+        with pytest.raises(stoa.InvalidInput, match="deadline"):
+            await doubles.get_async([1], timeout=61)
+        return [(await task).to_numpy().item() for task in reads[::2]]
+
+    assert asyncio.run(scene()) == list(range(0, 400, 4))
+
+
+def test_ctrl_c_ends_a_wait(client: stoa.LocalClient, doubles: stoa.View) -> None:
+    # A shell has its background jobs ignore it.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    for call in (lambda: doubles.get([1], timeout=60), lambda: client.names("view")):
+        with frozen(client) as thaw:
+            rescue = threading.Timer(30, thaw)
+            rescue.start()
+            with pytest.raises(KeyboardInterrupt):
+                threading.Timer(0.2, os.kill, (os.getpid(), signal.SIGINT)).start()
+                call()
+            rescue.cancel()
+            assert state_of(process_of(client.directory)) == "T"
+        read(doubles, 1)
+
+
+def read_and_close(client: stoa.Client, view: stoa.View) -> None:
+    read(view, 7)
+    client.close()
+    gc.collect()
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_children_use_the_views_of_a_busy_parent(client: stoa.Client, doubles: stoa.View) -> None:
+    def keep_reading() -> None:
+        while not done.is_set():
+            read(doubles, 3)
+
+    read(doubles, 3)
+    done = threading.Event()
+    with ThreadPoolExecutor() as pool:
+        busy = pool.submit(keep_reading)
+        try:
+            for method in ["fork"] * 5 + ["spawn"]:
+                child = multiprocessing.get_context(method).Process(target=read_and_close, args=(client, doubles))
+                child.start()
+                child.join(60)
+                child.kill()
+                assert child.exitcode == 0
+        finally:
+            done.set()
+        busy.result()
+
+
+OWNER = """
+import os, signal, stoa, sys, threading
+starter = threading.Thread(target=stoa.local)
+starter.start()
+starter.join()
+signal.signal(signal.SIGINT, lambda *_: None)
+os.killpg(0, signal.SIGINT)
+os.wait() if os.fork() else sys.exit()
+print(stoa.connect().apply(stoa.Project("kept")).defined, flush=True)
+sys.stdin.read()
+"""
+
+
+def test_a_cluster_ends_with_its_process_and_no_earlier_and_its_data_stays(here: Path) -> None:
+    for ending, defined in [("killed", b"1\n"), ("exits", b"0\n")]:
+        with subprocess.Popen(
+            [sys.executable, "-c", OWNER], stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
+        ) as owner:
+            assert owner.stdout.readline() == defined
+            if ending == "killed":
+                owner.kill()
+        eventually(lambda: state_of(process_of(here / "stoa-data")) == "Z")
+
+
+def test_a_kept_cluster_is_found_until_it_is_stopped(here: Path) -> None:
+    subprocess.run([sys.executable, "-c", "import stoa; stoa.local(keep=True).apply(stoa.Project('a'))"], check=True)
+    process, found = process_of(here / "stoa-data"), stoa.local()
+    try:
+        assert process_of(found.directory) == process and "console at http://127.0.0.1" in repr(found)
+        assert found.names("project") == ["a"]
+        with pytest.raises(stoa.InvalidInput, match="others may use it"):
+            stoa.local(fresh=True)
+    finally:
+        found.stop()
+    anew = stoa.local(fresh=True)
+    assert anew.names("project") == []
+    anew.stop()
+
+
+def test_a_cluster_that_cannot_be_had_says_why(here: Path) -> None:
+    (here / "certs").mkdir()
+    with pytest.raises(stoa.StoaError, match="was not made by"):
+        stoa.local(here)
+    with pytest.raises(stoa.InvalidInput, match="no cluster is named"):
+        stoa.connect()
