@@ -73,15 +73,15 @@ pub(super) struct HttpMetrics {
 impl Default for HttpMetrics {
     fn default() -> Self {
         let registry = Registry::new();
-        let gauge = |name: &str, help: &str| register(&registry, IntGauge::new(name, help));
+        let now = |name: &str, help: &str| register(&registry, IntGauge::new(name, help));
         let requests = Opts::new("stoa_http_requests_total", "Requests over HTTP.");
         let durations = HistogramOpts::new("stoa_http_request_duration_seconds", "From their headers to their answer.");
         Self {
             requests: register(&registry, IntCounterVec::new(requests, &["route", "status"])),
             durations: register(&registry, HistogramVec::new(durations.buckets(DURATIONS_S.into()), &["route"])),
-            ready: gauge("stoa_ready", "1 while the node serves its share."),
-            connections: gauge("stoa_http_connections", "Open connections of the HTTP port."),
-            certificate_end: gauge(
+            ready: now("stoa_ready", "1 while the node serves its share."),
+            connections: now("stoa_http_connections", "Open connections of the HTTP port."),
+            certificate_end: now(
                 "stoa_certificate_expiry_timestamp_seconds",
                 "When the node's certificate or its authority ends.",
             ),
