@@ -38,6 +38,10 @@ impl Group {
         features.flat_map(|(_, of)| of.aliases.iter().map(|alias| (alias.as_str(), of.ty.to_string()))).collect()
     }
 
+    fn entity(&self) -> &str {
+        &self.group.definition().entity.name
+    }
+
     fn event_time(&self) -> Option<&str> {
         self.group.definition().event_time.as_deref()
     }

@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pyo3::prelude::*;
+use pyo3::types::{PyDict, PyList};
 use stoa_client::{OnStale, ReadError, ReadLevel, ReadOptions, Rows, RowsError};
 use stoa_env::RealTransport;
 use stoa_protocol::limits::READ_ROWS_MAX;
+use stoa_protocol::{KeyColumn, KeyType};
 
 use crate::answer::Answer;
 use crate::engine::{Engine, OfProcess};
@@ -28,6 +30,17 @@ impl View {
 
     fn features(&self) -> Vec<(&str, String)> {
         self.view.plan().columns.iter().map(|column| (column.name.as_str(), column.ty.to_string())).collect()
+    }
+
+    /// The keys, if they are a dict of lists that need no conversion: the usual case, for which Python takes microseconds.
+    fn ready_keys<'py>(&self, given: &Bound<'py, PyAny>) -> Option<Keys<'py>> {
+        let given = given.cast_exact::<PyDict>().ok()?;
+        let list = |key: &KeyColumn| match key.ty {
+            KeyType::Date | KeyType::Timestamp => None,
+            _ => given.get_item(&key.name).ok()??.cast_into_exact::<PyList>().ok(),
+        };
+        let lists: Keys = self.view.plan().keys.iter().map(list).collect::<Option<_>>()?;
+        lists.iter().all(|list| list.len() == lists[0].len()).then_some(lists)
     }
 
     fn get(&self, py: Python<'_>, keys: Keys<'_>, timeout: f64, max_age: Option<f64>) -> PyResult<Answer> {

@@ -101,6 +101,14 @@ def test_keys_of_several_columns(define: Define) -> None:
             view.get(keys)
 
 
+def test_lists_of_keys_are_found_by_name_and_have_one_length(define: Define) -> None:
+    group, view = define({"x": "Int8"}, {"a": "Int8", "b": "Int8"})
+    group.write({"a": [1], "b": [2], "x": [3]})
+    assert view.get({"b": [2, 1], "a": [1, 2]}).to_dict() == {"x": [3, None]}
+    with pytest.raises(stoa.InvalidInput, match="b has 2 values"):
+        view.get({"a": [1], "b": [2, 3]})
+
+
 def test_a_long_frame_is_read_in_parts_and_keeps_its_index(doubles: stoa.View) -> None:
     keys = pd.DataFrame({"id": range(5000)}).sample(frac=1, random_state=1)
     answer = doubles.get(keys)

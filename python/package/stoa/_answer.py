@@ -8,6 +8,8 @@ from enum import Enum
 from html import escape
 from typing import TYPE_CHECKING, Any
 
+import numpy as np
+
 from . import _native
 from .errors import InvalidInput
 
@@ -97,16 +99,14 @@ class Answer:
 
         Unless `dtype` says otherwise it is float32, the fastest, if that holds all the types exactly, else float64.
         """
-        import numpy as np
-
-        names = [columns] if isinstance(columns, str) else columns
-        places = None if names is None else self._places(names)
-        if dtype is None:
-            dtype = np.float32 if self._found.is_narrow(places) else np.float64
-        if np.dtype(dtype).char == "f" and (matrix := self._found.matrix(places, missing)) is not None:
+        places = None if columns is None else self._places([columns] if isinstance(columns, str) else columns)
+        is_narrow = self._found.is_narrow(places) if dtype is None else np.dtype(dtype) == np.float32
+        if is_narrow and (matrix := self._found.matrix(places, missing)) is not None:
             return matrix
         from . import _arrow
 
+        if dtype is None:
+            dtype = np.float32 if is_narrow else np.float64
         return _arrow.matrix(self.to_arrow() if places is None else self.to_arrow().select(places), dtype, missing)
 
     def status(self, column: str) -> list[Status]:

@@ -50,6 +50,11 @@ class WriteOptions(TypedDict, total=False):
 class Group(Handle[_native.Group]):
     """A feature group, ready to be written. `keys` and `features` are names with their types, in order."""
 
+    @property
+    def entity(self) -> str:
+        """The name of the entity that its rows are about."""
+        return self._open().entity()
+
     def write(self, frame: Any, *, progress: Progress = True, **options: Unpack[WriteOptions]) -> WriteReport:
         """Writes a frame of pandas, polars or Arrow, a dict of columns, a list of dicts, or a file, as `stoa load`.
 

@@ -24,8 +24,10 @@ class View(Handle[_native.View]):
         max_age: how many seconds a replica may be behind before its values are `stale`; 0 is linearizable.
         partial: what no replica gives in time has the status `unavailable`, in place of the exception `Unavailable`.
         """
-        found = self._open().get(key_lists(keys, self.keys), timeout, self._link.max_age(max_age))
-        return Answer(self.name, found if partial else self._whole(found), index_of(keys))
+        native = self._open()
+        ready = native.ready_keys(keys)
+        found = native.get(ready or key_lists(keys, self.keys), timeout, self._link.max_age(max_age))
+        return Answer(self.name, found if partial else self._whole(found), None if ready else index_of(keys))
 
     async def get_async(
         self, keys: Any, *, timeout: float = 5.0, max_age: float | None = None, partial: bool = False
