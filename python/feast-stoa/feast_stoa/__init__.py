@@ -1,0 +1,10 @@
+"""Stoa as the online store of Feast: `type: stoa` in feature_store.yaml."""
+
+from feast.repo_config import ONLINE_STORE_CLASS_FOR_TYPE
+
+from ._store import StoaOnlineStore, StoaOnlineStoreConfig
+
+__all__ = ["StoaOnlineStore", "StoaOnlineStoreConfig"]
+
+# For a Python that was running before this package was installed, or reads no .pth files.
+ONLINE_STORE_CLASS_FOR_TYPE.setdefault("stoa", "feast_stoa.StoaOnlineStore")

@@ -1,0 +1,257 @@
+"""The online store, as Feast calls it."""
+
+import asyncio
+import itertools
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from datetime import datetime
+from pathlib import Path
+from typing import Any, Literal, TypeVar
+
+from feast import Entity, FeatureView, RepoConfig, metrics, utils
+from feast.infra.online_stores.online_store import OnlineStore
+from feast.infra.supported_async_methods import SupportedAsyncMethods
+from feast.protos.feast.types.EntityKey_pb2 import EntityKey
+from feast.protos.feast.types.Value_pb2 import Value
+from feast.repo_config import FeastConfigBaseModel
+from pydantic import Field
+
+import stoa
+from stoa._keys import microseconds
+
+from . import _catalog
+from ._columns import Column, key_columns, key_lists
+from ._read import Joined, Part, Read, Row
+
+# Callers choose their features freely, so the kinds of requests that are remembered need an end.
+_JOINS_MAX = 1024
+# Fills a batch for each of a few partitions, and lets progress be seen.
+_ROWS_AT_ONCE = 8192
+
+Event = tuple[EntityKey, dict[str, Value], datetime, datetime | None]
+Result = TypeVar("Result")
+
+
+class StoaOnlineStoreConfig(FeastConfigBaseModel):  # type: ignore[misc]
+    """The arguments of `stoa.connect`, and the timeout of `View.get`; `certs` may be relative to the repository."""
+
+    type: Literal["stoa", "feast_stoa.StoaOnlineStore"] = "stoa"
+    seeds: str | list[str] | None = None
+    certs: str | None = None
+    principal: str | None = None
+    zone: str | None = None
+    api_key: str | None = Field(default=None, repr=False)
+    timeout: float = Field(default=5.0, gt=0, le=60)
+    enforce_ttl: bool = True
+    """Whether rows expire by the `ttl` of their feature view, from the next `feast apply` on."""
+
+
+class StoaOnlineStore(OnlineStore):  # type: ignore[misc]
+    """Keeps each feature view in a feature group, and answers a request with one multi-get."""
+
+    def __init__(self) -> None:
+        self._connected: stoa.Client | None = None
+        self._groups: dict[str, stoa.Group] = {}
+        self._joins: dict[object, Joined] = {}
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), ()
+
+    @property
+    def async_supported(self) -> SupportedAsyncMethods:
+        return SupportedAsyncMethods(read=True, write=True)
+
+    def update(
+        self,
+        config: RepoConfig,
+        tables_to_delete: Sequence[FeatureView],
+        tables_to_keep: Sequence[FeatureView],
+        entities_to_delete: Sequence[Entity],
+        entities_to_keep: Sequence[Entity],
+        partial: bool,
+    ) -> None:
+        _catalog.drop(self._client(config), config, {table.name for table in tables_to_delete})
+        _catalog.define(self._client(config), config, tables_to_keep)
+        self._forget()
+
+    def teardown(self, config: RepoConfig, tables: Sequence[FeatureView], entities: Sequence[Entity]) -> None:
+        _catalog.drop(self._client(config), config, {_catalog.PRECOMPUTED, *(table.name for table in tables)})
+        self._forget()
+
+    def online_write_batch(
+        self, config: RepoConfig, table: FeatureView, data: list[Event], progress: Callable[[int], Any] | None
+    ) -> None:
+        for features, alike in itertools.groupby(data, lambda event: sorted(event[1])):
+            while events := list(itertools.islice(alike, _ROWS_AT_ONCE)):
+                self._anew_if_gone(self._write, config, table, features, events)
+                if progress:
+                    progress(len(events))
+
+    async def online_write_batch_async(
+        self, config: RepoConfig, table: FeatureView, data: list[Event], progress: Callable[[int], Any] | None
+    ) -> None:
+        await asyncio.to_thread(self.online_write_batch, config, table, data, progress)
+
+    def online_delete(self, config: RepoConfig, table: FeatureView, entity_keys: list[EntityKey]) -> None:
+        """Deletes what these entities have of events up to now. Feast itself has no call for that."""
+        if entity_keys:
+            group = self._client(config).group(_catalog.group_name(config, table))
+            group.delete(dict(zip(group.keys, key_lists(group, key_columns(entity_keys)), strict=True)))
+
+    def online_read(
+        self,
+        config: RepoConfig,
+        table: FeatureView,
+        entity_keys: list[EntityKey],
+        requested_features: list[str] | None = None,
+    ) -> list[Row]:
+        if not entity_keys:
+            return []
+        part = _part(table, entity_keys, requested_features)
+        read, answer = self._anew_if_gone(self._get, config, [part])
+        return read.rows(answer, part.features)
+
+    async def online_read_async(
+        self,
+        config: RepoConfig,
+        table: FeatureView,
+        entity_keys: list[EntityKey],
+        requested_features: list[str] | None = None,
+    ) -> list[Row]:
+        if not entity_keys:
+            return []
+        part = _part(table, entity_keys, requested_features)
+        read, answer = await self._get_async(config, [part])
+        return read.rows(answer, part.features)
+
+    async def close(self) -> None:
+        client, self._connected = self._connected, None
+        self._forget()
+        if client:
+            client.close()
+
+    def _is_versioned_read_supported(self) -> bool:
+        return True
+
+    def _read_features_per_fv(self, config: RepoConfig, refs: Any, keys: Any, join_keys: Any, *response: Any) -> None:
+        if parts := _parts(refs, keys, join_keys):
+            _respond(parts, *self._anew_if_gone(self._get, config, parts), *response)
+
+    async def _read_features_per_fv_async(
+        self, config: RepoConfig, refs: Any, keys: Any, join_keys: Any, *response: Any
+    ) -> None:
+        if parts := _parts(refs, keys, join_keys):
+            _respond(parts, *await self._get_async(config, parts), *response)
+
+    def _get(self, config: RepoConfig, parts: list[Part]) -> tuple[Read, stoa.Answer]:
+        kind = _kind(config, parts)
+        if not (joined := self._joins.get(kind)):
+            if len(self._joins) >= _JOINS_MAX:
+                self._joins.clear()
+            joined = self._joins[kind] = Joined([self._columns(config, part.table, part.features) for part in parts])
+        read = Read(joined, parts)
+        return read, joined.view.get(read.keys, timeout=config.online_store.timeout)
+
+    async def _get_async(self, config: RepoConfig, parts: list[Part]) -> tuple[Read, stoa.Answer]:
+        if joined := self._joins.get(_kind(config, parts)):
+            with self._forgetting_what_is_gone():
+                read = Read(joined, parts)
+                return read, await joined.view.get_async(read.keys, timeout=config.online_store.timeout)
+        # To ask for definitions would hold up the loop.
+        return await asyncio.to_thread(self._anew_if_gone, self._get, config, parts)
+
+    def _write(self, config: RepoConfig, table: FeatureView, features: list[str], events: list[Event]) -> None:
+        # Feast announces no table for these.
+        if table.name.startswith(_catalog.PRECOMPUTED):
+            try:
+                self._columns(config, table, features)
+            except stoa.NotFound:
+                _catalog.define(self._client(config), config, [table])
+        group, columns = self._columns(config, table, features)
+        named = list(zip(features, columns, strict=True))
+        rows = [
+            (microseconds(time), _sequence(created), [column.encode(values[name]) for name, column in named])
+            for _, values, time, created in events
+        ]
+        group._put(
+            [column.name for column in columns], key_lists(group, key_columns([key for key, *_ in events])), rows
+        )
+
+    def _columns(self, config: RepoConfig, table: FeatureView, features: list[str]) -> tuple[stoa.Group, list[Column]]:
+        name, fields = _catalog.group_name(config, table), {field.name: field for field in table.features}
+        try:
+            group = self._groups.get(name) or self._groups.setdefault(name, self._client(config).group(name))
+        except stoa.NotFound as error:
+            raise stoa.NotFound(f"{error}; `feast apply` makes it") from None
+        if unknown := [feature for feature in features if feature not in fields]:
+            raise stoa.InvalidInput(f"the feature view {table.name} has no feature {unknown[0]}")
+        columns = [Column.of(fields[feature], group.features, group.keys) for feature in features]
+        for feature, column in zip(features, columns, strict=True):
+            if column.name not in group.features:
+                raise stoa.NotFound(
+                    f"{name} has no {feature} of type {column.kind}; `feast apply` adds it if it has made the group"
+                )
+        return group, columns
+
+    def _anew_if_gone(self, call: Callable[..., Result], *arguments: Any) -> Result:
+        with self._forgetting_what_is_gone():
+            return call(*arguments)
+        return call(*arguments)
+
+    @contextmanager
+    def _forgetting_what_is_gone(self) -> Iterator[None]:
+        """`feast apply` in another process may have changed the groups that this one knows."""
+        try:
+            yield
+        except (stoa.NotFound, KeyError, stoa.Unavailable) as error:
+            # Where a project is closed, nodes take a dropped group for one that they have yet to hear of.
+            if isinstance(error, stoa.Unavailable) and error.code != "SchemaNotReady":
+                raise
+            self._forget()
+
+    def _forget(self) -> None:
+        self._groups.clear()
+        self._joins.clear()
+
+    def _client(self, config: RepoConfig) -> stoa.Client:
+        if self._connected is None:
+            own = config.online_store
+            certs = own.certs and Path(config.repo_path or ".") / Path(own.certs).expanduser()
+            self._connected = stoa.connect(
+                own.seeds, certs=certs, principal=own.principal, zone=own.zone, api_key=own.api_key
+            )
+        return self._connected
+
+
+def _sequence(created: datetime | None) -> int:
+    """Of two rows with one event time, the one that was created later stands. NaT differs from itself."""
+    return max(0, microseconds(created)) if created and created == created else 0
+
+
+def _kind(config: RepoConfig, parts: list[Part]) -> object:
+    return tuple(
+        (
+            _catalog.group_name(config, table),
+            *features,
+            *((field.name, field.dtype.to_value_type()) for field in table.features),
+        )
+        for table, features, _ in parts
+    )
+
+
+def _part(table: FeatureView, keys: list[EntityKey], features: list[str] | None) -> Part:
+    return Part(table, features or [field.name for field in table.features], key_columns(keys))
+
+
+def _parts(refs: Any, keys: Any, join_keys: Any) -> list[Part]:
+    return [
+        Part(table, names, utils._get_table_entity_values(table, join_keys, keys)) for table, names in refs if names
+    ]
+
+
+def _respond(parts: list[Part], read: Read, answer: stoa.Answer, response: Any, full: bool, versions: bool) -> None:
+    for place, (table, features, _) in enumerate(parts):
+        # Without rows: Feast gives the names and empty vectors, which are then filled by columns.
+        utils._populate_response_from_feature_data(features, [], [], response, full, table, 0, versions)
+        present = read.fill(answer, place, response.results[-len(features) :])
+        metrics.track_feature_statuses(table.name, present * len(features), (len(answer) - present) * len(features))

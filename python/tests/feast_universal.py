@@ -1,0 +1,44 @@
+"""A plugin for pytest that points Feast's own tests at a local cluster of Stoa; docs/feast.md has the command."""
+
+import os
+import tempfile
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+import stoa
+
+os.environ |= {"FULL_REPO_CONFIGS_MODULE": __name__, "FEAST_IS_LOCAL_TEST": "True"}
+# The tests read rows that are older than the ttl of their views.
+_STORE = ({"type": "stoa", "enforce_ttl": False}, None)
+# What they are about is another store: they start DynamoDB, or set an option of Redis.
+_OF_OTHERS = ("_dynamo", "test_entity_ttl_online_store")
+
+
+class _Stores(dict[str, Any]):
+    """Stoa also takes the tests that ask for one of these by name, and those for all stores once."""
+
+    def values(self) -> Any:
+        return [_STORE]
+
+
+AVAILABLE_ONLINE_STORES = _Stores.fromkeys(["redis", "sqlite", "mongodb"], _STORE)
+AVAILABLE_OFFLINE_STORES: list[Any] = []
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    for item in items:
+        if any(word in item.name for word in _OF_OTHERS):
+            item.add_marker(pytest.mark.skip("of another store"))
+
+
+@pytest.fixture(scope="session", autouse=True)
+def cluster() -> Iterator[None]:
+    # It has kept the stores of clouds out; now it would make some tests pass without doing anything.
+    del os.environ["FEAST_IS_LOCAL_TEST"]
+    with tempfile.TemporaryDirectory() as directory:
+        client = stoa.local(directory)
+        _STORE[0].update(seeds=client.seeds, certs=client.certs)
+        yield
+        client.stop()

@@ -1,0 +1,171 @@
+"""Feast with Stoa as its online store, through Feast's own interface."""
+
+import asyncio
+import uuid
+from collections.abc import Iterator
+from datetime import datetime, timedelta, timezone
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+import pandas as pd
+import pytest
+from feast import Entity, FeatureService, FeatureStore, FeatureView, Field, FileSource, RepoConfig, ValueType
+from feast import types as t
+from feast.protos.feast.serving.ServingService_pb2 import FieldStatus
+from feast.protos.feast.types.EntityKey_pb2 import EntityKey
+from feast.protos.feast.types.Value_pb2 import Value
+
+import stoa
+from support import eventually
+
+NOW = datetime.now(timezone.utc).replace(microsecond=0)
+HOUR = timedelta(hours=1)
+USER = Entity(name="user", join_keys=["id"], value_type=ValueType.INT64)
+SHOP = Entity(name="shop", join_keys=["Shop"], value_type=ValueType.STRING)
+
+
+def opened(project: str, online: dict[str, Any]) -> FeatureStore:
+    here = Path.cwd()
+    return FeatureStore(
+        config=RepoConfig(
+            project=project, provider="local", registry=str(here / f"{project}.db"), online_store=online, repo_path=here
+        )
+    )
+
+
+@pytest.fixture
+def store(client: stoa.Client) -> Iterator[FeatureStore]:
+    store = opened(f"f{uuid.uuid4().hex}", {"type": "stoa", "seeds": client.seeds, "certs": client.certs})
+    store.apply([USER, SHOP])
+    yield store
+    store.teardown()
+    assert not [name for name in client.names("group") if name.startswith(store.project)]
+
+
+def table(name: str, features: dict[str, Any], entities: Any = (USER,), **more: Any) -> FeatureView:
+    keys = {entity.join_key: t.from_value_type(entity.value_type) for entity in entities}
+    source = FileSource(name=name, path="rows.parquet", timestamp_field="at", created_timestamp_column="made")
+    schema = [Field(name=name, dtype=kind) for name, kind in (keys | features).items()]
+    return FeatureView(name=name, entities=list(entities), schema=schema, source=source, **more)
+
+
+def write(store: FeatureStore, name: str, **columns: Any) -> None:
+    store.write_to_online_store(name, pd.DataFrame({"at": NOW, "made": NOW} | columns), allow_registry_cache=False)
+
+
+def read(store: FeatureStore, feature: str, *ids: int) -> list[Any]:
+    store.refresh_registry()
+    return store.get_online_features([feature], {"id": list(ids)}).to_dict()[feature.split(":")[1]]
+
+
+def test_all_types_are_answered_as_by_sqlite(store: FeatureStore) -> None:
+    scalars = [(t.Bool, False), (t.Int32, 0), (t.Int64, 2**40), (t.Float32, 0.1), (t.Float64, 0.1), (t.String, "ä")]
+    scalars += [(t.Bytes, b"\0"), (t.UnixTimestamp, NOW)]
+    cases = [(kind, [one, None, one]) for kind, one in [*scalars, (t.Map, {"a": 1}), (t.Json, '{"a": 1}')]]
+    cases += [(t.Array(kind), [[one, one], None, []]) for kind, one in scalars]
+    kinds = {f"Feature-{place}": kind for place, (kind, _) in enumerate(cases)}
+    answers = []
+    for one in (store, opened("other", {"type": "sqlite", "path": "online.db"})):
+        one.apply([USER, table("All", kinds)])
+        write(one, "All", id=[1, 2, 3], **{name: values for name, (_, values) in zip(kinds, cases, strict=True)})
+        answer = one.get_online_features([f"All:{name}" for name in kinds], {"id": [3, 9, 1, 2, 1]})
+        answers.append((answer.to_dict(True), [list(vector.statuses) for vector in answer.proto.results]))
+    assert answers[0] == answers[1]
+
+
+def test_a_request_over_several_views_is_one_multi_get(store: FeatureStore) -> None:
+    users, pairs, world = (
+        table(name, {"x": t.Int64}, of) for name, of in [("u", [USER]), ("p", [USER, SHOP]), ("w", [])]
+    )
+    service = FeatureService(
+        name="s",
+        features=[users.with_name("u"), pairs, world, users.with_name("friend").with_join_key_map({"id": "friend_id"})],
+    )
+    store.apply([users, pairs, world, service])
+    write(store, "u", id=[1, 2], x=[10, 20])
+    write(store, "p", id=[1, 2], Shop=["a", "-"], x=[30, 40])
+    write(store, "w", x=[50])
+    keys = {"id": [1, 2], "friend_id": [2, 3], "Shop": ["a", ""]}
+    with patch.object(stoa.View, "get", autospec=True, side_effect=stoa.View.get) as get:
+        answer = store.get_online_features(service, dict(keys), full_feature_names=True)
+        assert asyncio.run(store.get_online_features_async(service, dict(keys), True)).proto == answer.proto
+    assert get.call_count == 1
+    assert answer.to_dict() == keys | {"u__x": [10, 20], "p__x": [30, None], "w__x": [50, 50], "friend__x": [20, None]}
+    with pytest.raises(KeyError, match="Missing join key.*shop"):
+        read(store, "p:x", 1)
+
+
+def test_the_newest_event_stands_until_it_is_deleted(store: FeatureStore) -> None:
+    users = table("u", {"x": t.Int64})
+    store.apply([users])
+    pd.DataFrame({"id": [1, 2, 3], "x": 1, "at": NOW, "made": NOW}).to_parquet("rows.parquet")
+    store.materialize(NOW - HOUR, NOW + HOUR)
+    late = {"id": [1, 2, 3], "x": 2, "at": [NOW - HOUR, NOW, NOW], "made": [NOW + HOUR, NOW - HOUR, NOW + HOUR]}
+    asyncio.run(store.write_to_online_store_async("u", pd.DataFrame(late)))
+    assert read(store, "u:x", 1, 2, 3) == [1, 1, 2]
+    online, keys = (
+        store.provider.online_store,
+        [EntityKey(join_keys=["id"], entity_values=[Value(int64_val=key)]) for key in (1, 3)],
+    )
+    online.online_delete(store.config, users, keys[:1])
+    rows = online.online_read(store.config, users, keys)
+    assert rows == asyncio.run(online.online_read_async(store.config, users, keys))
+    assert rows == [(None, None), (NOW, {"x": Value(int64_val=2)})]
+
+
+def test_the_ttl_holds_on_reads_unless_it_is_turned_off(store: FeatureStore) -> None:
+    for enforced, expected in [(False, [1, 2]), (True, [1, None])]:
+        store.config.online_store.enforce_ttl = enforced
+        store.apply([table("u", {"x": t.Int64}, ttl=2 * HOUR)])
+        write(store, "u", id=[1, 2], x=[1, 2], at=[NOW, NOW - 3 * HOUR])
+        assert read(store, "u:x", 1, 2) == expected
+    assert store.get_online_features(["u:x"], {"id": [2]}).proto.results[-1].statuses[0] != FieldStatus.PRESENT
+
+
+def test_a_server_follows_what_another_process_applies(store: FeatureStore, client: stoa.Client) -> None:
+    client.apply(stoa.Project(store.project, access=stoa.Access(owners=["admin"])))
+    other = opened(store.project, store.config.online_config)
+    other.apply([table("u", {"x": t.Int64, "y": t.Int64, "gone": t.Bool}), table("v", {"x": t.Int64})])
+    write(store, "u", id=[1], x=1, y=2, gone=True)
+    write(store, "v", id=[1], x=7)
+    assert read(store, "u:y", 1) == [2]
+    changed = table("u", {"new": t.Bool, "y": t.String, "x": t.Int64})
+    other.apply([changed])
+    write(store, "u", id=[2], x=3, y="b", new=True)
+    assert [read(store, f"u:{name}", 1, 2) for name in ("x", "y", "new")] == [[1, 3], [None, "b"], [None, True]]
+    other.apply([], objects_to_delete=[changed], partial=False)
+    other.apply([changed])
+    eventually(lambda: read(store, "u:x", 1) == [None])
+    assert read(store, "v:x", 1) == [7]
+    with pytest.raises(stoa.Conflict, match="another name"):
+        other.apply([table("v", {"x": t.Int64}, [SHOP])])
+
+
+def test_versions_have_rows_of_their_own(store: FeatureStore) -> None:
+    store.config.registry.enable_online_feature_view_versioning = True
+    store = FeatureStore(config=store.config)
+    for value, more in enumerate([{}, {"y": t.Int64}]):
+        store.apply([table("u", {"x": t.Int64} | more)])
+        write(store, "u", id=[1], x=value, y=0)
+    assert [read(store, name, 1) for name in ("u@v0:x", "u@v1:x", "u:x")] == [[0], [1], [1]]
+    assert list(store.provider.online_store._connected.group(f"{store.project}/u@1").features) == ["x"]
+
+
+def test_precomputed_vectors_are_kept(store: FeatureStore) -> None:
+    online, key = store.provider.online_store, EntityKey(join_keys=["id"], entity_values=[Value(int64_val=1)])
+    online.write_precomputed_vector(store.config, "s", store.project, key, b"vector")
+    assert online.read_precomputed_vectors(store.config, "s", store.project, [key]) == [b"vector"]
+
+
+def test_a_group_of_others_is_read_and_left_alone(store: FeatureStore, client: stoa.Client) -> None:
+    entity = stoa.Entity("theirs", keys={"id": "Int32"})
+    group = stoa.FeatureGroup("u", project=store.project, entity=entity, features=[stoa.Feature("x", "Int64")])
+    client.apply(stoa.Project(store.project), entity, group)
+    client.group(group).write({"id": [1], "x": [5]})
+    users = table("u", {"x": t.Int64})
+    store.apply([users])
+    eventually(lambda: read(store, "u:x", 1) == [5])
+    store.apply([], objects_to_delete=[users], partial=False)
+    assert client.plan(group) == []
+    client.drop("group", group.full_name)
