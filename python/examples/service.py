@@ -1,0 +1,40 @@
+"""Ranks products for a household, with the view and the model of ranking.ipynb.
+
+Where the notebook runs, or `stoa dev` after it: `uvicorn service:app`. STOA_SEEDS and STOA_CERTS name another cluster.
+"""
+
+import asyncio
+
+import joblib
+import numpy as np
+from fastapi import FastAPI, HTTPException
+from pydantic import BaseModel, Field
+
+import stoa
+
+app = FastAPI(title="Ranking")
+model = joblib.load("ranker.joblib")
+# Opened once. Workers that gunicorn forks from here connect by themselves.
+view = stoa.connect().view("grocer/rank_products@1")
+
+
+class Question(BaseModel):
+    household_id: int
+    product_ids: list[int] = Field(min_length=1, max_length=1000)
+
+
+class Ranked(BaseModel):
+    product_id: int
+    score: float
+
+
+@app.post("/rank")
+async def rank(question: Question) -> list[Ranked]:
+    try:
+        answer = await view.get_async({"household_id": question.household_id, "product_id": question.product_ids})
+    except stoa.InvalidInput as error:
+        raise HTTPException(422, str(error)) from error
+    except stoa.Unavailable as error:
+        raise HTTPException(503, str(error), {"Retry-After": "1"}) from error
+    scores = (await asyncio.to_thread(model.predict_proba, answer.to_numpy()))[:, 1]
+    return [Ranked(product_id=question.product_ids[at], score=scores[at]) for at in np.argsort(-scores, kind="stable")]
