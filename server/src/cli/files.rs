@@ -10,7 +10,7 @@ use crate::definitions::{Delete, load_files};
 /// Which files, and whether what is in none of them goes.
 #[derive(Debug, Args)]
 pub struct Files {
-    /// YAML files, documents divided by `---`; of directories all .yaml and .yml files in them and below.
+    /// YAML files, documents divided by `---`; of directories all .yaml and .yml files in them and below. A .py file that is named is run.
     #[arg(value_name = "FILE", required_unless_present = "file")]
     paths: Vec<PathBuf>,
     /// The same.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context, bail};
 use stoa_protocol::about::{DefinitionId, Subject};
@@ -26,7 +27,11 @@ pub fn load_files(paths: &[PathBuf]) -> anyhow::Result<Vec<Definition>> {
     let (mut definitions, mut wrong) = (Vec::new(), Vec::new());
     let mut given: BTreeMap<DefinitionId, &Path> = BTreeMap::new();
     for file in &files {
-        match load_definitions(file) {
+        let found = match file.extension().is_some_and(|end| end == "py") {
+            true => super::parse_definitions(&format!("{} as YAML", file.display()), &run_python(file)?),
+            false => load_definitions(file),
+        };
+        match found {
             Err(errors) => wrong.push(errors.to_string()),
             Ok(found) => {
                 for definition in found {
@@ -44,6 +49,24 @@ pub fn load_files(paths: &[PathBuf]) -> anyhow::Result<Vec<Definition>> {
         bail!("{}", wrong.join("\n"));
     }
     Ok(in_order(definitions))
+}
+
+/// The YAML of definitions in Python. Such a file is a program, so it is run when it is named, and never for lying in a directory.
+fn run_python(file: &Path) -> anyhow::Result<String> {
+    let python = std::env::var_os("STOA_PYTHON").unwrap_or_else(|| "python3".into());
+    let ran = Command::new(&python)
+        .args(["-m", "stoa.definitions"])
+        .arg(Path::new(".").join(file))
+        .env("PYTHONIOENCODING", "utf-8")
+        .output();
+    let doing = || {
+        format!("running {} by {}; STOA_PYTHON names a Python with the package stoa", file.display(), python.display())
+    };
+    let ran = ran.with_context(doing)?;
+    if !ran.status.success() {
+        bail!("{}\n{}", doing(), String::from_utf8_lossy(&ran.stderr).trim_end());
+    }
+    String::from_utf8(ran.stdout).with_context(doing)
 }
 
 /// Each behind those that it may refer to.
