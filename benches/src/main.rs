@@ -23,6 +23,7 @@ mod micro;
 mod peers;
 mod process;
 mod profile;
+mod python;
 mod ranking;
 mod redis;
 mod report;
@@ -73,6 +74,8 @@ enum What {
     /// A bare axum that answers with so many bytes: part of `http`.
     #[command(hide = true)]
     HttpEcho(http::EchoServer),
+    /// Reads from Python beside the client for Rust, redis-py and Feast.
+    Python(python::PythonBench),
     /// A large catalog: searches, changes, starts, memory.
     Catalog(catalog::CatalogBench),
     /// Every workload: its peak, and its latencies at half of that.
@@ -110,6 +113,7 @@ fn main() -> ExitCode {
         What::Cluster(bench) => bench.run(),
         What::Http(bench) => bench.run(),
         What::HttpEcho(server) => server.run(),
+        What::Python(bench) => bench.run(),
         What::Catalog(bench) => bench.run(),
         What::Workloads(command) => command.run(),
         What::Smoke(command) => command.run(),
