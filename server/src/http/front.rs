@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::MatchedPath;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use hyper::body::Incoming;
 use stoa_env::trace::{Span, SpanKind, Trace};
@@ -106,9 +106,6 @@ impl Front {
         request.extensions_mut().insert(call.clone());
         let handled = async {
             checked?;
-            if method == Method::DELETE && request.headers().contains_key(header::IF_MATCH) {
-                return Err(Problem::malformed("DELETE takes no If-Match; /v1/definitions/apply?delete=true does"));
-            }
             let Ok(answer) =
                 tokio::time::timeout(deadline.unwrap_or(DEADLINE_DEFAULT) + GRACE, self.router.clone().call(request))
                     .await

@@ -175,16 +175,16 @@ async fn apart<V: Send + 'static>(work: impl FnOnce() -> V + Send + 'static) -> 
 
 /// Drop a view
 #[utoipa::path(delete, path = "/v1/views/{project}/{name}", tag = "changes", params(Named), responses((status = 204, description = "Dropped")))]
-pub(super) async fn drop_view(asker: Asker, At(named): At<Named>) -> Result<StatusCode, Problem> {
-    drop(&asker, Droppable::View(named.full()?.to_string())).await
+pub(super) async fn drop_view(asker: Asker, headers: HeaderMap, At(named): At<Named>) -> Result<StatusCode, Problem> {
+    drop(&asker, &headers, Droppable::View(named.full()?.to_string())).await
 }
 
 /// Drop a group with its rows
 ///
 /// Refused while views read it or projects are granted it.
 #[utoipa::path(delete, path = "/v1/groups/{project}/{name}", tag = "changes", params(Named), responses((status = 204, description = "Dropped")))]
-pub(super) async fn drop_group(asker: Asker, At(named): At<Named>) -> Result<StatusCode, Problem> {
-    drop(&asker, Droppable::Group(named.full()?.to_string())).await
+pub(super) async fn drop_group(asker: Asker, headers: HeaderMap, At(named): At<Named>) -> Result<StatusCode, Problem> {
+    drop(&asker, &headers, Droppable::Group(named.full()?.to_string())).await
 }
 
 /// Take back what a project was granted of a group
@@ -192,12 +192,16 @@ pub(super) async fn drop_group(asker: Asker, At(named): At<Named>) -> Result<Sta
     params(Named, ("to" = String, Path, description = "The other project.")), responses((status = 204, description = "It has no grant any more")))]
 pub(super) async fn drop_grant(
     asker: Asker,
+    headers: HeaderMap,
     At((project, name, to)): At<(String, String, String)>,
 ) -> Result<StatusCode, Problem> {
-    drop(&asker, Droppable::Grant { group: Named { project, name }.full()?.to_string(), to }).await
+    drop(&asker, &headers, Droppable::Grant { group: Named { project, name }.full()?.to_string(), to }).await
 }
 
-async fn drop(asker: &Asker, what: Droppable) -> Result<StatusCode, Problem> {
+async fn drop(asker: &Asker, headers: &HeaderMap, what: Droppable) -> Result<StatusCode, Problem> {
+    if headers.contains_key(header::IF_MATCH) {
+        return Err(Problem::malformed("a drop takes no If-Match; /v1/definitions/apply?delete=true does"));
+    }
     let done = asker.client.drop(&what, asker.call.left(DEADLINE_DEFAULT)?).await?;
     asker.inside().catch_up(done.version).await;
     Ok(StatusCode::NO_CONTENT)
