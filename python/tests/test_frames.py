@@ -143,3 +143,18 @@ def test_an_interrupted_write_goes_on(define: Define) -> None:
         group.write(frame, progress=interrupt, rows_per_batch=5)
     assert group.write(frame, rows_per_batch=5).rows_before > 0
     assert view.get(frame).to_dict()["x"] == list(frame["x"])
+
+
+def test_a_mapped_column_is_found_whatever_its_case(pair: Pair) -> None:
+    pair[0].write({"id": [900], "Unit Cost": [9.5]}, map={"unit cost": "f"})
+    assert pair[1].get([900]).to_dict()["f"] == [9.5]
+
+
+def test_what_could_mean_other_rows_is_refused(pair: Pair) -> None:
+    frame = pd.DataFrame({"id": [901, 902], "n": [2, 1]})
+    with pytest.raises(stoa.InvalidInput, match="different indexes"):
+        pair[0].write({"id": frame.id, "n": frame.n.sort_values()})
+    with pytest.raises(stoa.InvalidInput, match="index of the Series"):
+        pair[0].delete(frame.set_index("id").n)
+    with pytest.raises(stoa.InvalidInput, match="float32"):
+        pair[1].get({"id": np.array([2**24 + 1], "float32")})

@@ -62,7 +62,7 @@ class Column:
     def of(field: Field, features: Mapping[str, str], keys: Mapping[str, str]) -> "Column":
         """Types never change in a group, so a feature that Feast gives another one goes on in a new column."""
         kind, member = _TYPED.get(field.dtype.to_value_type().name, ("Binary", None))
-        name = name_for(field.name, "" if member else "Value")
+        name = name_for(field.name, "" if member else field.dtype.to_value_type().name)
         is_free = features.get(name, kind) == kind and name not in keys
         return Column(name if is_free else name_for(field.name, kind), kind, member)
 

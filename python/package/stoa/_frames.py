@@ -15,7 +15,7 @@ import pandas as pd
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from ._keys import is_a
+from ._keys import check_aligned, is_a
 from .errors import InvalidInput
 
 # Ctrl-C is heard between two row groups.
@@ -25,9 +25,11 @@ _ROWS_AT_ONCE = 1 << 17
 def write_parquet(frame: Any, file: Path, types: Mapping[str, str], renamed: Mapping[str, str]) -> None:
     """`types` has all names that the group knows."""
     loose = {_loosely(name): kind for name, kind in types.items()}
+    mapped = {_loosely(str(name)): to for name, to in renamed.items()}
 
     def kind_of(name: str) -> str | None:
-        return types.get(renamed.get(name, name)) or loose.get(_loosely(renamed.get(name, name)))
+        to = renamed.get(name) or mapped.get(_loosely(name), name)
+        return types.get(to) or loose.get(_loosely(to))
 
     columns = {}
     for name, values in _columns(frame, kind_of):
@@ -55,6 +57,7 @@ def _columns(frame: Any, kind_of: Callable[[str], str | None]) -> Iterable[tuple
         index = [(name, frame.index.get_level_values(name)) for name in levels]
         return [(str(name), values) for name, values in [*index, *frame.items()]]
     if isinstance(frame, Mapping):
+        check_aligned(frame.values())
         return [(str(name), values) for name, values in frame.items()]
     if isinstance(frame, list | tuple) and all(isinstance(row, Mapping) for row in frame):
         names = dict.fromkeys(name for row in frame for name in row)

@@ -14,6 +14,8 @@ _DAY_US = 86_400_000_000
 
 def key_lists(keys: Any, wanted: Mapping[str, str]) -> list[list[Any]]:
     columns = keys if type(keys) is dict else _columns(keys, list(wanted))
+    if len(wanted) > 1:
+        check_aligned(columns.get(name) for name in wanted)
     lists, rows = [], None
     for name in wanted:
         if name not in columns:
@@ -30,6 +32,13 @@ def key_lists(keys: Any, wanted: Mapping[str, str]) -> list[list[Any]]:
         if kind in ("Date", "Timestamp"):
             lists[place] = [_time(value, kind, name, row) for row, value in enumerate(lists[place])]
     return lists
+
+
+def check_aligned(columns: Iterable[Any]) -> None:
+    """Columns are paired by position, where pandas would pair them by index."""
+    series = [column for column in columns if is_a(column, "pandas", "Series")]
+    if not all(one.index.equals(series[0].index) for one in series[1:]):
+        raise InvalidInput("the columns are Series with different indexes; give a DataFrame, or lists")
 
 
 def is_a(value: object, module: str, name: str) -> bool:
@@ -59,6 +68,8 @@ def _columns(keys: Any, names: list[str]) -> Mapping[str, Any]:
         return {name: keys.index.get_level_values(name) for name in keys.index.names if name} | dict(keys.items())
     if is_a(keys, "pandas", "Series") and all(name in keys.index for name in names):
         raise InvalidInput("the keys are one row of a frame, whose types pandas has mixed; give frame.iloc[[row]]")
+    if is_a(keys, "pandas", "Series") and keys.name not in names and set(names) <= set(keys.index.names):
+        raise InvalidInput("the index of the Series has the keys' names; give series.index, or series.tolist()")
     if is_a(keys, "polars", "DataFrame"):
         return dict(keys.to_dict())
     if hasattr(keys, "column_names"):
@@ -91,10 +102,20 @@ def _plain(values: Any) -> Any:
         return values.astype("datetime64[us]").tolist()
     for method in ("tolist", "to_pylist", "to_list", "as_py"):
         if hasattr(values, method):
-            return getattr(values, method)()
+            return _exact(getattr(values, method)(), values)
     if isinstance(values, set | frozenset | Mapping):
         raise InvalidInput(f"keys are given as a {type(values).__name__}; give a list, whose order the answer has")
     return list(values) if isinstance(values, Iterable) else values
+
+
+def _exact(plain: Any, given: Any) -> Any:
+    """A large number that was held in 32 bits of a float may be its neighbour by now."""
+    numbers = plain if type(plain) is list else [plain]
+    if numbers and type(numbers[0]) is float:
+        kind = str(getattr(given, "dtype", getattr(given, "type", ""))).lower()
+        if kind in ("float32", "float") and any(type(one) is float and abs(one) >= 2**24 for one in numbers):
+            raise InvalidInput("keys as float32 are not exact from 16,777,216 on; keep them as integers")
+    return plain
 
 
 def _time(given: Any, kind: str, name: str, row: int) -> int:
