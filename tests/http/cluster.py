@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import socket
 import subprocess
 import time
@@ -73,6 +74,9 @@ class Cluster:
     def __exit__(self, *_: object) -> None:
         for node in list(self.processes):
             self.kill(node)
+        # pytest keeps the directories of its last runs. The nodes' messages stay; their data is half a gigabyte.
+        for node in NODES:
+            shutil.rmtree(self.dir / f"node-{node}", ignore_errors=True)
 
     def start(self, node: int) -> None:
         command = [os.environ["STOA_PROGRAM"], "node", "--end-with-stdin", "--config", f"node-{node}.yaml"]
