@@ -27,5 +27,7 @@ pub const WIDE_VERSION: u32 = 5;
 pub const DROP_VERSION: u32 = 5;
 /// From this cluster version on a catalog holds ten times as much.
 pub const CATALOG_VERSION: u32 = 6;
+/// From this cluster version on snapshots may have deltas, and logs are held back for those who follow changes.
+pub const WRITES_VERSION: u32 = 7;
 /// The cluster versions that this program speaks, the lowest and the highest.
-pub const SPOKEN_VERSIONS: (u32, u32) = (FIRST_VERSION, CATALOG_VERSION);
+pub const SPOKEN_VERSIONS: (u32, u32) = (FIRST_VERSION, WRITES_VERSION);
