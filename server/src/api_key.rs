@@ -1,6 +1,6 @@
 //! How a key is made.
 
-use ring::digest::{SHA256, digest};
+use ring::digest::{SHA256, SHA512, digest};
 use stoa_env::{Clock, Entropy, OsEntropy, RealClock};
 use stoa_protocol::access::{ApiKey, KEY_MARK, KEY_PREFIX_BYTES, Role};
 use stoa_protocol::calendar::DAY_US;
@@ -9,13 +9,31 @@ use stoa_protocol::calendar::DAY_US;
 const SECRET_BYTES: usize = 33;
 const LETTERS: &[u8] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
+/// Letters before the dot in a key of Hopsworks.
+const HOPSWORKS_PREFIX_BYTES: usize = 16;
+
 /// A key as its holder has it, and as the cluster does.
 pub fn make(project: String, name: String, role: Role, days: Option<u32>) -> (String, ApiKey) {
-    let prefix = letters(KEY_PREFIX_BYTES);
-    let whole = format!("{KEY_MARK}{prefix}{}", letters(SECRET_BYTES));
+    let whole = format!("{KEY_MARK}{}", letters(KEY_PREFIX_BYTES + SECRET_BYTES));
+    let key = record(&whole, project, name, role, days);
+    (whole, key)
+}
+
+/// The key that one of Hopsworks stands for, if it has that form. Stored keys depend on this rule.
+pub fn of_hopsworks(theirs: &str) -> Option<String> {
+    let (prefix, secret) = theirs.split_once('.')?;
+    let hash = digest(&SHA512, theirs.as_bytes());
+    let letters = hash.as_ref().iter().map(|byte| char::from(LETTERS[usize::from(*byte) % LETTERS.len()]));
+    let fits = prefix.len() == HOPSWORKS_PREFIX_BYTES && !secret.is_empty() && !secret.contains('.');
+    fits.then(|| KEY_MARK.chars().chain(letters.take(KEY_PREFIX_BYTES + SECRET_BYTES)).collect())
+}
+
+/// What the cluster keeps of a key that was made here.
+pub fn record(whole: &str, project: String, name: String, role: Role, days: Option<u32>) -> ApiKey {
+    let prefix = whole[KEY_MARK.len()..][..KEY_PREFIX_BYTES].to_owned();
     let expires_us = days.map(|days| RealClock.wall().0.saturating_add(DAY_US.saturating_mul(days.into())));
     let hash = digest(&SHA256, whole.as_bytes()).as_ref().to_vec();
-    (whole, ApiKey { prefix, name, project, role, hash, expires_us })
+    ApiKey { prefix, name, project, role, hash, expires_us }
 }
 
 /// Letters by chance, each as likely as any other.

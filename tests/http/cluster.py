@@ -90,11 +90,11 @@ class Cluster:
     def url(self, node: int = 1) -> str:
         return f"http://127.0.0.1:{self.ports[node]}"
 
-    def stoa(self, *arguments: str | Path) -> str:
+    def stoa(self, *arguments: str | Path, given: str = "") -> str:
         """The command line, as `admin`."""
         env = {**os.environ, "STOA_SEEDS": ",".join(self.seeds), "STOA_CERTS": str(self.certs)}
         done = subprocess.run(
-            [os.environ["STOA_PROGRAM"], *arguments], env=env, capture_output=True, text=True, check=False
+            [os.environ["STOA_PROGRAM"], *arguments], env=env, input=given, capture_output=True, text=True, check=False
         )
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout

@@ -86,8 +86,6 @@ class Server:
 
 
 def read(views, port):
-    from hopsworks_common.client import online_store_rest_client
-
     key = os.environ["STOA_API_KEY"]
     config = {"host": "127.0.0.1", "port": port, "use_ssl": False, "api_key": key, "timeout": 60}
     how = {"init_rest_client": True, "init_sql_client": False, "default_client": "rest", "config_rest_client": config}
@@ -104,10 +102,9 @@ def read(views, port):
     assert item == ["a", 19.99, True, date(2026, 3, 1), b"\xff\x00", [1, 2], {"w": 3}, 0.1], item
     frame = trade.get_feature_vectors([{"id": 1, "seller_id": 2}], return_type="pandas")
     assert frame.to_dict("records") == [{"age": 31, "seller_id": 2, "seller_age": 42}]
-    # Outside of Hopsworks, as docs/hopsworks.md has it.
+    # Outside of Hopsworks it sends the key of its login, which was adopted.
     Server.external = True
     rank.init_serving(1, reset_rest_client=True, **how)
-    online_store_rest_client._get_instance()._auth_header_cache = {"X-API-KEY": key}
     assert rank.get_feature_vector(there)[2] == 5
 
 

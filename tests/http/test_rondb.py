@@ -268,6 +268,24 @@ def test_a_quota_holds(shop):
     assert refused.json()["code"] == 20 and int(refused.headers["Retry-After"]) > 0
 
 
+def status_with(shop, key):
+    body = {"filters": [{"column": "id", "value": 1}]}
+    return shop.ask("POST", "/0.1.0/shop/users_1/pk-read", headers={"X-API-KEY": key}, json=body).status_code
+
+
+def adopt(shop, name, key):
+    assert status_with(shop, key) == 401
+    shop.stoa("key", "adopt", name, "--project", "shop", "--role", "reader", given=key + "\r\n")
+    until("the key", lambda: status_with(shop, key) == 200)
+
+
+def test_a_key_of_hopsworks_reads_from_its_adoption_until_it_is_deleted(shop):
+    adopt(shop, "adopted", "fedcba9876543210.secret")
+    assert status_with(shop, "fedcba9876543210.another") == 401
+    shop.stoa("key", "delete", "adopted", "--project", "shop")
+    until("its end", lambda: status_with(shop, "fedcba9876543210.secret") == 401)
+
+
 def test_probes_need_no_key(shop):
     assert shop.ask("GET", "/0.1.0/ping").status_code == 200
     until("health", lambda: shop.ask("GET", "/0.1.0/health").text == "1")
@@ -278,6 +296,7 @@ def test_the_real_client_reads_vectors_and_exports_what_was_imported(shop):
     python = os.environ.get("STOA_TEST_HOPSWORKS_PYTHON")
     if not python:
         pytest.skip("STOA_TEST_HOPSWORKS_PYTHON names no Python with requirements-hopsworks.txt")
+    adopt(shop, "login", "0123456789abcdef.theirs")
     env = {"STOA_API_KEY": shop.keys["shop"], "HOME": str(shop.dir)}
     command = [python, HERE / "hopsworks_user.py", "read", str(shop.ports[1])]
     done = subprocess.run(command, env=env, capture_output=True, text=True, check=False)

@@ -21,6 +21,8 @@ const EXAMPLES: &str = "Examples:
 pub enum KeyCommand {
     /// Make a key and print it. It is shown this once, and the cluster keeps its hash alone.
     Create(CreateCommand),
+    /// Let a key of Hopsworks, given on standard input, have a role at RonDB's REST interface. The cluster keeps a hash alone.
+    Adopt(CreateCommand),
     /// List the keys of a project.
     List(ListCommand),
     /// End the keys of a name, or one by its prefix. Nodes that reach the root group refuse them at once.
@@ -83,6 +85,7 @@ impl KeyCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
         match self {
             Self::Create(command) => command.run().await,
+            Self::Adopt(command) => command.adopt().await,
             Self::List(command) => command.run().await,
             Self::Delete(command) => command.run().await,
         }
@@ -97,6 +100,18 @@ fn project_of(connect: &Connect) -> anyhow::Result<String> {
 }
 
 impl CreateCommand {
+    async fn adopt(self) -> anyhow::Result<u8> {
+        let (project, mut line) = (project_of(&self.connect)?, String::new());
+        std::io::stdin().read_line(&mut line).context("reading the key from standard input, as UTF-8")?;
+        let whole = crate::api_key::of_hopsworks(line.trim_start_matches('\u{feff}').trim())
+            .context("standard input has no key of Hopsworks, which is 16 letters, a dot and a secret")?;
+        let key = crate::api_key::record(&whole, project, self.name, self.role.into(), self.days);
+        let done = format!("adopted under the prefix {}", key.prefix);
+        self.connect.client().await?.keys(&KeysRequest::Add(key)).await?;
+        say(&done)?;
+        Ok(0)
+    }
+
     async fn run(self) -> anyhow::Result<u8> {
         let project = project_of(&self.connect)?;
         let (whole, key) = crate::api_key::make(project, self.name, self.role.into(), self.days);

@@ -38,8 +38,6 @@ use refusal::{Reason, Refusal};
 
 /// Bytes of an answer. A row that is asked for many times comes from a node once, and goes out each time.
 const ANSWER_BYTES_MAX: usize = 32 << 20;
-/// Letters before the dot in a key of Hopsworks.
-const THEIR_PREFIX_BYTES: usize = 16;
 
 pub(super) fn routes() -> Router<Arc<Door>> {
     Router::new()
@@ -100,13 +98,10 @@ impl Asked {
 }
 
 fn as_bearer(key: &str) -> Result<HeaderValue, Refusal> {
-    let right = format!("give one of `stoa key create`, which begins with {KEY_MARK}");
-    match key.split('.').collect::<Vec<_>>()[..] {
-        [_] if key.starts_with(KEY_MARK) => Ok(format!("Bearer {key}").try_into().expect("it came in a header")),
-        [prefix, secret] if prefix.len() == THEIR_PREFIX_BYTES && !secret.is_empty() => {
-            Err(Reason::NotShared.of(format!("X-API-KEY is a key of Hopsworks; {right}")))
-        }
-        _ => Err(Refusal::Form(format!("X-API-KEY is no key; {right}"))),
+    let ours = || (key.starts_with(KEY_MARK) && !key.contains('.')).then(|| key.to_owned());
+    match crate::api_key::of_hopsworks(key).or_else(ours) {
+        Some(key) => Ok(format!("Bearer {key}").try_into().expect("it came in a header")),
+        None => Err(Refusal::Form("X-API-KEY is no key; give one of `stoa key create` or `stoa key adopt`".into())),
     }
 }
 
