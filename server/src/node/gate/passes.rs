@@ -167,7 +167,12 @@ impl Gate {
         // A view that was dropped, or is newer than this catalog, is as none: the features decide.
         let view = view.and_then(|id| catalog.view(id)).map(|known| &known.view);
         view.map_or(Ok(()), |view| catalog.may_read_by(who, view, asked))?;
-        asked.iter().try_for_each(|asked| catalog.may_read(who, asked.group, &asked.features))?;
+        for asked in asked {
+            let dropped =
+                || ErrorBody::new(stoa_protocol::ErrorCode::NotFound, format!("group {} was dropped", asked.group));
+            let may = catalog.may_read(who, asked.group, &asked.features);
+            may.map_err(|refusal| if state.was_dropped(asked.group) { dropped() } else { refusal })?;
+        }
         let quota = view.map_or_else(|| catalog.quota_of(who, named), |view| catalog.quota_by_view(who, named, view));
         let groups = asked.iter().map(|asked| asked.group).filter(|id| catalog.group(*id).is_some()).collect();
         let audited = Audited::of(catalog, view, &groups);

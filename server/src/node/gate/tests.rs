@@ -7,7 +7,7 @@ use stoa_protocol::key::KeyBlock;
 use stoa_protocol::message::encode_request;
 use stoa_protocol::read::{Projection, ReadBody, ReadLevel, ReadRequest};
 use stoa_protocol::versions::CATALOG_VERSION;
-use stoa_protocol::{ClusterId, PartitionSetId, ViewId};
+use stoa_protocol::{ClusterId, FeatureGroupId, PartitionSetId, ViewId};
 use stoa_raft::root::RootState;
 
 use super::*;
@@ -72,7 +72,10 @@ impl Scene {
     }
 
     fn read(&self, from: &str, caller: &Caller, feature: u16) -> Result<Admitted, ErrorCode> {
-        let group = self.state.catalog.groups().next().unwrap().group.id;
+        self.read_of(self.state.catalog.groups().next().unwrap().group.id, from, caller, feature)
+    }
+
+    fn read_of(&self, group: FeatureGroupId, from: &str, caller: &Caller, feature: u16) -> Result<Admitted, ErrorCode> {
         let projections = vec![Projection { group, schema_version: 1, features: vec![feature] }];
         let request = ReadRequest { level: ReadLevel::default(), projections, keys: KeyBlock::new(), sections: vec![] };
         let body = encode_request(caller, &request);
@@ -97,6 +100,16 @@ fn a_view_is_for_its_project_and_its_features_and_without_one_the_features_decid
     // The second time there are passes.
     for (who, caller, wanted) in table.iter().chain(&table) {
         assert_eq!([AGE, SIZE, INCOME].map(|at| scene.read(who, caller, at).is_ok()), *wanted, "{who}, {caller:?}");
+    }
+}
+
+#[test]
+fn a_group_that_is_to_come_is_worth_another_try_and_one_that_was_dropped_is_not() {
+    let mut scene = Scene::new();
+    let group = FeatureGroupId(scene.state.next_id);
+    for wanted in [ErrorCode::SchemaNotReady, ErrorCode::NotFound] {
+        assert_eq!(scene.read_of(group, "analyst", &Caller::default(), AGE).unwrap_err(), wanted);
+        scene.state.next_id += 1;
     }
 }
 
