@@ -37,7 +37,7 @@ use crate::key::check_key;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_ROWS_MAX, GROUP_FEATURES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::text;
 use crate::types::{FeatureType, Width};
-use crate::value::check_value;
+use crate::value::{check_value, takes_any_bytes};
 
 pub use self::builder::{BatchSize, RowBatchBuilder};
 
@@ -191,8 +191,12 @@ impl RowBatch {
                 let message = format!("feature {name} is {ty} in schema {schema}, and the batch has {}", column.ty);
                 return fail(ErrorCode::SchemaMismatch, message);
             }
+            if takes_any_bytes(ty) {
+                continue;
+            }
+            let values = self.column(at);
             for row in 0..self.rows {
-                if let Some(Err(error)) = self.value(at, row).map(|bytes| check_value(column.ty, bytes)) {
+                if let Some(Err(error)) = values.value(row).map(|bytes| check_value(column.ty, bytes)) {
                     return fail(ErrorCode::BadValue, format!("row {row}, feature {}: {error}", feature.name));
                 }
             }

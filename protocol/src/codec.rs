@@ -66,6 +66,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Skips to the next multiple of `align` from the start; the skipped bytes must be zero.
+    #[inline]
     pub fn align(&mut self, align: usize) -> Result<(), DecodeError> {
         let pad = self.position().next_multiple_of(align) - self.position();
         if self.take(pad, "padding")?.iter().any(|&b| b != 0) {

@@ -189,6 +189,11 @@ pub fn check_value(ty: FeatureType, bytes: &[u8]) -> Result<(), ValueError> {
     }
 }
 
+/// Whether [`check_value`] finds nothing in any bytes of the type's fixed width.
+pub(crate) fn takes_any_bytes(ty: FeatureType) -> bool {
+    ty != FeatureType::Bool && ty.width() != crate::types::Width::Variable
+}
+
 /// The bytes of an array's items; `None` once where an item is cut off.
 pub fn array_items(item: ItemType, bytes: &[u8]) -> impl Iterator<Item = Option<&[u8]>> + Clone {
     let mut rest = Some(bytes);

@@ -455,6 +455,11 @@ pub(crate) fn admits(shared: &Shared, batch: &RowBatch) -> Result<(), ErrorBody>
         return Err(ErrorBody::new(ErrorCode::SchemaNotReady, message));
     };
     let row_bytes = row_logical_bytes(group);
+    let used = shared.logical_bytes.load(Ordering::Relaxed);
+    // Far from the limit no key has to be looked for.
+    if used.saturating_add(row_bytes * batch.rows() as u64 + batch.bytes().len() as u64) <= limit {
+        return Ok(());
+    }
     let index = group.index.view(&guard);
     let mut growth = 0;
     for row in 0..batch.rows() {
@@ -472,7 +477,6 @@ pub(crate) fn admits(shared: &Shared, batch: &RowBatch) -> Result<(), ErrorBody>
             }
         }
     }
-    let used = shared.logical_bytes.load(Ordering::Relaxed);
     if used.saturating_add(growth) <= limit {
         return Ok(());
     }
