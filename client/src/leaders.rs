@@ -17,12 +17,14 @@ pub enum Step {
 pub struct LeaderSearch {
     hint: Option<NodeId>,
     tried: Vec<NodeId>,
+    /// Those that have said in this round that they hear no leader.
+    leaderless: usize,
 }
 
 impl LeaderSearch {
     /// Begins with the last known leader.
     pub fn new(last_known: Option<NodeId>) -> Self {
-        Self { hint: last_known, tried: Vec::new() }
+        Self { hint: last_known, ..Self::default() }
     }
 
     /// Whom to ask next among `replicas` (in the order of the map, the preferred leader first). Ejected nodes come last.
@@ -31,16 +33,24 @@ impl LeaderSearch {
         let hint = self.hint.take().filter(|node| !self.tried.contains(node) && !is_ejected(*node));
         let rest = || replicas.iter().copied().filter(|node| !self.tried.contains(node));
         let choice = hint.or_else(|| rest().min_by_key(|node| is_ejected(*node)));
-        match choice {
+        // Silent for this client and for all other replicas: to wait for it would be to miss the end of the election.
+        let is_dead = |node: &NodeId| self.leaderless >= replicas.len().max(3) - 1 && is_ejected(*node);
+        match choice.filter(|node| !is_dead(node)) {
             Some(node) => {
                 self.tried.push(node);
                 Step::Ask(node)
             }
             None => {
                 self.tried.clear();
+                self.leaderless = 0;
                 Step::Pause
             }
         }
+    }
+
+    /// A replica hears no leader.
+    pub fn on_leaderless(&mut self) {
+        self.leaderless += 1;
     }
 
     /// A node named the leader.
@@ -72,5 +82,16 @@ mod tests {
         let mut search = LeaderSearch::new(Some(NodeId(1)));
         let order: Vec<_> = (0..4).map(|_| search.next(&REPLICAS, |node| node == NodeId(1))).collect();
         assert_eq!(order, [Step::Ask(NodeId(2)), Step::Ask(NodeId(3)), Step::Ask(NodeId(1)), Step::Pause]);
+    }
+
+    #[test]
+    fn a_silent_node_is_left_out_for_as_long_as_no_other_replica_hears_a_leader() {
+        let (mut search, replicas) = (LeaderSearch::default(), [1, 2, 3].map(NodeId));
+        for (leaderless, last) in [(2, Step::Pause), (1, Step::Ask(NodeId(1)))] {
+            assert_eq!(search.next(&replicas, |node| node.0 == 1), Step::Ask(NodeId(2)));
+            assert_eq!(search.next(&replicas, |node| node.0 == 1), Step::Ask(NodeId(3)));
+            (0..leaderless).for_each(|_| search.on_leaderless());
+            assert_eq!(search.next(&replicas, |node| node.0 == 1), last);
+        }
     }
 }

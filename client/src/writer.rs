@@ -265,6 +265,8 @@ async fn search_leader<T: Transport, R: Wire, A: Wire>(
         if let Some(refusal) = error.refusal() {
             if let Some(leader) = refusal.leader {
                 search.on_hint(leader);
+            } else if refusal.code == ErrorCode::NotLeader {
+                search.on_leaderless();
             }
             if refusal.code == ErrorCode::NotHere {
                 shared.want_map(MapVersion(routes.map().version.0 + 1));

@@ -59,6 +59,8 @@ pub enum Bug {
     StalenessByLocalClock,
     /// A replica says that its log ends where another's does, wherever it ends.
     EchoWithoutLooking,
+    /// Leadership is handed to a voter that has all of the log, whether it lives or not.
+    HandOverUnheard,
     /// A change of several definitions takes half of them.
     HalfChange,
     /// What somebody was allowed to read once stays allowed.

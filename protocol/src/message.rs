@@ -90,15 +90,27 @@ crate::wire_struct!(SessionStep { session, sequence });
 
 /// A row batch for one partition. It is applied whole or not at all.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct WriteRequest {
+pub struct WriteRequest<Batch = Vec<u8>> {
     /// The partition; every key of the batch must lie in its range.
     pub partition: PartitionId,
     /// Its place in a writer session; without one the batch may be applied twice if the writer sends it again.
     pub step: Option<SessionStep>,
     /// The bytes of a [`RowBatch`](crate::batch::RowBatch).
-    pub batch: Vec<u8>,
+    pub batch: Batch,
 }
 crate::wire_struct!(WriteRequest { partition, step, batch });
+
+impl WriteRequest<bytes::Bytes> {
+    /// As [`decode_request`], with the batch left where it lies.
+    pub fn of_body(body: &bytes::Bytes) -> Result<(Caller, Self), DecodeError> {
+        let mut input = Reader::new(body);
+        let (caller, (partition, step)) = Wire::get(&mut input)?;
+        let length = input.count(1, "a batch")?;
+        let batch = body.slice_ref(input.take(length, "a batch")?);
+        input.finish()?;
+        Ok((caller, Self { partition, step, batch }))
+    }
+}
 
 /// What became of a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -19,7 +19,7 @@ use crate::message::{
     SessionRequest, SpareRequest, VersionAnswer, ViewAnswer, ViewRequest, WatchRequest, WitnessAnswer, WitnessRequest,
     WriteAnswer, WriteRequest,
 };
-use crate::pulse::{PulseAnswer, PulseRequest};
+use crate::pulse::{ClaimRequest, PulseAnswer, PulseRequest};
 use crate::read::ReadRequest;
 use crate::search::{LineageAnswer, LineageRequest, SearchAnswer, SearchRequest};
 use crate::traffic::TrafficAnswer;
@@ -211,6 +211,10 @@ operations! {
     JoinPool = 42, (JoinRequest, String) => Empty, BeNode, Freely;
     /// Node to node: whether the logs of groups that rest end alike.
     Pulse = 43, PulseRequest => PulseAnswer, BeNode, Freely;
+    /// Node to node: Raft messages of many groups; its body is the raft crate's.
+    Bundle = 44, Encoded => Encoded, BeNode, Freely;
+    /// Node to node: the asker wants to lead these partitions.
+    Claim = 45, ClaimRequest => Empty, BeNode, Freely;
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What nodes tell each other of groups that rest, in place of a heartbeat for each.
+//! What nodes tell each other of groups that rest, in place of a heartbeat for each, and which they want to lead.
 
 use crate::ids::{LogIndex, PartitionId, ReplicaId};
 
@@ -45,3 +45,11 @@ pub struct PulseAnswer {
     pub echoes: Vec<Echo>,
 }
 crate::wire_struct!(PulseAnswer { echoes: list });
+
+/// A node asks another to hand partitions over to it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClaimRequest {
+    /// The asker has a voter of each.
+    pub partitions: Vec<PartitionId>,
+}
+crate::wire_struct!(ClaimRequest { partitions: list });

@@ -69,14 +69,17 @@ impl GroupBudget {
             return Err(ErrorBody::new(ErrorCode::TooLarge, message));
         }
         let bounds = [
-            (&self.count, 1, format!("{PROPOSALS_MAX} proposals of partition {partition}")),
-            (&self.bytes, bytes, format!("{GROUP_BYTES_MAX} bytes of proposals of partition {partition}")),
-            (&self.node.bytes, bytes, format!("{NODE_BYTES_MAX} bytes of proposals of this node")),
+            (&self.count, 1, PROPOSALS_MAX, "proposals", Some(partition)),
+            (&self.bytes, bytes, GROUP_BYTES_MAX, "bytes of proposals", Some(partition)),
+            (&self.node.bytes, bytes, NODE_BYTES_MAX, "bytes of proposals", None),
         ];
         let mut permits = Vec::with_capacity(bounds.len());
-        for ((semaphore, wanted, what), gauge) in bounds.into_iter().zip(&self.gauges) {
+        for ((semaphore, wanted, most, what, whose), gauge) in bounds.into_iter().zip(&self.gauges) {
             let Ok(permit) = semaphore.clone().try_acquire_many_owned(wanted as u32) else {
-                let message = format!("{what} are about as many as may wait for their commit; pause and send it again");
+                let whose = whose.map_or("this node".to_owned(), |partition| format!("partition {partition}"));
+                let message = format!(
+                    "{most} {what} of {whose} are about as many as may wait for their commit; pause and send it again"
+                );
                 return Err(ErrorBody { retry_after_ms: PAUSE_MS, ..ErrorBody::new(ErrorCode::Overloaded, message) });
             };
             permits.push((gauge.hold(wanted as u64), permit));

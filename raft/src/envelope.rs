@@ -107,13 +107,19 @@ fn config() -> impl bincode::config::Config {
 
 /// The bytes of an envelope and what is in it.
 pub fn seal<T: Serialize>(envelope: &Envelope, message: &T) -> Vec<u8> {
-    let mut out = Vec::new();
-    ENVELOPE_VERSION.put(&mut out);
-    envelope.partition.put(&mut out);
-    envelope.to.put(&mut out);
-    envelope.from.put(&mut out);
-    bincode::serde::encode_into_std_write(message, &mut out, config()).expect("writing to memory cannot fail");
+    // Room for an answer.
+    let mut out = Vec::with_capacity(64);
+    seal_into(envelope, message, &mut out);
     out
+}
+
+/// Appends them.
+pub(crate) fn seal_into<T: Serialize>(envelope: &Envelope, message: &T, out: &mut Vec<u8>) {
+    ENVELOPE_VERSION.put(out);
+    envelope.partition.put(out);
+    envelope.to.put(out);
+    envelope.from.put(out);
+    bincode::serde::encode_into_std_write(message, out, config()).expect("writing to memory cannot fail");
 }
 
 /// Who is meant, without reading the message.

@@ -8,6 +8,8 @@
 //! then [`root`] (what the cluster knows of itself).
 
 mod budget;
+mod bundle;
+mod couriers;
 mod cuts;
 mod envelope;
 mod life;
@@ -27,18 +29,22 @@ mod replica;
 mod rest;
 pub mod root;
 mod runtime;
+mod runtime_channel;
 mod seam;
 mod snapshots;
 mod standing;
 mod state_machine;
 #[cfg(test)]
 mod storage_suite;
+mod succession;
 mod transfer;
 mod types;
 mod vouched;
 pub mod wal;
 
 pub use budget::{NODE_BYTES_MAX, NodeBudget, PROPOSALS_MAX};
+pub use bundle::{answer_bundle, open_bundle};
+pub use couriers::Couriers;
 pub use cuts::CutBounds;
 pub use envelope::{Envelope, RaftAnswer, RaftCall, open_envelope, open_message, seal};
 pub use life::Life;

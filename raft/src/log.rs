@@ -15,7 +15,6 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use stoa_env::{Gauge, planted};
@@ -24,6 +23,7 @@ use stoa_protocol::{PartitionId, ReplicaId};
 use crate::seam::Ends;
 use crate::types::{
     Entry, LogId, StoaTypes, Vote, decode_entry, decode_log_id, decode_vote, encode_entry, encode_log_id, encode_vote,
+    entry_payload,
 };
 use crate::wal::{RecoveredGroup, Room, Wal, WalError};
 
@@ -351,7 +351,7 @@ impl RaftLogStorage<StoaTypes> for GroupLog {
         I: IntoIterator<Item = Entry> + Send,
         I::IntoIter: Send,
     {
-        let mut batch: Vec<(u64, Bytes)> = Vec::new();
+        let mut batch = Vec::new();
         let mut entries = entries.into_iter().peekable();
         // openraft may append what stands here already, or over a tail that another leader has replaced: the first is
         // skipped, the second cut off before, since the log takes nothing but the entry after its last.
@@ -376,16 +376,16 @@ impl RaftLogStorage<StoaTypes> for GroupLog {
                 if let EntryPayload::Normal(command) = &mut entry.payload {
                     rooms.extend(command.take_room());
                 }
-                let bytes = encode_entry(&entry);
-                batch.push((entry.log_id.index, bytes.clone()));
-                state.insert(entry, bytes.len());
+                let (index, payload) = (entry.log_id.index, entry_payload(&entry));
+                state.insert(entry, payload.bytes());
+                batch.push((index, payload));
             }
         }
         let done = move |result: Result<(), WalError>| {
             drop(rooms);
             callback.io_completed(result.map_err(io::Error::other));
         };
-        self.wal.append(self.partition.0, batch, done).map_err(io::Error::other)
+        self.wal.append_parts(self.partition.0, batch, done).map_err(io::Error::other)
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {

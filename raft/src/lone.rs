@@ -38,6 +38,7 @@ pub(crate) async fn start() -> (tempfile::TempDir, Arc<Replica<RealDisk>>) {
         context: NodeContext { clock: Arc::new(RealClock), entropy: Arc::new(OsEntropy), bounds: Bounds::default() },
         timing: RaftTiming::default(),
         budget: NodeBudget::default(),
+        couriers: crate::Couriers::default(),
         thawing: Arc::new(Semaphore::new(0)),
     };
     let (machine, _state) = RootMachine::new(ClusterId(1), 1);

@@ -22,20 +22,23 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use futures_util::{Stream, StreamExt};
+use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError};
-use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{EntryPayload, Snapshot};
-use stoa_env::{Bounds, Channel, Disk, Gauge, Transport, planted};
-use stoa_protocol::message::Kind;
+use stoa_env::{Channel, Disk, Gauge, Transport, planted};
 use stoa_protocol::{NodeId, PartitionId, ReplicaId};
 
-use crate::envelope::{Envelope, RaftAnswer, RaftCall, open_envelope, open_message, seal};
+use crate::couriers::{Couriers, Lane};
+use crate::envelope::{Envelope, RaftAnswer, RaftCall, open_envelope, open_message};
 use crate::log::REPLICATION_BYTES_MAX;
 use crate::peers::Peers;
+use crate::replica::ReplicaEnvironment;
 use crate::snapshots::SnapshotHandle;
 use crate::types::{Command, Entry, LogId, Member, StoaTypes, Vote, encode_snapshot_meta};
 use crate::vouched::Vouched;
@@ -64,9 +67,15 @@ const TRANSFER_CALL_LIMIT: Duration = Duration::from_secs(1);
 /// The pause before entries are sent again to a node whose log has no room.
 const NO_ROOM_PAUSE: Duration = Duration::from_millis(20);
 
+/// The pause before entries are sent again to a node that answers nothing. Heartbeats and pulses go on, and the first answer to one ends it.
+const SILENT_PAUSE: Duration = Duration::from_secs(10);
 /// The pause before a node is spoken to again that has not vouched for this one.
 const VOUCHED_PAUSE: Duration = Duration::from_millis(20);
 
+/// How long the news of a commit waits for entries to travel with, while so many appends of the node are open. By itself it costs nearly
+/// as much as they do, and they would wait behind it.
+const COMMIT_LINGER: Duration = Duration::from_millis(8);
+const BUSY_APPENDS: usize = 3;
 /// The slowest link that replication is made for, in bytes a second: it moves the largest row batch in 2 s.
 pub const APPEND_RATE_MIN: usize = 1 << 20;
 
@@ -81,6 +90,7 @@ const _: () = assert!(WINDOW_BYTES_MIN <= WINDOW_BYTES_FIRST && WINDOW_BYTES_FIR
 /// Makes the ways to the other replicas of one group.
 pub struct GroupNetwork<T, D> {
     peers: Peers<T>,
+    couriers: Couriers,
     vouched: Vouched,
     partition: PartitionId,
     from: ReplicaId,
@@ -92,10 +102,11 @@ pub struct GroupNetwork<T, D> {
 
 impl<T: Transport, D: Disk> GroupNetwork<T, D> {
     /// The ways from the replica `from`.
-    pub fn new(peers: Peers<T>, vouched: Vouched, partition: PartitionId, from: ReplicaId, bounds: &Bounds) -> Self {
+    pub fn new(env: &ReplicaEnvironment<D, T>, partition: PartitionId, from: ReplicaId) -> Self {
+        let (peers, couriers, vouched) = (env.peers.clone(), env.couriers.clone(), env.vouched.clone());
         let (transfers, acknowledged) = Default::default();
-        let appended = bounds.gauge("bytes of entries of an append", REPLICATION_BYTES_MAX as u64);
-        Self { peers, vouched, partition, from, transfers, acknowledged, appended, disk: PhantomData }
+        let appended = env.context.bounds.gauge("bytes of entries of an append", REPLICATION_BYTES_MAX as u64);
+        Self { peers, couriers, vouched, partition, from, transfers, acknowledged, appended, disk: PhantomData }
     }
 }
 
@@ -138,12 +149,17 @@ impl Acknowledged {
 /// The way to one replica.
 pub struct ReplicaLink<T, D> {
     peers: Peers<T>,
+    couriers: Couriers,
     vouched: Vouched,
     envelope: Envelope,
     node: NodeId,
     /// Numbers the transfers of this replica.
     transfers: Arc<AtomicU64>,
     window: Window,
+    /// Whether its last answer was too late for its bundle.
+    is_slow: bool,
+    /// Appends in a row that got no answer.
+    unanswered: u32,
     acknowledged: Arc<Acknowledged>,
     /// Counts the bytes of entries of each append.
     appended: Gauge,
@@ -178,7 +194,7 @@ impl Window {
 }
 
 /// How long an append of so many bytes of entries may take.
-fn append_limit(heartbeat: Duration, bytes: usize) -> Duration {
+pub(crate) fn append_limit(heartbeat: Duration, bytes: usize) -> Duration {
     heartbeat + Duration::from_secs(1) * bytes as u32 / APPEND_RATE_MIN as u32
 }
 
@@ -188,6 +204,9 @@ impl<T: Transport, D: Disk> RaftNetworkFactory<StoaTypes> for GroupNetwork<T, D>
     async fn new_client(&mut self, target: u64, member: &Member) -> Self::Network {
         ReplicaLink {
             peers: self.peers.clone(),
+            couriers: self.couriers.clone(),
+            is_slow: false,
+            unanswered: 0,
             vouched: self.vouched.clone(),
             envelope: Envelope { partition: self.partition, to: ReplicaId(target), from: self.from },
             node: member.node(),
@@ -205,10 +224,11 @@ fn lost(why: impl ToString) -> NetworkError<StoaTypes> {
 }
 
 impl<T: Transport, D: Disk> ReplicaLink<T, D> {
+    /// An append has the time of its bytes beside `limit`.
     async fn call(
-        &self,
+        &mut self,
         channel: Channel,
-        call: &RaftCall,
+        call: RaftCall,
         limit: Duration,
     ) -> Result<RaftAnswer, NetworkError<StoaTypes>> {
         if !self.vouched.by(self.node) {
@@ -216,8 +236,16 @@ impl<T: Transport, D: Disk> ReplicaLink<T, D> {
             stoa_env::sleep(VOUCHED_PAUSE.min(limit)).await;
             return Err(lost(format!("node {} has not vouched for this data directory yet", self.node)));
         }
-        let body = seal(&self.envelope, call);
-        let answer = self.peers.call(self.node, channel, Kind::Raft, &body, limit).await.map_err(lost)?;
+        let bytes = match &call {
+            RaftCall::Append(append) => append.entries.iter().map(entry_bytes).sum(),
+            _ => 0,
+        };
+        let lane = Lane { node: self.node, channel, limit, is_slow: self.is_slow };
+        let answer = self.couriers.call(&self.peers, lane, (self.envelope, call), bytes).await.map_err(lost)?;
+        self.is_slow = answer.is_empty();
+        if self.is_slow {
+            return Err(lost("the answer was not ready in time"));
+        }
         let (envelope, message) = open_envelope(&answer).map_err(lost)?;
         // An answer of another incarnation, or for another one of us, must never count toward a quorum.
         if (envelope.partition, envelope.from, envelope.to)
@@ -251,24 +279,24 @@ impl<T: Transport, D: Disk> ReplicaLink<T, D> {
             self.call_again(&call).await?;
             next += 1;
         }
-        match self.call(Channel::Snapshot, &RaftCall::SnapshotEnd { transfer, vote }, SNAPSHOT_INSTALL_LIMIT).await? {
+        match self.call(Channel::Snapshot, RaftCall::SnapshotEnd { transfer, vote }, SNAPSHOT_INSTALL_LIMIT).await? {
             RaftAnswer::SnapshotInstalled(answer) => Ok(answer),
             other => Err(lost(format!("an answer that does not fit: {other:?}"))),
         }
     }
 
     /// A call of a transfer, sent again if it or its answer is lost: the receiver takes none twice.
-    async fn call_again(&self, call: &RaftCall) -> Result<RaftAnswer, NetworkError<StoaTypes>> {
+    async fn call_again(&mut self, call: &RaftCall) -> Result<RaftAnswer, NetworkError<StoaTypes>> {
         let mut pause = CHUNK_PAUSE;
         for _ in 1..CHUNK_ATTEMPTS {
-            match self.call(Channel::Snapshot, call, transfer_limit(call)).await {
+            match self.call(Channel::Snapshot, call.clone(), transfer_limit(call)).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => tracing::debug!(node = self.node.0, %error, "a part of a snapshot is sent again"),
             }
             stoa_env::sleep(pause).await;
             pause = (pause * 2).min(CHUNK_PAUSE_MAX);
         }
-        self.call(Channel::Snapshot, call, transfer_limit(call)).await
+        self.call(Channel::Snapshot, call.clone(), transfer_limit(call)).await
     }
 
     /// Notes what the follower has acknowledged, and refuses an answer that takes it back.
@@ -320,7 +348,8 @@ impl<T: Transport, D: Disk> ReplicaLink<T, D> {
         self.appended.note_len(bytes);
         let last = rpc.entries.last().map(|entry| entry.log_id);
         let (term, before) = (rpc.vote.leader_id.term, rpc.prev_log_id);
-        let sent = self.call(Channel::Append, &RaftCall::Append(rpc), append_limit(heartbeat, bytes)).await;
+        let sent = self.call(Channel::Append, RaftCall::Append(rpc), heartbeat).await;
+        self.unanswered = if sent.is_ok() { 0 } else { self.unanswered.saturating_add(1) };
         match sent {
             Ok(RaftAnswer::Append(answer)) => {
                 self.window.grow();
@@ -340,6 +369,9 @@ impl<T: Transport, D: Disk> ReplicaLink<T, D> {
             Err(_) if planted!(AckOnOneReplica) => Ok(AppendEntriesResponse::Success),
             Err(error) => {
                 self.window.shrink();
+                if self.unanswered > 1 {
+                    let _silent_still = stoa_env::timeout(SILENT_PAUSE, self.peers.next_answer(self.node)).await;
+                }
                 Err(error)
             }
         }
@@ -376,10 +408,36 @@ impl<T: Transport, D: Disk> RaftNetworkV2<StoaTypes> for ReplicaLink<T, D> {
             return Ok(self.append_some(rpc, option.hard_ttl()).await?);
         }
         let (term, before) = (rpc.vote.leader_id.term, rpc.prev_log_id);
-        match self.call(Channel::Liveness, &RaftCall::Append(rpc), option.hard_ttl()).await? {
+        match self.call(Channel::Liveness, RaftCall::Append(rpc), option.hard_ttl()).await? {
             RaftAnswer::Append(answer) => Ok(self.believe(answer, term, before, before)?),
             other => Err(lost(format!("an answer that does not fit: {other:?}")).into()),
         }
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<
+        's,
+        Result<BoxStream<'s, Result<StreamAppendResult<StoaTypes>, RPCError<StoaTypes>>>, RPCError<StoaTypes>>,
+    >
+    where
+        S: Stream<Item = AppendEntriesRequest<StoaTypes>> + Send + Unpin + 'static,
+    {
+        let next = |(mut input, couriers): (futures_util::stream::Fuse<S>, Couriers)| async move {
+            let mut append = input.next().await?;
+            // The next one of a stream begins where an empty one does, and says all that it does. openraft takes an answer for all before it.
+            if append.entries.is_empty()
+                && couriers.open_appends() >= BUSY_APPENDS
+                && let Ok(Some(next)) = stoa_env::timeout(COMMIT_LINGER, input.next()).await
+            {
+                append = next;
+            }
+            Some((append, (input, couriers)))
+        };
+        let input = Box::pin(futures_util::stream::unfold((input.fuse(), self.couriers.clone()), next));
+        stream_append_sequential(self, input, option)
     }
 
     async fn vote(
@@ -387,7 +445,7 @@ impl<T: Transport, D: Disk> RaftNetworkV2<StoaTypes> for ReplicaLink<T, D> {
         rpc: VoteRequest<StoaTypes>,
         option: RPCOption,
     ) -> Result<VoteResponse<StoaTypes>, RPCError<StoaTypes>> {
-        match self.call(Channel::Liveness, &RaftCall::Vote(rpc), option.hard_ttl()).await? {
+        match self.call(Channel::Liveness, RaftCall::Vote(rpc), option.hard_ttl()).await? {
             RaftAnswer::Vote(answer) => Ok(answer),
             other => Err(lost(format!("an answer that does not fit: {other:?}")).into()),
         }
@@ -398,7 +456,7 @@ impl<T: Transport, D: Disk> RaftNetworkV2<StoaTypes> for ReplicaLink<T, D> {
         rpc: VoteRequest<StoaTypes>,
         option: RPCOption,
     ) -> Result<VoteResponse<StoaTypes>, RPCError<StoaTypes>> {
-        match self.call(Channel::Liveness, &RaftCall::PreVote(rpc), option.hard_ttl()).await? {
+        match self.call(Channel::Liveness, RaftCall::PreVote(rpc), option.hard_ttl()).await? {
             RaftAnswer::Vote(answer) => Ok(answer),
             other => Err(lost(format!("an answer that does not fit: {other:?}")).into()),
         }
@@ -409,7 +467,7 @@ impl<T: Transport, D: Disk> RaftNetworkV2<StoaTypes> for ReplicaLink<T, D> {
         rpc: TransferLeaderRequest<StoaTypes>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<StoaTypes>, RPCError<StoaTypes>> {
-        match self.call(Channel::Liveness, &RaftCall::Transfer(rpc), option.hard_ttl()).await? {
+        match self.call(Channel::Liveness, RaftCall::Transfer(rpc), option.hard_ttl()).await? {
             RaftAnswer::Transfer(answer) => Ok(answer),
             other => Err(lost(format!("an answer that does not fit: {other:?}")).into()),
         }

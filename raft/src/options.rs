@@ -129,6 +129,8 @@ impl RaftTiming {
             snapshot_policy: openraft::SnapshotPolicy::Never,
             // The log is purged by our own call alone (replica.rs): Raft's own rule forgets that more has been asked for.
             max_in_snapshot_log_to_keep: u64::MAX,
+            // Room for statistics that are not built in.
+            log_stage_capacity: Some(1),
             enable_pre_vote: Some(true),
             // A transient machine must not lead before it has replayed: a restarted leader is elected again.
             enable_leader_restore: Some(false),

@@ -4,16 +4,17 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use stoa_env::{Channel, Peer, Transport, TransportError, planted};
 use stoa_protocol::codec::Wire;
-use stoa_protocol::frame::{FRAME_HEADER_BYTES, FrameHeader, decode_frame, encode_frame};
+use stoa_protocol::frame::{FRAME_HEADER_BYTES, FrameHeader, FramedBody, decode_frame, encode_frame, seal_frame};
 use stoa_protocol::limits::{DEADLINE_US_MAX, FRAME_BYTES_MAX};
 use stoa_protocol::message::{ANSWER, KIND_ERROR, Kind};
 use stoa_protocol::{ClusterId, ErrorBody, ErrorCode, MapVersion, NodeId};
+use tokio::sync::watch;
 
 const _: () =
     assert!(FRAME_BYTES_MAX <= stoa_env::FRAME_BYTES_MAX, "the transport carries every frame of the protocol");
@@ -46,6 +47,8 @@ pub struct Peers<T> {
     cluster: ClusterId,
     book: Arc<RwLock<BTreeMap<NodeId, Place>>>,
     next_request: Arc<AtomicU64>,
+    /// Wakes those who wait for a node's next answer.
+    awaited: Arc<Mutex<BTreeMap<NodeId, watch::Sender<()>>>>,
 }
 
 /// Where a node listens. The cluster's map and this node's configuration may say different things of one that has come back under
@@ -80,6 +83,7 @@ impl<T: Clone> Clone for Peers<T> {
             transport: self.transport.clone(),
             cluster: self.cluster,
             book: self.book.clone(),
+            awaited: self.awaited.clone(),
             next_request: self.next_request.clone(),
         }
     }
@@ -88,7 +92,13 @@ impl<T: Clone> Clone for Peers<T> {
 impl<T: Transport> Peers<T> {
     /// Knows nobody yet.
     pub fn new(transport: T, cluster: ClusterId) -> Self {
-        Self { transport, cluster, book: Arc::default(), next_request: Arc::new(AtomicU64::new(1)) }
+        Self {
+            transport,
+            cluster,
+            book: Arc::default(),
+            awaited: Arc::default(),
+            next_request: Arc::new(AtomicU64::new(1)),
+        }
     }
 
     /// Learns where a node listens, as the cluster has it; a later address replaces an earlier one.
@@ -135,6 +145,12 @@ impl<T: Transport> Peers<T> {
         answer.is_ok_and(|answer| decode_frame(&answer).is_ok_and(|(header, _)| header.cluster == self.cluster))
     }
 
+    /// Waits until a node answers anybody's call.
+    pub(crate) async fn next_answer(&self, node: NodeId) {
+        let mut answered = self.awaited.lock().unwrap_or_else(|e| e.into_inner()).entry(node).or_default().subscribe();
+        let _ends_with_its_sender = answered.changed().await;
+    }
+
     /// Sends `body` to a node and waits for the body of its answer, `limit` at the most.
     pub async fn call(
         &self,
@@ -142,6 +158,18 @@ impl<T: Transport> Peers<T> {
         channel: Channel,
         kind: Kind,
         body: &[u8],
+        limit: Duration,
+    ) -> Result<Bytes, CallError> {
+        self.send(node, channel, kind, body.into(), limit).await
+    }
+
+    /// The same without a copy.
+    pub(crate) async fn send(
+        &self,
+        node: NodeId,
+        channel: Channel,
+        kind: Kind,
+        body: FramedBody,
         limit: Duration,
     ) -> Result<Bytes, CallError> {
         let addr = self.addr(node).ok_or(CallError::UnknownNode(node))?;
@@ -156,7 +184,7 @@ impl<T: Transport> Peers<T> {
             map_version: MapVersion(0),
             remaining_us: u64::try_from(limit.as_micros()).unwrap_or(u64::MAX).min(DEADLINE_US_MAX),
         };
-        let frame = encode_frame(&header, body);
+        let frame = seal_frame(&header, body);
         let answer = self.transport.call(Peer { addr, node: Some(node.0) }, channel, frame, limit).await;
         let answer = answer.inspect_err(|error| {
             // Whoever was reached is there, however slow.
@@ -164,6 +192,7 @@ impl<T: Transport> Peers<T> {
                 self.note(node, |place| place.doubt(addr));
             }
         })?;
+        self.awaited.lock().unwrap_or_else(|e| e.into_inner()).remove(&node);
         let bad = |why: String| CallError::BadAnswer { node, why };
         let (header, body) = decode_frame(&answer).map_err(|e| bad(e.to_string()))?;
         if header.cluster != self.cluster {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use stoa_env::{BootTime, Disk, planted};
 use stoa_protocol::pulse::{Beat, Echo};
-use stoa_protocol::{ErrorBody, LogIndex, NodeId};
+use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, NodeId};
 
 use crate::envelope::RaftAnswer;
 use crate::replica::Replica;
@@ -19,23 +19,28 @@ use crate::rest::{Rest, Role, Settled};
 use crate::standing::LogPlace;
 
 impl<D: Disk> Replica<D> {
-    /// Whether its timers stand still.
+    /// Whether beats stand for its heartbeats.
     pub fn rests(&self) -> bool {
-        self.with_rest(|rest, _| !rest.ticks())
+        self.with_rest(|rest, _| !rest.is_awake())
     }
 
     /// Once in each [pulse](crate::RaftTiming::pulse): what to ask of which nodes. One that misses its leader wakes and campaigns, if
-    /// its node says that one of its rank may: 0 is the follower whose turn it is, 1 the other.
-    pub fn beats(&self, may_campaign: impl FnOnce(u32) -> bool) -> Option<[(NodeId, Beat); 2]> {
+    /// its node says that one of its rank may: 0 is the follower whose turn it is, 1 the other. A leader rests when it was idle for `rest_after`.
+    pub fn beats(&self, rest_after: Duration, may_campaign: impl FnOnce(u32) -> bool) -> Option<[(NodeId, Beat); 2]> {
         // What a group has settled on stays true for as long as the log does not move.
+        let mut leader = None;
         let led = match self.with_rest(|rest, _| rest.state()) {
             Some((Role::Follows { .. }, _)) => None,
-            _ if !self.leads() => None,
+            _ if !self.leads() => {
+                leader = self.leader();
+                None
+            }
             resting => resting.map(|(_, settled)| settled).or_else(|| self.settled()),
         };
         let led = led.filter(|settled| !self.hands_over(settled.at.term));
         let (role, Settled { at, others }) = self.with_rest(|rest, now| {
-            rest.on_pulse(led, now);
+            rest.note_leader(leader, now);
+            rest.on_pulse(led, rest_after, now);
             self.wake_if_moved(rest, now);
             if rest.misses_leader(now).is_some_and(may_campaign) {
                 rest.wake(now);
@@ -64,9 +69,7 @@ impl<D: Disk> Replica<D> {
         if beat.leads && !self.with_rest(goes_on) {
             let settled = self.settled().filter(|settled| settled.at == place_of(beat) && self.leader() == Some(from));
             let Some(settled) = settled else { return Echo::Differs };
-            // In turns, so that two nodes share what a third has led.
-            let is_lower = settled.others.iter().all(|(id, node)| *node == from || *id > self.id());
-            let rank = u32::from(is_lower == self.partition().0.is_multiple_of(2));
+            let rank = u32::from(self.successors(from).first() != Some(&self.id()));
             self.with_rest(|rest, now| rest.follow(settled, rank, now));
         }
         Echo::Same
@@ -97,6 +100,11 @@ impl<D: Disk> Replica<D> {
     pub(crate) async fn rouse(&self, limit: Duration) -> Result<Duration, ErrorBody> {
         self.stir();
         let (lease, began) = (self.timing.lease(), self.context.clock.boot());
+        if self.door.try_read().is_err() && stoa_env::timeout(limit, self.door.read()).await.is_err() {
+            let message = format!("partition {}: its leader hands leadership over", self.partition());
+            return Err(ErrorBody::new(ErrorCode::NoQuorum, message));
+        }
+        self.check_succeeded()?;
         let has_lease = || self.standing().quorum_age.is_some_and(|age| age < lease / 2);
         if self.with_rest(|rest, now| rest.has_just_woken(now)) && !has_lease() {
             self.barrier(limit.min(lease)).await?;

@@ -28,6 +28,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, NodeId, PartitionId, Replica
 use tokio::sync::{Notify, Semaphore};
 
 use crate::budget::{GroupBudget, NodeBudget};
+use crate::couriers::Couriers;
 use crate::envelope::{RaftAnswer, RaftCall};
 use crate::log::{GroupLog, LogSize};
 use crate::machine::Machine;
@@ -61,6 +62,8 @@ pub struct ReplicaEnvironment<D, T> {
     pub wal: Wal,
     /// The way to other nodes.
     pub peers: Peers<T>,
+    /// What gathers the calls of all groups to each of them.
+    pub couriers: Couriers,
     /// Which of them vouch for this data directory: Raft speaks to no other.
     pub vouched: Vouched,
     /// Clock and chance.
@@ -84,6 +87,8 @@ pub struct Replica<D: Disk> {
     pub(crate) timing: RaftTiming,
     pub(crate) rest: Mutex<Rest>,
     pub(crate) incoming: Incoming<D>,
+    /// Proposals pass it; it is closed while leadership is handed over.
+    pub(crate) door: tokio::sync::RwLock<()>,
     silent_until: BootTime,
     caught_up: AtomicBool,
     /// The last term in which this replica began to hand its leadership over; 0 for none.
@@ -125,8 +130,7 @@ impl<D: Disk> Replica<D> {
         let untouched = log.is_untouched(id) && newest.is_none();
         let machine = StateMachine::open(machine, snapshots.clone(), newest).await?;
         let (restored, builds) = (machine.restored(), machine.builds());
-        let network =
-            GroupNetwork::<T, D>::new(env.peers.clone(), env.vouched.clone(), partition, id, &env.context.bounds);
+        let network = GroupNetwork::new(env, partition, id);
         let config = env.timing.openraft_config(partition).validate().map_err(std::io::Error::other)?;
         let now = env.context.clock.boot();
         let silence =
@@ -135,6 +139,7 @@ impl<D: Disk> Replica<D> {
             .context
             .run(with_heartbeat(
                 env.timing.heartbeat,
+                id,
                 openraft::Raft::new(id.0, Arc::new(config), network, log.clone(), machine),
             ))
             .await
@@ -149,6 +154,7 @@ impl<D: Disk> Replica<D> {
             timing: env.timing,
             rest: Mutex::new(Rest::new(env.timing, now)),
             incoming: Incoming::new(snapshots, &env.context.bounds),
+            door: tokio::sync::RwLock::default(),
             silent_until: now.plus(silence),
             caught_up: AtomicBool::new(false),
             handed_over: AtomicU64::new(0),
@@ -274,6 +280,7 @@ impl<D: Disk> Replica<D> {
     /// that of its first own entry: before that is committed, it does not know what its predecessor has acknowledged.
     pub async fn confirm(&self, by: ConfirmBy, limit: Duration) -> Result<LogIndex, ErrorBody> {
         self.check_trouble()?;
+        self.check_succeeded()?;
         if planted!(StrongReadWithoutQuorum) && self.leads() {
             return Ok(self.status().committed);
         }
@@ -487,11 +494,16 @@ impl<D: Disk> Replica<D> {
         self.raft.metrics().borrow_watched().running_state.as_ref().err().map(ToString::to_string)
     }
 
+    /// Whether it has started so recently that it neither votes nor campaigns.
+    pub(crate) fn is_silent(&self) -> bool {
+        self.context.clock.boot() < self.silent_until
+    }
+
     async fn handle_inner(&self, call: RaftCall) -> Result<RaftAnswer, String> {
         if let Some(why) = self.ended() {
             return Err(why);
         }
-        let silent = self.context.clock.boot() < self.silent_until;
+        let silent = self.is_silent();
         Ok(match call {
             RaftCall::Append(mut request) => {
                 if let Err(error) = self.give_room(&mut request.entries) {
@@ -526,13 +538,14 @@ impl<D: Disk> Replica<D> {
             RaftCall::SnapshotBegin { transfer, vote, meta, chunks } => {
                 let meta = decode_snapshot_meta(&meta).map_err(|e| e.to_string())?;
                 let asked = Announcement { transfer, vote, meta, chunks };
-                self.incoming.begin(&self.raft, self.context.clock.boot(), asked).await?
+                // These three are boxed: every heartbeat would have room for them.
+                Box::pin(self.incoming.begin(&self.raft, self.context.clock.boot(), asked)).await?
             }
             RaftCall::SnapshotChunk { transfer, number, chunk } => {
-                self.incoming.chunk(self.context.clock.boot(), transfer, number, chunk.bytes).await?
+                Box::pin(self.incoming.chunk(self.context.clock.boot(), transfer, number, chunk.bytes)).await?
             }
             RaftCall::SnapshotEnd { transfer, vote } => {
-                self.incoming.install(&self.raft, &self.context, transfer, vote).await?
+                Box::pin(self.incoming.install(&self.raft, &self.context, transfer, vote)).await?
             }
         })
     }

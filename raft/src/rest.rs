@@ -10,6 +10,8 @@
 //! All go back to `Awake` when the log or the term moves, or when nobody is heard any more. Rest decides when elections begin and
 //! heartbeats are sent, and nothing of who may win or what is committed: it gives no lease.
 
+use std::time::Duration;
+
 use stoa_env::BootTime;
 use stoa_protocol::{NodeId, ReplicaId};
 
@@ -45,11 +47,15 @@ pub(crate) struct Rest {
     confirmed: Option<BootTime>,
     /// When it began to send heartbeats again.
     woke: Option<BootTime>,
+    /// When it last heard a leader, and how often it has campaigned since.
+    heard: Option<(BootTime, u8)>,
+    /// Whether it followed a leader that was not overdue at the last pulse.
+    is_content: bool,
 }
 
 impl Rest {
     pub fn new(timing: RaftTiming, now: BootTime) -> Self {
-        Self { timing, state: None, since: now, confirmed: None, woke: None }
+        Self { timing, state: None, since: now, confirmed: None, woke: None, heard: None, is_content: false }
     }
 
     /// `None` while it is awake.
@@ -57,8 +63,17 @@ impl Rest {
         self.state
     }
 
-    /// Whether Raft's timers run.
+    /// Whether Raft's timers run. A follower that hears its leader has no use for them: the next pulse comes before any could run out.
     pub fn ticks(&self) -> bool {
+        self.is_awake() && !self.is_content
+    }
+
+    /// Once in each pulse, with the other node that it takes for the leader.
+    pub fn note_leader(&mut self, leader: Option<NodeId>, now: BootTime) {
+        self.is_content = leader.is_some() && self.heard.is_some() && !self.doubts_leader(now);
+    }
+
+    pub fn is_awake(&self) -> bool {
         matches!(self.state, None | Some((Role::Offers, _)))
     }
 
@@ -80,12 +95,12 @@ impl Rest {
     }
 
     /// A pulse has passed. `led` is its group, if this replica leads one that could rest.
-    pub fn on_pulse(&mut self, led: Option<Settled>, now: BootTime) {
+    pub fn on_pulse(&mut self, led: Option<Settled>, rest_after: Duration, now: BootTime) {
         let passed = now.since(self.since);
         match (self.state, led) {
             (Some((Role::Follows { .. }, _)), _) => {}
             (_, None) => self.wake(now),
-            (None, Some(_)) if passed < self.timing.rest_after() => {}
+            (None, Some(_)) if passed < rest_after => {}
             (None, Some(settled)) => (self.state, self.since) = (Some((Role::Offers, settled)), now),
             (Some(_), Some(_)) if passed > self.timing.lease() => self.wake(now),
             (Some((_, settled)), Some(_)) if self.confirmed >= Some(self.since) => {
@@ -103,11 +118,13 @@ impl Rest {
 
     /// Its leader rests.
     pub fn follow(&mut self, settled: Settled, rank: u32, now: BootTime) {
-        (self.state, self.since) = (Some((Role::Follows { rank }, settled)), now);
+        self.state = Some((Role::Follows { rank }, settled));
+        self.on_heartbeat(now);
     }
 
     /// Its leader hands over: if nobody takes over, its lease need not be waited for.
     pub fn on_handover(&mut self, now: BootTime) {
+        self.is_content = false;
         if let Some((Role::Follows { .. }, _)) = self.state {
             self.since = BootTime(now.0.saturating_sub(self.timing.lease().as_nanos() as u64));
         }
@@ -115,7 +132,24 @@ impl Rest {
 
     /// A heartbeat has come.
     pub fn on_heartbeat(&mut self, now: BootTime) {
-        self.since = now;
+        (self.since, self.heard) = (now, Some((now, 0)));
+    }
+
+    /// Whether a beat of its leader is overdue.
+    pub fn doubts_leader(&self, now: BootTime) -> bool {
+        self.heard.is_some_and(|(heard, _)| now.since(heard) > self.timing.pulse() * 3 / 2)
+    }
+
+    /// Whether the leader's lease has run out. It is so for two campaigns: the other follower may have had one beat more.
+    pub fn has_lost_leader(&self, now: BootTime) -> bool {
+        let wait = self.timing.lease() + self.timing.heartbeat;
+        self.heard.is_some_and(|(heard, campaigns)| campaigns < 2 && now.since(heard) > wait)
+    }
+
+    /// It campaigns ahead of its timers, which run from now on.
+    pub fn on_campaign(&mut self, now: BootTime) {
+        self.heard = self.heard.map(|(heard, campaigns)| (heard, campaigns + 1));
+        self.wake(now);
     }
 
     /// Its rank, if it is time to campaign.
@@ -128,7 +162,8 @@ impl Rest {
 
     /// Whether it knows that the leader lives, which Raft, without heartbeats, does not.
     pub fn stands_by_leader(&self, now: BootTime) -> bool {
-        let heard = if self.ticks() { self.confirmed.filter(|_| self.has_just_woken(now)) } else { Some(self.since) };
+        let heard =
+            if self.is_awake() { self.confirmed.filter(|_| self.has_just_woken(now)) } else { Some(self.since) };
         heard.is_some_and(|heard| now.since(heard) < self.timing.lease())
     }
 }
@@ -147,24 +182,24 @@ mod tests {
     #[test]
     fn a_leader_stops_its_heartbeats_only_while_a_follower_answers_its_beats() {
         let mut rest = Rest::new(RaftTiming::default(), ms(0));
-        rest.on_pulse(Some(SETTLED), ms(800));
+        rest.on_pulse(Some(SETTLED), Duration::from_secs(1), ms(800));
         assert_eq!(rest.state(), None);
-        rest.on_pulse(Some(SETTLED), ms(1_000));
-        rest.on_pulse(Some(SETTLED), ms(1_200));
+        rest.on_pulse(Some(SETTLED), Duration::from_secs(1), ms(1_000));
+        rest.on_pulse(Some(SETTLED), Duration::from_secs(1), ms(1_200));
         assert!(rest.state().is_some() && rest.ticks());
         rest.on_followed(ms(1_200));
-        rest.on_pulse(Some(SETTLED), ms(1_400));
+        rest.on_pulse(Some(SETTLED), Duration::from_secs(1), ms(1_400));
         assert!(!rest.ticks() && rest.stands_by_leader(ms(1_400)));
-        rest.on_pulse(Some(SETTLED), ms(1_900));
+        rest.on_pulse(Some(SETTLED), Duration::from_secs(1), ms(1_900));
         assert!(rest.ticks() && rest.has_just_woken(ms(2_000)) && !rest.has_just_woken(ms(2_500)));
     }
 
     #[test]
     fn a_leader_that_wakes_grants_no_vote_before_its_heartbeats_are_answered() {
         let mut rest = Rest::new(RaftTiming::default(), ms(0));
-        rest.on_pulse(Some(SETTLED), ms(1_000));
+        rest.on_pulse(Some(SETTLED), Duration::from_secs(1), ms(1_000));
         rest.on_followed(ms(1_000));
-        rest.on_pulse(Some(SETTLED), ms(1_200));
+        rest.on_pulse(Some(SETTLED), Duration::from_secs(1), ms(1_200));
         rest.wake(ms(1_300));
         assert!(rest.stands_by_leader(ms(1_350)) && !rest.stands_by_leader(ms(1_600)));
     }
@@ -185,5 +220,21 @@ mod tests {
             );
         }
         assert!(second.misses_leader(ms(1_301)).is_some());
+    }
+
+    #[test]
+    fn a_follower_has_timers_only_while_its_leader_is_overdue_and_campaigns_early_twice_after_the_lease() {
+        let mut rest = Rest::new(RaftTiming::default(), ms(0));
+        let mut at = |now, befalls: fn(&mut Rest, BootTime)| {
+            befalls(&mut rest, ms(now));
+            rest.note_leader(Some(NodeId(2)), ms(now));
+            (rest.ticks(), rest.has_lost_leader(ms(now)))
+        };
+        assert_eq!(at(900, |_, _| {}), (true, false), "it has never heard one");
+        assert_eq!(at(1_000, Rest::on_heartbeat), (false, false));
+        assert_eq!(at(1_600, |_, _| {}), (true, false));
+        assert_eq!(at(1_800, |_, _| {}), (true, true));
+        assert_eq!(at(1_800, Rest::on_campaign), (true, true));
+        assert_eq!(at(2_000, Rest::on_campaign), (true, false));
     }
 }

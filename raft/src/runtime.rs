@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime, OptionalSend, instant};
-use openraft_rt_tokio::{TokioMpsc, TokioMutex, TokioOneshot, TokioRuntime, TokioWatch};
+use openraft_rt_tokio::{TokioMutex, TokioOneshot, TokioRuntime, TokioWatch};
 use stoa_env::{BootTime, Bounds, Clock, Entropy};
 
 /// What a node's tasks carry with them.
@@ -35,21 +35,37 @@ tokio::task_local! {
 /// How often a group's core looks at its timers, in the tasks that it spawns.
 ///
 /// openraft has it look every 13/64 of a heartbeat: a thousand groups of three nodes with 100 ms make 150,000 looks a second, and
-/// each heartbeat is up to a look late. A little more than a third of a heartbeat is as good for both. openraft has no
+/// each heartbeat is up to a look late. A little more than half of a heartbeat is as good for both. Groups look at the same
+/// moments, so that their heartbeats share a bundle; the voters of one group do not, or they would campaign together. openraft has no
 /// setting for it, so its loop is known by its name; under another name it would go on as openraft has it.
 #[derive(Debug, Clone, Copy)]
 struct Ticks {
     every: Duration,
+    /// By how much the moments are shifted.
+    phase: Duration,
     /// Whether this task is the loop.
     is_loop: bool,
+}
+
+impl Ticks {
+    /// The time until the next look. A sleep may end a little before its moment, which does not count twice.
+    fn pause(self, now: NodeInstant) -> Duration {
+        let early = self.every / 4;
+        self.every + early - Duration::from_nanos((now + self.phase + early).0 % nanos(self.every).max(1))
+    }
 }
 
 /// In the name of the loop's type.
 const TICK_LOOP: &str = "::tick_loop";
 
 /// Starts a group's core, which looks at its timers as this heartbeat needs it.
-pub(crate) fn with_heartbeat<F: Future>(heartbeat: Duration, start: F) -> impl Future<Output = F::Output> {
-    TICKS.scope(Ticks { every: heartbeat * 17 / 50, is_loop: false }, start)
+pub(crate) fn with_heartbeat<F: Future>(
+    heartbeat: Duration,
+    replica: stoa_protocol::ReplicaId,
+    start: F,
+) -> impl Future<Output = F::Output> {
+    let every = heartbeat * 27 / 50;
+    TICKS.scope(Ticks { every, phase: every / 3 * (replica.0 % 3) as u32, is_loop: false }, start)
 }
 
 impl NodeContext {
@@ -164,7 +180,7 @@ impl AsyncRuntime for StoaRuntime {
     type TimeoutError = stoa_env::Elapsed;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = stoa_env::timer::Timeout<T>;
     type ThreadLocalRng = NodeRng;
-    type Mpsc = TokioMpsc;
+    type Mpsc = crate::runtime_channel::Boxes;
     type Watch = TokioWatch;
     type Oneshot = TokioOneshot;
     type Mutex<T: OptionalSend + 'static> = TokioMutex<T>;
@@ -178,7 +194,7 @@ impl AsyncRuntime for StoaRuntime {
         let context = CONTEXT.with(NodeContext::clone);
         let is_loop = std::any::type_name::<T>().contains(TICK_LOOP);
         let ticks = TICKS.try_with(|ticks| Ticks { is_loop, ..*ticks });
-        let ticks = ticks.unwrap_or(Ticks { every: Duration::ZERO, is_loop });
+        let ticks = ticks.unwrap_or(Ticks { every: Duration::ZERO, phase: Duration::ZERO, is_loop });
         // Else the task would have room for it twice: before it runs, and while it does.
         let future = Box::pin(future);
         NodeJoinHandle(stoa_env::task::spawn_unwatched(async move { context.run(TICKS.scope(ticks, future)).await }))
@@ -189,11 +205,11 @@ impl AsyncRuntime for StoaRuntime {
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        let left = deadline - <NodeInstant as instant::Instant>::now();
-        let ticks = TICKS.try_with(|ticks| ticks.is_loop.then_some(ticks.every)).ok().flatten();
+        let now = <NodeInstant as instant::Instant>::now();
+        let ticks = TICKS.try_with(|ticks| ticks.is_loop.then_some(*ticks)).ok().flatten();
         #[cfg(test)]
         tests::TICKED.fetch_add(u64::from(ticks.is_some()), std::sync::atomic::Ordering::Relaxed);
-        stoa_env::sleep(left.max(ticks.unwrap_or_default()))
+        stoa_env::sleep(ticks.map_or(deadline - now, |ticks| ticks.pause(now)))
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {

@@ -21,7 +21,7 @@ use stoa_protocol::codec::{DecodeError, Reader, Wire};
 use stoa_protocol::{ErrorBody, LogIndex, NodeId};
 
 use crate::runtime::StoaRuntime;
-use crate::wal::Room;
+use crate::wal::{Payload, Room};
 
 openraft::declare_raft_types!(
     /// Stoa's parameters of openraft: opaque commands, replica ids as node ids, one leader per term.
@@ -226,20 +226,25 @@ pub fn decode_vote(bytes: &[u8]) -> Result<Vote, DecodeError> {
 
 /// The bytes of an entry, its index apart.
 pub fn encode_entry(entry: &Entry) -> Bytes {
-    let mut out = vec![FORMAT];
-    entry.log_id.leader_id.term.put(&mut out);
+    entry_payload(entry).parts().concat().into()
+}
+
+/// The same, without a copy of its command.
+pub fn entry_payload(entry: &Entry) -> Payload {
+    let (mut head, mut body) = (Vec::with_capacity(16), Bytes::new());
+    (FORMAT, entry.log_id.leader_id.term).put(&mut head);
     match &entry.payload {
-        openraft::EntryPayload::Blank => out.push(BLANK),
+        openraft::EntryPayload::Blank => head.push(BLANK),
         openraft::EntryPayload::Normal(command) => {
-            out.push(COMMAND);
-            out.extend_from_slice(&command.bytes);
+            head.push(COMMAND);
+            body = command.bytes.clone();
         }
         openraft::EntryPayload::Membership(membership) => {
-            out.push(MEMBERSHIP);
-            put_membership(membership, &mut out);
+            head.push(MEMBERSHIP);
+            put_membership(membership, &mut head);
         }
     }
-    out.into()
+    Payload { head, body }
 }
 
 /// An entry from its index and bytes; a command's bytes are shared, not copied.

@@ -233,6 +233,11 @@ impl Machine {
         self.options.versions.1 = version;
     }
 
+    /// From its next start on: see [`NodeOptions::lead_after`].
+    pub fn set_lead_after(&mut self, after: Option<std::time::Duration>) {
+        self.options.lead_after = after;
+    }
+
     /// How many processes of the node have begun here.
     pub fn life(&self) -> u64 {
         self.lives

@@ -460,6 +460,8 @@ fn options(plan: &Plan, id: u64) -> NodeOptions {
         partition_bytes_max: 1 << 30,
         // The operator of a run is quicker, and judges first what the node says of its damage.
         rebuild_after: None,
+        // Sooner than in the product, so that hand-overs meet the next fault.
+        lead_after: Some(Duration::from_secs(4)),
         audit: stoa::node::audit::AuditOptions::default(),
     }
 }

@@ -59,6 +59,7 @@ fn options() -> NodeOptions {
         replay_log_bytes: 1 << 20,
         partition_bytes_max: 1 << 30,
         rebuild_after: None,
+        lead_after: None,
         audit: stoa::node::audit::AuditOptions::default(),
     }
 }

@@ -41,6 +41,11 @@ fn a_group_that_rests_keeps_a_leader_that_lives_and_replaces_one_that_is_silent(
     keeps_all(scenarios::resting_group);
 }
 
+#[test]
+fn leadership_is_handed_over_without_holding_a_write_up() {
+    keeps_all(scenarios::handed_over);
+}
+
 /// That the scenarios can fail: `cargo test -p stoa-sim --features planted --test scenarios`.
 #[cfg(feature = "planted")]
 mod planted {

@@ -1,12 +1,14 @@
 //! The disk of a node that leads hangs: nothing that is written to it comes back. Every partition takes writes as before, reads go on
-//! everywhere, and when the disk is back, so is the node.
+//! everywhere, and when the disk is back, so is the node. Its leaders go to the others meanwhile, and come back by themselves.
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use stoa::local_cluster::{LocalCluster, LocalClusterOptions};
+use stoa_client::{WriteRow, WriterOptions};
 use stoa_tests::freezing_disk::{FreezingDisk, impossible};
+use stoa_tests::items::{GROUP, position, rows};
 use stoa_tests::ledger::Ledger;
 use stoa_tests::replicas::{leader, partitions, serves};
-use stoa_tests::wait::LIMIT;
+use stoa_tests::wait::{LIMIT, until};
 
 const PARTITIONS: u64 = 4;
 /// Batches that every partition acknowledges in each stage.
@@ -39,12 +41,38 @@ async fn a_leader_whose_disk_hangs_holds_nobody_up() -> anyhow::Result<()> {
             bail!(invented);
         }
     }
+    let led_by = async |node| {
+        let mut count = 0;
+        for partition in &all {
+            count += u64::from(leader(&clients[0], *partition).await? == node);
+        }
+        anyhow::Ok(count)
+    };
+    let none = async || {
+        ensure!(led_by(leads).await? == 0, "it leads still");
+        Ok(())
+    };
+    until("the node leads nothing", none).await?;
+    ensure!(cluster.log(leads)?.contains("the device hangs"), "it has not given them up by itself");
+    // A new client asks the first replica of the map first, and has no other chance if that swallows the batch.
+    let new = cluster.client("a").await?;
+    let group = new.group(GROUP).await?;
+    let once = group.writer(&[], WriterOptions { deadline: LIMIT / 4, ..WriterOptions::default() })?;
+    let deletes: Vec<_> = rows(-50..0, 1).into_iter().map(|row| WriteRow { values: None, ..row }).collect();
+    position(&new, &once.write_rows(&deletes).await?)?;
     disk.thaw()?;
     if !cluster.runs(leads)? {
         cluster.start_node(leads)?;
     }
     serves(&cluster, &clients[0], leads).await?;
     ledger.progress(&all, BATCHES).await?;
+    for node in nodes {
+        let even = async || {
+            ensure!(led_by(node).await? >= PARTITIONS / 3, "node {node} leads too few");
+            Ok(())
+        };
+        until("leaders are even", even).await?;
+    }
     writers.abort_all();
     let judged = ledger.judge(&cluster).await;
     cluster.stop().await;

@@ -39,6 +39,20 @@ where
     }
 }
 
+/// Goes to the end of the line of tasks that are ready, for one that gathers their work. Unlike tokio's `yield_now` it does not wait for
+/// a look at sockets and timers, which costs a system call.
+pub async fn let_others_run() {
+    let mut has_waited = false;
+    std::future::poll_fn(|context| {
+        if std::mem::replace(&mut has_waited, true) {
+            return std::task::Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        std::task::Poll::Pending
+    })
+    .await;
+}
+
 fn watched<F>(
     name: &'static str,
     future: F,

@@ -35,7 +35,7 @@ pub fn run(data: &[u8]) {
     }
     let Some(kind) = Kind::from_number(u16::from(number)) else { return };
     match kind {
-        Kind::Ping | Kind::JoinPool | Kind::Move | Kind::Spare => drop(canonical::<Empty>(body)),
+        Kind::Ping | Kind::Claim | Kind::JoinPool | Kind::Move | Kind::Spare => drop(canonical::<Empty>(body)),
         Kind::Pulse => drop(canonical::<stoa_protocol::pulse::PulseAnswer>(body)),
         Kind::Map | Kind::Join => map(body),
         Kind::View => drop(canonical::<ViewAnswer>(body)),
@@ -70,7 +70,7 @@ pub fn run(data: &[u8]) {
         Kind::Traffic => drop(canonical::<stoa_protocol::traffic::TrafficAnswer>(body)),
         Kind::Examples => drop(canonical::<stoa_protocol::key::KeyBlock>(body)),
         Kind::Follow => drop(canonical::<FollowAnswer>(body)),
-        Kind::Raft | Kind::Traced => {}
+        Kind::Raft | Kind::Bundle | Kind::Traced => {}
     }
 }
 

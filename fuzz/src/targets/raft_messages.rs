@@ -25,6 +25,13 @@ pub fn run(data: &[u8]) {
     }
 }
 
+/// A bundle of them.
+pub fn run_bundle(data: &[u8]) {
+    let Some(parts) = taken(stoa_raft::open_bundle(&Bytes::copy_from_slice(data))) else { return };
+    assert_eq!(parts.iter().map(|part| 4 + part.len()).sum::<usize>(), data.len());
+    parts.iter().for_each(|part| run(part));
+}
+
 fn opened(sealed: &[u8]) -> (Envelope, Bytes) {
     open_envelope(&Bytes::copy_from_slice(sealed)).expect("what was just written")
 }

@@ -43,6 +43,8 @@ pub fn run(data: &[u8]) {
         Kind::Placement => drop(canonical::<PlacementRequest>(body)),
         Kind::Read => read(body),
         Kind::Raft => raft_messages::run(body),
+        Kind::Bundle => raft_messages::run_bundle(body),
+        Kind::Claim => stable::<stoa_protocol::pulse::ClaimRequest>(body),
         Kind::Join => stable::<JoinRequest>(body),
         Kind::JoinPool => stable::<(JoinRequest, String)>(body),
         Kind::Pulse => stable::<stoa_protocol::pulse::PulseRequest>(body),

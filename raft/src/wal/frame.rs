@@ -98,14 +98,21 @@ pub(super) struct FrameTitle {
 
 /// Appends a frame to `out`.
 pub(super) fn encode(out: &mut Vec<u8>, title: FrameTitle, payload: &[u8], salt: u32) {
-    assert!(payload.len() <= PAYLOAD_BYTES_MAX, "payloads are measured before they are queued");
+    encode_parts(out, title, [&[], payload], salt);
+}
+
+/// The same, of a payload in two parts.
+pub(super) fn encode_parts(out: &mut Vec<u8>, title: FrameTitle, parts: [&[u8]; 2], salt: u32) {
+    let (length, mut crc) = (parts[0].len() + parts[1].len(), crc32fast::Hasher::new());
+    parts.iter().for_each(|part| crc.update(part));
+    assert!(length <= PAYLOAD_BYTES_MAX, "payloads are measured before they are queued");
     assert!(title.at.offset.is_multiple_of(ALIGN as u64), "frames are aligned");
     assert!(title.durable <= title.at, "nothing is durable before it is written");
     let start = out.len();
     out.extend_from_slice(&MAGIC.to_le_bytes());
     out.extend_from_slice(&[title.kind as u8, 0, 0, 0]);
-    out.extend_from_slice(&(payload.len() as u32).to_le_bytes());
-    out.extend_from_slice(&crc32fast::hash(payload).to_le_bytes());
+    out.extend_from_slice(&(length as u32).to_le_bytes());
+    out.extend_from_slice(&crc.finalize().to_le_bytes());
     for field in [
         title.at.segment,
         title.at.offset,
@@ -120,8 +127,8 @@ pub(super) fn encode(out: &mut Vec<u8>, title: FrameTitle, payload: &[u8], salt:
     let crc = header_crc(&out[start..start + CRC_AT], title.kind, salt);
     out.extend_from_slice(&crc.to_le_bytes());
     out.extend_from_slice(&[0; 4]);
-    out.extend_from_slice(payload);
-    out.resize(start + frame_bytes(payload.len()) as usize, 0);
+    parts.iter().for_each(|part| out.extend_from_slice(part));
+    out.resize(start + frame_bytes(length) as usize, 0);
 }
 
 /// A segment header carries the identity the salt comes from, so it is not salted itself.

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use super::frame::frame_bytes;
 use super::in_time::InTime;
 use super::options::{GROUPS_MAX, PAYLOAD_BYTES_MAX, SMALL_BYTES_MAX};
-use super::queue::{Completion, Queue, Request};
+use super::queue::{Completion, Payload, Queue, Request};
 use super::recovery::{self, Loaded};
 use super::room::Room;
 use super::writer::Writer;
@@ -162,8 +162,19 @@ impl Wal {
         entries: Vec<(u64, Bytes)>,
         done: impl FnOnce(Result<(), WalError>) + Send + 'static,
     ) -> Result<(), WalError> {
+        let whole = |(index, body)| (index, Payload { head: Vec::new(), body });
+        self.append_parts(group, entries.into_iter().map(whole).collect(), done)
+    }
+
+    /// The same, of entries in two parts.
+    pub(crate) fn append_parts(
+        &self,
+        group: u64,
+        entries: Vec<(u64, Payload)>,
+        done: impl FnOnce(Result<(), WalError>) + Send + 'static,
+    ) -> Result<(), WalError> {
         for (_, payload) in &entries {
-            limit("an entry", payload, PAYLOAD_BYTES_MAX)?;
+            limit("an entry", payload.bytes(), PAYLOAD_BYTES_MAX)?;
         }
         self.handle.queue.put(group, Request::Append(entries), Completion::new(done))
     }
@@ -173,7 +184,7 @@ impl Wal {
     /// # Errors
     /// Of class stop or reject.
     pub async fn save_vote(&self, group: u64, vote: Bytes) -> Result<(), WalError> {
-        limit("a vote", &vote, SMALL_BYTES_MAX)?;
+        limit("a vote", vote.len(), SMALL_BYTES_MAX)?;
         self.ask(group, Request::Vote(vote)).await
     }
 
@@ -182,7 +193,7 @@ impl Wal {
     /// # Errors
     /// Of class stop or reject.
     pub fn save_committed(&self, group: u64, committed: Bytes) -> Result<(), WalError> {
-        limit("a commit position", &committed, SMALL_BYTES_MAX)?;
+        limit("a commit position", committed.len(), SMALL_BYTES_MAX)?;
         self.handle.queue.put(group, Request::Committed(committed), Completion::new(|_| {}))
     }
 
@@ -200,7 +211,7 @@ impl Wal {
     /// # Errors
     /// Of class stop or reject.
     pub async fn purge(&self, group: u64, upto: u64, log_id: Bytes) -> Result<(), WalError> {
-        limit("a log id", &log_id, SMALL_BYTES_MAX)?;
+        limit("a log id", log_id.len(), SMALL_BYTES_MAX)?;
         self.ask(group, Request::Purge(upto, log_id)).await
     }
 
@@ -287,11 +298,11 @@ impl Wal {
     }
 }
 
-fn limit(what: &'static str, bytes: &Bytes, limit: usize) -> Result<(), WalError> {
-    if bytes.len() <= limit {
+fn limit(what: &'static str, bytes: usize, limit: usize) -> Result<(), WalError> {
+    if bytes <= limit {
         return Ok(());
     }
-    Err(WalError::TooLarge { what, bytes: bytes.len() as u64, limit: limit as u64 })
+    Err(WalError::TooLarge { what, bytes: bytes as u64, limit: limit as u64 })
 }
 
 /// The answer for the caller. The writer needs only to know where entries stand and how long they are.

@@ -45,5 +45,6 @@ pub use log::{Recovered, RecoveredGroup, Wal};
 pub use options::{
     GROUPS_MAX, PAYLOAD_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SMALL_BYTES_MAX, WalIdentity, WalOptions,
 };
+pub(crate) use queue::Payload;
 pub use room::Room;
 pub use stats::WalStats;

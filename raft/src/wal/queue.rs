@@ -11,10 +11,27 @@ use super::frame::frame_bytes;
 use super::options::GROUPS_MAX;
 use super::{WalError, WalOptions, WalStats};
 
+/// The bytes of an entry in two parts, which come together in its frame.
+#[derive(Debug)]
+pub(crate) struct Payload {
+    pub head: Vec<u8>,
+    pub body: Bytes,
+}
+
+impl Payload {
+    pub fn parts(&self) -> [&[u8]; 2] {
+        [&self.head, &self.body]
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.head.len() + self.body.len()
+    }
+}
+
 /// What a caller asks for.
 #[derive(Debug)]
 pub(super) enum Request {
-    Append(Vec<(u64, Bytes)>),
+    Append(Vec<(u64, Payload)>),
     Vote(Bytes),
     Committed(Bytes),
     Truncate(Option<u64>),
@@ -31,7 +48,7 @@ impl Request {
 
     fn bytes(&self) -> u64 {
         match self {
-            Self::Append(entries) => entries.iter().map(|(_, bytes)| frame_bytes(bytes.len())).sum(),
+            Self::Append(entries) => entries.iter().map(|(_, payload)| frame_bytes(payload.bytes())).sum(),
             Self::Vote(bytes) | Self::Committed(bytes) | Self::Purge(_, bytes) => frame_bytes(bytes.len()),
             Self::Truncate(_) | Self::Forget | Self::Close => frame_bytes(8),
         }
@@ -143,8 +160,10 @@ impl Queue {
     pub(super) fn put(&self, group: u64, request: Request, done: Completion) -> Result<(), WalError> {
         let bytes = request.bytes();
         let closes = matches!(request, Request::Close);
+        let mut wakes = !matches!(request, Request::Committed(_));
         let refused = {
             let mut state = self.lock();
+            wakes |= state.ops.is_empty();
             match state.accept(group, &request) {
                 Ok(()) => {
                     state.bytes += bytes;
@@ -157,7 +176,9 @@ impl Queue {
         };
         match refused {
             None => {
-                self.wake.notify_one();
+                if wakes {
+                    self.wake.notify_one();
+                }
                 if closes {
                     self.end.notify_waiters();
                 }
@@ -190,6 +211,21 @@ impl Queue {
 
     pub(super) async fn wait(&self) {
         self.wake.notified().await;
+    }
+
+    /// Waits until there is more than commit positions, for which nobody waits, or nothing at all.
+    pub(super) async fn gather(&self) {
+        let can_wait = || {
+            let state = self.lock();
+            !state.abandoned
+                && !state.ops.is_empty()
+                && state.ops.iter().all(|op| matches!(op.request, Request::Committed(_)))
+        };
+        while can_wait() {
+            self.wait().await;
+        }
+        // Groups that are ready to run add their entries.
+        stoa_env::task::let_others_run().await;
     }
 
     /// Bytes that were taken are written.

@@ -37,6 +37,8 @@ const RESERVE_CHUNK: usize = 1 << 20;
 /// How long the writer waits before it tries to reserve space again. Writing the reserve is the test of whether there
 /// is space, and a second of refused proposals more is nothing to a device that was full.
 const RESERVE_RETRY: Duration = Duration::from_secs(1);
+/// How long commit positions wait for a round that has to be made anyway.
+const COMMITTED_LINGER: Duration = Duration::from_millis(10);
 /// Groups named in the statistics as holding the oldest segment: enough to begin with, few enough to print.
 const PINNING_MAX: usize = 16;
 
@@ -195,6 +197,7 @@ impl<D: Disk> Writer<D> {
     pub(super) async fn run(mut self) {
         let _end = EndOnDrop(self.queue.clone());
         loop {
+            let _they_go_alone = stoa_env::timeout(COMMITTED_LINGER, self.queue.gather()).await;
             match self.queue.take() {
                 Taken::Ops(ops) => {
                     let bytes = ops.iter().map(|op| op.bytes).sum();
@@ -274,6 +277,7 @@ impl<D: Disk> Writer<D> {
     /// Steps 1 to 3 of a round.
     async fn write(&mut self, ops: &mut [Op]) -> Result<(), WalError> {
         let mut sync = false;
+        self.buffer.reserve(ops.iter().map(|op| op.bytes as usize).sum());
         for op in ops {
             sync |= op.request.needs_sync()
                 && !(planted!(AckBeforeFsync) && matches!(op.request, Request::Append(_)))
@@ -293,10 +297,10 @@ impl<D: Disk> Writer<D> {
             Request::Append(entries) => {
                 // Taken, not borrowed: each payload is let go as soon as its frame is encoded.
                 for (index, payload) in std::mem::take(entries) {
-                    self.push(Kind::Entry, group, index, &payload).await?;
+                    self.push_parts(Kind::Entry, group, index, payload.parts()).await?;
                     self.groups.entry(group).or_default().appended(index);
                     let current = self.segments.back_mut().expect("there is always a current segment");
-                    current.hold(group, index, payload.len());
+                    current.hold(group, index, payload.bytes());
                 }
             }
             Request::Vote(vote) => {
@@ -344,10 +348,14 @@ impl<D: Disk> Writer<D> {
 
     /// Encodes one frame, in a new segment if the current one is full.
     async fn push(&mut self, kind: Kind, group: u64, index: u64, payload: &[u8]) -> Result<(), WalError> {
+        self.push_parts(kind, group, index, [&[], payload]).await
+    }
+
+    async fn push_parts(&mut self, kind: Kind, group: u64, index: u64, parts: [&[u8]; 2]) -> Result<(), WalError> {
         let end = self.at.offset + self.buffer.len() as u64;
-        let fits = end + frame_bytes(payload.len()) <= self.options.segment_bytes;
+        let fits = end + frame_bytes(parts[0].len() + parts[1].len()) <= self.options.segment_bytes;
         if !fits && end > self.preamble {
-            self.roll().await?;
+            Box::pin(self.roll()).await?;
         }
         let at = Position { segment: self.at.segment, offset: self.at.offset + self.buffer.len() as u64 };
         let mut sequence = 0;
@@ -357,7 +365,7 @@ impl<D: Disk> Writer<D> {
             state.next_sequence += 1;
         }
         let title = FrameTitle { kind, at, group, sequence, durable: self.durable, index };
-        frame::encode(&mut self.buffer, title, payload, self.salt);
+        frame::encode_parts(&mut self.buffer, title, parts, self.salt);
         self.frames += 1;
         Ok(())
     }

@@ -31,11 +31,15 @@ use certificates::Certificates;
 pub(crate) use data_dir::{DataDir, DataDirError};
 
 /// How long an orderly end may take before the process ends anyhow; everything acknowledged is durable.
-const SHUTDOWN_LIMIT: Duration = Duration::from_secs(5);
+const SHUTDOWN_LIMIT: Duration = Duration::from_secs(2);
 
-/// How long other nodes are given to take over what a node leads that is told to end: they need some round trips.
-const HAND_OVER_LIMIT: Duration = Duration::from_secs(1);
+/// How long other nodes are given to take over what a node leads that is told to end: some round trips for each hundred groups.
+const HAND_OVER_LIMIT: Duration = Duration::from_secs(3);
+/// How long requests that are open then are waited for. It leads nothing, so none waits for a commit.
+const REQUESTS_LIMIT: Duration = Duration::from_millis(500);
 
+/// How long a node is steady before it leads its share again: one that comes and goes is to lead nothing.
+const LEAD_AFTER: Duration = Duration::from_secs(10);
 /// One group's log after which a snapshot is taken: replaying it takes about a second.
 const SNAPSHOT_LOG_BYTES: u64 = 32 << 20;
 
@@ -112,6 +116,7 @@ impl<T: Transport> RealNode<T> {
             port.drain().await;
         }
         self.node.hand_over_all(HAND_OVER_LIMIT).await;
+        self.node.finish_requests(REQUESTS_LIMIT).await;
     }
 
     /// Ends the node in order, or anyhow after [`SHUTDOWN_LIMIT`].
@@ -158,6 +163,7 @@ async fn options(config: &Config) -> anyhow::Result<NodeOptions> {
             keep: Duration::from_secs(config.audit.days * 86_400),
             bytes_max: config.audit.max_mib << 20,
         },
+        lead_after: Some(LEAD_AFTER),
         rebuild_after: (config.rebuild_after_s > 0).then(|| Duration::from_secs(config.rebuild_after_s)),
     })
 }

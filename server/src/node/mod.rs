@@ -10,6 +10,7 @@
 //! - [`hosting`]: replicas are started, and their groups formed; replaced ones are stopped and erased.
 //! - [`failures`]: replicas that do not start, and why.
 //! - [`moves`]: replicas give their place to others.
+//! - [`leaders`]: leaders are evened out, and handed over.
 //! - [`rebuild`]: replicas that are out for good are built anew from the others.
 //! - [`witness`]: nodes remember how far each other's logs reached, so that none comes back as an old image of itself.
 //! - [`versions`]: the cluster comes to the version that all nodes speak.
@@ -39,6 +40,7 @@ mod freshness;
 pub mod gate;
 pub mod hosting;
 pub mod identity;
+mod leaders;
 pub(crate) mod listing;
 mod memory;
 pub mod metrics;
@@ -143,6 +145,8 @@ pub struct NodeOptions {
     pub partition_bytes_max: u64,
     /// How long a replica must have been out for good before it is built anew by itself; never, unless given.
     pub rebuild_after: Option<Duration>,
+    /// How long it must have followed one leader, and been well, before it asks to lead its share; never, unless given.
+    pub lead_after: Option<Duration>,
     /// How long it is known who did what.
     pub audit: AuditOptions,
 }
@@ -334,6 +338,8 @@ pub struct Node<D: Disk, T: Transport> {
     serving: Serving<D>,
     /// Whether all replicas rest.
     calm: watch::Sender<bool>,
+    /// Whether it is about to end, and wants to lead nothing. Held while it asks for something to lead.
+    is_leaving: tokio::sync::Mutex<bool>,
     pub(crate) requests: ClientRequests,
     pub(crate) gauges: NodeGauges,
     pub(crate) recovered: Mutex<BTreeMap<u64, RecoveredGroup>>,
@@ -406,6 +412,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             context: NodeContext { clock, entropy, bounds: bounds.clone() },
             timing: options.timing,
             budget: NodeBudget::default(),
+            couriers: stoa_raft::Couriers::default(),
             // There is a turn when replicas have caught up.
             thawing: Arc::new(Semaphore::new(0)),
         };
@@ -435,6 +442,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             rounds: Rounds::new(&bounds),
             serving: Serving::new(),
             calm: watch::Sender::new(false),
+            is_leaving: tokio::sync::Mutex::default(),
             requests: ClientRequests::new(&bounds),
             gauges: NodeGauges::new(&bounds),
             neighbours: Neighbours::default(),
@@ -470,7 +478,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         node.spawn_vital("catch up", upkeep::catch_up(Arc::downgrade(&node)));
         node.spawn_vital("keep fresh", freshness::keep_fresh(Arc::downgrade(&node)));
         node.spawn_vital("send pulses", pulses::send(Arc::downgrade(&node)));
-        node.spawn_vital("hand over", upkeep::hand_over(Arc::downgrade(&node)));
+        node.spawn_vital("place leaders", leaders::place(Arc::downgrade(&node)));
         node.spawn_vital("ask for clocks", clocks::ask(Arc::downgrade(&node)));
         node.spawn_vital("sweep", sweeps::sweep(Arc::downgrade(&node)));
         node.spawn_vital("cut logs", cuts::cut_logs(Arc::downgrade(&node)));

@@ -10,15 +10,17 @@ use stoa_env::{BootTime, Channel, Disk, JoinSet, Transport};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::message::{Caller, Kind, encode_request};
 use stoa_protocol::pulse::{Beat, Echo, PulseAnswer, PulseRequest};
+use stoa_protocol::versions::WRITES_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId, ROOT_PARTITION};
 use stoa_raft::{CallError, Peers, Replica};
 
 use super::{Hosted, Node};
 
-/// Elections that a node begins in one pulse: twice the votes that a connection carries at a time. More would wait until they are
-/// too late.
-const ELECTIONS_MAX: usize = 128;
-
+/// Elections that a node begins in one pulse: a bundle of votes. More would wait until they are too late.
+const ELECTIONS_MAX: usize = 256;
+/// With more replicas awake than this, groups rest at the first pulse that finds them idle: the heartbeats of a thousand would take the
+/// core that they need to settle.
+const AWAKE_MAX: usize = 128;
 /// Loops look once in so many pulses while all groups rest and the root state stays as it is. All at once: to wake costs more than they do.
 const CALM_PULSES: u64 = 8;
 
@@ -28,7 +30,7 @@ type Asker<D> = (Arc<Replica<D>>, Option<Arc<Hosted<D>>>);
 /// Sends pulses. None waits for the one before: a node that is silent must not make this one seem so.
 pub(super) async fn send<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     let mut sent = JoinSet::new();
-    let (mut seen, mut elections) = (None, 0);
+    let (mut seen, mut elections, mut awake) = (None, 0, 0);
     for number in 0_u64.. {
         let Some(strong) = node.upgrade() else { return };
         while let Some(ended) = sent.try_join_next() {
@@ -38,17 +40,22 @@ pub(super) async fn send<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
         let asked = strong.now();
         // While it is behind with its own turns, so is the other follower's node.
         let (is_behind, mut all_rest) = (std::mem::take(&mut elections) > ELECTIONS_MAX, true);
+        let timing = strong.options.timing;
+        let rest_after = if std::mem::take(&mut awake) > AWAKE_MAX { timing.pulse() / 2 } else { timing.rest_after() };
         let mut pulses: BTreeMap<NodeId, (Vec<Asker<D>>, PulseRequest)> = BTreeMap::new();
         let root = strong.root_replica().map(|root| (root, None));
         let hosted = strong.all_hosted();
         strong.serving.renew(&hosted);
         let hosted = hosted.into_iter().map(|hosted| (hosted.replica.clone(), Some(hosted)));
         for asker in root.into_iter().chain(hosted) {
-            let beats = asker.0.beats(|rank| {
+            let mut may_campaign = |rank| {
                 let is_turn = rank == 0 || !is_behind;
                 elections += usize::from(is_turn);
                 is_turn && elections <= ELECTIONS_MAX
-            });
+            };
+            asker.0.campaign_if_first(|| may_campaign(0)).await;
+            let beats = asker.0.beats(rest_after, may_campaign);
+            awake += usize::from(beats.is_none());
             all_rest &= beats.is_some() && (asker.1.is_none() || asker.0.is_caught_up());
             for (to, beat) in beats.into_iter().flatten() {
                 let (askers, request) = pulses.entry(to).or_default();
@@ -57,15 +64,17 @@ pub(super) async fn send<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
             }
         }
         let state = strong.state();
+        if state.cluster_version >= WRITES_VERSION {
+            strong.env.couriers.begin_bundles();
+        }
         let is_same = seen.replace(state.map.version) == Some(state.map.version);
         let calm = all_rest && is_same && !pulses.is_empty() && state.moves.is_empty();
         strong.calm.send_if_modified(|was| std::mem::replace(was, calm) != calm || number.is_multiple_of(CALM_PULSES));
         for (to, (askers, request)) in pulses.into_iter().filter(|(to, _)| strong.is_vouched_by(*to)) {
-            sent.spawn(pulse(strong.env.peers.clone(), (to, strong.options.timing.lease()), askers, request, asked));
+            sent.spawn(pulse(strong.env.peers.clone(), (to, timing.lease()), askers, request, asked));
         }
-        let pause = strong.options.timing.pulse();
         drop((strong, state));
-        stoa_env::sleep(pause).await;
+        stoa_env::sleep(timing.pulse()).await;
     }
 }
 

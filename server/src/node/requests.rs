@@ -21,7 +21,7 @@ use stoa_protocol::versions::FIRST_VERSION;
 use stoa_protocol::{ClusterId, ClusterMap, ErrorBody, ErrorCode, MapVersion, NodeId, ROOT_PARTITION};
 use stoa_raft::root::command::Definitions;
 use stoa_raft::root::{RootCommand, RootMachine, RootState};
-use stoa_raft::{NODE_BYTES_MAX, RaftAnswer, RaftCall, open_envelope, open_message, seal};
+use stoa_raft::{NODE_BYTES_MAX, RaftAnswer, RaftCall, answer_bundle, open_envelope, open_message, seal};
 
 use super::Node;
 use super::audit::differences;
@@ -84,6 +84,11 @@ impl ClientRequests {
         ))
     }
 
+    /// Whether none is being answered.
+    pub(super) fn are_none(&self) -> bool {
+        self.answered.0.now() == 0
+    }
+
     /// A place for one that waits for the catalog.
     pub(super) fn take_behind(&self) -> Result<Taken<'_>, ErrorBody> {
         let full = || overloaded(&format!("{BEHIND_MAX} requests of clients that wait for its copy of the catalog"));
@@ -139,6 +144,14 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 }
                 self.error_frame(header.request_id, error)
             }
+        }
+    }
+
+    /// Waits until no request of a client is open, `limit` at the most.
+    pub async fn finish_requests(&self, limit: Duration) {
+        let until = self.now().plus(limit);
+        while !self.requests.are_none() && self.now() < until {
+            stoa_env::sleep(Duration::from_millis(OVERLOADED_PAUSE_MS.into())).await;
         }
     }
 
@@ -216,10 +229,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
                         format!("{kind:?} is for nodes of the cluster alone"),
                     ));
                 };
-                self.answer_node(*id, kind, body, limit).await.map(|body| body[..].into())
+                Box::pin(self.answer_node(*id, kind, body, limit)).await.map(|body| body[..].into())
             }
             Right::Read if kind == Kind::Read => self.answer_read(from, &body, limit).await,
-            _ => self.answer_client(from, header, kind, body).await,
+            Right::Write if kind == Kind::Write => self.answer_write(from, header, &body).await,
+            // Boxed: every write would have room for the largest of them.
+            _ => Box::pin(self.answer_client(from, header, kind, body)).await,
         }
     }
 
@@ -249,6 +264,14 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         match kind {
             Kind::Raft => self.answer_raft(from, body).await,
+            Kind::Bundle => {
+                let one = |call| async move { self.answer_raft(from, call).await.unwrap_or_default() };
+                Ok(answer_bundle(&body, limit, one).await?)
+            }
+            Kind::Claim => {
+                self.grant_claim(NodeId(from), &asked!(Claim)).await;
+                Ok(Vec::new())
+            }
             Kind::Pulse => self.answer_pulse(NodeId(from), &asked!(Pulse)).map(|answer| answer.to_bytes()),
             Kind::Join | Kind::JoinPool => {
                 let (request, pool) = match kind {
@@ -447,11 +470,6 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 catalog.may_read(&who, request.group, &[])?;
                 let _charged = self.gate.charge(catalog, &who, &project, request.keys.len(), body.len())?;
                 self.fates(&request, limit).await.map(|answer| answer.to_bytes())
-            }
-            Kind::Write => {
-                let (project, who, request) = asked!(Write, for);
-                let answer = self.write(request, &who, &project, header.map_version, limit).await;
-                answer.map(|answer| answer.to_bytes())
             }
             // Numbers that writers have drawn themselves, and how far they have come: nothing of any row.
             Kind::Session => {

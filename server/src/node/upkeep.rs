@@ -13,9 +13,7 @@ use stoa_protocol::codec::Wire;
 use stoa_protocol::message::{BarrierAnswer, BarrierRequest, Caller, Kind, encode_request};
 use stoa_protocol::read::ConfirmBy;
 use stoa_protocol::versions::CATALOG_VERSION;
-use stoa_protocol::{
-    ErrorBody, ErrorClass, FeatureGroup, LogIndex, MapVersion, NodeId, PartitionId, ROOT_PARTITION, ReplicaId,
-};
+use stoa_protocol::{ErrorBody, ErrorClass, FeatureGroup, LogIndex, MapVersion, NodeId, PartitionId};
 use stoa_raft::root::RootState;
 use stoa_raft::{Replica, partition_entry};
 use stoa_store::Command;
@@ -273,89 +271,6 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let index = |partition| confirmed.get(partition).copied();
         BarrierAnswer { committed: request.partitions.iter().map(index).collect() }
     }
-}
-
-/// Between two attempts to hand over leadership: an election may come of one, and needs its time.
-const HAND_OVER_PAUSE: Duration = Duration::from_secs(3);
-
-/// Hands over what this node leads while its device is full: it refuses every write, and the other voters may have room.
-pub(super) async fn hand_over<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
-    let mut round = 0;
-    loop {
-        let Some(strong) = node.upgrade() else { return };
-        let full = strong.env.wal.stats().full;
-        if full {
-            if round == 0 {
-                tracing::warn!("the device is full: what this node leads is handed over");
-            }
-            strong.hand_over_once(round).await;
-            round += 1;
-        } else {
-            round = 0;
-        }
-        let lull = strong.lull(LOOP_PAUSE);
-        drop(strong);
-        if full { stoa_env::sleep(HAND_OVER_PAUSE).await } else { lull.await }
-    }
-}
-
-impl<D: Disk, T: Transport> Node<D, T> {
-    /// Hands over what this node leads before it ends, within the limit, so that nobody has to wait for an election. Each group once: a
-    /// second voter would campaign against the first.
-    pub async fn hand_over_all(&self, limit: Duration) {
-        let until = self.now().plus(limit);
-        let mut begun: BTreeSet<PartitionId> = BTreeSet::new();
-        while self.now() < until && self.leads_any() {
-            for hosted in self.all_hosted() {
-                let partition = hosted.replica.partition();
-                if !begun.contains(&partition) && hand_over_to_any(&hosted.replica, 0).await {
-                    begun.insert(partition);
-                }
-            }
-            if let Some(root) = self.root_replica().filter(|_| !begun.contains(&ROOT_PARTITION))
-                && hand_over_to_any(&root, 0).await
-            {
-                begun.insert(ROOT_PARTITION);
-            }
-            stoa_env::sleep(LOOP_PAUSE).await;
-        }
-    }
-
-    fn leads_any(&self) -> bool {
-        self.root_replica().is_some_and(|root| root.leads())
-            || self.all_hosted().iter().any(|hosted| hosted.replica.leads())
-    }
-
-    /// Another voter each round: one of them may be in no state to lead.
-    async fn hand_over_once(&self, round: usize) {
-        for hosted in self.all_hosted() {
-            hand_over_to_any(&hosted.replica, round).await;
-        }
-        if let Some(root) = self.root_replica() {
-            hand_over_to_any(&root, round).await;
-        }
-    }
-}
-
-/// Has another voter lead, if this one does and the other has all that it needs; whether that has begun.
-async fn hand_over_to_any<D: Disk>(replica: &Replica<D>, round: usize) -> bool {
-    if !replica.leads() {
-        return false;
-    }
-    let mut others: Vec<ReplicaId> = replica.voters().into_iter().map(|(id, _)| id).collect();
-    others.retain(|id| *id != replica.id());
-    if others.is_empty() {
-        return false;
-    }
-    let first = round % others.len();
-    others.rotate_left(first);
-    for to in others {
-        if replica.transfer_leader(to).await {
-            tracing::info!(partition = replica.partition().0, to = to.0, "leadership is handed over");
-            return true;
-        }
-    }
-    false
 }
 
 /// How long one replica may take for a part of its tidying before the others go on without it.

@@ -5,9 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use stoa_catalog::Who;
 use stoa_env::trace::{Span, SpanKind};
-use stoa_env::{BootTime, Disk, Transport};
+use stoa_env::{BootTime, Disk, PeerIdentity, Transport};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::codec::Wire;
+use stoa_protocol::frame::{FrameHeader, FramedBody};
 use stoa_protocol::key::{key_prefix, partition_hash};
 use stoa_protocol::message::{
     NewestSessionAnswer, NewestSessionRequest, SessionAnswer, SessionRequest, WriteAnswer, WriteRequest,
@@ -22,12 +23,28 @@ use super::requests::BEHIND_LIMIT;
 use super::upkeep::teach;
 use super::{Hosted, Node};
 
+/// How long a write waits here for an election, so that its writer need not ask again and again. Not longer: it may be this node that is
+/// cut off.
+const ELECTION_WAIT_MAX: Duration = Duration::from_millis(200);
+
 impl<D: Disk, T: Transport> Node<D, T> {
+    pub(super) async fn answer_write(
+        &self,
+        from: &PeerIdentity,
+        header: &FrameHeader,
+        body: &Bytes,
+    ) -> Result<FramedBody, ErrorBody> {
+        let (caller, request) = WriteRequest::of_body(body)?;
+        let who = self.gate.who(from, &caller, &self.state().catalog)?;
+        let limit = Duration::from_micros(header.remaining_us);
+        Ok(self.write(request, &who, &caller.project, header.map_version, limit).await?.to_bytes()[..].into())
+    }
+
     /// Checks a batch, proposes it, and waits until it is durable on a quorum and applied here. `heard` is the newest version of
     /// the catalog that the caller has heard of, and `project` the one that the caller names.
     pub(crate) async fn write(
         &self,
-        request: WriteRequest,
+        request: WriteRequest<impl Into<Bytes>>,
         who: &Who,
         project: &str,
         heard: MapVersion,
@@ -35,12 +52,16 @@ impl<D: Disk, T: Transport> Node<D, T> {
     ) -> Result<WriteAnswer, ErrorBody> {
         let came = self.now();
         let end = came.plus(limit);
+        if let Some(hosted) = self.hosted(request.partition).filter(|hosted| !hosted.replica.leads()) {
+            hosted.replica.wait_for_leader(ELECTION_WAIT_MAX.min(limit / 2)).await;
+        }
         let hosted = self.hosted_leader(request.partition)?;
-        let batch = RowBatch::parse(Bytes::from(request.batch))?;
+        let batch = RowBatch::parse(request.batch.into())?;
         self.refuse_dropped(batch.group())?;
-        let group = match knows(&hosted, &batch) {
+        let definitions = hosted.view.definitions();
+        let group = match fitting(&definitions, &batch) {
             Some(group) => group,
-            None => self.learn(&hosted, &batch, who, heard, end).await?,
+            None => &Box::pin(self.learn(&hosted, &batch, who, heard, end)).await?,
         };
         // By now this node knows whose the group is.
         self.state().catalog.may_write(who, batch.group())?;
@@ -48,9 +69,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let limit = end.since(self.now());
         // The leader's stamp: everything that depends on time is decided here, once, for all replicas.
         let stamp = self.first_stamp(&hosted, limit).await;
-        batch.check(&group, stamp.events_until_us)?;
-        check_json(&batch, &group)?;
-        self.check_range(request.partition, &batch, &group)?;
+        batch.check(group, stamp.events_until_us)?;
+        check_json(&batch, group)?;
+        self.check_range(request.partition, &batch, group)?;
         hosted.view.reader().admits(&batch)?;
         self.check_room(&hosted, &batch)?;
         let mut span = Span::begin(SpanKind::Internal, || "replicate and apply".into());
@@ -105,7 +126,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
             None => Some("nor does this node's copy of the catalog".to_owned()),
         };
-        knows(hosted, batch).ok_or_else(|| {
+        fitting(&hosted.view.definitions(), batch).cloned().ok_or_else(|| {
             let (partition, group, version) = (hosted.replica.partition(), batch.group(), batch.schema_version());
             let why = why.unwrap_or_else(|| "it has refused it".to_owned());
             let message = format!("partition {partition} does not know schema {version} of group {group} yet: {why}");
@@ -161,7 +182,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
         };
         if !hosted.replica.leads() {
             let message = format!("node {} does not lead partition {partition}", self.info.id);
-            return Err(ErrorBody { leader: hosted.replica.leader(), ..ErrorBody::new(ErrorCode::NotLeader, message) });
+            return Err(ErrorBody {
+                leader: hosted.replica.heard_leader(),
+                ..ErrorBody::new(ErrorCode::NotLeader, message)
+            });
         }
         Ok(hosted)
     }
@@ -187,8 +211,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
 }
 
 /// A group as a partition knows it, if that is enough for a batch.
-fn knows<D: Disk>(hosted: &Hosted<D>, batch: &RowBatch) -> Option<FeatureGroup> {
-    hosted.view.definition(batch.group()).filter(|group| group.schema_version >= batch.schema_version())
+fn fitting<'a>(known: &'a [FeatureGroup], batch: &RowBatch) -> Option<&'a FeatureGroup> {
+    known.iter().find(|group| group.id == batch.group() && group.schema_version >= batch.schema_version())
 }
 
 /// As of values, of the defaults of Json features.

@@ -171,6 +171,8 @@ pub const BUGS: &[PlantedBug] = &[
         needs "messages that are late", |plan| short(plan, &[Spikes])),
     line!(EchoWithoutLooking, "raft/src/quiet.rs", STALENESS, "a replica that rests is told that nothing was written meanwhile",
         scenario scenarios::resting_group),
+    line!(HandOverUnheard, "raft/src/succession.rs", scenarios::UNNOTICED, "leadership is handed to a voter that may be dead",
+        scenario scenarios::handed_over),
     line!(AwaitWithoutBound, "server/src/node/freshness.rs", BOUNDS,
         "a replica that lags remembers every answer of its leader that it has yet to apply",
         needs "slow devices", |plan| short(plan, &[SlowDisk])),

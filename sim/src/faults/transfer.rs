@@ -30,9 +30,10 @@ fn ask(world: &mut World, kind: FaultKind, chance: &Chance) {
         return;
     }
     let (to, _) = *chance.pick(&others);
+    let holds_proposals = chance.below(2) == 0;
     let (trace, asked) = (world.trace.clone(), world.asked.clone());
     world.machines[at].spawn("transfer", async move {
-        let ready = replica.transfer_leader(to).await;
+        let ready = if holds_proposals { replica.hand_over(to).await } else { replica.transfer_leader(to).await };
         trace.note(format_args!("transfer of {} to {to} {ready}", replica.partition()));
         if ready {
             *asked.lock().unwrap_or_else(|e| e.into_inner()).entry(kind).or_default() += 1;

@@ -18,7 +18,7 @@ use stoa_protocol::MapVersion;
 use stoa_protocol::codec::Wire;
 use stoa_protocol::frame::decode_frame;
 use stoa_protocol::message::{ANSWER, Kind, WriteAnswer, WriteRequest, decode_request};
-use stoa_raft::{Promise, RaftAnswer, RaftCall, RaftTiming, Standing, open_envelope, open_message};
+use stoa_raft::{Promise, RaftAnswer, RaftCall, RaftTiming, Standing, open_bundle, open_envelope, open_message};
 use tokio::time::Instant;
 
 use crate::disk::SimDisk;
@@ -263,8 +263,13 @@ impl Observer {
         let kind = u16::from_le_bytes([kind[0], kind[1]]);
         if kind == Kind::Write as u16 | ANSWER {
             self.acknowledged(node, request, answer);
-        } else if kind == Kind::Raft as u16 | ANSWER {
-            self.promised(node, request, answer);
+        } else if kind == Kind::Raft as u16 | ANSWER || kind == Kind::Bundle as u16 | ANSWER {
+            let parts = |frame| match decode_frame(frame) {
+                Ok((_, body)) if kind == Kind::Raft as u16 | ANSWER => vec![body],
+                Ok((_, body)) => open_bundle(&body).unwrap_or_default(),
+                Err(_) => Vec::new(),
+            };
+            parts(request).iter().zip(&parts(answer)).for_each(|(call, answer)| self.promised(node, call, answer));
         }
     }
 
@@ -364,15 +369,13 @@ impl Observer {
     }
 
     fn promised(&self, node: u64, request: &Bytes, answer: &Bytes) {
-        let Ok((_, answer)) = decode_frame(answer) else { return };
-        let Ok((_, answer)) = open_envelope(&answer) else { return };
+        let Ok((_, answer)) = open_envelope(answer) else { return };
         // Most answers bind nobody, and requests are the larger part.
         let Ok(answer) = open_message::<RaftAnswer>(&answer) else { return };
         if !matches!(answer, RaftAnswer::Append(_) | RaftAnswer::Vote(_)) {
             return;
         }
-        let Ok((_, request)) = decode_frame(request) else { return };
-        let Ok((envelope, request)) = open_envelope(&request) else { return };
+        let Ok((envelope, request)) = open_envelope(request) else { return };
         let Ok(call) = open_message::<RaftCall>(&request) else { return };
         let Some(promise) = Promise::of(&call, &answer) else { return };
         let group = envelope.partition.0;

@@ -5,6 +5,7 @@
 
 mod back_again;
 mod clocks_apart;
+mod handed_over;
 mod held_leader;
 mod late_answers;
 mod new_leader;
@@ -17,6 +18,7 @@ use crate::judges::Broken;
 
 pub use back_again::play as back_again;
 pub use clocks_apart::play as clocks_apart;
+pub use handed_over::{UNNOTICED, play as handed_over};
 pub use held_leader::play as held_leader;
 pub use late_answers::play as late_answers;
 pub use new_leader::play as new_leader;
@@ -35,7 +37,7 @@ pub struct Scenario {
 }
 
 /// All scenarios.
-pub const ALL: [Scenario; 8] = [
+pub const ALL: [Scenario; 9] = [
     Scenario {
         name: "restarted_voter",
         what: "lease reads at a leader whose only voter restarts and is asked for its vote at once",
@@ -75,5 +77,10 @@ pub const ALL: [Scenario; 8] = [
         name: "resting_group",
         what: "a group without heartbeats is written to, loses a voter, and loses its leader",
         play: resting_group,
+    },
+    Scenario {
+        name: "handed_over",
+        what: "leadership goes home under writes, and past a voter that has just died",
+        play: handed_over,
     },
 ];

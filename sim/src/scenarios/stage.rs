@@ -67,6 +67,8 @@ pub(super) fn play(
         let trace = Trace::new(now(), None).expect("a trace without a file needs nothing");
         let shared = Shared::new(History::new(EventRule::Newest), trace.clone(), &plan).with_faults();
         let mut world = World::new(plan, trace, now());
+        // The script says who leads.
+        world.machines.iter_mut().for_each(|machine| machine.set_lead_after(None));
         tune(&mut world);
         let mut stage = Stage { world, shared, workers: Vec::new() };
         let played = match stage.open().await {

@@ -273,6 +273,7 @@ impl Process {
             context: context(node),
             timing: RaftTiming::default(),
             budget: NodeBudget::default(),
+            couriers: stoa_raft::Couriers::default(),
             thawing: std::sync::Arc::new(tokio::sync::Semaphore::new(1)),
         };
         Ok((Self { disk: disk.clone(), wal, env }, recovered))

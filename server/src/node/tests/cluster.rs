@@ -112,6 +112,19 @@ enum Route {
 }
 
 impl MemoryTransport {
+    /// A bundle without the calls of partitions that are silenced.
+    fn sift(&self, request: Bytes) -> Bytes {
+        let Some((header, body)) = decode_frame(&request).ok().filter(|(of, _)| of.kind == Kind::Bundle as u16) else {
+            return request;
+        };
+        let mut sifted = Vec::new();
+        for call in stoa_raft::open_bundle(&body).unwrap() {
+            let is_lost = self.net.lock().silenced.contains(&stoa_raft::open_envelope(&call).unwrap().0.partition);
+            stoa_protocol::codec::put_bytes(if is_lost { &[] } else { &call }, &mut sifted);
+        }
+        stoa_protocol::frame::encode_frame(&header, &sifted)
+    }
+
     fn route(&self, to: Peer, channel: Channel, request: &Bytes) -> Route {
         let mut net = self.net.lock();
         let (kind, body) = decode_frame(request).map(|(header, body)| (header.kind, body)).unwrap_or_default();
@@ -147,7 +160,7 @@ impl Transport for MemoryTransport {
         };
         // A task of its own, as in the real transport: a caller that gives up does not end what it asked for.
         let from = Arc::new(PeerIdentity::Node(self.me));
-        let answering = stoa_env::spawn("handler", node.handle(from, channel, request));
+        let answering = stoa_env::spawn("handler", node.handle(from, channel, self.sift(request)));
         match tokio::time::timeout(limit, answering).await {
             Ok(Ok(Some(answer))) if !answer.is_empty() => Ok(answer),
             Ok(_) => Err(TransportError::Broken { addr, reason: "no answer".into() }),
@@ -239,6 +252,7 @@ impl Cluster {
             replay_log_bytes: 4 << 20,
             partition_bytes_max: 1 << 30,
             rebuild_after: None,
+            lead_after: None,
             audit: crate::node::audit::AuditOptions::default(),
         }
     }

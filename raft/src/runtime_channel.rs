@@ -1,0 +1,53 @@
+//! openraft's channels. tokio's begin with room for 32 messages, which comes to 38 KiB a group; these carry boxes.
+
+use openraft_rt::mpsc::{SendError, TryRecvError};
+use openraft_rt::{Mpsc, MpscReceiver, MpscSender, MpscWeakSender, OptionalSend};
+use tokio::sync::mpsc;
+
+/// tokio's channels, of boxes.
+pub struct Boxes;
+
+/// One end of such a channel.
+#[derive(Clone)]
+pub struct End<E>(E);
+
+impl Mpsc for Boxes {
+    type Sender<T: OptionalSend> = End<mpsc::Sender<Box<T>>>;
+    type Receiver<T: OptionalSend> = End<mpsc::Receiver<Box<T>>>;
+    type WeakSender<T: OptionalSend> = End<mpsc::WeakSender<Box<T>>>;
+
+    fn channel<T: OptionalSend>(buffer: usize) -> (Self::Sender<T>, Self::Receiver<T>) {
+        let (sender, receiver) = mpsc::channel(buffer);
+        (End(sender), End(receiver))
+    }
+}
+
+impl<T: OptionalSend> MpscSender<Boxes, T> for End<mpsc::Sender<Box<T>>> {
+    fn send(&self, message: T) -> impl Future<Output = Result<(), SendError<T>>> + OptionalSend {
+        let message = Box::new(message);
+        async move { self.0.send(message).await.map_err(|refused| SendError(*refused.0)) }
+    }
+
+    fn downgrade(&self) -> End<mpsc::WeakSender<Box<T>>> {
+        End(self.0.downgrade())
+    }
+}
+
+impl<T: OptionalSend> MpscReceiver<T> for End<mpsc::Receiver<Box<T>>> {
+    async fn recv(&mut self) -> Option<T> {
+        self.0.recv().await.map(|message| *message)
+    }
+
+    fn try_recv(&mut self) -> Result<T, TryRecvError> {
+        self.0.try_recv().map(|message| *message).map_err(|error| match error {
+            mpsc::error::TryRecvError::Empty => TryRecvError::Empty,
+            mpsc::error::TryRecvError::Disconnected => TryRecvError::Disconnected,
+        })
+    }
+}
+
+impl<T: OptionalSend> MpscWeakSender<Boxes, T> for End<mpsc::WeakSender<Box<T>>> {
+    fn upgrade(&self) -> Option<End<mpsc::Sender<Box<T>>>> {
+        self.0.upgrade().map(End)
+    }
+}
