@@ -23,6 +23,7 @@ use crate::process::interruptible;
 use crate::rows::Zipf;
 use crate::scene::{Scene, parse_time};
 use crate::workload::{Keys, Reads, Spread, Workload};
+use crate::writes::{Writes, versions};
 
 /// Measures reads from a cluster of local processes.
 #[derive(Debug, Args)]
@@ -42,6 +43,9 @@ pub struct ClusterBench {
     /// Closed loop instead: so many callers, each asking again when it has its answer.
     #[arg(long, conflicts_with = "rate", value_parser = clap::value_parser!(u16).range(1..=4_096))]
     closed: Option<u16>,
+    /// Write batches of so many rows instead, in a closed loop; the server is all three nodes then.
+    #[arg(long, requires = "closed", value_parser = clap::value_parser!(u16).range(1..=4_000))]
+    write: Option<u16>,
     /// How long each repetition is measured, after a warm-up of a fifth of it.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: u64,
@@ -132,9 +136,19 @@ impl ClusterBench {
             let reads = Arc::new(Spread(reads));
             let server = fixture.cluster.process_id(fixture.node_in(ZONES[zone])?)?;
             let measured = Duration::from_secs(self.seconds);
-            let mut all = Vec::new();
+            let (mut all, versions) = (Vec::new(), versions());
             for _ in 0..self.repetitions {
                 all.push(match self.closed {
+                    Some(callers) if let Some(rows) = self.write => {
+                        let writes = Writes::new(
+                            &scene.clients[zone],
+                            scene.by_partition.clone(),
+                            shape,
+                            rows.into(),
+                            versions.clone(),
+                        );
+                        closed(Arc::new(writes), usize::from(callers), measured, &fixture.processes()?).await?
+                    }
                     Some(callers) => closed(reads.clone(), usize::from(callers), measured, &[server]).await?,
                     None => {
                         let schedule = Schedule { rate: self.rate, warm_up: measured / 5, measured };
@@ -167,7 +181,7 @@ impl ClusterBench {
                 "repetitions": self.repetitions, "zipf": self.zipf, "deadline_ms": self.deadline_ms,
                 "partitions": self.partitions, "one_way_us": self.one_way.as_micros() as u64,
                 "jitter_us": self.jitter.as_micros() as u64, "zone": self.zone, "hedging": !self.no_hedging,
-                "over": format!("{:?}", self.over).to_lowercase(), "clients": self.clients, "optimised": !cfg!(debug_assertions),
+                "over": format!("{:?}", self.over).to_lowercase(), "clients": self.clients, "write": self.write, "optimised": !cfg!(debug_assertions),
             },
             "requests_per_s": figure(|m| m.summary.rate),
             "server_us_per_request": figure(Measured::server_us),

@@ -17,6 +17,19 @@ pub fn of_process(id: u32) -> anyhow::Result<Duration> {
     Ok(Duration::from_secs(ticks) / rustix::param::clock_ticks_per_second() as u32)
 }
 
+/// Bytes that processes have sent to devices, together.
+///
+/// # Errors
+/// If one of them has ended.
+pub fn bytes_written(processes: &[u32]) -> anyhow::Result<u64> {
+    let of = |id: &u32| {
+        let text = std::fs::read_to_string(format!("/proc/{id}/io")).with_context(|| format!("/proc/{id}/io"))?;
+        let bytes = text.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse::<u64>().ok());
+        bytes.context("the kernel does not count what processes write")
+    };
+    processes.iter().map(of).sum()
+}
+
 /// Of this process.
 pub fn of_this_process() -> Duration {
     let time = clock_gettime(ClockId::ProcessCPUTime);

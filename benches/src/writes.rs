@@ -150,6 +150,7 @@ pub struct Load<T: Transport> {
     client: Client<T>,
     rows: Arc<RowsByPartition>,
     shape: Shape,
+    version: i64,
     calls: Vec<(usize, usize)>,
 }
 
@@ -172,12 +173,22 @@ impl<T: Transport> Load<T> {
     /// # Errors
     /// What the first call said that failed.
     pub async fn run(client: &Client<T>, rows: Arc<RowsByPartition>, shape: Shape) -> anyhow::Result<()> {
+        Self::run_in(client, rows, shape, VERSION).await
+    }
+
+    /// The same in another version.
+    pub async fn run_in(
+        client: &Client<T>,
+        rows: Arc<RowsByPartition>,
+        shape: Shape,
+        version: i64,
+    ) -> anyhow::Result<()> {
         let batch = LOAD_ROWS.min(LOAD_BYTES / (usize::from(shape.floats) * 4)).max(1);
         let longest = rows.parts().iter().map(|(_, ids)| ids.len()).max().unwrap_or(0);
         let starts = (0..longest).step_by(batch);
         let calls = starts.flat_map(|from| (0..rows.parts().len()).map(move |part| (part, from)));
         let calls = calls.filter(|(part, from)| *from < rows.parts()[*part].1.len()).collect();
-        let load = Arc::new(Self { client: client.clone(), rows, shape, calls });
+        let load = Arc::new(Self { client: client.clone(), rows, shape, version, calls });
         let (next, mut tasks) = (Arc::new(AtomicU64::new(0)), stoa_env::JoinSet::new());
         for _ in 0..LOAD_CALLERS {
             let (load, next) = (load.clone(), next.clone());
@@ -198,7 +209,7 @@ impl<T: Transport> Load<T> {
     async fn call(&self, part: usize, from: usize, batch: usize) -> anyhow::Result<()> {
         let (partition, ids) = &self.rows.parts()[part];
         let ids = ids[from..ids.len().min(from + batch)].iter().copied();
-        let batch = self.rows.batch(self.shape, ids, VERSION);
+        let batch = self.rows.batch(self.shape, ids, self.version);
         let options = WriteOptions { deadline: DEADLINE, on_lost_answer: OnLostAnswer::Resend, step: None };
         let start = Instant::now();
         loop {

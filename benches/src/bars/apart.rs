@@ -150,10 +150,10 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Apart> {
         let loss = lose_zone(fixture, spread.clone(), rate, plan.loss_run(), Loss::Silence).await?;
         step("a rolling restart, then the loss of a zone");
         let rolling_rate = share(ROLLING_SHARE).min(ROLLING_RATE_MAX);
-        let rolling = rolling(fixture, spread, rolling_rate).await;
+        let rolling = rolling(fixture, spread, rolling_rate, plan.rolling_calls()).await;
         let mut timelines = vec![killed.timeline(), half.timeline(), loss.timeline()];
         let rolling = rolling.map(|(run, events)| {
-            let name = format!("Rolling restart, then the loss of a zone, at {rolling_rate} requests/s");
+            let name = format!("Rolling restarts and losses of a zone, at {rolling_rate} requests/s");
             timelines.push(Timeline { name, events, slots: run.slots.clone() });
             run
         });
@@ -325,7 +325,12 @@ async fn lose_zone(
 }
 
 /// All nodes are restarted, one after the other, each when the cluster is healthy; then a zone is killed and comes back.
-async fn rolling(fixture: &mut Fixture, spread: Arc<Spread>, rate: u32) -> anyhow::Result<(Summary, Vec<Event>)> {
+async fn rolling(
+    fixture: &mut Fixture,
+    spread: Arc<Spread>,
+    rate: u32,
+    calls: u32,
+) -> anyhow::Result<(Summary, Vec<Event>)> {
     let start = Instant::now();
     // The schedule has an end; the load is stopped when everything has happened.
     let (stop, stopped) = tokio::sync::watch::channel(false);
@@ -335,19 +340,26 @@ async fn rolling(fixture: &mut Fixture, spread: Arc<Spread>, rate: u32) -> anyho
         let mut events = Vec::new();
         let mut note = |what: String| events.push(Event { at_s: start.elapsed().as_secs_f64(), what });
         tokio::time::sleep(LEAD).await;
-        for node in fixture.cluster.nodes() {
-            note(format!("node {node} ends"));
-            fixture.cluster.terminate(node, END_LIMIT).await?;
-            fixture.start_node(node)?;
-            wait_until_healthy(fixture, HEALTH_LIMIT).await.with_context(|| format!("after node {node} restarted"))?;
+        loop {
+            for node in fixture.cluster.nodes() {
+                note(format!("node {node} ends"));
+                fixture.cluster.terminate(node, END_LIMIT).await?;
+                fixture.start_node(node)?;
+                wait_until_healthy(fixture, HEALTH_LIMIT)
+                    .await
+                    .with_context(|| format!("after node {node} restarted"))?;
+            }
+            note(format!("zone {} is killed", ZONES[0]));
+            fixture.cluster.kill_zone(ZONES[0]).await?;
+            tokio::time::sleep(AWAY).await;
+            fixture.start_node(node_a(fixture)?)?;
+            note(format!("zone {} starts", ZONES[0]));
+            wait_until_healthy(fixture, HEALTH_LIMIT).await?;
+            tokio::time::sleep(LEAD).await;
+            if start.elapsed() > ROLLING_LIMIT.min(Duration::from_secs(calls.div_ceil(rate).into())) {
+                break;
+            }
         }
-        note(format!("zone {} is killed", ZONES[0]));
-        fixture.cluster.kill_zone(ZONES[0]).await?;
-        tokio::time::sleep(AWAY).await;
-        fixture.start_node(node_a(fixture)?)?;
-        note(format!("zone {} starts", ZONES[0]));
-        wait_until_healthy(fixture, HEALTH_LIMIT).await?;
-        tokio::time::sleep(LEAD).await;
         anyhow::Ok(events)
     };
     let restarts = async {

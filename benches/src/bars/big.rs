@@ -25,7 +25,7 @@ use crate::profile::profile;
 use crate::report::model::{Curve, CurvePoint};
 use crate::scene::Scene;
 use crate::workload::{Keys, Reads, Shape, Workload};
-use crate::writes::{PreparedWrites, Writes, versions};
+use crate::writes::{Load, PreparedWrites, Writes, versions};
 
 /// Reads under way at once, of every system that is asked for them.
 pub const READERS: usize = 32;
@@ -64,6 +64,10 @@ pub struct Big {
     pub reads_profile: Vec<String>,
     /// Writes by the rows of a batch.
     pub writes: BTreeMap<usize, Repetitions>,
+    /// Bytes that a node sent to its device for each byte of a batch, while all rows were written twice.
+    pub amplification: f64,
+    /// Rows a second meanwhile.
+    pub sustained: f64,
     /// What the node of zone a spent its time on during writes of 1,000 rows.
     pub writes_profile: Vec<String>,
     /// Reads by a schedule, alone and beside writes.
@@ -120,6 +124,8 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Big> {
         let service = Arc::new(writes_of(scene, 1_000, &versions));
         let during = closed_loop(service, WRITES[2].1, Duration::ZERO, plan.repetition());
         let (writes_profile, _) = tokio::join!(profile(server, plan.repetition()), during);
+        step("all rows twice");
+        let (sustained, amplification) = sustain(fixture, scene, &versions).await?;
         step("reads beside writes");
         // What the writes before have left to do is not to be measured as reads alone.
         scene.wait_until_quiet(fixture).await?;
@@ -144,6 +150,8 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Big> {
             reads_profile,
             writes,
             writes_profile,
+            amplification,
+            sustained,
             beside,
             beside_writes,
             curve,
@@ -169,6 +177,19 @@ async fn peak(
     let during = closed_loop(reads.clone(), READERS, Duration::ZERO, plan.repetition());
     let (profile, _) = tokio::join!(profile(server, plan.repetition()), during);
     Ok((all, bytes, profile, start.elapsed()))
+}
+
+/// Rows a second and write amplification, for long enough that every partition merges its snapshots.
+async fn sustain(fixture: &Fixture, scene: &Scene, versions: &Arc<AtomicU64>) -> anyhow::Result<(f64, f64)> {
+    let (nodes, rows) = (fixture.processes()?, &scene.by_partition);
+    let (start, before) = (Instant::now(), cpu::bytes_written(&nodes)?);
+    for _ in 0..2 {
+        let version = versions.fetch_add(1, std::sync::atomic::Ordering::Relaxed) as i64;
+        Load::run_in(&scene.clients[0], rows.clone(), scene.shape, version).await?;
+    }
+    let (written, count) = (cpu::bytes_written(&nodes)? - before, 2.0 * scene.rows as f64);
+    let row_bytes = rows.batch(scene.shape, 0..1_000, 0).bytes().len() as f64 / 1_000.0;
+    Ok((count / start.elapsed().as_secs_f64(), written as f64 / nodes.len() as f64 / (count * row_bytes)))
 }
 
 fn costs(processes: &[u32]) -> anyhow::Result<Duration> {

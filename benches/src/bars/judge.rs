@@ -16,7 +16,7 @@ use crate::report::model::{Part, Row};
 use crate::store::FEATURES;
 
 /// Calls without which a share of 99.999 % cannot be told.
-const CALLS_MIN: u64 = 100_000;
+const CALLS_MIN: u64 = 300_000;
 /// The client must have its core free for a tenth of the time, or it may be what bounds a rate.
 const CLIENT_BUSY_MAX: f64 = 0.90;
 /// Bytes of the values of a row, and what P3 allows besides.
@@ -225,6 +225,7 @@ pub fn p4(big: &Big, peers: &Peers) -> Row {
             Err(_) => void_if(part(&name, f64::NAN, "x", bar), missing(&peers.writes)),
         });
     }
+    parts.push(part("write amplification", big.amplification, "x", (Bar::AtMost, 4.0, "x the bytes of batches")));
     let mut row = row("P4", "rows of 48 features a second, durable", &repeat("P4"), parts);
     row.notes = vec![
         "Three nodes, and three Redis servers, on one core, one client core. Stoa answers when two of three nodes have synced a row. \
@@ -232,6 +233,7 @@ pub fn p4(big: &Big, peers: &Peers) -> Row {
             .to_owned(),
         "A write of Stoa is rows of one partition, the partitions in turn, over all rows; Redis writes over a tenth of them.".to_owned(),
         format!("The load before, on all cores, took {:.0} rows/s.", big.load_rate),
+format!("Amplification, the log included, is that of writing all rows twice, which took {:.0} rows/s.", big.sustained),
     ];
     row.notes.extend(notes);
     for (batch, writes) in &big.writes {
@@ -485,6 +487,8 @@ mod tests {
             others: 0.1,
             reads_profile: vec!["90 % gather".to_owned()],
             writes: BTreeMap::from(writes),
+            amplification: 3.0,
+            sustained: 1.0,
             writes_profile: Vec::new(),
             beside: (summary(100), summary(250)),
             beside_writes: (summary(0), 100),

@@ -165,7 +165,13 @@ impl BarsCommand {
         if let Some(big) = big.as_ref().filter(|_| self.wants(&["P1", "P4"])) {
             step("the peers");
             let peers = peers::measure(plan, cores, big.bytes).await;
-            report.rows.extend([judge::p1(big, &peers), judge::p4(big, &peers)]);
+            let mut writes = judge::p4(big, &peers);
+            if self.wants(&["P4"]) {
+                step("a load from Parquet");
+                let loaded = crate::files::into_cluster(plan.rows(), cores).await;
+                writes.notes.push(loaded.unwrap_or_else(|error| format!("The load from Parquet failed: {error:#}")));
+            }
+            report.rows.extend([judge::p1(big, &peers), writes]);
             report.curves.push(big.curve.clone());
             report.curves.extend(peers.mget.ok().map(|(_, curve)| curve));
         }

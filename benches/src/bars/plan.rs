@@ -51,6 +51,11 @@ impl Plan {
         Duration::from_secs(self.scaled(60, 6))
     }
 
+    /// Calls of P11.
+    pub fn rolling_calls(self) -> u32 {
+        self.scaled(300_000, 1) as u32
+    }
+
     /// Kills of P6.
     pub fn kills(self) -> usize {
         self.scaled(20, 2) as usize
@@ -58,7 +63,7 @@ impl Plan {
 
     /// Partitions of P8, and how long they are quiet.
     pub fn quiet(self) -> (u64, Duration) {
-        (self.scaled(1_000, 30), Duration::from_secs(self.scaled(60, 3)))
+        (self.scaled(1_000, 30), Duration::from_secs(self.scaled(900, 3)))
     }
 
     /// How long the CPU of an idle node is measured, and after how long its memory.

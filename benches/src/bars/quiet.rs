@@ -60,12 +60,12 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Quiet> {
     Scene::with_nothing(FixtureOptions::new(partitions), cores, rows, async |fixture, scene| {
         tokio::time::sleep(SETTLE).await;
         let node = node_a(fixture)?;
-        let bytes = (resident_bytes(fixture.cluster.process_id(node)?)?, few);
         let processes = fixture.processes()?;
         let cpu_of = || processes.iter().map(|id| cpu::of_process(*id)).collect::<anyhow::Result<Vec<_>>>();
         let before = cpu_of()?;
         tokio::time::sleep(time).await;
         let after = cpu_of()?;
+        let bytes = (resident_bytes(fixture.cluster.process_id(node)?)?, few);
         let profile = profile(fixture.cluster.process_id(node)?, PROFILED).await;
         let most = after.iter().zip(&before).map(|(after, before)| *after - *before).max().unwrap_or_default();
         let mut first = histogram();
@@ -82,6 +82,7 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Quiet> {
             let _not_taken = write.await;
             first.saturating_record(start.elapsed().as_nanos() as u64);
         }
+        tokio::time::sleep(SETTLE).await;
         let lost = Instant::now();
         fixture.cluster.kill(&[node]).await?;
         let client = &scene.clients[1 % ZONES.len()];

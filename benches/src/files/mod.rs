@@ -9,8 +9,10 @@
 //! | `sample.rs` | the files |
 //! | `reading.rs` | one reading of ours, in a process of its own |
 //! | `duckdb.rs` | one reading of the peer |
+//! | `into_cluster.rs` | a whole load beside Redis, for the bars |
 
 mod duckdb;
+mod into_cluster;
 mod reading;
 mod sample;
 
@@ -21,6 +23,7 @@ use anyhow::ensure;
 use clap::Args;
 use serde_json::{Value, json};
 
+pub use self::into_cluster::into_cluster;
 pub use self::reading::LoadOnce;
 
 use self::duckdb::DuckDb;
