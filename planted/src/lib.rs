@@ -31,6 +31,8 @@ pub enum Bug {
     ApplyOutOfOrder,
     /// A snapshot leaves out its last rows.
     SnapshotWithoutTail,
+    /// A delta of a snapshot leaves out some of the rows that have changed.
+    DeltaLacksRows,
     /// The log is purged beyond the snapshot.
     PurgePastSnapshot,
     /// A replica whose log is damaged goes on with what is left of it.

@@ -75,6 +75,43 @@ pub(crate) fn row_digest(
     if tombstone.is_some() {
         return xxh3_128(scratch);
     }
+    match &plan.full {
+        Some(full) if full.is(row) => put_full(row, plan, full.value_bytes(), scratch),
+        _ => put_values(row, plan, arena, scratch),
+    }
+    if let Some(times) = row.times(plan) {
+        scratch.extend_from_slice(&value_head(TIMES, times.len()));
+        arena.read(times, scratch);
+    }
+    xxh3_128(scratch)
+}
+
+/// Appends the values of a row that has all, of so many bytes together: room is made once.
+fn put_full(row: &RowBuffer, plan: &LanePlan, value_bytes: usize, scratch: &mut Vec<u8>) {
+    let (start, row) = (scratch.len(), &row.bytes[..]);
+    scratch.resize(start + 6 * plan.features.len() + value_bytes, 0);
+    let mut room = &mut scratch[start..];
+    for step in &plan.digest_steps {
+        let (feature, at) = (usize::from(step.feature), step.at as usize);
+        room = match step.form {
+            Form::Four => fill(room, feature, &row[at..at + 4]),
+            Form::Eight => fill(room, feature, &row[at..at + 8]),
+            _ => fill(room, feature, &row[at..at + plan.features[feature].width]),
+        };
+    }
+}
+
+/// Writes place, length and bytes of a value, and gives the room behind them.
+#[inline(always)]
+fn fill<'a>(room: &'a mut [u8], feature: usize, value: &[u8]) -> &'a mut [u8] {
+    let (here, rest) = room.split_at_mut(6 + value.len());
+    here[..6].copy_from_slice(&value_head(feature, value.len()));
+    here[6..].copy_from_slice(value);
+    rest
+}
+
+/// Appends the values that a row has, and its written nulls.
+fn put_values(row: &RowBuffer, plan: &LanePlan, arena: &Arena, scratch: &mut Vec<u8>) {
     for step in &plan.digest_steps {
         let feature = usize::from(step.feature);
         let is_present = row.bytes[step.validity_at as usize] & step.validity_mask != 0;
@@ -96,11 +133,6 @@ pub(crate) fn row_digest(
             _ => {}
         }
     }
-    if let Some(times) = row.times(plan) {
-        scratch.extend_from_slice(&value_head(TIMES, times.len()));
-        arena.read(times, scratch);
-    }
-    xxh3_128(scratch)
 }
 
 /// Begins what is hashed of a row: group, key, event time and sequence, and of a tombstone its stamp, which is all of it then.

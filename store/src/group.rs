@@ -157,6 +157,12 @@ impl Group {
         self.lanes[0].prefetch(row, place.offset, place.width);
     }
 
+    /// Asks for a row to be brought near.
+    #[inline]
+    pub fn prefetch_row(&self, row: u32) {
+        self.lanes.iter().for_each(|lane| lane.prefetch(row, 0, lane.stride()));
+    }
+
     fn key_reference(&self, head: Slot<'_>) -> ArenaRef {
         let mut bytes = [0; 8];
         head.copy(self.plan.key.offset, &mut bytes);

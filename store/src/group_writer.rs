@@ -16,6 +16,7 @@ use crate::changes::Changes;
 use crate::cold::{Cold, ColdRow, Thaw};
 use crate::dictionary::Dictionary;
 use crate::digest::{GroupDigest, definition_digest, range_of, row_digest};
+use crate::eras::{Era, Eras};
 use crate::facts::Latest;
 use crate::group::Group;
 use crate::index::{Found, IndexWriter, Place, Rehash, index_hash};
@@ -55,8 +56,9 @@ pub(crate) struct GroupWriter {
     dictionaries: Vec<Dictionary>,
     dictionary_bytes: usize,
     /// What is left to take in from a snapshot.
-    pub thaw: Option<Thaw>,
+    pub thaw: Option<Box<Thaw>>,
     pub changes: Changes,
+    pub eras: Eras,
     old: RowBuffer,
     new: RowBuffer,
     scratch: Vec<u8>,
@@ -87,6 +89,7 @@ impl GroupWriter {
             dictionary_bytes: 0,
             thaw: None,
             changes: Changes::default(),
+            eras: Eras::default(),
             old: RowBuffer::default(),
             new: RowBuffer::default(),
             scratch: Vec::new(),
@@ -115,7 +118,12 @@ impl GroupWriter {
         self.group = Arc::new(self.group.extended(definition, self.numbers.end()));
         self.add_dictionaries();
         // The bytes of every row in a snapshot are others now.
-        self.changes = Changes::new(index);
+        self.forget_changes(index);
+    }
+
+    /// Nothing is kept of a snapshot from before `index`.
+    pub fn forget_changes(&mut self, index: LogIndex) {
+        (self.changes, self.eras) = (Changes::new(index), Eras::after(index));
     }
 
     /// Gives the group a place for the times of values.
@@ -149,7 +157,7 @@ impl GroupWriter {
             self.add_times();
         }
         let (group, cold) = (&self.group, Arc::new(cold));
-        self.thaw = (cold.len() > 0).then(|| Thaw::new(cold.clone(), table));
+        self.thaw = (cold.len() > 0).then(|| Box::new(Thaw::new(cold.clone(), table, space.seed)));
         self.group = Arc::new(Group {
             definition: group.definition.clone(),
             key_types: group.key_types.clone(),
@@ -162,7 +170,7 @@ impl GroupWriter {
         self.digest = table.digest.clone();
         (self.rows, self.tombstones, self.variable_bytes) = (table.rows, table.tombstones, table.variable_bytes);
         self.timed = table.timed;
-        self.changes = Changes::new(index);
+        self.forget_changes(index);
     }
 
     /// Takes in a row that was laid out from a chunk, and whose key is not there. Digest and counts have it already.
@@ -177,7 +185,7 @@ impl GroupWriter {
         }
         std::mem::swap(&mut self.new, version);
         self.set_key(space, row.key, false);
-        self.publish(space, hash, None);
+        self.publish(space, hash, None, Era::NONE);
         std::mem::swap(&mut self.new, version);
     }
 
@@ -193,16 +201,22 @@ impl GroupWriter {
             known: if self.knows_all() { KNOWS_ALL } else { self.whole.known },
             depth: depth_of(self.logical_bytes()),
             chunks: Vec::new(),
+            runs: Vec::new(),
         }
     }
 
-    fn logical_bytes(&self) -> u64 {
+    /// Logical bytes of so many average rows.
+    pub fn logical_bytes_of(&self, rows: u64) -> u64 {
+        rows * self.logical_bytes().div_ceil((self.rows + self.tombstones).max(1))
+    }
+
+    pub fn logical_bytes(&self) -> u64 {
         (self.rows + self.tombstones) * row_logical_bytes(&self.group) + self.variable_bytes
     }
 
     /// Rows in memory: all but those that are cold.
     fn rows_in_memory(&self) -> u64 {
-        self.rows + self.tombstones - self.thaw.as_ref().map_or(0, Thaw::left)
+        self.rows + self.tombstones - self.thaw.as_deref().map_or(0, Thaw::left)
     }
 
     /// Removes what a sweep removes, by the command at `index`, and says how much that was. The rows of its range are in memory.
@@ -219,6 +233,7 @@ impl GroupWriter {
             group.load(*row, &mut self.old);
             self.account(space, key, Side::Old);
             self.changes.note(*hash, index);
+            self.eras.set(*row, Era::NONE);
             space.trash.push(Dead::Row(self.id(), *row));
             let values: Vec<_> = self.old.values_apart(&group.plan).collect();
             values.into_iter().for_each(|(dictionary, value)| self.retire_value(space, dictionary, value));
@@ -227,6 +242,7 @@ impl GroupWriter {
                 space.retire_value(key);
             }
         }
+        self.eras.note_removed(index, rows.iter().map(|(_, key, _)| &key[..]), self.rows + self.tombstones);
         self.stale = true;
         rows.len() as u32
     }
@@ -277,7 +293,7 @@ impl GroupWriter {
             }
         }
         self.account(space, key, Side::New);
-        self.publish(space, hash, None);
+        self.publish(space, hash, None, Era::NONE);
     }
 
     /// A slot of the arena that holds the value of a feature: one that has it already, or a new one.
@@ -324,7 +340,7 @@ impl GroupWriter {
 
     /// Takes a version out of, or into, digest and counts.
     fn account(&mut self, space: &Space, key: &[u8], side: Side) {
-        let group = self.group.clone();
+        let group = &*self.group;
         let version = match side {
             Side::Old => &self.old,
             Side::New => &self.new,
@@ -353,16 +369,17 @@ impl GroupWriter {
     }
 
     /// Stores the new version and lets readers see it.
-    fn publish(&mut self, space: &mut Space, hash: u64, found: Option<Found>) {
+    fn publish(&mut self, space: &mut Space, hash: u64, found: Option<Found>, era: Era) {
         let row = self.allocate();
+        self.eras.set(row, era);
         self.group.store(row, &self.new);
         let (generation, shared_before) = (space.generation, space.shared_before);
         let Some(found) = found else {
-            let (group, arena) = (self.group.clone(), space.arena.shared().clone());
-            let rehash = Keys { group: &group, arena: &arena, seed: space.seed };
+            let rehash = Keys { group: &self.group, arena: space.arena.shared(), seed: space.seed };
             return self.index.insert(hash, row, rehash, generation, shared_before, &mut space.trash);
         };
         self.index.replace(hash, found, row, generation, shared_before, &mut space.trash);
+        self.eras.set(found.row, Era::NONE);
         if planted!(ReuseTooEarly) {
             return self.free(found.row);
         }
@@ -491,7 +508,7 @@ impl GroupWriter {
             self.arena_bytes += moved.slot_bytes() as u64;
             self.new.set_key_bytes(plan, &moved.0.to_le_bytes());
         }
-        self.publish(space, hash, Some(found));
+        self.publish(space, hash, Some(found), self.eras.of(found.row));
         left.into_iter().for_each(|(dictionary, value)| self.retire_value(space, dictionary, value));
         if let Some(key) = left_key {
             self.arena_bytes -= key.slot_bytes() as u64;
@@ -516,6 +533,7 @@ impl GroupWriter {
         }
         let row_bytes = self.group.plan.row_bytes();
         let rows = self.numbers.release((bytes_max / row_bytes).max(1) as u32);
+        self.eras.release(rows.start);
         let bytes = rows.len() * row_bytes;
         self.group.lanes.iter().for_each(|lane| lane.release(rows.clone()));
         bytes
@@ -551,12 +569,13 @@ impl GroupWriter {
         let touched = u64::from(self.numbers.end()) * row_bytes;
         let slabs: usize = self.group.lanes.iter().map(|lane| lane.bytes(self.numbers.end())).sum();
         let buffers = [&self.old.bytes, &self.new.bytes, &self.scratch, &self.times].map(|buffer| buffer.capacity());
-        let cold = self.thaw.as_ref().map_or(0, Thaw::bytes);
+        let cold = self.thaw.as_deref().map_or(0, Thaw::bytes);
         let made_of = cold
             + size_of::<Self>()
             + self.group.bytes()
             + self.numbers.list_bytes()
             + self.changes.bytes()
+            + self.eras.bytes()
             + self.whole.bytes()
             + buffers.iter().sum::<usize>();
         MemoryReport {
@@ -595,6 +614,7 @@ impl GroupWriter {
         };
         self.index.check(hash_of, trash);
         let mut numbers: Vec<u32> = self.index.rows().collect();
+        self.eras.check(&numbers);
         let (mut rows, mut tombstones, mut timed, mut variable, others) = (0, 0, 0, 0, live.len());
         let mut users: Vec<BTreeMap<ArenaRef, u32>> = vec![BTreeMap::new(); self.dictionaries.len()];
         let mut version = RowBuffer::default();
@@ -630,7 +650,7 @@ impl GroupWriter {
             timed += u64::from(row.has_times());
             cold += 1;
         });
-        assert_eq!(cold, self.thaw.as_ref().map_or(0, Thaw::left), "rows that are not in memory");
+        assert_eq!(cold, self.thaw.as_deref().map_or(0, Thaw::left), "rows that are not in memory");
         assert_eq!((rows, tombstones, variable), (self.rows, self.tombstones, self.variable_bytes), "counts");
         assert_eq!(timed, self.timed, "rows that say when their values were written");
         let slots: usize = live[others..].iter().map(|reference| reference.slot_bytes()).sum();

@@ -32,6 +32,7 @@ use stoa_protocol::types::{FeatureType, Width};
 use stoa_protocol::{FeatureGroup, Storage, Wire};
 use xxhash_rust::xxh3::xxh3_128;
 
+use crate::full_row::FullRow;
 use crate::memory::vec_bytes;
 
 /// Bytes of a lane that columns share, unless the partition was made with others.
@@ -154,6 +155,8 @@ pub(crate) struct LanePlan {
     pub features: Vec<FeaturePlace>,
     /// What a digest does with each of them.
     pub digest_steps: Vec<DigestStep>,
+    /// The short way for rows without nulls, if the features allow one.
+    pub full: Option<FullRow>,
     /// Those of variable width among them, and the times of values where rows may have such.
     pub variable: Vec<FeaturePlace>,
     /// Where rows say when their values were written ([`crate::times`]), once one does: it is kept as a value of variable width,
@@ -190,6 +193,7 @@ impl LanePlan {
             stamp_at,
             features: Vec::new(),
             digest_steps: Vec::new(),
+            full: None,
             variable: Vec::new(),
             times: None,
             dictionaries: 0,
@@ -257,6 +261,7 @@ impl LanePlan {
             + vec_bytes(&self.starts)
             + vec_bytes(&self.features)
             + vec_bytes(&self.digest_steps)
+            + self.full.as_ref().map_or(0, FullRow::bytes)
             + vec_bytes(&self.variable)
             + vec_bytes(&self.earlier)
             + self.earlier.iter().map(earlier).sum::<usize>()
@@ -371,6 +376,7 @@ impl LanePlan {
         self.variable = self.features.iter().filter(|place| place.variable).chain(&self.times).copied().collect();
         self.digest_steps =
             (0..).zip(&self.features).map(|(feature, place)| self.digest_step(feature, place)).collect();
+        self.full = FullRow::of(self);
         self.fingerprint = self.hash();
     }
 

@@ -17,6 +17,7 @@ use crate::memory::{MemoryReport, map_bytes};
 use crate::reader::PartitionReader;
 use crate::sessions::{Sessions, StepVerdict, content_hash};
 use crate::shared::{PublishedGroup, Shared};
+use crate::snapshot::Layout;
 use crate::space::Space;
 use crate::tidy::Tidy;
 use crate::{Command, Outcome, RestoreError, SnapshotBase, SnapshotSource, StoreOptions};
@@ -144,12 +145,18 @@ impl Partition {
     /// first change to each segment copies it (4 KiB), and no row number or arena slot that goes out of use is used
     /// again: memory grows by what is overwritten meanwhile ([`MemoryReport::dead`]), until the source is dropped.
     pub fn snapshot(&self) -> SnapshotSource {
-        SnapshotSource::new(self, None)
+        SnapshotSource::new(self, None, Layout::Ranges)
     }
 
     /// The same, keeping the chunks of `base`, an earlier snapshot of this partition, whose rows have not changed since.
     pub fn snapshot_over(&self, base: Option<&SnapshotBase>) -> SnapshotSource {
-        SnapshotSource::new(self, base)
+        SnapshotSource::new(self, base, Layout::Ranges)
+    }
+
+    /// The same in format 4, which costs what has changed: rows that were written or removed since `base` are a delta over its chunks,
+    /// and now and then deltas are merged, with each other or with all. This call looks at a byte for each row of the groups that have changed.
+    pub fn snapshot_with_deltas(&self, base: Option<&SnapshotBase>) -> SnapshotSource {
+        SnapshotSource::new(self, base, Layout::Runs)
     }
 
     /// Takes rows into memory that still lie in the snapshot that the partition was restored from, looking at `rows_max` at the

@@ -142,6 +142,7 @@ fn chunks_whose_rows_have_not_changed_are_kept() {
         let mut kept = 0;
         let parts = partition.snapshot_over(Some(&base)).map(|part| match part.unwrap() {
             SnapshotPart::Chunk(chunk) => chunk,
+            SnapshotPart::Pause => unreachable!("there are no deltas"),
             SnapshotPart::Kept(place) => {
                 kept += 1;
                 chunks[place as usize].clone()

@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)] // a test that cannot go on says where
 
+mod layers;
+
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -11,7 +13,7 @@ use stoa_protocol::key::encode_key;
 use stoa_protocol::message::SessionStep;
 use stoa_protocol::types::ItemType;
 use stoa_protocol::{FeatureGroup, FeatureType, KeyType, KeyValue, LogIndex, RowBatchBuilder, Storage, Value};
-use stoa_store::{Command, Outcome, Partition, StoreOptions};
+use stoa_store::{Command, Outcome, Partition, StoreOptions, Sweep};
 
 /// A partition with a row of every kind: all types at their ends, nulls, a group that grew, tombstones, sessions.
 fn partition() -> Partition {
@@ -243,6 +245,27 @@ fn timed_partition() -> Partition {
     partition
 }
 
+/// The partition with times after more commands, and its snapshot: deltas of a row, a tombstone and removed keys over format 3.
+fn layered_partition() -> (Partition, Vec<Bytes>) {
+    let mut partition = timed_partition();
+    let mut chunks = written(&partition);
+    let group = partition.groups().next().unwrap().clone();
+    let key = |id: i64| {
+        let mut key = Vec::new();
+        encode_key(&[KeyType::Int64], &[id.into()], &mut key).unwrap();
+        key
+    };
+    let mut rows = RowBatchBuilder::new(&group, &[0]);
+    rows.upsert(&key(1), 1_000, 0, &[Value::Null]).unwrap();
+    rows.delete(&key(2), 1_000, 0);
+    let sweep = Sweep { stamp_us: 1 << 50, group: group.id, first_hash: 0, last_hash: u64::MAX, rows_max: 1 };
+    for command in [Command::Write { stamp_us: 1, step: None, batch: rows.finish().unwrap() }, Command::Sweep(sweep)] {
+        partition.apply(LogIndex(partition.applied().0 + 1), &command);
+        chunks = layers::over(&partition, &chunks).0;
+    }
+    (partition, chunks)
+}
+
 fn path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name)
 }
@@ -334,18 +357,27 @@ fn a_snapshot_of_values_with_times_opens_and_holds_what_it_held() {
     assert_eq!(formats, [2, 2, 2, 3, 2, 3], "rows that were written whole are as earlier programs had them");
 }
 
+#[test]
+fn a_snapshot_with_deltas_opens_and_holds_what_it_held() {
+    let (restored, chunks) = restored("snapshot-4-deltas.bin");
+    let (wanted, again) = layered_partition();
+    assert_eq!(layers::base(&chunks).unwrap().deltas(), Some(vec![2, 0]));
+    assert_eq!((written(&restored), chunks), (written(&wanted), again));
+}
+
 /// Writes the fixtures of the present format: to be run once, when there is a new one.
 #[test]
 #[ignore = "it writes fixtures, of which there is one for each format"]
 fn write_fixture() {
-    for (name, partition) in [
-        ("snapshot-2.bin", partition()),
-        ("snapshot-2-changed.bin", changed_partition()),
-        ("snapshot-2-narrow.bin", narrow_partition()),
-        ("snapshot-3-times.bin", timed_partition()),
+    for (name, chunks) in [
+        ("snapshot-2.bin", written(&partition())),
+        ("snapshot-2-changed.bin", written(&changed_partition())),
+        ("snapshot-2-narrow.bin", written(&narrow_partition())),
+        ("snapshot-3-times.bin", written(&timed_partition())),
+        ("snapshot-4-deltas.bin", layered_partition().1),
     ] {
         let mut bytes = Vec::new();
-        for chunk in written(&partition) {
+        for chunk in chunks {
             bytes.extend_from_slice(&(chunk.len() as u32).to_le_bytes());
             bytes.extend_from_slice(&chunk);
         }

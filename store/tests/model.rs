@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)] // a helper of a test may panic as the test may
 
+mod layers;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -398,6 +400,8 @@ struct Bench {
     index: u64,
     /// The chunks of the last snapshot of the first replica.
     last: Vec<Bytes>,
+    /// The last snapshot with deltas of each replica.
+    layered: [Vec<Bytes>; 3],
     /// A snapshot of the second replica that is being read, and what it will have been.
     held: Option<(SnapshotSource, Vec<Bytes>, Vec<Bytes>)>,
 }
@@ -428,6 +432,7 @@ impl Bench {
             model: Model { time_us: i64::MIN, ..Model::default() },
             index: 0,
             last: Vec::new(),
+            layered: Default::default(),
             held: None,
         };
         for id in [1, 2] {
@@ -511,9 +516,12 @@ impl Bench {
                 let base = kept.first().and_then(|first| SnapshotBase::read(first, kept.last().unwrap()));
                 let over = self.replicas[0].0.snapshot_over(base.as_ref()).map(|part| match part.unwrap() {
                     SnapshotPart::Chunk(chunk) => chunk,
+                    SnapshotPart::Pause => unreachable!("there are no deltas"),
                     SnapshotPart::Kept(place) => kept[place as usize].clone(),
                 });
                 assert_eq!(over.collect::<Vec<_>>(), chunks, "what is kept is what would be written");
+                self.add_deltas();
+                let chunks = if self.index.is_multiple_of(3) { chunks } else { self.layered[2].clone() };
                 let lane_orders = self.turned.clone();
                 let options = StoreOptions { lane_orders, segment_entries_max: 3, ..StoreOptions::default() };
                 self.replicas[2] = Partition::restore(StoreOptions { tidy_bytes_min: 100, ..options }, chunks).unwrap();
@@ -536,7 +544,19 @@ impl Bench {
                 counting_merges(partition, |partition| partition.tidy(rows_max));
             }),
         }
+        if self.index % 5 < 2 {
+            self.add_deltas();
+        }
         self.check();
+    }
+
+    /// Every replica takes a snapshot over its last one, which must hold what the replica holds.
+    fn add_deltas(&mut self) {
+        for ((partition, _), chunks) in self.replicas.iter().zip(&mut self.layered) {
+            *chunks = layers::over(partition, chunks).0;
+            let (mut restored, _) = Partition::restore(StoreOptions::default(), chunks.clone()).unwrap();
+            assert_eq!((restored.thaw(usize::MAX), restored.digest()), (Ok(false), partition.digest()));
+        }
     }
 
     fn sweep(&mut self, id: u64, stamp_by: i64, range: (u64, u64), rows_max: u32) {

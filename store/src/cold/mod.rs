@@ -1,41 +1,49 @@
 //! Rows that still lie in the chunks of the snapshot that a partition was restored from.
 //!
 //! Restoring reads the snapshot's head and its table, and no row. From then on a key that the index does not know is looked for in
-//! the chunk that its hash belongs to, whose checksum is verified at its first touch. The writer takes rows into its own memory: one
-//! by one where a command touches them, and chunk by chunk in bounded steps for the rest ([`thaw`]). A chunk that has been taken in
-//! whole is thawed; once all are, the group forgets them, and their memory (mapped files, as a rule) is given back when the last
-//! reader has left.
+//! the chunk that its hash belongs to, run by run from the newest delta to the base; what is touched is verified first. The writer takes
+//! rows into its own memory: one by one where a command touches them, and by ascending hash in bounded steps for the rest ([`thaw`]).
+//! Once all are thawed, the group forgets the chunks, and their memory (mapped files, as a rule) is given back when the last reader has
+//! left.
 //!
 //! Why readers are right without a lock:
 //! 1. A row is taken in by an insertion into the index like any other, so a row that the index knows is never looked for here: it
 //!    is the newer one.
-//! 2. A reader that has not found a key in the index looks into the chunks that may have it and are not thawed. What it finds there
-//!    was true when the index was asked: nobody had written the key then, and a chunk's bytes never change. If it finds nothing, and
-//!    one of these chunks is thawed, it looks into the index once more: all rows of that chunk were inserted before it was said to
-//!    be thawed (release).
-//! 3. A deleted row leaves a tombstone in the index, which is a row: it hides the one here. Who removes tombstones for good takes in
-//!    the chunks of their hashes first.
+//! 2. A reader that has not found a key in the index looks into the chunks unless its hash is thawed. What it finds there was true when
+//!    the index was asked: nobody had written the key then, and a chunk's bytes never change. If the hash is thawed, it looks into the
+//!    index once more: all rows of that hash were inserted before it was said to be (release).
+//! 3. A deleted row leaves a tombstone in the index, which is a row: it hides the one here. Who removes tombstones for good thaws
+//!    their hashes first.
 
+mod cursor;
 mod row;
+mod rows;
 mod thaw;
+
+use std::ops::Range;
 
 use stoa_planted::planted;
 use stoa_protocol::{FeatureGroupId, Reader, Wire};
 
-pub(crate) use row::{ColdRow, TOMBSTONE, WITH_TIMES, WITHOUT_TIMES};
+pub(crate) use cursor::Cursor;
+pub(crate) use row::{ColdRow, REMOVED, TOMBSTONE, WITH_TIMES, WITHOUT_TIMES};
+use rows::Rows;
 pub(crate) use thaw::Thaw;
 
-use crate::lanes::sync::{AtomicU8, Ordering};
-use crate::memory::ARC_BYTES;
-use crate::snapshot::{ChunkEntry, ChunkKind, ChunkSource, RestoreError, chunk_of_rows};
+use crate::lanes::sync::{AtomicU8, AtomicU64, Ordering};
+use crate::memory::{ARC_BYTES, vec_bytes};
+use crate::snapshot::{ChunkEntry, ChunkKind, ChunkSource, Layout, RestoreError, chunk_of_rows, payload_of};
 
 /// The chunks of one group.
 pub(crate) struct Cold {
     group: FeatureGroupId,
     /// Features of the definition that the rows were written under.
     features: usize,
-    /// By ascending first hash.
     chunks: Vec<Chunk>,
+    /// Those of each run, by ascending first hash; the newest run first.
+    runs: Vec<Range<usize>>,
+    /// All rows of lower hashes have been taken in.
+    thawed_below: AtomicU64,
 }
 
 /// One chunk. Nothing of its bytes is believed, or touched, before they are verified.
@@ -50,13 +58,12 @@ struct Chunk {
 const UNSEEN: u8 = 0;
 const GOOD: u8 = 1;
 const DAMAGED: u8 = 2;
-const THAWED: u8 = 3;
 /// The device did not give it. Readers do not ask again: each of them might wait for the device for seconds.
-const UNREADABLE: u8 = 4;
+const UNREADABLE: u8 = 3;
 
 /// What became of a key that was looked for.
 pub(crate) enum Lookup<'a> {
-    /// The chunk has been taken in: what there is of the key is in the index.
+    /// Its hash has been taken in: what there is of the key is in the index.
     Thawed,
     /// No such row.
     Missing,
@@ -64,30 +71,22 @@ pub(crate) enum Lookup<'a> {
     Row(ColdRow<'a>),
 }
 
-/// The verified rows of a chunk.
-#[derive(Clone, Copy)]
-pub(crate) struct Rows<'a> {
-    payload: &'a [u8],
-    place: u32,
-    count: usize,
-    features: usize,
-}
-
-/// Group and number of rows.
-const HEAD_BYTES: usize = 12;
-/// The upper half of a row's hash, and where it begins.
-pub(crate) const ENTRY_BYTES: usize = 8;
-
 /// As if what cannot be read had never been.
 fn ignores_damage() -> bool {
     planted!(BelieveRottenSnapshot)
 }
 
 impl Cold {
-    /// The chunks of a group, each with its entry of the table and its place in the snapshot.
-    pub fn new(group: FeatureGroupId, features: usize, chunks: Vec<(ChunkSource, u32, ChunkEntry)>) -> Self {
+    /// The chunks of a group, each with its entry of the table and its place in the snapshot; and its runs, oldest first.
+    pub fn new(
+        group: FeatureGroupId,
+        features: usize,
+        chunks: Vec<(ChunkSource, u32, ChunkEntry)>,
+        mut runs: Vec<Range<usize>>,
+    ) -> Self {
+        runs.reverse();
         let chunk = |(source, place, entry)| Chunk { source, place, entry, state: AtomicU8::new(UNSEEN) };
-        Self { group, features, chunks: chunks.into_iter().map(chunk).collect() }
+        Self { group, features, chunks: chunks.into_iter().map(chunk).collect(), runs, thawed_below: AtomicU64::new(0) }
     }
 
     /// How many chunks there are.
@@ -97,43 +96,48 @@ impl Cold {
 
     /// How many rows they can have by their size, whatever they say of themselves.
     pub fn rows_max(&self) -> u64 {
-        self.chunks.iter().map(|chunk| (chunk.source.bytes().len() / ENTRY_BYTES) as u64).sum()
+        self.chunks.iter().map(|chunk| (chunk.source.bytes().len() / Layout::Ranges.entry_bytes()) as u64).sum()
     }
 
     /// Bytes in the heap, without the chunks themselves.
     pub fn bytes(&self) -> usize {
-        ARC_BYTES + size_of::<Self>() + self.chunks.capacity() * size_of::<Chunk>()
-    }
-
-    /// Which of them have been taken in.
-    pub fn thawed(&self) -> Vec<bool> {
-        self.chunks.iter().map(|chunk| chunk.state.load(Ordering::Acquire) == THAWED).collect()
+        ARC_BYTES + size_of::<Self>() + vec_bytes(&self.chunks) + vec_bytes(&self.runs)
     }
 
     /// Looks for a key that the index did not know.
     pub fn lookup(&self, hash: u64, key: &[u8]) -> Result<Lookup<'_>, RestoreError> {
-        // Rows of one hash may go over the end of a chunk, and the chunk before the one that begins with this hash may have been
-        // taken in when that one has not.
-        let mut thawed = false;
-        let first = self.chunks.partition_point(|chunk| chunk.entry.first_hash < hash).saturating_sub(1);
-        for at in first..self.chunks.len() {
-            let chunk = &self.chunks[at];
-            if chunk.entry.first_hash > hash {
-                break;
-            }
-            if chunk.state.load(Ordering::Acquire) == THAWED {
-                thawed = true;
-                continue;
-            }
-            if let Some(row) = self.rows(at)?.find(hash, key)? {
-                return Ok(Lookup::Row(row));
+        if self.is_thawed(hash) {
+            return Ok(Lookup::Thawed);
+        }
+        for chunk in self.runs.iter().flat_map(|run| self.chunks_of(run, hash)) {
+            let rows = self.rows(chunk)?;
+            for row in rows.candidates(hash) {
+                let row = rows.get(row)?;
+                if row.key == key {
+                    return Ok(if row.is_removed() { Lookup::Missing } else { Lookup::Row(row) });
+                }
             }
         }
-        Ok(if thawed { Lookup::Thawed } else { Lookup::Missing })
+        Ok(Lookup::Missing)
     }
 
-    /// The rows of a chunk, verified.
-    pub fn rows(&self, at: usize) -> Result<Rows<'_>, RestoreError> {
+    /// The chunks of a run that may have a hash: its rows may go over the end of one.
+    fn chunks_of(&self, run: &Range<usize>, hash: u64) -> impl Iterator<Item = usize> {
+        let before = self.chunks[run.clone()].partition_point(|chunk| chunk.entry.first_hash < hash);
+        (run.start + before.saturating_sub(1)..run.end).take_while(move |at| self.first_hash(*at) <= hash)
+    }
+
+    /// The rows of a chunk, whose frame and entries are verified.
+    #[inline]
+    fn rows(&self, at: usize) -> Result<Rows<'_>, RestoreError> {
+        match self.chunks[at].state.load(Ordering::Acquire) {
+            GOOD => self.trusted(&self.chunks[at]),
+            _ => self.doubted(at),
+        }
+    }
+
+    #[cold]
+    fn doubted(&self, at: usize) -> Result<Rows<'_>, RestoreError> {
         let chunk = &self.chunks[at];
         let state = chunk.state.load(Ordering::Acquire);
         let rows = match state {
@@ -151,13 +155,11 @@ impl Cold {
             Err(_) => DAMAGED,
         };
         if state == UNSEEN {
-            // Others may verify it at the same time, to the same end; what has been thawed stays so.
+            // Others may verify it at the same time, to the same end.
             let _ = chunk.state.compare_exchange(UNSEEN, found, Ordering::AcqRel, Ordering::Acquire);
         }
         match rows {
-            Err(_) if ignores_damage() => {
-                Ok(Rows { payload: &[], place: chunk.place, count: 0, features: self.features })
-            }
+            Err(_) if ignores_damage() => Ok(Rows::none()),
             rows => rows,
         }
     }
@@ -167,99 +169,44 @@ impl Cold {
         let (kind, payload, crc) = chunk_of_rows(chunk.source.fetched(chunk.place)?, chunk.place)?;
         let mut input = Reader::new(payload);
         let group = FeatureGroupId::get(&mut input)?;
-        let count = input.count(ENTRY_BYTES, "rows")?;
-        let fits = (kind, crc, group, count)
-            == (ChunkKind::Rows, chunk.entry.crc, self.group, chunk.entry.rows as usize)
-            && count > 0;
+        let count = u32::get(&mut input)?;
+        let fits = (kind, crc, group, count) == (ChunkKind::Rows, chunk.entry.crc, self.group, chunk.entry.rows);
         if !fits {
             return Err(damaged);
         }
-        let rows = Rows { payload, place: chunk.place, count, features: self.features };
+        let rows = self.trusted(chunk)?;
         rows.check(chunk.entry.first_hash)?;
+        if ignores_damage() {
+            (0..rows.len()).try_for_each(|row| rows.get(row).map(drop))?;
+        }
         Ok(rows)
     }
 
     /// The rows of a chunk that has been verified before.
+    #[inline]
     fn trusted<'a>(&'a self, chunk: &'a Chunk) -> Result<Rows<'a>, RestoreError> {
-        let payload =
-            crate::snapshot::payload_of(chunk.source.bytes()).ok_or(RestoreError::Damaged { chunk: chunk.place })?;
-        Ok(Rows { payload, place: chunk.place, count: chunk.entry.rows as usize, features: self.features })
+        let rows =
+            |(layout, payload)| Rows::new(payload, layout, chunk.entry.rows as usize, chunk.place, self.features);
+        payload_of(chunk.source.bytes()).and_then(rows).ok_or(RestoreError::Damaged { chunk: chunk.place })
     }
 
     /// Asks the device again for a chunk, all of which is about to be read: what was verified may have left memory since.
-    pub fn fetch(&self, at: usize) -> Result<(), RestoreError> {
+    fn fetch(&self, at: usize) -> Result<(), RestoreError> {
         let chunk = &self.chunks[at];
         chunk.source.fetched(chunk.place).map(drop)
     }
 
     /// The first hash that may be in a chunk.
-    pub fn first_hash(&self, at: usize) -> u64 {
+    fn first_hash(&self, at: usize) -> u64 {
         self.chunks[at].entry.first_hash
     }
 
-    fn set_thawed(&self, at: usize) {
-        // Release: all its rows are in the index.
-        self.chunks[at].state.store(THAWED, Ordering::Release);
-    }
-}
-
-impl<'a> Rows<'a> {
-    /// How many there are.
-    pub fn len(self) -> usize {
-        self.count
+    fn is_thawed(&self, hash: u64) -> bool {
+        hash < self.thawed_below.load(Ordering::Acquire)
     }
 
-    /// The upper half of a row's hash.
-    fn upper(self, row: usize) -> u32 {
-        self.u32_at(HEAD_BYTES + row * ENTRY_BYTES)
-    }
-
-    fn u32_at(self, at: usize) -> u32 {
-        let bytes = self.payload.get(at..at + 4).and_then(|bytes| bytes.first_chunk::<4>());
-        bytes.map_or(0, |bytes| u32::from_le_bytes(*bytes))
-    }
-
-    /// A row by its number.
-    pub fn get(self, row: usize) -> Result<ColdRow<'a>, RestoreError> {
-        let at = self.u32_at(HEAD_BYTES + row * ENTRY_BYTES + 4) as usize;
-        ColdRow::new(self.payload, at, self.features).map_err(|_| RestoreError::Damaged { chunk: self.place })
-    }
-
-    fn find(self, hash: u64, key: &[u8]) -> Result<Option<ColdRow<'a>>, RestoreError> {
-        let wanted = (hash >> 32) as u32;
-        let (mut low, mut high) = (0, self.count);
-        while low < high {
-            let middle = low + (high - low) / 2;
-            match self.upper(middle) < wanted {
-                true => low = middle + 1,
-                false => high = middle,
-            }
-        }
-        for at in low..self.count {
-            if self.upper(at) != wanted {
-                break;
-            }
-            let row = self.get(at)?;
-            if row.key == key {
-                return Ok(Some(row));
-            }
-        }
-        Ok(None)
-    }
-
-    /// That the table of rows ascends and leads into the payload.
-    fn check(self, first_hash: u64) -> Result<(), RestoreError> {
-        let damaged = RestoreError::Damaged { chunk: self.place };
-        let mut last = (0, 0);
-        let rows_at = HEAD_BYTES + self.count * ENTRY_BYTES;
-        for row in 0..self.count {
-            let next = (self.upper(row), self.u32_at(HEAD_BYTES + row * ENTRY_BYTES + 4) as usize);
-            let begins = row > 0 || (next.0 == (first_hash >> 32) as u32 && next.1 == rows_at);
-            if !begins || next.0 < last.0 || (row > 0 && next.1 <= last.1) || next.1 >= self.payload.len() {
-                return Err(damaged);
-            }
-            last = next;
-        }
-        Ok(())
+    fn set_thawed_below(&self, hash: u64) {
+        // Release: all their rows are in the index.
+        self.thawed_below.store(hash, Ordering::Release);
     }
 }

@@ -16,6 +16,8 @@ pub(crate) const WITHOUT_TIMES: u8 = 0;
 pub(crate) const TOMBSTONE: u8 = 1;
 /// A row, before whose values stands when they were written.
 pub(crate) const WITH_TIMES: u8 = 2;
+/// In a delta: the key has no row, whatever older runs say.
+pub(crate) const REMOVED: u8 = 3;
 
 /// One row; the layout is that of docs/storage-snapshot.md.
 #[derive(Clone, Copy)]
@@ -56,6 +58,11 @@ impl<'a> ColdRow<'a> {
     /// Whether it is a tombstone.
     pub fn is_tombstone(&self) -> bool {
         self.payload.get(self.at + 16) == Some(&TOMBSTONE)
+    }
+
+    /// Whether it says that the key has no row; then it says nothing else.
+    pub fn is_removed(&self) -> bool {
+        self.payload.get(self.at + 16) == Some(&REMOVED)
     }
 
     /// Whether it says when its values were written.
@@ -134,7 +141,9 @@ impl<'a> ColdRow<'a> {
     /// Makes `out` this row, but for its key. Values of variable width are references whose length is right and whose lower half
     /// says where they begin: [`ColdRow::value`] knows what to make of one, the arena does not.
     pub fn lay_out(&self, plan: &LanePlan, out: &mut RowBuffer) -> Result<(), DecodeError> {
-        out.clear(plan);
+        if self.lay_out_full(plan, out) {
+            return Ok(());
+        }
         let (mut event, mut stamp_us, mut times) = ((0, 0), None, (0, &[][..]));
         let begin = |head: &Head<'a>| {
             (event, stamp_us, times) = ((head.event_time, head.sequence), head.tombstone, head.times);
@@ -156,6 +165,19 @@ impl<'a> ColdRow<'a> {
             out.put(plan, place, Some(&reference_to(times.0, times.1)));
         }
         Ok(())
+    }
+
+    /// The same the short way, if it has all values and no times; says whether it has. If not, `out` is a row of nulls.
+    pub fn lay_out_full(&self, plan: &LanePlan, out: &mut RowBuffer) -> bool {
+        out.clear(plan);
+        let rest = self.payload.get(self.at..).and_then(<[u8]>::split_first_chunk::<16>);
+        let (Some(full), Some((event, [WITHOUT_TIMES, values @ ..]))) = (&plan.full, rest) else { return false };
+        let is_full = self.features == plan.features.len() && full.get(values, out);
+        if is_full {
+            let event = u128::from_le_bytes(*event);
+            out.set_event(event as i64, (event >> 64) as u64);
+        }
+        is_full
     }
 
     /// The digest of the row, as [`row_digest`](crate::digest::row_digest) has it of the same row in its lanes; and the bytes of

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use stoa_protocol::key::check_key;
 use stoa_protocol::{DecodeError, RowBatch};
 
-use super::{Cold, ColdRow, Lookup, ignores_damage};
+use super::{Cold, ColdRow, Cursor, Lookup, ignores_damage};
 use crate::GroupDigest;
-use crate::digest::range_of;
+use crate::digest::{range_of, row_digest};
 use crate::group::Group;
 use crate::group_writer::GroupWriter;
 use crate::index::index_hash;
@@ -21,9 +21,8 @@ const CHUNK_ROWS: usize = 4_096;
 /// How far a group has been taken in.
 pub(crate) struct Thaw {
     cold: Arc<Cold>,
-    /// The chunk that is being taken in, and its next row.
-    chunk: usize,
-    row: usize,
+    /// The next key to take in.
+    cursor: Cursor,
     /// Rows that are not in memory yet.
     left: u64,
     /// What the rows seen come to, and what all must come to.
@@ -44,7 +43,7 @@ struct Sums {
 
 impl Thaw {
     /// Nothing has been taken in of these rows, which come to what the table says.
-    pub fn new(cold: Arc<Cold>, table: &GroupTable) -> Self {
+    pub fn new(cold: Arc<Cold>, table: &GroupTable, seed: u64) -> Self {
         let expected = Sums {
             digest: table.digest.clone(),
             rows: table.rows,
@@ -53,7 +52,7 @@ impl Thaw {
         };
         let (version, scratch) = (RowBuffer::default(), Vec::new());
         let left = table.rows + table.tombstones;
-        Self { cold, chunk: 0, row: 0, left, seen: Sums::default(), expected, version, scratch }
+        Self { cursor: Cursor::new(&cold, seed), cold, left, seen: Sums::default(), expected, version, scratch }
     }
 
     /// Rows that are not in memory yet.
@@ -61,9 +60,15 @@ impl Thaw {
         self.left
     }
 
+    /// The keys that it has not come to; those that commands have touched are in memory as well.
+    pub fn rest(&self) -> (Arc<Cold>, Cursor) {
+        (self.cold.clone(), self.cursor.clone())
+    }
+
     /// Bytes in the heap, without the chunks themselves.
     pub fn bytes(&self) -> usize {
-        self.version.bytes.capacity() + self.scratch.capacity() + self.cold.bytes()
+        let buffers = self.version.bytes.capacity() + self.scratch.capacity();
+        size_of::<Self>() + buffers + self.cursor.bytes() + self.cold.bytes()
     }
 }
 
@@ -93,21 +98,13 @@ impl GroupWriter {
     pub fn thaw_some(&mut self, space: &mut Space, rows_max: usize) -> Result<usize, RestoreError> {
         let Some(mut thaw) = self.thaw.take() else { return Ok(0) };
         self.stale = true;
-        let mut seen = 0;
-        let cold = thaw.cold.clone();
-        while seen < rows_max && thaw.chunk < cold.len() {
-            match self.thaw_chunk(space, &mut thaw, &cold, rows_max - seen) {
-                Ok(rows) => seen += rows,
-                Err(error) => {
-                    self.thaw = Some(thaw);
-                    return Err(error);
-                }
+        let seen = match self.thaw_keys(space, &mut thaw, rows_max) {
+            Ok(Some(seen)) => seen,
+            unfinished => {
+                self.thaw = Some(thaw);
+                return unfinished.map(|_| rows_max);
             }
-        }
-        if thaw.chunk < cold.len() {
-            self.thaw = Some(thaw);
-            return Ok(seen);
-        }
+        };
         if (thaw.seen != thaw.expected || thaw.left > 0) && !ignores_damage() {
             let what = format!("the rows of group {}", self.group.definition.id);
             self.thaw = Some(thaw);
@@ -117,67 +114,71 @@ impl GroupWriter {
         Ok(seen)
     }
 
-    /// Takes in all chunks that may have rows up to a hash.
+    /// Takes in all rows up to a hash.
     pub fn thaw_to(&mut self, space: &mut Space, last_hash: u64) -> Result<(), RestoreError> {
-        let reaches = |thaw: &Thaw| thaw.chunk < thaw.cold.len() && thaw.cold.first_hash(thaw.chunk) <= last_hash;
-        while self.thaw.as_ref().is_some_and(reaches) {
+        while self.thaw.as_ref().is_some_and(|thaw| !thaw.cold.is_thawed(last_hash)) {
             self.thaw_some(space, CHUNK_ROWS)?;
         }
         Ok(())
     }
 
-    fn thaw_chunk(
+    /// Takes in up to so many keys; if those were the last, says how many they were.
+    fn thaw_keys(
         &mut self,
         space: &mut Space,
         thaw: &mut Thaw,
-        cold: &Cold,
-        rows_max: usize,
-    ) -> Result<usize, RestoreError> {
-        if thaw.row == 0 {
-            cold.fetch(thaw.chunk)?;
-        }
-        let rows = cold.rows(thaw.chunk)?;
-        let end = rows.len().min(thaw.row.saturating_add(rows_max));
-        let seen = end - thaw.row;
-        while thaw.row < end {
-            let row = rows.get(thaw.row)?;
-            if let Err(error) = check_key(&self.group.key_types, row.key) {
-                return Err(DecodeError::invalid("a key", error, "canonical").into());
+        keys_max: usize,
+    ) -> Result<Option<usize>, RestoreError> {
+        let (cold, mut seen) = (thaw.cold.clone(), 0);
+        while let Some((hash, row)) = thaw.cursor.peek(&cold)? {
+            if seen == keys_max {
+                cold.set_thawed_below(hash);
+                return Ok(None);
             }
-            let hash = index_hash(space.seed, row.key);
-            let first = cold.first_hash(thaw.chunk);
-            if rows.upper(thaw.row) != (hash >> 32) as u32 || hash < first || (thaw.row == 0 && hash != first) {
-                return Err(DecodeError::invalid("the hash of a row", "another's", "that of its key").into());
+            if !row.is_removed() {
+                self.thaw_row(space, thaw, row, hash)?;
             }
-            let (digest, bytes) = row.digest(self.group.definition.id, &self.group.plan, &mut thaw.scratch)?;
-            if !self.is_in_memory(space, hash, row.key) {
-                self.take_in(space, thaw, row, hash)?;
-            }
-            let definition = &self.group.definition;
-            let range = range_of(&self.group.key_types, definition.entity.partition_by, row.key);
-            thaw.seen.digest.add(range, digest);
-            thaw.seen.variable_bytes += (row.key.len() + bytes) as u64;
-            let count = if row.is_tombstone() { &mut thaw.seen.tombstones } else { &mut thaw.seen.rows };
-            *count += 1;
-            thaw.row += 1;
+            thaw.cursor.pass(&cold, hash, row.key);
+            seen += 1;
         }
-        if thaw.row == rows.len() {
-            cold.set_thawed(thaw.chunk);
-            (thaw.chunk, thaw.row) = (thaw.chunk + 1, 0);
-        }
-        Ok(seen.max(1))
+        cold.set_thawed_below(u64::MAX);
+        Ok(Some(seen))
     }
 
-    /// Visits the rows that are not in memory. Those of a damaged chunk are left out.
+    /// Adds a row to the sums, and takes it in unless a command has.
+    fn thaw_row(
+        &mut self,
+        space: &mut Space,
+        thaw: &mut Thaw,
+        row: ColdRow<'_>,
+        hash: u64,
+    ) -> Result<(), RestoreError> {
+        let Group { definition, key_types, plan, .. } = &*self.group;
+        check_key(key_types, row.key).map_err(|error| DecodeError::invalid("a key", error, "canonical"))?;
+        let range = range_of(key_types, definition.entity.partition_by, row.key);
+        let Thaw { version, scratch, .. } = thaw;
+        let (digest, bytes) = match row.lay_out_full(plan, version) {
+            true => (row_digest(definition.id, row.key, version, plan, space.arena.shared(), scratch), 0),
+            false => row.digest(definition.id, plan, scratch)?,
+        };
+        if !self.is_in_memory(space, hash, row.key) {
+            self.take_in(space, thaw, row, hash)?;
+        }
+        thaw.seen.digest.add(range, digest);
+        thaw.seen.variable_bytes += (row.key.len() + bytes) as u64;
+        let count = if row.is_tombstone() { &mut thaw.seen.tombstones } else { &mut thaw.seen.rows };
+        *count += 1;
+        Ok(())
+    }
+
+    /// Visits the rows that are not in memory, up to the first damage.
     pub fn visit_cold(&self, space: &Space, mut visit: impl FnMut(ColdRow<'_>)) {
-        let Some(thaw) = &self.thaw else { return };
-        for chunk in thaw.chunk..thaw.cold.len() {
-            let Ok(rows) = thaw.cold.rows(chunk) else { continue };
-            for row in (0..rows.len()).filter_map(|row| rows.get(row).ok()) {
-                if !self.is_in_memory(space, index_hash(space.seed, row.key), row.key) {
-                    visit(row);
-                }
+        let Some((cold, mut cursor)) = self.thaw.as_deref().map(Thaw::rest) else { return };
+        while let Ok(Some((hash, row))) = cursor.peek(&cold) {
+            if !row.is_removed() && !self.is_in_memory(space, hash, row.key) {
+                visit(row);
             }
+            cursor.pass(&cold, hash, row.key);
         }
     }
 

@@ -94,20 +94,20 @@ impl GroupWriter {
     ) -> Vec<u32> {
         let hashes: Vec<u64> = (0..batch.rows()).map(|row| index_hash(space.seed, batch.key(row))).collect();
         self.changes.refine(depth_of(self.logical_bytes()));
+        self.eras.begin_write(index, space.generation);
         self.stale = true;
         let group = self.group.clone();
+        // Spread over many partitions a batch has few rows for each: the first ones are most of them.
+        hashes.iter().take(2 * AHEAD).for_each(|hash| self.index.prefetch(*hash));
         let coming = Coming::new(&group.plan, &self.whole, batch, rule, time_us);
+        hashes.iter().take(AHEAD).for_each(|hash| self.prefetch_standing(*hash));
         let mut older = Vec::new();
         for (row, &hash) in hashes.iter().enumerate() {
             if let Some(&far) = hashes.get(row + 2 * AHEAD) {
                 self.index.prefetch(far);
             }
             if let Some(&near) = hashes.get(row + AHEAD) {
-                let candidate = |row| {
-                    self.group.lanes[0].prefetch(row, 0, self.group.lanes[0].stride());
-                    true
-                };
-                self.index.find(near, candidate);
+                self.prefetch_standing(near);
             }
             match self.apply_row(space, &group, &coming, (row, hash)) {
                 RowOutcome::Older => older.push(row as u32),
@@ -120,6 +120,14 @@ impl GroupWriter {
             self.latest = Latest { written_us: Some(time_us), event_us: self.latest.event_us.max(events.max()) };
         }
         older
+    }
+
+    /// Asks for the row that a hash most likely leads to.
+    fn prefetch_standing(&self, hash: u64) {
+        if let Some(Found { row, .. }) = self.index.find(hash, |_| true) {
+            self.group.prefetch_row(row);
+            self.eras.prefetch(row);
+        }
     }
 
     /// 1. Finds the version that stands and decides whether the event is newer. If not, see [`GroupWriter::apply_late`].
@@ -138,8 +146,7 @@ impl GroupWriter {
         let Coming { batch, rule, time_us, .. } = *coming;
         let (key, event) = (batch.key(row), (batch.event_time(row), batch.sequence(row)));
         let (definition, plan) = (&group.definition, &group.plan);
-        let arena = space.arena.shared().clone();
-        let found = self.index.find(hash, |row| group.is_key(row, key, &arena));
+        let found = self.index.find(hash, |row| group.is_key(row, key, space.arena.shared()));
         let mut standing = Standing::Nothing;
         if let Some(found) = found {
             group.load(found.row, &mut self.old);
@@ -357,7 +364,7 @@ impl GroupWriter {
             self.account(space, key, Side::Old);
         }
         self.account(space, key, Side::New);
-        self.publish(space, hash, found);
+        self.publish(space, hash, found, self.eras.present());
         retired.into_iter().for_each(|(dictionary, reference)| self.retire_value(space, dictionary, reference));
     }
 }

@@ -2,14 +2,20 @@
 
 mod chunk;
 mod chunk_source;
+mod chunk_writer;
+mod group_parts;
 mod header;
+mod live;
+mod merge;
+mod removed;
 mod restore;
 mod rows;
 mod source;
 mod table;
 
-pub(crate) use chunk::{ChunkKind, chunk_of_rows, payload_of};
+pub(crate) use chunk::{ChunkKind, Layout, ROWS_HEAD_BYTES, chunk_of_rows, payload_of, row_checksum};
 pub use chunk_source::ChunkSource;
+pub(crate) use merge::RUNS_MAX;
 pub use restore::RestoreError;
 pub use source::{SnapshotPart, SnapshotSource};
 pub use table::SnapshotBase;

@@ -8,7 +8,6 @@ use super::chunk::{ChunkKind, Opened, open};
 use super::chunk_source::ChunkSource;
 use super::header::Header;
 use super::table::Table;
-use crate::changes::Changes;
 use crate::cold::Cold;
 use crate::group_writer::{GroupWriter, Restored, RestoredRow};
 use crate::index::index_hash;
@@ -135,7 +134,7 @@ impl Restore {
         Ok(Self { partition, reader, last: None, last_key: Vec::new(), ended: false })
     }
 
-    /// Format 2: header, definitions, chunks of rows, and the table that says which is whose.
+    /// From format 2 on: header, definitions, chunks of rows, and the table that says which is whose.
     fn read_table(&mut self, chunks: &[ChunkSource]) -> Result<(), RestoreError> {
         let last = chunks.len() - 1;
         let trailer = open_at(chunks, last)?;
@@ -163,7 +162,7 @@ impl Restore {
             let end = at.checked_add(of.chunks.len()).filter(|end| *end <= last).ok_or(RestoreError::Incomplete)?;
             let here = chunks[at..end].iter().cloned().zip(at as u32..).zip(&of.chunks);
             let here = here.map(|((source, place), entry)| (source, place, *entry)).collect();
-            let cold = Cold::new(of.id, definition.features.len(), here);
+            let cold = Cold::new(of.id, definition.features.len(), here, of.run_chunks());
             writer.begin_cold(space, of, cold, *applied);
             at = end;
         }
@@ -193,7 +192,7 @@ impl Restore {
             }
         }
         let applied = self.partition.applied;
-        self.partition.groups.values_mut().for_each(|writer| writer.changes = Changes::new(applied));
+        self.partition.groups.values_mut().for_each(|writer| writer.forget_changes(applied));
         if self.ended { Ok(()) } else { Err(RestoreError::Incomplete) }
     }
 

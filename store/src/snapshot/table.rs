@@ -1,10 +1,13 @@
 //! The table at the end of a snapshot: what each group comes to, and where its rows lie.
 
+use std::ops::Range;
+
 use stoa_protocol::codec::{get_list, put_list};
 use stoa_protocol::{DecodeError, FeatureGroupId, LogIndex, Reader, Wire};
 
-use super::chunk::{CHUNK_BYTES_TARGET, ChunkKind, Says, has_times, open};
+use super::chunk::{CHUNK_BYTES_TARGET, ChunkKind, Layout, Says, has_times, open};
 use super::header::Header;
+use super::merge::RUNS_MAX;
 use crate::GroupDigest;
 
 /// Most bits that tell the ranges of a group apart: chunks of 512 KiB of half a terabyte.
@@ -25,6 +28,25 @@ pub(crate) struct ChunkEntry {
 }
 stoa_protocol::wire_struct!(ChunkEntry { first_hash, rows, crc });
 
+/// Chunks that have each key once, by ascending hash: the base of a group, or a delta over the runs before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Run {
+    /// With those before it, it has the rows as of this index.
+    pub applied: LogIndex,
+    /// Logical bytes of its rows.
+    pub bytes: u64,
+    /// How many chunks it has.
+    pub chunks: u32,
+}
+stoa_protocol::wire_struct!(Run { applied, bytes, chunks });
+
+impl Run {
+    /// How many chunks these have together.
+    pub fn chunks_of(runs: &[Self]) -> usize {
+        runs.iter().map(|run| run.chunks as usize).sum()
+    }
+}
+
 /// One group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct GroupTable {
@@ -41,15 +63,18 @@ pub(crate) struct GroupTable {
     /// Its rows that say when their values were written, and how many features the others know.
     pub timed: u64,
     pub known: u16,
-    /// Bits of the index hash that tell its ranges apart. A chunk has rows of one range.
+    /// Bits of the index hash that tell its ranges apart. In [`Layout::Ranges`] a chunk has rows of one range.
     pub depth: u32,
-    /// Its chunks, by ascending first hash.
+    /// Its chunks, run by run.
     pub chunks: Vec<ChunkEntry>,
+    /// Its runs, oldest first. If none is named, all chunks are one.
+    pub runs: Vec<Run>,
 }
 
 /// All of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Table {
+    pub layout: Layout,
     /// The digest of sessions, definitions and time.
     pub state: u128,
     /// The groups, by ascending number.
@@ -61,14 +86,19 @@ impl Table {
     pub fn put(&self, out: &mut Vec<u8>) -> Says {
         self.state.put(out);
         put_list(&self.groups, out);
-        if self.groups.iter().all(|group| group.timed == 0 && group.known == KNOWS_ALL) {
+        if self.layout == Layout::Ranges && self.groups.iter().all(|group| group.timed == 0 && group.known == KNOWS_ALL)
+        {
             return Says::NoTimes;
         }
         for group in &self.groups {
             group.timed.put(out);
             group.known.put(out);
         }
-        Says::Times
+        if self.layout == Layout::Ranges {
+            return Says::Times;
+        }
+        self.groups.iter().for_each(|group| put_list(&group.runs, out));
+        Says::Runs
     }
 
     /// Reads the bytes of a trailer of a format.
@@ -81,12 +111,18 @@ impl Table {
                 (group.timed, group.known) = (u64::get(&mut input)?, u16::get(&mut input)?);
             }
         }
+        let layout = Layout::of(version);
+        if layout == Layout::Runs {
+            for group in &mut groups {
+                group.runs = get_list(&mut input, "runs")?;
+            }
+        }
         input.finish()?;
         groups.iter().try_for_each(GroupTable::check)?;
         if !groups.is_sorted_by(|one, next| one.id < next.id) {
             return Err(DecodeError::invalid("the groups of a table", "not ascending", "ascending by number"));
         }
-        Ok(Self { state, groups })
+        Ok(Self { layout, state, groups })
     }
 }
 
@@ -109,14 +145,39 @@ impl Wire for GroupTable {
         let depth = u32::get(input)?;
         let chunks = get_list(input, "chunks")?;
         let (timed, known) = (0, KNOWS_ALL);
-        Ok(Self { id, digest, rows, tombstones, variable_bytes, timed, known, depth, chunks })
+        Ok(Self { id, digest, rows, tombstones, variable_bytes, timed, known, depth, chunks, runs: Vec::new() })
     }
 }
 
 impl GroupTable {
+    /// Which of the chunks each run has, oldest first.
+    pub fn run_chunks(&self) -> Vec<Range<usize>> {
+        let start = |run: usize| Run::chunks_of(&self.runs[..run]);
+        let end = |run: usize| if run + 1 < self.runs.len() { start(run + 1) } else { self.chunks.len() };
+        (0..self.runs.len().max(1)).map(|run| start(run)..end(run)).collect()
+    }
+
+    /// Its runs in a snapshot at `applied`, whatever the layout. The last reaches that far: nothing has changed after it.
+    pub fn runs_to(&self, applied: LogIndex, row_logical_bytes: u64) -> Vec<Run> {
+        let mut runs = self.runs.clone();
+        if let Some(last) = runs.last_mut() {
+            last.applied = applied;
+        } else if !self.chunks.is_empty() {
+            let bytes = (self.rows + self.tombstones) * row_logical_bytes + self.variable_bytes;
+            runs.push(Run { applied, bytes, chunks: self.chunks.len() as u32 });
+        }
+        runs
+    }
+
     fn check(&self) -> Result<(), DecodeError> {
+        let have_all = self.runs.is_empty() || Run::chunks_of(&self.runs) == self.chunks.len();
+        if !have_all || self.runs.len() > RUNS_MAX || !self.runs.is_sorted_by_key(|run| run.applied) {
+            let right = format!("up to {RUNS_MAX}, oldest first, with all of its chunks");
+            return Err(DecodeError::invalid("the runs of a group", self.runs.len(), right));
+        }
         let rows = self.chunks.iter().map(|chunk| u64::from(chunk.rows)).sum::<u64>();
-        if self.rows.checked_add(self.tombstones) != Some(rows) {
+        let fits = |keys: u64| keys == rows || (keys < rows && self.runs.len() > 1);
+        if !self.rows.checked_add(self.tombstones).is_some_and(fits) {
             return Err(DecodeError::invalid("the rows of a group's chunks", rows, "the rows of the group"));
         }
         if self.timed > self.rows {
@@ -129,7 +190,8 @@ impl GroupTable {
                 format!("up to {DEPTH_MAX}"),
             ));
         }
-        let ascends = self.chunks.is_sorted_by(|one, next| one.first_hash <= next.first_hash);
+        let ascends =
+            self.run_chunks().into_iter().all(|run| self.chunks[run].is_sorted_by_key(|chunk| chunk.first_hash));
         if !ascends || self.chunks.iter().any(|chunk| chunk.rows == 0) {
             return Err(DecodeError::invalid(
                 "the chunks of a group",
@@ -167,6 +229,17 @@ impl SnapshotBase {
         let (header, table) = (Header::get(head.payload).ok()?, Table::get(tail.payload, tail.version).ok()?);
         let rows_at = 1 + table.groups.len() as u32;
         Some(Self { seed: header.seed, applied: header.applied, table, rows_at })
+    }
+
+    /// How many deltas each group has over its base, by ascending number; `None` if its format knows no deltas.
+    pub fn deltas(&self) -> Option<Vec<usize>> {
+        let deltas = self.table.groups.iter().map(|group| group.runs.len().saturating_sub(1));
+        (self.table.layout == Layout::Runs).then(|| deltas.collect())
+    }
+
+    /// The place of a group's definition.
+    pub(crate) fn definition(&self, id: FeatureGroupId) -> Option<u32> {
+        self.table.groups.binary_search_by_key(&id, |group| group.id).ok().map(|at| 1 + at as u32)
     }
 
     /// The group's table, and the place of its first chunk.

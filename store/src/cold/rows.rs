@@ -1,0 +1,119 @@
+//! The rows of one chunk, and the entries that lead to them.
+
+use super::ColdRow;
+use crate::lanes::prefetch;
+use crate::snapshot::{Layout, ROWS_HEAD_BYTES, RestoreError, row_checksum};
+
+/// A chunk of rows whose frame has been verified.
+#[derive(Clone, Copy)]
+pub(super) struct Rows<'a> {
+    /// The payload up to the end of the last row.
+    payload: &'a [u8],
+    entries: &'a [u8],
+    layout: Layout,
+    count: usize,
+    place: u32,
+    features: usize,
+}
+
+impl<'a> Rows<'a> {
+    /// Those of a payload that says it has `count`, if there is room for their entries.
+    pub fn new(payload: &'a [u8], layout: Layout, count: usize, place: u32, features: usize) -> Option<Self> {
+        let bytes = count * layout.entry_bytes();
+        let (payload, entries) = match layout {
+            Layout::Ranges => (payload, payload.get(ROWS_HEAD_BYTES..ROWS_HEAD_BYTES + bytes)?),
+            Layout::Runs => payload.split_at(payload.len().checked_sub(bytes)?),
+        };
+        Some(Self { payload, entries, layout, count, place, features })
+    }
+
+    /// No rows.
+    pub fn none() -> Self {
+        Self { payload: &[], entries: &[], layout: Layout::Ranges, count: 0, place: 0, features: 0 }
+    }
+
+    /// How many there are.
+    pub fn len(&self) -> usize {
+        self.count
+    }
+
+    /// The upper half of a row's hash.
+    #[inline]
+    pub fn upper(&self, row: usize) -> u32 {
+        self.field(row, 0)
+    }
+
+    /// A row by its number, verified.
+    pub fn get(&self, row: usize) -> Result<ColdRow<'a>, RestoreError> {
+        match self.layout == Layout::Ranges || row_checksum(self.bytes(row)) == self.field(row, 2) {
+            true => self.get_again(row),
+            false => Err(self.damaged()),
+        }
+    }
+
+    /// A row that has been verified before.
+    pub fn get_again(&self, row: usize) -> Result<ColdRow<'a>, RestoreError> {
+        ColdRow::new(&self.payload[..self.end(row)], self.start(row), self.features).map_err(|_| self.damaged())
+    }
+
+    /// The numbers of the rows that may have a hash.
+    pub fn candidates(&self, hash: u64) -> impl Iterator<Item = usize> {
+        let wanted = (hash >> 32) as u32;
+        (self.first_from(wanted)..self.count).take_while(move |row| self.upper(*row) == wanted)
+    }
+
+    /// Asks for the first lines of a row to be brought near.
+    pub fn prefetch(&self, row: usize) {
+        let bytes = self.bytes(row);
+        bytes.iter().step_by(64).take(4).chain(bytes.last()).for_each(prefetch);
+    }
+
+    /// That the entries ascend and lead into the payload. Nothing else is asked before this has passed.
+    pub fn check(&self, first_hash: u64) -> Result<(), RestoreError> {
+        let rows_at = ROWS_HEAD_BYTES + if self.layout == Layout::Ranges { self.entries.len() } else { 0 };
+        let follows = |row| self.upper(row - 1) <= self.upper(row) && self.start(row - 1) < self.start(row);
+        let is_sound = self.count > 0
+            && (self.upper(0), self.start(0)) == ((first_hash >> 32) as u32, rows_at)
+            && (1..self.count).all(follows)
+            && self.start(self.count - 1) < self.payload.len();
+        if is_sound { Ok(()) } else { Err(self.damaged()) }
+    }
+
+    /// The first row with this upper half or a higher one. Hashes are spread evenly, so a few steps by the distance that is left end
+    /// beside it; halving would wait for a dozen lines of memory.
+    fn first_from(&self, wanted: u32) -> usize {
+        let Some(last) = self.count.checked_sub(1) else { return 0 };
+        let density = last as f32 / (self.upper(last) - self.upper(0)).max(1) as f32;
+        let mut at = 0;
+        for _ in 0..3 {
+            let distance = (i64::from(wanted) - i64::from(self.upper(at))) as f32 * density;
+            at = at.saturating_add_signed(distance as isize).min(last);
+        }
+        while at > 0 && self.upper(at - 1) >= wanted {
+            at -= 1;
+        }
+        (at..self.count).find(|row| self.upper(*row) >= wanted).unwrap_or(self.count)
+    }
+
+    fn bytes(&self, row: usize) -> &'a [u8] {
+        &self.payload[self.start(row)..self.end(row)]
+    }
+
+    #[inline]
+    fn start(&self, row: usize) -> usize {
+        self.field(row, 1) as usize
+    }
+
+    fn end(&self, row: usize) -> usize {
+        if row + 1 < self.count { self.start(row + 1) } else { self.payload.len() }
+    }
+
+    #[inline]
+    fn field(&self, row: usize, field: usize) -> u32 {
+        u32::from_le_bytes(self.entries.as_chunks().0[row * (self.layout.entry_bytes() / 4) + field])
+    }
+
+    fn damaged(&self) -> RestoreError {
+        RestoreError::Damaged { chunk: self.place }
+    }
+}

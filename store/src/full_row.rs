@@ -1,0 +1,76 @@
+//! Rows that have a value of every feature, all of fixed width: they go between lanes and snapshots in a few copies.
+
+use std::ops::Range;
+
+use crate::lane_plan::LanePlan;
+use crate::memory::vec_bytes;
+use crate::row::RowBuffer;
+
+/// Where the validity bits and values of a full row lie.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct FullRow {
+    /// The bytes of a row buffer with validity bits, and these bits.
+    present: Vec<(u32, u8)>,
+    /// Its values in the order of the schema, neighbours as one.
+    spans: Vec<Range<u32>>,
+    /// The validity bits as a snapshot has them.
+    validity: Vec<u8>,
+    value_bytes: usize,
+}
+
+impl FullRow {
+    /// `None` if a feature is of variable width, was widened or has a default.
+    pub fn of(plan: &LanePlan) -> Option<Self> {
+        let mut full = Self { validity: vec![0; plan.features.len().div_ceil(8)], ..Self::default() };
+        for (feature, (place, step)) in plan.features.iter().zip(&plan.digest_steps).enumerate() {
+            if place.variable || !place.is_plain() {
+                return None;
+            }
+            match full.present.iter_mut().rfind(|(at, _)| *at == step.validity_at) {
+                Some((_, mask)) => *mask |= step.validity_mask,
+                None => full.present.push((step.validity_at, step.validity_mask)),
+            }
+            let start = full.spans.pop_if(|last| last.end == step.at).map_or(step.at, |last| last.start);
+            full.spans.push(start..step.at + place.width as u32);
+            full.validity[feature / 8] |= 1 << (feature % 8);
+            full.value_bytes += place.width;
+        }
+        Some(full)
+    }
+
+    /// Whether a row is full.
+    #[inline]
+    pub fn is(&self, row: &RowBuffer) -> bool {
+        self.present.iter().all(|(at, mask)| row.bytes[*at as usize] & mask == *mask)
+    }
+
+    /// Bytes of all its values.
+    pub fn value_bytes(&self) -> usize {
+        self.value_bytes
+    }
+
+    /// Appends validity and values of a full row as a snapshot has them.
+    #[inline]
+    pub fn put(&self, row: &RowBuffer, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.validity);
+        self.spans.iter().for_each(|span| out.extend_from_slice(&row.bytes[span.start as usize..span.end as usize]));
+    }
+
+    /// The way back, if the bytes begin with those of a full row; says whether they do.
+    pub fn get(&self, bytes: &[u8], row: &mut RowBuffer) -> bool {
+        let values = bytes.strip_prefix(&self.validity[..]).and_then(|rest| rest.get(..self.value_bytes));
+        let Some(mut values) = values else { return false };
+        for span in &self.spans {
+            let (here, rest) = values.split_at(span.len());
+            row.bytes[span.start as usize..span.end as usize].copy_from_slice(here);
+            values = rest;
+        }
+        self.present.iter().for_each(|(at, mask)| row.bytes[*at as usize] |= mask);
+        true
+    }
+
+    /// Bytes in the heap.
+    pub fn bytes(&self) -> usize {
+        vec_bytes(&self.present) + vec_bytes(&self.spans) + vec_bytes(&self.validity)
+    }
+}

@@ -1,0 +1,170 @@
+//! A chunk of rows in the making.
+
+use bytes::Bytes;
+use stoa_protocol::{FeatureGroupId, Wire};
+
+use super::chunk::{
+    CHUNK_BYTES_CLOSED, ChunkKind, HEAD_BYTES, Layout, ROWS_HEAD_BYTES, Says, crc_of, row_checksum, seal_in_place,
+};
+use super::table::ChunkEntry;
+use crate::arena::ArenaRef;
+use crate::cold::{REMOVED, TOMBSTONE, WITH_TIMES, WITHOUT_TIMES};
+use crate::lane_plan::LanePlan;
+use crate::row::RowBuffer;
+
+/// What a file holds, and from where on a chunk of a run is closed: so that it fits one, and is mapped, unless its last row is huge.
+const FILE_BYTES: usize = 4 << 20;
+const RUN_CHUNK_BYTES_CLOSED: usize = FILE_BYTES - (256 << 10);
+
+const ROWS_AT: usize = HEAD_BYTES + ROWS_HEAD_BYTES;
+
+/// Takes rows by hash and key, and gives chunks.
+pub(super) struct ChunkWriter {
+    group: FeatureGroupId,
+    layout: Layout,
+    /// Room for the heads, then the rows: the chunk is sealed where it is.
+    out: Vec<u8>,
+    /// Of each row the upper half of its hash, where it begins in the payload, and its checksum.
+    entries: Vec<[u32; 3]>,
+    first_hash: u64,
+    says: Says,
+    /// About how many bytes are still to come.
+    expected_bytes: usize,
+    /// Bytes of keys and of values of variable width, in all chunks so far.
+    pub variable_bytes: u64,
+}
+
+impl ChunkWriter {
+    /// For rows of about so many logical bytes.
+    pub fn new(group: FeatureGroupId, layout: Layout, logical_bytes: u64) -> Self {
+        let (out, entries, expected_bytes) = (Vec::new(), Vec::new(), logical_bytes as usize / 4 * 5);
+        Self { group, layout, out, entries, first_hash: 0, says: Says::NoTimes, expected_bytes, variable_bytes: 0 }
+    }
+
+    /// Bytes of the rows of this chunk.
+    pub fn row_bytes(&self) -> usize {
+        self.out.len().saturating_sub(ROWS_AT)
+    }
+
+    pub fn is_full(&self) -> bool {
+        match self.layout {
+            Layout::Ranges => self.row_bytes() >= CHUNK_BYTES_CLOSED,
+            Layout::Runs => self.row_bytes() + size_of_val(&self.entries[..]) >= RUN_CHUNK_BYTES_CLOSED,
+        }
+    }
+
+    /// Adds a row or a tombstone; `read` appends the value that a reference of the version leads to.
+    #[inline]
+    pub fn put(
+        &mut self,
+        (hash, key): (u64, &[u8]),
+        plan: &LanePlan,
+        version: &RowBuffer,
+        read: impl Fn(ArenaRef, &mut Vec<u8>),
+    ) {
+        self.begin_row(hash, key, (version.event_time(), version.sequence()));
+        let out = &mut self.out;
+        if let Some(stamp_us) = version.tombstone(plan) {
+            out.push(TOMBSTONE);
+            return stamp_us.put(out);
+        }
+        let mut put_variable = |reference: ArenaRef, out: &mut Vec<u8>| {
+            self.variable_bytes += reference.len() as u64;
+            (reference.len() as u32).put(out);
+            read(reference, out);
+        };
+        match version.times(plan) {
+            None => out.push(WITHOUT_TIMES),
+            Some(times) => {
+                self.says = Says::Times;
+                out.push(WITH_TIMES);
+                put_variable(times, out);
+            }
+        }
+        match &plan.full {
+            Some(full) if full.is(version) => full.put(version, out),
+            _ => put_values(plan, version, out, put_variable),
+        }
+    }
+
+    /// Adds that a key has no row, whatever older runs say.
+    pub fn put_removed(&mut self, hash: u64, key: &[u8]) {
+        self.begin_row(hash, key, (0, 0));
+        self.out.push(REMOVED);
+    }
+
+    /// Closes the chunk, if it has rows; the next row begins another.
+    pub fn close(&mut self) -> Option<(Bytes, ChunkEntry)> {
+        self.end_row()?;
+        let (mut out, rows) = (std::mem::take(&mut self.out), self.entries.len() as u32);
+        out[HEAD_BYTES..ROWS_AT].copy_from_slice(&[self.group.to_bytes(), rows.to_bytes()].concat());
+        let mut says = std::mem::replace(&mut self.says, Says::NoTimes);
+        match self.layout {
+            Layout::Ranges => {
+                let shift = rows * self.layout.entry_bytes() as u32;
+                let fields = self.entries.drain(..).flat_map(|[upper, at, _]| [upper, at + shift]);
+                out.splice(ROWS_AT..ROWS_AT, fields.flat_map(u32::to_le_bytes));
+            }
+            Layout::Runs => {
+                self.entries
+                    .drain(..)
+                    .for_each(|entry| out.extend_from_slice(entry.map(u32::to_le_bytes).as_flattened()));
+                self.expected_bytes = self.expected_bytes.saturating_sub(out.len());
+                says = Says::Runs;
+            }
+        }
+        let chunk = seal_in_place(ChunkKind::Rows, says, out);
+        let entry = ChunkEntry { first_hash: self.first_hash, rows, crc: crc_of(&chunk) };
+        Some((chunk, entry))
+    }
+
+    #[inline]
+    fn begin_row(&mut self, hash: u64, key: &[u8], (event_time, sequence): (i64, u64)) {
+        if self.end_row().is_none() {
+            self.first_hash = hash;
+            self.out.reserve((ROWS_AT + self.expected_bytes).min(FILE_BYTES));
+            self.out.resize(ROWS_AT, 0);
+        }
+        self.entries.push([(hash >> 32) as u32, (self.out.len() - HEAD_BYTES) as u32, 0]);
+        self.variable_bytes += key.len() as u64;
+        self.out.extend_from_slice(&(key.len() as u16).to_le_bytes());
+        self.out.extend_from_slice(key);
+        self.out.extend_from_slice([event_time.to_le_bytes(), sequence.to_le_bytes()].as_flattened());
+    }
+
+    /// Notes the checksum of the last row, if there is one.
+    #[inline]
+    fn end_row(&mut self) -> Option<()> {
+        let [_, at, checksum] = self.entries.last_mut()?;
+        if self.layout == Layout::Runs {
+            *checksum = row_checksum(&self.out[HEAD_BYTES + *at as usize..]);
+        }
+        Some(())
+    }
+}
+
+/// Appends validity, written nulls and values.
+fn put_values(
+    plan: &LanePlan,
+    version: &RowBuffer,
+    out: &mut Vec<u8>,
+    mut put_variable: impl FnMut(ArenaRef, &mut Vec<u8>),
+) {
+    let validity = out.len();
+    let nulls = validity + plan.features.len().div_ceil(8);
+    out.resize(nulls + plan.defaults.len().div_ceil(8), 0);
+    for (bit, (feature, _)) in plan.defaults.iter().enumerate() {
+        let written = version.is_null(plan, &plan.features[usize::from(*feature)]);
+        out[nulls + bit / 8] |= u8::from(written) << (bit % 8);
+    }
+    for (feature, place) in plan.features.iter().enumerate() {
+        if !version.holds(plan, feature) {
+            continue;
+        }
+        out[validity + feature / 8] |= 1 << (feature % 8);
+        match version.reference(plan, place) {
+            None => out.extend_from_slice(&version.fixed(plan, feature).expect("it holds one")),
+            Some(reference) => put_variable(reference, out),
+        }
+    }
+}

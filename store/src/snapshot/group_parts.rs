@@ -1,0 +1,161 @@
+//! What a snapshot has of the rows of one group: which chunks are kept, and the making of the others.
+
+use std::collections::VecDeque;
+
+use stoa_protocol::LogIndex;
+
+use super::chunk::Layout;
+use super::chunk_writer::ChunkWriter;
+use super::merge::Merge;
+use super::restore::RestoreError;
+use super::rows::SortedRows;
+use super::source::SnapshotPart;
+use super::table::{ChunkEntry, GroupTable, Run, SnapshotBase};
+use crate::changes::range;
+use crate::eras::Changed;
+use crate::group_writer::{GroupWriter, row_logical_bytes};
+use crate::space::Space;
+
+/// Rows, and bytes of them, between two pauses: about a millisecond.
+const PIECE_ROWS: usize = 4_096;
+const PIECE_BYTES: usize = 1 << 20;
+
+/// What is left of a group.
+pub(super) struct GroupParts {
+    steps: VecDeque<Step>,
+    rows: SortedRows,
+    chunk: ChunkWriter,
+    /// As far as it goes.
+    table: GroupTable,
+    /// The index that the new run reaches, if the layout has runs.
+    run_to: Option<LogIndex>,
+    row_logical_bytes: u64,
+}
+
+#[derive(Clone, Copy)]
+enum Step {
+    /// The chunk at this place of the base stays.
+    Keep(u32, ChunkEntry),
+    /// Rows below this hash are not written.
+    SkipTo(u64),
+    /// Rows up to this hash are.
+    WriteTo(u64),
+}
+
+impl GroupParts {
+    /// Ranges of hashes, of which those are kept that have not changed since the base.
+    pub fn in_ranges(writer: &GroupWriter, space: &Space, base: Option<&SnapshotBase>) -> Self {
+        let depth = writer.table().depth;
+        let rows = SortedRows::all(writer, space);
+        let mut parts = Self::new(writer, rows, Layout::Ranges, writer.logical_bytes() >> depth);
+        let base = base.filter(|base| base.table.layout == Layout::Ranges);
+        let before = base.and_then(|base| base.group(parts.table.id)).filter(|(table, _)| table.depth == depth);
+        let mut chunks = before.iter().flat_map(|(table, first)| (*first..).zip(&table.chunks)).peekable();
+        let applied = before.and(base).map(|base| base.applied);
+        for at in 0..1 << depth {
+            let is_kept = Some(writer.changes.last(depth, at)) <= applied;
+            while let Some((place, chunk)) = chunks.next_if(|(_, chunk)| range(chunk.first_hash, depth) == at) {
+                parts.steps.extend(is_kept.then_some(Step::Keep(place, *chunk)));
+            }
+            if !is_kept {
+                let first_hash = (at as u64).unbounded_shl(64 - depth);
+                parts.steps.extend([Step::SkipTo(first_hash), Step::WriteTo(first_hash | u64::MAX >> depth)]);
+            }
+        }
+        parts
+    }
+
+    /// The older runs of the base, and one more with what has changed from their end up to `applied`.
+    pub fn in_runs(writer: &GroupWriter, space: &Space, base: Option<&SnapshotBase>, applied: LogIndex) -> Self {
+        let before = base.and_then(|base| base.group(writer.group.definition.id));
+        let runs =
+            before.zip(base).map(|((table, _), base)| table.runs_to(base.applied, row_logical_bytes(&writer.group)));
+        let mut runs = runs.unwrap_or_default();
+        writer.eras.keep_apart(runs.iter().map(|run| run.applied).chain([applied]).collect());
+        let (bytes, rows) = match choose_delta(writer, space.seed, &mut runs) {
+            Some(changed) => {
+                (writer.logical_bytes_of(changed.row_count()), SortedRows::changed(writer, space, changed))
+            }
+            None => (writer.logical_bytes(), SortedRows::all(writer, space)),
+        };
+        let mut parts = Self::new(writer, rows, Layout::Runs, bytes);
+        let chunks = before.iter().flat_map(|(table, first)| (*first..).zip(&table.chunks));
+        parts.steps.extend(chunks.take(Run::chunks_of(&runs)).map(|(place, chunk)| Step::Keep(place, *chunk)));
+        parts.steps.push_back(Step::WriteTo(u64::MAX));
+        (parts.table.runs, parts.run_to) = (runs, Some(applied));
+        parts
+    }
+
+    fn new(writer: &GroupWriter, rows: SortedRows, layout: Layout, logical_bytes: u64) -> Self {
+        let (table, row_logical_bytes) = (writer.table(), row_logical_bytes(&writer.group));
+        let chunk = ChunkWriter::new(table.id, layout, logical_bytes);
+        Self { steps: VecDeque::new(), rows, chunk, table, run_to: None, row_logical_bytes }
+    }
+
+    /// Whether it reads segments of the index, which a delta does not.
+    pub fn reads_index(&self) -> bool {
+        self.table.runs.is_empty()
+    }
+
+    pub fn next_part(&mut self) -> Result<Option<SnapshotPart>, RestoreError> {
+        while let Some(step) = self.steps.pop_front() {
+            match step {
+                Step::Keep(place, chunk) => {
+                    self.table.chunks.push(chunk);
+                    return Ok(Some(SnapshotPart::Kept(place)));
+                }
+                Step::SkipTo(first_hash) => self.rows.skip_to(first_hash)?,
+                Step::WriteTo(last_hash) => {
+                    if let Some(part) = self.write_to(last_hash)? {
+                        self.steps.push_front(step);
+                        return Ok(Some(part));
+                    }
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// The group's table, after its last part.
+    pub fn finish(mut self) -> GroupTable {
+        let new = &self.table.chunks[Run::chunks_of(&self.table.runs)..];
+        if let Some(applied) = self.run_to.filter(|_| !new.is_empty()) {
+            let rows: u64 = new.iter().map(|chunk| u64::from(chunk.rows)).sum();
+            let bytes = rows * self.row_logical_bytes + self.chunk.variable_bytes;
+            self.table.runs.push(Run { applied, bytes, chunks: new.len() as u32 });
+        }
+        self.table
+    }
+
+    /// The next chunk, or a pause on the way to it, if rows are left up to a hash.
+    fn write_to(&mut self, last_hash: u64) -> Result<Option<SnapshotPart>, RestoreError> {
+        let (mut work, bytes_max) = (0, self.chunk.row_bytes() + PIECE_BYTES);
+        while !self.chunk.is_full() {
+            if self.run_to.is_some() && (work >= PIECE_ROWS || self.chunk.row_bytes() >= bytes_max) {
+                return Ok(Some(SnapshotPart::Pause));
+            }
+            let Some(more) = self.rows.step(last_hash, &mut self.chunk)? else { break };
+            work += more;
+        }
+        let Some((chunk, entry)) = self.chunk.close() else { return Ok(None) };
+        self.table.chunks.push(entry);
+        Ok(Some(SnapshotPart::Chunk(chunk)))
+    }
+}
+
+/// Leaves the runs that stay, and gives what has changed since the last of them; `None` if none stays.
+fn choose_delta(writer: &GroupWriter, seed: u64, runs: &mut Vec<Run>) -> Option<Changed> {
+    let (newest, known_after) = (runs.last()?.applied, writer.eras.known_after());
+    if newest < known_after {
+        runs.clear();
+        return None;
+    }
+    let changed = writer.eras.changed_after(newest);
+    let (live_bytes, changed_bytes) = (writer.logical_bytes(), writer.logical_bytes_of(changed.row_count()));
+    if changed_bytes > 0 || !changed.removed.is_empty() {
+        let merge = Merge { live_bytes, changed_bytes, known_after, is_cold: writer.thaw.is_some(), seed };
+        runs.truncate(merge.runs_kept(runs));
+    }
+    let since = runs.last()?.applied;
+    Some(if since == newest { changed } else { writer.eras.changed_after(since) })
+}

@@ -1,0 +1,78 @@
+//! Which runs of the last snapshot stay as they are. What the others had is written again, from memory, with what is new.
+
+use stoa_protocol::LogIndex;
+
+use super::table::Run;
+
+/// Runs of a group: a key that is not in memory yet may be looked for in each. With so many, some 500 deltas of one size are merged
+/// once each before any is merged twice.
+pub(crate) const RUNS_MAX: usize = 32;
+/// A small group has fewer, since every snapshot names every file: one for so many logical bytes, and so many in any case.
+const BYTES_PER_RUN: u64 = 256 << 10;
+const RUNS_MIN: usize = 4;
+
+/// What the choice depends on. Bytes are logical ones.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Merge {
+    /// Of the group as it is.
+    pub live_bytes: u64,
+    /// Of what has changed since the last run.
+    pub changed_bytes: u64,
+    /// No delta can reach back further.
+    pub known_after: LogIndex,
+    /// Whether rows are still taken in from these runs: that goes first.
+    pub is_cold: bool,
+    /// Differs between partitions, so that those which are written alike do not all merge at once.
+    pub seed: u64,
+}
+
+impl Merge {
+    /// How many of the runs, oldest first, stay.
+    pub fn runs_kept(self, runs: &[Run]) -> usize {
+        let bytes_from =
+            |first: usize| runs[first..].iter().fold(self.changed_bytes, |sum, run| sum.saturating_add(run.bytes));
+        // All is written once it was written over 1 to 1.5 times: at most a byte for each byte of a delta.
+        let stored_max = self.live_bytes * (32 + self.seed % 9) / 16;
+        if self.changed_bytes >= self.live_bytes || (bytes_from(0) > stored_max && !self.is_cold) {
+            return 0;
+        }
+        if runs.len() < ((self.live_bytes / BYTES_PER_RUN) as usize).clamp(RUNS_MIN, RUNS_MAX) {
+            return runs.len();
+        }
+        // The deltas that fit into free places, each merged once, grow with the square of these places.
+        let price = |kept: &usize| (bytes_from(*kept).min(self.live_bytes) << 10) / ((runs.len() - kept) as u64).pow(2);
+        let is_possible = |kept: &usize| *kept == 0 || runs[kept - 1].applied >= self.known_after;
+        (0..runs.len()).filter(is_possible).min_by_key(price).unwrap_or(0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Bytes written for each byte changed, where no two deltas have a row in common.
+    fn amplification(mut live_bytes: u64, growth: u64, deltas: u64) -> f64 {
+        let changed_bytes = 4 << 20;
+        let run = |bytes| Run { applied: LogIndex(0), bytes, chunks: 1 };
+        let (mut runs, mut written) = (vec![run(live_bytes)], 0);
+        for _ in 0..deltas {
+            live_bytes += growth;
+            let merge = Merge { live_bytes, changed_bytes, known_after: LogIndex(0), is_cold: false, seed: 0 };
+            let merged: u64 = runs.drain(merge.runs_kept(&runs)..).map(|run| run.bytes).sum();
+            let bytes = (merged + changed_bytes).min(live_bytes);
+            runs.push(run(bytes));
+            written += bytes;
+            assert!(runs.len() <= RUNS_MAX && runs.iter().map(|run| run.bytes).sum::<u64>() <= 2 * live_bytes);
+        }
+        written as f64 / (deltas * changed_bytes) as f64
+    }
+
+    #[test]
+    fn what_changes_is_written_a_few_times_whatever_the_size_of_the_group() {
+        for (mib, times_max) in [(4, 1.0), (40, 2.0), (120, 2.0), (400, 3.0), (1_600, 3.0), (16_000, 4.5)] {
+            let times = amplification(mib << 20, 0, 10_000);
+            assert!(times <= times_max, "{times} times at {mib} MiB");
+        }
+        assert!(amplification(0, 4 << 20, 30) <= 1.0 && amplification(0, 4 << 20, 400) <= 2.0, "new keys");
+    }
+}
