@@ -15,6 +15,7 @@ use crate::machine::{ApplyError, Machine, SnapshotChunk, SnapshotEnds, SnapshotP
 use crate::partition_time::PartitionTime;
 use stoa_protocol::versions::{
     EVOLUTION_VERSION, EXPIRY_VERSION, FILE_COLUMNS_VERSION, FIRST_VERSION, STORAGE_VERSION, VALUE_TIMES_VERSION,
+    WRITES_VERSION,
 };
 
 /// Rows that are looked at in one go while it is quiet: commands that come meanwhile wait for a millisecond or two.
@@ -26,6 +27,8 @@ pub struct PartitionMachine {
     options: StoreOptions,
     /// The highest cluster version that this node speaks.
     speaks: u32,
+    /// Tells the version that the cluster is at, as far as this node knows: it decides the format of snapshots.
+    cluster_version: Box<dyn Fn() -> u32 + Send + Sync>,
     /// Tells when a stamp was applied. Nothing of the partition's state follows from that.
     clock: Arc<dyn Clock>,
     view: PartitionView,
@@ -109,7 +112,13 @@ impl PartitionMachine {
         let (partition, reader) = Partition::new(options.clone());
         let shared = Shared { reader, definitions: Arc::default() };
         let view = PartitionView { shared: Arc::new(RwLock::new(shared)), time: Arc::default() };
-        (Self { partition, options, speaks, clock, view: view.clone(), files: Vec::new() }, view)
+        let cluster_version = Box::new(|| FIRST_VERSION);
+        (Self { partition, options, speaks, cluster_version, clock, view: view.clone(), files: Vec::new() }, view)
+    }
+
+    /// The same in a cluster whose version this tells. Without it, snapshots have no deltas.
+    pub fn in_cluster(self, version: impl Fn() -> u32 + Send + Sync + 'static) -> Self {
+        Self { cluster_version: Box::new(version), ..self }
     }
 
     /// How far a writer session has come.
@@ -174,7 +183,10 @@ impl Machine for PartitionMachine {
     fn snapshot(&self, base: Option<&SnapshotEnds>) -> Box<dyn Iterator<Item = io::Result<SnapshotPart>> + Send> {
         let base = base.and_then(|ends| SnapshotBase::read(&ends.first, &ends.last));
         let files = self.files.clone();
-        let parts = self.partition.snapshot_over(base.as_ref());
+        let parts = match (self.cluster_version)() >= WRITES_VERSION {
+            true => self.partition.snapshot_with_deltas(base.as_ref()),
+            false => self.partition.snapshot_over(base.as_ref()),
+        };
         Box::new(parts.map(move |part| part.map_err(|error| damage(&files, &error))))
     }
 
@@ -258,6 +270,15 @@ mod tests {
                 let entry = partition_entry(Command::Define(group.clone()), speaks);
                 assert_eq!(machine.apply(LogIndex(1), &entry).is_ok(), understood);
             }
+        }
+    }
+
+    #[test]
+    fn snapshots_are_of_the_format_with_deltas_once_the_cluster_is_at_its_version() {
+        for (version, format) in [(WRITES_VERSION - 1, 2), (WRITES_VERSION, 4)] {
+            let (machine, _) = PartitionMachine::new(StoreOptions::default(), WRITES_VERSION, Arc::new(RealClock));
+            let table = machine.in_cluster(move || version).snapshot(None).last().unwrap().unwrap();
+            assert_eq!(table.into_chunk().unwrap()[4], format);
         }
     }
 

@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use stoa_env::{Bounds, Disk, DiskFile, DiskMap, Gauge};
 use stoa_protocol::PartitionId;
 use stoa_protocol::codec::{Reader, Wire, put_bytes};
@@ -51,6 +52,10 @@ pub const CHUNKS_MAX: usize = 1 << 18;
 const LEAVING_MAX: usize = 8;
 /// Of the snapshots that keep a file, each so many reads it again.
 const KEPT_CHECKED_EVERY: u64 = 8;
+/// Fewer do where a snapshot would read more than this on average: it would cost what is stored, and not what has changed.
+const KEPT_CHECKED_BYTES: u64 = 512 << 10;
+/// Second names that are asked for together: each by itself would wait for a thread of the disk and then for the runtime's.
+const LINKS_AT_ONCE: usize = 16;
 /// Files of snapshots that a process has mapped at once; a quarter of what Linux allows a process by default (65,530), since the
 /// memory of rows is mapped as well. Beyond it they are read: the partition starts with its bytes in memory.
 pub const MAPPED_MAX: usize = 16_384;
@@ -226,6 +231,13 @@ impl<D: Disk> SnapshotStore<D> {
     /// Removes snapshots that a newer one has replaced, once nobody reads them.
     pub async fn tidy(&self) {
         self.sweep(&mut *self.shelf.lock().await).await;
+    }
+
+    /// The same, for one who comes again and must not wait for the device meanwhile.
+    pub async fn tidy_unless_busy(&self) {
+        if let Ok(mut shelf) = self.shelf.try_lock() {
+            self.sweep(&mut shelf).await;
+        }
     }
 
     async fn read_manifest(&self, dir: &Path) -> io::Result<SnapshotHandle<D>> {
@@ -489,21 +501,28 @@ impl<D: Disk> SnapshotWriter<D> {
     }
 
     /// Adds files of another snapshot of this store, which get a second name here; they are copied where there is none to be had.
-    /// Each eighth snapshot reads a file again before it keeps it: what has rotted on the device is found, and written anew from
+    /// Now and then a snapshot reads a file again before it keeps it: what has rotted on the device is found, and written anew from
     /// memory, before it is needed.
     pub async fn keep(&mut self, of: &SnapshotHandle<D>, files: Range<usize>) -> io::Result<()> {
-        for number in files {
-            if self.chunks.len() >= CHUNKS_MAX {
-                return Err(io::Error::other(format!("a snapshot of over {CHUNKS_MAX} chunk files")));
-            }
-            if (number as u64).wrapping_add(self.number).is_multiple_of(KEPT_CHECKED_EVERY) {
-                of.read_chunk(number).await?;
-            }
-            let (from, to) = (chunk_path(&of.dir, number), chunk_path(&self.dir, self.chunks.len()));
-            match self.store.disk.link(&from, &to).await {
-                Ok(()) => self.chunks.push(of.chunks[number]),
-                Err(_no_second_name) => {
-                    self.write_file(of.read_chunk(number).await?, of.chunks[number].continued).await?;
+        if self.chunks.len() + files.len() > CHUNKS_MAX {
+            return Err(io::Error::other(format!("a snapshot of over {CHUNKS_MAX} chunk files")));
+        }
+        let every = KEPT_CHECKED_EVERY.max(of.bytes() / KEPT_CHECKED_BYTES);
+        for number in files.clone().filter(|number| (*number as u64).wrapping_add(self.number).is_multiple_of(every)) {
+            of.read_chunk(number).await?;
+        }
+        for first in files.clone().step_by(LINKS_AT_ONCE) {
+            let some = first..files.end.min(first + LINKS_AT_ONCE);
+            let links = some.clone().zip(self.chunks.len()..).map(|(from, to)| {
+                let (disk, from, to) = (&self.store.disk, chunk_path(&of.dir, from), chunk_path(&self.dir, to));
+                async move { disk.link(&from, &to).await }
+            });
+            for (number, linked) in some.zip(join_all(links).await) {
+                match linked {
+                    Ok(()) => self.chunks.push(of.chunks[number]),
+                    Err(_no_second_name) => {
+                        self.write_file(of.read_chunk(number).await?, of.chunks[number].continued).await?;
+                    }
                 }
             }
         }

@@ -15,7 +15,7 @@ use stoa_protocol::LogIndex;
 use tokio::sync::Notify;
 
 use crate::machine::{ApplyError, Machine, SnapshotPart};
-use crate::snapshots::{SnapshotHandle, SnapshotStore, reach};
+use crate::snapshots::{SnapshotHandle, SnapshotStore, SnapshotWriter, reach};
 use crate::types::{LogId, Reply, SnapshotMeta, StoaTypes, StoredMembership};
 
 /// A machine with its place in the log. What kind it is, only those know who ask it: so openraft is compiled once for all kinds.
@@ -234,6 +234,9 @@ type CommittedLeader = openraft::type_config::alias::CommittedLeaderIdOf<StoaTyp
 const GIVEN_UP_PAUSE: Duration = Duration::from_millis(250);
 const GIVEN_UP_DOUBLINGS: u32 = 5;
 
+/// What lies between two pieces of work of about a millisecond: a snapshot takes half of a core at the most.
+const PIECE_PAUSE: Duration = Duration::from_millis(1);
+
 type Parts = Box<dyn Iterator<Item = io::Result<SnapshotPart>> + Send>;
 
 /// Writes one snapshot, chunk by chunk, while the machine goes on.
@@ -254,7 +257,10 @@ impl<D: Disk> RaftSnapshotBuilder<StoaTypes> for SnapshotBuilder<D> {
     async fn build_snapshot(&mut self) -> Result<Snapshot<CommittedLeader, u64, Member, SnapshotHandle<D>>, io::Error> {
         let parts = self.parts.lock().expect("only this call locks it").take();
         let parts = parts.ok_or_else(|| io::Error::other("a snapshot is built once"))?;
-        match self.write(parts).await {
+        let written = self.write(parts).await;
+        // So that it is removed below, and not by whoever cuts the logs of all groups.
+        self.base = None;
+        match written {
             Ok(handle) => {
                 self.builds.failed.store(0, Ordering::Relaxed);
                 shelve(&self.newest, handle.clone());
@@ -283,29 +289,43 @@ impl<D: Disk> RaftSnapshotBuilder<StoaTypes> for SnapshotBuilder<D> {
 impl<D: Disk> SnapshotBuilder<D> {
     async fn write(&self, parts: Parts) -> io::Result<SnapshotHandle<D>> {
         let mut writer = self.snapshots.create(self.meta.clone()).await?;
-        let files = self.base.as_ref().map_or(Ok(Vec::new()), |base| base.files())?;
-        let mut bytes = 0;
-        for part in parts {
-            let written = match (part, &self.base) {
-                (Ok(SnapshotPart::Chunk(chunk)), _) => {
-                    bytes += chunk.len() as u64;
-                    writer.write(chunk).await
-                }
-                (Ok(SnapshotPart::Kept(place)), Some(base)) => match files.get(place as usize) {
-                    Some(files) => writer.keep(base, files.clone()).await,
-                    None => Err(io::Error::other(format!("there is no chunk {place} to keep"))),
-                },
-                (Ok(SnapshotPart::Kept(_)), None) => Err(io::Error::other("a chunk is kept of no snapshot")),
-                (Err(error), _) => Err(error),
-            };
-            if let Err(error) = written {
+        match self.write_parts(parts, &mut writer).await {
+            Ok(bytes) => writer.finish().await.inspect(|_| self.builds.note_written(bytes)),
+            Err(error) => {
                 // Its bytes may be what fills the device.
                 writer.abandon().await?;
-                return Err(error);
+                Err(error)
             }
         }
-        let handle = writer.finish().await?;
-        self.builds.note_written(bytes);
-        Ok(handle)
+    }
+
+    /// Says how many bytes were written and not kept.
+    async fn write_parts(&self, parts: Parts, writer: &mut SnapshotWriter<D>) -> io::Result<u64> {
+        let files = self.base.as_ref().map_or(Ok(Vec::new()), |base| base.files())?;
+        let files_of = |place: u32| {
+            files.get(place as usize).ok_or_else(|| io::Error::other(format!("there is no chunk {place} to keep")))
+        };
+        let (mut parts, mut bytes) = (parts.peekable(), 0);
+        while let Some(part) = parts.next() {
+            match part? {
+                SnapshotPart::Chunk(chunk) => {
+                    bytes += chunk.len() as u64;
+                    writer.write(chunk).await?;
+                }
+                SnapshotPart::Kept(first) => {
+                    let base = self.base.as_ref().ok_or_else(|| io::Error::other("a chunk is kept of no snapshot"))?;
+                    let mut last = first;
+                    while parts
+                        .next_if(|part| matches!(part, Ok(SnapshotPart::Kept(next)) if *next == last + 1))
+                        .is_some()
+                    {
+                        last += 1;
+                    }
+                    writer.keep(base, files_of(first)?.start..files_of(last)?.end).await?;
+                }
+                SnapshotPart::Pause => stoa_env::sleep(PIECE_PAUSE).await,
+            }
+        }
+        Ok(bytes)
     }
 }

@@ -170,7 +170,7 @@ impl<D: Disk> Incoming<D> {
 
     /// Drops a transfer that nothing was heard of for long, and snapshots that nobody reads any more.
     pub(crate) async fn tidy(&self, now: BootTime) {
-        self.snapshots.tidy().await;
+        self.snapshots.tidy_unless_busy().await;
         let Ok(mut slot) = self.slot.try_lock() else { return };
         if slot.as_ref().is_some_and(|transfer| now.since(transfer.touched) > IDLE_MAX)
             && let Err(why) = drop_transfer(&mut slot).await

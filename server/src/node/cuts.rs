@@ -1,11 +1,11 @@
 //! When replicas take snapshots, so that the log can be cut and a start has little of it to apply.
 //!
 //! A start applies what was logged after the last snapshots, and serves when that is done. So the groups of a node have one
-//! budget for it (`log.replay_mib_max`), and once they are over it, those that have logged most take snapshots. A snapshot
-//! writes again what has changed since the last one, which is all of it where writes are at random; so a group is left alone
-//! until it has logged a sixteenth of what its last snapshot wrote, budget or no budget. One that has logged a trifle is left
-//! alone too: where large groups are over the budget and wait for their sixteenth, many small ones would take snapshots again and
-//! again and change nothing.
+//! budget for it (`log.replay_mib_max`), and once they are over it, those that have logged most take snapshots. One that has
+//! logged a trifle is left alone: many small ones would take snapshots again and again and change nothing.
+//!
+//! Below cluster version 7 there are no deltas, and a snapshot writes all again where writes are at random; so there a group is
+//! left alone until it has logged a sixteenth of what its last snapshot wrote, budget or no budget.
 //!
 //! What lies behind a snapshot is read by a start and not applied. It stays for followers that were down for a while or take
 //! a snapshot in ([`stoa_raft::CutBounds`]), as long as the node's log has room for it.
@@ -13,18 +13,19 @@
 use std::sync::{Arc, Weak};
 
 use stoa_env::{Disk, Transport};
+use stoa_protocol::versions::WRITES_VERSION;
 use stoa_raft::CutBounds;
 
 use super::upkeep::FirstCatchUp;
 use super::{Hosted, Node};
 
-/// A group's log must have grown by this share of what its last snapshot wrote before it takes another for the budget's sake.
+/// Without deltas a group's log must have grown by this share of what its last snapshot wrote before it takes another for the budget's sake.
 const WRITTEN_SHARE: u64 = 16;
 /// And by this share of the budget; with many groups, by half of what each may have of it, so that one of them is always large
 /// enough.
 const BUDGET_SHARE: u64 = 64;
-/// Snapshots that are begun for the budget's sake at once.
-const AT_ONCE_MAX: usize = 4;
+/// Snapshots that are begun for the budget's sake at once. They mostly wait for the device, and merges hold their places for long.
+const AT_ONCE_MAX: usize = 8;
 /// Bytes of entries that stay behind a snapshot for followers that lag a little.
 const KEPT_BYTES: u64 = 1 << 20;
 
@@ -45,7 +46,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
     async fn cut_logs_once(&self, first: &mut FirstCatchUp) {
         let hosted = self.all_hosted();
         let bounds = self.log_room(&hosted).bounds(self.options.snapshot_log_bytes);
-        let logs: Vec<Logged> = hosted.iter().map(logged).collect();
+        let version = self.state().cluster_version;
+        let logs: Vec<Logged> = hosted.iter().map(|hosted| logged(hosted, version)).collect();
         let over = over_budget(&logs, self.replay_budget(first));
         for (hosted, over) in hosted.iter().zip(over) {
             let after_max = if over { 0 } else { bounds.after_max };
@@ -100,7 +102,7 @@ impl LogRoom {
     }
 }
 
-/// What a group has logged since its last snapshot, and what that one wrote, in bytes.
+/// What a group has logged since its last snapshot, and what the next is taken to write again of that one, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Logged {
     after: u64,
@@ -109,9 +111,10 @@ struct Logged {
     helps: bool,
 }
 
-fn logged<D: Disk>(hosted: &Arc<Hosted<D>>) -> Logged {
+fn logged<D: Disk>(hosted: &Arc<Hosted<D>>, cluster_version: u32) -> Logged {
     let replica = &hosted.replica;
-    Logged { after: replica.replay_bytes(), written: replica.snapshot_written(), helps: replica.can_snapshot() }
+    let written = if cluster_version >= WRITES_VERSION { 0 } else { replica.snapshot_written() };
+    Logged { after: replica.replay_bytes(), written, helps: replica.can_snapshot() }
 }
 
 /// Which groups take snapshots because all together have logged more than `budget`: those that have logged most, as far as they
@@ -166,7 +169,7 @@ mod tests {
         assert_eq!(over(&[(10, 0), (30, 0), (20, 0)], 59), [1]);
         assert_eq!(over(&[(10, 0), (30, 0), (20, 0)], 30), [1]);
         assert_eq!(over(&[(10, 0), (30, 0), (20, 0)], 29), [1, 2]);
-        assert_eq!(over(&[(10, 0); 9], 0), [0, 1, 2, 3], "a few at a time");
+        assert_eq!(over(&[(10, 0); 9], 0), [0, 1, 2, 3, 4, 5, 6, 7], "a few at a time");
     }
 
     #[test]
@@ -188,9 +191,9 @@ mod tests {
     #[test]
     fn groups_that_cannot_take_one_take_no_places_and_count_as_before() {
         let stuck = Logged { helps: false, ..log(50, 0) };
-        let logs = [stuck, stuck, stuck, stuck, log(20, 0), log(10, 0), log(10, 0)];
-        assert_eq!(over_of(&logs, 230), [4]);
-        assert_eq!(over_of(&logs, 210), [4, 5]);
-        assert_eq!(over_of(&logs, 1), [4, 5, 6]);
+        let logs = [&[stuck; AT_ONCE_MAX][..], &[log(20, 0), log(10, 0), log(10, 0)]].concat();
+        assert_eq!(over_of(&logs, 430), [8]);
+        assert_eq!(over_of(&logs, 410), [8, 9]);
+        assert_eq!(over_of(&logs, 1), [8, 9, 10]);
     }
 }

@@ -380,6 +380,8 @@ async fn start_one<D: Disk, T: Transport>(
     };
     let clock = node.env.context.clock.clone();
     let (machine, view) = PartitionMachine::new(options, node.options.versions.1, clock);
+    let states = node.state.subscribe();
+    let machine = machine.in_cluster(move || states.borrow().cluster_version);
     let mut recovered = node.recovered_of(partition);
     let started = Replica::start(&node.env, partition, replica, machine, &mut recovered).await;
     let replica = started.inspect_err(|_| node.keep_recovered(partition, recovered))?;
