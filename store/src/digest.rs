@@ -75,9 +75,9 @@ pub(crate) fn row_digest(
     if tombstone.is_some() {
         return xxh3_128(scratch);
     }
-    match &plan.full {
-        Some(full) if full.is(row) => put_full(row, plan, full.value_bytes(), scratch),
-        _ => put_values(row, plan, arena, scratch),
+    match plan.full.as_ref().and_then(|full| full.fours(row)) {
+        Some(spans) => put_fours(spans, plan.features.len(), scratch),
+        None => put_values(row, plan, arena, scratch),
     }
     if let Some(times) = row.times(plan) {
         scratch.extend_from_slice(&value_head(TIMES, times.len()));
@@ -86,28 +86,19 @@ pub(crate) fn row_digest(
     xxh3_128(scratch)
 }
 
-/// Appends the values of a row that has all, of so many bytes together: room is made once.
-fn put_full(row: &RowBuffer, plan: &LanePlan, value_bytes: usize, scratch: &mut Vec<u8>) {
-    let (start, row) = (scratch.len(), &row.bytes[..]);
-    scratch.resize(start + 6 * plan.features.len() + value_bytes, 0);
-    let mut room = &mut scratch[start..];
-    for step in &plan.digest_steps {
-        let (feature, at) = (usize::from(step.feature), step.at as usize);
-        room = match step.form {
-            Form::Four => fill(room, feature, &row[at..at + 4]),
-            Form::Eight => fill(room, feature, &row[at..at + 8]),
-            _ => fill(room, feature, &row[at..at + plan.features[feature].width]),
-        };
+/// Appends a value of four bytes for each of so many features: room is made once, and nothing is asked of any.
+fn put_fours<'a>(spans: impl Iterator<Item = &'a [[u8; 4]]>, features: usize, scratch: &mut Vec<u8>) {
+    let start = scratch.len();
+    scratch.resize(start + 10 * features, 0);
+    let (pieces, mut first) = (scratch[start..].as_chunks_mut::<10>().0, 0);
+    for values in spans {
+        for (at, (piece, value)) in pieces[first..].iter_mut().zip(values).enumerate() {
+            // The upper half of the length is zero already.
+            piece[..4].copy_from_slice(&value_head(first + at, 4)[..4]);
+            piece[6..].copy_from_slice(value);
+        }
+        first += values.len();
     }
-}
-
-/// Writes place, length and bytes of a value, and gives the room behind them.
-#[inline(always)]
-fn fill<'a>(room: &'a mut [u8], feature: usize, value: &[u8]) -> &'a mut [u8] {
-    let (here, rest) = room.split_at_mut(6 + value.len());
-    here[..6].copy_from_slice(&value_head(feature, value.len()));
-    here[6..].copy_from_slice(value);
-    rest
 }
 
 /// Appends the values that a row has, and its written nulls.

@@ -16,6 +16,8 @@ pub(crate) struct FullRow {
     /// The validity bits as a snapshot has them.
     validity: Vec<u8>,
     value_bytes: usize,
+    /// Whether some value has not four bytes.
+    is_mixed: bool,
 }
 
 impl FullRow {
@@ -34,6 +36,7 @@ impl FullRow {
             full.spans.push(start..step.at + place.width as u32);
             full.validity[feature / 8] |= 1 << (feature % 8);
             full.value_bytes += place.width;
+            full.is_mixed |= place.width != 4;
         }
         Some(full)
     }
@@ -44,9 +47,11 @@ impl FullRow {
         self.present.iter().all(|(at, mask)| row.bytes[*at as usize] & mask == *mask)
     }
 
-    /// Bytes of all its values.
-    pub fn value_bytes(&self) -> usize {
-        self.value_bytes
+    /// The values of a row, neighbours together, if it is full and each has four bytes.
+    #[inline]
+    pub fn fours<'a>(&self, row: &'a RowBuffer) -> Option<impl Iterator<Item = &'a [[u8; 4]]>> {
+        let values = |span: &Range<u32>| row.bytes[span.start as usize..span.end as usize].as_chunks().0;
+        (!self.is_mixed && self.is(row)).then(|| self.spans.iter().map(values))
     }
 
     /// Appends validity and values of a full row as a snapshot has them.

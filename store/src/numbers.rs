@@ -60,6 +60,11 @@ impl Numbers {
         self.free.pop()
     }
 
+    /// The free number that is taken after so many others, if none comes back meanwhile.
+    pub fn upcoming(&self, after: usize) -> Option<u32> {
+        self.free.iter().rev().nth(after).copied()
+    }
+
     /// The next number, of which the memory has to be seen to.
     pub fn grow(&mut self, what: &str) -> u32 {
         let number = self.next;

@@ -4,6 +4,10 @@ use super::ColdRow;
 use crate::lanes::prefetch;
 use crate::snapshot::{Layout, ROWS_HEAD_BYTES, RestoreError, row_checksum};
 
+/// Hashes are spread evenly, so this many steps by the distance that is left end beside a row; halving would wait for a dozen lines of
+/// memory.
+pub(super) const GUESSES: usize = 3;
+
 /// A chunk of rows whose frame has been verified.
 #[derive(Clone, Copy)]
 pub(super) struct Rows<'a> {
@@ -58,8 +62,31 @@ impl<'a> Rows<'a> {
 
     /// The numbers of the rows that may have a hash.
     pub fn candidates(&self, hash: u64) -> impl Iterator<Item = usize> {
+        self.candidates_near((0..GUESSES).fold(0, |at, _| self.nearer(at, hash)), hash)
+    }
+
+    /// The same, looked for from a row on, to either side.
+    #[inline]
+    pub fn candidates_near(&self, mut at: usize, hash: u64) -> impl Iterator<Item = usize> {
         let wanted = (hash >> 32) as u32;
-        (self.first_from(wanted)..self.count).take_while(move |row| self.upper(*row) == wanted)
+        while at > 0 && self.upper(at - 1) >= wanted {
+            at -= 1;
+        }
+        while at < self.count && self.upper(at) < wanted {
+            at += 1;
+        }
+        (at..self.count).take_while(move |row| self.upper(*row) == wanted)
+    }
+
+    /// A better guess than `at` of the row with a hash, whose entry is asked for.
+    #[inline]
+    pub fn nearer(&self, at: usize, hash: u64) -> usize {
+        let Some(last) = self.count.checked_sub(1) else { return 0 };
+        let density = last as f32 / (self.upper(last) - self.upper(0)).max(1) as f32;
+        let distance = ((hash >> 32) as i64 - i64::from(self.upper(at))) as f32 * density;
+        let at = at.saturating_add_signed(distance as isize).min(last);
+        prefetch(&self.entries[at * self.layout.entry_bytes()]);
+        at
     }
 
     /// Asks for the first lines of a row to be brought near.
@@ -77,22 +104,6 @@ impl<'a> Rows<'a> {
             && (1..self.count).all(follows)
             && self.start(self.count - 1) < self.payload.len();
         if is_sound { Ok(()) } else { Err(self.damaged()) }
-    }
-
-    /// The first row with this upper half or a higher one. Hashes are spread evenly, so a few steps by the distance that is left end
-    /// beside it; halving would wait for a dozen lines of memory.
-    fn first_from(&self, wanted: u32) -> usize {
-        let Some(last) = self.count.checked_sub(1) else { return 0 };
-        let density = last as f32 / (self.upper(last) - self.upper(0)).max(1) as f32;
-        let mut at = 0;
-        for _ in 0..3 {
-            let distance = (i64::from(wanted) - i64::from(self.upper(at))) as f32 * density;
-            at = at.saturating_add_signed(distance as isize).min(last);
-        }
-        while at > 0 && self.upper(at - 1) >= wanted {
-            at -= 1;
-        }
-        (at..self.count).find(|row| self.upper(*row) >= wanted).unwrap_or(self.count)
     }
 
     fn bytes(&self, row: usize) -> &'a [u8] {

@@ -18,6 +18,9 @@ use crate::space::Space;
 /// Rows that are taken in at once where many must be: about a chunk.
 const CHUNK_ROWS: usize = 4_096;
 
+/// Keys of a batch that are looked for together: what is asked for of them fits the nearest caches.
+const KEYS_AT_ONCE: usize = 64;
+
 /// How far a group has been taken in.
 pub(crate) struct Thaw {
     cold: Arc<Cold>,
@@ -77,20 +80,25 @@ impl GroupWriter {
     pub fn thaw_batch(&mut self, space: &mut Space, batch: &RowBatch) -> Result<(), RestoreError> {
         let Some(mut thaw) = self.thaw.take() else { return Ok(()) };
         self.stale = true;
-        let cold = thaw.cold.clone();
-        let taken = (0..batch.rows()).try_for_each(|row| {
-            let key = batch.key(row);
-            let hash = index_hash(space.seed, key);
-            match self.is_in_memory(space, hash, key) {
-                true => Ok(()),
-                false => match cold.lookup(hash, key)? {
-                    Lookup::Row(row) => self.take_in(space, &mut thaw, row, hash),
-                    Lookup::Missing | Lookup::Thawed => Ok(()),
-                },
-            }
-        });
+        let keys: Vec<&[u8]> = (0..batch.rows()).map(|row| batch.key(row)).collect();
+        let taken = keys.chunks(KEYS_AT_ONCE).try_for_each(|keys| self.thaw_touched(space, &mut thaw, keys));
         self.thaw = Some(thaw);
         taken
+    }
+
+    fn thaw_touched(&mut self, space: &mut Space, thaw: &mut Thaw, keys: &[&[u8]]) -> Result<(), RestoreError> {
+        let cold = thaw.cold.clone();
+        let hashed = keys.iter().map(|key| (index_hash(space.seed, key), *key));
+        let (hashes, keys): (Vec<u64>, Vec<&[u8]>) = hashed.filter(|(hash, _)| !cold.is_thawed(*hash)).unzip();
+        hashes.iter().for_each(|hash| self.index.prefetch(*hash));
+        for ((run, hash), key) in cold.runs_without(&hashes)?.into_iter().zip(hashes).zip(keys) {
+            if !self.is_in_memory(space, hash, key)
+                && let Lookup::Row(row) = cold.lookup_from(run, hash, key)?
+            {
+                self.take_in(space, thaw, row, hash)?;
+            }
+        }
+        Ok(())
     }
 
     /// Takes in rows that nobody has touched, looking at `rows_max` at the most, and says at how many it looked. Once the group

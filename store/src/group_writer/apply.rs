@@ -100,14 +100,14 @@ impl GroupWriter {
         // Spread over many partitions a batch has few rows for each: the first ones are most of them.
         hashes.iter().take(2 * AHEAD).for_each(|hash| self.index.prefetch(*hash));
         let coming = Coming::new(&group.plan, &self.whole, batch, rule, time_us);
-        hashes.iter().take(AHEAD).for_each(|hash| self.prefetch_standing(*hash));
+        hashes.iter().take(AHEAD).enumerate().for_each(|(ahead, hash)| self.prefetch_rows(*hash, ahead));
         let mut older = Vec::new();
         for (row, &hash) in hashes.iter().enumerate() {
             if let Some(&far) = hashes.get(row + 2 * AHEAD) {
                 self.index.prefetch(far);
             }
             if let Some(&near) = hashes.get(row + AHEAD) {
-                self.prefetch_standing(near);
+                self.prefetch_rows(near, AHEAD);
             }
             match self.apply_row(space, &group, &coming, (row, hash)) {
                 RowOutcome::Older => older.push(row as u32),
@@ -122,9 +122,10 @@ impl GroupWriter {
         older
     }
 
-    /// Asks for the row that a hash most likely leads to.
-    fn prefetch_standing(&self, hash: u64) {
-        if let Some(Found { row, .. }) = self.index.find(hash, |_| true) {
+    /// Asks for the row that a hash most likely leads to, and for the place of its new version, so many rows ahead.
+    fn prefetch_rows(&self, hash: u64, ahead: usize) {
+        let standing = self.index.find(hash, |_| true).map(|found| found.row);
+        for row in standing.into_iter().chain(self.numbers.upcoming(ahead)) {
             self.group.prefetch_row(row);
             self.eras.prefetch(row);
         }
