@@ -18,6 +18,7 @@ const ABSENT: &str = "absent features keep their values";
 const BOUNDS: &str = "what is bounded stays in its bounds";
 const CATALOG: &str = "the catalog is what was defined";
 const CATALOG_GROWS: &str = "what a node has of the catalog only grows";
+const DELTAS: &str = "base and deltas add up";
 const DIGESTS: &str = "equal digests at equal positions";
 const DURABLE_FIRST: &str = "a promise is durable first";
 const DURABLE_QUORUM: &str = "acknowledged is durable on a quorum";
@@ -106,6 +107,8 @@ pub const BUGS: &[PlantedBug] = &[
         needs "nothing", |plan| short(plan, &[])),
     line!(SnapshotWithoutTail, "raft/src/state_machine.rs", DIGESTS, "a snapshot claims two entries that are not in it",
         needs "crashes", |plan| short(plan, &[CrashProcess])),
+    line!(DeltaLacksRows, "store/src/eras.rs", DELTAS, "a delta leaves out some of the rows that have changed",
+        needs "brisk clients", overwriting),
     line!(PurgePastSnapshot, "raft/src/log.rs", PURGED, "the log is purged beyond its snapshot",
         needs "nothing", |plan| short(plan, &[])),
     line!(ApplyOutOfOrder, "raft/src/state_machine.rs", DIGESTS, "followers apply two entries in the wrong order",

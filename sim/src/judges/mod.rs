@@ -5,6 +5,7 @@
 pub mod bounds;
 pub mod catalog_grows;
 pub mod committed;
+pub mod deltas;
 pub mod digests;
 pub mod durable_quorum;
 pub mod election_safety;

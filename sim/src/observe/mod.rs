@@ -26,6 +26,7 @@ use crate::judges::Broken;
 use crate::judges::bounds::HighWater;
 use crate::judges::catalog_grows::Catalogs;
 use crate::judges::committed::Committed;
+use crate::judges::deltas::Deltas;
 use crate::judges::election_safety::ElectionSafety;
 use crate::judges::log_matching::LogMatching;
 use crate::judges::one_majority::{self, Memberships};
@@ -64,6 +65,10 @@ pub struct Judged {
     pub promises: u64,
     /// Root states of one node that were compared with another's.
     pub root_states: u64,
+    /// Snapshots with deltas that were added up.
+    pub deltas: u64,
+    /// Snapshots in which deltas of the one before were merged.
+    pub merges: u64,
 }
 
 struct Inner {
@@ -110,6 +115,7 @@ struct Judges {
     progress: Progress,
     root_states: RootStates,
     catalogs: Catalogs,
+    deltas: Deltas,
     high_water: HighWater,
     /// Up to where groups of the node that is looked at were purged since the last look. One that was erased in the same
     /// sync has no snapshot any more, and needs none.
@@ -130,6 +136,7 @@ impl Judges {
             progress: Progress::default(),
             root_states: RootStates::default(),
             catalogs: Catalogs::default(),
+            deltas: Deltas::default(),
             high_water: HighWater::default(),
             purges: BTreeMap::new(),
             broken: Vec::new(),
@@ -286,7 +293,7 @@ impl Observer {
         inner.refresh();
         let mut leaders: BTreeMap<u64, Vec<(u64, u64, Duration)>> = BTreeMap::new();
         let cluster = machines.iter().filter_map(|machine| Some(machine.node()?.state().cluster_version)).max();
-        let cluster = cluster.unwrap_or_default();
+        let cluster = cluster.unwrap_or_default().max(inner.judges.deltas.version);
         for machine in machines {
             let Some(node) = machine.node() else { continue };
             let id = machine.id();
@@ -350,6 +357,8 @@ impl Observer {
             entries: inner.judges.log_matching.entries(),
             elections: inner.judges.election_safety.elections(),
             root_states: inner.judges.root_states.compared,
+            deltas: inner.judges.deltas.added_up,
+            merges: inner.judges.deltas.merges,
             ..inner.judged
         }
     }
@@ -422,6 +431,8 @@ impl Inner {
         for (group, index) in std::mem::take(&mut judges.purges) {
             let broken = purged::judge(node, group, index, log.group(group));
             judges.report("what is purged is in a snapshot", broken);
+            let broken = judges.deltas.judge(node, group, disk);
+            judges.report("base and deltas add up", broken);
         }
     }
 

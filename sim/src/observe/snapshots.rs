@@ -62,6 +62,23 @@ pub fn damaged(disk: &SimDisk) -> Vec<Rot> {
     groups.iter().filter_map(|(group, files)| files.rot(disk, *group)).collect()
 }
 
+/// The index and the chunks of a group's newest durable snapshot, unless that is at `known` or its files are not as they were written.
+pub fn newest(disk: &SimDisk, group: u64, known: Option<u64>) -> Option<(u64, Vec<Vec<u8>>)> {
+    let home = Path::new("snapshots").join(group.to_string());
+    disk.durable(|durable| {
+        let files: BTreeMap<&Path, &[u8]> = durable.below(&home).map(|(path, _, bytes)| (path, bytes)).collect();
+        let dirs = files.keys().filter_map(|path| path.parent());
+        let places = dirs.filter_map(|dir| Some((place(dir.file_name()?.to_str()?)?, dir)));
+        let ((index, ..), dir) = places.max().filter(|(place, _)| Some(place.0) != known)?;
+        let listed = chunks(sealed(files.get(&*dir.join("manifest"))?)?)?;
+        let read = |(number, (_, crc)): (usize, (u32, u32))| {
+            let bytes = files.get(&*dir.join(format!("{number:08}.chunk")))?;
+            (crc32fast::hash(bytes) == crc).then(|| bytes.to_vec())
+        };
+        Some((index, listed.into_iter().enumerate().map(read).collect::<Option<_>>()?))
+    })
+}
+
 /// Index, term and number of a whole snapshot. What is in the making, or on its way out, has a name that begins with a word.
 fn place(name: &str) -> Option<(u64, u64, u64)> {
     let mut parts = name.split('-').map(|part| part.parse().ok());
