@@ -38,8 +38,8 @@ impl StoreFiles {
     pub fn measure(floats: &Floats, partition: &mut Partition, rows: u64) -> anyhow::Result<Self> {
         let dir = tempfile::tempdir()?;
         let (mut names, mut whole, mut ends) = (Vec::new(), 0, Vec::new());
-        for part in partition.snapshot() {
-            let chunk = part?.into_chunk().expect("there is no base");
+        for part in partition.snapshot_with_deltas(None) {
+            let Some(chunk) = part?.into_chunk() else { continue };
             names.push(PathBuf::from(names.len().to_string()));
             std::fs::write(dir.path().join(names.last().expect("it was just added")), &chunk)?;
             whole += chunk.len() as u64;
@@ -53,7 +53,7 @@ impl StoreFiles {
         anyhow::ensure!(base.is_some(), "a snapshot that was just taken is no base for another");
         let over = |partition: &Partition| -> anyhow::Result<u64> {
             let mut bytes = 0;
-            for part in partition.snapshot_over(base.as_ref()) {
+            for part in partition.snapshot_with_deltas(base.as_ref()) {
                 if let SnapshotPart::Chunk(chunk) = part? {
                     bytes += chunk.len() as u64;
                 }
