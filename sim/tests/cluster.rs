@@ -31,9 +31,13 @@ fn a_calm_cluster_of_one_partition_ends_with_equal_replicas_and_every_row() {
 
 #[test]
 fn snapshots_have_deltas_that_are_merged_and_nodes_start_from_them() {
-    let mut plan =
-        Plan { faults: vec![FaultKind::CrashProcess], pace: Duration::from_millis(10), ..Plan::calm(1, 2, SHORT) };
-    plan.sizes.snapshot_log_bytes = 16 << 10;
+    let mut plan = Plan {
+        faults: vec![FaultKind::CrashProcess],
+        pace: Duration::from_millis(30),
+        fault_pause: Some(Duration::from_secs(2)),
+        ..Plan::calm(1, 1, SHORT)
+    };
+    plan.sizes.snapshot_log_bytes = 4 << 10;
     let outcome = go(plan);
     assert_eq!(outcome.broken, []);
     assert!(!outcome.strikes.is_empty() && outcome.judged.deltas > 5 && outcome.judged.merges > 2, "{outcome:?}");

@@ -30,10 +30,7 @@ impl Deltas {
         self.version = WRITES_VERSION;
         let (_, before) = self.last.insert((node, group), (index, deltas.clone())).unwrap_or_default();
         self.merges += u64::from(before.iter().zip(&deltas).any(|(before, now)| now < before));
-        if deltas.iter().all(|count| *count == 0) {
-            return None;
-        }
-        self.added_up += 1;
+        self.added_up += u64::from(deltas.iter().any(|count| *count > 0));
         let restored = Partition::restore(StoreOptions::default(), chunks);
         let error = restored.and_then(|(mut partition, _)| partition.thaw(usize::MAX)).err()?;
         Some(format!("node {node}, group {group}: the snapshot at {index}, with {deltas:?} deltas: {error}"))
