@@ -80,6 +80,15 @@ async fn read(client: &Client<QuicTransport>, ids: std::ops::Range<i64>) -> anyh
     Ok((0..answer.rows()).map(|row| answer.columns().map(|column| column.to_value(row)).collect()).collect())
 }
 
+/// Runs a command line, which must end with this code and these words.
+async fn says(dir: &Path, line: &str, code: i32, wanted: &str) -> anyhow::Result<()> {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_stoa-under-test"));
+    command.args(line.split(' ')).current_dir(dir).env("STOA_SEEDS", NODES[0]).env("STOA_CERTS", "certs");
+    let ended = finish(command).await?;
+    ensure!(ended.code == Some(code) && format!("{}{}", ended.out, ended.err).contains(wanted), "{line}: {ended:?}");
+    Ok(())
+}
+
 /// Opens the directories of a release, and then checks `more` of them.
 async fn opens(release: &str, more: impl AsyncFnOnce(&Path) -> anyhow::Result<()>) -> anyhow::Result<()> {
     let _addresses = ADDRESSES.lock().await;
@@ -148,15 +157,20 @@ async fn directories_of_1c229f5_open_with_rights_keys_audit_and_the_times_of_val
             ("audit export", 0, "team-crm"),
             ("audit verify", 0, ""),
         ] {
-            let mut command = Command::new(env!("CARGO_BIN_EXE_stoa-under-test"));
-            command.args(line.split(' ')).current_dir(dir).env("STOA_SEEDS", NODES[0]).env("STOA_CERTS", "certs");
-            let ended = finish(command).await?;
-            ensure!(
-                ended.code == Some(code) && format!("{}{}", ended.out, ended.err).contains(wanted),
-                "{line}: {ended:?}"
-            );
+            says(dir, line, code, wanted).await?;
         }
         Ok(())
     };
     tokio::time::timeout(4 * LIMIT, opens("1c229f5", more)).await?
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn directories_of_21f6716_open_with_deltas() -> anyhow::Result<()> {
+    let more = async |dir: &Path| {
+        for (member, age) in [(1, "4711"), (1000, "111111"), (1100, "222222"), (1200, "333333"), (1300, "444444")] {
+            says(dir, &format!("get crm/pair@1 seller_id={member}"), 0, age).await?;
+        }
+        Ok(())
+    };
+    tokio::time::timeout(4 * LIMIT, opens("21f6716", more)).await?
 }
