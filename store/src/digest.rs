@@ -75,6 +75,34 @@ pub(crate) fn row_digest(
     if tombstone.is_some() {
         return xxh3_128(scratch);
     }
+    match plan.full.as_ref().and_then(|full| full.fours(row)) {
+        Some(spans) => put_fours(spans, plan.features.len(), scratch),
+        None => put_values(row, plan, arena, scratch),
+    }
+    if let Some(times) = row.times(plan) {
+        scratch.extend_from_slice(&value_head(TIMES, times.len()));
+        arena.read(times, scratch);
+    }
+    xxh3_128(scratch)
+}
+
+/// Appends a value of four bytes for each of so many features: room is made once, and nothing is asked of any.
+fn put_fours<'a>(spans: impl Iterator<Item = &'a [[u8; 4]]>, features: usize, scratch: &mut Vec<u8>) {
+    let start = scratch.len();
+    scratch.resize(start + 10 * features, 0);
+    let (pieces, mut first) = (scratch[start..].as_chunks_mut::<10>().0, 0);
+    for values in spans {
+        for (at, (piece, value)) in pieces[first..].iter_mut().zip(values).enumerate() {
+            // The upper half of the length is zero already.
+            piece[..4].copy_from_slice(&value_head(first + at, 4)[..4]);
+            piece[6..].copy_from_slice(value);
+        }
+        first += values.len();
+    }
+}
+
+/// Appends the values that a row has, and its written nulls.
+fn put_values(row: &RowBuffer, plan: &LanePlan, arena: &Arena, scratch: &mut Vec<u8>) {
     for step in &plan.digest_steps {
         let feature = usize::from(step.feature);
         let is_present = row.bytes[step.validity_at as usize] & step.validity_mask != 0;
@@ -96,11 +124,6 @@ pub(crate) fn row_digest(
             _ => {}
         }
     }
-    if let Some(times) = row.times(plan) {
-        scratch.extend_from_slice(&value_head(TIMES, times.len()));
-        arena.read(times, scratch);
-    }
-    xxh3_128(scratch)
 }
 
 /// Begins what is hashed of a row: group, key, event time and sequence, and of a tombstone its stamp, which is all of it then.

@@ -18,6 +18,7 @@ const ABSENT: &str = "absent features keep their values";
 const BOUNDS: &str = "what is bounded stays in its bounds";
 const CATALOG: &str = "the catalog is what was defined";
 const CATALOG_GROWS: &str = "what a node has of the catalog only grows";
+const DELTAS: &str = "base and deltas add up";
 const DIGESTS: &str = "equal digests at equal positions";
 const DURABLE_FIRST: &str = "a promise is durable first";
 const DURABLE_QUORUM: &str = "acknowledged is durable on a quorum";
@@ -106,6 +107,8 @@ pub const BUGS: &[PlantedBug] = &[
         needs "nothing", |plan| short(plan, &[])),
     line!(SnapshotWithoutTail, "raft/src/state_machine.rs", DIGESTS, "a snapshot claims two entries that are not in it",
         needs "crashes", |plan| short(plan, &[CrashProcess])),
+    line!(DeltaLacksRows, "store/src/eras.rs", DELTAS, "a delta leaves out some of the rows that have changed",
+        needs "brisk clients", overwriting),
     line!(PurgePastSnapshot, "raft/src/log.rs", PURGED, "the log is purged beyond its snapshot",
         needs "nothing", |plan| short(plan, &[])),
     line!(ApplyOutOfOrder, "raft/src/state_machine.rs", DIGESTS, "followers apply two entries in the wrong order",
@@ -127,13 +130,13 @@ pub const BUGS: &[PlantedBug] = &[
     line!(TieIgnoresSequence, "store/src/group_writer/apply.rs", LIFETIMES,
         "of events of one time the last in the log wins, whatever their sequences",
         needs "rows that expire", aging),
-    line!(ReuseTooEarly, "store/src/group_writer.rs", DIGESTS,
+    line!(ReuseTooEarly, "store/src/group_writer.rs", DELTAS,
         "a row number is used again at once, while a snapshot that is being written still holds it",
         needs "slow devices, restarts, brisk clients", overwriting),
-    line!(ReuseValueTooEarly, "store/src/space.rs", DIGESTS,
+    line!(ReuseValueTooEarly, "store/src/space.rs", DELTAS,
         "the bytes of a value are used again at once, while a snapshot that is being written still holds them",
         needs "slow devices, restarts, brisk clients", overwriting),
-    line!(ChangeHeldSegment, "store/src/index/writer.rs", DIGESTS,
+    line!(ChangeHeldSegment, "store/src/index/writer.rs", DELTAS,
         "a segment of the index is changed in place, while a snapshot that is being written still reads it",
         needs "slow devices, restarts, brisk clients", overwriting),
     line!(SweepEarly, "store/src/group.rs", LIFETIMES, "a sweep removes tombstones within the late horizon",
