@@ -13,6 +13,8 @@ pub mod batch;
 pub mod calendar;
 pub mod catalog;
 pub mod change;
+pub mod change_position;
+pub mod change_stream;
 pub mod codec;
 pub mod columns;
 pub mod drops;

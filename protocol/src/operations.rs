@@ -5,10 +5,12 @@
 use crate::access::{AuditAnswer, AuditRequest, KeysAnswer, KeysRequest, OpenAnswer};
 use crate::catalog::FeatureGroup;
 use crate::change::{ChangeAnswer, ChangeRequest, DefinitionsAnswer, DefinitionsRequest};
+use crate::change_stream::{ChangesAnswer, ChangesRequest, FollowersAnswer, RegisterRequest, ReleaseRequest};
 use crate::codec::{DecodeError, Reader, Wire};
 use crate::drops::{DropAnswer, DropRequest};
 use crate::facts::{ExamplesRequest, FactsAnswer, FactsRequest};
 use crate::fate::{FatesAnswer, FatesRequest};
+use crate::ids::FeatureGroupId;
 use crate::key::KeyBlock;
 use crate::listing::{ListAnswer, ListRequest};
 use crate::map::ClusterMap;
@@ -185,6 +187,14 @@ operations! {
     Examples = 30, ExamplesRequest => KeyBlock, Read, Freely;
     /// Another request behind a [`TraceHead`](crate::traffic::TraceHead); its right, answer and repetition are those of the other.
     Traced = 31, Encoded => Encoded, Nothing, InSession;
+    /// The batches of a group that a node's replicas have applied after some indices.
+    Changes = 64, ChangesRequest => ChangesAnswer, Read, Freely;
+    /// Registers a follower of changes, or removes it.
+    Register = 65, RegisterRequest => FollowersAnswer, Read, Freely;
+    /// The registered followers of a group.
+    Followers = 66, FeatureGroupId => FollowersAnswer, Find, Freely;
+    /// What a follower will not ask for again.
+    Release = 67, ReleaseRequest => Empty, Read, Freely;
     /// Node to node: a Raft message; its body is the raft crate's.
     Raft = 32, Encoded => Encoded, BeNode, Freely;
     /// Node to node: joins the cluster: [`JoinRequest`], [`ClusterMap`](crate::map::ClusterMap) back.

@@ -69,6 +69,9 @@ pub fn run(data: &[u8]) {
         Kind::Facts => drop(canonical::<FactsAnswer>(body)),
         Kind::Traffic => drop(canonical::<stoa_protocol::traffic::TrafficAnswer>(body)),
         Kind::Examples => drop(canonical::<stoa_protocol::key::KeyBlock>(body)),
+        Kind::Changes => drop(canonical::<stoa_protocol::change_stream::ChangesAnswer>(body)),
+        Kind::Register | Kind::Followers => drop(canonical::<stoa_protocol::change_stream::FollowersAnswer>(body)),
+        Kind::Release => drop(canonical::<stoa_protocol::message::Empty>(body)),
         Kind::Follow => drop(canonical::<FollowAnswer>(body)),
         Kind::Raft | Kind::Traced => {}
     }

@@ -61,6 +61,10 @@ pub fn run(data: &[u8]) {
         Kind::Facts => drop(canonical::<FactsRequest>(body)),
         Kind::Traffic => drop(canonical::<Empty>(body)),
         Kind::Examples => drop(canonical::<stoa_protocol::facts::ExamplesRequest>(body)),
+        Kind::Changes => drop(canonical::<stoa_protocol::change_stream::ChangesRequest>(body)),
+        Kind::Register => drop(canonical::<stoa_protocol::change_stream::RegisterRequest>(body)),
+        Kind::Followers => drop(canonical::<stoa_protocol::FeatureGroupId>(body)),
+        Kind::Release => drop(canonical::<stoa_protocol::change_stream::ReleaseRequest>(body)),
         Kind::Traced => drop(canonical::<stoa_protocol::traffic::TraceHead>(body)),
         Kind::Follow => drop(canonical::<FollowRequest>(body)),
     }

@@ -1,0 +1,108 @@
+//! How far a follower has come in the changes of a group: an opaque token to callers.
+//!
+//! It goes by ranges of the key hash, each with the log that is read for it. A range is a whole partition; but the bytes allow two
+//! ranges at different places of one log, as partitions that split or merge need them.
+
+use crate::codec::{DecodeError, Reader, Wire, get_list, put_list};
+use crate::ids::{ClusterId, FeatureGroupId, LogIndex, PartitionId};
+use crate::map::PartitionSet;
+
+/// Version of the token's bytes.
+const VERSION: u8 = 1;
+
+/// A place in the changes of one group. [`Wire::to_bytes`] and [`Wire::from_bytes`] keep it and bring it back.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ChangePosition {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// The group.
+    pub group: FeatureGroupId,
+    /// That of the group's partition set: indices of another one mean other entries.
+    pub incarnation: u32,
+    /// Ascending, the first from hash 0.
+    pub ranges: Vec<RangePosition>,
+}
+
+/// The place of the keys whose hashes lie in one range.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RangePosition {
+    /// The smallest hash; the range ends before the next one.
+    pub first_hash: u64,
+    /// Whose log is read.
+    pub partition: PartitionId,
+    /// Everything up to this index was handed over.
+    pub index: LogIndex,
+}
+crate::wire_struct!(RangePosition { first_hash, partition, index });
+
+impl ChangePosition {
+    /// Before the first change of a group in this set.
+    pub fn start(cluster: ClusterId, group: FeatureGroupId, set: &PartitionSet) -> Self {
+        let index = LogIndex(0);
+        let ranges =
+            set.partitions.iter().map(|of| RangePosition { first_hash: of.first_hash, partition: of.id, index });
+        Self { cluster, group, incarnation: set.incarnation, ranges: ranges.collect() }
+    }
+
+    /// Checks that it is a place in the same logs as another one.
+    pub fn check_fits(&self, other: &Self) -> Result<(), DecodeError> {
+        let whose = |of: &Self| format!("group {} of cluster {}, incarnation {}", of.group, of.cluster, of.incarnation);
+        if whose(self) != whose(other) {
+            return Err(DecodeError::invalid("what the position is of", whose(self), whose(other)));
+        }
+        let log = |range: &RangePosition| (range.first_hash, range.partition);
+        match self.ranges.iter().map(log).eq(other.ranges.iter().map(log)) {
+            true => Ok(()),
+            false => Err(DecodeError::invalid("the position's partitions", "others", "those of the group")),
+        }
+    }
+}
+
+impl Wire for ChangePosition {
+    fn put(&self, out: &mut Vec<u8>) {
+        let start = out.len();
+        (VERSION, (self.cluster, (self.group, self.incarnation))).put(out);
+        put_list(&self.ranges, out);
+        // It lies in other people's files, and a damaged index would skip changes without a word.
+        crc32fast::hash(&out[start..]).put(out);
+    }
+
+    fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let version = u8::get(input)?;
+        if version != VERSION {
+            return Err(DecodeError::invalid("a position's version", version, VERSION));
+        }
+        let (cluster, (group, incarnation)) = Wire::get(input)?;
+        let position = Self { cluster, group, incarnation, ranges: get_list(input, "ranges")? };
+        match position.to_bytes().ends_with(input.take(4, "checksum")?) {
+            true => Ok(position),
+            false => Err(DecodeError::invalid("a position's checksum", "another", "that of its bytes")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_position_of_changes_comes_back_and_a_damaged_or_foreign_one_is_refused() {
+        let ranges = vec![RangePosition { first_hash: 0, partition: PartitionId(3), index: LogIndex(9) }];
+        let position = ChangePosition { cluster: ClusterId(1), group: FeatureGroupId(7), incarnation: 0, ranges };
+        let bytes = position.to_bytes();
+        assert_eq!(ChangePosition::from_bytes(&bytes).as_ref(), Ok(&position));
+        for bit in 0..bytes.len() * 8 {
+            let mut damaged = bytes.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert!(ChangePosition::from_bytes(&damaged).is_err(), "{bit}");
+        }
+        for other in [
+            ChangePosition { cluster: ClusterId(2), ..position.clone() },
+            ChangePosition { group: FeatureGroupId(8), ..position.clone() },
+            ChangePosition { incarnation: 1, ..position.clone() },
+            ChangePosition { ranges: Vec::new(), ..position.clone() },
+        ] {
+            assert!(other.check_fits(&position).is_err(), "{other:?}");
+        }
+    }
+}
