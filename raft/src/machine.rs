@@ -80,6 +80,11 @@ pub trait Machine: Any + Send + Sync {
     /// Applies the command at `index`. Indices rise; entries without a command are [`Machine::skip`]ped.
     fn apply(&mut self, index: LogIndex, command: &Bytes) -> Result<Bytes, ApplyError>;
 
+    /// Which of its entries are void, if changes of it can be followed.
+    fn verdicts(&self) -> std::sync::Arc<crate::Verdicts> {
+        std::sync::Arc::default()
+    }
+
     /// Notes that the entry at `index` had no command.
     fn skip(&mut self, index: LogIndex);
 

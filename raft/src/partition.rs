@@ -62,6 +62,7 @@ pub fn partition_entry(command: Command, cluster_version: u32) -> Bytes {
 pub struct PartitionView {
     shared: Arc<RwLock<Shared>>,
     time: Arc<PartitionTime>,
+    verdicts: Arc<crate::Verdicts>,
 }
 
 struct Shared {
@@ -108,7 +109,8 @@ impl PartitionMachine {
     pub fn new(options: StoreOptions, speaks: u32, clock: Arc<dyn Clock>) -> (Self, PartitionView) {
         let (partition, reader) = Partition::new(options.clone());
         let shared = Shared { reader, definitions: Arc::default() };
-        let view = PartitionView { shared: Arc::new(RwLock::new(shared)), time: Arc::default() };
+        let view =
+            PartitionView { shared: Arc::new(RwLock::new(shared)), time: Arc::default(), verdicts: Arc::default() };
         (Self { partition, options, speaks, clock, view: view.clone(), files: Vec::new() }, view)
     }
 
@@ -148,6 +150,7 @@ impl Machine for PartitionMachine {
         }
         let before = self.partition.time_us();
         let outcome = self.partition.apply(index, &command);
+        self.view.verdicts.note(index, &outcome);
         if self.partition.time_us() != before {
             self.view.time.note(self.partition.time_us(), self.clock.boot());
         }
@@ -162,6 +165,10 @@ impl Machine for PartitionMachine {
             Outcome::Refused(error) => Err(error.into()),
             Outcome::Damaged(error) => Err(ApplyError::Damaged(damage(&self.files, &error).to_string())),
         }
+    }
+
+    fn verdicts(&self) -> Arc<crate::Verdicts> {
+        self.view.verdicts.clone()
     }
 
     fn skip(&mut self, index: LogIndex) {
@@ -191,6 +198,7 @@ impl Machine for PartitionMachine {
         if self.partition.groups().any(|group| group.ttl.is_some()) {
             self.view.time.set_expires(true);
         }
+        self.view.verdicts.forget(self.partition.applied());
         self.view.reader().supersede();
         self.view.shared.write().unwrap_or_else(|e| e.into_inner()).reader = reader;
         self.publish_definitions();

@@ -228,6 +228,11 @@ impl<D: Disk> SnapshotStore<D> {
         self.sweep(&mut *self.shelf.lock().await).await;
     }
 
+    /// The device that they lie on.
+    pub fn disk(&self) -> &D {
+        &self.disk
+    }
+
     async fn read_manifest(&self, dir: &Path) -> io::Result<SnapshotHandle<D>> {
         let path = dir.join("manifest");
         let bytes = self.disk.read(&path, MANIFEST_BYTES_MAX).await?;

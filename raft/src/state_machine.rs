@@ -70,6 +70,7 @@ impl<D: Disk> StateMachine<D> {
             builds.note_written(handle.bytes());
             applied = handle.meta.last_log_id;
             membership = handle.meta.last_membership.clone();
+            machine.verdicts().load(snapshots.disk(), snapshots.dir()).await;
             restored.notify_one();
         }
         Ok(Self { machine, snapshots, newest: Arc::new(Mutex::new(newest)), builds, applied, membership, restored })
@@ -195,6 +196,7 @@ impl<D: Disk> RaftStateMachine<StoaTypes> for StateMachine<D> {
             snapshots: self.snapshots.clone(),
             newest: self.newest.clone(),
             builds: self.builds.clone(),
+            verdicts: self.machine.verdicts(),
             meta,
         }
     }
@@ -245,6 +247,7 @@ pub struct SnapshotBuilder<D> {
     snapshots: SnapshotStore<D>,
     newest: Arc<Mutex<Option<SnapshotHandle<D>>>>,
     builds: Arc<Builds>,
+    verdicts: Arc<crate::Verdicts>,
     meta: SnapshotMeta,
 }
 
@@ -254,6 +257,8 @@ impl<D: Disk> RaftSnapshotBuilder<StoaTypes> for SnapshotBuilder<D> {
     async fn build_snapshot(&mut self) -> Result<Snapshot<CommittedLeader, u64, Member, SnapshotHandle<D>>, io::Error> {
         let parts = self.parts.lock().expect("only this call locks it").take();
         let parts = parts.ok_or_else(|| io::Error::other("a snapshot is built once"))?;
+        let through = LogIndex(self.meta.last_log_id.map_or(0, |id| id.index));
+        self.verdicts.save(self.snapshots.disk(), self.snapshots.dir(), through).await;
         match self.write(parts).await {
             Ok(handle) => {
                 self.builds.failed.store(0, Ordering::Relaxed);

@@ -44,6 +44,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Cuts the logs of groups that have grown.
     async fn cut_logs_once(&self, first: &mut FirstCatchUp) {
         let hosted = self.all_hosted();
+        self.hold_logs(&hosted);
         let bounds = self.log_room(&hosted).bounds(self.options.snapshot_log_bytes);
         let logs: Vec<Logged> = hosted.iter().map(logged).collect();
         let over = over_budget(&logs, self.replay_budget(first));
