@@ -63,6 +63,10 @@ pub enum Bug {
     HalfChange,
     /// What somebody was allowed to read once stays allowed.
     KeepAllowed,
+    /// A batch that repeated a step of its session is told as a change.
+    DeliverRepeated,
+    /// No log is held for registered followers.
+    HoldNothing,
     /// A list that has a bound grows beyond it.
     AwaitWithoutBound,
     /// More hedges are sent than the budget has.

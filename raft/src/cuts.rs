@@ -7,11 +7,13 @@
 //! 2. On the leader all that a member of the group has yet to get, as long as the log from there on is within a bound
 //!    ([`CutBounds::lagging_max`]). A follower that was down for some seconds goes on from the log. One that takes a snapshot in
 //!    has confirmed nothing that the log still has; what the log has stays for it, since the snapshot ends there or later.
+//! 3. On every replica what its node holds for those who follow changes ([`Replica::hold_log`]).
 //!
 //! A follower that is further behind holds nothing up: it needs a snapshot, and is waited for again from there on.
 
 use openraft::async_runtime::watch::WatchReceiver;
 use stoa_env::Disk;
+use stoa_protocol::LogIndex;
 
 use crate::replica::Replica;
 use crate::types::LogId;
@@ -67,12 +69,14 @@ impl<D: Disk> Replica<D> {
             let metrics = metrics.borrow_watched();
             (index(metrics.snapshot), index(metrics.last_applied), index(metrics.purged))
         };
+        self.verdicts.forget(LogIndex(purged.unwrap_or(0)));
         let after = self.log.bytes_after(covered);
         let kept = covered.and_then(|covered| self.log.kept_behind(covered, ENTRIES_KEPT, bounds.kept_max));
         let spare = match self.awaited(purged, bounds.lagging_max) {
             Some(place) => kept.min(place),
             None => kept,
         };
+        let spare = self.verdicts.held_after().map_or(spare, |held| spare.min(Some(held.0)));
         // Both, where both are due: while a snapshot is taken the next one may be wanted already.
         if let Some(upto) = spare.filter(|upto| Some(*upto) > purged)
             && let Err(fatal) = self.context.run(self.raft.trigger().purge_log(upto)).await

@@ -8,6 +8,7 @@
 //! then [`root`] (what the cluster knows of itself).
 
 mod budget;
+mod changes;
 mod cuts;
 mod envelope;
 mod life;
@@ -35,10 +36,12 @@ mod state_machine;
 mod storage_suite;
 mod transfer;
 mod types;
+mod verdicts;
 mod vouched;
 pub mod wal;
 
 pub use budget::{NODE_BYTES_MAX, NodeBudget, PROPOSALS_MAX};
+pub use changes::Scan;
 pub use cuts::CutBounds;
 pub use envelope::{Envelope, RaftAnswer, RaftCall, open_envelope, open_message, seal};
 pub use life::Life;
@@ -53,4 +56,5 @@ pub use replica::{Replica, ReplicaEnvironment};
 pub use runtime::NodeContext;
 pub use standing::{LogPlace, Standing};
 pub use types::Reply;
+pub use verdicts::Verdicts;
 pub use vouched::Vouched;

@@ -131,6 +131,11 @@ impl GroupLog {
         }
     }
 
+    /// An entry, if the log has it; its bytes are shared.
+    pub(crate) fn entry(&self, index: u64) -> Option<Entry> {
+        self.lock().entries.get(&index).map(|slot| slot.entry.clone())
+    }
+
     /// Bytes of the entries after `index`, or of all.
     pub fn bytes_after(&self, index: Option<u64>) -> u64 {
         self.lock().bytes_after(index)

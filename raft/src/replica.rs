@@ -89,6 +89,7 @@ pub struct Replica<D: Disk> {
     /// The last term in which this replica began to hand its leadership over; 0 for none.
     handed_over: AtomicU64,
     pub(crate) builds: Arc<Builds>,
+    pub(crate) verdicts: Arc<crate::Verdicts>,
     budget: GroupBudget,
     trouble: OnceLock<String>,
     tasks: TaskGroup,
@@ -123,6 +124,7 @@ impl<D: Disk> Replica<D> {
         let covered = newest.as_ref().map(|handle| &handle.meta);
         check_seam(&env.disk, snapshots.dir(), partition, id, &mut log, covered).await?;
         let untouched = log.is_untouched(id) && newest.is_none();
+        let verdicts = machine.verdicts();
         let machine = StateMachine::open(machine, snapshots.clone(), newest).await?;
         let (restored, builds) = (machine.restored(), machine.builds());
         let network =
@@ -153,6 +155,7 @@ impl<D: Disk> Replica<D> {
             caught_up: AtomicBool::new(false),
             handed_over: AtomicU64::new(0),
             builds,
+            verdicts,
             budget: GroupBudget::new(partition, env.budget.clone(), &env.context.bounds),
             trouble: OnceLock::new(),
             tasks: TaskGroup::new(),

@@ -10,7 +10,9 @@ use stoa_protocol::drops::DropRequest;
 use stoa_protocol::map::{NodeInfo, ReplicaInfo};
 use stoa_protocol::message::{AbortMove, MoveReport, ReplaceNode, ReplaceReplica};
 
-use stoa_protocol::versions::{CATALOG_VERSION, DROP_VERSION, FIRST_VERSION, MOVES_VERSION};
+use stoa_protocol::versions::{CATALOG_VERSION, DROP_VERSION, FIRST_VERSION, MOVES_VERSION, WRITES_VERSION};
+
+use super::followers::Register;
 
 /// A command of the root group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,11 +43,13 @@ pub enum RootCommand {
     Keys(KeysRequest),
     /// A node joins, and says which pool it is of.
     JoinPool((Join, String)),
+    /// Registers a follower of changes, or removes it.
+    Register(Register),
 }
 stoa_protocol::wire_enum!(RootCommand {
     1 => Form(x), 2 => Join(x), 3 => CreateSet(x), 4 => Define(x), 5 => RaiseVersion(x),
     6 => ReplaceReplica(x), 7 => ReplaceNode(x), 8 => AbortMove(x), 9 => ReportMove(x), 10 => Drop(x),
-    11 => Change(x), 12 => Keys(x), 13 => JoinPool(x),
+    11 => Change(x), 12 => Keys(x), 13 => JoinPool(x), 14 => Register(x),
 });
 
 impl RootCommand {
@@ -58,6 +62,7 @@ impl RootCommand {
             Self::Form(_) | Self::Join(_) | Self::CreateSet(_) | Self::RaiseVersion(_) => FIRST_VERSION,
             Self::Change(_) | Self::Keys(_) | Self::JoinPool(_) => CATALOG_VERSION,
             Self::Drop(_) => DROP_VERSION,
+            Self::Register(_) => WRITES_VERSION,
             Self::ReplaceReplica(_) | Self::ReplaceNode(_) | Self::AbortMove(_) | Self::ReportMove(_) => MOVES_VERSION,
         }
     }

@@ -4,6 +4,7 @@
 //! - [`state`]: the state and its bytes.
 //! - [`command`]: what may change it.
 //! - [`difference`]: what a state has that an earlier one has not, for those who copy it.
+//! - [`followers`]: for whom logs are held.
 //! - [`moves`]: replicas that give their place to others.
 //! - `pools.rs`: nodes that are kept for some projects.
 //! - What teams agree on is in it and is not looked at here: `stoa_catalog` has the meaning of that.
@@ -11,6 +12,7 @@
 
 pub mod command;
 pub mod difference;
+pub mod followers;
 pub mod moves;
 mod pools;
 pub mod state;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use stoa_catalog::{Around, Catalog, Changed};
 use stoa_protocol::change::ChangeAnswer;
+use stoa_protocol::change_stream::Follower;
 use stoa_protocol::codec::{DecodeError, Reader, Wire, check_name, get_list, put_list};
 use stoa_protocol::drops::DropAnswer;
 use stoa_protocol::limits::{NODES_MAX, SET_PARTITIONS_MAX};
@@ -20,7 +21,9 @@ use super::moves::NO_INCARNATION;
 use super::refuse;
 
 /// The version of the state's bytes.
-const FORMAT: u16 = 3;
+const FORMAT: u16 = 4;
+/// Bytes of this version have no followers of changes.
+const FORMAT_WITHOUT_FOLLOWERS: u16 = 3;
 /// Bytes of this version have nothing that is said of what the catalog holds.
 const FORMAT_WITHOUT_ABOUTS: u16 = 2;
 /// Bytes of this version have no moves.
@@ -54,6 +57,8 @@ pub struct RootState {
     pub root_gone: Vec<ReplicaId>,
     /// The nodes that are not of the shared pool, with theirs.
     pub pools: BTreeMap<NodeId, String>,
+    /// For whom logs are held, by their numbers.
+    pub followers: Vec<Follower>,
 }
 
 impl RootState {
@@ -61,7 +66,7 @@ impl RootState {
     pub fn pieces(self) -> impl Iterator<Item = Vec<u8>> + Send {
         let (mut head, mut tail) = (Vec::new(), Vec::new());
         self.put_around(&mut head, &mut tail);
-        let with_abouts = self.format() == FORMAT;
+        let with_abouts = self.format() > FORMAT_WITHOUT_ABOUTS;
         std::iter::once(head).chain(self.catalog.pieces(with_abouts)).chain(std::iter::once(tail))
     }
 
@@ -69,7 +74,8 @@ impl RootState {
     fn format(&self) -> u16 {
         let moved = !(self.moves.is_empty() && self.retired.is_empty() && self.root_gone.is_empty());
         match self.cluster_version {
-            CATALOG_VERSION.. => FORMAT,
+            _ if !self.followers.is_empty() => FORMAT,
+            CATALOG_VERSION.. => FORMAT_WITHOUT_FOLLOWERS,
             MOVES_VERSION.. => FORMAT_WITHOUT_ABOUTS,
             _ if moved => FORMAT_WITHOUT_ABOUTS,
             _ => FORMAT_WITHOUT_MOVES,
@@ -90,8 +96,11 @@ impl RootState {
             put_list(&self.retired, tail);
             put_list(&self.root_gone, tail);
         }
-        if format == FORMAT {
+        if format > FORMAT_WITHOUT_ABOUTS {
             put_list(&Vec::from_iter(self.pools.clone()), tail);
+        }
+        if format == FORMAT {
+            put_list(&self.followers, tail);
         }
     }
 }
@@ -110,21 +119,25 @@ impl Wire for RootState {
             map: Wire::get(input)?,
             cluster_version: Wire::get(input)?,
             versions: get_list(input, "versions")?,
-            catalog: Catalog::read(input, format == FORMAT)?,
+            catalog: Catalog::read(input, format > FORMAT_WITHOUT_ABOUTS)?,
             seeds: get_list(input, "seeds")?,
             next_id: Wire::get(input)?,
             moves: vec![],
             retired: vec![],
             root_gone: vec![],
             pools: BTreeMap::new(),
+            followers: vec![],
         };
         if format != FORMAT_WITHOUT_MOVES {
             state.moves = get_list(input, "moves")?;
             state.retired = get_list(input, "retired")?;
             state.root_gone = get_list(input, "replicas that are gone")?;
         }
-        if format == FORMAT {
+        if format > FORMAT_WITHOUT_ABOUTS {
             state.pools = get_list(input, "pools")?.into_iter().collect();
+        }
+        if format == FORMAT {
+            state.followers = get_list(input, "followers")?;
         }
         Ok(state)
     }
@@ -144,6 +157,7 @@ impl RootState {
             retired: vec![],
             root_gone: vec![],
             pools: BTreeMap::new(),
+            followers: vec![],
         }
     }
 
@@ -166,12 +180,15 @@ impl RootState {
                 self.place_pools(&asked.definitions)?;
                 let (catalog, mut around) = self.catalog_and_around();
                 let Changed { changed, unchanged, gone } = catalog.change(asked, &mut around)?;
+                self.prune_followers();
                 let version = MapVersion(self.map.version.0 + u64::from(changed + gone > 0));
                 Ok(ChangeAnswer { version, changed, unchanged, gone }.to_bytes())
             }
             RootCommand::Keys(asked) => Ok(self.catalog.change_keys(asked)?.to_bytes()),
+            RootCommand::Register(asked) => self.register(asked),
             RootCommand::Drop(asked) => {
                 let dropped = self.catalog.drop_one(asked, self.next_id)?;
+                self.prune_followers();
                 let version = MapVersion(self.map.version.0 + u64::from(dropped > 0));
                 Ok(DropAnswer { version, dropped }.to_bytes())
             }

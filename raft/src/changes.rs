@@ -1,0 +1,131 @@
+//! The batches that a replica has applied, out of its log. Nothing here speaks to Raft's core or to another node, so that a group
+//! that rests goes on resting.
+
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use openraft::EntryPayload;
+use openraft::async_runtime::watch::WatchReceiver;
+use stoa_env::Disk;
+use stoa_protocol::change_stream::{CHANGES_BYTES_MAX, LoggedBatch, PartitionChanges, Stretch};
+use stoa_protocol::{FeatureGroup, LogIndex};
+use stoa_store::Command;
+
+use crate::replica::Replica;
+
+/// Bytes of entries that one look goes through, those of other groups among them: about a millisecond.
+const SCANNED_BYTES_MAX: usize = 8 << 20;
+/// What the smallest entry counts for.
+const SCANNED_BYTES_MIN: usize = 2 << 10;
+
+/// What one look at some logs has cost so far.
+#[derive(Debug, Default)]
+pub struct Scan {
+    scanned_bytes: usize,
+    found_bytes: usize,
+}
+
+impl Scan {
+    /// Whether it goes no further.
+    pub fn is_spent(&self) -> bool {
+        self.scanned_bytes >= SCANNED_BYTES_MAX || self.found_bytes >= CHANGES_BYTES_MAX
+    }
+}
+
+impl<D: Disk> Replica<D> {
+    /// The batches of a group that were applied after an index, with the features that it has now.
+    pub fn changes(&self, group: &FeatureGroup, after: LogIndex, scan: &mut Scan) -> PartitionChanges {
+        // By Raft's word, which comes after the verdict; readers of the partition hear of an index before that.
+        let applied = self.raft.metrics().borrow_watched().last_applied.map_or(0, |id| id.index);
+        let mut stretch = Stretch { through: after, batches: Vec::new() };
+        while stretch.through.0 < applied && !scan.is_spent() {
+            let index = LogIndex(stretch.through.0 + 1);
+            match self.change_at(group, index, scan) {
+                Ok(batch) => stretch.batches.extend(batch),
+                Err(hindrance) if stretch.through == after => return hindrance,
+                Err(_) => break,
+            }
+            stretch.through = index;
+        }
+        PartitionChanges::Found(stretch)
+    }
+
+    fn change_at(
+        &self,
+        group: &FeatureGroup,
+        index: LogIndex,
+        scan: &mut Scan,
+    ) -> Result<Option<LoggedBatch>, PartitionChanges> {
+        let (Some(entry), Ok(is_void)) = (self.log.entry(index.0), self.verdicts.is_void(index)) else {
+            let gone = self.changes_begin();
+            return Err(if gone >= index { PartitionChanges::Gone(gone) } else { PartitionChanges::Unavailable });
+        };
+        scan.scanned_bytes += SCANNED_BYTES_MIN;
+        let (EntryPayload::Normal(command), false) = (entry.payload, is_void) else { return Ok(None) };
+        scan.scanned_bytes += command.bytes.len();
+        match Command::decode(&command.bytes).map_err(|_| PartitionChanges::Unavailable)? {
+            Command::Write { stamp_us, batch, .. } | Command::WriteByRow { stamp_us, batch, .. }
+                if batch.group() == group.id =>
+            {
+                // The node's catalog is behind the log, and does not know who may read the new features.
+                if batch.schema_version() > group.schema_version {
+                    return Err(PartitionChanges::Unavailable);
+                }
+                scan.found_bytes += command.bytes.len();
+                let rows =
+                    batch.retain_features(|at| group.features.get(usize::from(at)).is_some_and(|of| !of.dropped));
+                Ok(Some(LoggedBatch { index, stamp_us, rows }))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// The index after which this replica can tell changes.
+    pub fn changes_begin(&self) -> LogIndex {
+        let size = self.log.size();
+        self.verdicts.known_after().max(LogIndex(size.last.saturating_sub(size.entries)))
+    }
+
+    /// Waits until one of some replicas has applied something after its index, or has ended, or the time is over.
+    pub async fn wait_for_changes(replicas: &[(&Self, LogIndex)], limit: Duration) {
+        let mut waits = FuturesUnordered::new();
+        for (replica, after) in replicas {
+            waits.push(replica.applies_after(*after));
+        }
+        let _nothing_came = stoa_env::timeout(limit, waits.next()).await;
+    }
+
+    async fn applies_after(&self, after: LogIndex) {
+        let mut metrics = self.raft.metrics();
+        loop {
+            let has = metrics.borrow_watched().last_applied.is_some_and(|id| id.index > after.0);
+            if has || metrics.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Bytes of the log after an index.
+    pub fn log_bytes_after(&self, after: LogIndex) -> u64 {
+        self.log.bytes_after(Some(after.0))
+    }
+
+    /// The first index from `after` on behind which the log has no more than so many bytes.
+    pub fn log_within(&self, after: LogIndex, bytes_max: u64) -> LogIndex {
+        if self.log_bytes_after(after) <= bytes_max {
+            return after;
+        }
+        let (mut low, mut high) = (after.0, self.log.size().last);
+        while low < high {
+            let middle = low.midpoint(high);
+            if self.log.bytes_after(Some(middle)) <= bytes_max { high = middle } else { low = middle + 1 }
+        }
+        LogIndex(low)
+    }
+
+    /// Has [`Replica::cut_log`] leave what follows an index; `None` if nobody is registered.
+    pub fn hold_log(&self, after: Option<LogIndex>) {
+        self.verdicts.hold(after);
+    }
+}

@@ -1,0 +1,70 @@
+//! Who follows the changes of which group, and how much log is held for them. How far they have come is not here: that changes all
+//! the time, and every change of the root state travels to all nodes and clients.
+
+use stoa_protocol::change_stream::{
+    FOLLOWERS_MAX, Follower, FollowersAnswer, GROUP_FOLLOWERS_MAX, HOLD_BYTES_MAX, RegisterRequest,
+};
+use stoa_protocol::codec::{Wire, check_name};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, MapVersion};
+
+use super::{RootState, refuse};
+
+/// A request about a follower, and who makes it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Register {
+    /// What is asked.
+    pub request: RegisterRequest,
+    /// By whom.
+    pub by: String,
+    /// Whether that one may change the followers of others.
+    pub owns_project: bool,
+}
+stoa_protocol::wire_struct!(Register { request, by, owns_project });
+
+impl RootState {
+    /// The followers of a group.
+    pub fn followers_of(&self, group: FeatureGroupId) -> impl Iterator<Item = &Follower> {
+        self.followers.iter().filter(move |follower| follower.group == group)
+    }
+
+    pub(super) fn register(&mut self, asked: &Register) -> Result<Vec<u8>, ErrorBody> {
+        let RegisterRequest { group, name, hold_bytes } = &asked.request;
+        check_name("the name of a follower", name)?;
+        if let Some(bytes) = hold_bytes.filter(|bytes| !(1..=HOLD_BYTES_MAX).contains(bytes)) {
+            return refuse(ErrorCode::BadRequest, format!("a follower holds 1 to {HOLD_BYTES_MAX} bytes, not {bytes}"));
+        }
+        let place = self.followers.iter().position(|known| known.group == *group && known.name == *name);
+        let known = place.map(|at| &self.followers[at]);
+        if let Some(known) = known.filter(|known| known.owner != asked.by && !asked.owns_project) {
+            return refuse(ErrorCode::Forbidden, format!("follower {name} belongs to {}", known.owner));
+        }
+        let changes = known.map(|known| known.hold_bytes) != *hold_bytes;
+        match (place, *hold_bytes) {
+            (Some(at), Some(bytes)) => self.followers[at].hold_bytes = bytes,
+            (Some(at), None) => drop(self.followers.remove(at)),
+            (None, Some(bytes)) => self.add_follower(asked, bytes)?,
+            (None, None) => {}
+        }
+        let version = MapVersion(self.map.version.0 + u64::from(changes));
+        Ok(FollowersAnswer { version, followers: self.followers_of(*group).cloned().collect() }.to_bytes())
+    }
+
+    fn add_follower(&mut self, asked: &Register, hold_bytes: u64) -> Result<(), ErrorBody> {
+        let RegisterRequest { group, name, .. } = asked.request.clone();
+        if self.catalog.group(group).is_none() {
+            return refuse(ErrorCode::NotFound, format!("there is no group {group}"));
+        }
+        if self.followers.len() >= FOLLOWERS_MAX || self.followers_of(group).count() >= GROUP_FOLLOWERS_MAX {
+            let message = format!("a group has up to {GROUP_FOLLOWERS_MAX} followers, and a cluster {FOLLOWERS_MAX}");
+            return refuse(ErrorCode::TooLarge, message);
+        }
+        let id = self.issue_id();
+        self.followers.push(Follower { id, group, name, owner: asked.by.clone(), hold_bytes });
+        Ok(())
+    }
+
+    /// Followers go with their groups.
+    pub(super) fn prune_followers(&mut self) {
+        self.followers.retain(|follower| self.catalog.group(follower.group).is_some());
+    }
+}
