@@ -220,6 +220,18 @@ impl Catalog {
         }
     }
 
+    /// Checks that somebody may follow the changes of a group. They show all of its features, and which keys there are, which no grant
+    /// gives.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Forbidden`], with whom to ask.
+    pub fn may_follow(&self, who: &Who, group: &FeatureGroup) -> Result<(), ErrorBody> {
+        if self.role(who, &group.project).is_none() {
+            return self.forbid(who, &format!("follow the changes of group {}", group.full_name()), &group.project);
+        }
+        self.may_read(who, group.id, &group.live_features().map(|(at, _)| at).collect::<Vec<_>>())
+    }
+
     /// The places of all features of a group that somebody may read.
     pub fn readable(&self, who: &Who, id: FeatureGroupId) -> BTreeSet<u16> {
         let Some(group) = self.group(id).map(|known| &known.group) else { return BTreeSet::new() };

@@ -19,6 +19,7 @@
 //! - [`requests`]: frames in, frames out; [`reads`], [`writes`], [`fates`], [`facts`], [`listing`] and [`questions`] do the work; [`unwritten`]: reads of groups
 //!   that a partition has never been written to.
 //! - [`at_once`]: reads that need no waiting, of the replicas in [`serving`].
+//! - [`changes`]: batches out of the logs; [`followers`]: for whom logs are held.
 //! - [`gate`]: who asks, and whether that one may; [`rights`]: how old that knowledge is; [`audit`]: who did what.
 //! - [`clocks`]: the stamps of leaders, bounded by other nodes' calendars; [`sweeps`]: what expires, and what is removed.
 //! - [`rounds`]: leaders are asked what is committed; [`freshness`]: how old what a replica serves may be.
@@ -28,6 +29,7 @@
 mod at_once;
 pub mod audit;
 pub mod bootstrap;
+mod changes;
 mod clocks;
 mod cuts;
 mod damage;
@@ -35,6 +37,7 @@ mod facts;
 mod failures;
 mod fates;
 mod follow;
+mod followers;
 mod freshness;
 pub mod gate;
 pub mod hosting;
@@ -352,6 +355,7 @@ pub struct Node<D: Disk, T: Transport> {
     pub(crate) unwritten: Unwritten,
     pub(crate) searched: Searched,
     pub(crate) rights: Rights,
+    followers: followers::Followers,
     pub(crate) gate: Gate,
     pub(crate) metrics: metrics::Metrics,
     /// Where spans go, if anywhere.
@@ -446,6 +450,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             unwritten,
             searched: Searched::default(),
             rights: Rights::default(),
+            followers: followers::Followers::new(&bounds),
             gate,
             metrics: metrics::Metrics::default(),
             spans: OnceLock::new(),

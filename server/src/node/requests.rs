@@ -219,6 +219,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 self.answer_node(*id, kind, body, limit).await.map(|body| body[..].into())
             }
             Right::Read if kind == Kind::Read => self.answer_read(from, &body, limit).await,
+            Right::Read if kind == Kind::Changes => Box::pin(self.answer_changes(from, &body, limit)).await,
             _ => self.answer_client(from, header, kind, body).await,
         }
     }
@@ -416,6 +417,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 let (who, request) = asked!(Examples);
                 self.examples(request.group, &who, &state).map(|keys| keys.to_bytes())
             }
+            Kind::Register => Box::pin(self.register(asked!(Register), limit)).await,
+            Kind::Followers => self.tell_followers(asked!(Followers)),
+            Kind::Release => self.release(asked!(Release)),
             Kind::Traffic => {
                 let (_, Empty) = asked!(Traffic);
                 Ok(self.metrics.traffic().to_bytes())

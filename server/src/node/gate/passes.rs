@@ -117,9 +117,21 @@ impl Gate {
     /// # Errors
     /// If its caller may not read that, or has no quota left.
     pub fn admit(&self, from: &PeerIdentity, read: &ReadBody<'_>, state: &RootState) -> Result<Admitted, ErrorBody> {
+        self.admit_rows(from, read, state, read.request.keys.len())
+    }
+
+    /// The same for one that gets so many rows, whatever keys it names.
+    #[inline]
+    pub(crate) fn admit_rows(
+        &self,
+        from: &PeerIdentity,
+        read: &ReadBody<'_>,
+        state: &RootState,
+        rows: usize,
+    ) -> Result<Admitted, ErrorBody> {
         let pass = self.pass(from, read, state)?;
         let at = self.clock.boot();
-        let charge = |account: &Account| account.charge(read.request.keys.len(), read.bytes, self.node, at);
+        let charge = |account: &Account| account.charge(rows, read.bytes, self.node, at);
         let charged = pass.account.as_ref().map(charge).transpose()?;
         pass.meter.count(at);
         let number = pass.audited.as_ref().map_or(0, |_| pass.meter.count_audited());
