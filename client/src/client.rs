@@ -183,7 +183,7 @@ impl<T: Transport> Client<T> {
 
     /// Groups may lie in a pool that is newer than this client's map. The answer that brought them has told of the newer one, which is
     /// on its way; if it does not come, reads and writes say what is missing.
-    async fn wait_for_sets(&self, groups: &[FeatureGroup]) {
+    pub(crate) async fn wait_for_sets(&self, groups: &[FeatureGroup]) {
         let has_all = |routes: &Arc<Routes>| groups.iter().all(|group| routes.map().set(group.set).is_some());
         let mut maps = self.inner.shared.watch_routes();
         let _ = stoa_env::timeout(OPEN_DEADLINE, maps.wait_for(has_all)).await;

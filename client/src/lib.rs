@@ -17,6 +17,7 @@
 //! | `writer.rs`, `group_writer.rs`, `fates.rs` | batches; many rows; what became of keys |
 //! | `admin.rs`, `drops.rs` | definitions, placement, what nodes know of themselves; what leaves the catalog |
 //! | `definitions.rs` | definitions as files have them, search, lineage |
+//! | `changes.rs`, `change_source.rs`, `followers.rs` | the change stream; which replica tells it; for whom logs are held |
 //!
 //! Start reading at [`Client`] and [`multi_get`].
 //!
@@ -51,6 +52,8 @@ mod admin;
 mod admission;
 pub mod answer;
 pub mod budget;
+mod change_source;
+pub mod changes;
 pub mod client;
 mod columnar;
 mod connect;
@@ -62,6 +65,7 @@ pub mod error;
 mod exchange;
 mod facts;
 mod fates;
+mod followers;
 pub mod group_writer;
 mod housekeeper;
 pub mod latency;
@@ -80,6 +84,7 @@ pub mod view;
 pub mod writer;
 
 pub use answer::{Column, ValueStatus, ViewAnswer};
+pub use changes::{After, Change, Changes, ChangesError};
 pub use client::Client;
 pub use columnar::Columnar;
 pub use connect::credentials;
@@ -92,6 +97,7 @@ pub use rows::Rows;
 pub use shared::{READS_MAX, WRITES_MAX};
 pub use stoa_env::trace::{Span, Trace};
 pub use stoa_env::{Credentials, CredentialsError};
+pub use stoa_protocol::change_position::ChangePosition;
 pub use stoa_protocol::read::{ConfirmBy, OnStale, ReadLevel};
 pub use view::{ReadOptions, View};
 pub use writer::{Group, OnLostAnswer, WriteOptions};

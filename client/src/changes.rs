@@ -1,0 +1,304 @@
+//! The change stream: every batch that was applied to a group, once, in the order of its partition's log.
+//!
+//! One request at a time goes to each node, for all partitions that are read there, and none while changes wait to be taken: a stream
+//! holds one answer a node at the most.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use stoa_env::{BootTime, JoinSet, Peer, Transport};
+use stoa_protocol::change_position::ChangePosition;
+use stoa_protocol::change_stream::{CHANGES_WAIT_MS_MAX, ChangesAnswer, ChangesRequest, LoggedBatch, PartitionChanges};
+use stoa_protocol::message::Kind;
+use stoa_protocol::{DecodeError, ErrorClass, ErrorCode, FeatureGroup, LogIndex, NodeId, PartitionId, Wire};
+
+use crate::change_source::{ChangeSource, Step};
+use crate::client::{Client, OPEN_DEADLINE};
+use crate::error::{AdminError, CallError};
+
+/// How long an answer is waited for: the node's own wait, and twice that for the way.
+const CALL_LIMIT: Duration = Duration::from_millis(3 * CHANGES_WAIT_MS_MAX as u64);
+/// How long a stream may look for the present: two replicas may be silent.
+const NOW_LIMIT: Duration = OPEN_DEADLINE.saturating_add(CALL_LIMIT.saturating_mul(2));
+
+/// Where a stream begins.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum After {
+    /// At the first entry of every log; what has been cut is told as gaps.
+    Start,
+    /// With all that is written once the stream is open, and maybe some batches of the last seconds.
+    Now,
+    /// Behind what [`Changes::position`] gave.
+    Position(ChangePosition),
+}
+
+/// What a stream tells.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Change {
+    /// A batch was applied.
+    Batch {
+        /// Where.
+        partition: PartitionId,
+        /// Its place and its rows.
+        batch: LoggedBatch,
+    },
+    /// These entries have been cut from the log. Whatever batches of the group were among them will not come.
+    Gap {
+        /// Whose log.
+        partition: PartitionId,
+        /// The first that is missed.
+        first: LogIndex,
+        /// The last.
+        last: LogIndex,
+    },
+}
+
+/// Why a stream does not open or go on. None of them loses a change: the stream stays where it is.
+#[derive(Debug, thiserror::Error)]
+pub enum ChangesError {
+    /// The group's definition cannot be had.
+    #[error(transparent)]
+    Group(#[from] AdminError),
+    /// The position is of other logs.
+    #[error(transparent)]
+    Position(#[from] DecodeError),
+    /// A right is missing, the group was dropped, or the node does not know the request.
+    #[error("changes were refused: {0}")]
+    Rejected(Box<CallError>),
+    /// No replica of some partitions answers; ask again.
+    #[error("no replica tells the changes of {} partitions at the moment", .0.len())]
+    Unavailable(Vec<PartitionId>),
+}
+
+/// The changes of one group.
+pub struct Changes<T: Transport> {
+    client: Client<T>,
+    definition: FeatureGroup,
+    /// Of what was handed to the caller.
+    position: ChangePosition,
+    /// For each of its ranges.
+    sources: Vec<ChangeSource>,
+    /// What has come, each with the range that it moves on, and to where.
+    arrived: VecDeque<(usize, LogIndex, Option<Change>)>,
+    calls: JoinSet<Called>,
+    asked: BTreeSet<NodeId>,
+}
+
+struct Called {
+    node: NodeId,
+    ranges: Vec<usize>,
+    answer: Result<ChangesAnswer, CallError>,
+}
+
+impl<T: Transport> Client<T> {
+    /// Opens the changes of a group by its full name, such as `shop/product_activity@1`.
+    ///
+    /// # Errors
+    /// [`ChangesError`]. That a right is missing may be told only by the first [`Changes::next`].
+    pub async fn changes(&self, group: &str, after: After) -> Result<Changes<T>, ChangesError> {
+        let definition = self.definition_of(group).await?;
+        self.wait_for_sets(std::slice::from_ref(&definition)).await;
+        let map = self.map();
+        let set = map.set(definition.set).ok_or(ChangesError::Unavailable(Vec::new()))?;
+        let start = ChangePosition::start(map.cluster, definition.id, set);
+        let is_known = after != After::Now;
+        let position = match after {
+            After::Position(given) => given.check_fits(&start).map(|()| given)?,
+            After::Start | After::Now => start,
+        };
+        let sources = position.ranges.iter().map(|range| ChangeSource::new(is_known.then_some(range.index))).collect();
+        let (arrived, calls, asked) = (VecDeque::new(), JoinSet::new(), BTreeSet::new());
+        let mut changes = Changes { client: self.clone(), definition, position, sources, arrived, calls, asked };
+        changes.find_present().await?;
+        Ok(changes)
+    }
+}
+
+impl<T: Transport> Changes<T> {
+    /// The next change; `None` if none came within `wait`. To drop the future loses nothing.
+    ///
+    /// # Errors
+    /// [`ChangesError`]; `Unavailable` in the place of `None` if some partitions are [stalled](Self::stalled).
+    pub async fn next(&mut self, wait: Duration) -> Result<Option<Change>, ChangesError> {
+        let (began, mut is_over) = (self.now(), false);
+        loop {
+            if let Some(change) = self.take().await? {
+                return Ok(Some(change));
+            }
+            if is_over {
+                let stalled = self.stalled();
+                return if stalled.is_empty() { Ok(None) } else { Err(ChangesError::Unavailable(stalled)) };
+            }
+            self.fetch(wait.saturating_sub(self.now().since(began))).await?;
+            is_over = self.now().since(began) >= wait;
+        }
+    }
+
+    /// The place behind all that [`Changes::next`] has given. It also moves while other groups are written and this one is not.
+    pub fn position(&self) -> &ChangePosition {
+        &self.position
+    }
+
+    /// The group, with a schema at least as new as that of every batch so far.
+    pub fn definition(&self) -> &FeatureGroup {
+        &self.definition
+    }
+
+    /// Partitions all of whose replicas were asked in vain. They are asked again, and the others go on.
+    pub fn stalled(&self) -> Vec<PartitionId> {
+        self.partitions(|source| source.is_stalled)
+    }
+
+    fn partitions(&self, is_meant: impl Fn(&ChangeSource) -> bool) -> Vec<PartitionId> {
+        let all = self.sources.iter().zip(&self.position.ranges);
+        all.filter(|(source, _)| is_meant(source)).map(|(_, range)| range.partition).collect()
+    }
+
+    async fn find_present(&mut self) -> Result<(), ChangesError> {
+        let end = self.now().plus(NOW_LIMIT);
+        loop {
+            let unknown = self.partitions(|source| source.after.is_none());
+            if unknown.is_empty() {
+                return Ok(());
+            }
+            if self.now() >= end {
+                return Err(ChangesError::Unavailable(unknown));
+            }
+            self.fetch(end.since(self.now())).await?;
+            self.arrived.drain(..).for_each(|(at, index, _)| self.position.ranges[at].index = index);
+        }
+    }
+
+    async fn take(&mut self) -> Result<Option<Change>, ChangesError> {
+        while let Some((at, index, change)) = self.arrived.front() {
+            if matches!(change, Some(Change::Batch { batch, .. }) if batch.rows.schema_version() > self.definition.schema_version)
+            {
+                let newer = self.client.definition_of(&self.definition.full_name()).await?;
+                if newer.id != self.definition.id {
+                    return Err(DecodeError::invalid("the position's group", "one that was dropped", newer.id).into());
+                }
+                self.definition = newer;
+            }
+            self.position.ranges[*at].index = *index;
+            if let Some((_, _, Some(change))) = self.arrived.pop_front() {
+                return Ok(Some(change));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Asks whoever can be asked, and waits for one answer, or until a pause is over.
+    async fn fetch(&mut self, limit: Duration) -> Result<(), ChangesError> {
+        let limit = self.ask().min(limit);
+        if !self.arrived.is_empty() {
+            return Ok(());
+        }
+        if self.calls.is_empty() {
+            stoa_env::sleep(limit).await;
+        } else if let Ok(Some(called)) = stoa_env::timeout(limit, self.calls.join_next()).await {
+            self.settle(called.expect("a call neither panics nor is ended while its stream lives"))?;
+        }
+        Ok(())
+    }
+
+    /// Sends requests, and says when to look again if no answer comes.
+    fn ask(&mut self) -> Duration {
+        let shared = &self.client.inner.shared;
+        let (routes, now, ejected) = (shared.routes(), shared.now(), shared.nodes().peers.ejected());
+        let is_open = self.sources.iter().all(|source| source.after.is_some());
+        let (mut wanted, mut pause) = (BTreeMap::<NodeId, Vec<usize>>::new(), CALL_LIMIT);
+        let is_due = |source: &ChangeSource| !source.is_asked && (is_open || source.after.is_none());
+        for (at, source) in self.sources.iter_mut().enumerate().filter(|(_, source)| is_due(source)) {
+            let partition = self.position.ranges[at].partition;
+            let mut replicas: Vec<NodeId> = routes.of(partition).iter().map(|route| route.node).collect();
+            replicas.sort_by_key(|node| ejected.contains(node));
+            match source.step(&replicas, now) {
+                Step::Ask(node) => wanted.entry(node).or_default().push(at),
+                Step::Pause(until) => pause = pause.min(until.since(now)),
+                Step::Gap(first, last) => {
+                    self.arrived.push_back((at, last, Some(Change::Gap { partition, first, last })))
+                }
+            }
+        }
+        for (node, ranges) in wanted {
+            if let Some(to) = routes.peer(node).filter(|_| self.asked.insert(node)) {
+                self.send(node, to, ranges);
+            }
+        }
+        pause
+    }
+
+    fn send(&mut self, node: NodeId, to: Peer, mut ranges: Vec<usize>) {
+        let shared = self.client.inner.shared.clone();
+        // The first may fill the answer.
+        let first = shared.entropy.next_u64() % ranges.len() as u64;
+        ranges.rotate_left(first as usize);
+        ranges.iter().for_each(|at| self.sources[*at].is_asked = true);
+        let request = ChangesRequest {
+            group: self.position.group,
+            incarnation: self.position.incarnation,
+            // That a stall is over is news by itself.
+            wait_ms: if ranges.iter().any(|at| self.sources[*at].is_stalled) { 0 } else { CHANGES_WAIT_MS_MAX },
+            after: ranges.iter().map(|at| (self.position.ranges[*at].partition, self.sources[*at].after)).collect(),
+        };
+        self.calls.spawn(async move {
+            let body = shared.call_node(node, to, Kind::Changes, &shared.body(&request), CALL_LIMIT).await;
+            let unfit = |error: DecodeError| CallError::Unfit { from: to.addr, what: error.to_string() };
+            Called { node, ranges, answer: body.and_then(|body| decode(&request, &body).map_err(unfit)) }
+        });
+    }
+
+    fn settle(&mut self, Called { node, ranges, answer }: Called) -> Result<(), ChangesError> {
+        let now = self.now();
+        self.asked.remove(&node);
+        ranges.iter().for_each(|at| self.sources[*at].is_asked = false);
+        match answer {
+            Ok(answer) => ranges.into_iter().zip(answer.partitions).for_each(|(at, told)| self.note(node, at, told)),
+            // It waits for its turn, and does not use up the quota of the next node as well.
+            Err(CallError::Refused { error, .. }) if error.code == ErrorCode::QuotaExceeded => {
+                let until = now.plus(Duration::from_millis(error.retry_after_ms.into()));
+                ranges.into_iter().for_each(|at| self.sources[at].paused_until = until);
+            }
+            Err(error) => {
+                if error.class() == ErrorClass::Reject {
+                    return Err(ChangesError::Rejected(error.into()));
+                }
+                tracing::debug!(%error, "asking for changes");
+                ranges.into_iter().for_each(|at| self.sources[at].on_missed(node, None, now));
+            }
+        }
+        Ok(())
+    }
+
+    fn note(&mut self, node: NodeId, at: usize, told: PartitionChanges) {
+        let (now, partition) = (self.now(), self.position.ranges[at].partition);
+        match told {
+            PartitionChanges::Found(stretch) => {
+                self.sources[at].on_found(stretch.through, now);
+                let arrival = |batch: LoggedBatch| (at, batch.index, Some(Change::Batch { partition, batch }));
+                self.arrived.extend(stretch.batches.into_iter().map(arrival));
+                self.arrived.push_back((at, stretch.through, None));
+            }
+            PartitionChanges::Gone(begin) => self.sources[at].on_missed(node, Some(begin), now),
+            PartitionChanges::Unavailable => self.sources[at].on_missed(node, None, now),
+        }
+    }
+
+    fn now(&self) -> BootTime {
+        self.client.inner.shared.now()
+    }
+}
+
+/// An answer that goes on from where the request stands.
+fn decode(request: &ChangesRequest, body: &[u8]) -> Result<ChangesAnswer, DecodeError> {
+    let answer = ChangesAnswer::from_bytes(body)?;
+    let follows = request.after.iter().zip(&answer.partitions).all(|((_, after), told)| {
+        let PartitionChanges::Found(stretch) = told else { return true };
+        let mut indices = after.iter().copied().chain(stretch.batches.iter().map(|batch| batch.index));
+        indices.clone().is_sorted_by(|a, b| a < b) && indices.next_back() <= Some(stretch.through)
+    });
+    match follows && answer.partitions.len() == request.after.len() {
+        true => Ok(answer),
+        false => Err(DecodeError::invalid("the changes", "others", "those that were asked for, in their order")),
+    }
+}
