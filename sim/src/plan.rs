@@ -34,6 +34,8 @@ pub struct Work {
     pub aging: bool,
     /// Whether one team reads what another lets it read at times.
     pub teams: bool,
+    /// Whether somebody follows the changes.
+    pub follower: bool,
 }
 
 impl Work {
@@ -46,6 +48,7 @@ impl Work {
             loads: Chance::new(seed, "bulk loads").hits(400_000),
             aging: Chance::new(seed, "rows that expire").hits(400_000),
             teams: Chance::new(seed, "two teams").hits(400_000),
+            follower: Chance::new(seed, "a follower").hits(400_000),
         }
     }
 
@@ -64,8 +67,9 @@ impl Work {
                 "loads" => work.loads = true,
                 "aging" => work.aging = true,
                 "teams" => work.teams = true,
+                "follower" => work.follower = true,
                 _ => {
-                    let known = "partial, mortal, catalog, loads, aging, teams or none";
+                    let known = "partial, mortal, catalog, loads, aging, teams, follower or none";
                     return Err(format!("there is no work named {name:?}: {known}"));
                 }
             }
@@ -74,7 +78,7 @@ impl Work {
     }
 
     /// Each kind by name, and whether it is in the plan.
-    pub fn kinds(&self) -> [(&'static str, bool); 6] {
+    pub fn kinds(&self) -> [(&'static str, bool); 7] {
         [
             ("partial rows", self.partial_per_million > 0),
             ("mortal clients", self.mortal),
@@ -82,18 +86,19 @@ impl Work {
             ("bulk loads", self.loads),
             ("rows that expire", self.aging),
             ("teams", self.teams),
+            ("a follower", self.follower),
         ]
     }
 }
 
 impl fmt::Display for Work {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { partial_per_million, mortal, definitions, loads, aging, teams } = self;
+        let Self { partial_per_million, mortal, definitions, loads, aging, teams, follower } = self;
         let percent = partial_per_million / 10_000;
         write!(
             f,
             "partial rows {percent} %, mortal clients {mortal}, catalog changes {definitions}, bulk loads {loads}, \
-             rows that expire {aging}, teams {teams}"
+             rows that expire {aging}, teams {teams}, a follower {follower}"
         )
     }
 }

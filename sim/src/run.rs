@@ -32,6 +32,7 @@ use crate::plan::Plan;
 use crate::revive::{LIVENESS_LIMIT, revive};
 use crate::trace::Trace;
 use crate::workload::definer::Definer;
+use crate::workload::follower::Follower;
 use crate::workload::lives::work_in_lives;
 use crate::workload::loader::Loader;
 use crate::workload::moves::{MoveCounts, Operator};
@@ -186,6 +187,7 @@ async fn phases(world: &mut World, shared: &Shared, outcome: &mut Outcome) -> Re
         });
     }
     let others = Others::begin(world, shared, &stop).await?;
+    let follower = begin_follower(world, shared, &stop).await?;
     let operator = Operator::new(
         // While teams keep each other out, nobody else may.
         world.client_as(world.plan.clients, ADMINISTRATOR).await.map_err(|e| e.to_string())?,
@@ -232,8 +234,24 @@ async fn phases(world: &mut World, shared: &Shared, outcome: &mut Outcome) -> Re
         world.pass_while(loader.finish(LIVENESS_LIMIT)).await?;
         keys.extend(loader.keys());
     }
+    if let Some(follower) = follower {
+        let follower = world.pass_while(follower).await.map_err(|error| format!("the follower panicked: {error}"))?;
+        world.pass_while(follower.finish(LIVENESS_LIMIT)).await?;
+    }
     settle(world).await?;
     audit(world, shared, &clients, &keys).await
+}
+
+async fn begin_follower(
+    world: &mut World,
+    shared: &Shared,
+    stop: &Arc<AtomicBool>,
+) -> Result<Option<JoinHandle<Follower>>, String> {
+    if !world.plan.work.follower {
+        return Ok(None);
+    }
+    let client = connect(world, world.plan.clients + 6).await?;
+    Ok(Some(spawn_unwatched(Follower::new(client, shared.clone(), &world.plan).work(stop.clone()))))
 }
 
 /// Who works beside the clients, if the plan has them.

@@ -18,11 +18,13 @@ const ABSENT: &str = "absent features keep their values";
 const BOUNDS: &str = "what is bounded stays in its bounds";
 const CATALOG: &str = "the catalog is what was defined";
 const CATALOG_GROWS: &str = "what a node has of the catalog only grows";
+const CHANGES: &str = "changes come once and in order";
 const DIGESTS: &str = "equal digests at equal positions";
 const DURABLE_FIRST: &str = "a promise is durable first";
 const DURABLE_QUORUM: &str = "acknowledged is durable on a quorum";
 const HALF_CHANGE: &str = "a change is whole";
 const HALF_ROW: &str = "no half row";
+const HELD: &str = "logs are held for followers";
 const INVENTED: &str = "no invented value";
 const LIFETIMES: &str = "rows live as long as their group says";
 const LINEARIZABLE: &str = "strong reads are linearizable";
@@ -224,6 +226,10 @@ pub const BUGS: &[PlantedBug] = &[
         needs "teams", teams),
     line!(KeepAllowed, "server/src/node/gate/passes.rs", RIGHTS, "what somebody was allowed to read once stays allowed",
         needs "teams", teams),
+    line!(DeliverRepeated, "raft/src/verdicts.rs", CHANGES, "a batch that repeated a step of its session is told as a change",
+        needs "a follower, lost answers", |plan| followed(plan, &[Loss, Hold, SlowDisk])),
+    line!(HoldNothing, "server/src/node/followers.rs", HELD, "no log is held for registered followers",
+        needs "a follower", |plan| followed(plan, &[])),
     line!(DropLastBatch, "server/src/load/batcher.rs", LOADS, "a load ends without the last batch of the last partition",
     needs "loads", |plan| {
         short(plan, &[]);
@@ -287,6 +293,13 @@ fn overwriting(plan: &mut Plan) {
     plan.pace = Duration::from_millis(10);
     plan.overlap = 2;
     plan.sizes.snapshot_log_bytes = 16 << 10;
+}
+
+/// The same with a follower of changes.
+fn followed(plan: &mut Plan, faults: &[FaultKind]) {
+    short(plan, faults);
+    plan.sizes.snapshot_log_bytes = 16 << 10;
+    plan.work.follower = true;
 }
 
 /// The same with two teams.

@@ -4,6 +4,7 @@
 
 pub mod bounds;
 pub mod catalog_grows;
+pub mod changes;
 pub mod committed;
 pub mod digests;
 pub mod durable_quorum;

@@ -33,6 +33,10 @@ pub struct ExtraCounts {
     pub rights_changed: u64,
     /// Reads of which it is known whether they were allowed.
     pub rights_judged: u64,
+    /// Batches that a follower of changes got.
+    pub followed: u64,
+    /// Gaps that it was told.
+    pub gaps: u64,
 }
 
 impl ExtraCounts {
@@ -44,6 +48,7 @@ impl ExtraCounts {
             "catalog changes" => self.definitions > 0,
             "rows that expire" => self.aging_rows > 0 && self.expired_reads > 0,
             "teams" => self.rights_changed > 1 && self.rights_judged > 0,
+            "a follower" => self.followed > 0,
             _ => self.loaded_rows > 0,
         }
     }
@@ -65,19 +70,22 @@ impl std::ops::AddAssign for ExtraCounts {
         self.expired_reads += other.expired_reads;
         self.rights_changed += other.rights_changed;
         self.rights_judged += other.rights_judged;
+        self.followed += other.followed;
+        self.gaps += other.gaps;
     }
 }
 
 impl fmt::Display for ExtraCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { partial_rows, deaths, orphaned, .. } = self;
+        let Self { partial_rows, deaths, orphaned, followed, gaps, .. } = self;
         let Self { definitions, refused_definitions, loads, loads_failed, loads_cut, loaded_rows, .. } = self;
         let Self { aging_rows, aging_reads, expired_reads, rights_changed, rights_judged, .. } = self;
         write!(
             f,
             "{partial_rows} partial rows; {deaths} clients died with {orphaned} rows under way; {definitions} definitions \
              taken, {refused_definitions} refused; {loaded_rows} rows loaded in {loads} runs of loads, {loads_failed} failed, \
-             {loads_cut} cut; {aging_rows} rows that expire, read {aging_reads} times, {expired_reads} when they had; {rights_changed} changes of rights, {rights_judged} reads judged by them"
+             {loads_cut} cut; {aging_rows} rows that expire, read {aging_reads} times, {expired_reads} when they had; {rights_changed} changes of rights, {rights_judged} reads judged by them; \
+             {followed} batches followed, {gaps} gaps"
         )
     }
 }

@@ -4,6 +4,7 @@
 mod ager;
 pub mod definer;
 mod extra;
+pub mod follower;
 mod levels;
 pub mod lives;
 pub mod loader;
@@ -24,6 +25,7 @@ use tokio::time::Instant;
 use crate::chance::Chance;
 use crate::clock::WALL_BASE_US;
 use crate::history::{Demand, History, Seen, SeenRow, Took, Write};
+use crate::judges::changes::Followed;
 use crate::judges::{Broken, judge_read, newest_wins};
 use crate::net::SimTransport;
 use crate::plan::Plan;
@@ -111,6 +113,7 @@ pub struct Shared {
 
 struct Inner {
     history: History,
+    followed: Followed,
     broken: Vec<Broken>,
     writes: u64,
     rows_read: u64,
@@ -145,6 +148,7 @@ impl Shared {
         let inner = Inner {
             history,
             broken: Vec::new(),
+            followed: Followed::default(),
             writes: 0,
             rows_read: 0,
             reads: 0,
@@ -334,11 +338,12 @@ impl Worker {
 
     fn settle(&mut self, result: &BatchResult, numbers: &[u64]) -> bool {
         let mut inner = self.shared.lock();
-        let Inner { history, broken, writes, extra, .. } = &mut *inner;
+        let Inner { history, broken, writes, extra, followed, .. } = &mut *inner;
         let rows: Vec<u64> = result.rows.iter().map(|&row| numbers[row as usize]).collect();
         match &result.result {
             Ok(answer) => {
                 *writes += 1;
+                followed.acknowledge(result.partition, answer.index, &rows);
                 self.shared.trace.note(format_args!("wrote c{} {rows:?} at {}", self.number, answer.index));
                 for (place, &number) in rows.iter().enumerate() {
                     let older = answer.older.contains(&(place as u32));

@@ -1,0 +1,103 @@
+//! Changes come once and in order: a follower gets each acknowledged batch at the place that its writer was told, or a gap that covers
+//! the place; and no row that nobody wrote, whose write failed, or that a session has had applied before.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use stoa_client::{Change, ChangePosition};
+use stoa_protocol::key::decode_key;
+use stoa_protocol::{KeyType, KeyValue, LogIndex, PartitionId, RowBatch, RowOp, Value};
+
+use crate::history::{History, Known, Write};
+use crate::rows::{FEATURES, untyped, value_of};
+
+/// The judge's name.
+pub const JUDGE: &str = "changes come once and in order";
+
+/// What writers were told, and what a follower was.
+#[derive(Debug, Default)]
+pub struct Followed {
+    /// The numbers of the writes at each place.
+    acknowledged: BTreeMap<(PartitionId, LogIndex), Vec<u64>>,
+    delivered: BTreeMap<(PartitionId, LogIndex), Vec<u64>>,
+    seen: BTreeSet<u64>,
+    /// The first and the last index of what need not come.
+    excused: Vec<(PartitionId, LogIndex, LogIndex)>,
+    reached: BTreeMap<PartitionId, LogIndex>,
+}
+
+impl Followed {
+    /// A writer was told where its batch is.
+    pub fn acknowledge(&mut self, partition: PartitionId, index: LogIndex, numbers: &[u64]) {
+        self.acknowledged.insert((partition, index), numbers.to_vec());
+    }
+
+    /// The follower begins here.
+    pub fn begin(&mut self, position: &ChangePosition) {
+        self.excused.extend(position.ranges.iter().map(|range| (range.partition, LogIndex(0), range.index)));
+    }
+
+    /// Judges a change as it comes.
+    pub fn judge(&mut self, history: &History, change: &Change) -> Option<String> {
+        let (partition, first, last) = match change {
+            Change::Batch { partition, batch } => (*partition, batch.index, batch.index),
+            Change::Gap { partition, first, last } => (*partition, *first, *last),
+        };
+        if let Some(before) = self.reached.insert(partition, last).filter(|before| *before >= first) {
+            return Some(format!("partition {partition}: {first} comes after {before}"));
+        }
+        let Change::Batch { batch, .. } = change else {
+            self.excused.push((partition, first, last));
+            return None;
+        };
+        for row in 0..batch.rows.rows() {
+            let Some(write) = write_of(history, &batch.rows, row) else {
+                return Some(format!("partition {partition}: nobody wrote row {row} of entry {first}"));
+            };
+            self.delivered.entry((partition, first)).or_default().push(write.number());
+            // Without a session, what the network delivers twice is applied twice.
+            if !self.seen.insert(write.number()) && write.client.is_multiple_of(2) {
+                return Some(format!("partition {partition}: entry {first} brings {write:?} again"));
+            }
+        }
+        None
+    }
+
+    /// Whether a position is behind all that was acknowledged.
+    pub fn is_covered_by(&self, position: &ChangePosition) -> bool {
+        let covers = |partition, index| position.ranges.iter().any(|of| of.partition == partition && of.index >= index);
+        self.acknowledged.keys().all(|(partition, index)| covers(*partition, *index))
+    }
+
+    /// Judges the whole, once the follower is there.
+    pub fn judge_end(&self, history: &History) -> Option<String> {
+        for (place @ (partition, index), numbers) in &self.acknowledged {
+            let is_excused =
+                || self.excused.iter().any(|(of, first, last)| of == partition && (first..=last).contains(&index));
+            let came = self.delivered.get(place);
+            if came != Some(numbers) && !is_excused() {
+                return Some(format!("partition {partition}: {numbers:?} were written at {index}, and {came:?} came"));
+            }
+        }
+        let failed = self.seen.iter().filter_map(|number| history.write(*number)).find(|of| of.known == Known::Failed);
+        failed.map(|write| format!("{write:?} came, and its writer was told that it had failed"))
+    }
+}
+
+/// The write that a row is, value for value.
+fn write_of<'h>(history: &'h History, rows: &RowBatch, row: usize) -> Option<&'h Write> {
+    let [KeyValue::Int(key)] = decode_key(&[KeyType::Int64], rows.key(row)).ok()?[..] else { return None };
+    let has_values = |write: &Write| {
+        (0..FEATURES.len()).all(|feature| {
+            let column = rows.columns().iter().position(|column| usize::from(column.feature) == feature);
+            let value = |at: usize| {
+                rows.value(at, row).map_or(Ok(Value::Null), |bytes| Value::decode(rows.columns()[at].ty, bytes))
+            };
+            column.and_then(|at| value(at).ok()).map(untyped)
+                == write.gives(feature).then(|| value_of(write.number(), feature))
+        })
+    };
+    // Rows of loads have sequences of their own.
+    let of_its_time = history.of(key).filter(|write| write.event.0 == rows.event_time(row));
+    let write = of_its_time.max_by_key(|write| write.number() == rows.sequence(row))?;
+    (if rows.op(row) == RowOp::Delete { write.deletes() } else { has_values(write) }).then_some(write)
+}
