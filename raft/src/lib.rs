@@ -9,6 +9,7 @@
 
 mod budget;
 mod bundle;
+mod changes;
 mod couriers;
 mod cuts;
 mod envelope;
@@ -39,11 +40,13 @@ mod storage_suite;
 mod succession;
 mod transfer;
 mod types;
+mod verdicts;
 mod vouched;
 pub mod wal;
 
 pub use budget::{NODE_BYTES_MAX, NodeBudget, PROPOSALS_MAX};
 pub use bundle::{answer_bundle, open_bundle};
+pub use changes::Scan;
 pub use couriers::Couriers;
 pub use cuts::CutBounds;
 pub use envelope::{Envelope, RaftAnswer, RaftCall, open_envelope, open_message, seal};
@@ -59,4 +62,5 @@ pub use replica::{Replica, ReplicaEnvironment};
 pub use runtime::NodeContext;
 pub use standing::{LogPlace, Standing};
 pub use types::Reply;
+pub use verdicts::Verdicts;
 pub use vouched::Vouched;
