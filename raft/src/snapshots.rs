@@ -27,6 +27,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use futures_util::{StreamExt, TryStreamExt};
 use stoa_env::{Bounds, Disk, DiskFile, DiskMap, Gauge};
 use stoa_protocol::PartitionId;
 use stoa_protocol::codec::{Reader, Wire, put_bytes};
@@ -59,6 +60,8 @@ const LINKS_AT_ONCE: usize = 16;
 /// Files of snapshots that a process has mapped at once; a quarter of what Linux allows a process by default (65,530), since the
 /// memory of rows is mapped as well. Beyond it they are read: the partition starts with its bytes in memory.
 pub const MAPPED_MAX: usize = 16_384;
+/// Files that are asked for together: on a busy machine the way to the disk's threads and back takes longer than a mapping.
+const MAPPED_AT_ONCE: usize = 32;
 /// Bytes that a transfer's first message takes for each chunk at the most.
 const CHUNK_INFO_WIRE_BYTES: usize = 12;
 const META_BYTES_MAX: usize = 1 << 20;
@@ -426,17 +429,16 @@ impl<D: Disk> SnapshotHandle<D> {
     /// and for what the process has no room for among its mappings ([`MAPPED_MAX`]). They stay readable when the snapshot is
     /// removed.
     pub async fn map_all(&self) -> io::Result<Vec<SnapshotChunk>> {
-        let mut chunks = Vec::new();
-        for files in self.files()? {
+        let one = |files: Range<usize>| async move {
             let room = if files.len() == 1 { MappedRoom::take() } else { None };
             let file = chunk_path(&self.dir, files.start);
             let source = match room {
                 Some(room) => self.map_file(files.start, room).await?,
                 None => self.read_files(files).await?.into(),
             };
-            chunks.push(SnapshotChunk { source, file });
-        }
-        Ok(chunks)
+            Ok(SnapshotChunk { source, file })
+        };
+        futures_util::stream::iter(self.files()?).map(one).buffered(MAPPED_AT_ONCE).try_collect().await
     }
 
     /// The first and the last chunk that the machine made, read and checked; `None` if there is none.
