@@ -219,6 +219,11 @@ async fn phases(world: &mut World, shared: &Shared, outcome: &mut Outcome) -> Re
     operator.abort();
     let mut keys: Vec<i64> = (0..world.plan.keys).collect();
     serve_veterans(world, veterans, &keys).await?;
+    // Before the definer writes rows that are in no history.
+    if let Some(follower) = follower {
+        let follower = world.pass_while(follower).await.map_err(|error| format!("the follower panicked: {error}"))?;
+        world.pass_while(follower.finish(LIVENESS_LIMIT)).await?;
+    }
     if let Some(mut definer) = definer {
         world.pass_while(definer.finish(LIVENESS_LIMIT)).await?;
         for (number, client) in clients.iter().enumerate() {
@@ -233,10 +238,6 @@ async fn phases(world: &mut World, shared: &Shared, outcome: &mut Outcome) -> Re
     if let Some(mut loader) = loader {
         world.pass_while(loader.finish(LIVENESS_LIMIT)).await?;
         keys.extend(loader.keys());
-    }
-    if let Some(follower) = follower {
-        let follower = world.pass_while(follower).await.map_err(|error| format!("the follower panicked: {error}"))?;
-        world.pass_while(follower.finish(LIVENESS_LIMIT)).await?;
     }
     settle(world).await?;
     audit(world, shared, &clients, &keys).await

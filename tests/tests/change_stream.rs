@@ -135,13 +135,14 @@ async fn gap(client: &Client, written: &Written, least: LogIndex) -> anyhow::Res
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_released_or_beyond_the_size_goes_and_is_told_as_a_gap() -> anyhow::Result<()> {
-    let (_cluster, client) = start("changes_gap", 1).await?;
+    let (cluster, client) = start("changes_gap", 1).await?;
     define(&client).await?;
     client.register_follower(GROUP, FOLLOWER, 64 << 20, LIMIT).await?;
     let written = Writer::open(&client).await?.write(MANY).await?;
     let mut changes = client.changes(GROUP, After::Start).await?;
     gives(&mut changes, written.clone().into_iter().take(10).collect()).await?;
-    client.release_changes(FOLLOWER, changes.position(), LIMIT).await?;
+    // By a client that has given up on no node.
+    cluster.client(ZONES[0]).await?.release_changes(FOLLOWER, changes.position(), LIMIT).await?;
     let released = changes.position().ranges[0].index;
     ensure!(gap(&client, &written, released).await? == released);
 

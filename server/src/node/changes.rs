@@ -15,7 +15,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex
 use stoa_raft::root::RootState;
 use stoa_raft::{Replica, Scan};
 
-use super::Node;
+use super::{Hosted, Node};
 
 /// Between an entry and the look at it: a busy log is looked at for many entries at once, and not for each.
 const GATHER: Duration = Duration::from_millis(5);
@@ -59,15 +59,27 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let Some(hosted) = self.hosted(partition).filter(|hosted| !hosted.replica.is_out()) else {
             return PartitionChanges::Unavailable;
         };
-        let (now, applied) = (self.now(), hosted.view.reader().applied());
-        hosted.freshness.note_read(now);
-        let is_fresh = hosted.freshness.reached(applied).is_some_and(|at| now.since(at) <= AGE_MAX);
+        let (applied, is_fresh) = (hosted.view.reader().applied(), self.is_fresh(&hosted));
         match after {
             // What was applied is right however old it is.
             Some(after) if is_fresh || after < applied => hosted.replica.changes(group, after, scan),
             None if is_fresh => PartitionChanges::Found(Stretch { through: applied, batches: Vec::new() }),
             _ => PartitionChanges::Unavailable,
         }
+    }
+
+    /// Whether a replica keeps up with its group.
+    fn is_fresh(&self, hosted: &Hosted<D>) -> bool {
+        let (now, replica) = (self.now(), &hosted.replica);
+        let is_recent = |at| now.since(at) <= AGE_MAX;
+        if hosted.view.expires() {
+            // To ask the leader would have it log the time, and the group would never rest.
+            let follows = || hosted.alone_for(now) <= AGE_MAX && !self.env.wal.stats().full;
+            let is_in_touch = if replica.leads() { replica.quorum_acked().is_some_and(is_recent) } else { follows() };
+            return replica.is_caught_up() && is_in_touch;
+        }
+        hosted.freshness.note_read(now);
+        hosted.freshness.reached(hosted.view.reader().applied()).is_some_and(is_recent)
     }
 
     async fn wait_for_entries(&self, request: &ChangesRequest, limit: Duration) {

@@ -19,7 +19,8 @@ pub struct Followed {
     /// The numbers of the writes at each place.
     acknowledged: BTreeMap<(PartitionId, LogIndex), Vec<u64>>,
     delivered: BTreeMap<(PartitionId, LogIndex), Vec<u64>>,
-    seen: BTreeSet<u64>,
+    /// Writes with their schema versions: a load that is run again under a newer one has another session.
+    seen: BTreeSet<(u64, u32)>,
     /// The first and the last index of what need not come.
     excused: Vec<(PartitionId, LogIndex, LogIndex)>,
     reached: BTreeMap<PartitionId, LogIndex>,
@@ -55,7 +56,7 @@ impl Followed {
             };
             self.delivered.entry((partition, first)).or_default().push(write.number());
             // Without a session, what the network delivers twice is applied twice.
-            if !self.seen.insert(write.number()) && write.client.is_multiple_of(2) {
+            if !self.seen.insert((write.number(), batch.rows.schema_version())) && write.client.is_multiple_of(2) {
                 return Some(format!("partition {partition}: entry {first} brings {write:?} again"));
             }
         }
@@ -74,11 +75,13 @@ impl Followed {
             let is_excused =
                 || self.excused.iter().any(|(of, first, last)| of == partition && (first..=last).contains(&index));
             let came = self.delivered.get(place);
-            if came != Some(numbers) && !is_excused() {
+            // Of a batch of an earlier call a writer is told the place alone.
+            if !came.is_some_and(|came| came == numbers || numbers.is_empty()) && !is_excused() {
                 return Some(format!("partition {partition}: {numbers:?} were written at {index}, and {came:?} came"));
             }
         }
-        let failed = self.seen.iter().filter_map(|number| history.write(*number)).find(|of| of.known == Known::Failed);
+        let failed =
+            self.seen.iter().filter_map(|(number, _)| history.write(*number)).find(|of| of.known == Known::Failed);
         failed.map(|write| format!("{write:?} came, and its writer was told that it had failed"))
     }
 }
