@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use stoa_client::ReadLevel;
+use stoa_client::{After, ReadLevel};
 use stoa_raft::RaftTiming;
 
 use super::stage::{BY_HEARTBEAT, BY_LEASE, Stage, play as play_on};
@@ -25,6 +25,7 @@ pub fn play(seed: u64) -> Vec<Broken> {
             let cast = stage.cast(None).await?;
             stage.write_at_last(cast.leader).await?;
             let term = rest(stage, &[0, 1, 2]).await?;
+            follow(stage).await?;
 
             stage.cut(cast.leader, cast.voter);
             stage.write(cast.leader).await?;
@@ -79,4 +80,20 @@ async fn rest(stage: &mut Stage, places: &[usize]) -> Result<u64, String> {
         term = resting.ok_or(format!("of the machines {places:?}, {place} does not rest"))?.replica.standing().term;
     }
     Ok(term)
+}
+
+/// Somebody who waits for changes wakes nobody.
+async fn follow(stage: &mut Stage) -> Result<(), String> {
+    let client = crate::run::connect(&mut stage.world, 0).await?;
+    let opened = stage.world.pass_while(client.changes("shop/row@1", After::Now)).await;
+    let mut changes = opened.map_err(|error| error.to_string())?;
+    for _ in 0..10 {
+        let told = stage.world.pass_while(changes.next(QUIET / 10)).await;
+        let mut hosted =
+            stage.world.machines.iter().filter_map(|machine| machine.node()).flat_map(|node| node.all_hosted());
+        if !matches!(told, Ok(None)) || !hosted.all(|hosted| hosted.replica.rests()) {
+            return Err(format!("a group that is followed does not rest: {told:?}"));
+        }
+    }
+    Ok(())
 }
