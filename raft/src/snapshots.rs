@@ -126,6 +126,8 @@ pub struct SnapshotWriter<D> {
     number: u64,
     meta: SnapshotMeta,
     chunks: Vec<ChunkInfo>,
+    /// Shared with the snapshot whose files it keeps.
+    rotten: Arc<AtomicBool>,
 }
 
 /// How many there are in this process.
@@ -314,7 +316,7 @@ impl<D: Disk> SnapshotStore<D> {
         }
         self.disk.create_dir(&dir).await?;
         drop(shelf);
-        Ok(SnapshotWriter { store: self.clone(), dir, number, meta, chunks: Vec::new() })
+        Ok(SnapshotWriter { store: self.clone(), dir, number, meta, chunks: Vec::new(), rotten: Arc::default() })
     }
 
     /// The same snapshot in this store, or one that covers more: itself if it is here already, else a copy of it.
@@ -406,7 +408,8 @@ impl<D: Disk> SnapshotHandle<D> {
     pub async fn read_chunk(&self, number: usize) -> io::Result<Bytes> {
         let info = self.chunks[number];
         let path = chunk_path(&self.dir, number);
-        let bytes = self.disk.read(&path, CHUNK_BYTES_MAX).await?;
+        let bytes =
+            self.disk.read(&path, CHUNK_BYTES_MAX).await.inspect_err(|_| self.rotten.store(true, Ordering::Relaxed))?;
         if bytes.len() != info.bytes as usize || crc32fast::hash(&bytes) != info.crc {
             self.rotten.store(true, Ordering::Relaxed);
             let message = format!("the snapshot chunk {} is damaged", path.display());
@@ -514,8 +517,12 @@ impl<D: Disk> SnapshotWriter<D> {
         if self.chunks.len() + files.len() > CHUNKS_MAX {
             return Err(io::Error::other(format!("a snapshot of over {CHUNKS_MAX} chunk files")));
         }
-        let every = KEPT_CHECKED_EVERY.max(of.bytes() / KEPT_CHECKED_BYTES);
-        for number in files.clone().filter(|number| (*number as u64).wrapping_add(self.number).is_multiple_of(every)) {
+        self.rotten = of.rotten.clone();
+        // A file keeps its turn while its place changes and the snapshot grows.
+        let every = KEPT_CHECKED_EVERY.max(of.bytes() / KEPT_CHECKED_BYTES).next_power_of_two();
+        let has_turn =
+            |number: &usize| u64::from(of.chunks[*number].crc).wrapping_add(self.number).is_multiple_of(every);
+        for number in files.clone().filter(has_turn) {
             of.read_chunk(number).await?;
         }
         for first in files.clone().step_by(LINKS_AT_ONCE) {
@@ -579,7 +586,7 @@ impl<D: Disk> SnapshotWriter<D> {
         let dir = store.dir.join(format!("{index}-{term}-{}", self.number));
         store.disk.rename(&self.dir, &dir).await?;
         let synced = store.disk.sync_dir(&store.dir).await;
-        let handle = store.handle(dir, self.meta, self.chunks);
+        let handle = SnapshotHandle { rotten: self.rotten, ..store.handle(dir, self.meta, self.chunks) };
         if let Err(error) = synced {
             // Nobody may count on it, and nobody would remove it before the next start.
             shelf.leaving.push(handle);
@@ -799,7 +806,6 @@ mod tests {
         let mut base = write(&store, 1, 10).await.finish().await.unwrap();
         std::fs::write(dir.path().join("snapshots/3/10-1-1/00000000.chunk"), "state at 11").unwrap();
         for round in 1..=KEPT_CHECKED_EVERY {
-            assert!(round < KEPT_CHECKED_EVERY || base.is_rotten(), "none of so many has looked");
             let mut next = store.create(meta(1, 10 + round)).await.unwrap();
             if let Err(error) = next.keep(&base, 0..1).await {
                 assert_eq!(error.kind(), io::ErrorKind::InvalidData);
@@ -808,6 +814,19 @@ mod tests {
             }
             base = next.finish().await.unwrap();
         }
+        panic!("none of so many has looked");
+    }
+
+    #[tokio::test]
+    async fn a_file_that_cannot_be_read_is_not_kept_again_by_the_snapshot_that_kept_it_meanwhile() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, _) = open(&dir).await;
+        let base = write(&store, 1, 10).await.finish().await.unwrap();
+        let mut next = store.create(meta(1, 11)).await.unwrap();
+        next.keep(&base, 0..1).await.unwrap();
+        std::fs::remove_file(chunk_path(&dir.path().join(&base.dir), 0)).unwrap();
+        base.read_chunk(0).await.unwrap_err();
+        assert!(next.finish().await.unwrap().is_rotten());
     }
 
     #[tokio::test]

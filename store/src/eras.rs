@@ -19,7 +19,8 @@ use crate::snapshot::RUNS_MAX;
 const ERAS_MAX: usize = 127;
 const _: () = assert!(RUNS_MAX * 2 < ERAS_MAX, "joining eras makes room for many more");
 
-/// Bytes of removed keys that are remembered however few rows there are; and three more for every four rows.
+/// Bytes of removed keys that are remembered however few rows there are; and a key for every twelve rows, which is more than a pass of sweeps
+/// removes at a steady turnover.
 const REMOVED_BYTES_MIN: usize = 4 << 10;
 
 /// When a row was written, from 1 on.
@@ -123,17 +124,18 @@ impl Eras {
     /// The sweep at `index` has removed these keys, given by hash and key, and left so many rows. Sweeps for which there is no room
     /// are forgotten, the oldest first: no delta reaches back beyond them.
     pub fn note_removed<'a>(&mut self, index: LogIndex, keys: impl Iterator<Item = &'a [u8]>, rows_left: u64) {
-        let mut bytes = Vec::new();
+        let (mut bytes, mut count) = (Vec::new(), 0);
         for key in keys {
+            count += 1;
             (key.len() as u16).put(&mut bytes);
             bytes.extend_from_slice(key);
         }
         if bytes.is_empty() {
             return;
         }
+        let room = REMOVED_BYTES_MIN + rows_left as usize / 12 * (bytes.len() / count);
         self.removed_bytes += bytes.len();
         self.removed.push_back((index, bytes.into_boxed_slice().into()));
-        let room = REMOVED_BYTES_MIN + rows_left as usize / 4 * 3;
         while self.removed_bytes + self.removed.len() * size_of::<(LogIndex, Bytes)>() > room {
             let (index, keys) = self.removed.pop_front().expect("what takes room is in the list");
             self.removed_bytes -= keys.len();
