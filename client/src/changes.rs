@@ -260,11 +260,11 @@ impl<T: Transport> Changes<T> {
                 ranges.into_iter().for_each(|at| self.sources[at].paused_until = until);
             }
             Err(error) => {
+                ranges.into_iter().for_each(|at| self.sources[at].on_missed(node, None, now));
                 if error.class() == ErrorClass::Reject {
                     return Err(ChangesError::Rejected(error.into()));
                 }
                 tracing::debug!(%error, "asking for changes");
-                ranges.into_iter().for_each(|at| self.sources[at].on_missed(node, None, now));
             }
         }
         Ok(())

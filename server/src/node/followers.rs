@@ -34,15 +34,22 @@ pub(crate) struct Followers {
     released: Mutex<BTreeMap<u64, Arc<ChangePosition>>>,
     /// Whether there were any at the last look.
     were_any: AtomicBool,
+    /// The newest follower when the node started, and the bytes of the log then: any of them may have been released.
+    at_start: (Option<u64>, u64),
 }
 
 /// Replicas, each with the index after which its log is held.
 type Holds<D> = BTreeMap<PartitionId, (Arc<Hosted<D>>, LogIndex)>;
 
 impl Followers {
-    pub(super) fn new(bounds: &Bounds) -> Self {
+    pub(super) fn new(bounds: &Bounds, state: &RootState, log_bytes: u64) -> Self {
         let requests = bounds.node_gauge("requests for changes", REQUESTS_MAX);
-        Self { requests, released: Mutex::default(), were_any: AtomicBool::new(false) }
+        Self {
+            requests,
+            released: Mutex::default(),
+            were_any: AtomicBool::new(false),
+            at_start: (state.followers.last().map(|of| of.id), log_bytes),
+        }
     }
 
     pub(super) fn take_place(&self) -> Result<Taken<'_>, ErrorBody> {
@@ -120,10 +127,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     fn holds_of(&self, state: &RootState, follower: &Follower) -> Holds<D> {
         let released = self.followers.released().get(&follower.id).cloned();
+        let (newest, log_bytes) = self.followers.at_start;
+        let forgotten = if released.is_none() && Some(follower.id) <= newest { log_bytes } else { 0 };
         let position = released.or_else(|| start_of(state, follower.group).map(Arc::new));
         let ranges = position.iter().flat_map(|position| &position.ranges);
         let mut holds = ranges.filter_map(|of| Some((of.partition, (self.hosted(of.partition)?, of.index)))).collect();
-        shorten(&mut holds, follower.hold_bytes);
+        shorten(&mut holds, follower.hold_bytes + forgotten);
         holds
     }
 

@@ -431,6 +431,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         told.history().note(&cached);
         let cached_version = cached.map.version;
         let unwritten = Unwritten::new(options.versions.1, env.context.clock.clone());
+        let followers = followers::Followers::new(&bounds, &cached, env.wal.stats().live_bytes);
         let gate = Gate::new(options.node, env.context.clock.clone());
         let node = Arc::new(Self {
             failures: Mutex::new({ damage.groups }.into_iter().map(|(id, why)| (id, Failure::of_log(why))).collect()),
@@ -458,7 +459,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             unwritten,
             searched: Searched::default(),
             rights: Rights::default(),
-            followers: followers::Followers::new(&bounds),
+            followers,
             gate,
             metrics: metrics::Metrics::default(),
             spans: OnceLock::new(),

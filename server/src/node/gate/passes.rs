@@ -117,11 +117,12 @@ impl Gate {
     /// # Errors
     /// If its caller may not read that, or has no quota left.
     pub fn admit(&self, from: &PeerIdentity, read: &ReadBody<'_>, state: &RootState) -> Result<Admitted, ErrorBody> {
-        self.admit_rows(from, read, state, read.request.keys.len())
+        self.admit_by(self.pass(from, read, state)?, |account, at| {
+            account.charge(read.request.keys.len(), read.bytes, self.node, at)
+        })
     }
 
-    /// The same for one that gets so many rows, whatever keys it names.
-    #[inline]
+    /// The same for a change stream that gets so many rows.
     pub(crate) fn admit_rows(
         &self,
         from: &PeerIdentity,
@@ -129,10 +130,19 @@ impl Gate {
         state: &RootState,
         rows: usize,
     ) -> Result<Admitted, ErrorBody> {
-        let pass = self.pass(from, read, state)?;
+        self.admit_by(self.pass(from, read, state)?, |account, at| {
+            self.quotas.of_streams(account).charge(rows, read.bytes, self.node, at)
+        })
+    }
+
+    #[inline]
+    fn admit_by(
+        &self,
+        pass: Arc<Pass>,
+        charge: impl FnOnce(&Account, BootTime) -> Result<Charged, ErrorBody>,
+    ) -> Result<Admitted, ErrorBody> {
         let at = self.clock.boot();
-        let charge = |account: &Account| account.charge(rows, read.bytes, self.node, at);
-        let charged = pass.account.as_ref().map(charge).transpose()?;
+        let charged = pass.account.as_ref().map(|account| charge(account, at)).transpose()?;
         pass.meter.count(at);
         let number = pass.audited.as_ref().map_or(0, |_| pass.meter.count_audited());
         Ok(Admitted { pass, charged, at, number })

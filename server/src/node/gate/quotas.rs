@@ -58,6 +58,11 @@ impl Quotas {
         Account { project: project.to_owned(), quota: *quota, used: self.of(project) }
     }
 
+    /// That of the same project's change streams. One answer of theirs may be seconds of the quota, for which no read is to wait.
+    pub(super) fn of_streams(&self, account: &Account) -> Account {
+        self.account((&streams_of(&account.project), &account.quota))
+    }
+
     /// What each project uses that has a quota, and that somebody may see.
     pub(crate) fn told(&self, who: &Who, state: &RootState, now: BootTime) -> Vec<QuotaUse> {
         let seen = |(project, _): &(&str, &Quota)| state.catalog.sees(who, &Subject::Project((*project).to_owned()));
@@ -74,11 +79,16 @@ impl Quotas {
                 rows_per_s: small(rows),
                 kib_per_s: small(bytes >> 10),
                 at_once: used.at_once,
-                refused: used.refused,
+                refused: used.refused + lock(&self.of(&streams_of(project))).refused,
             }
         });
         told.collect()
     }
+}
+
+/// No project has such a name.
+fn streams_of(project: &str) -> String {
+    format!("{project} (change streams)")
 }
 
 fn lock(used: &Mutex<Used>) -> MutexGuard<'_, Used> {

@@ -114,6 +114,19 @@ fn a_group_that_is_to_come_is_worth_another_try_and_one_that_was_dropped_is_not(
 }
 
 #[test]
+fn a_change_stream_that_is_over_the_quota_keeps_no_read_from_its_project() {
+    let mut scene = Scene::new();
+    scene.define("{kind: project, name: shop, access: {readers: [ranker]}, quota: {rows_per_s: 10}}");
+    let request =
+        ReadRequest { level: ReadLevel::default(), projections: vec![], keys: KeyBlock::new(), sections: vec![] };
+    let (from, body) = (PeerIdentity::Client("ranker".into()), encode_request(&scene.by_view(), &request));
+    let stream = || scene.gate.admit_rows(&from, &ReadBody::decode(&body).unwrap(), &scene.state, 4_000);
+    stream().unwrap();
+    assert_eq!(stream().unwrap_err().code, ErrorCode::QuotaExceeded);
+    scene.read("ranker", &scene.by_view(), AGE).unwrap();
+}
+
+#[test]
 fn a_pass_ends_with_the_right() {
     let mut scene = Scene::new();
     scene.read("ranker", &scene.by_view(), AGE).unwrap();
