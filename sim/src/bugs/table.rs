@@ -117,6 +117,8 @@ pub const BUGS: &[PlantedBug] = &[
         "a replica goes on without the rows of a chunk of its snapshot that is damaged",
     needs "rot in snapshots", |plan| {
         short(plan, &[RotInSnapshot]);
+        // Early and with deltas, so that many of the files have rows.
+        plan.sizes.snapshot_log_bytes = 4 << 10;
         plan.chaos = Duration::from_secs(25);
     }),
     line!(OlderEventWins, "store/src/group_writer/apply.rs", NEWEST, "an event overwrites a newer one",
