@@ -4,6 +4,7 @@
 //!
 //! Start reading at [`TARGETS`], then at any module of [`targets`]: its input, its assertions, its seeds.
 
+mod delta_bytes;
 pub mod input;
 pub mod memory_disk;
 pub mod round_trip;

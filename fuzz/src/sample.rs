@@ -46,8 +46,11 @@ pub const KEY_TYPES: [KeyType; 9] = [
 
 /// A group whose keys lie in their rows.
 pub fn product() -> FeatureGroup {
-    let features =
-        [("units", FeatureType::Int32), ("name", FeatureType::String), ("vector", FeatureType::FixedArray { items: 2 })];
+    let features = [
+        ("units", FeatureType::Int32),
+        ("name", FeatureType::String),
+        ("vector", FeatureType::FixedArray { items: 2 }),
+    ];
     FeatureGroup { late_horizon_us: 10, ..FeatureGroup::simple(7, "product", &[("id", KeyType::Int64)], &features) }
 }
 
@@ -55,8 +58,7 @@ pub fn product() -> FeatureGroup {
 pub fn visitor() -> FeatureGroup {
     let names: Vec<String> = (0..TYPES.len()).map(|at| format!("f{at}")).collect();
     let features: Vec<_> = names.iter().map(String::as_str).zip(TYPES).collect();
-    let mut group =
-        FeatureGroup::simple(9, "visitor", &[("name", KeyType::String), ("day", KeyType::Date)], &features);
+    let mut group = FeatureGroup::simple(9, "visitor", &[("name", KeyType::String), ("day", KeyType::Date)], &features);
     group.entity.partition_by = 1;
     for (at, storage) in [(5, Storage::Float16), (16, Storage::Float16), (17, Storage::Int8Scaled)] {
         group.features[at].storage = Some(storage);

@@ -1,7 +1,7 @@
 //! `protocol::message`: the body of an answer of each kind, and of an error.
 
-use stoa_protocol::catalog::{FeatureView, ViewFeature};
 use stoa_protocol::access::{AuditAnswer, KeysAnswer, OpenAnswer};
+use stoa_protocol::catalog::{FeatureView, ViewFeature};
 use stoa_protocol::change::{ChangeAnswer, DefinitionsAnswer};
 use stoa_protocol::drops::DropAnswer;
 use stoa_protocol::facts::FactsAnswer;

@@ -72,8 +72,13 @@ fn flip(frame: &Bytes, number: usize) {
 
 /// A frame with a body, one without, and one to be put right.
 pub fn seeds() -> Vec<Seed> {
-    let header =
-        FrameHeader { kind: 7, request_id: 99, cluster: ClusterId(1 << 100), map_version: MapVersion(3), remaining_us: 9 };
+    let header = FrameHeader {
+        kind: 7,
+        request_id: 99,
+        cluster: ClusterId(1 << 100),
+        map_version: MapVersion(3),
+        remaining_us: 9,
+    };
     let seed = |right: u8, body: &[u8]| [&[right][..], &encode_frame(&header, body)].concat();
     let mut later = seed(CHECKSUMS, b"a later version");
     later[5] = 9;

@@ -148,7 +148,8 @@ pub fn seeds() -> Vec<Seed> {
         gone: vec![id.clone()],
         seen: vec![Seen { id: id.clone(), fingerprint: 6 }],
     };
-    let search = SearchRequest { text: "basket size".into(), tag: Some("money".into()), limit: 9, ..Default::default() };
+    let search =
+        SearchRequest { text: "basket size".into(), tag: Some("money".into()), limit: 9, ..Default::default() };
     let fates = FatesRequest { partition, group: FeatureGroupId(7), keys: read_request(local).keys };
     vec![
         ("ping", seed(Kind::Ping, &Empty)),
@@ -184,7 +185,10 @@ pub fn seeds() -> Vec<Seed> {
             seed(Kind::Witness, &WitnessRequest { incarnation: 1, height: LogHeight { segment: 2, offset: 3 } }),
         ),
         ("spare", seed(Kind::Spare, &SpareRequest { partition, replica })),
-        ("definitions", seed(Kind::Definitions, &DefinitionsRequest { only: vec![id], after: Some((MapVersion(8), 3)) })),
+        (
+            "definitions",
+            seed(Kind::Definitions, &DefinitionsRequest { only: vec![id], after: Some((MapVersion(8), 3)) }),
+        ),
         ("change", seed(Kind::Change, &change)),
         ("search", seed(Kind::Search, &search)),
         ("lineage", seed(Kind::Lineage, &LineageRequest { of: group, feature: Some("units".into()) })),

@@ -58,7 +58,8 @@ fn fitting(batch: &RowBatch, choice: u8) -> Option<FeatureGroup> {
     batch.columns().iter().for_each(|column| types[usize::from(column.feature)] = column.ty);
     let names: Vec<String> = (0..types.len()).map(|at| format!("f{at}")).collect();
     let features: Vec<_> = names.iter().map(String::as_str).zip(types).collect();
-    let keys: Vec<_> = ["a", "b", "c", "d", "e", "f", "g", "h"].into_iter().zip(key_types(batch.key(0), choice)).collect();
+    let keys: Vec<_> =
+        ["a", "b", "c", "d", "e", "f", "g", "h"].into_iter().zip(key_types(batch.key(0), choice)).collect();
     let mut group = FeatureGroup::simple(batch.group().0, "g", &keys, &features);
     group.schema_version = batch.schema_version();
     let storages = [None, Some(Storage::Float16), Some(Storage::Int8Scaled), None];

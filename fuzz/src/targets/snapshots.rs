@@ -9,24 +9,30 @@ use stoa_protocol::{FeatureGroup, LogIndex};
 use stoa_store::{Command, Outcome, Partition, StoreOptions};
 
 use super::Seed;
-use crate::Input;
 use crate::input::put_piece;
 use crate::sample::{self, Row};
 use crate::snapshot_bytes::{Chunk, DEFINITION, HEADER, ROWS, TRAILER, settle};
+use crate::{Input, delta_bytes};
 
 // What is done to the chunks before they are restored.
 const SEALED: u8 = 1;
 const SETTLED: u8 = 2;
 const OWN: u8 = 4;
+const DELTAS: u8 = 8;
 
 /// Changes of one input.
 const CHANGES_MAX: usize = 16;
 
 thread_local! {
     static SAMPLE: LazyCell<Vec<Vec<u8>>> = LazyCell::new(|| {
-        let (partition, _) = sample::partition(options());
+        // Without times of values: `settle` knows format 2. The sample with deltas has them.
+        let (mut partition, _) = Partition::new(options());
+        for (index, command) in (1..).zip(sample::commands()) {
+            partition.apply(LogIndex(index), &command.by_row());
+        }
         whole(&partition).iter().map(|chunk| chunk.to_vec()).collect()
     });
+    static WITH_DELTAS: Vec<Vec<u8>> = delta_bytes::sample(options());
 }
 
 fn options() -> StoreOptions {
@@ -38,6 +44,12 @@ pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
     let done = input.byte();
     let chunks = match done & OWN {
+        0 if done & DELTAS != 0 => {
+            let mut chunks = WITH_DELTAS.with(Vec::clone);
+            change(&mut chunks, &mut input, |chunk| chunk);
+            delta_bytes::reseal(&mut chunks);
+            chunks
+        }
         0 if done & (SEALED | SETTLED) == 0 => {
             let mut chunks = SAMPLE.with(|sample| (**sample).clone());
             change(&mut chunks, &mut input, |chunk| chunk);
@@ -125,9 +137,11 @@ fn restored(mut partition: Partition) {
     let (again, _) = Partition::restore(narrow, chunks.clone()).expect("what was just written");
     assert_eq!(again.digest(), partition.digest());
     assert_eq!(whole(&again), chunks, "equal state gives equal bytes");
-    let mut settled: Vec<_> = chunks.iter().map(|chunk| Chunk::open(chunk)).collect();
-    let before = settled.clone();
-    assert_eq!((settle(&mut settled), &settled), (Some(()), &before), "the page says the same");
+    if chunks.iter().all(|chunk| Chunk::open(chunk).seal() == *chunk) {
+        let mut settled: Vec<_> = chunks.iter().map(|chunk| Chunk::open(chunk)).collect();
+        let before = settled.clone();
+        assert_eq!((settle(&mut settled), &settled), (Some(()), &before), "the page says the same");
+    }
     go_on(&mut partition);
 }
 
@@ -164,8 +178,12 @@ pub fn seeds() -> Vec<Seed> {
         put_piece(piece, &mut seed);
         seed
     };
+    let mut resealed = WITH_DELTAS.with(Vec::clone);
+    delta_bytes::reseal(&mut resealed);
+    assert_eq!((resealed.len(), resealed), (chunks.len() + 2, WITH_DELTAS.with(Vec::clone)));
     vec![
         ("whole", vec![]),
+        ("deltas", changed(DELTAS, 0, 4, 60, b"x")),
         ("own", own),
         ("settled", settled),
         ("damaged", changed(0, 0, 3, 60, b"x")),

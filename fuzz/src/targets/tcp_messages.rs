@@ -10,7 +10,8 @@ pub fn run(data: &[u8]) {
     let read = |size: usize| {
         let (mut messages, mut found) = (Messages::default(), Vec::new());
         for mut piece in bytes.chunks(size) {
-            found.extend(std::iter::from_fn(|| messages.take(&mut piece, |head| head.kind != PING && head.bytes < 999)));
+            found
+                .extend(std::iter::from_fn(|| messages.take(&mut piece, |head| head.kind != PING && head.bytes < 999)));
             assert!(piece.is_empty());
         }
         found

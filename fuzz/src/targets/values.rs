@@ -31,8 +31,24 @@ pub fn run(data: &[u8]) {
 /// A value of each type.
 pub fn seeds() -> Vec<Seed> {
     let names = [
-        "bool", "int8", "int16", "int32", "int64", "float32", "float64", "decimal", "date", "timestamp", "string",
-        "binary", "json", "strings", "int16s", "bools", "pair", "vector",
+        "bool",
+        "int8",
+        "int16",
+        "int32",
+        "int64",
+        "float32",
+        "float64",
+        "decimal",
+        "date",
+        "timestamp",
+        "string",
+        "binary",
+        "json",
+        "strings",
+        "int16s",
+        "bools",
+        "pair",
+        "vector",
     ];
     let seed = |ty: FeatureType| {
         let mut bytes = ty.to_bytes();

@@ -9,7 +9,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use stoa_env::RealClock;
-use stoa_raft::wal::{Recovered, RecoveredGroup, SEGMENT_BYTES_MIN, Wal, WalError, WalErrorClass, WalIdentity, WalOptions};
+use stoa_raft::wal::{
+    Recovered, RecoveredGroup, SEGMENT_BYTES_MIN, Wal, WalError, WalErrorClass, WalIdentity, WalOptions,
+};
 
 use super::{Seed, group_logs};
 use crate::Input;
