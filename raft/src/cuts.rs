@@ -78,11 +78,12 @@ impl<D: Disk> Replica<D> {
         };
         let spare = self.verdicts.held_after().map_or(spare, |held| spare.min(Some(held.0)));
         // Both, where both are due: while a snapshot is taken the next one may be wanted already.
-        if let Some(upto) = spare.filter(|upto| Some(*upto) > purged)
-            && let Err(fatal) = self.context.run(self.raft.trigger().purge_log(upto)).await
-        {
-            self.halted(fatal.to_string());
-            return;
+        if let Some(upto) = spare.filter(|upto| Some(*upto) > purged) {
+            if let Err(fatal) = self.context.run(self.raft.trigger().purge_log(upto)).await {
+                self.halted(fatal.to_string());
+                return;
+            }
+            self.cutting.notify_one();
         }
         if after > bounds.after_max
             && applied > covered

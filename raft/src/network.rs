@@ -33,6 +33,7 @@ use openraft::raft::{
 use openraft::{EntryPayload, Snapshot};
 use stoa_env::{Channel, Disk, Gauge, Transport, planted};
 use stoa_protocol::{NodeId, PartitionId, ReplicaId};
+use tokio::sync::Notify;
 
 use crate::couriers::{Couriers, Lane};
 use crate::envelope::{Envelope, RaftAnswer, RaftCall, open_envelope, open_message};
@@ -97,6 +98,8 @@ pub struct GroupNetwork<T, D> {
     transfers: Arc<AtomicU64>,
     acknowledged: Arc<Acknowledged>,
     appended: Gauge,
+    /// To be notified when the log is to be cut: Raft lets no entries go that a link is busy with.
+    pub cutting: Arc<Notify>,
     disk: PhantomData<D>,
 }
 
@@ -106,7 +109,18 @@ impl<T: Transport, D: Disk> GroupNetwork<T, D> {
         let (peers, couriers, vouched) = (env.peers.clone(), env.couriers.clone(), env.vouched.clone());
         let (transfers, acknowledged) = Default::default();
         let appended = env.context.bounds.gauge("bytes of entries of an append", REPLICATION_BYTES_MAX as u64);
-        Self { peers, couriers, vouched, partition, from, transfers, acknowledged, appended, disk: PhantomData }
+        Self {
+            peers,
+            couriers,
+            vouched,
+            partition,
+            from,
+            transfers,
+            acknowledged,
+            appended,
+            cutting: Arc::default(),
+            disk: PhantomData,
+        }
     }
 }
 
@@ -160,6 +174,7 @@ pub struct ReplicaLink<T, D> {
     is_slow: bool,
     /// Appends in a row that got no answer.
     unanswered: u32,
+    cutting: Arc<Notify>,
     acknowledged: Arc<Acknowledged>,
     /// Counts the bytes of entries of each append.
     appended: Gauge,
@@ -207,6 +222,7 @@ impl<T: Transport, D: Disk> RaftNetworkFactory<StoaTypes> for GroupNetwork<T, D>
             couriers: self.couriers.clone(),
             is_slow: false,
             unanswered: 0,
+            cutting: self.cutting.clone(),
             vouched: self.vouched.clone(),
             envelope: Envelope { partition: self.partition, to: ReplicaId(target), from: self.from },
             node: member.node(),
@@ -370,7 +386,11 @@ impl<T: Transport, D: Disk> ReplicaLink<T, D> {
             Err(error) => {
                 self.window.shrink();
                 if self.unanswered > 1 {
-                    let _silent_still = stoa_env::timeout(SILENT_PAUSE, self.peers.next_answer(self.node)).await;
+                    tokio::select! {
+                        biased;
+                        () = self.cutting.notified() => {}
+                        _ = stoa_env::timeout(SILENT_PAUSE, self.peers.next_answer(self.node)) => {}
+                    }
                 }
                 Err(error)
             }

@@ -89,6 +89,7 @@ pub struct Replica<D: Disk> {
     pub(crate) incoming: Incoming<D>,
     /// Proposals pass it; it is closed while leadership is handed over.
     pub(crate) door: tokio::sync::RwLock<()>,
+    pub(crate) cutting: Arc<Notify>,
     silent_until: BootTime,
     caught_up: AtomicBool,
     /// The last term in which this replica began to hand its leadership over; 0 for none.
@@ -133,6 +134,7 @@ impl<D: Disk> Replica<D> {
         let machine = StateMachine::open(machine, snapshots.clone(), newest).await?;
         let (restored, builds) = (machine.restored(), machine.builds());
         let network = GroupNetwork::new(env, partition, id);
+        let cutting = network.cutting.clone();
         let config = env.timing.openraft_config(partition).validate().map_err(std::io::Error::other)?;
         let now = env.context.clock.boot();
         let silence =
@@ -157,6 +159,7 @@ impl<D: Disk> Replica<D> {
             rest: Mutex::new(Rest::new(env.timing, now)),
             incoming: Incoming::new(snapshots, &env.context.bounds),
             door: tokio::sync::RwLock::default(),
+            cutting,
             silent_until: now.plus(silence),
             caught_up: AtomicBool::new(false),
             handed_over: AtomicU64::new(0),
