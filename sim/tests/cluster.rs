@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use stoa_sim::bugs::worlds::{altering_network, lying_disks};
+use stoa_sim::bugs::worlds::{altering_network, forgetful_disks};
 use stoa_sim::history::Rule;
 use stoa_sim::plan::{FaultKind, LEAST, Plan};
 use stoa_sim::run::{Outcome, Planted, run};
@@ -102,12 +102,11 @@ fn judges_that_believe_in_the_oldest_event_see_the_newest_win() {
 
 #[test]
 fn disks_that_lie_about_syncs_lose_acknowledged_rows_and_the_judge_sees_it() {
-    let planted = Planted { world: lying_disks, ..Planted::default() };
+    let planted = Planted { world: forgetful_disks, ..Planted::default() };
     let lost = (1..=40).find(|seed| {
         let plan = Plan { faults: vec![FaultKind::PowerLossOfAll], ..Plan::calm(*seed, 1, SHORT) };
         let outcome = run(plan, None, &planted).expect("as above");
-        // Nodes that find the lie out stay away, and then it is liveness that is missed. Where they all lost the same,
-        // nobody can find it out, and a write is applied over a newer one that was acknowledged, or values are missing.
+        // A write is applied over a newer one that was acknowledged, or values are missing.
         let data = [
             "no acknowledged row lost",
             "own writes are read",

@@ -542,7 +542,7 @@ mod tests {
     #[test]
     fn writes_have_a_higher_bar_at_1000_rows_than_below() {
         let row = p4(&big(0.5), &peers());
-        assert_eq!(values(&row), [(1.25, Some(true)), (1.25, Some(true)), (1.25, Some(false))]);
+        assert_eq!(values(&row), [(1.25, Some(true)), (1.25, Some(true)), (1.25, Some(false)), (3.0, Some(true))]);
         assert_eq!(row.parts[2].ours.as_ref().map(|ours| ours.value), Some(100_000.0));
     }
 

@@ -19,6 +19,15 @@ pub fn lying_disks(world: &mut World) {
     });
 }
 
+/// Such devices that all lose the same at a loss of power, so that no node can find another out.
+pub fn forgetful_disks(world: &mut World) {
+    let disks: Vec<_> = world.machines.iter().map(|machine| machine.disk.clone()).collect();
+    spawn_unwatched(async move {
+        tokio::time::sleep(LIES_AFTER).await;
+        disks.iter().for_each(|disk| disk.set_forgetful());
+    });
+}
+
 /// A machine whose calendar is an hour ahead from the beginning: the one of the zone from which rows that expire are read.
 pub fn wrong_calendar(world: &mut World) {
     world.machines[0].clock().jump_wall(3_600_000_000);

@@ -83,6 +83,7 @@ struct Device {
     capacity: Option<u64>,
     halt_in: Option<u64>,
     lie: bool,
+    forgets: bool,
     delay: Duration,
     hung: bool,
     strikes: Strikes,
@@ -118,6 +119,8 @@ impl SimDisk {
         device.epoch += 1;
         device.durable_changes += 1;
         (device.fail_sync_in, device.halt_in, device.lie) = (None, None, false);
+        let forgets = std::mem::take(&mut device.forgets);
+        let choose = &mut |of| if forgets { 0 } else { choose(of) };
         let mut lost: Vec<NameChange> = Vec::new();
         for change in std::mem::take(&mut device.pending) {
             let change = lost.iter().rev().fold(change, NameChange::without);
@@ -161,6 +164,12 @@ impl SimDisk {
     /// Makes syncs answer without doing anything, or honest again.
     pub fn set_lying(&self, lie: bool) {
         self.lock().lie = lie;
+    }
+
+    /// Makes it lie about directories too, and keep nothing from now on when the power goes.
+    pub fn set_forgetful(&self) {
+        let mut device = self.lock();
+        (device.lie, device.forgets) = (true, true);
     }
 
     /// Sets how long every operation takes, in tokio's time.
@@ -541,6 +550,9 @@ impl Disk for SimDisk {
         self.begin("sync_dir", &dir.display(), 0).await?;
         let dir = inside(dir)?;
         self.lock().meet_sync()?;
+        if self.lock().forgets {
+            return Ok(());
+        }
         let takes = |change: &NameChange| !matches!(change, NameChange::Set { .. }) && change.is_in(&dir);
         let takes = self.lock().pending.iter().any(takes);
         if takes {
