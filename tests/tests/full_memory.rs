@@ -17,6 +17,8 @@ const PARTITIONS: u64 = 2;
 const SMALL: u64 = 2;
 /// What it may have beyond what it has by itself.
 const ROOM_MIB: u64 = 48;
+/// The least that a configuration may say.
+const BUDGET_MIB_MIN: u64 = 64;
 /// Items of one write, with so many bytes each.
 const ITEMS: i64 = 16;
 const NOTE_BYTES: usize = 60_000;
@@ -36,7 +38,8 @@ async fn rows_are_refused_before_the_memory_ends_and_deletes_make_room() -> anyh
     let own_mib = process(&cluster, SMALL).await?["own"].as_u64().context("a process has memory")? >> 20;
     ensure!(cluster.terminate(SMALL, LIMIT).await?.success(), "{}", cluster.last_words());
     let config = cluster.config(SMALL)?.to_owned();
-    let text = std::fs::read_to_string(&config)? + &format!("memory: {{max_mib: {}}}\n", own_mib + ROOM_MIB);
+    let text = std::fs::read_to_string(&config)?
+        + &format!("memory: {{max_mib: {}}}\n", (own_mib + ROOM_MIB).max(BUDGET_MIB_MIN));
     std::fs::write(&config, text)?;
     cluster.start_node(SMALL)?;
 
