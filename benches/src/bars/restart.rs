@@ -69,13 +69,13 @@ pub async fn measure_restart(
     cache: PageCache,
 ) -> anyhow::Result<Restart> {
     let node = node_a(fixture)?;
-    let before = reads_of(fixture, scene, node).await?;
+    let reads = reads_of(fixture, scene, node).await?;
     let writes = PreparedWrites::new(&scene.clients[0], &scene.by_partition, scene.shape, 1_000, versions);
     let mut under_way = JoinSet::new();
     let time = plan.repetition() * 2 + GIVE_UP + FAST_LIMIT;
     under_way.spawn(closed_loop(Arc::new(writes), WRITERS, Duration::ZERO, time));
     tokio::time::sleep(plan.repetition()).await;
-    let before = watch(&before).await;
+    let before = watch(&reads).await;
     fixture.cluster.kill(&[node]).await?;
     if cache == PageCache::Dropped {
         drop_page_cache()?;
@@ -83,10 +83,9 @@ pub async fn measure_restart(
     let start = Instant::now();
     fixture.start_node(node)?;
     let process = fixture.cluster.process_id(node)?;
-    let (right, profile) = tokio::join!(until_right(fixture, scene, node, start), profile(process, PROFILED));
+    let (right, profile) = tokio::join!(until_right(&reads, scene, start), profile(process, PROFILED));
     let fast = match &right {
-        // A node that answers nobody any more is not fast: what it was until then stands.
-        Ok(_) => until_fast(fixture, scene, node, before.p99, start).await.unwrap_or(None),
+        Ok(_) => until_fast(&reads, before.p99, start).await,
         Err(_) => None,
     };
     drop(under_way);
@@ -99,50 +98,33 @@ async fn reads_of(fixture: &Fixture, scene: &Scene, node: u64) -> anyhow::Result
     Ok(Arc::new(Reads::new(&client, scene.shape, Keys::Uniform(scene.rows), options).await?))
 }
 
-async fn until_right(fixture: &Fixture, scene: &Scene, node: u64, start: Instant) -> Result<Duration, String> {
+/// By a client that was there before, as that of a service is. A new one would ask the root group for the view, and this one may ask one node alone.
+async fn until_right(reads: &Reads<BenchTransport>, scene: &Scene, start: Instant) -> Result<Duration, String> {
     let ids: Vec<u64> = Picks::new(start.elapsed().as_nanos() as u64, scene.rows).take(KEYS).collect();
     let mut last = "nothing was asked yet".to_owned();
-    let mut reads = None;
     while start.elapsed() < GIVE_UP {
-        if reads.is_none() {
-            // The node answers nobody at first.
-            match tokio::time::timeout(ATTEMPT, reads_of(fixture, scene, node)).await {
-                Ok(Ok(opened)) => reads = Some(opened),
-                Ok(Err(error)) => last = format!("{error:#}"),
-                Err(_) => last = format!("no client within {ATTEMPT:?}"),
-            }
-        }
-        if let Some(reads) = &reads {
-            match reads.get(&ids).await {
-                Ok(answer) if !answer.is_complete() || answer.is_stale() => last = lacks(&answer),
-                Ok(answer) => match scene.shape.compare(&ids, &answer) {
-                    Ok(()) => return Ok(start.elapsed()),
-                    Err(what) => last = what,
-                },
-                Err(error) => last = error.to_string(),
-            }
+        match reads.get(&ids).await {
+            Ok(answer) if !answer.is_complete() || answer.is_stale() => last = lacks(&answer),
+            Ok(answer) => match scene.shape.compare(&ids, &answer) {
+                Ok(()) => return Ok(start.elapsed()),
+                Err(what) => last = what,
+            },
+            Err(error) => last = error.to_string(),
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     Err(last)
 }
 
-async fn until_fast(
-    fixture: &Fixture,
-    scene: &Scene,
-    node: u64,
-    before: Duration,
-    start: Instant,
-) -> anyhow::Result<Option<Duration>> {
-    let reads = reads_of(fixture, scene, node).await?;
+async fn until_fast(reads: &Arc<Reads<BenchTransport>>, before: Duration, start: Instant) -> Option<Duration> {
     let watched = Instant::now();
     while watched.elapsed() < FAST_LIMIT {
-        let found = watch(&reads).await;
+        let found = watch(reads).await;
         if found.p99 <= before * 2 && found.failed + found.dropped == 0 {
-            return Ok(Some(start.elapsed()));
+            return Some(start.elapsed());
         }
     }
-    Ok(None)
+    None
 }
 
 /// Reads by a schedule, for a short time.
