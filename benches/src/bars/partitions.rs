@@ -16,6 +16,8 @@ use crate::workload::{Keys, Reads, Shape};
 /// What the row is about.
 pub const TITLE: &str = "reads of 64 partitions beside reads of 3";
 const FEW: u64 = 3;
+/// Turns of each cluster in a repetition: short ones, so that both meet the same spells of a shared host.
+const TURNS: usize = 5;
 
 /// Measures and judges it.
 pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Row> {
@@ -25,7 +27,7 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Row> {
             let mut found = Vec::new();
             for rows in [shape().rows, 1] {
                 let (mut of_many, mut of_few) = (Repetitions::default(), Repetitions::default());
-                for _ in 0..plan.repetitions() {
+                for _ in 0..plan.repetitions() * TURNS {
                     of_many.0.push(peak(plan, many, rows).await?);
                     of_few.0.push(peak(plan, few, rows).await?);
                 }
@@ -42,7 +44,7 @@ async fn peak(plan: Plan, fixture: &Fixture, rows: usize) -> anyhow::Result<Meas
     let node = node_a(fixture)?;
     let client = fixture.client_of_node(node).await?;
     let reads = Reads::new(&client, Shape { rows, ..shape() }, Keys::Uniform(plan.hash_rows()), alone()).await?;
-    closed(Arc::new(reads), READERS, plan.repetition() / 2, &[fixture.cluster.process_id(node)?]).await
+    closed(Arc::new(reads), READERS, plan.repetition() / 2 / TURNS as u32, &[fixture.cluster.process_id(node)?]).await
 }
 
 fn judge(found: &[(usize, Repetitions, Repetitions)]) -> Row {
