@@ -1,7 +1,7 @@
 //! Where values and keys of variable length lie: slots of about two sizes an octave, each size a [`Slab`] with a list of
 //! free slots. A reference says size class, length and slot in 8 bytes.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use stoa_protocol::limits::VALUE_BYTES_MAX;
 
@@ -74,10 +74,16 @@ impl ArenaRef {
 
 /// The readers' half.
 pub(crate) struct Arena {
-    classes: [Slab; CLASSES],
+    /// Each from its first value on: most partitions need few, and many none.
+    classes: [OnceLock<Box<Slab>>; CLASSES],
 }
 
 impl Arena {
+    #[inline]
+    fn slab(&self, class: usize) -> &Slab {
+        self.classes[class].get().expect("a class has its slab before a slot of it is given away")
+    }
+
     /// Appends the value to `out`.
     pub fn read(&self, reference: ArenaRef, out: &mut Vec<u8>) {
         let start = out.len();
@@ -88,20 +94,20 @@ impl Arena {
     /// Copies the value, which is as long as `out`.
     pub fn copy(&self, reference: ArenaRef, out: &mut [u8]) {
         if reference.len() > 0 {
-            self.classes[reference.class()].read(reference.slot(), out);
+            self.slab(reference.class()).read(reference.slot(), out);
         }
     }
 
     /// Whether the value is these bytes.
     pub fn equals(&self, reference: ArenaRef, bytes: &[u8]) -> bool {
         reference.len() == bytes.len()
-            && (bytes.is_empty() || self.classes[reference.class()].equals(reference.slot(), bytes))
+            && (bytes.is_empty() || self.slab(reference.class()).equals(reference.slot(), bytes))
     }
 
     /// Asks for the value to be brought near.
     pub fn prefetch(&self, reference: ArenaRef) {
         if reference.len() > 0 {
-            self.classes[reference.class()].prefetch(reference.slot(), 0, reference.len());
+            self.slab(reference.class()).prefetch(reference.slot(), 0, reference.len());
         }
     }
 }
@@ -132,7 +138,7 @@ pub(crate) struct ArenaBytes {
 
 impl ArenaWriter {
     pub fn new() -> Self {
-        let shared = Arc::new(Arena { classes: CLASS_BYTES.map(Slab::new) });
+        let shared = Arc::new(Arena { classes: Default::default() });
         Self { shared, classes: Default::default() }
     }
 
@@ -150,12 +156,12 @@ impl ArenaWriter {
         let Class { slots, slab_bytes } = &mut self.classes[class];
         let slot = slots.take().unwrap_or_else(|| {
             let slot = slots.grow("values");
-            let slab = &self.shared.classes[class];
+            let slab = self.shared.classes[class].get_or_init(|| Box::new(Slab::new(CLASS_BYTES[class])));
             slab.reserve(slot);
-            *slab_bytes = slab.bytes(slots.end());
+            *slab_bytes = size_of::<Slab>() + slab.bytes(slots.end());
             slot
         });
-        self.shared.classes[class].write(slot, bytes);
+        self.shared.slab(class).write(slot, bytes);
         ArenaRef::new(class, bytes.len(), slot)
     }
 
@@ -210,11 +216,11 @@ impl ArenaWriter {
     /// Gives memory back beyond a border, up to so many bytes of one size; says how many.
     pub fn release(&mut self, bytes_max: usize) -> usize {
         for ((class, slab), slot_bytes) in self.classes.iter_mut().zip(&self.shared.classes).zip(CLASS_BYTES) {
-            if class.slots.drained() {
+            if let Some(slab) = slab.get().filter(|_| class.slots.drained()) {
                 let slots = class.slots.release((bytes_max / slot_bytes).max(1) as u32);
                 let bytes = slots.len() * slot_bytes;
                 slab.release(slots);
-                class.slab_bytes = slab.bytes(class.slots.end());
+                class.slab_bytes = size_of::<Slab>() + slab.bytes(class.slots.end());
                 if bytes > 0 {
                     return bytes;
                 }
@@ -233,7 +239,8 @@ impl ArenaWriter {
         for (class, state) in self.classes.iter().enumerate() {
             let used = live.iter().filter(|reference| reference.class() == class).map(|reference| reference.slot());
             state.slots.check("slot of the arena", used.collect());
-            assert_eq!(state.slab_bytes, self.shared.classes[class].bytes(state.slots.end()));
+            let slab = self.shared.classes[class].get();
+            assert_eq!(state.slab_bytes, slab.map_or(0, |slab| size_of::<Slab>() + slab.bytes(state.slots.end())));
         }
     }
 }
