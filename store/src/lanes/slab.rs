@@ -9,10 +9,11 @@
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicPtr;
 
+use super::plots::HUGE_PAGE_BYTES;
 use super::prefetch::{prefetch, prefetch_all};
 use super::sync::{AtomicU64, Ordering};
 use super::wide;
-use super::words::{HUGE_PAGE_BYTES, Words};
+use super::words::Words;
 
 /// 64 x (2^27 - 1) slots: more than a u32 can name.
 const SEGMENTS: usize = 27;
@@ -72,7 +73,7 @@ impl Slab {
     pub fn reserve(&self, slot: u32) {
         let (segment, offset) = self.growth.locate(slot);
         if let Some(words) = self.segments[segment].get() {
-            words.fill(offset * self.words..(offset + 1) * self.words);
+            words.fill((offset + 1) * self.words);
         }
         for at in (0..=segment).rev() {
             if self.segments[at].get().is_some() {

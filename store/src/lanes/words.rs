@@ -5,16 +5,13 @@ use std::ptr::NonNull;
 
 use memmap2::{MmapMut, MmapOptions};
 
+use super::plots::{HUGE_PAGE_BYTES, PAGE_BYTES, Plot};
 use super::sync::AtomicU64;
 
 /// From here on memory comes from the system itself, not from the heap: pages of it that were never written are none. (The
 /// heap of the C library does the same with what is larger than this.)
 const MAPPED_BYTES_MIN: usize = 128 << 10;
 
-const PAGE_BYTES: usize = 4 << 10;
-/// Bytes of a huge page, and the alignment of words that are to lie in such: a mapping that begins elsewhere has none at its
-/// ends.
-pub(super) const HUGE_PAGE_BYTES: usize = 2 << 20;
 /// Bytes of a cache line, and the alignment of words on the heap.
 const LINE_BYTES: usize = 64;
 const WORD_BYTES: usize = size_of::<AtomicU64>();
@@ -30,9 +27,11 @@ pub(super) struct Words {
 enum Memory {
     /// A boxed slice that was leaked, with room to begin at a line.
     Heap(NonNull<[AtomicU64]>),
-    /// Of the system, in pages of so many bytes, which begin so many bytes behind the start of the mapping.
-    #[cfg_attr(not(target_os = "linux"), allow(dead_code))] // there they are unmapped when they go, and no more
-    Map { map: MmapMut, page_bytes: usize, start: usize },
+    /// Of the system, in small pages until they are full.
+    Plot(Plot),
+    /// Of the system, in huge pages, which begin so many bytes behind the start of the mapping.
+    #[cfg_attr(not(target_os = "linux"), allow(dead_code))] // there are none
+    Huge { map: MmapMut, start: usize },
 }
 
 // SAFETY: `first` and `memory` point to memory that belongs to this alone and that may change threads as any allocation does,
@@ -47,31 +46,28 @@ impl Words {
     /// them stays unused at the end of what was written.
     pub fn zeroed(count: usize, huge_bytes_min: usize) -> Self {
         let bytes = count * WORD_BYTES;
-        let is_huge = cfg!(target_os = "linux") && bytes >= huge_bytes_min;
-        let page_bytes = if is_huge { HUGE_PAGE_BYTES } else { PAGE_BYTES };
-        // Whole pages, and room to begin at the border of one where the system does not do that by itself.
-        let room = if bytes >= HUGE_PAGE_BYTES || is_huge { HUGE_PAGE_BYTES } else { 0 };
-        let map = || MmapOptions::new().len(bytes.next_multiple_of(page_bytes) + room).map_anon().ok();
+        let mapped = match bytes {
+            _ if bytes < MAPPED_BYTES_MIN => None,
+            _ if cfg!(target_os = "linux") && bytes >= huge_bytes_min => Self::huge(count),
+            _ => Plot::new(bytes).map(|plot| Self { first: plot.first().cast(), count, memory: Memory::Plot(plot) }),
+        };
         // A system that maps nothing more refuses the heap, too; that then says so.
-        match (bytes >= MAPPED_BYTES_MIN).then(map).flatten() {
-            Some(map) => Self::mapped(map, page_bytes, count),
-            None => Self::heap(count),
-        }
+        mapped.unwrap_or_else(|| Self::heap(count))
     }
 
-    fn mapped(mut map: MmapMut, page_bytes: usize, count: usize) -> Self {
+    fn huge(count: usize) -> Option<Self> {
+        // Whole pages, and room to begin at the border of one where the system does not do that by itself.
+        let bytes = (count * WORD_BYTES).next_multiple_of(HUGE_PAGE_BYTES) + HUGE_PAGE_BYTES;
+        let mut map = MmapOptions::new().len(bytes).map_anon().ok()?;
+        // A wish: without it everything works, slower.
         #[cfg(target_os = "linux")]
-        if page_bytes == HUGE_PAGE_BYTES {
-            // A wish: without it everything works, slower.
-            let _ = map.advise(memmap2::Advice::HugePage);
-        }
-        let border = if count * WORD_BYTES >= HUGE_PAGE_BYTES { HUGE_PAGE_BYTES } else { page_bytes };
-        let start = map.as_mut_ptr().align_offset(border);
+        let _ = map.advise(memmap2::Advice::HugePage);
+        let start = map.as_mut_ptr().align_offset(HUGE_PAGE_BYTES);
         assert!(start + count * WORD_BYTES <= map.len(), "a mapping has room to begin at the border of a page");
         // SAFETY: `start` is within the mapping, as asserted.
         let first = unsafe { map.as_mut_ptr().add(start) };
         let first = NonNull::new(first.cast()).expect("a mapping has an address");
-        Self { first, count, memory: Memory::Map { map, page_bytes, start } }
+        Some(Self { first, count, memory: Memory::Huge { map, start } })
     }
 
     fn heap(count: usize) -> Self {
@@ -96,30 +92,28 @@ impl Words {
     pub fn bytes(&self, written: usize) -> usize {
         match &self.memory {
             Memory::Heap(words) => words.len() * WORD_BYTES,
-            Memory::Map { page_bytes, .. } => (written.min(self.count) * WORD_BYTES).next_multiple_of(*page_bytes),
+            Memory::Plot(_) => (written.min(self.count) * WORD_BYTES).next_multiple_of(PAGE_BYTES),
+            Memory::Huge { .. } => (written.min(self.count) * WORD_BYTES).next_multiple_of(HUGE_PAGE_BYTES),
         }
     }
 
-    /// These words are about to be written, after all before them. Small pages that are full with that become a huge one, which wastes
-    /// nothing then: so the rows of many small partitions are read as fast as those of a large one. It costs a copy of them.
-    pub fn fill(&self, words: std::ops::Range<usize>) {
-        let [page, next] = [words.start, words.end.min(self.count)].map(|word| word * WORD_BYTES / HUGE_PAGE_BYTES);
-        #[cfg(target_os = "linux")]
-        if next > page && matches!(self.memory, Memory::Map { page_bytes: PAGE_BYTES, .. }) {
-            /// Since Linux 6.1; not every C library names it.
-            const MADV_COLLAPSE: libc::c_int = 25;
-            let first = self.first.as_ptr().wrapping_byte_add(page * HUGE_PAGE_BYTES);
-            // SAFETY: the range ends within the words, so it lies in our own mapping; neither its addresses nor its bytes change.
-            // A wish: without it everything works, slower.
-            let _ = unsafe { libc::madvise(first.cast(), HUGE_PAGE_BYTES, MADV_COLLAPSE) };
+    /// The first so many words are written, or about to be.
+    #[inline]
+    pub fn fill(&self, words: usize) {
+        if let Memory::Plot(plot) = &self.memory {
+            plot.fill(words * WORD_BYTES);
         }
     }
 
     /// Gives the pages back that lie wholly behind the first so many words: they read as zero, and take memory when they are
     /// written again. Memory of the heap stays.
     pub fn release(&self, kept: usize) {
+        if let Memory::Plot(plot) = &self.memory {
+            // SAFETY: they are atomics, and whoever calls has seen that nobody reads them.
+            unsafe { plot.release(self.bytes(kept)) };
+        }
         #[cfg(target_os = "linux")]
-        if let Memory::Map { map, start, .. } = &self.memory {
+        if let Memory::Huge { map, start } = &self.memory {
             let end = start + self.bytes(kept);
             if end < map.len() {
                 // SAFETY: the mapping is private and anonymous, and no file or other mapping shares its pages; so all that
@@ -129,8 +123,6 @@ impl Words {
                 let _ = unsafe { map.unchecked_advise_range(memmap2::UncheckedAdvice::DontNeed, end, map.len() - end) };
             }
         }
-        #[cfg(not(target_os = "linux"))]
-        let _ = kept;
     }
 }
 
@@ -169,10 +161,11 @@ mod tests {
         for count in [0, 1, 7, 8, 1_000, mapped - 1, mapped, mapped + 1, huge - 1, huge, huge + 1] {
             let words = Words::zeroed(count, HUGE_BYTES_MIN);
             assert_eq!(words.len(), count);
-            assert_eq!(matches!(words.memory, Memory::Map { .. }), count >= mapped);
+            assert_eq!(matches!(words.memory, Memory::Heap(_)), count < mapped);
             let alignment = match words.memory {
                 Memory::Heap(_) => LINE_BYTES,
-                Memory::Map { page_bytes, .. } => page_bytes,
+                Memory::Plot(_) => PAGE_BYTES,
+                Memory::Huge { .. } => HUGE_PAGE_BYTES,
             };
             assert_eq!(alignment == HUGE_PAGE_BYTES, count >= huge && cfg!(target_os = "linux"));
             assert!(words.as_ptr().addr().is_multiple_of(alignment), "{count} words");
@@ -202,6 +195,19 @@ mod tests {
     }
 
     #[test]
+    fn words_that_share_huge_pages_keep_what_is_written_whatever_their_neighbours_do() {
+        let count = MAPPED_BYTES_MIN / 8 + 3_001;
+        let mut all: Vec<_> = (1..=70).map(|number| (number, Words::zeroed(count, HUGE_BYTES_MIN))).collect();
+        for (number, words) in &all {
+            assert!(words.iter().all(|word| word.swap(*number, Ordering::Relaxed) == 0));
+            words.fill(count);
+        }
+        all.retain(|(number, _)| number % 3 != 0);
+        all.extract_if(.., |(number, _)| *number % 3 == 1).for_each(|(_, words)| words.release(7));
+        assert!(all.iter().all(|(number, words)| words.iter().all(|word| word.load(Ordering::Relaxed) == *number)));
+    }
+
+    #[test]
     #[cfg(target_os = "linux")]
     fn pages_that_were_given_back_are_zero_and_those_before_them_as_they_were() {
         for count in [1_000, MAPPED_BYTES_MIN / 8, HUGE_BYTES_MIN / 8, 2 * HUGE_BYTES_MIN / 8 + 5] {
@@ -212,7 +218,7 @@ mod tests {
             let end = (words.bytes(kept) / 8).min(count);
             assert!(words[..end].iter().all(|word| word.load(Ordering::Relaxed) == !0));
             assert!(words[end..].iter().all(|word| word.load(Ordering::Relaxed) == 0));
-            assert_eq!(end < count, matches!(words.memory, Memory::Map { .. }));
+            assert_eq!(end == count, matches!(words.memory, Memory::Heap(_)));
             words[count - 1].store(7, Ordering::Relaxed);
             assert_eq!(words[count - 1].load(Ordering::Relaxed), 7, "they are there to be written");
         }
