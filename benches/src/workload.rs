@@ -202,7 +202,7 @@ impl Service for Spread {
 
 /// The keys of these rows.
 pub fn rows_of(ids: &[u64]) -> Result<Rows, RowsError> {
-    let mut rows = Rows::new(&[KEY]);
+    let mut rows = Rows::with_capacity(&[KEY], ids.len());
     ids.iter().try_for_each(|id| rows.push(&[key_value(*id)]))?;
     Ok(rows)
 }

@@ -1,15 +1,15 @@
 //! What a read gives back: columns in view order. The bytes stay where the nodes' answers put them; a row finds its
 //! place through its entity.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use stoa_protocol::position::PartitionPosition;
-use stoa_protocol::read::{RowStatus, SectionHead, SectionResult};
+use stoa_protocol::read::{Reach, RowStatus, SectionHead, SectionResult};
 use stoa_protocol::row_block::{AnswerWriter, BlockLayout, SectionRows, parse_answer};
 use stoa_protocol::widen::{widen, widens};
-use stoa_protocol::{ErrorBody, FeatureType, LogIndex, Position, Value, text};
+use stoa_protocol::{ErrorBody, FeatureType, LogIndex, PartitionId, Position, Value, text};
 
 use crate::multi_get::ReadStats;
 use crate::plan::ViewPlan;
@@ -47,6 +47,8 @@ pub struct ViewAnswer {
     widened: Option<Vec<Vec<FeatureType>>>,
     rows: usize,
     stats: ReadStats,
+    /// Of each mixed section, ascending by partition, once somebody asks for the age of a row.
+    reaches: OnceLock<Vec<Vec<Reach>>>,
     pub(crate) failure: Option<ErrorBody>,
 }
 
@@ -60,14 +62,15 @@ pub struct Column<'a> {
 impl ViewAnswer {
     pub(crate) fn new(
         plan: Arc<ViewPlan>,
-        split: Split,
+        mut split: Split,
         mut sections: Vec<Option<SectionRows>>,
         rows: usize,
         stats: ReadStats,
     ) -> Self {
         assert_eq!(sections.len(), split.sections.len());
+        split.settle(&mut sections);
         let widened = widen_all(&plan, &split, &mut sections);
-        Self { plan, split, sections, widened, rows, stats, failure: None }
+        Self { plan, split, sections, widened, rows, stats, reaches: OnceLock::new(), failure: None }
     }
 
     /// Number of rows, those asked for.
@@ -143,7 +146,7 @@ impl ViewAnswer {
 
     /// Whether every section was answered: no value is `Unavailable`.
     pub fn is_complete(&self) -> bool {
-        self.sections.iter().all(Option::is_some)
+        self.counting().all(|(_, answer)| answer.is_some())
     }
 
     /// Why values are `Unavailable`, if more is known than that the deadline came.
@@ -155,12 +158,24 @@ impl ViewAnswer {
     /// it, as the replica's own clock says; the way of the answer comes on top. `None` if the replica does not know, or did
     /// not answer. Panics beyond the ends.
     pub fn age(&self, row: usize, group: usize) -> Option<Duration> {
-        self.section(row, group)?.0.head.age
+        let head = self.section(row, group)?.0.head;
+        let (section, at) = self.split.place(&self.plan, group, row);
+        if !self.split.sections[section].is_mixed {
+            return head.age;
+        }
+        let sorted = |rows: &Option<SectionRows>| {
+            let mut reaches: Vec<Reach> = rows.iter().flat_map(SectionRows::reaches).collect();
+            reaches.sort_unstable_by_key(|reach| reach.partition());
+            reaches
+        };
+        let reaches = &self.reaches.get_or_init(|| self.sections.iter().map(sorted).collect())[section];
+        let partition = self.split.partition_of(&self.plan, section, at);
+        reaches.binary_search_by_key(&partition, |reach| reach.partition()).map_or(head.age, |at| reaches[at].age())
     }
 
     /// The largest age of all rows; `None` if one is not known, or a section was not answered.
     pub fn age_max(&self) -> Option<Duration> {
-        let ages = self.sections.iter().map(|section| section.as_ref()?.head.age);
+        let ages = self.counting().map(|(_, answer)| answer?.head.age);
         ages.reduce(|a, b| a.zip(b).map(|(a, b)| a.max(b))).unwrap_or(Some(Duration::ZERO))
     }
 
@@ -186,33 +201,31 @@ impl ViewAnswer {
         self.stats
     }
 
+    /// The sections that have its rows, or would have had them.
+    fn counting(&self) -> impl Iterator<Item = (usize, Option<&SectionRows>)> {
+        self.sections.iter().map(Option::as_ref).enumerate().filter(|(at, _)| !self.split.sections[*at].is_replaced)
+    }
+
     fn fold_positions(&self, fold: impl Fn(LogIndex, LogIndex) -> LogIndex, whole: bool) -> Position {
-        let mut places: BTreeMap<_, Option<LogIndex>> = BTreeMap::new();
-        for (at, answer) in self.sections.iter().enumerate() {
+        let (mut places, mut missing) = (BTreeMap::new(), BTreeSet::<PartitionId>::new());
+        for (at, answer) in self.counting() {
             let asked = &self.split.sections[at];
-            let group = &self.plan.groups[asked.group];
-            let set = self.plan.entities[group.entity].set;
             let Some(answer) = answer else {
-                if whole {
-                    places.iter_mut().filter(|((_, p, _), _)| *p == asked.partition).for_each(|(_, i)| *i = None);
-                    places.insert((set, asked.partition, u32::MAX), None);
-                }
+                let keys = 0..self.split.keys_of(&self.plan, at).len();
+                missing.extend(keys.filter(|_| whole).map(|key| self.split.partition_of(&self.plan, at, key)));
                 continue;
             };
-            let place =
-                places.entry((set, asked.partition, answer.head.incarnation)).or_insert(Some(answer.head.applied));
-            *place = place.map(|index| fold(index, answer.head.applied));
+            let set = self.plan.entities[self.plan.groups[asked.group].entity].set;
+            let own = (!asked.is_mixed).then_some((asked.partition, answer.head.applied));
+            for (partition, applied) in answer.reaches().map(|reach| (reach.partition(), reach.applied())).chain(own) {
+                let index = places.entry((set, partition, answer.head.incarnation)).or_insert(applied);
+                *index = fold(*index, applied);
+            }
         }
         let mut position = Position::new();
-        for ((set, partition, incarnation), index) in &places {
-            let missing = whole && places.contains_key(&(*set, *partition, u32::MAX));
-            if let Some(index) = index.filter(|_| !missing) {
-                position.raise(PartitionPosition {
-                    set: *set,
-                    incarnation: *incarnation,
-                    partition: *partition,
-                    index,
-                });
+        for ((set, partition, incarnation), index) in places {
+            if !missing.contains(&partition) {
+                position.raise(PartitionPosition { set, incarnation, partition, index });
             }
         }
         position
@@ -269,7 +282,8 @@ fn widen_section(rows: &SectionRows, types: &[FeatureType]) -> SectionRows {
     }
     block.finish();
     let head = SectionHead { block: number, first_row: 0, ..rows.head };
-    let parsed = parse_answer(answer.finish(&[SectionResult::Rows(head)]).into_body().into());
+    let parsed =
+        parse_answer(answer.finish(&[SectionResult::Mixed(head, rows.reaches().collect())]).into_body().into());
     parsed.expect("what was just written").remove(0).expect("it was written as rows")
 }
 

@@ -14,12 +14,14 @@
 //! | a section or request fails | asked elsewhere at once; after all replicas failed, again after a pause |
 //! | the node is overloaded | asked elsewhere within the hedge budget, else after a pause; given up if that would outlast the deadline |
 //! | the replica has moved | asked elsewhere, and a newer map is asked for |
+//! | a node declines mixed sections | they are taken apart, and asked for by partitions; what is under way goes on |
 //! | the request is rejected | the whole read ends with that error |
 //! | the deadline | the read ends with what there is |
 //!
 //! The first good answer of a section wins; later ones are dropped, so rows of one section are never mixed.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use smallvec::SmallVec;
@@ -145,9 +147,11 @@ pub struct ReadStats {
 /// One multi-get.
 pub struct MultiGet {
     sections: Vec<Section>,
-    requests: Vec<Request>,
-    actions: VecDeque<Action>,
-    assigned: BTreeMap<(NodeId, Reason), Vec<u32>>,
+    requests: SmallVec<[Request; 1]>,
+    /// The next one is last.
+    actions: SmallVec<[Action; 2]>,
+    /// Descending.
+    assigned: SmallVec<[((NodeId, Reason), Numbers); 1]>,
     open: usize,
     deadline: BootTime,
     /// Whether nodes may have to wait before they can answer: then their silence says nothing for a while.
@@ -159,6 +163,9 @@ pub struct MultiGet {
     turn: Option<Turn>,
     stats: ReadStats,
 }
+
+/// Numbers of sections. Most reads have one request of a few, and the machine needs little memory of its own for them.
+type Numbers = SmallVec<[u32; 4]>;
 
 struct Section {
     partition: PartitionId,
@@ -177,17 +184,36 @@ struct Section {
     last_error: Option<Box<ErrorBody>>,
 }
 
+impl Section {
+    fn new((partition, weight): (PartitionId, SectionWeight)) -> Self {
+        Self {
+            partition,
+            weight,
+            first: None,
+            state: State::Open,
+            asked: SmallVec::new(),
+            failed: Vec::new(),
+            attempts: 0,
+            rounds: 0,
+            resume: None,
+            last_error: None,
+        }
+    }
+}
+
 enum State {
     Open,
     Answered(SectionRows),
     /// Attempts are used up, or there is no time for another.
     GivenUp,
+    /// Others stand for it: these, its parts; or the whole that it is a part of.
+    Replaced(Range<usize>),
 }
 
 struct Request {
     node: NodeId,
     sent: BootTime,
-    sections: Vec<u32>,
+    sections: Numbers,
     /// Sections that nobody has answered yet.
     open: usize,
     ended: bool,
@@ -201,25 +227,13 @@ struct Request {
 impl MultiGet {
     /// A read of these sections, each a partition and a weight, until `deadline`.
     pub fn new(sections: impl Iterator<Item = (PartitionId, SectionWeight)>, deadline: BootTime) -> Self {
-        let section = |(partition, weight)| Section {
-            partition,
-            weight,
-            first: None,
-            state: State::Open,
-            asked: SmallVec::new(),
-            failed: Vec::new(),
-            attempts: 0,
-            rounds: 0,
-            resume: None,
-            last_error: None,
-        };
-        let sections: Vec<Section> = sections.map(section).collect();
+        let sections: Vec<Section> = sections.map(Section::new).collect();
         Self {
             open: sections.len(),
             sections,
-            requests: Vec::new(),
-            actions: VecDeque::new(),
-            assigned: BTreeMap::new(),
+            requests: SmallVec::new(),
+            actions: SmallVec::new(),
+            assigned: SmallVec::new(),
             deadline,
             may_wait: false,
             hedging: Hedging::On,
@@ -264,7 +278,7 @@ impl MultiGet {
             };
             let end = at + self.sections[at..].iter().take_while(|section| nearest(section) == Some(node)).count();
             self.sections[at..end].iter_mut().for_each(|section| section.attempts += 1);
-            self.assigned.entry((node, Reason::First)).or_default().extend(at as u32..end as u32);
+            self.assigned_to(node, Reason::First).extend(at as u32..end as u32);
             at = end;
         }
         self.flush(now, world);
@@ -308,6 +322,41 @@ impl MultiGet {
                 Ok(answer) => self.answered(at as usize, answer, now, world),
                 Err(error) => self.failed(at as usize, node, error, &mut paid, now, world),
             }
+        }
+        self.flush(now, world);
+    }
+
+    /// A node has declined the mixed sections of a request. Unless they have their answers, every open section gives way to the parts that
+    /// `take_apart` makes of it, if any: they get the next numbers and its pause, and that node is asked first. So no request has sections of both
+    /// kinds. An answer to the whole is still welcome.
+    pub(crate) fn on_declined(
+        &mut self,
+        request: usize,
+        mut take_apart: impl FnMut(usize) -> Vec<(PartitionId, SectionWeight)>,
+        now: BootTime,
+        world: &mut World<'_>,
+    ) {
+        let (node, count) = (self.requests[request].node, self.sections.len());
+        world.peers.on_heard(node, now);
+        if self.end(request).is_none() || self.requests[request].open == 0 {
+            return;
+        }
+        for at in 0..count {
+            let parts = if matches!(self.sections[at].state, State::Open) { take_apart(at) } else { Vec::new() };
+            if parts.is_empty() {
+                continue;
+            }
+            let numbers = self.sections.len()..self.sections.len() + parts.len();
+            let (resume, failed) = (self.sections[at].resume, self.sections[at].failed.clone());
+            self.replace(at, State::Replaced(numbers.clone()));
+            self.open += parts.len();
+            self.sections.extend(parts.into_iter().map(|part| Section {
+                first: Some(node),
+                resume,
+                failed: failed.clone(),
+                ..Section::new(part)
+            }));
+            numbers.filter(|_| resume.is_none()).for_each(|part| self.ask(part, Reason::Retry, now, world));
         }
         self.flush(now, world);
     }
@@ -376,7 +425,7 @@ impl MultiGet {
 
     /// The next thing to do.
     pub fn poll_action(&mut self) -> Option<Action> {
-        self.actions.pop_front()
+        self.actions.pop()
     }
 
     /// When to call [`MultiGet::on_timer`] at the latest; never after the deadline.
@@ -418,14 +467,14 @@ impl MultiGet {
         }
         let answer = |section: Section| match section.state {
             State::Answered(answer) => Some(answer),
-            State::Open | State::GivenUp => None,
+            State::Open | State::GivenUp | State::Replaced(_) => None,
         };
         Ok((self.sections.into_iter().map(answer).collect(), self.stats))
     }
 
     /// The last error of each section that has no answer.
     pub fn last_errors(&self) -> impl Iterator<Item = &ErrorBody> {
-        let open = self.sections.iter().filter(|section| !matches!(section.state, State::Answered(_)));
+        let open = self.sections.iter().filter(|section| matches!(section.state, State::Open | State::GivenUp));
         open.filter_map(|section| section.last_error.as_deref())
     }
 
@@ -457,7 +506,7 @@ impl MultiGet {
         }
     }
 
-    fn end(&mut self, request: usize) -> Option<Vec<u32>> {
+    fn end(&mut self, request: usize) -> Option<Numbers> {
         let ended = &mut self.requests[request];
         if std::mem::replace(&mut ended.ended, true) {
             return None;
@@ -473,12 +522,17 @@ impl MultiGet {
     }
 
     fn answered(&mut self, at: usize, answer: SectionRows, now: BootTime, world: &mut World<'_>) {
-        let section = &mut self.sections[at];
-        match section.state {
+        match &self.sections[at].state {
             State::Answered(_) => return,
             State::Open => self.open -= 1,
             State::GivenUp => {}
+            State::Replaced(parts) => {
+                parts.clone().for_each(|part| self.replace(part, State::Replaced(0..0)));
+                self.sections[at].state = State::Answered(answer);
+                return;
+            }
         }
+        let section = &mut self.sections[at];
         section.state = State::Answered(answer);
         section.resume = None;
         for &other in &section.asked {
@@ -490,6 +544,16 @@ impl MultiGet {
                 }
                 other.lost = true; // nothing of it is awaited
             }
+        }
+    }
+
+    /// Nothing more is asked for a section.
+    fn replace(&mut self, at: usize, state: State) {
+        let section = &mut self.sections[at];
+        section.resume = None;
+        if let State::Open = std::mem::replace(&mut section.state, state) {
+            self.open -= 1;
+            section.asked.iter().for_each(|request| self.requests[*request as usize].open -= 1);
         }
     }
 
@@ -604,7 +668,15 @@ impl MultiGet {
 
     fn assign(&mut self, at: usize, node: NodeId, reason: Reason) {
         self.sections[at].attempts += 1;
-        self.assigned.entry((node, reason)).or_default().push(at as u32);
+        self.assigned_to(node, reason).push(at as u32);
+    }
+
+    fn assigned_to(&mut self, node: NodeId, reason: Reason) -> &mut Numbers {
+        let at = self.assigned.binary_search_by(|(other, _)| (node, reason).cmp(other)).unwrap_or_else(|at| {
+            self.assigned.insert(at, ((node, reason), Numbers::new()));
+            at
+        });
+        &mut self.assigned[at].1
     }
 
     /// A request's peer was ejected: what it still owes is asked elsewhere, outside the budget.
@@ -651,17 +723,17 @@ impl MultiGet {
     fn want_map(&mut self, newer_than: MapVersion) {
         if self.map_wanted.is_none_or(|wanted| wanted < newer_than) {
             self.map_wanted = Some(newer_than);
-            self.actions.push_back(Action::RefreshMap { newer_than });
+            self.actions.insert(0, Action::RefreshMap { newer_than });
         }
     }
 
     /// Makes requests of what was assigned: one for each node and reason, more only where one would be too large.
     fn flush(&mut self, now: BootTime, world: &mut World<'_>) {
-        while let Some(((node, reason), sections)) = self.assigned.pop_first() {
+        while let Some(((node, reason), sections)) = self.assigned.pop() {
             let mut rest = &sections[..];
             while !rest.is_empty() {
                 let (head, tail) = rest.split_at(self.fitting(rest));
-                self.send(node, reason, head.to_vec(), now, world);
+                self.send(node, reason, Numbers::from_slice(head), now, world);
                 rest = tail;
             }
         }
@@ -679,7 +751,7 @@ impl MultiGet {
         sections.iter().take(READ_SECTIONS_MAX).take_while(fits).count().max(1)
     }
 
-    fn send(&mut self, node: NodeId, reason: Reason, sections: Vec<u32>, now: BootTime, world: &mut World<'_>) {
+    fn send(&mut self, node: NodeId, reason: Reason, sections: Numbers, now: BootTime, world: &mut World<'_>) {
         let request = self.requests.len();
         for &at in &sections {
             self.sections[at as usize].asked.push(request as u32);
@@ -708,7 +780,7 @@ impl MultiGet {
             hedge_at: Some(hedge_at),
             patient_until,
         });
-        self.actions.push_back(Action::Send { request, node, reason });
+        self.actions.insert(0, Action::Send { request, node, reason });
     }
 
     fn abandon(&mut self, now: BootTime, peers: &mut Peers) {

@@ -3,7 +3,9 @@
 use stoa_protocol::catalog::ViewRole;
 use stoa_protocol::limits::KEY_BYTES_MAX;
 use stoa_protocol::message::ViewAnswer as ViewDefinition;
-use stoa_protocol::{FeatureGroup, FeatureGroupId, FeatureType, FeatureView, KeyColumn, KeyError, PartitionSetId};
+use stoa_protocol::{
+    FeatureGroup, FeatureGroupId, FeatureType, FeatureView, KeyColumn, KeyError, PartitionSetId, Width,
+};
 
 use crate::error::RowsError;
 
@@ -48,6 +50,24 @@ pub struct GroupPlan {
     pub features: Vec<u16>,
     /// Their types.
     pub types: Vec<FeatureType>,
+    /// Bytes of a row in an answer, estimated.
+    pub(crate) answer_bytes_a_row: usize,
+    /// The columns whose bytes can be wrong for their type, though of the right length.
+    pub(crate) doubtful: Vec<usize>,
+}
+
+/// What an answer has for a row beside its values: event time, status, and at the most what is said of its partition.
+const ROW_HEAD_BYTES: usize = 9 + 16;
+/// What a value of variable width is taken to have, with its place.
+const VARIABLE_BYTES_GUESS: usize = 4 + 32;
+
+impl GroupPlan {
+    fn push(&mut self, feature: u16, ty: FeatureType) {
+        self.doubtful.extend((ty.width() == Width::Variable || ty == FeatureType::Bool).then_some(self.types.len()));
+        self.answer_bytes_a_row += if let Width::Fixed(bytes) = ty.width() { bytes } else { VARIABLE_BYTES_GUESS };
+        self.features.push(feature);
+        self.types.push(ty);
+    }
 }
 
 /// One column of the answer.
@@ -84,8 +104,7 @@ impl ViewPlan {
             })?;
             let at = plan.group(view, group, role)?;
             let place = plan.groups[at].features.len();
-            plan.groups[at].features.push(wanted.feature);
-            plan.groups[at].types.push(feature.ty);
+            plan.groups[at].push(wanted.feature, feature.ty);
             plan.columns.push(ColumnPlan { name: wanted.name.clone(), ty: feature.ty, group: at, place });
         }
         Ok(plan)
@@ -124,6 +143,8 @@ impl ViewPlan {
             entity: at,
             features: Vec::new(),
             types: Vec::new(),
+            answer_bytes_a_row: ROW_HEAD_BYTES,
+            doubtful: Vec::new(),
         });
         Ok(self.groups.len() - 1)
     }

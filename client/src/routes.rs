@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use stoa_env::Peer;
-use stoa_protocol::map::find_partition;
-use stoa_protocol::{ClusterMap, NodeId, PartitionId};
+use stoa_protocol::map::{PartitionSet, find_partition};
+use stoa_protocol::{ClusterMap, NodeId, PartitionId, PartitionSetId};
 
 /// A replica to ask.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,6 +22,32 @@ pub struct Routes {
     map: Arc<ClusterMap>,
     partitions: Vec<(PartitionId, Vec<Route>)>,
     zones: BTreeMap<NodeId, u16>,
+    /// For each set of the map.
+    shares: Vec<Shares>,
+}
+
+/// The partitions of a set in shares: those of one have their replicas on the same nodes, so a read asks for them together.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Shares {
+    /// The share of each partition, by its place in the set.
+    pub of_place: Vec<u32>,
+    /// The first partition of each share, whose routes are those of all.
+    pub firsts: Vec<PartitionId>,
+}
+
+impl Shares {
+    fn of(set: &PartitionSet, routes: &BTreeMap<PartitionId, Vec<Route>>) -> Self {
+        let (mut shares, mut known) = (Self::default(), BTreeMap::new());
+        for partition in &set.partitions {
+            let nodes: Vec<NodeId> = routes[&partition.id].iter().map(|route| route.node).collect();
+            let share = *known.entry(nodes).or_insert_with(|| {
+                shares.firsts.push(partition.id);
+                shares.firsts.len() as u32 - 1
+            });
+            shares.of_place.push(share);
+        }
+        shares
+    }
 }
 
 impl Routes {
@@ -46,7 +72,8 @@ impl Routes {
             routes.sort_by_key(|route| (route.zone, route.node));
             partitions.insert(partition.id, routes);
         }
-        Self { map: Arc::new(map), partitions: partitions.into_iter().collect(), zones }
+        let shares = map.sets.iter().map(|set| Shares::of(set, &partitions)).collect();
+        Self { map: Arc::new(map), partitions: partitions.into_iter().collect(), zones, shares }
     }
 
     /// The map.
@@ -57,6 +84,11 @@ impl Routes {
     /// The replicas of a partition, nearest first; empty if the map does not have it.
     pub fn of(&self, partition: PartitionId) -> &[Route] {
         find_partition(&self.partitions, partition).map_or(&[], Vec::as_slice)
+    }
+
+    /// The shares of a set.
+    pub(crate) fn shares(&self, set: PartitionSetId) -> Option<&Shares> {
+        self.shares.get(self.map.sets.iter().position(|of| of.id == set)?)
     }
 
     /// All nodes, nearest first.

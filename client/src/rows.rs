@@ -29,6 +29,11 @@ impl Rows {
         Self { columns: columns.iter().map(|name| (*name).to_owned()).collect(), values: Vec::new(), rows: 0 }
     }
 
+    /// The same, with room for so many rows.
+    pub fn with_capacity(columns: &[&str], rows: usize) -> Self {
+        Self { values: Vec::with_capacity(columns.len() * rows.min(READ_ROWS_MAX)), ..Self::new(columns) }
+    }
+
     /// Adds a row: one value for each column, in the order of [`Rows::new`]. Refused beyond [`READ_ROWS_MAX`] rows.
     #[inline]
     pub fn push(&mut self, values: &[KeyValue]) -> Result<(), RowsError> {
@@ -59,6 +64,11 @@ impl Rows {
     /// The names of the columns.
     pub fn columns(&self) -> &[String] {
         &self.columns
+    }
+
+    /// The values of all rows under a column.
+    pub(crate) fn column(&self, column: usize) -> impl Iterator<Item = &KeyValue> {
+        self.values.chunks_exact(self.columns.len()).map(move |row| &row[column])
     }
 
     /// The value of a row under a column; panics beyond the ends.

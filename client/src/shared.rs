@@ -158,6 +158,12 @@ impl<T: Transport> Shared<T> {
         self.routes.subscribe()
     }
 
+    /// Waits for routes of a newer map than this.
+    pub(crate) async fn routes_after(&self, version: MapVersion) -> Arc<Routes> {
+        let mut maps = self.watch_routes();
+        maps.wait_for(|routes| routes.map().version > version).await.expect("the sender is here").clone()
+    }
+
     pub(crate) fn nodes(&self) -> MutexGuard<'_, NodesState> {
         self.nodes.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }

@@ -1,57 +1,72 @@
-//! Rows become sections: which entities of which group each partition is asked for, each once, and where every row finds
-//! its answer.
+//! Rows become sections: which entities of which group are asked for together, each once, and where every row finds its answer. A
+//! section has the keys of one partition, or is [mixed](MIXED): of all partitions whose replicas lie on the same nodes.
 
 use std::ops::Range;
+use std::sync::Arc;
 
+use smallvec::{SmallVec, smallvec};
 use stoa_protocol::codec::{Wire, put_list};
-use stoa_protocol::key::{encode_key, partition_hash};
+use stoa_protocol::key::{encode_key, encode_number, partition_hash};
 use stoa_protocol::map::PartitionSet;
-use stoa_protocol::read::{Projection, ReadLevel, ReadSection};
+use stoa_protocol::read::{MIXED, Projection, ReadLevel, ReadSection};
 use stoa_protocol::row_block::SectionRows;
 use stoa_protocol::value::check_value;
 use stoa_protocol::widen::widens;
-use stoa_protocol::{ClusterMap, FeatureType, LogIndex, PartitionId, Position, Width};
+use stoa_protocol::{ClusterMap, FeatureType, KeyType, KeyValue, LogIndex, PartitionId, Position};
 
 use crate::distinct::Distinct;
 use crate::error::{ReadError, RowsError};
 use crate::plan::{EntityPlan, GroupPlan, ViewPlan, check_key_bytes, key_error};
+use crate::routes::{Routes, Shares};
 use crate::rows::Rows;
 
 /// Key bytes of one section. A section must fit a request with room beside it; a quarter of a MiB is a thousand keys of
 /// two long strings.
 pub(crate) const SECTION_KEY_BYTES_MAX: usize = 256 << 10;
 
+const _: () = assert!(stoa_protocol::limits::KEY_BYTES_MAX <= SECTION_KEY_BYTES_MAX, "a section takes any key");
+
 /// Estimated bytes of one section's answer. Requests are filled by whole sections, so sections must be small against a
 /// frame of 8 MiB.
 const SECTION_ANSWER_BYTES_MAX: usize = 1 << 20;
 
-/// What a value of variable width is taken to have, in bytes.
-const VARIABLE_BYTES_GUESS: usize = 32;
+/// As many as a view has entities or groups, or a small read has rows: so few need no memory of their own.
+pub type Few<T> = SmallVec<[T; 4]>;
 
 /// A call's rows, split.
 #[derive(Debug)]
 pub struct Split {
     /// What is asked, one for each partition (or part of one) and group.
     pub sections: Vec<SectionPlan>,
-    /// For each entity of the plan: where its keys are.
+    /// For each entity of the plan: where its keys are. Behind these, those of each section that was taken apart.
     pub entities: Vec<EntitySlots>,
     /// For each group of the plan: its first section; its chunks follow.
-    pub first_section: Vec<u32>,
+    pub first_section: Few<u32>,
     /// The bytes of all keys.
     bytes: Vec<u8>,
+    /// If it has mixed sections: the map that they are by.
+    mixed: Option<Arc<ClusterMap>>,
+    /// For each section, as far as any was taken apart: those that stand for it.
+    apart: Vec<Range<usize>>,
 }
 
 /// One section: one group's features for one chunk of an entity's keys.
 #[derive(Debug, Clone, Copy)]
 pub struct SectionPlan {
-    /// The partition.
+    /// The partition; of a mixed one the first of its share, whose replicas are asked.
     pub partition: PartitionId,
     /// The answer must cover at least this index of the partition's log.
     pub at_least: LogIndex,
     /// Place of the group in the plan.
     pub group: usize,
-    /// Place of the chunk among those of the group's entity.
+    /// Place of its keys in [`Split::entities`].
+    pub slots: usize,
+    /// Place of the chunk among those there.
     pub chunk: usize,
+    /// Whether its keys are of any partitions of a share.
+    pub is_mixed: bool,
+    /// Whether the answer has its rows from others.
+    pub(crate) is_replaced: bool,
     /// What it weighs.
     pub weight: SectionWeight,
 }
@@ -69,20 +84,30 @@ pub struct SectionWeight {
 #[derive(Debug, Default)]
 pub struct EntitySlots {
     /// For each row: the number of its key among the distinct ones.
-    pub key_of_row: Vec<u32>,
-    /// For each distinct key: its chunk, and its place there.
-    pub place_of_key: Vec<(u32, u32)>,
+    pub key_of_row: Few<u32>,
+    /// For each distinct key: its chunk, and its place there. Empty if there is one chunk, which has them in their order.
+    pub place_of_key: Few<(u32, u32)>,
     /// The distinct keys, chunk after chunk.
     keys: Vec<Key>,
-    chunks: Vec<Chunk>,
+    chunks: SmallVec<[Chunk; 1]>,
+}
+
+impl EntitySlots {
+    /// The chunk of a key, and its place there.
+    #[inline]
+    fn place(&self, key: u32) -> (usize, u32) {
+        self.place_of_key.get(key as usize).map_or((0, key), |&(chunk, at)| (chunk as usize, at))
+    }
 }
 
 /// A distinct key.
 #[derive(Debug, Clone, Copy, Default)]
 struct Key {
     number: u32,
-    /// The place of its partition in the set.
-    partition: u32,
+    /// The place of its partition in the set, or of its share.
+    part: u32,
+    /// What decides its partition.
+    hash: u64,
     /// Where its bytes are.
     start: u32,
     end: u32,
@@ -94,71 +119,124 @@ impl Key {
     }
 }
 
-/// Keys of one partition, at most as many as one section may have.
+/// Keys of one partition or share, at most as many as one section may have.
 #[derive(Debug)]
 struct Chunk {
     partition: PartitionId,
     keys: Range<usize>,
     key_bytes: usize,
+    /// If they were taken apart: the place of the parts in [`Split::entities`], which all groups of the entity share.
+    apart: Option<usize>,
 }
 
 impl Split {
     /// Splits `rows` by the partitions of `map`. `at_least` asks each partition for its part of the position.
     pub fn new(plan: &ViewPlan, rows: &Rows, map: &ClusterMap, at_least: Option<&Position>) -> Result<Self, ReadError> {
+        Self::by(plan, rows, (map, None), at_least)
+    }
+
+    /// Splits `rows` into mixed sections.
+    pub fn mixed(plan: &ViewPlan, rows: &Rows, routes: &Routes) -> Result<Self, ReadError> {
+        Self::by(plan, rows, (routes.map(), Some(routes)), None)
+    }
+
+    fn by(
+        plan: &ViewPlan,
+        rows: &Rows,
+        (map, mixed): (&ClusterMap, Option<&Routes>),
+        at_least: Option<&Position>,
+    ) -> Result<Self, ReadError> {
         let columns = plan.match_columns(rows.columns())?;
-        let mut keys = EncodedKeys::new(plan, rows, &columns)?;
         let mut split = Self {
             sections: Vec::new(),
             entities: Vec::with_capacity(plan.entities.len()),
-            first_section: vec![0; plan.groups.len()],
-            bytes: Vec::new(),
+            first_section: smallvec![0; plan.groups.len()],
+            bytes: Vec::with_capacity(rows.len() * plan.keys.len() * 9),
+            mixed: mixed.map(|routes| routes.map().clone()),
+            apart: Vec::new(),
         };
         for (at, entity) in plan.entities.iter().enumerate() {
             let groups = plan.groups.iter().enumerate().filter(|(_, group)| group.entity == at);
-            let row_bytes = groups.clone().map(|(_, group)| answer_bytes_a_row(group)).max().unwrap_or(1);
+            let row_bytes = groups.clone().map(|(_, group)| group.answer_bytes_a_row).max().unwrap_or(1);
             let keys_max = (SECTION_ANSWER_BYTES_MAX / row_bytes).max(1);
-            let slots = split_entity(plan, entity, rows.len(), &mut keys, map, keys_max)?;
-            for (place, group) in groups {
-                split.first_section[place] = split.sections.len() as u32;
-                split.push_group(place, group, &slots.chunks, at_least);
-            }
+            let (key_of_row, keys) = number_keys((plan, entity), (rows, &columns), &mut split.bytes)?;
+            let slots = EntitySlots { key_of_row, ..in_parts(keys, Parts::of(plan, entity, map, mixed)?, keys_max) };
             split.entities.push(slots);
+            for (group, _) in groups {
+                split.first_section[group] = split.sections.len() as u32;
+                split.push_group(plan, group, at, at_least);
+            }
         }
-        Ok(Self { bytes: keys.bytes, ..split })
+        Ok(split)
+    }
+
+    /// Adds a section for each partition that a mixed one has keys of, and gives them. They stand for it, unless it is answered after all.
+    pub(crate) fn take_apart(&mut self, plan: &ViewPlan, section: usize) -> &[SectionPlan] {
+        let SectionPlan { group, slots, chunk, .. } = self.sections[section];
+        let slots = self.entities[slots].chunks[chunk].apart.unwrap_or_else(|| {
+            let set = self.set_of(plan, section).expect("it is mixed, and was made by that set");
+            let keys = self.keys(section).iter().zip(0..).map(|(key, number)| Key { number, ..*key });
+            let parts = in_parts(keys.collect(), Parts { set, shares: None }, usize::MAX);
+            self.entities[slots].chunks[chunk].apart = Some(self.entities.len());
+            self.entities.push(parts);
+            self.entities.len() - 1
+        });
+        let first = self.sections.len();
+        self.push_group(plan, group, slots, None);
+        self.apart.resize(self.apart.len().max(section + 1), 0..0);
+        self.apart[section] = first..self.sections.len();
+        &self.sections[first..]
+    }
+
+    /// Decides for each section that was taken apart whether its own answer counts, or those of its parts.
+    pub(crate) fn settle(&mut self, answers: &mut [Option<SectionRows>]) {
+        for (whole, parts) in self.apart.iter_mut().enumerate().filter(|(_, parts)| parts.start < parts.end) {
+            let replaced = if answers[whole].is_some() { std::mem::take(parts) } else { whole..whole + 1 };
+            replaced.for_each(|at| (self.sections[at].is_replaced, answers[at]) = (true, None));
+        }
+    }
+
+    /// The partition of a key of a section.
+    pub(crate) fn partition_of(&self, plan: &ViewPlan, section: usize, key: usize) -> PartitionId {
+        let found = self.set_of(plan, section).and_then(|set| set.partition_of(self.keys(section)[key].hash));
+        found.map_or(self.sections[section].partition, |found| found.id)
     }
 
     /// Where the answer for a row of a group is: its section, and the place there.
     #[inline]
     pub fn place(&self, plan: &ViewPlan, group: usize, row: usize) -> (usize, usize) {
         let slots = &self.entities[plan.groups[group].entity];
-        let (chunk, at) = slots.place_of_key[slots.key_of_row[row] as usize];
-        ((self.first_section[group] + chunk) as usize, at as usize)
+        let (chunk, at) = slots.place(slots.key_of_row[row]);
+        let section = self.first_section[group] as usize + chunk;
+        let Some(parts) = self.apart.get(section).filter(|parts| !parts.is_empty()) else {
+            return (section, at as usize);
+        };
+        let (chunk, at) = self.entities[self.sections[parts.start].slots].place(at);
+        (parts.start + chunk, at as usize)
     }
 
     /// The keys that a section asks for.
-    pub fn keys_of(&self, plan: &ViewPlan, section: usize) -> impl ExactSizeIterator<Item = &[u8]> {
-        let SectionPlan { group, chunk, .. } = self.sections[section];
-        let slots = &self.entities[plan.groups[group].entity];
-        slots.keys[slots.chunks[chunk].keys.clone()].iter().map(|key| &self.bytes[key.bytes()])
+    pub fn keys_of(&self, _plan: &ViewPlan, section: usize) -> impl ExactSizeIterator<Item = &[u8]> {
+        self.keys(section).iter().map(|key| &self.bytes[key.bytes()])
     }
 
     /// Appends the bytes of a [`ReadRequest`](stoa_protocol::read::ReadRequest) for these sections. Groups that are read by
     /// the same keys name them once.
     pub fn put_request(&self, plan: &ViewPlan, level: ReadLevel, sections: &[u32], out: &mut Vec<u8>) {
-        let (mut projections, mut count) = (Vec::new(), 0);
+        let (mut groups, mut count) = (Few::new(), 0);
         // Keys of an entity that lie side by side.
-        let mut runs: Vec<(usize, Range<usize>)> = Vec::new();
-        let mut projection_of = vec![None; plan.groups.len()];
-        let mut first_key_of: Vec<_> = self.entities.iter().map(|slots| vec![None; slots.chunks.len()]).collect();
-        let mut asked = Vec::with_capacity(sections.len());
+        let mut runs: Few<(usize, Range<usize>)> = Few::new();
+        let mut projection_of: Few<_> = smallvec![None; plan.groups.len()];
+        let mut first_key_of: Few<Few<_>> =
+            self.entities.iter().map(|slots| smallvec![None; slots.chunks.len()]).collect();
+        let mut asked = Few::with_capacity(sections.len());
         for &at in sections {
-            let SectionPlan { partition, at_least, group, chunk, .. } = self.sections[at as usize];
+            let SectionPlan { partition, at_least, group, slots: entity, chunk, is_mixed, .. } =
+                self.sections[at as usize];
             let projection = *projection_of[group].get_or_insert_with(|| {
-                let GroupPlan { id, schema_version, ref features, .. } = plan.groups[group];
-                projections.push(Projection { group: id, schema_version, features: features.clone() });
-                projections.len() as u16 - 1
+                groups.push(&plan.groups[group]);
+                groups.len() as u16 - 1
             });
-            let entity = plan.groups[group].entity;
             let keys = &self.entities[entity].chunks[chunk].keys;
             let first_key = *first_key_of[entity][chunk].get_or_insert_with(|| {
                 match runs.last_mut() {
@@ -168,14 +246,18 @@ impl Split {
                 count += keys.len() as u32;
                 count - keys.len() as u32
             });
+            let partition = if is_mixed { MIXED } else { partition };
             asked.push(ReadSection { partition, at_least, projection, first_key, keys: keys.len() as u32 });
         }
         level.put(out);
-        put_list(&projections, out);
-        let keys = || runs.iter().flat_map(|(entity, run)| &self.entities[*entity].keys[run.clone()]);
+        (groups.len() as u32).put(out);
+        groups.iter().for_each(|group| Projection::put_parts(group.id, group.schema_version, &group.features, out));
+        let runs = runs.iter().map(|(entity, run)| &self.entities[*entity].keys[run.clone()]);
         count.put(out);
-        keys().for_each(|key| (key.bytes().len() as u16).put(out));
-        keys().for_each(|key| out.extend_from_slice(&self.bytes[key.bytes()]));
+        runs.clone().for_each(|run| out.extend(run.iter().flat_map(|key| (key.bytes().len() as u16).to_le_bytes())));
+        for adjacent in runs.flat_map(|run| run.chunk_by(|one, next| one.end == next.start)) {
+            out.extend_from_slice(&self.bytes[adjacent[0].bytes().start..adjacent[adjacent.len() - 1].bytes().end]);
+        }
         put_list(&asked, out);
     }
 
@@ -202,21 +284,24 @@ impl Split {
                 group.name
             ));
         }
-        let rows = self.keys_of(plan, section).len();
+        let rows = self.keys(section).len();
         if answer.rows() != rows {
             return Err(format!("it has {} rows of {}, and {rows} were asked", answer.rows(), group.name));
+        }
+        if asked.is_mixed == (answer.reaches().len() == 0) {
+            return Err("it is of a mixed section where one of a partition was asked, or the other way".to_owned());
         }
         let is_alike = |before: &Fitting| {
             (before.group, before.rows.head.schema_version) == (asked.group, answer.head.schema_version)
                 && before.rows.lies_with(answer)
         };
-        let fitting = match before {
-            Some(before) if is_alike(before) => before,
-            _ => before.insert(Fitting::of(plan, asked.group, answer)?),
-        };
-        for &(column, ref ty) in &fitting.doubtful {
+        if !before.as_ref().is_some_and(is_alike) {
+            *before = Some(Fitting::of(plan, asked.group, answer)?);
+        }
+        for &column in &group.doubtful {
             for value in (0..rows).filter_map(|row| answer.value(column, row)) {
-                check_value(*ty, value).map_err(|error| format!("a value of {}: {error}", group.name))?;
+                check_value(group.types[column], value)
+                    .map_err(|error| format!("a value of {}: {error}", group.name))?;
             }
         }
         if answer.head.applied < asked.at_least {
@@ -225,17 +310,33 @@ impl Split {
         Ok(())
     }
 
-    fn push_group(&mut self, place: usize, group: &GroupPlan, chunks: &[Chunk], at_least: Option<&Position>) {
-        let row_bytes = answer_bytes_a_row(group);
-        self.sections.reserve(chunks.len());
-        for (at, chunk) in chunks.iter().enumerate() {
-            let weight = SectionWeight {
-                request_bytes: 64 + group.features.len() * 2 + chunk.keys.len() * 2 + chunk.key_bytes,
-                answer_bytes: 64 + group.features.len() * 4 + chunk.keys.len() * row_bytes,
-            };
-            let at_least = at_least.map_or(LogIndex(0), |position| position.index_of(chunk.partition));
-            self.sections.push(SectionPlan { partition: chunk.partition, at_least, group: place, chunk: at, weight });
-        }
+    fn keys(&self, section: usize) -> &[Key] {
+        let SectionPlan { slots, chunk, .. } = self.sections[section];
+        &self.entities[slots].keys[self.entities[slots].chunks[chunk].keys.clone()]
+    }
+
+    /// The set of a section's keys, if there are mixed sections.
+    fn set_of(&self, plan: &ViewPlan, section: usize) -> Option<&PartitionSet> {
+        self.mixed.as_ref()?.set(plan.entities[plan.groups[self.sections[section].group].entity].set)
+    }
+
+    /// Adds a section of a group for each chunk of these keys.
+    fn push_group(&mut self, plan: &ViewPlan, group: usize, slots: usize, at_least: Option<&Position>) {
+        let GroupPlan { features, answer_bytes_a_row, .. } = &plan.groups[group];
+        let is_mixed = self.mixed.is_some() && slots < plan.entities.len();
+        self.sections.extend(self.entities[slots].chunks.iter().enumerate().map(|(at, chunk)| SectionPlan {
+            partition: chunk.partition,
+            at_least: at_least.map_or(LogIndex(0), |position| position.index_of(chunk.partition)),
+            group,
+            slots,
+            chunk: at,
+            is_mixed,
+            is_replaced: false,
+            weight: SectionWeight {
+                request_bytes: 64 + features.len() * 2 + chunk.keys.len() * 2 + chunk.key_bytes,
+                answer_bytes: 64 + features.len() * 4 + chunk.keys.len() * answer_bytes_a_row,
+            },
+        }));
     }
 }
 
@@ -243,8 +344,6 @@ impl Split {
 pub(crate) struct Fitting {
     group: usize,
     rows: SectionRows,
-    /// The columns whose values are to be checked.
-    doubtful: Vec<(usize, FeatureType)>,
 }
 
 impl Fitting {
@@ -255,132 +354,159 @@ impl Fitting {
         if rows.types().len() != types.len() || !rows.types().zip(types).all(same) {
             return Err(format!("its columns of {name} are not of the types asked"));
         }
-        let doubtful = types.iter().copied().enumerate().filter(|(_, ty)| has_wrong_bytes(*ty)).collect();
-        Ok(Self { group, rows: rows.clone(), doubtful })
+        Ok(Self { group, rows: rows.clone() })
     }
 }
 
-/// Whether bytes of the right length can be wrong for the type all the same.
-fn has_wrong_bytes(ty: FeatureType) -> bool {
-    ty.width() == Width::Variable || ty == FeatureType::Bool
+/// What the keys of an entity are divided among: the partitions of its set, or their shares.
+#[derive(Clone, Copy)]
+struct Parts<'a> {
+    set: &'a PartitionSet,
+    shares: Option<&'a Shares>,
 }
 
-fn answer_bytes_a_row(group: &GroupPlan) -> usize {
-    let width = |width| match width {
-        Width::Fixed(bytes) => bytes,
-        Width::Variable => 4 + VARIABLE_BYTES_GUESS,
+impl<'a> Parts<'a> {
+    fn of(
+        plan: &ViewPlan,
+        entity: &EntityPlan,
+        map: &'a ClusterMap,
+        mixed: Option<&'a Routes>,
+    ) -> Result<Self, ReadError> {
+        let bad = |what: String| ReadError::View { view: plan.name.clone(), what };
+        let set = map.set(entity.set).ok_or_else(|| {
+            bad(format!("its data lie in partition set {}, which map version {} lacks", entity.set, map.version))
+        })?;
+        if set.place_of(0).is_none() {
+            return Err(bad(format!("partition set {} has no partitions", set.name)));
+        }
+        Ok(Self { set, shares: mixed.and_then(|routes| routes.shares(set.id)) })
+    }
+
+    fn count(self) -> usize {
+        self.shares.map_or(self.set.partitions.len(), |shares| shares.firsts.len())
+    }
+
+    #[inline]
+    fn of_hash(self, hash: u64) -> u32 {
+        let place = self.set.place_of(hash).expect("the first partition begins at 0");
+        self.shares.map_or(place as u32, |shares| shares.of_place[place])
+    }
+
+    fn partition(self, part: u32) -> PartitionId {
+        self.shares.map_or_else(|| self.set.partitions[part as usize].id, |shares| shares.firsts[part as usize])
+    }
+}
+
+/// Appends the distinct keys of one entity to `bytes`, and numbers them: gives the number of each row's key, and the keys. `columns` has the
+/// place among the rows' columns for each of the plan's.
+fn number_keys(
+    (plan, entity): (&ViewPlan, &EntityPlan),
+    (rows, columns): (&Rows, &[usize]),
+    bytes: &mut Vec<u8>,
+) -> Result<(Few<u32>, Vec<Key>), RowsError> {
+    let any = |row: usize, bytes: &mut Vec<u8>| {
+        let (start, mut prefix) = (bytes.len(), 0);
+        for (at, &column) in entity.columns.iter().enumerate() {
+            let (key, value) = (&plan.keys[column], rows.value(row, columns[column]));
+            encode_key(&[key.ty], std::slice::from_ref(value), bytes).map_err(|error| key_error(row, key, error))?;
+            prefix = if at < entity.partition_by { bytes.len() - start } else { prefix };
+        }
+        check_key_bytes(row, entity.columns.iter().map(|&at| &plan.keys[at]), bytes.len() - start)?;
+        let (key, hash) = (&bytes[start..], partition_hash(&bytes[start..start + prefix]));
+        Ok((hash, if prefix == key.len() { hash } else { partition_hash(key) }))
     };
-    9 + group.types.iter().map(|ty| width(ty.width())).sum::<usize>()
+    match entity.columns[..] {
+        // What most keys are, in a loop of its own.
+        [column] if plan.keys[column].ty == KeyType::Int64 && entity.partition_by == 1 => {
+            let mut values = rows.column(columns[column]);
+            number_by(rows.len(), bytes, |row, bytes| match values.next() {
+                Some(KeyValue::Int(number)) if let Some(key) = encode_number(KeyType::Int64, *number) => {
+                    let hash = partition_hash(&key);
+                    bytes.extend_from_slice(&key);
+                    Ok((hash, hash))
+                }
+                _ => any(row, bytes),
+            })
+        }
+        _ => number_by(rows.len(), bytes, any),
+    }
 }
 
-/// Numbers the distinct keys of one entity and hands each to its partition.
-fn split_entity(
-    plan: &ViewPlan,
-    entity: &EntityPlan,
+/// `append` appends the key of each row in turn, and gives the hash that decides its partition, and that of all of it.
+#[inline(always)]
+fn number_by(
     rows: usize,
-    keys: &mut EncodedKeys,
-    map: &ClusterMap,
-    keys_max: usize,
-) -> Result<EntitySlots, ReadError> {
-    let bad = |what: String| ReadError::View { view: plan.name.clone(), what };
-    let set = map.set(entity.set).ok_or_else(|| {
-        bad(format!("its data lie in partition set {}, which map version {} lacks", entity.set, map.version))
-    })?;
+    bytes: &mut Vec<u8>,
+    mut append: impl FnMut(usize, &mut Vec<u8>) -> Result<(u64, u64), RowsError>,
+) -> Result<(Few<u32>, Vec<Key>), RowsError> {
     let mut distinct = Distinct::new(rows);
-    let (mut key_of_row, mut found) = (Vec::with_capacity(rows), Vec::<Key>::with_capacity(rows));
-    for row in 0..rows {
-        let (bytes, prefix) = keys.key(row, entity);
-        let key = &keys.bytes[bytes.clone()];
-        check_key_bytes(row, entity.columns.iter().map(|&at| &plan.keys[at]), key.len())?;
-        let prefix_hash = partition_hash(&key[..prefix]);
-        let hash = if prefix == key.len() { prefix_hash } else { partition_hash(key) };
-        let (number, new) = distinct.insert(hash, |other| keys.bytes[found[other as usize].bytes()] == *key);
-        key_of_row.push(number);
-        if new {
-            let partition = set
-                .place_of(prefix_hash)
-                .ok_or_else(|| bad(format!("partition set {} has no partitions", set.name)))?;
-            found.push(Key { number, partition: partition as u32, start: bytes.start as u32, end: bytes.end as u32 });
+    let (mut key_of_row, mut keys) = (Few::from_elem(0, rows), Vec::<Key>::with_capacity(rows));
+    for (row, number) in key_of_row.iter_mut().enumerate() {
+        let start = bytes.len();
+        let (hash, whole) = append(row, bytes)?;
+        let is_new;
+        (*number, is_new) = distinct.insert(whole, |other| {
+            let other = keys[other as usize];
+            other.hash == hash && bytes[other.bytes()] == bytes[start..]
+        });
+        match is_new {
+            true => keys.push(Key { number: *number, part: 0, hash, start: start as u32, end: bytes.len() as u32 }),
+            false => bytes.truncate(start),
         }
     }
-    Ok(EntitySlots { key_of_row, ..in_chunks(by_partition(found, set.partitions.len()), set, keys_max) })
+    Ok((key_of_row, keys))
 }
 
-/// Sorts, by counting unless the keys are far fewer than the partitions.
-fn by_partition(mut keys: Vec<Key>, partitions: usize) -> Vec<Key> {
-    if keys.len() * 16 <= partitions.max(16) {
-        keys.sort_by_key(|key| key.partition);
+/// Hands keys to their parts, and cuts them into chunks.
+fn in_parts(mut keys: Vec<Key>, parts: Parts<'_>, keys_max: usize) -> EntitySlots {
+    let key_bytes = keys.iter().map(|key| (key.end - key.start) as usize).sum();
+    if parts.count() == 1 && (1..=keys_max).contains(&keys.len()) && key_bytes <= SECTION_KEY_BYTES_MAX {
+        let chunks = smallvec![Chunk { partition: parts.partition(0), keys: 0..keys.len(), key_bytes, apart: None }];
+        return EntitySlots { keys, chunks, ..EntitySlots::default() };
+    }
+    keys.iter_mut().for_each(|key| key.part = parts.of_hash(key.hash));
+    in_chunks(by_part(keys, parts.count()), parts, keys_max)
+}
+
+/// Sorts, by counting unless the keys are far fewer than the parts.
+fn by_part(mut keys: Vec<Key>, parts: usize) -> Vec<Key> {
+    if keys.len() * 16 <= parts.max(16) {
+        keys.sort_by_key(|key| key.part);
         return keys;
     }
-    let mut next = vec![0u32; partitions];
-    keys.iter().for_each(|key| next[key.partition as usize] += 1);
+    let mut next = vec![0u32; parts];
+    keys.iter().for_each(|key| next[key.part as usize] += 1);
     next.iter_mut().fold(0, |before, count| before + std::mem::replace(count, before));
     let mut sorted = vec![Key::default(); keys.len()];
     for key in keys {
-        let at = &mut next[key.partition as usize];
+        let at = &mut next[key.part as usize];
         sorted[*at as usize] = key;
         *at += 1;
     }
     sorted
 }
 
-/// Cuts sorted keys where the partition changes, or a section is full. Without a branch: with two keys a partition none can be foreseen.
-fn in_chunks(keys: Vec<Key>, set: &PartitionSet, keys_max: usize) -> EntitySlots {
-    let mut place_of_key = vec![(0, 0); keys.len()];
-    // Of each chunk: where it ends, its keys, and their bytes.
-    let mut ends = vec![[0u32; 3]; keys.len()];
-    let (mut chunks, mut count, mut bytes, mut partition) = (0, 0, 0, u32::MAX);
-    for (at, key) in keys.iter().enumerate() {
-        let more = key.bytes().len();
-        let goes_on = (key.partition == partition) & (count < keys_max) & (bytes + more <= SECTION_KEY_BYTES_MAX);
-        let kept = |sum| std::hint::select_unpredictable(goes_on, sum, 0);
-        (chunks, count, bytes, partition) =
-            (chunks + usize::from(!goes_on), kept(count) + 1, kept(bytes) + more, key.partition);
-        place_of_key[key.number as usize] = (chunks as u32 - 1, count as u32 - 1);
-        ends[chunks - 1] = [at + 1, count, bytes].map(|number| number as u32);
-    }
-    let chunk = |end: &[u32; 3]| {
-        let [end, count, key_bytes] = end.map(|number| number as usize);
-        Chunk { partition: set.partitions[keys[end - 1].partition as usize].id, keys: end - count..end, key_bytes }
-    };
-    EntitySlots { key_of_row: Vec::new(), place_of_key, chunks: ends[..chunks].iter().map(chunk).collect(), keys }
-}
-
-/// Canonical bytes of every value of the rows, each encoded and checked once, however many groups use it.
-struct EncodedKeys {
-    columns: usize,
-    ends: Vec<u32>,
-    bytes: Vec<u8>,
-}
-
-impl EncodedKeys {
-    fn new(plan: &ViewPlan, rows: &Rows, places: &[usize]) -> Result<Self, RowsError> {
-        let columns = plan.keys.len();
-        let mut ends = Vec::with_capacity(rows.len() * columns + 1);
-        ends.push(0);
-        let mut bytes = Vec::with_capacity(rows.len() * columns * 9);
-        for row in 0..rows.len() {
-            for (key, &place) in plan.keys.iter().zip(places) {
-                encode_key(&[key.ty], std::slice::from_ref(rows.value(row, place)), &mut bytes)
-                    .map_err(|error| key_error(row, key, error))?;
-                ends.push(bytes.len() as u32);
+/// Cuts sorted keys where the part changes, or a section is full.
+fn in_chunks(keys: Vec<Key>, parts: Parts<'_>, keys_max: usize) -> EntitySlots {
+    let (mut place_of_key, mut chunks, mut start) = (Few::from_elem((0, 0), keys.len()), SmallVec::new(), 0);
+    while let Some(first) = keys.get(start) {
+        let (mut count, mut key_bytes) = (0, 0);
+        for key in keys[start..].iter().take(keys_max) {
+            if key.part != first.part || key_bytes + key.bytes().len() > SECTION_KEY_BYTES_MAX {
+                break;
             }
+            place_of_key[key.number as usize] = (chunks.len() as u32, count as u32);
+            (count, key_bytes) = (count + 1, key_bytes + key.bytes().len());
         }
-        Ok(Self { columns, ends, bytes })
+        chunks.push(Chunk {
+            partition: parts.partition(first.part),
+            keys: start..start + count,
+            key_bytes,
+            apart: None,
+        });
+        start += count;
     }
-
-    /// Where a row's key of an entity is, and how many of its bytes decide the partition. One of several columns is put together first.
-    fn key(&mut self, row: usize, entity: &EntityPlan) -> (Range<usize>, usize) {
-        let ends = &self.ends[row * self.columns..];
-        let value = |column: usize| ends[column] as usize..ends[column + 1] as usize;
-        let prefix = entity.columns[..entity.partition_by].iter().map(|column| value(*column).len()).sum();
-        if let [column] = entity.columns[..] {
-            return (value(column), prefix);
-        }
-        let start = self.bytes.len();
-        entity.columns.iter().for_each(|column| self.bytes.extend_from_within(value(*column)));
-        (start..self.bytes.len(), prefix)
-    }
+    EntitySlots { key_of_row: Few::new(), place_of_key, chunks, keys }
 }
 
 #[cfg(test)]
@@ -388,7 +514,7 @@ pub(crate) mod tests {
     use std::net::SocketAddr;
 
     use stoa_protocol::map::{NodeInfo, PartitionInfo, PartitionSet, ReplicaInfo};
-    use stoa_protocol::{ClusterId, KeyValue, MapVersion, NodeId, PartitionSetId, ReplicaId};
+    use stoa_protocol::{ClusterId, MapVersion, NodeId, PartitionSetId, ReplicaId};
 
     use super::*;
     use crate::plan::tests::{order, shop};
@@ -473,7 +599,7 @@ pub(crate) mod tests {
                 assert_eq!(projection.features, group.features);
             }
             if sections.len() == all.len() {
-                let distinct = split.entities.iter().map(|slots| slots.place_of_key.len()).sum::<usize>();
+                let distinct = split.entities.iter().map(|slots| slots.keys.len()).sum::<usize>();
                 assert_eq!((request.keys.len(), request.projections.len()), (distinct, plan.groups.len()));
             }
         }
@@ -489,7 +615,7 @@ pub(crate) mod tests {
             for row in 0..20 {
                 let mut key = Vec::new();
                 let value = KeyValue::Int(first + row as i64);
-                encode_key(&[stoa_protocol::KeyType::Int64], &[value], &mut key).unwrap();
+                encode_key(&[KeyType::Int64], &[value], &mut key).unwrap();
                 let (section, at) = split.place(&plan, group, row);
                 assert_eq!(split.keys_of(&plan, section).nth(at).unwrap(), key, "group {group}, row {row}");
             }
@@ -499,6 +625,45 @@ pub(crate) mod tests {
         split.put_request(&plan, ReadLevel::default(), &all, &mut bytes);
         let request = stoa_protocol::read::ReadRequest::from_bytes(&bytes).unwrap();
         assert_eq!((request.keys.len(), request.projections.len()), (40, 2));
+    }
+
+    #[test]
+    fn mixed_sections_have_the_keys_of_partitions_that_lie_on_the_same_nodes() {
+        let (plan, rows, mut map) = (ViewPlan::new(&shop()).unwrap(), rows(0..200), map_of(16));
+        map.nodes.push(NodeInfo { id: NodeId(4), ..map.nodes[2].clone() });
+        map.sets[0].partitions.iter_mut().step_by(3).for_each(|partition| partition.replicas[2].node = NodeId(4));
+        let (apart, routes) = (Split::new(&plan, &rows, &map, None).unwrap(), Routes::new(map, "a", 0));
+        let mixed = Split::mixed(&plan, &rows, &routes).unwrap();
+        assert_eq!(mixed.sections.len(), 1 + 3 * 2, "a household, and three groups in two shares");
+        for (group, row) in (0..plan.groups.len()).flat_map(|group| (0..rows.len()).map(move |row| (group, row))) {
+            let ((section, at), (own, own_at)) = (mixed.place(&plan, group, row), apart.place(&plan, group, row));
+            let partition = apart.sections[own].partition;
+            assert_eq!(mixed.keys_of(&plan, section).nth(at), apart.keys_of(&plan, own).nth(own_at));
+            assert_eq!(mixed.partition_of(&plan, section, at), partition);
+            assert_eq!(routes.of(mixed.sections[section].partition), routes.of(partition));
+        }
+        let mut taken = Split::mixed(&plan, &rows, &routes).unwrap();
+        assert_eq!([4, 1].map(|section| taken.take_apart(&plan, section).len()), [10, 6]);
+        for (group, row) in (0..plan.groups.len()).flat_map(|group| (0..rows.len()).map(move |row| (group, row))) {
+            let ((section, at), (own, own_at)) = (taken.place(&plan, group, row), apart.place(&plan, group, row));
+            assert_eq!(taken.keys_of(&plan, section).nth(at), apart.keys_of(&plan, own).nth(own_at));
+            let SectionPlan { is_mixed, partition, .. } = taken.sections[section];
+            assert!(![1, 4].contains(&section) && (is_mixed || partition == apart.sections[own].partition));
+        }
+    }
+
+    #[test]
+    fn groups_that_are_taken_apart_still_name_their_keys_once() {
+        let (plan, routes) = (ViewPlan::new(&shop()).unwrap(), Routes::new(map_of(16), "a", 0));
+        let mut split = Split::mixed(&plan, &rows(0..200), &routes).unwrap();
+        let keys = |split: &Split, sections: Range<usize>| {
+            let (sections, mut bytes) = (sections.map(|at| at as u32).collect::<Vec<_>>(), Vec::new());
+            split.put_request(&plan, ReadLevel::default(), &sections, &mut bytes);
+            stoa_protocol::read::ReadRequest::from_bytes(&bytes).unwrap().keys.len()
+        };
+        let wholes = split.sections.len();
+        let parts: usize = (0..wholes).map(|section| split.take_apart(&plan, section).len()).sum();
+        assert_eq!(keys(&split, wholes..wholes + parts), keys(&split, 0..wholes));
     }
 
     #[test]
@@ -544,7 +709,7 @@ pub(crate) mod tests {
         let mut definition = shop();
         for key in definition.view.keys.iter_mut().chain(definition.groups.iter_mut().flat_map(|g| &mut g.entity.keys))
         {
-            key.ty = stoa_protocol::KeyType::String;
+            key.ty = KeyType::String;
         }
         let plan = ViewPlan::new(&definition).unwrap();
         let mut rows = Rows::new(&["product_id", "household_id", "store_id"]);

@@ -1,26 +1,27 @@
 //! Reading a view: the driver of [`MultiGet`] on a transport.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use stoa_env::{BootTime, Peer, Transport};
 use stoa_protocol::limits::{DEADLINE_US_MAX, READ_DEADLINE_US_DEFAULT};
 use stoa_protocol::message::Kind;
 use stoa_protocol::read::{ConfirmBy, DEADLINE_URGENT_MAX, OnStale, ReadLevel};
 use stoa_protocol::row_block::{SectionRows, parse_answer};
-use stoa_protocol::{ClusterMap, ErrorBody, ErrorCode, MapVersion, Position, ViewId, Wire};
+use stoa_protocol::{ClusterMap, ErrorBody, ErrorCode, MapVersion, Position, ViewId};
 
 use crate::admission::{Admission, First, Ticket};
 use crate::answer::ViewAnswer;
 use crate::client::Inner;
 use crate::error::{CallError, ReadError};
+use crate::in_flight::InFlight;
+use crate::mixing::Mixing;
 use crate::multi_get::{Action, Hedging, MultiGet, RequestFailure};
 use crate::plan::ViewPlan;
 use crate::routes::Routes;
 use crate::rows::Rows;
-use crate::shared::{READS_MAX, Shared, peer_failure};
+use crate::shared::{READS_MAX, peer_failure};
 use crate::split::Split;
 use crate::turns::{Turn, Turns};
 
@@ -73,19 +74,37 @@ pub struct View<T: Transport> {
     inner: Arc<Inner<T>>,
     id: ViewId,
     plan: Arc<ViewPlan>,
-    turns: Arc<Turns>,
-    admission: Arc<Admission>,
+    habits: Arc<Habits>,
+}
+
+/// What the reads of a view leave to those that follow.
+#[derive(Default)]
+struct Habits {
+    turns: Turns,
+    admission: Admission,
+    /// Of reads that take any age, and of those with a bound on it, which are declined more often.
+    mixing: [Mixing; 2],
+}
+
+/// One read.
+struct Read<'a> {
+    options: &'a ReadOptions,
+    started: BootTime,
+    routes: Arc<Routes>,
+    ticket: Option<Ticket<'a>>,
+    /// `None` unless its sections are mixed.
+    mixing: Option<&'a Mixing>,
+}
+
+impl Read<'_> {
+    fn deadline(&self) -> BootTime {
+        self.started.plus(self.options.deadline)
+    }
 }
 
 impl<T: Transport> Clone for View<T> {
     fn clone(&self) -> Self {
-        Self {
-            inner: self.inner.clone(),
-            id: self.id,
-            plan: self.plan.clone(),
-            turns: self.turns.clone(),
-            admission: self.admission.clone(),
-        }
+        Self { inner: self.inner.clone(), id: self.id, plan: self.plan.clone(), habits: self.habits.clone() }
     }
 }
 
@@ -96,14 +115,15 @@ struct Message {
     body: Vec<u8>,
     /// Whether the node may have to wait before it can answer.
     may_wait: bool,
-    sections: Vec<u32>,
+    /// How many it has.
+    sections: usize,
 }
 
 type Outcome = (usize, Result<Vec<Result<SectionRows, ErrorBody>>, CallError>);
 
 impl<T: Transport> View<T> {
     pub(crate) fn new(inner: Arc<Inner<T>>, id: ViewId, plan: ViewPlan) -> Self {
-        Self { inner, id, plan: Arc::new(plan), turns: Arc::default(), admission: Arc::default() }
+        Self { inner, id, plan: Arc::new(plan), habits: Arc::default() }
     }
 
     /// What the view needs and gives.
@@ -124,10 +144,10 @@ impl<T: Transport> View<T> {
             return Err(ReadError::Deadline { given: options.deadline });
         }
         // What may wait for a leader, a position or its quota says nothing of queues.
-        let turn = self.turns.take(started);
+        let turn = self.habits.turns.take(started);
         let may_wait = options.at_least.is_some() || options.level != ReadLevel::default() || turn.is_some();
         let is_urgent = options.deadline <= DEADLINE_URGENT_MAX && !may_wait;
-        let ticket = match is_urgent.then(|| self.admission.enter(started)).transpose() {
+        let ticket = match is_urgent.then(|| self.habits.admission.enter(started)).transpose() {
             Ok(ticket) => ticket,
             Err(under_way) => {
                 // A caller that asks again at once must leave the runtime to the reads that are under way.
@@ -145,80 +165,36 @@ impl<T: Transport> View<T> {
         options: &ReadOptions,
         started: BootTime,
         turn: Option<Turn>,
-        mut ticket: Option<Ticket<'_>>,
+        ticket: Option<Ticket<'_>>,
     ) -> Result<ViewAnswer, ReadError> {
         let shared = &*self.inner.shared;
         let _counted = shared.gauges.reads.take(1).ok_or(ReadError::Overloaded { under_way: READS_MAX })?;
-        let mut maps = shared.watch_routes();
-        let mut routes = maps.borrow_and_update().clone();
+        let routes = shared.routes();
         if let Some(position) = &options.at_least {
             check_position(position, routes.map())?;
         }
-        let split = Split::new(&self.plan, rows, routes.map(), options.at_least.as_ref())?;
-        let sections = split.sections.iter().map(|section| (section.partition, section.weight));
-        let deadline = started.plus(options.deadline);
-        let mut machine = MultiGet::new(sections, deadline);
-        machine.set_hedging(options.hedging);
-        let may_wait = options.level != ReadLevel::default();
-        if may_wait {
-            machine.expect_waits();
-        }
-        if let ReadLevel::Linearizable { .. } = options.level {
-            let leaders = shared.leaders();
-            machine.prefer(|partition| leaders.get(&partition).copied());
-        }
-        let mut in_flight = FuturesUnordered::new();
-        match turn {
-            Some(turn) => shared.step(&routes, |world| machine.start_in_turn(turn, shared.now(), world)),
-            None => shared.step(&routes, |world| machine.start(shared.now(), world)),
-        }
-        loop {
-            while let Some(action) = machine.poll_action() {
-                match action {
-                    Action::Send { request, node, .. } => {
-                        let sections = machine.sections_of(request).to_vec();
-                        let at_least = |at: &u32| split.sections[*at as usize].at_least.0 > 0;
-                        let message = Message {
-                            request,
-                            to: routes.peer(node).expect("routes name nodes of their own map alone"),
-                            body: self.body(options.level, &split, &sections),
-                            may_wait: may_wait || sections.iter().any(at_least),
-                            sections,
-                        };
-                        in_flight.push(self.send(message, &split, deadline));
-                    }
-                    Action::RefreshMap { newer_than } => shared.want_map(MapVersion(newer_than.0 + 1)),
-                }
+        let mixing = match (&options.at_least, options.level) {
+            (None, ReadLevel::Local { max_staleness, .. }) => {
+                Some(&self.habits.mixing[usize::from(max_staleness.is_some())])
             }
-            let now = shared.now();
-            if machine.is_done(now) {
-                break;
-            }
-            let wake = machine.poll_timeout(now, &mut shared.nodes().peers);
-            tokio::select! {
-                biased;
-                Some((request, outcome)) = in_flight.next() => {
-                    if let Some(first) = first(&outcome, shared.now().since(started)) {
-                        ticket.take().into_iter().for_each(|ticket| ticket.end(first));
-                    }
-                    take(shared, &routes, &mut machine, request, outcome);
-                }
-                Ok(()) = maps.changed() => {
-                    routes = maps.borrow_and_update().clone();
-                    shared.step(&routes, |world| machine.on_map(shared.now(), world));
-                }
-                () = stoa_env::sleep(wake.since(now)) => {
-                    shared.step(&routes, |world| machine.on_timer(shared.now(), world));
-                }
-            }
-        }
-        drop(in_flight);
+            _ => None,
+        };
+        let mixing = mixing.filter(|mixing| mixing.may_mix(started));
+        let mut split = match mixing {
+            Some(_) => Split::mixed(&self.plan, rows, &routes)?,
+            None => Split::new(&self.plan, rows, routes.map(), options.at_least.as_ref())?,
+        };
+        let mut read = Read { options, started, routes, ticket, mixing };
+        let mut machine = self.machine(&split, &read, turn);
+        let now = self.drive(&mut machine, &mut split, &mut read).await;
         shared.gauges.section_attempts.note(machine.attempts_worst().into());
-        let now = shared.now();
-        ticket.filter(|_| now >= deadline).into_iter().for_each(|ticket| ticket.end(First::Deadline));
-        machine.turn(now).into_iter().for_each(|turn| self.turns.leave(turn, now));
+        read.ticket
+            .take_if(|_| now >= started.plus(options.deadline))
+            .into_iter()
+            .for_each(|ticket| ticket.end(First::Deadline));
+        machine.turn(now).into_iter().for_each(|turn| self.habits.turns.leave(turn, now));
         let failure = machine.failure(now);
-        let finished = shared.step(&routes, |world| machine.finish(now, world));
+        let finished = shared.step(&read.routes, |world| machine.finish(now, world));
         let (sections, mut stats) =
             finished.map_err(|error| ReadError::Rejected { view: self.plan.name.clone(), error })?;
         stats.elapsed = now.since(started);
@@ -227,18 +203,86 @@ impl<T: Transport> View<T> {
         Ok(answer)
     }
 
+    /// A machine that has been started.
+    fn machine(&self, split: &Split, read: &Read<'_>, turn: Option<Turn>) -> MultiGet {
+        let shared = &*self.inner.shared;
+        let sections = split.sections.iter().map(|section| (section.partition, section.weight));
+        let mut machine = MultiGet::new(sections, read.deadline());
+        machine.set_hedging(read.options.hedging);
+        if read.options.level != ReadLevel::default() {
+            machine.expect_waits();
+        }
+        if let ReadLevel::Linearizable { .. } = read.options.level {
+            let leaders = shared.leaders();
+            machine.prefer(|partition| leaders.get(&partition).copied());
+        }
+        match turn {
+            Some(turn) => shared.step(&read.routes, |world| machine.start_in_turn(turn, shared.now(), world)),
+            None => shared.step(&read.routes, |world| machine.start(shared.now(), world)),
+        }
+        machine
+    }
+
+    /// Carries out what the machine says until it is done, and says when that was.
+    async fn drive(&self, machine: &mut MultiGet, split: &mut Split, read: &mut Read<'_>) -> BootTime {
+        let shared = &*self.inner.shared;
+        let mut first_request = pin!(None);
+        let mut in_flight = InFlight::new(first_request.as_mut());
+        let (mut now, mut is_first) = (shared.now(), true);
+        loop {
+            while let Some(action) = machine.poll_action() {
+                match action {
+                    Action::Send { request, node, .. } => {
+                        let sections = machine.sections_of(request);
+                        let at_least = |at: &u32| split.sections[*at as usize].at_least.0 > 0;
+                        let message = Message {
+                            request,
+                            to: read.routes.peer(node).expect("routes name nodes of their own map alone"),
+                            body: self.body(read.options.level, split, sections),
+                            may_wait: read.options.level != ReadLevel::default() || sections.iter().any(at_least),
+                            sections: sections.len(),
+                        };
+                        in_flight.push(self.send(message, read.deadline()));
+                    }
+                    Action::RefreshMap { newer_than } => shared.want_map(MapVersion(newer_than.0 + 1)),
+                }
+            }
+            if machine.is_done(now) {
+                return now;
+            }
+            let wake = machine.poll_timeout(now, &mut shared.nodes().peers);
+            // A first request is answered or hedged before any map could help it.
+            let heeds_maps = !std::mem::take(&mut is_first) || in_flight.is_empty();
+            tokio::select! {
+                biased;
+                outcome = in_flight.next() => {
+                    now = shared.now();
+                    self.take(machine, split, read, outcome, now);
+                }
+                routes = shared.routes_after(read.routes.map().version), if heeds_maps => {
+                    (now, read.routes) = (shared.now(), routes);
+                    shared.step(&read.routes, |world| machine.on_map(now, world));
+                }
+                () = stoa_env::sleep(wake.since(now)) => {
+                    now = shared.now();
+                    shared.step(&read.routes, |world| machine.on_timer(now, world));
+                }
+            }
+        }
+    }
+
     /// The bytes of a [`ReadRequest`](stoa_protocol::read::ReadRequest), behind who asks.
     fn body(&self, level: ReadLevel, split: &Split, sections: &[u32]) -> Vec<u8> {
         let bytes = sections.iter().map(|&at| split.sections[at as usize].weight.request_bytes).sum::<usize>();
         let mut body = Vec::with_capacity(bytes + 256);
-        self.inner.shared.caller.borrow().by_view(self.id).put(&mut body);
+        self.inner.shared.caller.borrow().put_by_view(self.id, &mut body);
         split.put_request(&self.plan, level, sections, &mut body);
         body
     }
 
-    async fn send(&self, message: Message, split: &Split, deadline: BootTime) -> Outcome {
+    async fn send(&self, message: Message, deadline: BootTime) -> Outcome {
         let shared = &*self.inner.shared;
-        let Message { request, to, body, may_wait, sections: asked } = message;
+        let Message { request, to, body, may_wait, sections } = message;
         let limit = deadline.since(shared.now());
         // A node waits for a position that it has not applied, or for a leader, with all sections of the request. Half of the
         // time is left to ask another one.
@@ -246,14 +290,54 @@ impl<T: Transport> View<T> {
         let result = shared.call_for(to, Kind::Read, &body, limit, remaining).await;
         let results = result.and_then(|(_, body)| {
             let unfit = |what| CallError::Unfit { from: to.addr, what };
-            let mut answer = parse_answer(body).map_err(|error| unfit(error.to_string()))?;
-            if answer.len() != asked.len() {
-                return Err(unfit(format!("it has {} sections of {}", answer.len(), asked.len())));
+            let answer = parse_answer(body).map_err(|error| unfit(error.to_string()))?;
+            if answer.len() != sections {
+                return Err(unfit(format!("it has {} sections of {sections}", answer.len())));
             }
-            self.judge(split, &asked, &mut answer);
             Ok(answer)
         });
         (request, results)
+    }
+
+    /// Tells the machine what came of a request.
+    fn take(
+        &self,
+        machine: &mut MultiGet,
+        split: &mut Split,
+        read: &mut Read<'_>,
+        (request, mut outcome): Outcome,
+        now: BootTime,
+    ) {
+        let (shared, asked) = (&*self.inner.shared, machine.sections_of(request));
+        if let Ok(results) = &mut outcome {
+            self.judge(split, asked, results);
+            if let Some(mixing) = read.mixing.filter(|_| split.sections[asked[0] as usize].is_mixed) {
+                if results.iter().any(Result::is_err) {
+                    mixing.on_declined(now);
+                    let take_apart = |at: usize| match split.sections[at].is_mixed {
+                        true => {
+                            split.take_apart(&self.plan, at).iter().map(|part| (part.partition, part.weight)).collect()
+                        }
+                        false => Vec::new(),
+                    };
+                    return shared.step(&read.routes, |world| machine.on_declined(request, take_apart, now, world));
+                }
+                mixing.on_answered(read.started);
+            }
+        }
+        if let Some(first) = first(&outcome, now.since(read.started)) {
+            read.ticket.take().into_iter().for_each(|ticket| ticket.end(first));
+        }
+        shared.step(&read.routes, |world| match outcome {
+            Ok(results) => machine.on_answer(request, results, now, world),
+            Err(error) => {
+                let failure = match peer_failure(&error) {
+                    Some(failure) => RequestFailure::Peer(failure),
+                    None => RequestFailure::Refused(error.to_body()),
+                };
+                machine.on_failure(request, failure, now, world);
+            }
+        });
     }
 
     fn judge(&self, split: &Split, asked: &[u32], results: &mut [Result<SectionRows, ErrorBody>]) {
@@ -283,26 +367,6 @@ fn first<V>(outcome: &Result<V, CallError>, took: Duration) -> Option<First> {
         // It goes on to another queue.
         Err(_) => None,
     }
-}
-
-fn take<T: Transport>(
-    shared: &Shared<T>,
-    routes: &Routes,
-    machine: &mut MultiGet,
-    request: usize,
-    outcome: Result<Vec<Result<SectionRows, ErrorBody>>, CallError>,
-) {
-    let now = shared.now();
-    shared.step(routes, |world| match outcome {
-        Ok(results) => machine.on_answer(request, results, now, world),
-        Err(error) => {
-            let failure = match peer_failure(&error) {
-                Some(failure) => RequestFailure::Peer(failure),
-                None => RequestFailure::Refused(error.to_body()),
-            };
-            machine.on_failure(request, failure, now, world);
-        }
-    });
 }
 
 fn check_position(position: &Position, map: &ClusterMap) -> Result<(), ReadError> {

@@ -69,6 +69,49 @@ async fn one_request_to_one_node_asks_for_every_entity_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_that_declines_mixed_sections_is_asked_by_partitions_for_a_second_and_the_answers_are_alike() {
+    let cluster = Cluster::new();
+    let view = cluster.client().await.view("test/rank@1").await.unwrap();
+    cluster.state().is_uneven = true;
+    let read = async || {
+        let answer = view.get(&rows(0..120), &ReadOptions::default()).await.unwrap();
+        let units = answer.column("p_units").unwrap();
+        let of_rows: Vec<_> = (0..120).map(|row| (units.i64(row), answer.age(row, units.group()))).collect();
+        let sections = std::mem::take(&mut cluster.state().sections);
+        assert_eq!(answer.stats().requests as usize, sections.len());
+        (sections, (of_rows, answer.age_max(), answer.position(), answer.newest_position()))
+    };
+    let (sections, mixed) = read().await;
+    assert_eq!(sections, [2], "one for each group");
+    let ages: std::collections::BTreeSet<_> = mixed.0.iter().map(|(_, age)| age.unwrap()).collect();
+    assert_eq!((ages.len(), mixed.2.parts().len()), (8, 8), "each partition has its own");
+    cluster.state().declining.insert(1);
+    assert_eq!(read().await, (vec![2, 9], mixed.clone()));
+    assert_eq!(read().await, (vec![9], mixed.clone()));
+    cluster.state().declining.clear();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_eq!(read().await, (vec![2], mixed));
+    assert!(cluster.asked(Kind::Read).iter().all(|node| *node == 1), "to decline is no failure of a node");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hedge_that_is_declined_leaves_the_first_request_its_chance_and_is_asked_by_partitions_beside_it() {
+    for (first_ms, others_ms, wanted_ms) in [(15, 8, 15..19), (45, 2, 9..15)] {
+        let cluster = Cluster::new();
+        let view = cluster.client().await.view("test/rank@1").await.unwrap();
+        cluster.state().declining.extend([2, 3]);
+        for (node, ms) in [(1, first_ms), (2, others_ms), (3, others_ms)] {
+            cluster.set(node, Mood::Slow(Duration::from_millis(ms)));
+        }
+        let answer = view.get(&rows(0..40), &ReadOptions::default()).await.unwrap();
+        assert!(answer.is_complete() && answer.failure().is_none());
+        assert!((0..40).all(|row| answer.column("p_units").unwrap().i64(row) == Some(row as i64)));
+        assert_eq!(answer.position().parts().len(), 8);
+        assert!(wanted_ms.contains(&answer.stats().elapsed.as_millis()), "{:?}", answer.stats());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_view_reads_on_when_a_feature_is_appended_to_a_group() {
     let cluster = Cluster::new();
     let view = cluster.client().await.view("test/rank@1").await.unwrap();

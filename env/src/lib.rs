@@ -28,5 +28,6 @@ pub use timer::{Elapsed, sleep, timeout};
 pub use transport::credentials::{Credentials, CredentialsError};
 pub use transport::quic::{BindError, FRAME_BYTES_MAX, QuicOptions, QuicTransport};
 pub use transport::{
-    Address, Channel, Handler, Haste, NoAddress, Over, Peer, PeerIdentity, RealTransport, Transport, TransportError,
+    Address, AnswerNow, Channel, Handler, Haste, NoAddress, Over, Peer, PeerIdentity, RealTransport, Transport,
+    TransportError,
 };

@@ -126,19 +126,19 @@ pub fn seal_frame(header: &FrameHeader, framed: FramedBody) -> Bytes {
     let FramedBody { mut bytes, flags } = framed;
     assert!(bytes.len() <= FRAME_BYTES_MAX, "a body must be checked against the frame limit");
     let body = &bytes[FRAME_HEADER_BYTES..];
-    let mut head = Vec::with_capacity(FRAME_HEADER_BYTES);
-    FRAME_MAGIC.put(&mut head);
-    PROTOCOL_VERSION.put(&mut head);
-    header.kind.put(&mut head);
-    (body.len() as u32).put(&mut head);
-    flags.put(&mut head);
-    header.request_id.put(&mut head);
-    header.cluster.put(&mut head);
-    header.map_version.put(&mut head);
-    header.remaining_us.put(&mut head);
-    (if flags == UNCHECKED { 0 } else { crc32fast::hash(body) }).put(&mut head);
-    crc32fast::hash(&head).put(&mut head);
-    bytes[..FRAME_HEADER_BYTES].copy_from_slice(&head);
+    let (length, body_crc) = (body.len() as u32, if flags == UNCHECKED { 0 } else { crc32fast::hash(body) });
+    let (head, header_crc) = bytes[..FRAME_HEADER_BYTES].split_at_mut(FRAME_HEADER_BYTES - 4);
+    head[..4].copy_from_slice(&FRAME_MAGIC.to_le_bytes());
+    head[4..6].copy_from_slice(&PROTOCOL_VERSION.to_le_bytes());
+    head[6..8].copy_from_slice(&header.kind.to_le_bytes());
+    head[8..12].copy_from_slice(&length.to_le_bytes());
+    head[12..16].copy_from_slice(&flags.to_le_bytes());
+    head[16..24].copy_from_slice(&header.request_id.to_le_bytes());
+    head[24..40].copy_from_slice(&header.cluster.0.to_le_bytes());
+    head[40..48].copy_from_slice(&header.map_version.0.to_le_bytes());
+    head[48..56].copy_from_slice(&header.remaining_us.to_le_bytes());
+    head[56..].copy_from_slice(&body_crc.to_le_bytes());
+    header_crc.copy_from_slice(&crc32fast::hash(head).to_le_bytes());
     bytes.into()
 }
 

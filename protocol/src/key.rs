@@ -321,7 +321,30 @@ pub fn check_key(types: &[KeyType], bytes: &[u8]) -> Result<(), KeyError> {
     if let ([KeyType::Int64], [TAG_INT, _, _, _, _, _, _, _, _]) = (types, bytes) {
         return Ok(());
     }
-    decode_key(types, bytes).map(drop)
+    // What is wrong with it is found out on the long way.
+    match bytes.len() <= KEY_BYTES_MAX && types.iter().try_fold(bytes, behind_plain_column) == Some(&[]) {
+        true => Ok(()),
+        false => decode_key(types, bytes).map(drop),
+    }
+}
+
+/// What follows a canonical column without an escaped zero; `None` if the bytes do not begin with one.
+#[inline]
+fn behind_plain_column<'a>(bytes: &'a [u8], ty: &KeyType) -> Option<&'a [u8]> {
+    let rest = bytes.strip_prefix(&[ty.tag()])?;
+    match ty {
+        KeyType::Bool => rest.split_first().filter(|(flag, _)| **flag <= 1).map(|(_, rest)| rest),
+        KeyType::String | KeyType::Binary => {
+            let (value, rest) = rest.split_at(rest.iter().position(|byte| *byte == 0)?);
+            let is_text = || value.is_ascii() || std::str::from_utf8(value).is_ok();
+            let fits = (1..=KEY_COLUMN_BYTES_MAX).contains(&value.len()) && (*ty == KeyType::Binary || is_text());
+            rest.strip_prefix(&[0, 0]).filter(|_| fits)
+        }
+        _ => {
+            let ((number, rest), (low, high)) = (rest.split_first_chunk()?, ty.range());
+            (low..=high).contains(&((u64::from_be_bytes(*number) ^ 1 << 63) as i64)).then_some(rest)
+        }
+    }
 }
 
 /// Bytes of an integer: its tag, and eight.
@@ -400,6 +423,7 @@ pub fn key_prefix<'a>(types: &[KeyType], bytes: &'a [u8], columns: usize) -> Res
         end += match ty.canonical_width() {
             Some(width) if width <= rest.len() => width,
             Some(_) => return Err(KeyError::NotCanonical { column, why: "they end too early" }),
+            None if let Some(after) = behind_plain_column(rest, ty) => rest.len() - after.len(),
             None => {
                 let (_, after) = decode_column(column, *ty, rest)?;
                 rest.len() - after.len()
@@ -504,6 +528,12 @@ impl<'a> KeyRange<'a> {
         self.count
     }
 
+    /// Bytes of all of them.
+    pub fn bytes(&self) -> usize {
+        let end = |at: usize| self.block.offsets.get(at).map_or(0, |end| *end as usize);
+        end(self.first + self.count) - end(self.first)
+    }
+
     /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.count == 0
@@ -526,17 +556,17 @@ impl Wire for KeyBlock {
 
     fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let n = input.count(2, "keys")?;
-        let mut offsets = Vec::with_capacity(n + 1);
-        offsets.push(0);
-        let mut end = 0u32;
-        for _ in 0..n {
-            let len = u16::get(input)?;
-            if usize::from(len) > KEY_BYTES_MAX {
-                return Err(DecodeError::invalid("the length of a key", len, format!("1 to {KEY_BYTES_MAX}")));
-            }
-            end = end.checked_add(u32::from(len)).ok_or(DecodeError::invalid("keys", "too long", "4 GiB"))?;
-            offsets.push(end);
+        let lengths = input.take(2 * n, "keys")?.as_chunks().0.iter().map(|len| u16::from_le_bytes(*len));
+        if let Some(len) = lengths.clone().max().filter(|len| usize::from(*len) > KEY_BYTES_MAX) {
+            return Err(DecodeError::invalid("the length of a key", len, format!("1 to {KEY_BYTES_MAX}")));
         }
+        let (mut offsets, mut end) = (Vec::with_capacity(n + 1), 0u64);
+        offsets.push(0);
+        offsets.extend(lengths.map(|len| {
+            end += u64::from(len);
+            end as u32
+        }));
+        let end = u32::try_from(end).map_err(|_| DecodeError::invalid("keys", "too long", "4 GiB"))?;
         let bytes = input.take(end as usize, "keys")?.to_vec();
         Ok(Self { offsets, bytes })
     }
@@ -605,6 +635,16 @@ mod tests {
             };
             let (a, b) = (key(&a), key(&b));
             prop_assert_eq!(encode(&types, &a).unwrap().cmp(&encode(&types, &b).unwrap()), a.cmp(&b));
+        }
+
+        #[test]
+        fn the_short_check_says_what_decoding_says((types, values) in any_key(), at in any::<prop::sample::Index>(), byte in prop::sample::select(vec![0, 1, 2, 0x80, 0xff])) {
+            let mut bytes = encode(&types, &values).unwrap();
+            let at = at.index(bytes.len());
+            prop_assert_eq!(check_key(&types, &bytes), Ok(()));
+            prop_assert_eq!(check_key(&types, &bytes[..at]), decode_key(&types, &bytes[..at]).map(drop));
+            bytes[at] = byte;
+            prop_assert_eq!(check_key(&types, &bytes), decode_key(&types, &bytes).map(drop));
         }
 
         #[test]

@@ -35,6 +35,16 @@ impl Caller {
         Self { project: format!("{}{VIEW_MARK}{}", self.project, view.0), principal: self.principal.clone() }
     }
 
+    /// Appends the bytes of [`by_view`](Self::by_view), without making it.
+    pub fn put_by_view(&self, view: ViewId, out: &mut Vec<u8>) {
+        let digits = view.0.checked_ilog10().unwrap_or(0) + 1;
+        ((self.project.len() + VIEW_MARK.len_utf8()) as u32 + digits).put(out);
+        out.extend_from_slice(self.project.as_bytes());
+        out.extend_from_slice(VIEW_MARK.encode_utf8(&mut [0; 4]).as_bytes());
+        out.extend((0..digits).rev().map(|at| b'0' + (view.0 / 10u64.pow(at) % 10) as u8));
+        self.principal.put(out);
+    }
+
     /// The project, and the view if one is named.
     pub fn behalf(&self) -> (&str, Option<ViewId>) {
         match self.project.rsplit_once(VIEW_MARK) {

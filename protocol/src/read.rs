@@ -4,7 +4,10 @@
 //! which names its keys as a range. So features are named once however many partitions they are read from, and keys once
 //! however many groups are read by them. The answer has one result for each section, in the same order; a section fails by
 //! itself. Its rows lie in blocks that sections of one projection share ([`crate::row_block`]).
+//!
+//! A section may also be [mixed](MIXED): its keys are of any partitions, and the node finds out which.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use crate::codec::{DecodeError, Reader, Wire, get_list, put_fields, put_list};
@@ -115,28 +118,40 @@ pub struct Projection {
     pub features: Vec<u16>,
 }
 
+impl Projection {
+    /// Appends the bytes of one, without making it.
+    pub fn put_parts(group: FeatureGroupId, schema_version: u32, features: &[u16], out: &mut Vec<u8>) {
+        (group, (schema_version, features.len() as u32)).put(out);
+        out.extend(features.iter().flat_map(|feature| feature.to_le_bytes()));
+    }
+}
+
 impl Wire for Projection {
     fn put(&self, out: &mut Vec<u8>) {
-        self.group.put(out);
-        self.schema_version.put(out);
-        put_list(&self.features, out);
+        Self::put_parts(self.group, self.schema_version, &self.features, out);
     }
 
     fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let (group, schema_version) = (Wire::get(input)?, Wire::get(input)?);
-        let features: Vec<u16> = get_list(input, "features")?;
+        let count = input.count(size_of::<u16>(), "features")?;
+        let features = input.take(count * size_of::<u16>(), "features")?.as_chunks().0;
         if features.len() > GROUP_FEATURES_MAX {
             let allowed = format!("up to {GROUP_FEATURES_MAX}");
             return Err(DecodeError::invalid("the features of a projection", features.len(), allowed));
         }
-        Ok(Self { group, schema_version, features })
+        Ok(Self { group, schema_version, features: features.iter().copied().map(u16::from_le_bytes).collect() })
     }
 }
+
+/// Stands for the partition of a section whose keys are of any partitions of their group. A node answers a local read of such sections
+/// alone, if it can answer all of them at once and alike; else each fails with [`NotHere`](crate::ErrorCode::NotHere), as at a node that does
+/// not know them, and the client asks partition by partition.
+pub const MIXED: PartitionId = PartitionId(u64::MAX);
 
 /// What one multi-get asks of one partition about one group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReadSection {
-    /// The partition.
+    /// The partition, or [`MIXED`].
     pub partition: PartitionId,
     /// The answer must cover at least this index of the partition's log (0: any).
     pub at_least: LogIndex,
@@ -200,6 +215,11 @@ impl Wire for ReadRequest {
 }
 
 impl ReadRequest {
+    /// Whether its sections are [mixed](MIXED); the first one says it of all.
+    pub fn is_mixed(&self) -> bool {
+        self.sections.first().is_some_and(|section| section.partition == MIXED)
+    }
+
     fn get_behind(level: ReadLevel, projections: Vec<Projection>, input: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let request = Self { level, projections, keys: Wire::get(input)?, sections: get_list(input, "sections")? };
         let (projections, keys) = (request.projections.len(), request.keys.len());
@@ -330,6 +350,56 @@ impl Wire for SectionHead {
     }
 }
 
+/// How far the rows of one partition reach, in the answer to a [mixed](MIXED) section.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Reach {
+    partition: u32,
+    age_us: u32,
+    applied: u64,
+}
+
+pub(crate) const REACH_BYTES: usize = 16;
+
+impl Reach {
+    /// `None` if the partition's number is beyond 32 bits, or the age beyond 71 minutes.
+    #[inline]
+    pub fn new(partition: PartitionId, applied: LogIndex, age: Option<Duration>) -> Option<Self> {
+        let age_us = age.map_or(Some(u32::MAX), |age| u32::try_from(micros(age)).ok().filter(|us| *us < u32::MAX))?;
+        Some(Self { partition: partition.0.try_into().ok()?, age_us, applied: applied.0 })
+    }
+
+    /// The partition.
+    pub fn partition(self) -> PartitionId {
+        PartitionId(self.partition.into())
+    }
+
+    /// As [`SectionHead::applied`].
+    pub fn applied(self) -> LogIndex {
+        LogIndex(self.applied)
+    }
+
+    /// As [`SectionHead::age`].
+    pub fn age(self) -> Option<Duration> {
+        (self.age_us != u32::MAX).then(|| Duration::from_micros(self.age_us.into()))
+    }
+
+    pub(crate) fn of_bytes(bytes: &[u8; REACH_BYTES]) -> Self {
+        let all = u128::from_le_bytes(*bytes);
+        Self { partition: all as u32, age_us: (all >> 32) as u32, applied: (all >> 64) as u64 }
+    }
+}
+
+impl Wire for Reach {
+    #[inline]
+    fn put(&self, out: &mut Vec<u8>) {
+        (u128::from(self.partition) | u128::from(self.age_us) << 32 | u128::from(self.applied) << 64).put(out);
+    }
+
+    fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self::of_bytes(&u128::get(input)?.to_le_bytes()))
+    }
+}
+
 /// The result of one section.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SectionResult {
@@ -337,8 +407,38 @@ pub enum SectionResult {
     Rows(SectionHead),
     /// The section failed as a whole.
     Failed(ErrorBody),
+    /// The rows of a [mixed](MIXED) section are there. The head has the lowest index and the highest age of their partitions.
+    Mixed(SectionHead, Vec<Reach>),
 }
-crate::wire_enum!(SectionResult { 0 => Rows(head), 1 => Failed(error) });
+
+const ROWS: u8 = 0;
+const FAILED: u8 = 1;
+const ROWS_MIXED: u8 = 3;
+
+impl Wire for SectionResult {
+    fn put(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Rows(head) => (ROWS, *head).put(out),
+            Self::Failed(error) => {
+                FAILED.put(out);
+                error.put(out);
+            }
+            Self::Mixed(head, reaches) => {
+                (ROWS_MIXED, *head).put(out);
+                put_list(reaches, out);
+            }
+        }
+    }
+
+    fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        match u8::get(input)? {
+            ROWS => Wire::get(input).map(Self::Rows),
+            FAILED => Wire::get(input).map(Self::Failed),
+            ROWS_MIXED => Ok(Self::Mixed(Wire::get(input)?, get_list(input, "partitions")?)),
+            other => Err(DecodeError::invalid("a section's result", other, "0, 1 or 3")),
+        }
+    }
+}
 
 /// The tag of a head that differs from the one before it in index, age and number of rows alone, and whose rows follow that one's.
 const LIKE_BEFORE: u8 = 2;
@@ -369,25 +469,31 @@ pub(crate) fn put_results_short(results: &[SectionResult], out: &mut Vec<u8>) {
     }
 }
 
-/// Reads a result of either length; `before` is the last head so far.
+/// Reads a result of any form; `before` is the last head so far. Of a mixed section it says where the [`Reach`]es lie in the input.
 #[inline(always)]
 pub(crate) fn get_result(
     input: &mut Reader<'_>,
     before: &mut Option<SectionHead>,
-) -> Result<SectionResult, DecodeError> {
-    let result = match before {
-        Some(before) if u8::get(&mut input.clone())? == LIKE_BEFORE => {
-            let short = input.take(SHORT_BYTES, "the head of a section")?;
+) -> Result<Result<(SectionHead, Range<u32>), ErrorBody>, DecodeError> {
+    let (head, reaches) = match (u8::get(input)?, &before) {
+        (LIKE_BEFORE, Some(before)) => {
+            let short = input.take(SHORT_BYTES - 1, "the head of a section")?;
             let number = |bytes: &[u8]| bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte));
-            let age = Duration::from_micros(number(&short[7..10]));
-            SectionResult::Rows(before.next(LogIndex(number(&short[1..7])), Some(age), short[10].into()))
+            let age = Duration::from_micros(number(&short[6..9]));
+            (before.next(LogIndex(number(&short[..6])), Some(age), short[9].into()), 0..0)
         }
-        _ => SectionResult::get(input)?,
+        (ROWS, _) => (Wire::get(input)?, 0..0),
+        (ROWS_MIXED, _) => {
+            let (head, count) = (Wire::get(input)?, input.count(REACH_BYTES, "partitions")?);
+            let start = input.position() as u32;
+            input.take(count * REACH_BYTES, "partitions")?;
+            (head, start..input.position() as u32)
+        }
+        (FAILED, _) => return Wire::get(input).map(Err),
+        (other, _) => return Err(DecodeError::invalid("a section's result", other, "0, 1, 3, or 2 behind rows")),
     };
-    if let SectionResult::Rows(head) = result {
-        *before = Some(head);
-    }
-    Ok(result)
+    *before = Some(head);
+    Ok(Ok((head, reaches)))
 }
 
 impl SectionHead {
@@ -501,7 +607,11 @@ mod tests {
             put_list(&results, &mut full);
             assert_eq!(bytes.len() < full.len(), second == short);
             let (mut input, mut before) = (Reader::new(&bytes[4..]), None);
-            assert_eq!([(); 3].map(|()| get_result(&mut input, &mut before).unwrap()), results);
+            let got = [(); 3].map(|()| get_result(&mut input, &mut before).unwrap());
+            assert_eq!(
+                got.map(|got| got.map_or_else(SectionResult::Failed, |(head, _)| SectionResult::Rows(head))),
+                results
+            );
             assert_eq!(input.left(), 0);
         }
     }

@@ -25,6 +25,8 @@
 //! Where a value lies in a row, and which bit says whether it is there, is the sender's choice; two columns may share
 //! both. Nothing is aligned. An absent value is zero bytes.
 
+use std::cell::RefCell;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -33,7 +35,7 @@ use crate::codec::{DecodeError, Reader, Wire, put_list};
 use crate::error::ErrorBody;
 use crate::frame::FramedBody;
 use crate::limits::{GROUP_FEATURES_MAX, READ_SECTIONS_MAX};
-use crate::read::{RowStatus, SectionHead, SectionResult, get_result, put_results_short};
+use crate::read::{REACH_BYTES, Reach, RowStatus, SectionHead, SectionResult, get_result, put_results_short};
 use crate::types::{FeatureType, Width};
 
 /// Where a row's status stands in it.
@@ -146,10 +148,16 @@ impl Default for AnswerWriter {
 impl AnswerWriter {
     /// An answer to so many sections, for which it takes room in time.
     pub fn new(sections: usize) -> Self {
-        let mut out = FramedBody::with_capacity(0);
+        let mut out = FramedBody::with_capacity(size_of::<u32>());
         let start = out.out().len();
         0u32.put(out.out());
         Self { out, start, blocks: 0, result_bytes: 4 + sections * RESULT_BYTES }
+    }
+
+    /// Takes room in time for so many [`Reach`]es, too.
+    #[must_use]
+    pub fn with_reaches(self, reaches: usize) -> Self {
+        Self { result_bytes: self.result_bytes + reaches * (REACH_BYTES + 4), ..self }
     }
 
     /// Begins a block of rows that are all not found, and gives its number. The one before is finished.
@@ -184,6 +192,7 @@ pub struct BlockWriter<'a> {
     layout: &'a BlockLayout,
     out: &'a mut Vec<u8>,
     start: usize,
+    rows: usize,
     rows_at: usize,
     heap_at: usize,
 }
@@ -201,7 +210,12 @@ impl<'a> BlockWriter<'a> {
         let heap_at = rows_at + rows * layout.stride;
         out.resize(heap_at, 0);
         out[rows_at..].chunks_exact_mut(layout.stride).for_each(|row| row[STATUS_AT] = RowStatus::NotFound as u8);
-        Self { layout, out, start, rows_at, heap_at }
+        Self { layout, out, start, rows, rows_at, heap_at }
+    }
+
+    /// Number of rows.
+    pub fn rows(&self) -> usize {
+        self.rows
     }
 
     /// The bytes of a row.
@@ -244,6 +258,25 @@ impl<'a> BlockWriter<'a> {
         self.row_mut(row)[VALIDITY_AT + usize::from(bit) / 8] |= 1 << (bit % 8);
     }
 
+    /// Makes a row that is not found the same as one of another block, which has the same columns at other places.
+    pub fn copy_row(&mut self, row: usize, (other, of): (&BlockWriter<'_>, usize)) {
+        let is_set = |row: &[u8], bit: u16| row[VALIDITY_AT + usize::from(bit) / 8] & 1 << (bit % 8) != 0;
+        let from = &other.out[other.rows_at + of * other.layout.stride..][..other.layout.stride];
+        self.row_mut(row)[..VALIDITY_AT].copy_from_slice(&from[..VALIDITY_AT]);
+        for (at, (own, column)) in self.layout.columns.iter().zip(&other.layout.columns).enumerate() {
+            // Columns that share their place are copied once.
+            if !is_set(from, column.bit) || is_set(self.row_mut(row), own.bit) {
+                continue;
+            }
+            let mut value = &from[column.offset as usize..][..bytes_in_row(column.ty)];
+            if column.ty.width() == Width::Variable {
+                let reference = u64::from_le_bytes(value.try_into().expect("it has these bytes"));
+                value = &other.out[other.heap_at + reference as u32 as usize..][..(reference >> 32) as usize];
+            }
+            self.set_value(row, at, value);
+        }
+    }
+
     /// Bytes of the heap so far.
     pub fn heap_bytes(&self) -> usize {
         self.out.len() - self.heap_at
@@ -266,11 +299,62 @@ impl<'a> BlockWriter<'a> {
     }
 }
 
+/// The columns of a block as they came, and checked.
+#[derive(Debug)]
+struct Columns {
+    /// What was checked: their bytes, those of a row, and those of its validity bits.
+    said: (Box<[u8]>, usize, usize),
+    all: Vec<BlockColumn>,
+    /// Those of variable width.
+    variable: Vec<BlockColumn>,
+}
+
+/// Lists of columns that a thread remembers: those of the groups of some views.
+const COLUMNS_KEPT: usize = 32;
+
+thread_local! {
+    /// Answer after answer has the same ones, and to check them costs more than a row does. The newest is last.
+    static KEPT: RefCell<VecDeque<Arc<Columns>>> = const { RefCell::new(VecDeque::new()) };
+}
+
+impl Columns {
+    fn kept_or_checked(bytes: &[u8], stride: usize, validity_bytes: usize) -> Result<Arc<Self>, DecodeError> {
+        KEPT.with_borrow_mut(|kept| {
+            let is =
+                |known: &&Arc<Self>| (known.said.1, known.said.2, &*known.said.0) == (stride, validity_bytes, bytes);
+            if let Some(known) = kept.iter().rfind(is) {
+                return Ok(known.clone());
+            }
+            let columns = Arc::new(Self::checked(bytes, stride, validity_bytes)?);
+            kept.drain(..kept.len().saturating_sub(COLUMNS_KEPT - 1));
+            kept.push_back(columns.clone());
+            Ok(columns)
+        })
+    }
+
+    fn checked(bytes: &[u8], stride: usize, validity_bytes: usize) -> Result<Self, DecodeError> {
+        let all = bytes.chunks(COLUMN_BYTES).map(BlockColumn::from_bytes).collect::<Result<Vec<_>, _>>()?;
+        let values_at = VALIDITY_AT + validity_bytes;
+        for column in &all {
+            let offset = column.offset as usize;
+            let inside = offset >= values_at && offset.saturating_add(bytes_in_row(column.ty)) <= stride;
+            if !inside || usize::from(column.bit) / 8 >= validity_bytes {
+                return Err(DecodeError::invalid("a column's place", format!("{column:?}"), "within the row"));
+            }
+        }
+        if stride < values_at {
+            return Err(DecodeError::invalid("the bytes of a row", stride, format!("{values_at} and more")));
+        }
+        let variable = all.iter().copied().filter(|column| column.ty.width() == Width::Variable).collect();
+        Ok(Self { said: (bytes.into(), stride, validity_bytes), all, variable })
+    }
+}
+
 /// A block as it came.
 #[derive(Debug)]
 struct Block {
     body: Bytes,
-    columns: Vec<BlockColumn>,
+    columns: Arc<Columns>,
     stride: usize,
     rows: usize,
     rows_at: usize,
@@ -288,28 +372,14 @@ impl Block {
         if count > GROUP_FEATURES_MAX {
             return Err(DecodeError::invalid("the columns of a block", count, format!("up to {GROUP_FEATURES_MAX}")));
         }
-        let mut columns: Vec<BlockColumn> = Vec::with_capacity(count);
-        let values_at = VALIDITY_AT + validity_bytes;
-        for _ in 0..count {
-            let column = BlockColumn::get(input)?;
-            let offset = column.offset as usize;
-            let inside = offset >= values_at && offset.saturating_add(bytes_in_row(column.ty)) <= stride;
-            if !inside || usize::from(column.bit) / 8 >= validity_bytes {
-                return Err(DecodeError::invalid("a column's place", format!("{column:?}"), "within the row"));
-            }
-            columns.push(column);
-        }
-        if stride < values_at {
-            return Err(DecodeError::invalid("the bytes of a row", stride, format!("{values_at} and more")));
-        }
+        let columns = Columns::kept_or_checked(input.take(count * COLUMN_BYTES, "columns")?, stride, validity_bytes)?;
         let rows_at = input.position();
         let all = input.take(rows.saturating_mul(stride), "rows")?;
         let heap_at = input.position();
         input.take(heap_bytes, "the heap of a block")?;
-        let variable: Vec<_> = columns.iter().filter(|column| column.ty.width() == Width::Variable).collect();
         for row in all.chunks_exact(stride) {
             RowStatus::from_number(row[STATUS_AT])?;
-            for column in &variable {
+            for column in &columns.variable {
                 let (start, length) = reference(row, column.offset as usize);
                 if is_present(row, column.bit) && start as usize + length as usize > heap_bytes {
                     return Err(DecodeError::invalid("a value's place", start, "within the heap"));
@@ -362,6 +432,8 @@ pub struct SectionRows {
     /// What is said of all of them.
     pub head: SectionHead,
     block: Arc<Block>,
+    /// Where the [`Reach`]es of a mixed section lie in the answer.
+    reaches: std::ops::Range<u32>,
 }
 
 /// Takes the bytes of an answer apart: each section's rows, or why it failed.
@@ -373,12 +445,12 @@ pub fn parse_answer(body: Bytes) -> Result<Vec<Result<SectionRows, ErrorBody>>, 
     }
     let blocks: Result<Vec<_>, _> = (0..count).map(|_| Block::parse(&mut input, &body).map(Arc::new)).collect();
     let blocks = blocks?;
-    let section = |result| match result {
-        SectionResult::Failed(error) => Ok(Err(error)),
-        SectionResult::Rows(head) => {
+    let section = |result: Result<(SectionHead, _), _>| match result {
+        Err(error) => Ok(Err(error)),
+        Ok((head, reaches)) => {
             let end = head.first_row.checked_add(head.rows).map(|end| end as usize);
             match blocks.get(usize::from(head.block)).filter(|block| end.is_some_and(|end| end <= block.rows)) {
-                Some(block) => Ok(Ok(SectionRows { head, block: block.clone() })),
+                Some(block) => Ok(Ok(SectionRows { head, block: block.clone(), reaches })),
                 None => Err(DecodeError::invalid("a section's rows", format!("{head:?}"), "rows of a block")),
             }
         }
@@ -402,7 +474,13 @@ impl SectionRows {
 
     /// The types of the columns.
     pub fn types(&self) -> impl ExactSizeIterator<Item = FeatureType> {
-        self.block.columns.iter().map(|column| column.ty)
+        self.block.columns.all.iter().map(|column| column.ty)
+    }
+
+    /// How far each partition of a mixed section reaches, in no order; nothing of another section.
+    pub fn reaches(&self) -> impl ExactSizeIterator<Item = Reach> {
+        let bytes = &self.block.body[self.reaches.start as usize..self.reaches.end as usize];
+        bytes.as_chunks().0.iter().map(Reach::of_bytes)
     }
 
     /// Whether both lie in one block, and so have the same columns.
@@ -429,7 +507,7 @@ impl SectionRows {
     /// The little-endian bytes of a value; `None` if it is absent.
     #[inline]
     pub fn value(&self, column: usize, row: usize) -> Option<&[u8]> {
-        let BlockColumn { ty, offset, bit } = self.block.columns[column];
+        let BlockColumn { ty, offset, bit } = self.block.columns.all[column];
         let (row, offset) = (self.row(row), offset as usize);
         if !is_present(row, bit) {
             return None;
@@ -447,7 +525,7 @@ impl SectionRows {
     /// Hands each number that a row has to `put`, as a Float32, behind the place that `columns` pairs its column with.
     #[inline]
     pub fn numbers(&self, row: usize, columns: &[(usize, usize)], mut put: impl FnMut(usize, f32)) {
-        let (row, all) = (self.row(row), &self.block.columns[..]);
+        let (row, all) = (self.row(row), &self.block.columns.all[..]);
         for &(column, place) in columns {
             let BlockColumn { ty, offset, bit } = &all[column];
             if !is_present(row, *bit) {
@@ -464,7 +542,7 @@ impl SectionRows {
     /// Where the columns lie in each [`row`](Self::row).
     #[inline]
     pub fn columns(&self) -> &[BlockColumn] {
-        &self.block.columns
+        &self.block.columns.all
     }
 
     /// The bytes of a row.
@@ -501,6 +579,21 @@ mod tests {
         ErrorBody::new(ErrorCode::NotReady, "replaying")
     }
 
+    fn reaches() -> [Reach; 2] {
+        [(2, None), (70_000, Some(std::time::Duration::from_secs(4_000)))]
+            .map(|(partition, age)| Reach::new(crate::PartitionId(partition), LogIndex(partition << 40), age).unwrap())
+    }
+
+    #[test]
+    fn a_reach_says_what_it_was_given_or_is_none() {
+        let told =
+            reaches().map(|reach| (reach.partition().0, reach.applied().0, reach.age().map(|age| age.as_secs())));
+        assert_eq!(told, [(2, 2 << 40, None), (70_000, 70_000 << 40, Some(4_000))]);
+        let aged = |us| Reach::new(crate::PartitionId(2), LogIndex(1), Some(std::time::Duration::from_micros(us)));
+        assert_eq!((aged(u32::MAX.into()), aged(1 << 32)), (None, None));
+        assert_eq!(Reach::new(crate::PartitionId(1 << 32), LogIndex(1), None), None);
+    }
+
     /// Two blocks, of 5 rows for two sections, and of none.
     fn sample() -> Vec<u8> {
         let layout = BlockLayout::packed(TYPES.into_iter());
@@ -527,7 +620,7 @@ mod tests {
             .finish(&[
                 rows(head(first, 3, 2)),
                 SectionResult::Failed(failed()),
-                rows(head(first, 0, 3)),
+                SectionResult::Mixed(head(first, 0, 3), reaches().to_vec()),
                 rows(head(second, 0, 0)),
             ])
             .into_body()
@@ -540,6 +633,7 @@ mod tests {
         assert_eq!(*error, failed());
         assert_eq!((none.rows(), first.rows(), last.rows()), (0, 3, 2));
         assert!(none.types().eq(TYPES));
+        assert!(first.reaches().eq(reaches()) && last.reaches().len() == 0);
         let statuses: Vec<_> = (0..3).map(|row| (first.status(row), first.event_time(row))).collect();
         assert_eq!(statuses, [(RowStatus::Found, 7), (RowStatus::Expired, -1), (RowStatus::NotFound, 0)]);
         assert_eq!((last.status(0), last.status(1)), (RowStatus::NotFound, RowStatus::Found));
@@ -558,6 +652,7 @@ mod tests {
     fn walk(bytes: Vec<u8>) -> bool {
         let Ok(sections) = parse_answer(bytes.into()) else { return false };
         for rows in sections.iter().flatten() {
+            rows.reaches().for_each(|reach| assert!(reach.age() < Some(std::time::Duration::from_secs(4_295))));
             for row in 0..rows.rows() {
                 let _ = (rows.status(row), rows.event_time(row));
                 (0..rows.types().len()).for_each(|column| drop(rows.value(column, row).map(<[u8]>::to_vec)));

@@ -196,14 +196,22 @@ fn rejuvenate(bytes: bytes::Bytes) -> bytes::Bytes {
     use stoa_protocol::codec::put_list;
     use stoa_protocol::frame::{decode_frame, encode_frame};
     use stoa_protocol::message::{ANSWER, Kind};
-    use stoa_protocol::read::{SectionHead, SectionResult};
+    use stoa_protocol::read::{Reach, SectionHead, SectionResult};
     use stoa_protocol::row_block::parse_answer;
     let Ok((header, body)) = decode_frame(&bytes) else { return bytes };
     if header.kind != Kind::Read as u16 | ANSWER {
         return bytes;
     }
     let sections = parse_answer(body.clone()).expect("a node's answer").into_iter().map(|section| match section {
-        Ok(rows) => SectionResult::Rows(SectionHead { age: Some(Duration::ZERO), stale: false, ..rows.head }),
+        Ok(rows) => {
+            let head = SectionHead { age: Some(Duration::ZERO), stale: false, ..rows.head };
+            let young = rows.reaches().filter_map(|reach| Reach::new(reach.partition(), reach.applied(), head.age));
+            if rows.reaches().len() == 0 {
+                SectionResult::Rows(head)
+            } else {
+                SectionResult::Mixed(head, young.collect())
+            }
+        }
         Err(error) => SectionResult::Failed(error),
     });
     let sections: Vec<_> = sections.collect();

@@ -3,7 +3,6 @@
 //! of a chunk before the next begins, so that cache misses overlap instead of queueing; a chunk goes over the borders of
 //! partitions, which have a key or two each where a read is spread over many of them.
 
-use stoa_protocol::key::KeyRange;
 use stoa_protocol::limits::FRAME_BYTES_MAX;
 use stoa_protocol::read::RowStatus;
 use stoa_protocol::row_block::{BlockWriter, STATUS_AT, VALIDITY_AT};
@@ -14,17 +13,19 @@ use crate::arena::{Arena, ArenaRef};
 use crate::cold::{ColdRow, Lookup};
 use crate::expiry::{Aged, Expiry};
 use crate::group::{Group, reference};
+use crate::groups::Listed;
 use crate::index::{First, IndexView, Place, ProbeLine, Segment, index_hash};
 use crate::lane_plan::{EVENT_TIME_AT, FLAG_TOMBSTONE, FLAGS_AT, LanePlan};
 use crate::lanes::{Guard, Slab, Slot, copy_few};
 use crate::projector::{Head, Near, Patch, Projector, put_default};
 use crate::row::RowBuffer;
+use crate::shared::Shared;
 
 /// Keys of a chunk: enough misses at once for any memory, few enough that their lanes stay in the second cache. A bit of a
 /// word for each.
 const CHUNK_KEYS: usize = u128::BITS as usize;
 
-/// Keys of one partition that are read together with those of others.
+/// A group in one partition, whose keys are read together with those of others.
 pub(crate) struct Target<'g> {
     pub group: &'g Group,
     /// The group's first lane.
@@ -33,13 +34,35 @@ pub(crate) struct Target<'g> {
     pub arena: &'g Arena,
     pub guard: &'g Guard<'g>,
     pub seed: u64,
-    pub keys: KeyRange<'g>,
     /// The place of its first row in the answer's block.
     pub first_row: usize,
     /// How its rows expire; `None` if they do not.
     pub expiry: Option<Expiry>,
     /// Whether some of them have not been taken into memory.
     pub is_cold: bool,
+}
+
+impl<'g> Target<'g> {
+    /// A group as it is now; its rows expire by the partition's time.
+    #[inline]
+    pub fn new(shared: &'g Shared, listed: &'g Listed, guard: &'g Guard<'g>, time_us: i64, first_row: usize) -> Self {
+        let group = &*listed.group;
+        Self {
+            group,
+            heads: &listed.heads,
+            index: listed.index.view(guard),
+            is_cold: listed.is_cold,
+            arena: &shared.arena,
+            guard,
+            seed: shared.seed,
+            first_row,
+            expiry: listed
+                .expires
+                .then_some(group)
+                .and_then(|group| group.definition.ttl)
+                .map(|ttl| Expiry { before: group.definition.expired_before(time_us), on_expired: ttl.on_expired }),
+        }
+    }
 }
 
 /// One key on its way: a line of the cache and a bit, as each step goes over all of them.
@@ -127,15 +150,17 @@ struct Run<'g, 'p> {
     expires: bool,
 }
 
-/// Reads the keys of all targets, whose groups have the plan that the projector is for, into the rows of a block. What is
-/// too large fails by itself: the answer is the errors, by target.
+/// Reads keys of these targets, whose groups have the plan that the projector is for, into the rows of a block; each key comes behind its
+/// target, and before its place in the block. What is too large fails by itself: the answer is the errors, by target. With `failures_max`
+/// of them it ends.
 pub(crate) fn gather<'g>(
     targets: &'g [Target<'g>],
+    mut keys: impl Iterator<Item = (&'g Target<'g>, &'g [u8], usize)>,
+    failures_max: usize,
     projector: &Projector,
     block: &mut BlockWriter<'_>,
 ) -> Vec<(usize, ErrorBody)> {
-    let keys = targets.iter().map(|target| target.keys.len()).sum::<usize>();
-    let mut chunk: Vec<Probe<'g>> = Vec::with_capacity(keys.min(CHUNK_KEYS));
+    let mut chunk: Vec<Probe<'g>> = Vec::with_capacity(block.rows().min(CHUNK_KEYS));
     let mut heap = Heap { target: std::ptr::null(), began_at: 0, failed: Vec::new() };
     let run = Run {
         targets,
@@ -143,14 +168,14 @@ pub(crate) fn gather<'g>(
         cold: targets.iter().any(|target| target.is_cold),
         expires: targets.iter().any(|target| target.expiry.is_some()),
     };
-    for of in targets {
-        for (to, key) in (of.first_row..).zip(of.keys.iter()) {
-            chunk.push(Probe::new(of, key, to));
-            if chunk.len() == CHUNK_KEYS {
-                run.chunk(&mut chunk, block, &mut heap);
-            }
+    keys.all(|(of, key, to)| {
+        chunk.push(Probe::new(of, key, to));
+        if chunk.len() == CHUNK_KEYS {
+            run.chunk(&mut chunk, block, &mut heap);
+            return heap.failed.len() < failures_max;
         }
-    }
+        true
+    });
     run.chunk(&mut chunk, block, &mut heap);
     heap.failed
 }
@@ -545,22 +570,13 @@ mod tests {
         let keys = keys.range(0, keys.len());
         let (arena, seed) = (&*shared.arena, shared.seed);
         let heads = &group.lanes[0];
-        let targets = [Target {
-            group,
-            heads,
-            index,
-            arena,
-            guard: &guard,
-            seed,
-            keys,
-            first_row: 0,
-            expiry: None,
-            is_cold: false,
-        }];
+        let targets =
+            [Target { group, heads, index, arena, guard: &guard, seed, first_row: 0, expiry: None, is_cold: false }];
         let projector = Projector::new(&group.plan, &[0]);
         let mut answer = AnswerWriter::new(1);
         let (_, mut block) = answer.block(&projector.layout, keys.len());
-        assert!(gather(&targets, &projector, &mut block).is_empty());
+        let all = keys.iter().enumerate().map(|(to, key)| (&targets[0], key, to));
+        assert!(gather(&targets, all, 1, &projector, &mut block).is_empty());
         let missing = (0..keys.len()).filter(|row| block.row_mut(*row)[STATUS_AT] != RowStatus::Found as u8).count();
         assert_eq!(missing, 0);
         block.finish();

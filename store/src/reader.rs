@@ -13,7 +13,6 @@ use stoa_protocol::types::Width;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, LogIndex, RowBatch, RowOp};
 
 use crate::cold::Lookup;
-use crate::expiry::Expiry;
 use crate::gather::{self, Target};
 use crate::group::Group;
 use crate::group_writer::row_logical_bytes;
@@ -213,7 +212,12 @@ fn read_under_one_schema(
 ) -> Option<Vec<Result<SectionHead, ErrorBody>>> {
     let stays = Stays::enter(sources);
     let before: Vec<_> = stays.schemas(sources).collect();
-    stays.bring_near(sources, projection.group);
+    if sources.len() > 1 {
+        bring_near(
+            sources.iter().enumerate().map(|(at, source)| (&*source.reader.shared, stays.of(at))),
+            projection.group,
+        );
+    }
     let mut fitting = None;
     let mut results = Vec::with_capacity(sources.len());
     let mut classes: Vec<Class<'_>> = Vec::with_capacity(1);
@@ -224,27 +228,12 @@ fn read_under_one_schema(
         let guard = stays.of(at);
         let placed = applied.and_then(|applied| {
             let listed = source.group(projection, &mut fitting, guard)?;
-            let group = &*listed.group;
             let class = Class::of(&mut classes, listed, projection, sources.len());
             let (first_row, rows) = (class.rows, class.rows + source.keys.len());
             gather::check_answer_bytes(class.projector.layout.block_bytes(rows))?;
             class.rows = rows;
             class.sections.push(at);
-            class.targets.push(Target {
-                group,
-                heads: &listed.heads,
-                index: listed.index.view(guard),
-                is_cold: listed.is_cold,
-                arena: &shared.arena,
-                guard,
-                seed: shared.seed,
-                keys: source.keys,
-                first_row,
-                expiry: listed.expires.then_some(group).and_then(|group| group.definition.ttl).map(|ttl| Expiry {
-                    before: group.definition.expired_before(source.time_us),
-                    on_expired: ttl.on_expired,
-                }),
-            });
+            class.targets.push(Target::new(shared, listed, guard, source.time_us, first_row));
             Ok(SectionHead {
                 schema_version: listed.schema_version,
                 applied,
@@ -261,7 +250,11 @@ fn read_under_one_schema(
     }
     for class in &classes {
         let (number, mut block) = answer.block(&class.projector.layout, class.rows);
-        let failed = gather::gather(&class.targets, &class.projector, &mut block);
+        let keys =
+            class.targets.iter().zip(&class.sections).flat_map(|(of, at)| {
+                (of.first_row..).zip(sources[*at].keys.iter()).map(move |(to, key)| (of, key, to))
+            });
+        let failed = gather::gather(&class.targets, keys, usize::MAX, &class.projector, &mut block);
         block.finish();
         for &at in &class.sections {
             if let Ok(head) = &mut results[at] {
@@ -284,14 +277,14 @@ struct Stays<'a> {
 static THREADS: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
-    /// The slot that a thread's reads try first: threads may share a reader.
-    static THREAD: usize = THREADS.fetch_add(1, Ordering::Relaxed);
+    /// Half of the slot that a thread's reads try first: threads may share a reader.
+    pub(crate) static THREAD: usize = THREADS.fetch_add(1, Ordering::Relaxed);
 }
 
 impl<'a> Stays<'a> {
     fn enter(sources: &[SectionSource<'a>]) -> Self {
         let thread = THREAD.with(|thread| *thread);
-        let all = sources.iter().map(|source| (&*source.reader.shared.epochs, thread));
+        let all = sources.iter().map(|source| (&*source.reader.shared.epochs, thread * 2));
         all.clone().for_each(|(epochs, home)| epochs.prefetch(home));
         Epochs::pin_all(all).map_or_else(|| Self::enter_crowded(sources), |guards| Self { guards, shared: Vec::new() })
     }
@@ -316,28 +309,26 @@ impl<'a> Stays<'a> {
         &self.guards[self.shared.get(section).copied().unwrap_or(section)]
     }
 
-    /// Asks for the way to a group's rows, one step in all partitions and then the next: so their misses overlap.
-    fn bring_near(&self, sources: &[SectionSource<'_>], group: FeatureGroupId) {
-        if sources.len() < 2 {
-            return;
-        }
-        let tables = || {
-            sources.iter().enumerate().map(|(at, source)| (source.reader.shared.groups.load(self.of(at)), self.of(at)))
-        };
-        tables().for_each(|(groups, _)| prefetch(groups));
-        tables().for_each(|(groups, _)| groups.prefetch());
-        let listed = || tables().filter_map(|(groups, guard)| Some((groups.listed(&group)?, guard)));
-        for (listed, _) in listed() {
-            listed.index.prefetch();
-            listed.heads.prefetch_firsts();
-        }
-        listed().for_each(|(listed, guard)| listed.index.view(guard).prefetch());
-    }
-
     /// What tells the groups of each partition from those that it has after another definition.
     fn schemas(&self, sources: &[SectionSource<'_>]) -> impl Iterator<Item = *const Groups> {
         sources.iter().enumerate().map(|(at, source)| std::ptr::from_ref(source.reader.shared.groups.load(self.of(at))))
     }
+}
+
+/// Asks for the way to a group's rows, one step in all partitions and then the next: so their misses overlap.
+pub(crate) fn bring_near<'g>(
+    partitions: impl Iterator<Item = (&'g Shared, &'g Guard<'g>)> + Clone,
+    group: FeatureGroupId,
+) {
+    let tables = partitions.map(|(shared, guard)| (shared.groups.load(guard), guard));
+    tables.clone().for_each(|(groups, _)| prefetch(groups));
+    tables.clone().for_each(|(groups, _)| groups.prefetch());
+    let listed = tables.filter_map(|(groups, guard)| Some((groups.listed(&group)?, guard)));
+    for (listed, _) in listed.clone() {
+        listed.index.prefetch();
+        listed.heads.prefetch_firsts();
+    }
+    listed.for_each(|(listed, guard)| listed.index.prefetch_directory(guard));
 }
 
 fn place(reader: &PartitionReader) -> *const Shared {
@@ -383,7 +374,7 @@ impl SectionSource<'_> {
     }
 }
 
-fn check_projection(projection: &Projection, group: &Group) -> Result<(), ErrorBody> {
+pub(crate) fn check_projection(projection: &Projection, group: &Group) -> Result<(), ErrorBody> {
     let definition = &group.definition;
     if projection.schema_version > definition.schema_version {
         let message = format!(

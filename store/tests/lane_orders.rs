@@ -14,7 +14,8 @@ use stoa_protocol::{
     Feature, FeatureGroup, FeatureGroupId, FeatureType, KeyType, KeyValue, LogIndex, RowBatchBuilder, Storage, Value,
 };
 use stoa_store::{
-    Command, LaneOrders, Outcome, Partition, PartitionReader, SectionSource, StoreOptions, read_sections,
+    Command, LaneOrders, Newcomer, Outcome, Partition, PartitionReader, SectionSource, Shelf, Stay, StoreOptions,
+    read_sections,
 };
 
 const GROUP: FeatureGroupId = FeatureGroupId(1);
@@ -267,6 +268,29 @@ fn partitions_of_two_orders_are_read_together() {
             let found = (0..values.len()).map(|column| rows.value(column, row).map(<[u8]>::to_vec));
             assert!(found.eq(values), "row {row}");
         }
+    }
+}
+
+#[test]
+fn partitions_of_all_orders_are_read_from_one_shelf() {
+    let mut partitions = orders().map(|order| Partition::new(options(&order)));
+    for (partition, _) in &mut partitions {
+        log().iter().flatten().for_each(|command| apply(partition, command));
+    }
+    let (stay, group) = (Stay::new(partitions.len()), changed());
+    let all: Vec<_> =
+        (0..).zip(&partitions).map(|(number, (_, reader))| Newcomer { reader, number, time_us: 0 }).collect();
+    let mut shelf = Shelf::new(GROUP);
+    shelf.add(&stay, &all).unwrap();
+    let features = group.live_features().map(|(at, _)| at).collect();
+    let (projection, mut keys) = (Projection { group: GROUP, schema_version: 2, features }, KeyBlock::new());
+    (0..ROWS + 10).for_each(|id| keys.push(&key(id)));
+    let (of_keys, mut answer) = ((0..keys.len() as u16).map(|at| at % 4).collect::<Vec<_>>(), AnswerWriter::new(1));
+    let head = shelf.read(&projection, (keys.range(0, keys.len()), &of_keys), &of_keys[..4], &mut answer).unwrap();
+    let rows = parse_answer(answer.finish(&[SectionResult::Rows(head)]).into_body().into()).unwrap().remove(0).unwrap();
+    for (row, (status, time, values)) in answers(&partitions[0].1, &group).into_iter().enumerate() {
+        assert_eq!((rows.status(row), rows.event_time(row)), (status, time));
+        assert!((0..values.len()).map(|column| rows.value(column, row).map(<[u8]>::to_vec)).eq(values), "row {row}");
     }
 }
 

@@ -10,7 +10,9 @@ use stoa_protocol::row_block::{AnswerWriter, SectionRows, parse_answer};
 use stoa_protocol::{
     ErrorBody, ErrorCode, Feature, FeatureGroup, FeatureGroupId, FeatureType, KeyType, LogIndex, RowBatchBuilder, Value,
 };
-use stoa_store::{Command, Outcome, Partition, PartitionReader, SectionSource, StoreOptions, read_sections};
+use stoa_store::{
+    Command, Newcomer, Outcome, Partition, PartitionReader, SectionSource, Shelf, Stay, StoreOptions, read_sections,
+};
 
 const KEYS: i64 = 90;
 
@@ -143,6 +145,80 @@ fn partitions_of_every_history_and_failures_between_them_answer_as_if_each_were_
     let codes: Vec<_> = newest.iter().map(|answer| answer.as_ref().err().map(|error| error.code)).collect();
     let round = [None, None, None, None, Some(ErrorCode::SchemaNotReady), Some(ErrorCode::NotCaughtUp)];
     assert_eq!(codes, round.repeat(3), "the partition that has not learnt the schema fails by itself");
+}
+
+fn newcomers(readers: &[PartitionReader]) -> Vec<Newcomer<'_>> {
+    readers.iter().enumerate().map(|(number, reader)| Newcomer { reader, number, time_us: i64::MAX }).collect()
+}
+
+/// Keys 0 and up, each of the partition that its rest by so many says.
+fn read_shelf(shelf: &Shelf<'_>, projection: &Projection, count: i64, partitions: u16) -> Option<SectionRows> {
+    let (block, mut answer) = (keys(0..count), AnswerWriter::default());
+    let of_keys: Vec<u16> = (0..count as u16).map(|id| id % partitions).collect();
+    let touched = &of_keys[..usize::from(partitions)];
+    let head = shelf.read(projection, (block.range(0, block.len()), &of_keys), touched, &mut answer)?;
+    parse_answer(answer.finish(&[SectionResult::Rows(head)]).into_body().into()).unwrap().remove(0).ok()
+}
+
+#[test]
+fn a_shelf_gives_each_key_the_row_of_its_partition_in_the_order_of_the_keys() {
+    // Those that have come to their schema in other steps have other lanes.
+    let histories: [&[u32]; 4] = [&[1, 2, 3], &[3], &[3], &[1, 3]];
+    let (_writers, mut readers): (Vec<_>, Vec<_>) = (0..).zip(histories).map(|(at, of)| partition(at, of)).unzip();
+    readers.push(Partition::new(StoreOptions::default()).1);
+    let (stay, all, features) = (Stay::new(5), newcomers(&readers), [2, 0, 4, 3, 1, 4]);
+    let mut shelf = Shelf::new(FeatureGroupId(1));
+    for partitions in [2, 5] {
+        shelf.add(&stay, if partitions == 2 { &all[..2] } else { &all[2..] }).unwrap();
+        // More than a chunk.
+        let rows = read_shelf(&shelf, &projection(3, &features), 200, partitions).unwrap();
+        for id in 0..200 {
+            let (mut alone, of) = (rows.clone(), id % i64::from(partitions));
+            (alone.head.first_row, alone.head.rows) = (id as u32, 1);
+            // The last partition has not learnt the group.
+            assert_rows(&alone, of, std::iter::once(if of == 4 { KEYS } else { id }), &features);
+        }
+    }
+    assert!(read_shelf(&shelf, &projection(4, &features), 9, 5).is_none(), "a schema that nobody has");
+    assert!(read_shelf(&shelf, &projection(3, &[6]), 9, 5).is_none(), "a feature that nobody has");
+}
+
+#[test]
+fn a_shelf_takes_no_partition_of_another_schema_and_reads_none_whose_schema_has_changed() {
+    let readers = [partition(0, &[3]).1, partition(1, &[2]).1];
+    assert!(Shelf::new(FeatureGroupId(1)).add(&Stay::new(2), &newcomers(&readers)).is_none());
+    let (mut writers, readers): (Vec<_>, Vec<_>) = (0..2).map(|number| partition(number, &[2])).unzip();
+    let stay = Stay::new(2);
+    let mut shelf = Shelf::new(FeatureGroupId(1));
+    shelf.add(&stay, &newcomers(&readers)).unwrap();
+    assert!(read_shelf(&shelf, &projection(2, &[0]), 9, 2).is_some());
+    writers[1].apply(LogIndex(9), &Command::Define(schema(3)));
+    assert!(read_shelf(&shelf, &projection(2, &[0]), 9, 2).is_none());
+    assert!(read_shelf(&shelf, &projection(2, &[0]), 9, 1).is_some(), "the other partition is as it was");
+}
+
+#[test]
+fn a_shelf_finds_every_row_while_the_index_is_replaced_and_no_memory_is_used_again_before_its_stay_ends() {
+    let (mut writer, reader) = partition(0, &[1]);
+    let mut write = |ids: std::ops::Range<i64>| {
+        let mut builder = RowBatchBuilder::new(&schema(1), &[0]);
+        ids.for_each(|id| builder.upsert(&key(id), 1, 0, &[Value::Int(id)]).unwrap());
+        let command = Command::Write { stamp_us: 0, step: None, batch: builder.finish().unwrap() };
+        writer.apply(LogIndex(writer.applied().0 + 1), &command);
+        writer.memory().dead
+    };
+    // The first write of some features gives the group a place for their times, which no shelf outlasts.
+    write(1_000..1_001);
+    let readers = [reader];
+    let stay = Stay::new(1);
+    let mut shelf = Shelf::new(FeatureGroupId(1));
+    shelf.add(&stay, &newcomers(&readers)).unwrap();
+    let waiting = (0..10).map(|_| write(1_000..4_000)).max().unwrap();
+    assert!(waiting > 9 * 3_000 * 100, "{waiting} bytes");
+    assert_rows(&read_shelf(&shelf, &projection(1, &[0, 1]), KEYS, 1).unwrap(), 0, 0..KEYS, &[0, 1]);
+    assert!(shelf.renew(0));
+    let rows = read_shelf(&shelf, &projection(1, &[0]), 4_000, 1).unwrap();
+    assert!((1_000..4_000).all(|row| rows.status(row) == RowStatus::Found), "those that have come since, too");
 }
 
 #[test]

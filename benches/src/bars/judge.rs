@@ -87,7 +87,7 @@ pub fn p1(big: &Big, peers: &Peers) -> Row {
             big.others * 100.0
         ),
         format!(
-            "{PARTITIONS} partitions, as by default: a request has some 50 sections. Redis' hashes are a tenth of the rows."
+            "{PARTITIONS} partitions, as by default: a request has keys in some 50 of them. Redis' hashes are a tenth of the rows."
         ),
     ];
     row.notes.extend(big.reads.failures().map(|(count, why)| format!("{count} reads failed: {why}")));

@@ -8,12 +8,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use hdrhistogram::Histogram;
+use stoa_client::routes::Routes;
 use stoa_client::split::Split;
 use stoa_client::{ReadError, ReadLevel, ReadOptions, Rows, View};
 use stoa_env::{Channel, JoinSet, Peer, QuicOptions, RealTransport, Transport};
-use stoa_protocol::Wire;
 use stoa_protocol::frame::{FrameHeader, encode_frame, glance};
 use stoa_protocol::message::{Caller, KIND_ERROR, Kind};
+use stoa_protocol::{ClusterMap, Wire};
 
 use super::big::{PARTITIONS, READERS, alone, node_a, shape};
 use super::judge::repeat;
@@ -196,8 +197,9 @@ impl Frames {
             map_version: map.version,
             remaining_us,
         };
+        let routes = Routes::new(ClusterMap::clone(&map), "", 0);
         let frame = |rows| {
-            let split = Split::new(view.plan(), rows, &map, None)?;
+            let split = Split::mixed(view.plan(), rows, &routes)?;
             let mut body =
                 Caller { project: fixture.cluster.options().project.clone(), principal: String::new() }.to_bytes();
             split.put_request(

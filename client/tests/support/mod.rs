@@ -15,7 +15,7 @@ use stoa_protocol::frame::{FrameHeader, decode_frame, encode_frame};
 use stoa_protocol::key::{encode_key, partition_hash};
 use stoa_protocol::map::{ClusterMap, NodeInfo, PartitionInfo, PartitionSet, ReplicaInfo};
 use stoa_protocol::message::*;
-use stoa_protocol::read::{ReadRequest, ReadSection, RowStatus, SectionHead, SectionResult};
+use stoa_protocol::read::{MIXED, Reach, ReadRequest, ReadSection, RowStatus, SectionHead, SectionResult};
 use stoa_protocol::row_block::{AnswerWriter, BlockLayout};
 use stoa_protocol::*;
 
@@ -75,6 +75,12 @@ pub struct State {
     pub event_times: BTreeSet<i64>,
     /// Whether its program is one that does not know [`Kind::NewestSession`].
     pub is_early: bool,
+    /// Nodes that decline mixed sections.
+    pub declining: BTreeSet<u64>,
+    /// The sections of every read that was answered.
+    pub sections: Vec<usize>,
+    /// Whether each partition is as many entries further, and as many milliseconds old, as its number says.
+    pub is_uneven: bool,
     /// Requests that are still on their way, and to whom.
     pub late: Vec<(u64, Bytes)>,
 }
@@ -310,6 +316,7 @@ impl State {
             }
             Kind::Read => {
                 let (_, request) = decode_request::<ReadRequest>(body)?;
+                self.sections.push(request.sections.len());
                 let mut answer = AnswerWriter::default();
                 let results: Vec<_> =
                     request.sections.iter().map(|section| self.read(node, &request, section, &mut answer)).collect();
@@ -364,10 +371,18 @@ impl State {
             return SectionResult::Failed(ErrorBody::new(ErrorCode::NotHere, "it has moved"));
         }
         let keys = request.keys.range(section.first_key as usize, section.keys as usize);
+        let set = map(1).sets.remove(0);
+        let partitions: BTreeSet<_> =
+            keys.iter().map(|key| set.partition_of(partition_hash(key)).unwrap().id).collect();
+        let widened = !partitions.is_disjoint(&self.widened);
+        if section.partition != MIXED {
+            assert_eq!(partitions, BTreeSet::from([section.partition]));
+        } else if self.declining.contains(&node) || (widened && !partitions.is_subset(&self.widened)) {
+            return SectionResult::Failed(ErrorBody::new(ErrorCode::NotHere, "ask partition by partition"));
+        }
         self.keys_read += keys.len();
         let projection = &request.projections[usize::from(section.projection)];
         let group = if projection.group.0 == 10 { household() } else { product() };
-        let widened = self.widened.contains(&section.partition);
         let types = projection.features.iter().map(|&at| match group.features[usize::from(at)].ty {
             FeatureType::Int32 if widened => FeatureType::Int64,
             ty => ty,
@@ -389,16 +404,23 @@ impl State {
             }
         }
         rows.finish();
-        SectionResult::Rows(SectionHead {
+        let reach = |partition: PartitionId| {
+            let more = self.is_uneven.then_some(partition.0);
+            Reach::new(partition, LogIndex(self.index + more.unwrap_or(0)), more.map(Duration::from_millis)).unwrap()
+        };
+        // Descending: nothing may rest on their order.
+        let reaches: Vec<Reach> = partitions.into_iter().rev().map(reach).collect();
+        let head = SectionHead {
             schema_version: if widened { self.widened_as } else { self.schema_version },
-            applied: LogIndex(self.index),
+            applied: reaches.last().unwrap().applied(),
             incarnation: 0,
-            age: None,
+            age: reaches[0].age(),
             stale: false,
             block,
             first_row: 0,
             rows: keys.len() as u32,
-        })
+        };
+        if section.partition == MIXED { SectionResult::Mixed(head, reaches) } else { SectionResult::Rows(head) }
     }
 
     fn write(&mut self, node: u64, request: WriteRequest) -> Result<Vec<u8>, ErrorBody> {

@@ -150,6 +150,9 @@ pub enum Haste {
     Patient,
 }
 
+/// What does the job of [`Handler::answer_now`] within a turn.
+pub type AnswerNow<'a> = dyn FnMut(&PeerIdentity, &Bytes, Duration) -> Option<Bytes> + 'a;
+
 /// Answers requests. An empty answer closes the stream without one.
 pub trait Handler: Send + Sync + 'static {
     /// Answers one request. `from` is proven; `request` is foreign bytes.
@@ -169,6 +172,12 @@ pub trait Handler: Send + Sync + 'static {
     /// [`handle`](Self::handle) gets the request.
     fn answer_now(&self, _from: &PeerIdentity, _request: &Bytes, _waited: Duration) -> Option<Bytes> {
         None
+    }
+
+    /// Lets `turn` answer some requests in a row. All of them have come before this call, so what is found out for one holds for the
+    /// others. A turn takes about a millisecond, and ends with a panic in an answer.
+    fn in_turn(&self, turn: impl FnOnce(&mut AnswerNow<'_>)) {
+        turn(&mut |from, request, waited| self.answer_now(from, request, waited));
     }
 
     /// The answer to an urgent request that would wait too long for that thread. Must not panic.

@@ -1,7 +1,7 @@
 //! `protocol::row_block`: the answer to a read, looked at wherever it can be.
 
 use stoa_protocol::limits::{GROUP_FEATURES_MAX, READ_SECTIONS_MAX};
-use stoa_protocol::read::{RowStatus, SectionHead, SectionResult};
+use stoa_protocol::read::{Reach, RowStatus, SectionHead, SectionResult};
 use stoa_protocol::row_block::{AnswerWriter, BlockLayout, SectionRows, parse_answer};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureType, LogIndex, Width, Wire};
 
@@ -22,6 +22,9 @@ pub fn run(data: &[u8]) {
 /// Looks at every value of a section: as many rows as there are bytes, since sections may share them.
 fn walk(rows: &SectionRows, bytes: usize) {
     assert!(rows.types().len() <= GROUP_FEATURES_MAX && usize::from(rows.head.block) < READ_SECTIONS_MAX);
+    for reach in rows.reaches() {
+        assert_eq!(Reach::new(reach.partition(), reach.applied(), reach.age()), Some(reach));
+    }
     // A row has 9 bytes at least.
     assert!(rows.rows() <= bytes / 9);
     for row in 0..rows.rows() {

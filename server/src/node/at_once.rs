@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa_env::{Channel, Disk, Handler, Haste, PeerIdentity, Transport};
+use stoa_env::{AnswerNow, Channel, Disk, Handler, Haste, PeerIdentity, Transport};
 use stoa_protocol::frame::{FramedBody, decode_frame, glance};
 use stoa_protocol::limits::READ_DEADLINE_US_DEFAULT;
 use stoa_protocol::message::Kind;
@@ -13,6 +13,7 @@ use stoa_protocol::row_block::Form;
 use stoa_protocol::{ErrorBody, ErrorCode};
 
 use super::Node;
+use super::mixed::{Shelves, declined};
 
 /// When a read that was turned away may come again: one with the usual deadline does not, so overload does not feed itself.
 const RETRY_AFTER_MS: u32 = (READ_DEADLINE_US_DEFAULT / 1_000) as u32;
@@ -32,16 +33,13 @@ impl<D: Disk, T: Transport> Handler for Node<D, T> {
     }
 
     fn answer_now(&self, from: &PeerIdentity, request: &Bytes, waited: Duration) -> Option<Bytes> {
-        self.haste(request)?;
-        // What is wrong with a request is told on the long way.
-        let (header, body) = decode_frame(request).ok().filter(|(header, _)| header.cluster == self.options.cluster)?;
-        let answer = match waited > Duration::from_micros(header.remaining_us) {
-            true => {
-                Err(ErrorBody::new(ErrorCode::DeadlineExceeded, "the read's time passed while it waited for its turn"))
-            }
-            false => self.read_at_once(from, &ReadBody::decode(&body).ok().filter(is_small)?, Form::Short, waited)?,
-        };
-        Some(self.answer_frame(from, &header, &body, answer))
+        self.with_shelves(|shelves| self.answer_with(shelves, from, request, waited))
+    }
+
+    fn in_turn(&self, turn: impl FnOnce(&mut AnswerNow<'_>)) {
+        self.with_shelves(|shelves| {
+            turn(&mut |from, request, waited| self.answer_with(shelves, from, request, waited))
+        });
     }
 
     fn refuse(&self, request: &[u8]) -> Bytes {
@@ -53,20 +51,50 @@ impl<D: Disk, T: Transport> Handler for Node<D, T> {
 }
 
 impl<D: Disk, T: Transport> Node<D, T> {
-    /// `None`, and nothing is counted or charged, unless every section can be answered now.
+    fn answer_with(
+        &self,
+        shelves: &mut Shelves<'_, '_, D>,
+        from: &PeerIdentity,
+        request: &Bytes,
+        waited: Duration,
+    ) -> Option<Bytes> {
+        self.haste(request)?;
+        // What is wrong with a request is told on the long way.
+        let (header, body) = decode_frame(request).ok().filter(|(header, _)| header.cluster == self.options.cluster)?;
+        let answer = match waited > Duration::from_micros(header.remaining_us) {
+            true => {
+                Err(ErrorBody::new(ErrorCode::DeadlineExceeded, "the read's time passed while it waited for its turn"))
+            }
+            false => {
+                self.read_at_once(shelves, from, &ReadBody::decode(&body).ok().filter(is_small)?, Form::Short, waited)?
+            }
+        };
+        Some(self.answer_frame(from, &header, &body, answer))
+    }
+
+    /// `None`, and nothing is counted or charged, unless every section can be answered now, or all are mixed.
     pub(super) fn read_at_once(
         &self,
+        shelves: &mut Shelves<'_, '_, D>,
         from: &PeerIdentity,
         read: &ReadBody<'_>,
         form: Form,
         waited: Duration,
     ) -> Option<Result<FramedBody, ErrorBody>> {
-        let table = self.serving.table();
-        let ready = self.all_ready(&table, &read.request)?;
+        let request = &read.request;
+        let ready = if request.is_mixed() { None } else { Some(self.all_ready(shelves.table, request)?) };
         Some(self.gate.admit(from, read, &self.state()).map(|admitted| {
-            self.audit_read(&admitted, read.request.keys.len());
-            let (answer, answered) = self.read_all(&read.request, ready, form);
-            admitted.count(&self.metrics, &read.request, answered, self.now().plus(waited));
+            self.audit_read(&admitted, request.keys.len());
+            let answer = match ready {
+                Some(ready) => Some(self.read_all(request, ready, form)),
+                None => self.read_mixed(shelves, request, form),
+            };
+            let Some((answer, answered)) = answer else {
+                self.metrics.declined.inc();
+                admitted.refund(read);
+                return declined(request, form);
+            };
+            admitted.count(&self.metrics, request, answered, self.now().plus(waited));
             admitted.answered(answer.len());
             answer
         }))
@@ -77,6 +105,6 @@ fn is_small(ReadBody { request, .. }: &ReadBody<'_>) -> bool {
     let values = request
         .sections
         .iter()
-        .map(|of| of.keys as usize * request.projections[usize::from(of.projection)].features.len());
+        .map(|of| of.keys as usize * request.projections[usize::from(of.projection)].features.len().max(1));
     values.sum::<usize>() <= VALUES_MAX
 }

@@ -23,6 +23,9 @@ pub struct Metrics {
     ages: HistogramVec,
     keys: IntCounterVec,
     refusals: IntCounterVec,
+    /// Those for overload, which come by the ten thousand and must cost little.
+    overloads: IntCounter,
+    pub(super) declined: IntCounter,
     writes: Histogram,
     rows_written: IntCounter,
     pub(super) syncs: Histogram,
@@ -52,7 +55,7 @@ pub struct Answered {
 impl Answered {
     pub(super) fn note(&mut self, section: &SectionResult) {
         match section {
-            SectionResult::Rows(head) => self.age = self.age.max(head.age),
+            SectionResult::Rows(head) | SectionResult::Mixed(head, _) => self.age = self.age.max(head.age),
             SectionResult::Failed(error) => self.failure = Some(error.code),
         }
     }
@@ -98,8 +101,13 @@ impl Default for Metrics {
                 &registry,
                 IntCounter::new("stoa_written_rows_total", "Rows written through this leader."),
             ),
+            declined: register(
+                &registry,
+                IntCounter::new("stoa_declined_reads_total", "Reads that were told to ask partition by partition."),
+            ),
             views: Mutex::default(),
             past: Mutex::default(),
+            overloads: refusals.with_label_values(&[format!("{:?}", ErrorCode::Overloaded)]),
             refusals,
             registry,
         }
@@ -141,9 +149,11 @@ impl Metrics {
     }
 
     pub(crate) fn refused(&self, code: ErrorCode) {
-        // That one is how a client finds a leader.
-        if code != ErrorCode::NotLeader {
-            self.refusals.with_label_values(&[format!("{code:?}")]).inc();
+        match code {
+            // That is how a client finds a leader.
+            ErrorCode::NotLeader => {}
+            ErrorCode::Overloaded => self.overloads.inc(),
+            _ => self.refusals.with_label_values(&[format!("{code:?}")]).inc(),
         }
     }
 

@@ -19,7 +19,7 @@
 //! - [`room`]: how full it is, here and at the nodes of followers.
 //! - [`requests`]: frames in, frames out; [`reads`], [`writes`], [`fates`], [`facts`], [`listing`] and [`questions`] do the work; [`unwritten`]: reads of groups
 //!   that a partition has never been written to.
-//! - [`at_once`]: reads that need no waiting, of the replicas in [`serving`].
+//! - [`at_once`]: reads that need no waiting, of the replicas in [`serving`]; [`mixed`]: those whose keys are of any partitions.
 //! - [`changes`]: batches out of the logs; [`followers`]: for whom logs are held.
 //! - [`gate`]: who asks, and whether that one may; [`rights`]: how old that knowledge is; [`audit`]: who did what.
 //! - [`clocks`]: the stamps of leaders, bounded by other nodes' calendars; [`sweeps`]: what expires, and what is removed.
@@ -47,6 +47,7 @@ mod leaders;
 pub(crate) mod listing;
 mod memory;
 pub mod metrics;
+mod mixed;
 mod moves;
 mod preflight;
 mod pulses;

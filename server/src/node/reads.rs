@@ -23,16 +23,16 @@ use super::{Hosted, Node};
 
 /// What a local read allows.
 #[derive(Clone, Copy)]
-struct Bound {
-    max_staleness: Option<Duration>,
-    on_stale: OnStale,
+pub(super) struct Bound {
+    pub max_staleness: Option<Duration>,
+    pub on_stale: OnStale,
     /// When the request came: staleness is counted from here, so that time spent on the read itself is none.
-    came: BootTime,
+    pub came: BootTime,
 }
 
 impl Bound {
     /// Whether a replica may be behind further than allowed that has everything up to `reached`.
-    fn is_broken(&self, reached: Option<BootTime>) -> bool {
+    pub fn is_broken(&self, reached: Option<BootTime>) -> bool {
         match (self.max_staleness, reached) {
             (Some(max), Some(reached)) => self.came.since(reached) > max,
             (Some(_), None) => true,
@@ -308,7 +308,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// The time of a partition, where that matters to anything.
-    fn time_of(&self, hosted: &Hosted<D>, now: BootTime) -> i64 {
+    pub(super) fn time_of(&self, hosted: &Hosted<D>, now: BootTime) -> i64 {
         match hosted.view.expires() {
             false => i64::MIN,
             true if planted!(TimeByOwnCalendar) => self.env.context.clock.wall().0,

@@ -354,7 +354,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
     ) -> Result<FramedBody, ErrorBody> {
         let (read, state) = (ReadBody::decode(body)?, self.state());
         let _span = Span::begin(SpanKind::Internal, || "read replicas".into());
-        if let Some(answer) = self.read_at_once(from, &read, Form::Full, Duration::ZERO) {
+        if let Some(answer) =
+            self.with_shelves(|shelves| self.read_at_once(shelves, from, &read, Form::Full, Duration::ZERO))
+        {
             return answer;
         }
         let admitted = self.gate.admit(from, &read, &state)?;

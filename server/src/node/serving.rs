@@ -18,6 +18,8 @@ pub(super) struct Table<D: Disk>(Arc<[(PartitionId, Served<D>)]>);
 pub(super) struct Served<D: Disk> {
     pub hosted: Arc<Hosted<D>>,
     pub reader: PartitionReader,
+    /// Its place in the table.
+    pub number: usize,
 }
 
 impl<D: Disk> Serving<D> {
@@ -36,8 +38,8 @@ impl<D: Disk> Serving<D> {
         let old = self.table();
         let known = old.0.iter().map(|(_, served)| served.reader.is_current().then_some(Arc::as_ptr(&served.hosted)));
         if !known.eq(serving.clone().map(|hosted| Some(Arc::as_ptr(hosted)))) {
-            let new = serving.map(|hosted| {
-                (hosted.replica.partition(), Served { hosted: hosted.clone(), reader: hosted.view.reader() })
+            let new = serving.enumerate().map(|(number, hosted)| {
+                (hosted.replica.partition(), Served { hosted: hosted.clone(), reader: hosted.view.reader(), number })
             });
             *self.0.write().unwrap_or_else(PoisonError::into_inner) = Table(new.collect());
         }
@@ -45,6 +47,10 @@ impl<D: Disk> Serving<D> {
 }
 
 impl<D: Disk> Table<D> {
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
     pub fn get(&self, partition: PartitionId) -> Option<&Served<D>> {
         find_partition(&self.0, partition)
             .filter(|served| served.reader.is_current() && !served.hosted.replica.is_out())

@@ -29,7 +29,7 @@ impl Unwritten {
     }
 
     /// A reader of it that finds this group, as it is defined here.
-    fn reader(&self, group: &FeatureGroup, cluster_version: u32) -> Result<PartitionReader, ErrorBody> {
+    pub(super) fn reader(&self, group: &FeatureGroup, cluster_version: u32) -> Result<PartitionReader, ErrorBody> {
         let mut partition = self.partition.lock().unwrap_or_else(|e| e.into_inner());
         partition.take_if(|(_, view)| view.definitions().len() >= GROUPS_MAX);
         let (machine, view) = partition

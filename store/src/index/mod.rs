@@ -55,9 +55,14 @@ impl Directory {
 
     #[inline]
     fn at(&self, entry: usize) -> Place {
-        // Acquire: a segment is filled before its place is stored.
-        Place::of_number(self.places[entry].load(Ordering::Acquire))
+        place_at(&self.places, entry)
     }
+}
+
+#[inline]
+fn place_at(places: &[AtomicU32], entry: usize) -> Place {
+    // Acquire: a segment is filled before its place is stored.
+    Place::of_number(places[entry].load(Ordering::Acquire))
 }
 
 /// What readers and writer of an index have in common.
@@ -70,7 +75,14 @@ impl Index {
     /// The index of this moment or later.
     #[inline]
     pub fn view<'g>(&'g self, guard: &'g Guard<'_>) -> IndexView<'g> {
-        IndexView { segments: &self.segments, directory: self.directory.load(guard) }
+        let Directory { depth, places } = self.directory.load(guard);
+        IndexView { segments: &self.segments, depth: *depth, places }
+    }
+
+    /// Asks for the directory.
+    #[inline]
+    pub fn prefetch_directory(&self, guard: &Guard<'_>) {
+        prefetch(self.directory.load(guard));
     }
 
     /// Asks for what a probe begins with.
@@ -95,7 +107,9 @@ impl Index {
 #[derive(Clone, Copy)]
 pub(crate) struct IndexView<'g> {
     segments: &'g Segments,
-    directory: &'g Directory,
+    /// What its directory says.
+    depth: u32,
+    places: &'g [AtomicU32],
 }
 
 impl<'g> IndexView<'g> {
@@ -105,22 +119,16 @@ impl<'g> IndexView<'g> {
         self.at(self.place(hash))
     }
 
-    /// Asks for the directory.
-    #[inline]
-    pub fn prefetch(self) {
-        prefetch(self.directory);
-    }
-
-    /// Asks for the entry of a hash in it.
+    /// Asks for the entry of a hash in the directory.
     #[inline]
     pub fn prefetch_place(self, hash: u64) {
-        prefetch(&self.directory.places[prefix(hash, self.directory.depth)]);
+        prefetch(&self.places[prefix(hash, self.depth)]);
     }
 
     /// Where the segment of a hash lies.
     #[inline]
     pub fn place(self, hash: u64) -> Place {
-        self.directory.place(hash)
+        place_at(self.places, prefix(hash, self.depth))
     }
 
     /// The segment at a place.
@@ -132,13 +140,13 @@ impl<'g> IndexView<'g> {
     /// The segment of a hash, and the highest hash that leads to it. While the writer puts another one in its place that may
     /// be less than all of them: what follows then leads to the other one.
     pub fn segment_with_end(self, hash: u64) -> (Segment<'g>, u64) {
-        let Directory { depth, places } = self.directory;
-        let mut at = prefix(hash, *depth);
-        let place = self.directory.at(at);
-        while at + 1 < places.len() && self.directory.at(at + 1) == place {
+        let Self { depth, places, .. } = self;
+        let mut at = prefix(hash, depth);
+        let place = place_at(places, at);
+        while at + 1 < places.len() && place_at(places, at + 1) == place {
             at += 1;
         }
-        (self.segments.at(place), last_hash((at as u64).checked_shl(64 - depth).unwrap_or(0), *depth))
+        (self.segments.at(place), last_hash((at as u64).checked_shl(64 - depth).unwrap_or(0), depth))
     }
 }
 

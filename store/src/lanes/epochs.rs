@@ -32,15 +32,19 @@ pub(crate) const READERS_MAX: usize = if cfg!(loom) { 2 } else { 128 };
 
 const FREE: u64 = 0;
 
-/// One cache line each, so that readers do not slow each other down.
+/// A cache line of its own, so that threads do not slow each other down.
 #[repr(align(64))]
-struct Padded(AtomicU64);
+struct Padded<T>(T);
+
+/// Slots in a line: two neighbours, of which a thread tries the even one first, and those of the thread that is 32 further.
+const LINE_SLOTS: usize = 4;
+const LINES: usize = READERS_MAX.div_ceil(LINE_SLOTS);
 
 /// The current epoch and the readers' slots.
 #[repr(C)] // the epoch in one page with the first slots
 pub(crate) struct Epochs {
-    current: Padded,
-    slots: [Padded; READERS_MAX],
+    current: Padded<AtomicU64>,
+    slots: [Padded<[AtomicU64; LINE_SLOTS]>; LINES],
     homes: AtomicUsize,
     /// What waited for readers when the writer went away; goes with the last of them.
     graveyard: Mutex<Vec<Arc<dyn Any + Send + Sync>>>,
@@ -55,7 +59,7 @@ impl Epochs {
     pub fn new() -> (Arc<Self>, Trash) {
         let epochs = Arc::new(Self {
             current: Padded(AtomicU64::new(FREE + 1)),
-            slots: std::array::from_fn(|_| Padded(AtomicU64::new(FREE))),
+            slots: std::array::from_fn(|_| Padded(std::array::from_fn(|_| AtomicU64::new(FREE)))),
             homes: AtomicUsize::new(0),
             graveyard: Mutex::new(Vec::new()),
         });
@@ -82,22 +86,36 @@ impl Epochs {
         const NEAR: usize = 4;
         let mut guards = Vec::with_capacity(all.len());
         for (epochs, home) in all {
-            guards.push(Guard { epochs, slot: epochs.occupy(home, NEAR.min(READERS_MAX))? });
+            guards.push(Guard { epochs, slot: epochs.occupy(home..home + NEAR.min(READERS_MAX))? });
         }
         fence(Ordering::SeqCst);
         Some(guards)
+    }
+
+    /// As [`Epochs::pin_all`], for a thread that keeps its guards while it pins others. It gets even slots alone, so that whoever waits
+    /// for a slot never waits for such a thread.
+    pub fn pin_kept<'a>(all: impl Iterator<Item = &'a Self>, thread: usize) -> Option<Vec<Guard<'a>>> {
+        let slots = (thread..thread + READERS_MAX / 2).map(|at| at * 2);
+        let guards = all.map(|epochs| Some(Guard { epochs, slot: epochs.occupy(slots.clone())? })).collect();
+        fence(Ordering::SeqCst);
+        guards
     }
 
     /// Asks for what a pin looks at.
     #[inline]
     pub fn prefetch(&self, home: usize) {
         super::prefetch(&self.current);
-        super::prefetch(&self.slots[home % READERS_MAX]);
+        super::prefetch(self.slot(home % READERS_MAX));
+    }
+
+    #[inline]
+    fn slot(&self, at: usize) -> &AtomicU64 {
+        &self.slots[at / 2 % LINES].0[at / 2 / LINES * 2 + at % 2]
     }
 
     fn claim(&self, home: usize) -> usize {
         loop {
-            if let Some(at) = self.occupy(home, READERS_MAX) {
+            if let Some(at) = self.occupy(home..home + READERS_MAX) {
                 fence(Ordering::SeqCst);
                 return at;
             }
@@ -105,18 +123,19 @@ impl Epochs {
         }
     }
 
-    /// Steps (a) and (b), with the first free one of so many slots.
+    /// Steps (a) and (b), with the first free one of these slots.
     #[inline]
-    fn occupy(&self, home: usize, slots: usize) -> Option<usize> {
-        (home..home + slots).map(|at| at % READERS_MAX).find(|at| {
-            let (slot, now) = (&self.slots[*at].0, || self.current.0.load(Ordering::Acquire));
+    fn occupy(&self, slots: impl Iterator<Item = usize>) -> Option<usize> {
+        slots.map(|at| at % READERS_MAX).find(|at| {
+            let (slot, now) = (self.slot(*at), || self.current.0.load(Ordering::Acquire));
             slot.load(Ordering::Relaxed) == FREE
                 && slot.compare_exchange(FREE, now(), Ordering::AcqRel, Ordering::Relaxed).is_ok()
         })
     }
 
+    #[inline]
     fn leave(&self, slot: usize) {
-        self.slots[slot].0.store(FREE, Ordering::Release);
+        self.slot(slot).store(FREE, Ordering::Release);
     }
 
     /// The current epoch, for the writer.
@@ -128,7 +147,7 @@ impl Epochs {
     pub(super) fn advance(&self) -> u64 {
         self.current.0.store(self.current() + 1, Ordering::Release);
         fence(Ordering::SeqCst);
-        let held = self.slots.iter().map(|slot| slot.0.load(Ordering::Acquire)).filter(|&epoch| epoch != FREE);
+        let held = (0..READERS_MAX).map(|at| self.slot(at).load(Ordering::Acquire)).filter(|&epoch| epoch != FREE);
         held.min().unwrap_or(u64::MAX)
     }
 
@@ -143,7 +162,16 @@ pub(crate) struct Guard<'a> {
     slot: usize,
 }
 
+impl Guard<'_> {
+    /// Whether it is of these epochs.
+    #[inline]
+    pub fn is_of(&self, epochs: &Epochs) -> bool {
+        std::ptr::eq(self.epochs, epochs)
+    }
+}
+
 impl Drop for Guard<'_> {
+    #[inline]
     fn drop(&mut self) {
         self.epochs.leave(self.slot);
     }
@@ -175,5 +203,13 @@ mod tests {
         drop(guards);
         assert_eq!(epochs.pin(7).slot, 7);
         assert_eq!(epochs.advance(), u64::MAX);
+    }
+
+    #[test]
+    fn threads_that_keep_their_guards_leave_half_of_the_slots_to_others() {
+        let (epochs, _trash) = Epochs::new();
+        let kept: Vec<_> =
+            (0..READERS_MAX).filter_map(|thread| Epochs::pin_kept([&*epochs].into_iter(), thread)).collect();
+        assert_eq!((kept.len(), epochs.pin(0).slot), (READERS_MAX / 2, 1));
     }
 }

@@ -16,7 +16,7 @@ use super::queue::Queue;
 use crate::transport::accept::{Acceptor, report};
 use crate::transport::limits::SMALL_REQUEST_BYTES;
 use crate::transport::stream::ResetCode;
-use crate::{BootTime, Channel, Handler, Haste, JoinSet};
+use crate::{AnswerNow, BootTime, Channel, Handler, Haste, JoinSet};
 
 /// How long requests are answered before the sockets are looked at again: so soon what is too much is refused.
 const TURN: Duration = Duration::from_micros(600);
@@ -137,7 +137,7 @@ impl<'a, H: Handler> Thread<'a, H> {
     fn run(mut self, noted: &mpsc::Receiver<Note>) -> io::Result<()> {
         let (mut events, mut buffer, mut requests) =
             (Events::with_capacity(EVENTS_MAX), vec![0; READ_BYTES], Vec::new());
-        let mut tick_at = self.now;
+        let (node, mut tick_at) = (self.node, self.now);
         loop {
             let is_idle = self.queue.is_empty() && self.readable.is_empty();
             match self.poll.poll(&mut events, Some(if is_idle { tick_at.since(self.now) } else { Duration::ZERO })) {
@@ -163,7 +163,9 @@ impl<'a, H: Handler> Thread<'a, H> {
                 self.unflushed.insert(token);
                 requests.drain(..).for_each(|(call, bytes)| self.admit(Request { token, call, bytes }));
             }
-            self.work();
+            if !self.queue.is_empty() {
+                node.handler.in_turn(|answer_now| self.work(answer_now));
+            }
             while let Some(token) = self.unflushed.pop_first() {
                 self.with(token, Guest::flush);
             }
@@ -213,15 +215,16 @@ impl<'a, H: Handler> Thread<'a, H> {
     }
 
     /// Answers requests for a turn.
-    fn work(&mut self) {
+    fn work(&mut self, answer_now: &mut AnswerNow<'_>) {
         let end = self.node.options.clock.boot().plus(TURN);
         while self.now < end
             && let Some((request, came)) = self.queue.pop()
         {
             let Some(guest) = self.guests.get(&request.token) else { continue };
-            let answer = || self.node.handler.answer_now(&guest.arrival.from, &request.bytes, self.now.since(came));
+            let answer = || answer_now(&guest.arrival.from, &request.bytes, self.now.since(came));
             match catch_unwind(AssertUnwindSafe(answer)).map_err(|_logged| ResetCode::NoAnswer).transpose() {
-                Some(answer) => self.reply(request.token, request.call, answer),
+                Some(Ok(answer)) => self.reply(request.token, request.call, Ok(answer)),
+                Some(panicked) => return self.reply(request.token, request.call, panicked),
                 None => self.hand_over(request),
             }
             self.now = self.node.options.clock.boot();

@@ -103,6 +103,11 @@ impl Admitted {
         metrics.read(view, request, answered, until.since(self.at));
     }
 
+    /// The read was declined, and will come again in another form: this one counts for no quota.
+    pub fn refund(self, read: &ReadBody<'_>) {
+        self.charged.into_iter().for_each(|charged| charged.refund(read.request.keys.len(), read.bytes));
+    }
+
     /// The answer has so many bytes.
     pub fn answered(self, bytes: usize) {
         if let Some(charged) = self.charged {

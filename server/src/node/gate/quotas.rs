@@ -38,6 +38,12 @@ fn per_second(quota: &Quota, unit: Unit) -> u64 {
     }
 }
 
+/// In how long a quota gives so much; `None` if it has no limit on that.
+fn time_of(quota: &Quota, unit: Unit, amount: u64) -> Option<Duration> {
+    let nanos = (u128::from(amount) * 1_000_000_000).checked_div(per_second(quota, unit).into())?;
+    Some(Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)))
+}
+
 /// Projects that have a quota, and have used something.
 #[derive(Debug, Default)]
 pub(crate) struct Quotas {
@@ -147,10 +153,9 @@ impl Used {
     fn bill(&mut self, quota: &Quota, unit: Unit, amount: u64, now: BootTime) {
         self.turn(now);
         self.sums[unit as usize] += amount;
-        let rate = per_second(quota, unit);
-        if let Some(nanos) = (u128::from(amount) * 1_000_000_000).checked_div(rate.into()) {
+        if let Some(time) = time_of(quota, unit, amount) {
             let paid = &mut self.paid[unit as usize];
-            *paid = (*paid).max(now).plus(Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)));
+            *paid = (*paid).max(now).plus(time);
         }
     }
 
@@ -172,6 +177,16 @@ pub(crate) struct Charged {
 }
 
 impl Charged {
+    /// Takes back that it was charged with so many rows and bytes.
+    pub fn refund(self, rows: usize, bytes: usize) {
+        let used = &mut *lock(&self.used);
+        for ((unit, _), amount) in UNITS.into_iter().zip([1, rows as u64, bytes as u64]) {
+            let (sum, paid) = (&mut used.sums[unit as usize], &mut used.paid[unit as usize]);
+            let nanos = time_of(&self.quota, unit, amount).unwrap_or_default().as_nanos() as u64;
+            (*sum, *paid) = (sum.saturating_sub(amount), BootTime(paid.0.saturating_sub(nanos)));
+        }
+    }
+
     /// The answer has so many bytes.
     pub(super) fn answered(&self, bytes: usize, now: BootTime) {
         lock(&self.used).bill(&self.quota, Unit::Bytes, bytes as u64, now);

@@ -7,6 +7,7 @@ mod expiry;
 mod forming;
 mod hosting;
 mod lane_orders;
+mod mixed;
 mod newest;
 mod reads;
 mod root;

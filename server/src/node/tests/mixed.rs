@@ -1,0 +1,234 @@
+//! Reads in mixed sections say what reads by partitions say, or are declined.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use stoa_client::routes::Routes;
+use stoa_client::split::Split;
+use stoa_client::{Client, ReadOptions, Rows, View, WriteRow, WriterOptions};
+use stoa_env::{Handler, OsEntropy, PeerIdentity, RealClock};
+use stoa_protocol::frame::{FrameHeader, decode_frame, encode_frame};
+use stoa_protocol::message::{Caller, Kind};
+use stoa_protocol::read::{ConfirmBy, OnStale, ReadBody, ReadLevel};
+use stoa_protocol::row_block::{Form, SectionRows, parse_answer};
+use stoa_protocol::{ClusterMap, ErrorBody, ErrorCode, Position, Value, Wire};
+
+use super::cluster::{CLUSTER, Cluster, MemoryTransport, addr, until};
+
+const CATALOG: &str = "
+kind: project
+name: shop
+---
+kind: entity
+name: shelf
+keys: [{name: item, type: Int32}, {name: store, type: String}]
+partition_by: [item]
+---
+kind: feature_group
+project: shop
+name: stock
+version: 1
+entity: shelf
+features: [{name: units, type: Int64}]
+---
+kind: feature_view
+project: shop
+name: stock
+version: 1
+entities: [shelf]
+features: [{group: shop/stock@1, feature: units}]
+";
+
+const PARTITIONS: usize = 8;
+
+struct Shop {
+    cluster: Cluster,
+    client: Client<MemoryTransport>,
+    view: View<MemoryTransport>,
+}
+
+fn rows(items: std::ops::Range<i64>) -> Rows {
+    let mut rows = Rows::new(&["item", "store"]);
+    items.for_each(|item| rows.push(&[item.into(), "köln".into()]).unwrap());
+    rows
+}
+
+fn caller() -> Caller {
+    Caller { project: "shop".into(), principal: String::new() }
+}
+
+impl Shop {
+    /// Without rows; the client is in the zone of node 1.
+    async fn open() -> Self {
+        let cluster = Cluster::formed(PARTITIONS as u32, 3).await;
+        let (zone, clock, entropy) = (cluster.node(1).info().zone.clone(), Arc::new(RealClock), Arc::new(OsEntropy));
+        let client = Client::with(cluster.transport(9), vec![addr(1)], &zone, caller(), clock, entropy).await.unwrap();
+        let definitions = crate::definitions::parse_definitions("catalog", CATALOG).unwrap();
+        client.apply(definitions, Duration::from_secs(30)).await.unwrap();
+        let view = client.view("shop/stock@1").await.unwrap();
+        let node = cluster.node(1);
+        until("all serve", || node.serving.table().len() == PARTITIONS && node.state().catalog.groups().count() == 1)
+            .await;
+        Self { cluster, client, view }
+    }
+
+    /// Until node 1 has them.
+    async fn write(&self, items: std::ops::Range<i64>, units: i64) {
+        let row = |item: i64| WriteRow {
+            key: vec![item.into(), "köln".into()],
+            event_time: units,
+            sequence: 0,
+            values: Some(vec![Value::Int(item + units)]),
+        };
+        let options = WriterOptions { deadline: Duration::from_secs(30), ..WriterOptions::default() };
+        let writer = self.client.group("shop/stock@1").await.unwrap().writer(&["units"], options).unwrap();
+        for batch in writer.write_rows(&items.map(row).collect::<Vec<_>>()).await.unwrap() {
+            let (hosted, index) = (self.cluster.node(1).hosted(batch.partition).unwrap(), batch.result.unwrap().index);
+            until("node 1 has applied it", || hosted.view.reader().applied() >= index).await;
+        }
+    }
+
+    /// A read of one mixed section.
+    fn frame(&self, rows: &Rows, level: ReadLevel) -> Bytes {
+        let routes = Routes::new(ClusterMap::clone(&self.client.map()), "", 0);
+        let mut body = caller().to_bytes();
+        Split::mixed(self.view.plan(), rows, &routes).unwrap().put_request(self.view.plan(), level, &[0], &mut body);
+        let (kind, map_version) = (Kind::Read as u16, routes.map().version);
+        encode_frame(&FrameHeader { kind, request_id: 1, cluster: CLUSTER, map_version, remaining_us: 1 << 20 }, &body)
+    }
+
+    /// What node 1 answers in one turn.
+    fn turn(&self, frames: &[Bytes]) -> Vec<Result<SectionRows, ErrorBody>> {
+        let mut answers = Vec::new();
+        self.cluster.node(1).in_turn(|answer| {
+            answers.extend(frames.iter().map(|frame| answer(&PeerIdentity::Node(9), frame, Duration::ZERO).unwrap()));
+        });
+        answers.iter().map(|answer| parse_answer(decode_frame(answer).unwrap().1).unwrap().remove(0)).collect()
+    }
+}
+
+fn units(rows: &SectionRows) -> Vec<Option<i64>> {
+    (0..rows.rows()).map(|row| rows.value(0, row).map(|bytes| i64::from_le_bytes(bytes.try_into().unwrap()))).collect()
+}
+
+#[tokio::test]
+async fn reads_of_a_turn_find_their_rows_in_partitions_that_all_some_or_none_have_learnt_the_group() {
+    let shop = Shop::open().await;
+    let asked = [0..1, 0..100, 50..53, 0..100];
+    let frames = asked.clone().map(|items| shop.frame(&rows(items), ReadLevel::default()));
+    for (written, more) in [(0, 0), (2, 1_000), (70, 2_000)] {
+        shop.write(0..written, more).await;
+        let applied = |partition| shop.cluster.node(1).hosted(partition).unwrap().view.reader().applied();
+        let all = shop.client.map().sets[0].partitions.clone().into_iter();
+        let before: BTreeMap<_, _> = all.map(|partition| (partition.id, applied(partition.id))).collect();
+        for (items, answer) in asked.clone().into_iter().zip(shop.turn(&frames)) {
+            let answer = answer.unwrap();
+            let wanted: Vec<_> = items.clone().map(|item| (item < written).then_some(item + more)).collect();
+            assert_eq!(units(&answer), wanted, "{items:?} of {written}");
+            let apart = Split::new(shop.view.plan(), &rows(items), &shop.client.map(), None).unwrap();
+            let mut told: Vec<_> = answer.reaches().map(|reach| reach.partition()).collect();
+            told.sort_unstable();
+            assert!(told.into_iter().eq(apart.sections.iter().map(|section| section.partition)), "each one once");
+            for reach in answer.reaches() {
+                let (least, most) = (before[&reach.partition()].max(answer.head.applied), applied(reach.partition()));
+                assert!((least..=most).contains(&reach.applied()), "{reach:?}, not {least} to {most}");
+                assert!(answer.head.age.is_none_or(|oldest| reach.age().is_some_and(|age| age <= oldest)));
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn each_partition_has_its_own_age_and_that_of_a_node_that_is_cut_off_grows() {
+    let shop = Shop::open().await;
+    shop.write(0..100, 0).await;
+    let frames = [shop.frame(&rows(0..100), ReadLevel::default())];
+    let ages = || -> Vec<_> { shop.turn(&frames).remove(0).unwrap().reaches().map(|reach| reach.age()).collect() };
+    until("all know their ages", || ages().iter().all(Option::is_some)).await;
+    let node = shop.cluster.node(1);
+    [2, 3].into_iter().for_each(|other| shop.cluster.net.cut(1, other));
+    let cut = node.now();
+    until("time has passed", || node.now().since(cut) > Duration::from_secs(1)).await;
+    let fresh = node.all_hosted().remove(3);
+    fresh.freshness.note(node.now(), fresh.view.reader().applied());
+    let answer = shop.turn(&frames).remove(0).unwrap();
+    let young = answer.reaches().filter(|reach| reach.age() < Some(Duration::from_secs(1)));
+    assert!(young.map(|reach| reach.partition()).eq([fresh.replica.partition()]), "{answer:?}");
+    assert!(answer.head.age > Some(Duration::from_secs(1)));
+}
+
+#[tokio::test]
+async fn a_client_gets_the_same_rows_and_position_from_mixed_sections_and_by_partitions() {
+    let shop = Shop::open().await;
+    shop.write(0..70, 1).await;
+    let read = async |at_least| {
+        let options = ReadOptions {
+            deadline: Duration::from_secs(30),
+            at_least,
+            hedging: stoa_client::Hedging::Off,
+            ..ReadOptions::default()
+        };
+        let answer = shop.view.get(&rows(0..100), &options).await.unwrap();
+        assert_eq!(answer.stats().requests, 1, "nothing is declined");
+        let column = answer.column("units").unwrap();
+        ((0..100).map(|row| (column.status(row), column.i64(row))).collect::<Vec<_>>(), answer.position())
+    };
+    let (before, mixed, after) =
+        (read(Some(Position::new())).await, read(None).await, read(Some(Position::new())).await);
+    assert_eq!((&mixed.0, mixed.1.parts().len()), (&before.0, PARTITIONS));
+    for part in mixed.1.parts() {
+        assert!((before.1.index_of(part.partition)..=after.1.index_of(part.partition)).contains(&part.index));
+    }
+}
+
+#[tokio::test]
+async fn what_would_have_to_wait_or_fail_is_declined_and_other_reads_of_its_turn_are_answered() {
+    let shop = Shop::open().await;
+    shop.write(0..100, 0).await;
+    let (all, one) = (rows(0..100), rows(0..1));
+    let young = ReadLevel::Local { max_staleness: Some(Duration::ZERO), on_stale: OnStale::Serve };
+    let strong = ReadLevel::Linearizable { by: ConfirmBy::ReadIndex };
+    let codes = |frames: &[Bytes]| -> Vec<_> {
+        shop.turn(frames)
+            .into_iter()
+            .map(|answer| answer.map(|rows| units(&rows)[0]).map_err(|error| error.code))
+            .collect()
+    };
+    let (answered, declined) = (Ok(Some(0)), Err(ErrorCode::NotHere));
+    let frames = [young, strong, ReadLevel::default()].map(|level| shop.frame(&all, level));
+    assert_eq!(codes(&frames), [declined, declined, answered]);
+
+    let own = Split::new(shop.view.plan(), &one, &shop.client.map(), None).unwrap().sections[0].partition;
+    let other = shop.cluster.node(1).all_hosted().into_iter().find(|hosted| hosted.replica.partition() != own).unwrap();
+    other.replica.shutdown().await;
+    let frames = [&one, &all, &one, &all].map(|rows| shop.frame(rows, ReadLevel::default()));
+    assert_eq!(codes(&frames), [answered, declined, answered, declined]);
+    let options = ReadOptions { deadline: Duration::from_secs(30), ..ReadOptions::default() };
+    assert!(shop.view.get(&all, &options).await.unwrap().is_complete(), "another node has that partition");
+}
+
+#[tokio::test]
+async fn rights_and_quotas_hold_for_mixed_sections_and_what_is_declined_costs_no_quota() {
+    let shop = Shop::open().await;
+    let closed = "{kind: project, name: shop, access: {readers: [ranker]}, quota: {rows_per_s: 1}}";
+    let definitions = crate::definitions::parse_definitions("closed", closed).unwrap();
+    shop.client.apply(definitions, Duration::from_secs(30)).await.unwrap();
+    let node = shop.cluster.node(1);
+    until("node 1 knows the quota", || node.state().catalog.quotas().count() == 1).await;
+    let read = |who: &str, level| {
+        let (from, body) =
+            (PeerIdentity::Client(who.into()), decode_frame(&shop.frame(&rows(0..100), level)).unwrap().1);
+        let read = ReadBody::decode(&body).unwrap();
+        let answer = node.with_shelves(|shelves| node.read_at_once(shelves, &from, &read, Form::Short, Duration::ZERO));
+        answer.unwrap().map(|_| node.metrics.declined.get()).map_err(|error| error.code)
+    };
+    let strong = ReadLevel::Linearizable { by: ConfirmBy::ReadIndex };
+    for level in [ReadLevel::default(), strong] {
+        assert_eq!(read("stranger", level), Err(ErrorCode::Forbidden));
+    }
+    assert_eq!([read("ranker", strong), read("ranker", strong)], [Ok(1), Ok(2)]);
+    assert_eq!(read("ranker", ReadLevel::default()), Ok(2), "it is answered, and takes the quota of 100 s");
+    assert_eq!(read("ranker", ReadLevel::default()), Err(ErrorCode::QuotaExceeded));
+}
