@@ -12,6 +12,8 @@ use serde_json::{Value, json};
 pub enum Place {
     /// On the first core.
     First,
+    /// On the second one, beside the load: nothing is asked of it.
+    Second,
     /// On all: while rows are loaded nothing is measured.
     All,
 }
@@ -40,6 +42,14 @@ impl Cores {
         self.go_to(self.all.get(1..2).unwrap_or(&[]))
     }
 
+    /// Starts a server on the first core, from the thread of the load.
+    pub async fn start_server<S>(&self, start: impl Future<Output = anyhow::Result<S>>) -> anyhow::Result<S> {
+        self.go_to_servers()?;
+        let server = start.await;
+        self.go_to_load()?;
+        server
+    }
+
     fn go_to(&self, cores: &[usize]) -> anyhow::Result<()> {
         if self.are_apart() {
             let mut set = CpuSet::new();
@@ -51,7 +61,11 @@ impl Cores {
 
     /// Moves a process and all its threads.
     pub fn place(&self, process: u32, to: Place) -> anyhow::Result<()> {
-        let cores = if to == Place::First { &self.all[..1] } else { &self.all[..] };
+        let cores = match to {
+            Place::First => &self.all[..1],
+            Place::Second => self.all.get(1..2).unwrap_or(&self.all),
+            Place::All => &self.all[..],
+        };
         let mut set = CpuSet::new();
         cores.iter().for_each(|core| set.set(*core));
         for thread in std::fs::read_dir(format!("/proc/{process}/task"))? {

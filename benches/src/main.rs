@@ -30,6 +30,7 @@ mod report;
 mod rows;
 mod scene;
 mod smoke;
+mod stalls;
 mod start;
 mod store;
 mod store_files;

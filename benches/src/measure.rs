@@ -144,6 +144,12 @@ pub mod tests {
         Measured { summary, server, client, server_per_request: Duration::from_secs_f64(server_us / 1e6) }
     }
 
+    /// 3 repetitions: the middle one has these figures, the others are far off on either side.
+    pub fn repetitions(rate: f64, us: f64, server: f64, client: f64) -> Repetitions {
+        let of = |by: f64| measured(rate * by, us * by, server, client);
+        Repetitions(vec![of(0.5), of(1.0), of(7.0)])
+    }
+
     #[test]
     fn failures_void_a_peer_and_are_figures_of_our_own() {
         let mut all = Repetitions(vec![measured(10.0, 1.0, 1.0, 0.5)]);

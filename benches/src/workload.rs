@@ -242,7 +242,11 @@ impl<T: Transport> Reads<T> {
         let ids = self.keys.of(n, self.shape.rows);
         let answer = self.get(&ids).await?;
         if !answer.is_complete() {
-            return Ok(Outcome::Failed("the answer is not complete".into()));
+            return Ok(Outcome::Failed(format!(
+                "the answer is not complete: {:?}, {:?}",
+                answer.failure(),
+                answer.stats()
+            )));
         }
         if answer.is_stale() {
             return Ok(Outcome::Failed("the answer is stale".into()));

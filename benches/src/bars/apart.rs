@@ -23,6 +23,7 @@ use crate::process::step;
 use crate::profile::profile;
 use crate::report::model::{Event, Run, Timeline, ZoneRow};
 use crate::scene::Scene;
+use crate::stalls::{Stalls, Watch};
 use crate::workload::{Keys, Reads, Spread};
 use crate::writes::{Writes, versions};
 
@@ -67,6 +68,8 @@ pub struct Apart {
     pub killed: SilentZone,
     /// P11's run, or why it came to no end.
     pub rolling: anyhow::Result<Summary>,
+    /// When the machine stood still during it.
+    pub rolling_stalls: Stalls,
     /// Its rate.
     pub rolling_rate: u32,
     /// Nanoseconds from the acknowledgement of a write until it was read in every zone; the longest that was waited, for one that
@@ -104,6 +107,8 @@ pub struct SilentZone {
     pub run: Summary,
     /// The 99th percentile of those that were due before.
     pub calm_p99: Duration,
+    /// When the machine stood still.
+    pub stalls: Stalls,
     how: Loss,
 }
 
@@ -144,20 +149,35 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Apart> {
         }
         step("a zone is killed, and one goes silent");
         let short = plan.loss_run() / 3;
-        let killed = lose_zone(fixture, spread.clone(), share(0.5), short, Loss::Kill).await?;
-        let half = lose_zone(fixture, spread.clone(), share(0.5), short, Loss::Silence).await?;
+        let killed = lose_zone((fixture, cores), spread.clone(), share(0.5), short, Loss::Kill).await?;
+        let half = lose_zone((fixture, cores), spread.clone(), share(0.5), short, Loss::Silence).await?;
         let rate = share(0.5).max(RATE_MIN);
-        let loss = lose_zone(fixture, spread.clone(), rate, plan.loss_run(), Loss::Silence).await?;
+        let loss = lose_zone((fixture, cores), spread.clone(), rate, plan.loss_run(), Loss::Silence).await?;
         step("a rolling restart, then the loss of a zone");
         let rolling_rate = share(ROLLING_SHARE).min(ROLLING_RATE_MAX);
+        let watch = Watch::begin(cores);
         let rolling = rolling(fixture, spread, rolling_rate, plan.rolling_calls()).await;
+        let rolling_stalls = watch.end();
         let mut timelines = vec![killed.timeline(), half.timeline(), loss.timeline()];
         let rolling = rolling.map(|(run, events)| {
             let name = format!("Rolling restarts and losses of a zone, at {rolling_rate} requests/s");
             timelines.push(Timeline { name, events, slots: run.slots.clone() });
             run
         });
-        Ok(Apart { peak, loss, half, killed, rolling, rolling_rate, visible, profile, timelines, zones, slow })
+        Ok(Apart {
+            peak,
+            loss,
+            half,
+            killed,
+            rolling,
+            rolling_stalls,
+            rolling_rate,
+            visible,
+            profile,
+            timelines,
+            zones,
+            slow,
+        })
     })
     .await
 }
@@ -291,7 +311,7 @@ async fn slow_replica(
 
 /// The node of zone a is lost in the middle of the run, and comes back after it.
 async fn lose_zone(
-    fixture: &mut Fixture,
+    (fixture, cores): (&mut Fixture, &Cores),
     spread: Arc<Spread>,
     rate: u32,
     time: Duration,
@@ -313,7 +333,9 @@ async fn lose_zone(
             Loss::Kill => fixture.cluster.kill(&[node]).await,
         }
     };
+    let watch = Watch::begin(cores);
     let (run, lost) = tokio::join!(load, loss);
+    let stalls = watch.end();
     lost?;
     match how {
         Loss::Silence => fixture.cluster.resume(node)?,
@@ -321,7 +343,7 @@ async fn lose_zone(
     }
     wait_until_healthy(fixture, HEALTH_LIMIT).await?;
     let calm_p99 = Duration::from_nanos(calm.value_at_quantile(0.99));
-    Ok(SilentZone { rate, time, at, run, calm_p99, how })
+    Ok(SilentZone { rate, time, at, run, calm_p99, stalls, how })
 }
 
 /// All nodes are restarted, one after the other, each when the cluster is healthy; then a zone is killed and comes back.

@@ -1,5 +1,5 @@
-//! What is measured on the cluster with the most rows: reads (P1), durable writes (P4), reads beside writes (P5), and the return of
-//! a node that was killed (P7). The peers come after it, when its nodes no longer take time from theirs.
+//! What is measured on the cluster with the most rows: durable writes (P4), reads beside writes (P5), and the return of
+//! a node that was killed (P7). Redis comes after it, when its nodes no longer take time.
 
 #![allow(clippy::disallowed_methods)] // a measurement is in true time
 
@@ -13,17 +13,16 @@ use stoa_client::{Hedging, ReadOptions};
 
 use super::plan::Plan;
 use super::restart::{PageCache, Restart, measure_restart};
-use crate::counted::{CallBytes, Counts};
 use crate::cpu;
 use crate::fixture::{BenchTransport, Fixture, FixtureOptions};
 use crate::health::wait_until_healthy;
-use crate::load::{Pace, Schedule, Service, Summary, closed_loop, open_loop};
+use crate::load::{Pace, Schedule, Summary, closed_loop, open_loop};
 use crate::machine::Cores;
-use crate::measure::{Repetitions, closed, micros};
+use crate::measure::{Repetitions, closed};
 use crate::process::step;
 use crate::profile::profile;
-use crate::report::model::{Curve, CurvePoint};
 use crate::scene::Scene;
+use crate::stalls::{Stalls, Watch};
 use crate::workload::{Keys, Reads, Shape, Workload};
 use crate::writes::{Load, PreparedWrites, Writes, versions};
 
@@ -33,12 +32,6 @@ pub const READERS: usize = 32;
 pub const WRITES: [(usize, usize); 3] = [(1, 64), (100, 32), (1_000, 16)];
 /// Partitions: as many as a cluster has by default.
 pub const PARTITIONS: u64 = 64;
-/// Shares of the peak at which latencies are measured, in percent.
-pub const CURVE_PERCENT: [u32; 5] = [10, 25, 50, 75, 90];
-/// Requests of a repetition and its warm-up, by those of the repetition.
-const WITH_WARM_UP: f64 = 1.2;
-/// How long each point of a curve is measured.
-const CURVE_TIME: Duration = Duration::from_secs(2);
 /// How long an answer may take before it has failed.
 const DEADLINE: Duration = Duration::from_secs(1);
 /// How long the cluster may take to be whole after a restart.
@@ -52,16 +45,6 @@ pub struct Big {
     pub load_rate: f64,
     /// Bytes of a node's memory by its rows.
     pub node_bytes_per_row: f64,
-    /// Reads of 100 rows of one node, at their peak.
-    pub reads: Repetitions,
-    /// The bytes of such a read.
-    pub bytes: CallBytes,
-    /// Calls to the node for each read.
-    pub calls_per_read: f64,
-    /// Share of a core that the other nodes took meanwhile, together.
-    pub others: f64,
-    /// What the node spent its time on meanwhile.
-    pub reads_profile: Vec<String>,
     /// Writes by the rows of a batch.
     pub writes: BTreeMap<usize, Repetitions>,
     /// Bytes that a node sent to its device for each byte of a batch, while all rows were written twice.
@@ -74,8 +57,8 @@ pub struct Big {
     pub beside: (Summary, Summary),
     /// Writes of these, and the rate at which they were due.
     pub beside_writes: (Summary, u32),
-    /// Latencies by rate.
-    pub curve: Curve,
+    /// When the machine stood still during both.
+    pub beside_stalls: (Stalls, Duration),
     /// The return of a killed node, its files in the page cache or not.
     pub restarts: Vec<anyhow::Result<Restart>>,
 }
@@ -96,20 +79,10 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Big> {
     Scene::with(FixtureOptions::new(PARTITIONS), cores, rows, async |fixture, scene| {
         let node = node_a(fixture)?;
         let server = fixture.cluster.process_id(node)?;
-        // One node alone answers, and nobody helps it: what it costs is what the reads cost.
-        let (client, counts) = fixture.counted_client_of_node(node).await?;
+        let client = fixture.client_of_node(node).await?;
         let reads = Arc::new(Reads::new(&client, scene.shape, Keys::Uniform(scene.rows), alone()).await?);
         let node_bytes_per_row = resident_bytes(server)? as f64 / scene.rows as f64;
-        step("reads at their peak");
-        let others: Vec<u32> = fixture.processes()?.into_iter().filter(|process| *process != server).collect();
-        let before = costs(&others)?;
-        let (all, bytes, reads_profile, took) = peak(plan, &counts, &reads, server).await?;
-        let others = (costs(&others)? - before).as_secs_f64() / took.as_secs_f64();
-        let asked: u64 = all.0.iter().map(|one| one.summary.answered + one.summary.failed).sum();
-        // The warm-ups are calls, too: a sixth of all.
-        let calls_per_read = bytes.calls as f64 / (asked as f64 * WITH_WARM_UP);
-        step("latencies by rate");
-        let curve = curve("Stoa", reads.clone(), all.median(|one| one.summary.rate)).await;
+        let peak = closed(reads.clone(), READERS, plan.repetition(), &[server]).await?.summary.rate;
         step("durable writes");
         let versions = versions();
         let mut writes = BTreeMap::new();
@@ -129,7 +102,10 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Big> {
         step("reads beside writes");
         // What the writes before have left to do is not to be measured as reads alone.
         scene.wait_until_quiet(fixture).await?;
-        let (beside, beside_writes) = beside_writes(plan, scene, &reads, &all, &writes[&1_000], &versions).await;
+        let (watch, start, peaks) =
+            (Watch::begin(cores), Instant::now(), (peak, writes[&1_000].median(|one| one.summary.rate)));
+        let (beside, beside_writes) = beside_writes(plan, scene, &reads, peaks, &versions).await;
+        let beside_stalls = (watch.end(), start.elapsed());
         let mut restarts = Vec::new();
         for dropped in [false, true] {
             step(if dropped { "a node is killed, its page cache dropped" } else { "a node is killed" });
@@ -143,40 +119,17 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Big> {
         Ok(Big {
             load_rate: scene.load_rate(),
             node_bytes_per_row,
-            reads: all,
-            bytes,
-            calls_per_read,
-            others,
-            reads_profile,
             writes,
             writes_profile,
             amplification,
             sustained,
             beside,
             beside_writes,
-            curve,
+            beside_stalls,
             restarts,
         })
     })
     .await
-}
-
-async fn peak(
-    plan: Plan,
-    counts: &Counts,
-    reads: &Arc<Reads<BenchTransport>>,
-    server: u32,
-) -> anyhow::Result<(Repetitions, CallBytes, Vec<String>, Duration)> {
-    let start = Instant::now();
-    let mut all = Repetitions::default();
-    counts.take();
-    for _ in 0..plan.repetitions() {
-        all.0.push(closed(reads.clone(), READERS, plan.repetition(), &[server]).await?);
-    }
-    let bytes = counts.take();
-    let during = closed_loop(reads.clone(), READERS, Duration::ZERO, plan.repetition());
-    let (profile, _) = tokio::join!(profile(server, plan.repetition()), during);
-    Ok((all, bytes, profile, start.elapsed()))
 }
 
 /// Rows a second and write amplification, for long enough that every partition merges its snapshots.
@@ -192,43 +145,20 @@ async fn sustain(fixture: &Fixture, scene: &Scene, versions: &Arc<AtomicU64>) ->
     Ok((count / start.elapsed().as_secs_f64(), written as f64 / nodes.len() as f64 / (count * row_bytes)))
 }
 
-fn costs(processes: &[u32]) -> anyhow::Result<Duration> {
-    processes.iter().map(|process| cpu::of_process(*process)).sum()
-}
-
 /// Writes to the rows of a scene.
 pub fn writes_of(scene: &Scene, batch: usize, versions: &Arc<AtomicU64>) -> Writes<BenchTransport> {
     Writes::new(&scene.clients[0], scene.by_partition.clone(), scene.shape, batch, versions.clone())
-}
-
-/// Latencies at shares of a peak.
-pub async fn curve<S: Service>(name: &str, service: Arc<S>, peak: f64) -> Curve {
-    let mut points = Vec::new();
-    for percent in CURVE_PERCENT {
-        let rate = (peak * f64::from(percent) / 100.0).max(1.0) as u32;
-        let schedule = Schedule { rate, warm_up: CURVE_TIME / 4, measured: CURVE_TIME };
-        let summary = open_loop(service.clone(), schedule, Pace::Exact).await;
-        points.push(CurvePoint {
-            rate: rate.into(),
-            answered: summary.rate,
-            p50_us: micros(summary.p50),
-            p99_us: micros(summary.p99),
-            p999_us: micros(summary.p999),
-        });
-    }
-    Curve { name: name.to_owned(), points }
 }
 
 async fn beside_writes(
     plan: Plan,
     scene: &Scene,
     reads: &Arc<Reads<BenchTransport>>,
-    peak: &Repetitions,
-    written: &Repetitions,
+    (peak, written): (f64, f64),
     versions: &Arc<AtomicU64>,
 ) -> ((Summary, Summary), (Summary, u32)) {
     let time = plan.repetition() * 2;
-    let rate = |of: &Repetitions| (of.median(|one| one.summary.rate) * P5_PERCENT / 100.0).max(1.0) as u32;
+    let rate = |of: f64| (of * P5_PERCENT / 100.0).max(1.0) as u32;
     let schedule = |rate| Schedule { rate, warm_up: time / 5, measured: time };
     let alone = open_loop(reads.clone(), schedule(rate(peak)), Pace::Exact).await;
     let writes = PreparedWrites::new(&scene.clients[0], &scene.by_partition, scene.shape, 1_000, versions);

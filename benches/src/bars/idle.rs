@@ -12,7 +12,7 @@ use super::plan::Plan;
 use super::quiet::{FEW, SETTLE};
 use crate::cpu;
 use crate::fixture::{Fixture, FixtureOptions};
-use crate::machine::Cores;
+use crate::machine::{Cores, Place};
 use crate::report::model::Row;
 
 /// What the row is about.
@@ -42,7 +42,13 @@ impl Idle {
         let (since, before) = (Instant::now(), cpu_of()?);
         sleep(plan.idle().0).await;
         let most = cpu_of()?.into_iter().zip(before).map(|(after, before)| after - before).max().unwrap_or_default();
-        Ok(Self { core: most.div_duration_f64(since.elapsed()), fixture, few, since, bytes })
+        let core = most.div_duration_f64(since.elapsed());
+        // From here on they take the core that is free.
+        [few.processes()?, fixture.processes()?]
+            .concat()
+            .into_iter()
+            .try_for_each(|node| cores.place(node, Place::All))?;
+        Ok(Self { core, fixture, few, since, bytes })
     }
 
     /// Waits until it has had its time, and judges it.

@@ -1,13 +1,13 @@
-//! The rows of P1 to P11, from what was measured. No measurement: figures come in as arguments.
+//! The rows of P2 to P11, from what was measured. No measurement: figures come in as arguments.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::apart::{Apart, SilentZone, WAY};
-use super::big::{Big, PARTITIONS, WRITES};
+use super::big::{Big, WRITES};
 use super::depth::Depth;
 use super::kills::{How, Kills, LED_MIN};
 use super::parts::{Bar, part, ratio, row, side, void_if, void_row};
-use super::peers::{BUSY_MIN, Peers};
 use super::quiet::Quiet;
 use super::restart::{FAST_LIMIT, GIVE_UP, Restart};
 use crate::load::{GOOD, Summary};
@@ -38,83 +38,20 @@ fn missing<T>(of: &anyhow::Result<T>) -> Option<String> {
     of.as_ref().err().map(|error| format!("{error:#}"))
 }
 
-fn client_was_the_limit(all: &Repetitions) -> Option<String> {
+/// Why a rate is void, if it may be that of the client.
+pub fn client_was_the_limit(all: &Repetitions) -> Option<String> {
     let busy = all.median(|one| one.client);
     (busy > CLIENT_BUSY_MAX).then(|| format!("the client had its core for {:.0} % of the time", busy * 100.0))
 }
 
-fn server_was_idle(all: &Repetitions) -> Option<String> {
-    let busy = all.median(|one| one.server);
-    (busy < BUSY_MIN).then(|| format!("the peer had its core for {:.0} % of the time", busy * 100.0))
-}
-
-/// Reads: CPU beside an echo, and rates beside Redis.
-pub fn p1(big: &Big, peers: &Peers) -> Row {
-    let rate = |name: &str, all: &Repetitions| all.side(name, "req/s", |one| one.summary.rate);
-    let cpu = |name: &str, all: &Repetitions| all.side(name, "us", |one| one.server_us());
-    let (ours_rate, ours_cpu) = (rate("Stoa", &big.reads), cpu("Stoa", &big.reads));
-    // Of our own side only what is wrong voids it, or a client that was too slow; what fails or is slow is a figure.
-    let ours = || big.reads.wrong().or(client_was_the_limit(&big.reads));
-    let cpu_bar = (Bar::AtMost, 1.1, "x a quinn echo of the same bytes");
-    let mut parts = vec![match &peers.quic {
-        Ok(echo) => void_if(ratio(CPU, ours_cpu, cpu("echo", echo), cpu_bar), ours().or(echo.void())),
-        Err(_) => void_if(part(CPU, f64::NAN, "x", cpu_bar), missing(&peers.quic)),
-    }];
-    let mget = peers.mget.as_ref().map(|(all, _)| all);
-    for (name, redis, bar) in [
-        ("Redis MGET", mget, (Bar::AtLeast, 3.0, "x Redis MGET of packed rows")),
-        ("Redis HMGET", peers.hmget.as_ref(), (Bar::AtLeast, 25.0, "x Redis HMGET")),
-        ("Valkey MGET", peers.valkey.as_ref(), (Bar::AtLeast, 3.0, "x Valkey MGET of packed rows")),
-        ("memcached", peers.memcached.as_ref(), (Bar::AtLeast, 2.0, "x a multi-get of memcached")),
-    ] {
-        parts.push(match redis {
-            Ok(redis) => {
-                let void = ours().or(redis.void()).or(server_was_idle(redis));
-                void_if(ratio(name, ours_rate.clone(), rate(name, redis), bar), void)
-            }
-            Err(error) => void_if(part(name, f64::NAN, "x", bar), Some(format!("{error:#}"))),
-        });
-    }
-    let mut row = row("P1", "100 rows x 48 Float32, uniform keys, one node on one core", &repeat("P1"), parts);
-    row.notes = vec![
-        format!(
-            "A request has {} bytes and its answer {}, {:.2} calls a read. {}; the other two nodes, which nobody asked, took {:.0} % of \
-             the same core.",
-            big.bytes.up,
-            big.bytes.down,
-            big.calls_per_read,
-            shares("The node", &big.reads),
-            big.others * 100.0
-        ),
-        format!(
-            "{PARTITIONS} partitions, as by default: a request has keys in some 50 of them. Redis' hashes are a tenth of the rows."
-        ),
-    ];
-    row.notes.extend(big.reads.failures().map(|(count, why)| format!("{count} reads failed: {why}")));
-    for (name, echo) in [("quinn", &peers.quic), ("TLS and TCP", &peers.tls)] {
-        if let Ok(echo) = echo {
-            let (us, rate) = (echo.median(|one| one.server_us()), echo.median(|one| one.summary.rate));
-            let times = big.reads.median(|one| one.server_us()) / us;
-            row.notes.push(format!(
-                "Echo over {name}: {us:.1} us a call, {rate:.0} calls/s; Stoa costs {times:.1} x as much. {}.",
-                shares("Its server", echo)
-            ));
-        }
-    }
-    bounded(row, &big.reads_profile)
-}
-
-/// What P1 measures beside an echo.
-const CPU: &str = "server CPU beside a quinn echo";
-
 /// How busy both sides were.
-fn shares(server: &str, all: &Repetitions) -> String {
+pub fn shares(server: &str, all: &Repetitions) -> String {
     let (server_share, client) = (all.median(|one| one.server) * 100.0, all.median(|one| one.client) * 100.0);
     format!("{server} had its core for {server_share:.0} % of the time, the client its own for {client:.0} %")
 }
 
 /// The row, with a profile if it does not hold.
-fn bounded(row: Row, profile: &[String]) -> Row {
+pub fn bounded(row: Row, profile: &[String]) -> Row {
     let bound_by = if row.holds == Some(true) { Vec::new() } else { profile.to_vec() };
     Row { bound_by, ..row }
 }
@@ -141,7 +78,7 @@ pub fn p2(apart: &Apart) -> Row {
     let told = |what: &str, zone: &SilentZone| {
         format!(
             "{what}, {} requests/s for {:.0} s: calm p99 {:.2} ms; {:.3} % of {} calls were complete within {} ms, {:.2} % of those \
-             in the {} s after the loss; {} failed; 99 % were sent within {:.2} ms of their time.",
+             in the {} s after the loss; {} failed; 99 % were sent within {:.2} ms of their time. {}",
             zone.rate,
             zone.time.as_secs_f64(),
             zone.calm_p99.as_secs_f64() * 1e3,
@@ -151,7 +88,8 @@ pub fn p2(apart: &Apart) -> Row {
             share(zone.run.late_between(zone.at, zone.at + LOSS_WINDOW)),
             LOSS_WINDOW.as_secs(),
             zone.run.failed + zone.run.dropped,
-            zone.run.sent_late_p99.as_secs_f64() * 1e3
+            zone.run.sent_late_p99.as_secs_f64() * 1e3,
+            zone.stalls.told(zone.time)
         )
     };
     row.notes = vec![
@@ -204,7 +142,7 @@ pub fn p3(depth: &Depth, node_bytes: Option<f64>) -> Row {
 }
 
 /// Durable writes.
-pub fn p4(big: &Big, peers: &Peers) -> Row {
+pub fn p4(big: &Big, redis: &anyhow::Result<BTreeMap<usize, Repetitions>>) -> Row {
     let (mut parts, mut notes) = (Vec::new(), Vec::new());
     for (batch, writers) in WRITES {
         let bar = if batch == 1_000 { 1.5 } else { 1.0 };
@@ -214,7 +152,7 @@ pub fn p4(big: &Big, peers: &Peers) -> Row {
         );
         let rows = |whose: &str, all: &Repetitions| all.side(whose, "rows/s", |one| one.summary.rate * batch as f64);
         let ours = &big.writes[&batch];
-        parts.push(match &peers.writes {
+        parts.push(match redis {
             Ok(all) => {
                 let peer = &all[&batch];
                 notes.push(format!("{name}: {}; {}.", shares("Stoa's nodes", ours), shares("Redis' servers", peer)));
@@ -222,7 +160,7 @@ pub fn p4(big: &Big, peers: &Peers) -> Row {
                 let void = ours.wrong().or(peer.void()).or(client_was_the_limit(peer));
                 void_if(ratio(&name, rows("Stoa", ours), rows("Redis SET", peer), bar), void)
             }
-            Err(_) => void_if(part(&name, f64::NAN, "x", bar), missing(&peers.writes)),
+            Err(_) => void_if(part(&name, f64::NAN, "x", bar), missing(redis)),
         });
     }
     parts.push(part("write amplification", big.amplification, "x", (Bar::AtMost, 4.0, "x the bytes of batches")));
@@ -274,12 +212,13 @@ pub fn p5(depth: Option<&Depth>, big: Option<&Big>, why: &str) -> Row {
         let ((alone, beside), (writes, _)) = (&big.beside, &big.beside_writes);
         row.notes.push(format!(
             "End to end: {:.0} reads/s of one node beside {:.0} rows/s, a quarter of the peaks of each, from one client process; {} and {} \
-             reads failed, and {} writes.",
+             reads failed, and {} writes. {}",
             beside.rate,
             writes.rate * 1_000.0,
             alone.failed + alone.dropped,
             beside.failed + beside.dropped,
-            writes.failed + writes.dropped
+            writes.failed + writes.dropped,
+            big.beside_stalls.0.told(big.beside_stalls.1)
         ));
     }
     row
@@ -444,8 +383,9 @@ pub fn p11(apart: &Apart) -> Row {
     let void = void.or(few.then(|| format!("no call failed, and {all} are too few to tell {} %", bar.1)));
     let mut row = row("P11", title, &repeat("P11"), vec![void_if(part("calls complete", complete, "%", bar), void)]);
     row.notes = vec![format!(
-        "{failed} of {all} calls, {} a second, were not complete within the default deadline of 50 ms.",
-        apart.rolling_rate
+        "{failed} of {all} calls, {} a second, were not complete within the default deadline of 50 ms. {}",
+        apart.rolling_rate,
+        apart.rolling_stalls.told(Duration::from_secs_f64(all as f64 / f64::from(apart.rolling_rate)))
     )];
     row.notes.extend(run.first_failure.as_ref().map(|why| format!("The first that failed: {why}")));
     bounded(row, &apart.profile)
@@ -453,18 +393,8 @@ pub fn p11(apart: &Apart) -> Row {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use super::*;
-    use crate::counted::CallBytes;
-    use crate::measure::tests::measured;
-    use crate::report::model::Curve;
-
-    /// 3 repetitions: the middle one has these figures, the others are far off on either side.
-    fn repetitions(rate: f64, us: f64, server: f64, client: f64) -> Repetitions {
-        let of = |by: f64| measured(rate * by, us * by, server, client);
-        Repetitions(vec![of(0.5), of(1.0), of(7.0)])
-    }
+    use crate::measure::tests::{measured, repetitions};
 
     fn summary(p99_us: u64) -> Summary {
         let mut summary = measured(100.0, 1.0, 1.0, 0.5).summary;
@@ -472,7 +402,7 @@ mod tests {
         summary
     }
 
-    fn big(client: f64) -> Big {
+    fn big() -> Big {
         let writes = WRITES.map(|(batch, _)| (batch, repetitions(100.0, 1.0, 0.9, 0.5)));
         let restart = |right| {
             let (before, profile) = (summary(1_000), vec!["50 % replay".to_owned()]);
@@ -481,31 +411,14 @@ mod tests {
         Big {
             load_rate: 1.0,
             node_bytes_per_row: 300.0,
-            reads: repetitions(30_000.0, 30.0, 0.99, client),
-            bytes: CallBytes { up: 1_000, down: 20_000, calls: 3 },
-            calls_per_read: 1.0,
-            others: 0.1,
-            reads_profile: vec!["90 % gather".to_owned()],
             writes: BTreeMap::from(writes),
             amplification: 3.0,
             sustained: 1.0,
             writes_profile: Vec::new(),
             beside: (summary(100), summary(250)),
             beside_writes: (summary(0), 100),
-            curve: Curve::default(),
+            beside_stalls: Default::default(),
             restarts: vec![restart(Ok(Duration::from_secs(3))), restart(Err("not there".to_owned()))],
-        }
-    }
-
-    fn peers() -> Peers {
-        Peers {
-            quic: Ok(repetitions(40_000.0, 30.0, 0.9, 1.0)),
-            tls: Ok(repetitions(80_000.0, 12.0, 0.9, 1.0)),
-            mget: Ok((repetitions(8_000.0, 120.0, 0.99, 0.5), Curve::default())),
-            hmget: Ok(repetitions(800.0, 1_200.0, 0.99, 0.5)),
-            valkey: Ok(repetitions(10_000.0, 100.0, 0.99, 0.5)),
-            memcached: Ok(repetitions(12_000.0, 80.0, 0.99, 0.5)),
-            writes: Ok(WRITES.map(|(batch, _)| (batch, repetitions(80.0, 1.0, 0.99, 0.5))).into()),
         }
     }
 
@@ -514,51 +427,25 @@ mod tests {
     }
 
     #[test]
-    fn reads_are_judged_by_medians_cpu_from_above_and_rates_from_below() {
-        let row = p1(&big(0.5), &peers());
-        assert_eq!(values(&row), [1.0, 3.75, 37.5, 3.0, 2.5].map(|value| (value, Some(true))));
-        assert_eq!((row.holds, row.bound_by.len()), (Some(true), 0));
-        let mut slow = peers();
-        slow.mget = Ok((repetitions(20_000.0, 120.0, 0.99, 0.5), Curve::default()));
-        let row = p1(&big(0.5), &slow);
-        assert_eq!((row.holds, row.value), (Some(false), Some(1.5)));
-        assert_eq!(row.bound_by, ["90 % gather"]);
-    }
-
-    #[test]
-    fn rates_are_void_beside_a_client_that_was_the_limit_and_a_redis_that_was_idle() {
-        let row = p1(&big(0.97), &peers());
-        assert!(row.holds.is_none() && row.void.is_some_and(|why| why.contains("the client had its core for 97 %")));
-        let mut idle = peers();
-        idle.mget = Ok((repetitions(8_000.0, 120.0, 0.6, 0.5), Curve::default()));
-        let row = p1(&big(0.5), &idle);
-        assert_eq!((row.parts[1].holds, row.parts[2].holds), (None, Some(true)));
-        let mut absent = peers();
-        absent.hmget = Err(anyhow::anyhow!("there is no redis-server"));
-        let row = p1(&big(0.5), &absent);
-        assert!(row.void.is_some_and(|why| why.contains("no redis-server")));
-    }
-
-    #[test]
     fn writes_have_a_higher_bar_at_1000_rows_than_below() {
-        let row = p4(&big(0.5), &peers());
+        let row = p4(&big(), &Ok(WRITES.map(|(batch, _)| (batch, repetitions(80.0, 1.0, 0.99, 0.5))).into()));
         assert_eq!(values(&row), [(1.25, Some(true)), (1.25, Some(true)), (1.25, Some(false)), (3.0, Some(true))]);
         assert_eq!(row.parts[2].ours.as_ref().map(|ours| ours.value), Some(100_000.0));
     }
 
     #[test]
     fn reads_beside_writes_are_void_without_the_writes() {
-        let row = p5(None, Some(&big(0.5)), "it failed");
+        let row = p5(None, Some(&big()), "it failed");
         assert_eq!(row.parts[0].void.as_deref(), Some("it failed"));
         assert_eq!((row.parts[1].value, row.parts[1].holds), (2.5, Some(false)));
-        let mut few = big(0.5);
+        let mut few = big();
         few.beside_writes.1 = 1_000;
         assert!(p5(None, Some(&few), "").parts[1].void.is_some());
     }
 
     #[test]
     fn a_node_that_does_not_come_back_fails_its_bar_and_voids_nothing() {
-        let mut big = big(0.5);
+        let mut big = big();
         assert_eq!(values(&p7(&big)), [(3.0, Some(false))]);
         big.restarts.swap(0, 1);
         let row = p7(&big);

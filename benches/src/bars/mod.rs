@@ -4,8 +4,9 @@
 //! |---|---|
 //! | `plan.rs` | how large the runs are |
 //! | `depth.rs` | one partition in memory as it grows: P3, P9, half of P5 |
-//! | `big.rs`, `restart.rs` | the cluster with the most rows: P1, P4, P5, P7 |
-//! | `peers.rs` | Redis and echoes, for P1 and P4 |
+//! | `reads.rs` | P1, with its row |
+//! | `big.rs`, `restart.rs` | a cluster with as many rows that is written to: P4, P5, P7 |
+//! | `peers.rs` | Redis, for P4 |
 //! | `apart.rs` | zones that are apart: P2, P10, P11, a slow replica |
 //! | `kills.rs` | P6 |
 //! | `quiet.rs` | P8 |
@@ -26,6 +27,7 @@ mod parts;
 mod peers;
 mod plan;
 mod quiet;
+mod reads;
 mod restart;
 
 use std::path::PathBuf;
@@ -46,7 +48,7 @@ use plan::Plan;
 
 /// The bars, what each is, and its bar.
 const BARS: [(&str, &str); 14] = [
-    ("P1", "100 rows x 48 Float32, uniform keys, one node on one core"),
+    ("P1", reads::TITLE),
     ("P2", "open loop, three zones apart, one goes silent half way"),
     ("P3", "bytes a row, 48 Float32 with an Int64 key, under writes with a snapshot"),
     ("P4", "rows of 48 features a second, durable"),
@@ -142,6 +144,13 @@ impl BarsCommand {
             let row = self.keep(report, &["P13"], overload::measure(plan, cores).await, &mut why);
             report.rows.extend(row);
         }
+        if self.wants(&["P1"]) {
+            step(reads::TITLE);
+            if let Some((row, curves)) = self.keep(report, &["P1"], reads::measure(plan, cores).await, &mut why) {
+                report.rows.push(row);
+                report.curves.extend(curves);
+            }
+        }
         self.save_so_far(cores, report);
         self.measure_to_p11(plan, cores, report).await;
         if let Some(idle) = idle {
@@ -158,22 +167,17 @@ impl BarsCommand {
             depth = self.keep(report, &["P3", "P9"], depth::run_apart(plan.depth_rows(), cores).await, &mut why);
         }
         let mut big = None;
-        if self.wants(&["P1", "P4", "P5", "P7"]) {
+        if self.wants(&["P4", "P5", "P7"]) {
             step(&format!("a cluster of {} rows", plan.rows()));
-            big = self.keep(report, &["P1", "P4", "P7"], big::measure(plan, cores).await, &mut why);
+            big = self.keep(report, &["P4", "P7"], big::measure(plan, cores).await, &mut why);
         }
-        if let Some(big) = big.as_ref().filter(|_| self.wants(&["P1", "P4"])) {
-            step("the peers");
-            let peers = peers::measure(plan, cores, big.bytes).await;
-            let mut writes = judge::p4(big, &peers);
-            if self.wants(&["P4"]) {
-                step("a load from Parquet");
-                let loaded = crate::files::into_cluster(plan.rows(), cores).await;
-                writes.notes.push(loaded.unwrap_or_else(|error| format!("The load from Parquet failed: {error:#}")));
-            }
-            report.rows.extend([judge::p1(big, &peers), writes]);
-            report.curves.push(big.curve.clone());
-            report.curves.extend(peers.mget.ok().map(|(_, curve)| curve));
+        if let Some(big) = big.as_ref().filter(|_| self.wants(&["P4"])) {
+            step("durable writes to Redis");
+            let mut writes = judge::p4(big, &peers::writes(plan, cores).await);
+            step("a load from Parquet");
+            let loaded = crate::files::into_cluster(plan.rows(), cores).await;
+            writes.notes.push(loaded.unwrap_or_else(|error| format!("The load from Parquet failed: {error:#}")));
+            report.rows.push(writes);
         }
         if let Some(big) = big.as_ref().filter(|_| self.wants(&["P7"])) {
             report.rows.push(judge::p7(big));

@@ -26,6 +26,7 @@ use crate::machine::Cores;
 use crate::report::model::{Part, Row};
 use crate::rows::Picks;
 use crate::scene::Scene;
+use crate::stalls::Watch;
 use crate::workload::{Keys, Reads, rows_of};
 
 /// What the row is about.
@@ -102,14 +103,16 @@ async fn offer<F: Future<Output = Fate> + Send + 'static>(
 
 /// Overload sets in, is measured, and falls to half of the peak.
 async fn overload<F: Future<Output = Fate> + Send + 'static>(
-    plan: Plan,
+    (plan, cores): (Plan, &Cores),
     name: &str,
     (peak, times): (f64, f64),
     call: impl Fn(usize) -> F,
 ) -> anyhow::Result<([Part; 3], String)> {
     let first = offer(peak * times, plan.repetition() / 4, &call).await?;
     let run = offer(peak * times, plan.repetition(), &call).await?;
+    let watch = Watch::begin(cores);
     let after = offer(peak / 2.0, plan.repetition(), &call).await?;
+    let stalls = watch.end().told(after.took);
     let [answered, refused, failed] = [Fate::Answered, Fate::Refused, Fate::Failed].map(|fate| run.rate(fate));
     let made = (answered + refused + failed) / peak;
     let void = (made < times * 0.95).then(|| format!("the load came to {made:.1} times the peak"));
@@ -136,7 +139,7 @@ async fn overload<F: Future<Output = Fate> + Send + 'static>(
     ];
     let note = format!(
         "{name}: {refused:.0} a second were refused, after {:.2} ms (p50) and {:.2} (p99); {failed:.0} failed otherwise. p99 of answers: {:.1} ms in the \
-         second in which overload set in, {:.1} ms afterwards at half of the peak.",
+         second in which overload set in, {:.1} ms afterwards at half of the peak. Afterwards: {stalls}",
         run.ms(Fate::Refused, 0.5),
         run.ms(Fate::Refused, 0.99),
         first.ms(Fate::Answered, 0.99),
@@ -171,9 +174,9 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Row> {
             }
         };
         let runs = [
-            overload(plan, "the client", (peak, 3.0), read).await?,
-            overload(plan, "the client", (peak, 10.0), read).await?,
-            overload(plan, "bare frames", (peak, 3.0), |at| frames.clone().send(at)).await?,
+            overload((plan, cores), "the client", (peak, 3.0), read).await?,
+            overload((plan, cores), "the client", (peak, 10.0), read).await?,
+            overload((plan, cores), "bare frames", (peak, 3.0), |at| frames.clone().send(at)).await?,
         ];
         let (parts, notes): (Vec<_>, _) = runs.into_iter().unzip();
         Ok(Row { notes, ..row("P13", TITLE, &repeat("P13"), parts.concat()) })

@@ -1,0 +1,279 @@
+//! P1: reads of one node beside Redis, Valkey, memcached and echoes of the same bytes. The node and one peer at a time take short turns on the
+//! same core, so that both meet the same spells of a shared host.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::big::{PARTITIONS, READERS, alone, node_a, shape};
+use super::judge::{bounded, client_was_the_limit, repeat, shares};
+use super::parts::{Bar, part, ratio, row, void_if};
+use super::peers::start_redis;
+use super::plan::Plan;
+use crate::counted::CallBytes;
+use crate::fixture::{BenchTransport, FixtureOptions};
+use crate::load::{Pace, Schedule, Service, closed_loop, open_loop};
+use crate::machine::{Cores, Place};
+use crate::measure::{Measured, Repetitions, closed, micros};
+use crate::peers::echo::{Echo, Over};
+use crate::peers::memcached::Memcached;
+use crate::peers::reads::{Form, RedisReads};
+use crate::peers::redis::{Durability, Pipes, Redis};
+use crate::process::step;
+use crate::profile::profile;
+use crate::report::model::{Curve, CurvePoint, Part, Row};
+use crate::scene::Scene;
+use crate::workload::{Keys, Reads};
+
+/// What the row is about.
+pub const TITLE: &str = "100 rows x 48 Float32, uniform keys, one node on one core";
+/// Connections to a peer: with more its server does no more.
+const CONNECTIONS: usize = 16;
+/// A server that is the limit of a run has its core for this share of the time at the least.
+const BUSY_MIN: f64 = 0.95;
+/// Turns of each side in a repetition.
+const TURNS: usize = 3;
+/// Shares of the peak at which latencies are measured, in percent, and for how long each.
+const CURVE_PERCENT: [u32; 5] = [10, 25, 50, 75, 90];
+const CURVE_TIME: Duration = Duration::from_secs(2);
+
+/// The node that peers take turns with.
+struct Ours<'a> {
+    plan: Plan,
+    cores: &'a Cores,
+    reads: Arc<Reads<BenchTransport>>,
+    node: u32,
+}
+
+/// The turns of both.
+struct Beside {
+    ours: Repetitions,
+    peer: Repetitions,
+}
+
+/// Measures and judges it; with latencies by rate, of Stoa and of Redis.
+pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<(Row, Vec<Curve>)> {
+    Scene::with(FixtureOptions::new(PARTITIONS), cores, (shape(), plan.rows()), async |fixture, scene| {
+        // One node alone answers, and nobody helps it: what it costs is what the reads cost.
+        let (client, counts) = fixture.counted_client_of_node(node_a(fixture)?).await?;
+        let reads = Arc::new(Reads::new(&client, scene.shape, Keys::Uniform(scene.rows), alone()).await?);
+        let ours = Ours { plan, cores, reads, node: fixture.cluster.process_id(node_a(fixture)?)? };
+        fixture.processes()?.into_iter().try_for_each(|node| cores.place(node, Place::Second))?;
+        step("reads at their peak");
+        counts.take();
+        let peak = ours.turn().await?.summary;
+        let bytes = counts.take();
+        let (bound_by, latencies) = ours.profile_and_curve(peak.rate).await?;
+        let mut curves = vec![latencies];
+        let (quic, tls) = (ours.beside_echo(Over::Quic, bytes).await, ours.beside_echo(Over::Tls, bytes).await);
+        let rates = [
+            ("Redis MGET", 3.0, "x Redis MGET of packed rows", ours.beside_redis(&mut curves).await),
+            ("Redis HMGET", 25.0, "x Redis HMGET", ours.beside_hashes().await),
+            ("Valkey MGET", 3.0, "x Valkey MGET of packed rows", ours.beside_valkey().await),
+            ("memcached", 2.0, "x a multi-get of memcached", ours.beside_memcached().await),
+        ];
+        let mut parts = vec![cpu_part(&quic)];
+        parts.extend(rates.iter().map(|(name, times, of, both)| rate_part(name, *times, of, both)));
+        let mut notes = notes(bytes, [("quinn", &quic), ("TLS and TCP", &tls)]);
+        let all = [&quic, &tls].into_iter().chain(rates.iter().map(|(.., both)| both)).flatten();
+        notes.extend(
+            all.filter_map(|both| both.ours.failures()).map(|(count, why)| format!("{count} reads failed: {why}")),
+        );
+        Ok((bounded(Row { notes, ..row("P1", TITLE, &repeat("P1"), parts) }, &bound_by), curves))
+    })
+    .await
+}
+
+impl Ours<'_> {
+    /// Only what is asked is on the servers' core.
+    async fn on_servers_core<V>(&self, measure: impl Future<Output = V>) -> anyhow::Result<V> {
+        self.cores.place(self.node, Place::First)?;
+        let measured = measure.await;
+        self.cores.place(self.node, Place::Second).map(|()| measured)
+    }
+
+    fn turn_time(&self) -> Duration {
+        self.plan.repetition() / TURNS as u32
+    }
+
+    async fn turn(&self) -> anyhow::Result<Measured> {
+        self.on_servers_core(closed(self.reads.clone(), READERS, self.turn_time(), &[self.node])).await?
+    }
+
+    async fn profile_and_curve(&self, peak: f64) -> anyhow::Result<(Vec<String>, Curve)> {
+        self.on_servers_core(async {
+            let during = closed_loop(self.reads.clone(), READERS, Duration::ZERO, self.plan.repetition());
+            let (functions, _) = tokio::join!(profile(self.node, self.plan.repetition()), during);
+            (functions, curve("Stoa", self.reads.clone(), peak).await)
+        })
+        .await
+    }
+
+    async fn beside<S: Service>(&self, peer: &Arc<S>, servers: &[u32]) -> anyhow::Result<Beside> {
+        let mut both = Beside { ours: Repetitions::default(), peer: Repetitions::default() };
+        for _ in 0..self.plan.repetitions() * TURNS {
+            both.ours.0.push(self.turn().await?);
+            both.peer.0.push(closed(peer.clone(), READERS, self.turn_time(), servers).await?);
+        }
+        Ok(both)
+    }
+
+    /// The peer has one connection, as Stoa's client has, or many: whichever is faster.
+    async fn beside_its_best<S: Service>(
+        &self,
+        peer: &Arc<S>,
+        pipes: &Pipes,
+        servers: &[u32],
+    ) -> anyhow::Result<Beside> {
+        let mut best = (0, 1);
+        for count in [CONNECTIONS, 1] {
+            pipes.used.store(count, Ordering::Relaxed);
+            let found = closed(peer.clone(), READERS, self.plan.repetition() / 2, servers).await?;
+            best = best.max((found.summary.answered, count));
+        }
+        pipes.used.store(best.1, Ordering::Relaxed);
+        self.beside(peer, servers).await
+    }
+
+    async fn beside_echo(&self, over: Over, bytes: CallBytes) -> anyhow::Result<Beside> {
+        step("an echo of the same bytes");
+        let echo = self.cores.start_server(Echo::start(over, bytes.down)).await?;
+        self.beside(&Arc::new(echo.calls(bytes.up, READERS).await?), &[echo.process_id()?]).await
+    }
+
+    async fn loaded(&self, server: &Redis, form: Form) -> anyhow::Result<Arc<RedisReads>> {
+        let rows = if form == Form::Hash { self.plan.hash_rows() } else { self.plan.rows() };
+        Ok(Arc::new(RedisReads::load(server, form, (rows, shape().floats), shape().rows, CONNECTIONS).await?))
+    }
+
+    async fn beside_redis(&self, curves: &mut Vec<Curve>) -> anyhow::Result<Beside> {
+        step("Redis MGET");
+        let redis = start_redis(self.cores, Durability::Memory).await?;
+        let reads = self.loaded(&redis, Form::Packed).await?;
+        let both = self.beside_its_best(&reads, &reads.pipes, &redis.process_ids()?).await?;
+        curves.push(curve("Redis MGET", reads, both.peer.median(|one| one.summary.rate)).await);
+        Ok(both)
+    }
+
+    async fn beside_hashes(&self) -> anyhow::Result<Beside> {
+        step("Redis HMGET");
+        let redis = start_redis(self.cores, Durability::Memory).await?;
+        self.beside(&self.loaded(&redis, Form::Hash).await?, &redis.process_ids()?).await
+    }
+
+    async fn beside_valkey(&self) -> anyhow::Result<Beside> {
+        step("Valkey MGET");
+        let valkey = self.cores.start_server(Redis::start_of("valkey-server".into(), Durability::Memory)).await?;
+        let reads = self.loaded(&valkey, Form::Packed).await?;
+        self.beside_its_best(&reads, &reads.pipes, &valkey.process_ids()?).await
+    }
+
+    async fn beside_memcached(&self) -> anyhow::Result<Beside> {
+        step("memcached");
+        let server = self.cores.start_server(Memcached::start()).await?;
+        let reads = Arc::new(server.load((self.plan.rows(), shape().floats), shape().rows, CONNECTIONS).await?);
+        self.beside_its_best(&reads, &reads.pipes, &[server.process_id()?]).await
+    }
+}
+
+/// Latencies at shares of a peak.
+async fn curve<S: Service>(name: &str, service: Arc<S>, peak: f64) -> Curve {
+    let mut points = Vec::new();
+    for percent in CURVE_PERCENT {
+        let rate = (peak * f64::from(percent) / 100.0).max(1.0) as u32;
+        let schedule = Schedule { rate, warm_up: CURVE_TIME / 4, measured: CURVE_TIME };
+        let summary = open_loop(service.clone(), schedule, Pace::Exact).await;
+        points.push(CurvePoint {
+            rate: rate.into(),
+            answered: summary.rate,
+            p50_us: micros(summary.p50),
+            p99_us: micros(summary.p99),
+            p999_us: micros(summary.p999),
+        });
+    }
+    Curve { name: name.to_owned(), points }
+}
+
+impl Beside {
+    /// Of our own side only what is wrong voids it, or a client that was too slow; what fails or is slow is a figure.
+    fn void(&self) -> Option<String> {
+        self.ours.wrong().or(client_was_the_limit(&self.ours)).or(self.peer.void())
+    }
+
+    fn peer_was_idle(&self) -> Option<String> {
+        let busy = self.peer.median(|one| one.server);
+        (busy < BUSY_MIN).then(|| format!("the peer had its core for {:.0} % of the time", busy * 100.0))
+    }
+}
+
+fn judged(name: &str, bar: (Bar, f64, &str), both: &anyhow::Result<Beside>, judge: impl Fn(&Beside) -> Part) -> Part {
+    both.as_ref().map_or_else(|error| void_if(part(name, f64::NAN, "x", bar), Some(format!("{error:#}"))), judge)
+}
+
+fn cpu_part(echo: &anyhow::Result<Beside>) -> Part {
+    let (name, bar) = ("server CPU beside a quinn echo", (Bar::AtMost, 1.1, "x a quinn echo of the same bytes"));
+    let cpu = |whose, all: &Repetitions| all.side(whose, "us", Measured::server_us);
+    judged(name, bar, echo, |both| {
+        void_if(ratio(name, cpu("Stoa", &both.ours), cpu("echo", &both.peer), bar), both.void())
+    })
+}
+
+fn rate_part(name: &str, times: f64, of: &str, both: &anyhow::Result<Beside>) -> Part {
+    let bar = (Bar::AtLeast, times, of);
+    let rate = |whose, all: &Repetitions| all.side(whose, "req/s", |one| one.summary.rate);
+    judged(name, bar, both, |both| {
+        let void = both.void().or(both.peer_was_idle());
+        void_if(ratio(name, rate("Stoa", &both.ours), rate(name, &both.peer), bar), void)
+    })
+}
+
+fn notes(bytes: CallBytes, echoes: [(&str, &anyhow::Result<Beside>); 2]) -> Vec<String> {
+    let mut notes = vec![format!(
+        "A request has {} bytes and its answer {}. {PARTITIONS} partitions, as by default: a request has keys in some 50 of them. Redis' hashes \
+         are a tenth of the rows. Nodes that are not asked run on the core of the load.",
+        bytes.up, bytes.down
+    )];
+    for (name, both) in echoes {
+        let Ok(Beside { ours, peer }) = both else { continue };
+        let (us, rate) = (peer.median(Measured::server_us), peer.median(|one| one.summary.rate));
+        notes.push(format!(
+            "Echo over {name}: {us:.1} us a call, {rate:.0} calls/s; Stoa costs {:.1} x as much. {}. {}.",
+            ours.median(Measured::server_us) / us,
+            shares("Its server", peer),
+            shares("The node", ours)
+        ));
+    }
+    notes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::measure::tests::repetitions;
+
+    fn both(client: f64, peer: Repetitions) -> anyhow::Result<Beside> {
+        Ok(Beside { ours: repetitions(30_000.0, 30.0, 0.99, client), peer })
+    }
+
+    #[test]
+    fn reads_are_judged_by_medians_cpu_from_above_and_rates_from_below() {
+        let found = |part: Part| ((part.value * 1e3).round() / 1e3, part.holds);
+        let cpu = |us| found(cpu_part(&both(0.5, repetitions(40_000.0, us, 0.9, 1.0))));
+        assert_eq!([cpu(30.0), cpu(20.0)], [(1.0, Some(true)), (1.5, Some(false))]);
+        let rate = |rate| found(rate_part("Redis", 3.0, "x", &both(0.5, repetitions(rate, 120.0, 0.99, 0.5))));
+        assert_eq!([rate(8_000.0), rate(20_000.0)], [(3.75, Some(true)), (1.5, Some(false))]);
+    }
+
+    #[test]
+    fn rates_are_void_beside_a_client_that_was_the_limit_and_a_peer_that_was_idle_or_absent() {
+        let peer = |busy| repetitions(8_000.0, 120.0, busy, 0.5);
+        for (both, why) in [
+            (both(0.97, peer(0.99)), "the client had its core for 97 %"),
+            (both(0.5, peer(0.6)), "the peer had its core for 60 %"),
+            (Err(anyhow::anyhow!("there is no redis-server")), "no redis-server"),
+        ] {
+            let part = rate_part("Redis", 3.0, "x", &both);
+            assert!(part.holds.is_none() && part.void.is_some_and(|void| void.contains(why)), "{why}");
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! When the machine stands still: its host takes a core away, or its kernel keeps one, perhaps for work that a node gave it. A call that is due then is late whatever answers it.
+
+#![allow(clippy::disallowed_methods)] // a measurement is in true time
+
+use std::ops::Range;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use crate::load::GOOD;
+use crate::machine::Cores;
+
+/// How long a watcher sleeps at a time. It misses up to as much of a stall, and costs its core a quarter of a percent.
+const NAP: Duration = Duration::from_millis(4);
+/// The highest priority. Where the process may not take it, a busy core can look like a stall.
+const NICE: i32 = -20;
+
+/// A thread on the core of the servers and one on that of the load, which do nothing but sleep.
+pub struct Watch(Vec<Watcher>);
+
+/// It ends when the sender is dropped.
+type Watcher = (Sender<()>, JoinHandle<Vec<Range<Duration>>>);
+
+/// The stalls of a run that were longer than a call may take.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Stalls {
+    /// How many; those of both cores at once are one.
+    pub count: usize,
+    /// The longest.
+    pub longest: Duration,
+    /// The time in which a call was due that could not be answered within [`GOOD`].
+    pub lost: Duration,
+}
+
+impl Watch {
+    /// Watches from now on.
+    pub fn begin(cores: &Cores) -> Self {
+        let start = Instant::now();
+        let watcher = |go_there: fn(&Cores) -> anyhow::Result<()>| {
+            let (cores, (going, gone)) = (cores.clone(), channel());
+            let watch = move || {
+                let _where_allowed = (go_there(&cores), rustix::process::nice(NICE));
+                oversleep(start, &gone)
+            };
+            (going, std::thread::spawn(watch))
+        };
+        Self([Cores::go_to_servers, Cores::go_to_load].map(watcher).into())
+    }
+
+    /// What it has seen.
+    pub fn end(self) -> Stalls {
+        let seen = self.0.into_iter().flat_map(|(going, thread)| {
+            drop(going);
+            thread.join().expect("it does nothing but sleep")
+        });
+        Stalls::of(seen.collect())
+    }
+}
+
+/// From when the thread should have woken until it did, each time that this was too long.
+fn oversleep(start: Instant, gone: &Receiver<()>) -> Vec<Range<Duration>> {
+    let (mut stalls, mut due) = (Vec::new(), start.elapsed() + NAP);
+    while gone.recv_timeout(NAP) == Err(RecvTimeoutError::Timeout) {
+        let woke = start.elapsed();
+        stalls.extend((woke > due + GOOD).then_some(due..woke));
+        due = woke + NAP;
+    }
+    stalls
+}
+
+impl Stalls {
+    fn of(mut stalls: Vec<Range<Duration>>) -> Self {
+        stalls.sort_by_key(|stall| stall.start);
+        stalls.dedup_by(|next, first| {
+            let overlaps = next.start <= first.end;
+            first.end = if overlaps { first.end.max(next.end) } else { first.end };
+            overlaps
+        });
+        let lengths = || stalls.iter().map(|stall| stall.end - stall.start);
+        let lost = lengths().map(|length| length.saturating_sub(GOOD)).sum();
+        Self { count: stalls.len(), longest: lengths().max().unwrap_or_default(), lost }
+    }
+
+    /// A sentence about a run of this length.
+    pub fn told(&self, run: Duration) -> String {
+        let Self { count, longest, lost } = *self;
+        match count {
+            0 => format!("The machine never stood still for {GOOD:?}."),
+            _ => format!(
+                "Stalls of the machine of over {GOOD:?}: {count}, the longest {} ms; {:.3} % of the calls were due too early in one to be in time.",
+                longest.as_millis(),
+                100.0 * lost.div_duration_f64(run)
+            ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stalls_of_both_cores_at_once_are_one_and_the_end_of_each_makes_no_call_late() {
+        let ms = Duration::from_millis;
+        let stalls = Stalls::of(vec![ms(100)..ms(130), ms(500)..ms(515), ms(110)..ms(150), ms(115)..ms(128)]);
+        assert_eq!(stalls, Stalls { count: 2, longest: ms(50), lost: ms(45) });
+        assert!(stalls.told(ms(1_000)).contains("4.500 %"));
+    }
+}
