@@ -104,6 +104,8 @@ enum What {
 
 fn main() -> ExitCode {
     let Bench { what } = Bench::parse();
+    // As `stoa node` does; and a load that waits for its own code would blame the node.
+    let _not_allowed = stoa::cli::keep_code_in_memory();
     let result = match what {
         What::Store(bench) => bench.run().map(|()| ExitCode::SUCCESS).map_err(anyhow::Error::msg),
         What::Widths(bench) => bench.run().map(|()| ExitCode::SUCCESS),

@@ -37,6 +37,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use futures_util::future::LocalBoxFuture;
 
 use crate::dev::DevCommand;
+pub use crate::machine::keep_code_in_memory;
 pub use connect::Connect;
 pub use keys::parse_key;
 use log::Log;
@@ -63,7 +64,13 @@ pub fn main_of(commit: &str) -> ExitCode {
     let version = if commit.is_empty() { release.to_owned() } else { format!("{release} ({commit})") };
     let cli = Cli::from_arg_matches(&Cli::command().version(&*version.leak()).get_matches())
         .unwrap_or_else(|error| error.exit());
-    logged_above(cli.log_filter(), || cli.run())
+    let kept = matches!(cli.command, Command::Node(_)).then(keep_code_in_memory);
+    logged_above(cli.log_filter(), || {
+        if let Some(Err(error)) = kept {
+            tracing::info!(%error, "the program's code is not locked in memory: allow the process to lock 256 MiB");
+        }
+        cli.run()
+    })
 }
 
 /// Runs a command, whose number is the exit status, with a log on standard error (filtered by `STOA_LOG`) that never waits for

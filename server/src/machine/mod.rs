@@ -6,9 +6,11 @@
 //! - [`issuer`]: the keys by which tokens are checked.
 //! - [`names`]: where this node and its neighbours are.
 //! - [`memory`]: what the process has, and may have.
+//! - [`code`]: the program's pages stay in memory.
 //! - [`telemetry`]: the last hour, and spans.
 
 mod certificates;
+mod code;
 mod data_dir;
 mod issuer;
 mod memory;
@@ -28,6 +30,7 @@ use crate::http::Port;
 use crate::node::audit::AuditOptions;
 use crate::node::{Node, NodeOptions, World};
 use certificates::Certificates;
+pub use code::keep_code_in_memory;
 pub(crate) use data_dir::{DataDir, DataDirError};
 
 /// How long an orderly end may take before the process ends anyhow; everything acknowledged is durable.

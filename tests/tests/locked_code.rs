@@ -1,0 +1,28 @@
+//! A node keeps the code that it has run in memory.
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_locks_its_code_in_memory_and_not_the_heaps_of_its_threads() -> anyhow::Result<()> {
+    if !rustix::process::geteuid().is_root() {
+        return stoa_tests::skip("only root may lock as much memory as a program has");
+    }
+    let program = env!("CARGO_BIN_EXE_stoa-under-test");
+    let mut cluster = stoa_tests::start("locked_code", program, 1).await?;
+    let maps = std::fs::read_to_string(format!("/proc/{}/smaps", cluster.process_id(1)?))?;
+    let log = cluster.log(1)?;
+    cluster.stop().await;
+    if log.contains("is not locked in memory") {
+        return stoa_tests::skip("this container lets root lock little memory");
+    }
+    // Each mapping begins with its addresses, and ends with its flags.
+    let (mut locked, mut lines) = (Vec::new(), maps.lines());
+    while let Some(mapping) = lines.next() {
+        let flags = lines.find(|line| line.starts_with("VmFlags:")).unwrap_or_default();
+        locked.extend(flags.split(' ').any(|flag| flag == "lo").then_some(mapping));
+    }
+    let is_code = |mapping: &&str| mapping.contains(" r-xp ") && mapping.contains("stoa-under-test");
+    anyhow::ensure!(locked.iter().any(is_code), "{locked:#?}");
+    // What the heap of a thread has not used yet.
+    let is_reserved = |mapping: &&str| mapping.contains(" ---p 00000000 00:00 ");
+    anyhow::ensure!(!locked.iter().any(is_reserved), "{locked:#?}");
+    Ok(())
+}
