@@ -1,7 +1,7 @@
 //! Reads of keys of any partitions. The way to a partition's rows leads over a dozen cold pages, and a read has a key or two in each. So a
-//! thread that has several reads to answer goes each way once, and keeps what it has found side by side on a [`Shelf`].
+//! thread goes each way once for many reads, and keeps what it has found side by side on a [`Shelf`].
 //!
-//! A partition is read as of when it came onto the shelf, or later. So a shelf serves reads that were waiting by then, and no others.
+//! A partition is read as of when it came onto the shelf or was [renewed](Shelf::renew), or later.
 
 use std::cell::OnceCell;
 
@@ -17,7 +17,7 @@ use crate::projector;
 use crate::reader::{PartitionReader, THREAD, bring_near, check_projection};
 use crate::shared::Shared;
 
-/// A thread's stay in partitions, each from when it comes onto a shelf. They reuse no memory meanwhile, so it lasts a millisecond or so.
+/// A thread's stay in partitions, each from when it comes onto a shelf. They reuse no memory meanwhile, so it lasts milliseconds.
 pub struct Stay<'a> {
     partitions: usize,
     guards: OnceCell<Box<[OnceCell<Guard<'a>>]>>,
@@ -70,8 +70,8 @@ pub struct Shelf<'g> {
     /// For each partition that has the group.
     places: Vec<Option<Place>>,
     targets: Vec<Target<'g>>,
-    /// For each target: what tells whether its partition has come to another definition.
-    schemas: Vec<(&'g Shared, &'g Groups)>,
+    /// For each partition: what tells whether it has come to other definitions.
+    schemas: Vec<(&'g Shared, &'g Guard<'g>, &'g Groups)>,
 }
 
 /// The numbers of a partition's target and plan.
@@ -102,9 +102,11 @@ impl<'g> Shelf<'g> {
         }
         self.targets.reserve(new.len());
         self.schemas.reserve(new.len());
+        self.places.reserve(new.len());
         for one in new {
             let (shared, guard) = (&*one.reader.shared, stay.guard(one));
             let groups = shared.groups.load(guard);
+            self.schemas.push((shared, guard, groups));
             let Some(listed) = groups.listed(&self.group) else {
                 self.places.push(None);
                 continue;
@@ -122,15 +124,37 @@ impl<'g> Shelf<'g> {
             self.plans[plan].1 += 1;
             self.places.push(Some(Place { target: self.targets.len().try_into().ok()?, plan: plan as u16 }));
             self.targets.push(Target::new(shared, listed, guard, one.time_us, 0));
-            self.schemas.push((shared, groups));
         }
         Some(())
     }
 
-    /// Reads a partition as of now from here on, or later; false if it had not learnt the group, and so is read as before.
+    /// Reads a partition as of now from here on, or later; false if it has other definitions by now, and needs a new shelf.
     pub fn renew(&mut self, partition: u16) -> bool {
-        let target = self.places[usize::from(partition)].map(|at| &mut self.targets[usize::from(at.target)]);
-        target.map(|target| target.index = target.group.index.view(target.guard)).is_some()
+        if let Some(target) = self.target(partition) {
+            target.index = target.group.index.view(target.guard);
+        }
+        self.is_as_defined(partition)
+    }
+
+    /// Has the rows of a partition expire by this time from here on.
+    pub fn set_time(&mut self, partition: u16, time_us: i64) {
+        if let Some(Target { expiry: Some(expiry), group, .. }) = self.target(partition) {
+            expiry.before = group.definition.expired_before(time_us);
+        }
+    }
+
+    /// Whether the rows on it expire.
+    pub fn expires(&self) -> bool {
+        self.plans.first().is_some_and(|(listed, _)| listed.expires)
+    }
+
+    fn target(&mut self, partition: u16) -> Option<&mut Target<'g>> {
+        self.places[usize::from(partition)].map(|at| &mut self.targets[usize::from(at.target)])
+    }
+
+    fn is_as_defined(&self, partition: u16) -> bool {
+        let (shared, guard, groups) = self.schemas[usize::from(partition)];
+        std::ptr::eq(shared.groups.load(guard), groups)
     }
 
     /// Whether some partition on it has learnt the group.
@@ -161,11 +185,8 @@ impl<'g> Shelf<'g> {
             self.read_unusual(plan, projection, (keys, partitions), &mut block)?;
         }
         block.finish();
-        let place = |partition: &u16| self.places[usize::from(*partition)].map(|place| usize::from(place.target));
         // Whoever finds a row of a new schema finds that schema, too.
-        let is_same =
-            |at: usize| std::ptr::eq(self.schemas[at].0.groups.load(self.targets[at].guard), self.schemas[at].1);
-        (failed.is_empty() && touched.iter().filter_map(place).all(is_same)).then_some(SectionHead {
+        (failed.is_empty() && touched.iter().all(|partition| self.is_as_defined(*partition))).then_some(SectionHead {
             schema_version: model.schema_version,
             applied: LogIndex(0),
             incarnation: self.incarnation?,

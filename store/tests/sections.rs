@@ -195,6 +195,7 @@ fn a_shelf_takes_no_partition_of_another_schema_and_reads_none_whose_schema_has_
     writers[1].apply(LogIndex(9), &Command::Define(schema(3)));
     assert!(read_shelf(&shelf, &projection(2, &[0]), 9, 2).is_none());
     assert!(read_shelf(&shelf, &projection(2, &[0]), 9, 1).is_some(), "the other partition is as it was");
+    assert_eq!([shelf.renew(0), shelf.renew(1)], [true, false]);
 }
 
 #[test]

@@ -150,7 +150,7 @@ pub enum Haste {
     Patient,
 }
 
-/// What does the job of [`Handler::answer_now`] within a turn.
+/// What does the job of [`Handler::answer_now`] within a stay.
 pub type AnswerNow<'a> = dyn FnMut(&PeerIdentity, &Bytes, Duration) -> Option<Bytes> + 'a;
 
 /// Answers requests. An empty answer closes the stream without one.
@@ -174,10 +174,10 @@ pub trait Handler: Send + Sync + 'static {
         None
     }
 
-    /// Lets `turn` answer some requests in a row. All of them have come before this call, so what is found out for one holds for the
-    /// others. A turn takes about a millisecond, and ends with a panic in an answer.
-    fn in_turn(&self, turn: impl FnOnce(&mut AnswerNow<'_>)) {
-        turn(&mut |from, request, waited| self.answer_now(from, request, waited));
+    /// Lets `stay` answer the requests of the next 20 ms, so that what is found out for one can be kept for the others. It waits for them on this
+    /// thread, and ends early with a panic in an answer.
+    fn during_stay(&self, stay: impl FnOnce(&mut AnswerNow<'_>)) {
+        stay(&mut |from, request, waited| self.answer_now(from, request, waited));
     }
 
     /// The answer to an urgent request that would wait too long for that thread. Must not panic.

@@ -104,6 +104,8 @@ impl Ca {
 struct Scripted {
     handled: AtomicUsize,
     released: Notify,
+    /// Stays that have begun, and that have ended.
+    stays: [AtomicUsize; 2],
 }
 
 impl Handler for Scripted {
@@ -137,6 +139,12 @@ impl Handler for Scripted {
             while RealClock.boot() < end {}
         }
         Some("at once".into())
+    }
+
+    fn during_stay(&self, stay: impl FnOnce(&mut stoa_env::AnswerNow<'_>)) {
+        self.stays[0].fetch_add(1, Ordering::SeqCst);
+        stay(&mut |from, request, waited| self.answer_now(from, request, waited));
+        self.stays[1].fetch_add(1, Ordering::SeqCst);
     }
 
     fn refuse(&self, _: &[u8]) -> Bytes {

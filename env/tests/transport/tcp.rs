@@ -217,3 +217,23 @@ async fn a_request_beyond_those_that_may_be_open_is_reset_until_one_is_answered(
     raw_request(&mut stream, OPEN_MAX, b'e');
     assert_eq!(raw_answer(&mut stream), (OPEN_MAX, FRAME, b"e".into()));
 }
+
+#[tokio::test]
+async fn requests_one_after_the_other_share_a_stay_which_ends_whether_more_come_or_not() {
+    let ca = Ca::new("one");
+    let (node, anna) = (node(&ca, 1), over(Over::Tcp, ca.client("anna")));
+    let stays = |which: usize| node.handler.stays[which].load(Ordering::SeqCst);
+    let shares = async || {
+        let before = stays(0);
+        assert_eq!(ask(&anna, node.peer, "q").await.unwrap(), "at once");
+        (stays(0) == before).then_some(())
+    };
+    eventually("a request finds a stay", shares).await;
+    eventually("it ends without a request", async || (stays(0) == stays(1)).then_some(())).await;
+    // Each is a millisecond of work, so they fill five stays at the least.
+    let before = stays(1);
+    for _ in 0..120 {
+        ask(&anna, node.peer, "qs").await.unwrap();
+    }
+    assert!(stays(1) - before >= 4, "{} stays", stays(1) - before);
+}

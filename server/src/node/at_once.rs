@@ -36,9 +36,9 @@ impl<D: Disk, T: Transport> Handler for Node<D, T> {
         self.with_shelves(|shelves| self.answer_with(shelves, from, request, waited))
     }
 
-    fn in_turn(&self, turn: impl FnOnce(&mut AnswerNow<'_>)) {
+    fn during_stay(&self, stay: impl FnOnce(&mut AnswerNow<'_>)) {
         self.with_shelves(|shelves| {
-            turn(&mut |from, request, waited| self.answer_with(shelves, from, request, waited))
+            stay(&mut |from, request, waited| self.answer_with(shelves, from, request, waited))
         });
     }
 
@@ -72,7 +72,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         Some(self.answer_frame(from, &header, &body, answer))
     }
 
-    /// `None`, and nothing is counted or charged, unless every section can be answered now, or all are mixed.
+    /// `None`, and nothing is counted or charged, unless every section can be answered or refused now, or all are mixed.
     pub(super) fn read_at_once(
         &self,
         shelves: &mut Shelves<'_, '_, D>,
@@ -82,9 +82,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         waited: Duration,
     ) -> Option<Result<FramedBody, ErrorBody>> {
         let request = &read.request;
-        let ready = if request.is_mixed() { None } else { Some(self.all_ready(shelves.table, request)?) };
+        let ready = if request.is_mixed() { None } else { Some(self.all_settled(shelves.table, request)?) };
         Some(self.gate.admit(from, read, &self.state()).map(|admitted| {
-            self.audit_read(&admitted, request.keys.len());
             let answer = match ready {
                 Some(ready) => Some(self.read_all(request, ready, form)),
                 None => self.read_mixed(shelves, request, form),
@@ -94,6 +93,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 admitted.refund(read);
                 return declined(request, form);
             };
+            self.audit_read(&admitted, request.keys.len());
             admitted.count(&self.metrics, request, answered, self.now().plus(waited));
             admitted.answered(answer.len());
             answer

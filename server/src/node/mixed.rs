@@ -1,5 +1,5 @@
 //! Reads whose sections are [mixed](MIXED): the node finds the partition of each key, and answers in the order of the keys. What it learns of
-//! a partition for one read serves the others of the same [turn](stoa_env::Handler::in_turn).
+//! a partition for one read serves the others of the same [stay](stoa_env::Handler::during_stay).
 //!
 //! It is all or nothing. Whatever would have to wait, fail or be marked is declined, and the client asks again, partition by partition.
 
@@ -14,27 +14,30 @@ use stoa_protocol::read::{MIXED, Projection, Reach, ReadLevel, ReadRequest, Read
 use stoa_protocol::row_block::{AnswerWriter, Form};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, KeyType, LogIndex, PartitionId};
 use stoa_raft::root::RootState;
-use stoa_store::{Newcomer, PartitionReader, SectionSource, Shelf, Stay, read_sections};
+use stoa_store::{Newcomer, SectionSource, Shelf, Stay, read_sections};
 
 use super::Node;
 use super::metrics::Answered;
 use super::reads::Bound;
-use super::serving::Table;
+use super::serving::{Served, Table};
 
 /// Bytes of the keys of all sections of a read, which may share them: as many as it could bring if they did not.
 const KEY_BYTES_MAX: usize = FRAME_BYTES_MAX;
 
-/// What the reads of one turn share.
+/// How far behind the time may be by which rows expire: the grain of a node's timers.
+const TIME_GRAIN: Duration = Duration::from_millis(1);
+
+/// What the reads of one stay share.
 pub(super) struct Shelves<'g, 't, D: Disk> {
     pub table: &'t Table<D>,
     state: &'g RootState,
     stay: &'g Stay<'t>,
     /// Ascending by group.
-    groups: Vec<Stocked<'g>>,
+    groups: Vec<Stocked<'g, D>>,
 }
 
 /// A group on its shelf.
-struct Stocked<'g> {
+struct Stocked<'g, D: Disk> {
     group: &'g FeatureGroup,
     key_types: Vec<KeyType>,
     set: &'g PartitionSet,
@@ -42,20 +45,22 @@ struct Stocked<'g> {
     /// For each partition of the set: its number on the shelf, or [`ABSENT`].
     numbers: Vec<u16>,
     /// By these numbers.
-    partitions: Vec<Seen<'g>>,
+    partitions: Vec<Seen<'g, D>>,
     /// Counts the sections that were looked at.
     sections: u32,
 }
 
 const ABSENT: u16 = u16::MAX;
 
-/// What was so of a partition before it came onto a shelf: its rows there may be newer, never older.
-struct Seen<'g> {
+/// What was so of a partition before it came onto a shelf, or was renewed there: its rows may be newer, never older.
+struct Seen<'g, D: Disk> {
     id: PartitionId,
     /// `None` until it is on the shelf.
-    reader: Option<&'g PartitionReader>,
+    served: Option<&'g Served<D>>,
     applied: LogIndex,
     reached: Option<BootTime>,
+    /// When the shelf was told its time.
+    timed: BootTime,
     /// The last section that had a key in it.
     section: u32,
 }
@@ -88,7 +93,7 @@ impl<'g, D: Disk> Shelves<'g, '_, D> {
     }
 }
 
-impl Stocked<'_> {
+impl<D: Disk> Stocked<'_, D> {
     /// The number of each key's partition, with room for as many more. Those that are new get the next ones.
     fn number(&mut self, keys: KeyRange<'_>) -> Option<Vec<u16>> {
         let mut numbers = Vec::with_capacity(2 * keys.len());
@@ -98,23 +103,37 @@ impl Stocked<'_> {
             if self.numbers[place] == ABSENT {
                 self.numbers[place] = self.partitions.len() as u16;
                 let id = self.set.partitions[place].id;
-                self.partitions.push(Seen { id, reader: None, applied: LogIndex(0), reached: None, section: 0 });
+                self.partitions.push(Seen {
+                    id,
+                    served: None,
+                    applied: LogIndex(0),
+                    reached: None,
+                    timed: BootTime(0),
+                    section: 0,
+                });
             }
             numbers.push(self.numbers[place]);
         }
         Some(numbers)
     }
 
-    /// Catches up with what these partitions have applied since they came onto the shelf: a reader that goes by the newest position of an
-    /// answer must not be shown rows that lie far beyond it.
-    fn renew(&mut self, touched: &[u16]) {
+    /// Catches up with what these partitions have applied since they came onto the shelf, and with their time. `None` if one needs a new shelf.
+    fn renew(&mut self, touched: &[u16], now: BootTime, time_of: impl Fn(&Served<D>) -> i64) -> Option<()> {
+        let expires = self.shelf.expires();
         for &number in touched {
             let seen = &mut self.partitions[usize::from(number)];
-            let applied = seen.reader.map_or(seen.applied, PartitionReader::applied);
-            if applied != seen.applied && self.shelf.renew(number) {
-                seen.applied = applied;
+            let Some(served) = seen.served else { continue };
+            let applied = served.reader.is_current().then(|| served.reader.applied())?;
+            let has_moved = std::mem::replace(&mut seen.applied, applied) != applied;
+            if has_moved && !self.shelf.renew(number) {
+                return None;
+            }
+            if expires && (has_moved || now.since(seen.timed) >= TIME_GRAIN) {
+                self.shelf.set_time(number, time_of(served));
+                seen.timed = now;
             }
         }
+        Some(())
     }
 
     /// Appends each of the numbers once. Without a branch: none could be foreseen.
@@ -144,7 +163,7 @@ pub(super) fn declined(request: &ReadRequest, form: Form) -> FramedBody {
 }
 
 impl<D: Disk, T: Transport> Node<D, T> {
-    /// Runs a turn: `reads` answers what has come before this call, and nothing else.
+    /// Runs a stay.
     pub(super) fn with_shelves<V>(&self, reads: impl FnOnce(&mut Shelves<'_, '_, D>) -> V) -> V {
         let (table, state) = (self.serving.table(), self.state());
         let stay = Stay::new(table.len());
@@ -186,7 +205,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let known = stocked.partitions.len();
         let mut numbers = stocked.number(keys)?;
         stocked.append_distinct(&mut numbers);
-        stocked.renew(&numbers[keys.len()..]);
+        stocked.renew(&numbers[keys.len()..], now, |served| self.time_of(&served.hosted, now))?;
         if stocked.partitions.len() == known {
             return Some(numbers);
         }
@@ -194,7 +213,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         for seen in &mut stocked.partitions[known..] {
             let served = shelves.table.get(seen.id)?;
             served.hosted.freshness.note_read(now);
-            (seen.reader, seen.applied) = (Some(&served.reader), served.reader.applied());
+            (seen.served, seen.applied, seen.timed) = (Some(served), served.reader.applied(), now);
             seen.reached = served.hosted.freshness.reached(seen.applied);
             new.push(Newcomer {
                 reader: &served.reader,
@@ -207,6 +226,17 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     /// Answers a request of mixed sections; `None` if it is to be declined.
     pub(super) fn read_mixed(
+        &self,
+        shelves: &mut Shelves<'_, '_, D>,
+        request: &ReadRequest,
+        form: Form,
+    ) -> Option<(FramedBody, Answered)> {
+        // It may fail for no other reason than that the shelves are old.
+        self.read_from(shelves, request, form)
+            .or_else(|| self.with_shelves(|new| self.read_from(new, request, form)).inspect(|_| shelves.groups.clear()))
+    }
+
+    fn read_from(
         &self,
         shelves: &mut Shelves<'_, '_, D>,
         request: &ReadRequest,
@@ -236,7 +266,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     fn read_nowhere(
         &self,
         state: &RootState,
-        stocked: &Stocked<'_>,
+        stocked: &Stocked<'_, D>,
         (projection, keys): (&Projection, KeyRange<'_>),
         answer: &mut AnswerWriter,
     ) -> Option<SectionHead> {
@@ -248,7 +278,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 }
 
 impl Found {
-    fn of(stocked: &Stocked<'_>, numbers: Vec<u16>, keys: usize, now: BootTime) -> Option<Self> {
+    fn of<D: Disk>(stocked: &Stocked<'_, D>, numbers: Vec<u16>, keys: usize, now: BootTime) -> Option<Self> {
         let mut reaches = Vec::with_capacity(numbers.len() - keys);
         let (mut applied, mut reached) = (LogIndex(u64::MAX), Some(now));
         for seen in numbers[keys..].iter().map(|number| &stocked.partitions[usize::from(*number)]) {

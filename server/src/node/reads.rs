@@ -41,6 +41,12 @@ impl Bound {
     }
 }
 
+/// The sections of a read that need not wait.
+pub(super) struct Settled<'a> {
+    ready: Vec<Ready<'a>>,
+    failed: Vec<(usize, ErrorBody)>,
+}
+
 /// A section that can be answered now.
 pub(super) struct Ready<'a> {
     /// Its place in the request.
@@ -133,26 +139,38 @@ impl<D: Disk, T: Transport> Node<D, T> {
         answering.finish(Form::Full, |error| error.map_version = self.map_version())
     }
 
-    /// All sections, if all can be answered now.
-    pub(super) fn all_ready<'t>(&self, table: &'t Table<D>, request: &ReadRequest) -> Option<Vec<Ready<'t>>> {
+    /// All sections, unless one would have to wait. That a replica does not serve is said at once, too: the node is busiest while its replicas
+    /// catch up, and the reader needs its time to ask another.
+    pub(super) fn all_settled<'t>(&self, table: &'t Table<D>, request: &ReadRequest) -> Option<Settled<'t>> {
         let ReadLevel::Local { max_staleness, on_stale } = request.level else { return None };
         let bound = Bound { max_staleness, on_stale, came: self.now() };
-        let mut all = Vec::with_capacity(request.sections.len());
+        let mut all = Settled { ready: Vec::with_capacity(request.sections.len()), failed: Vec::new() };
         for (at, section) in request.sections.iter().enumerate() {
-            let served = table.get(section.partition)?;
-            let ready = self.look_by(&served.hosted, Cow::Borrowed(&served.reader), at, Some(bound), bound.came);
-            if ready.is_broken || section.at_least > served.reader.applied() {
+            let ready = match table.get(section.partition) {
+                Some(served) => {
+                    self.look_by(&served.hosted, Cow::Borrowed(&served.reader), at, Some(bound), bound.came)
+                }
+                None => match self.serving(section) {
+                    Ok(hosted) => self.look(&hosted, at, Some(bound), bound.came),
+                    Err(error) => {
+                        all.failed.push((at, error));
+                        continue;
+                    }
+                },
+            };
+            if ready.is_broken || section.at_least > ready.reader.applied() {
                 return None;
             }
-            all.push(ready);
+            all.ready.push(ready);
         }
         Some(all)
     }
 
-    /// Answers what [`all_ready`](Self::all_ready) has given.
-    pub(super) fn read_all(&self, request: &ReadRequest, ready: Vec<Ready>, form: Form) -> (FramedBody, Answered) {
+    /// Answers what [`all_settled`](Self::all_settled) has given.
+    pub(super) fn read_all(&self, request: &ReadRequest, all: Settled<'_>, form: Form) -> (FramedBody, Answered) {
         let mut answering = Answering::new(request);
-        self.read_ready(&mut answering, ready);
+        all.failed.into_iter().for_each(|(at, error)| answering.fail(at, error));
+        self.read_ready(&mut answering, all.ready);
         answering.finish(form, |error| error.map_version = self.map_version())
     }
 

@@ -1,7 +1,7 @@
 //! The replicas that serve, in one table: a read takes one lock, however many partitions it is spread over. The table may be a pulse
-//! behind, so each entry is asked whether it still holds; a read that lacks one goes the long way.
+//! behind, so each entry is asked whether it still holds; a read that lacks one looks for the replica itself.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use stoa_env::Disk;
 use stoa_protocol::PartitionId;
@@ -10,7 +10,11 @@ use stoa_store::PartitionReader;
 
 use super::Hosted;
 
-pub(super) struct Serving<D: Disk>(RwLock<Table<D>>);
+pub(super) struct Serving<D: Disk> {
+    table: RwLock<Table<D>>,
+    /// Those before it that reads still have, for a stay at the most: a read is not to free the rows of a replica that has gone.
+    replaced: Mutex<Vec<Table<D>>>,
+}
 
 /// Ascending.
 pub(super) struct Table<D: Disk>(Arc<[(PartitionId, Served<D>)]>);
@@ -24,25 +28,26 @@ pub(super) struct Served<D: Disk> {
 
 impl<D: Disk> Serving<D> {
     pub fn new() -> Self {
-        Self(RwLock::new(Table(Arc::new([]))))
+        Self { table: RwLock::new(Table(Arc::new([]))), replaced: Mutex::default() }
     }
 
     pub fn table(&self) -> Table<D> {
-        Table(self.0.read().unwrap_or_else(PoisonError::into_inner).0.clone())
+        Table(self.table.read().unwrap_or_else(PoisonError::into_inner).0.clone())
     }
 
     /// Makes it that of these replicas, which ascend.
     pub fn renew(&self, all: &[Arc<Hosted<D>>]) {
         let serving = all.iter().filter(|hosted| hosted.replica.is_caught_up() && !hosted.replica.is_out());
-        // Kept to the end, so that rows which it alone still has are not freed under the lock.
-        let old = self.table();
+        let (old, mut replaced) = (self.table(), self.replaced.lock().unwrap_or_else(PoisonError::into_inner));
         let known = old.0.iter().map(|(_, served)| served.reader.is_current().then_some(Arc::as_ptr(&served.hosted)));
         if !known.eq(serving.clone().map(|hosted| Some(Arc::as_ptr(hosted)))) {
             let new = serving.enumerate().map(|(number, hosted)| {
                 (hosted.replica.partition(), Served { hosted: hosted.clone(), reader: hosted.view.reader(), number })
             });
-            *self.0.write().unwrap_or_else(PoisonError::into_inner) = Table(new.collect());
+            *self.table.write().unwrap_or_else(PoisonError::into_inner) = Table(new.collect());
+            replaced.push(old);
         }
+        replaced.retain(|table| Arc::strong_count(&table.0) > 1);
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
@@ -20,6 +21,8 @@ use crate::{AnswerNow, BootTime, Channel, Handler, Haste, JoinSet};
 
 /// How long requests are answered before the sockets are looked at again: so soon what is too much is refused.
 const TURN: Duration = Duration::from_micros(600);
+/// How long a handler may keep what it has found out for a request: at 1,000 a second twenty share it, and it is little beside the age of a replica.
+const STAY: Duration = Duration::from_millis(20);
 /// Bytes that are read of one connection in a turn.
 const READ_BYTES: usize = 256 << 10;
 /// Connections that are heard of in a turn.
@@ -74,8 +77,10 @@ impl Server {
                 queue,
                 handlers,
                 now,
+                tick_at: now,
             };
-            if let Err(error) = thread.run(&noted) {
+            let (events, buffer) = (Events::with_capacity(EVENTS_MAX), vec![0; READ_BYTES]);
+            if let Err(error) = thread.run(&mut Input { noted, events, buffer, requests: Vec::new() }) {
                 tracing::error!(%error, "a thread for connections over TCP has ended");
             }
         })?;
@@ -131,49 +136,82 @@ struct Thread<'a, H> {
     queue: Queue<Request>,
     handlers: JoinSet<()>,
     now: BootTime,
+    tick_at: BootTime,
+}
+
+/// Where a thread takes things in.
+struct Input {
+    noted: mpsc::Receiver<Note>,
+    events: Events,
+    buffer: Vec<u8>,
+    requests: Vec<(u16, Bytes)>,
 }
 
 impl<'a, H: Handler> Thread<'a, H> {
-    fn run(mut self, noted: &mpsc::Receiver<Note>) -> io::Result<()> {
-        let (mut events, mut buffer, mut requests) =
-            (Events::with_capacity(EVENTS_MAX), vec![0; READ_BYTES], Vec::new());
-        let (node, mut tick_at) = (self.node, self.now);
-        loop {
-            let is_idle = self.queue.is_empty() && self.readable.is_empty();
-            match self.poll.poll(&mut events, Some(if is_idle { tick_at.since(self.now) } else { Duration::ZERO })) {
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                polled => polled?,
+    fn run(mut self, input: &mut Input) -> io::Result<()> {
+        let (node, mut flow) = (self.node, Ok(ControlFlow::Continue(())));
+        while flow?.is_continue() {
+            self.give_out();
+            flow = self.take_in(input, self.tick_at);
+            if matches!(flow, Ok(ControlFlow::Continue(()))) && !self.queue.is_empty() {
+                node.handler.during_stay(|answer_now| flow = self.stay(input, answer_now));
             }
-            self.now = self.node.options.clock.boot();
-            for event in events.iter().filter(|event| event.token() != INBOX) {
-                self.readable.extend(event.is_readable().then_some(event.token()));
-                self.unflushed.insert(event.token());
+        }
+        Ok(())
+    }
+
+    /// Takes turns until the stay is over.
+    fn stay(&mut self, input: &mut Input, answer_now: &mut AnswerNow<'_>) -> io::Result<ControlFlow<()>> {
+        let end = self.now.plus(STAY);
+        while self.now < end && self.work(answer_now) {
+            self.give_out();
+            if self.take_in(input, end.min(self.tick_at))?.is_break() {
+                return Ok(ControlFlow::Break(()));
             }
-            for note in noted.try_iter() {
-                match note {
-                    Note::Arrival(arrival) => self.welcome(*arrival),
-                    Note::Answer(token, call, answer) => self.reply(token, call, answer),
-                    Note::Stop => return Ok(()),
-                }
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+
+    /// Takes in what has come. With nothing to do it waits for that, but not beyond `until`. Breaks when the thread is to end.
+    fn take_in(&mut self, input: &mut Input, until: BootTime) -> io::Result<ControlFlow<()>> {
+        let Input { noted, events, buffer, requests } = input;
+        let is_idle = self.queue.is_empty() && self.readable.is_empty();
+        let polled = self.poll.poll(events, Some(if is_idle { until.since(self.now) } else { Duration::ZERO }));
+        self.now = self.node.options.clock.boot();
+        match polled {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(ControlFlow::Continue(())),
+            polled => polled?,
+        }
+        for event in events.iter().filter(|event| event.token() != INBOX) {
+            self.readable.extend(event.is_readable().then_some(event.token()));
+            self.unflushed.insert(event.token());
+        }
+        for note in noted.try_iter() {
+            match note {
+                Note::Arrival(arrival) => self.welcome(*arrival),
+                Note::Answer(token, call, answer) => self.reply(token, call, answer),
+                Note::Stop => return Ok(ControlFlow::Break(())),
             }
-            std::iter::from_fn(|| self.handlers.try_join_next()).for_each(|ended| report("handler", ended));
-            for token in std::mem::take(&mut self.readable) {
-                let more = self.with(token, |guest, now| guest.receive(&mut buffer, now, &mut requests));
-                self.readable.extend((more == Some(true)).then_some(token));
-                self.unflushed.insert(token);
-                requests.drain(..).for_each(|(call, bytes)| self.admit(Request { token, call, bytes }));
-            }
-            if !self.queue.is_empty() {
-                node.handler.in_turn(|answer_now| self.work(answer_now));
-            }
-            while let Some(token) = self.unflushed.pop_first() {
-                self.with(token, Guest::flush);
-            }
-            if self.now >= tick_at {
-                tick_at = self.now.plus(self.node.options.keep_alive);
-                for token in self.guests.keys().copied().collect::<Vec<_>>() {
-                    self.with(token, Guest::tick);
-                }
+        }
+        std::iter::from_fn(|| self.handlers.try_join_next()).for_each(|ended| report("handler", ended));
+        for token in std::mem::take(&mut self.readable) {
+            let more = self.with(token, |guest, now| guest.receive(buffer, now, requests));
+            self.readable.extend((more == Some(true)).then_some(token));
+            self.unflushed.insert(token);
+            requests.drain(..).for_each(|(call, bytes)| self.admit(Request { token, call, bytes }));
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+
+    /// Writes what there is to write, pings among it.
+    fn give_out(&mut self) {
+        while let Some(token) = self.unflushed.pop_first() {
+            self.with(token, Guest::flush);
+        }
+        if self.now >= self.tick_at {
+            self.tick_at = self.now.plus(self.node.options.keep_alive);
+            for token in self.guests.keys().copied().collect::<Vec<_>>() {
+                self.with(token, Guest::tick);
             }
         }
     }
@@ -214,8 +252,8 @@ impl<'a, H: Handler> Thread<'a, H> {
         self.with(request.token, |guest, _| Ok(guest.reply(request.call, Ok(refusal))));
     }
 
-    /// Answers requests for a turn.
-    fn work(&mut self, answer_now: &mut AnswerNow<'_>) {
+    /// Answers requests for a turn; false after a panic.
+    fn work(&mut self, answer_now: &mut AnswerNow<'_>) -> bool {
         let end = self.node.options.clock.boot().plus(TURN);
         while self.now < end
             && let Some((request, came)) = self.queue.pop()
@@ -224,12 +262,16 @@ impl<'a, H: Handler> Thread<'a, H> {
             let answer = || answer_now(&guest.arrival.from, &request.bytes, self.now.since(came));
             match catch_unwind(AssertUnwindSafe(answer)).map_err(|_logged| ResetCode::NoAnswer).transpose() {
                 Some(Ok(answer)) => self.reply(request.token, request.call, Ok(answer)),
-                Some(panicked) => return self.reply(request.token, request.call, panicked),
+                Some(panicked) => {
+                    self.reply(request.token, request.call, panicked);
+                    return false;
+                }
                 None => self.hand_over(request),
             }
             self.now = self.node.options.clock.boot();
             self.queue.done(came, self.now);
         }
+        true
     }
 
     fn reply(&mut self, token: Token, call: u16, answer: Result<Bytes, ResetCode>) {

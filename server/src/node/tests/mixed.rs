@@ -8,10 +8,10 @@ use bytes::Bytes;
 use stoa_client::routes::Routes;
 use stoa_client::split::Split;
 use stoa_client::{Client, ReadOptions, Rows, View, WriteRow, WriterOptions};
-use stoa_env::{Handler, OsEntropy, PeerIdentity, RealClock};
+use stoa_env::{AnswerNow, Clock, Handler, OsEntropy, PeerIdentity, RealClock};
 use stoa_protocol::frame::{FrameHeader, decode_frame, encode_frame};
 use stoa_protocol::message::{Caller, Kind};
-use stoa_protocol::read::{ConfirmBy, OnStale, ReadBody, ReadLevel};
+use stoa_protocol::read::{ConfirmBy, OnStale, ReadBody, ReadLevel, RowStatus};
 use stoa_protocol::row_block::{Form, SectionRows, parse_answer};
 use stoa_protocol::{ClusterMap, ErrorBody, ErrorCode, Position, Value, Wire};
 
@@ -93,20 +93,35 @@ impl Shop {
     /// A read of one mixed section.
     fn frame(&self, rows: &Rows, level: ReadLevel) -> Bytes {
         let routes = Routes::new(ClusterMap::clone(&self.client.map()), "", 0);
+        self.frame_of(&Split::mixed(self.view.plan(), rows, &routes).unwrap(), level)
+    }
+
+    fn frame_of(&self, split: &Split, level: ReadLevel) -> Bytes {
         let mut body = caller().to_bytes();
-        Split::mixed(self.view.plan(), rows, &routes).unwrap().put_request(self.view.plan(), level, &[0], &mut body);
-        let (kind, map_version) = (Kind::Read as u16, routes.map().version);
+        split.put_request(self.view.plan(), level, &Vec::from_iter(0..split.sections.len() as u32), &mut body);
+        let (kind, map_version) = (Kind::Read as u16, self.client.map().version);
         encode_frame(&FrameHeader { kind, request_id: 1, cluster: CLUSTER, map_version, remaining_us: 1 << 20 }, &body)
     }
 
     /// What node 1 answers in one turn.
     fn turn(&self, frames: &[Bytes]) -> Vec<Result<SectionRows, ErrorBody>> {
         let mut answers = Vec::new();
-        self.cluster.node(1).in_turn(|answer| {
-            answers.extend(frames.iter().map(|frame| answer(&PeerIdentity::Node(9), frame, Duration::ZERO).unwrap()));
-        });
-        answers.iter().map(|answer| parse_answer(decode_frame(answer).unwrap().1).unwrap().remove(0)).collect()
+        self.cluster
+            .node(1)
+            .during_stay(|answer| answers.extend(frames.iter().map(|frame| ask(answer, frame).remove(0))));
+        answers
     }
+
+    /// One stay of node 1 that lasts as long as `reads` does, while the cluster goes on.
+    fn stay(&self, reads: impl AsyncFnOnce(&mut AnswerNow<'_>)) {
+        let runtime = tokio::runtime::Handle::current();
+        tokio::task::block_in_place(|| self.cluster.node(1).during_stay(|answer| runtime.block_on(reads(answer))));
+    }
+}
+
+fn ask(answer: &mut AnswerNow<'_>, frame: &Bytes) -> Vec<Result<SectionRows, ErrorBody>> {
+    let answer = answer(&PeerIdentity::Node(9), frame, Duration::ZERO).expect("it is answered at once");
+    parse_answer(decode_frame(&answer).unwrap().1).unwrap()
 }
 
 fn units(rows: &SectionRows) -> Vec<Option<i64>> {
@@ -231,4 +246,61 @@ async fn rights_and_quotas_hold_for_mixed_sections_and_what_is_declined_costs_no
     assert_eq!([read("ranker", strong), read("ranker", strong)], [Ok(1), Ok(2)]);
     assert_eq!(read("ranker", ReadLevel::default()), Ok(2), "it is answered, and takes the quota of 100 s");
     assert_eq!(read("ranker", ReadLevel::default()), Err(ErrorCode::QuotaExceeded));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_finds_what_was_written_since_its_stay_began_and_is_not_declined_for_an_age_of_then() {
+    let shop = Shop::open().await;
+    let any_age = shop.frame(&rows(0..4_000), ReadLevel::default());
+    let young = ReadLevel::Local { max_staleness: Some(Duration::from_secs(2)), on_stale: OnStale::Refuse };
+    shop.stay(async |answer| {
+        // Partitions learn the group, and their indices grow.
+        for (written, more) in [(0, 0), (2, 10_000), (70, 20_000), (4_000, 30_000)] {
+            shop.write(0..written, more).await;
+            let wanted: Vec<_> = (0..4_000).map(|item| (item < written).then_some(item + more)).collect();
+            assert_eq!(units(&ask(answer, &any_age).remove(0).unwrap()), wanted, "{written} rows");
+        }
+        let (node, frames) = (shop.cluster.node(1), [shop.frame(&rows(0..100), young)]);
+        let stocked = node.now();
+        until("the shelf is too old", || node.now().since(stocked) > Duration::from_secs(2)).await;
+        node.all_hosted().iter().for_each(|hosted| hosted.freshness.note(node.now(), hosted.view.reader().applied()));
+        assert!(ask(answer, &frames[0])[0].is_ok());
+        assert!(ask(answer, &any_age)[0].is_ok());
+        node.all_hosted()[3].view.reader().supersede();
+        assert!(ask(answer, &any_age)[0].is_err(), "the shelf has rows whose place others have taken");
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rows_expire_during_a_stay() {
+    let shop = Shop::open().await;
+    let brief = CATALOG.replace("entity: shelf\n", "entity: shelf\nttl: 4s\non_expired: expire\n");
+    let definitions = crate::definitions::parse_definitions("brief", &brief).unwrap();
+    shop.client.apply(definitions, Duration::from_secs(30)).await.unwrap();
+    let node = shop.cluster.node(1);
+    shop.write(0..100, 0).await;
+    until("all expire", || node.all_hosted().iter().all(|hosted| hosted.view.expires())).await;
+    shop.write(0..100, RealClock.wall().0).await;
+    let frame = shop.frame(&rows(0..100), ReadLevel::default());
+    shop.stay(async |answer| {
+        let mut count = |status| {
+            let rows = ask(answer, &frame).remove(0).unwrap();
+            (0..100).filter(|row| rows.status(*row) == status).count()
+        };
+        assert_eq!(count(RowStatus::Found) + count(RowStatus::Expired), 100);
+        until("all have expired", || count(RowStatus::Expired) == 100).await;
+    });
+}
+
+#[tokio::test]
+async fn the_thread_for_reads_says_itself_that_a_replica_does_not_serve() {
+    let shop = Shop::open().await;
+    shop.write(0..100, 0).await;
+    shop.cluster.node(1).all_hosted()[3].replica.shutdown().await;
+    let split = Split::new(shop.view.plan(), &rows(0..100), &shop.client.map(), None).unwrap();
+    shop.cluster.node(1).during_stay(|answer| {
+        let sections = ask(answer, &shop.frame_of(&split, ReadLevel::default()));
+        let failed = sections.iter().enumerate().filter_map(|(at, section)| Some((at, section.as_ref().err()?.code)));
+        assert_eq!((sections.len(), failed.collect()), (PARTITIONS, vec![(3, ErrorCode::Halted)]));
+    });
 }
