@@ -18,6 +18,9 @@ use crate::replica::Replica;
 use crate::rest::{Rest, Role, Settled};
 use crate::standing::LogPlace;
 
+/// The beats of one replica in one pulse, each with the node that is asked.
+type Beats = std::iter::Take<std::array::IntoIter<(NodeId, Beat), 2>>;
+
 impl<D: Disk> Replica<D> {
     /// Whether beats stand for its heartbeats.
     pub fn rests(&self) -> bool {
@@ -26,7 +29,7 @@ impl<D: Disk> Replica<D> {
 
     /// Once in each [pulse](crate::RaftTiming::pulse): what to ask of which nodes. One that misses its leader wakes and campaigns, if
     /// its node says that one of its rank may: 0 is the follower whose turn it is, 1 the other. A leader rests when it was idle for `rest_after`.
-    pub fn beats(&self, rest_after: Duration, may_campaign: impl FnOnce(u32) -> bool) -> Option<[(NodeId, Beat); 2]> {
+    pub fn beats(&self, rest_after: Duration, may_campaign: impl FnOnce(u32) -> bool) -> Option<Beats> {
         // What a group has settled on stays true for as long as the log does not move.
         let mut leader = None;
         let led = match self.with_rest(|rest, _| rest.state()) {
@@ -38,17 +41,18 @@ impl<D: Disk> Replica<D> {
             resting => resting.map(|(_, settled)| settled).or_else(|| self.settled()),
         };
         let led = led.filter(|settled| !self.hands_over(settled.at.term));
-        let (role, Settled { at, others }) = self.with_rest(|rest, now| {
+        let ((role, Settled { at, others }), asked) = self.with_rest(|rest, now| {
             rest.note_leader(leader, now);
             rest.on_pulse(led, rest_after, now);
             self.wake_if_moved(rest, now);
             if rest.misses_leader(now).is_some_and(may_campaign) {
                 rest.wake(now);
             }
-            rest.state()
+            Some((rest.state()?, rest.voters_asked(now)))
         })?;
         let (partition, leads) = (self.partition(), !matches!(role, Role::Follows { .. }));
-        Some(others.map(|(to, node)| (node, Beat { partition, to, term: at.term, index: LogIndex(at.index), leads })))
+        let beat = |(to, node)| (node, Beat { partition, to, term: at.term, index: LogIndex(at.index), leads });
+        Some(others.map(beat).into_iter().take(asked))
     }
 
     /// Answers a beat of the replica on node `from`.
@@ -68,7 +72,8 @@ impl<D: Disk> Replica<D> {
         };
         if beat.leads && !self.with_rest(goes_on) {
             let settled = self.settled().filter(|settled| settled.at == place_of(beat) && self.leader() == Some(from));
-            let Some(settled) = settled else { return Echo::Differs };
+            let Some(mut settled) = settled else { return Echo::Differs };
+            settled.others.sort_by_key(|(_, node)| *node != from);
             let rank = u32::from(self.successors(from).first() != Some(&self.id()));
             self.with_rest(|rest, now| rest.follow(settled, rank, now));
         }
@@ -77,14 +82,14 @@ impl<D: Disk> Replica<D> {
 
     /// Takes the answer to a beat that was sent at `asked`.
     pub fn on_echo(&self, beat: &Beat, echo: Echo, asked: BootTime) {
-        if !beat.leads {
-            return;
-        }
-        self.with_rest(|rest, now| match echo {
-            _ if rest.state().is_none_or(|(_, settled)| settled.at != place_of(beat)) => {}
-            Echo::Same => rest.on_followed(asked),
-            Echo::Differs => rest.wake(now),
-            Echo::Absent => {}
+        self.with_rest(|rest, now| {
+            let Some((_, settled)) = rest.state().filter(|(_, settled)| settled.at == place_of(beat)) else { return };
+            match (beat.leads, echo) {
+                (true, Echo::Same) => rest.on_followed(asked),
+                (true, Echo::Differs) => rest.wake(now),
+                (false, Echo::Same) if settled.others[0].0 == beat.to => rest.on_leader_answered(asked),
+                _ => {}
+            }
         });
     }
 

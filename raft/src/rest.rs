@@ -22,7 +22,7 @@ use crate::standing::LogPlace;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Settled {
     pub at: LogPlace,
-    /// The other two voters.
+    /// The other two voters; of one that follows, its leader first.
     pub others: [(ReplicaId, NodeId); 2],
 }
 
@@ -45,6 +45,8 @@ pub(crate) struct Rest {
     since: BootTime,
     /// When a beat was sent that a follower has rested by.
     confirmed: Option<BootTime>,
+    /// When a beat was sent that its leader has answered.
+    answered: Option<BootTime>,
     /// When it began to send heartbeats again.
     woke: Option<BootTime>,
     /// When it last heard a leader, and how often it has campaigned since.
@@ -55,7 +57,16 @@ pub(crate) struct Rest {
 
 impl Rest {
     pub fn new(timing: RaftTiming, now: BootTime) -> Self {
-        Self { timing, state: None, since: now, confirmed: None, woke: None, heard: None, is_content: false }
+        Self {
+            timing,
+            state: None,
+            since: now,
+            confirmed: None,
+            answered: None,
+            woke: None,
+            heard: None,
+            is_content: false,
+        }
     }
 
     /// `None` while it is awake.
@@ -138,6 +149,18 @@ impl Rest {
     /// Whether a beat of its leader is overdue.
     pub fn doubts_leader(&self, now: BootTime) -> bool {
         self.heard.is_some_and(|(heard, _)| now.since(heard) > self.timing.pulse() * 3 / 2)
+    }
+
+    /// Its leader has answered a beat that was sent at `asked`, and its log ends at the same entry.
+    pub fn on_leader_answered(&mut self, asked: BootTime) {
+        self.answered = self.answered.max(Some(asked));
+    }
+
+    /// How many of the other voters get a beat. One answer tells a follower how fresh it is, so it asks its leader alone if that gave the last one.
+    pub fn voters_asked(&self, now: BootTime) -> usize {
+        let follows = matches!(self.state, Some((Role::Follows { .. }, _)));
+        let is_recent = |asked| now.since(asked) <= self.timing.pulse() * 3 / 2;
+        if follows && self.answered.is_some_and(is_recent) { 1 } else { 2 }
     }
 
     /// Whether the leader's lease has run out. It is so for two campaigns: the other follower may have had one beat more.
@@ -236,5 +259,18 @@ mod tests {
         assert_eq!(at(1_800, |_, _| {}), (true, true));
         assert_eq!(at(1_800, Rest::on_campaign), (true, true));
         assert_eq!(at(2_000, Rest::on_campaign), (true, false));
+    }
+
+    #[test]
+    fn a_follower_asks_the_third_voter_too_unless_its_leader_has_answered_the_last_beat() {
+        let mut rest = Rest::new(RaftTiming::default(), ms(0));
+        rest.on_pulse(Some(SETTLED), Duration::ZERO, ms(0));
+        assert_eq!(rest.voters_asked(ms(0)), 2, "a leader asks both");
+        rest.follow(SETTLED, 0, ms(0));
+        assert_eq!(rest.voters_asked(ms(0)), 2);
+        rest.on_leader_answered(ms(0));
+        // That it hears its leader does not say that its leader hears it.
+        rest.on_heartbeat(ms(190));
+        assert_eq!([ms(200), ms(400)].map(|now| rest.voters_asked(now)), [1, 2]);
     }
 }

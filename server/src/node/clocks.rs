@@ -243,8 +243,13 @@ pub(super) async fn ask<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     loop {
         let Some(strong) = node.upgrade() else { return };
         let answered = strong.ask_clocks().await;
+        // While all groups rest it goes with a pulse, in the same packets.
+        let lull = (answered && strong.lull_max() <= BELIEVED / 3).then(|| strong.lull(ASK_PAUSE));
         drop(strong);
-        stoa_env::sleep(if answered { ASK_PAUSE } else { LOOP_PAUSE }).await;
+        match lull {
+            Some(lull) => lull.await,
+            None => stoa_env::sleep(if answered { ASK_PAUSE } else { LOOP_PAUSE }).await,
+        }
     }
 }
 

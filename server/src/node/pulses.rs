@@ -94,6 +94,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
     }
 
+    /// The longest that a [`lull`](Self::lull) takes.
+    pub(super) fn lull_max(&self) -> Duration {
+        self.options.timing.pulse() * CALM_PULSES as u32
+    }
+
     /// Answers the pulse of another node.
     pub(super) fn answer_pulse(&self, from: NodeId, request: &PulseRequest) -> Result<PulseAnswer, ErrorBody> {
         if !self.is_vouched_by(from) {
