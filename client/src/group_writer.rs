@@ -1,25 +1,24 @@
 //! Writing many rows: split by partition, laid out in batches, sent to each partition's leader.
 //!
 //! Batches of one partition go one after the other, which keeps their order and a session's steps without gaps; the
-//! partitions go side by side, up to [`PARTITIONS_IN_FLIGHT_MAX`].
+//! partitions go side by side ([`Pipeline`]).
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures_util::{StreamExt, stream};
-use stoa_env::{Gauge, Transport, planted};
+use stoa_env::{Transport, planted};
 use stoa_protocol::key::{key_prefix, partition_hash};
 use stoa_protocol::message::{SessionStep, WriteAnswer};
 use stoa_protocol::value::ValueError;
 use stoa_protocol::{ClusterMap, ErrorCode, KeyType, KeyValue, PartitionId, RowBatch, RowBatchBuilder, Value};
 
 use crate::error::{RowsError, WriteError};
+use crate::pipeline::{BATCHES_IN_FLIGHT_MAX, Order, Pipeline};
 use crate::session_place::{SessionPlace, SessionPlaces};
 use crate::writer::{Group, OnLostAnswer, WriteOptions};
 
-/// Partitions that one call writes to at the same time: enough to fill three nodes' group commits, few enough that
-/// batches of 2 MiB stay within some tens of MiB.
-pub const PARTITIONS_IN_FLIGHT_MAX: usize = 16;
+/// Partitions that one call writes to at the same time.
+pub const PARTITIONS_IN_FLIGHT_MAX: usize = BATCHES_IN_FLIGHT_MAX;
 
 /// One row to write.
 #[derive(Debug, Clone, PartialEq)]
@@ -75,8 +74,11 @@ pub struct GroupWriter<T: Transport> {
 }
 
 struct Job {
+    partition: PartitionId,
     rows: Vec<u32>,
     batch: RowBatch,
+    /// What became of a batch of an earlier call that had to be settled before this one.
+    settled: Option<Result<WriteAnswer, WriteError>>,
 }
 
 impl<T: Transport> Group<T> {
@@ -120,19 +122,22 @@ impl<T: Transport> GroupWriter<T> {
     pub async fn write_rows(&self, rows: &[WriteRow]) -> Result<Vec<BatchResult>, WriteError> {
         let map = self.group.client.map();
         let jobs = self.lay_out(rows, &map)?;
-        let bounds = self.group.client.bounds_registry();
-        let gauge = bounds.gauge("client: partitions that a call writes to at once", PARTITIONS_IN_FLIGHT_MAX as u64);
-        let writes = jobs.into_iter().map(|(partition, jobs)| self.write_partition(partition, jobs, &gauge));
-        let results: Vec<Vec<BatchResult>> =
-            stream::iter(writes).buffer_unordered(PARTITIONS_IN_FLIGHT_MAX).collect().await;
-        Ok(results.into_iter().flatten().skip(usize::from(planted!(DropFirstOutcome))).collect())
+        let mut pipeline =
+            Pipeline::new(Order::OneByOne, self.group.client.bounds_registry(), |_, job| self.write(job));
+        let mut results = Vec::with_capacity(jobs.len());
+        jobs.into_iter().for_each(|job| pipeline.push(job.partition, job.batch.bytes().len(), job));
+        while let Some((Job { partition, rows, settled, .. }, result)) = pipeline.next().await {
+            results.extend(settled.map(|result| BatchResult { partition, rows: Vec::new(), result }));
+            results.push(BatchResult { partition, rows, result });
+        }
+        Ok(results.into_iter().skip(usize::from(planted!(DropFirstOutcome))).collect())
     }
 
-    fn lay_out(&self, rows: &[WriteRow], map: &ClusterMap) -> Result<BTreeMap<PartitionId, Vec<Job>>, WriteError> {
+    fn lay_out(&self, rows: &[WriteRow], map: &ClusterMap) -> Result<Vec<Job>, WriteError> {
         let group = self.group.definition();
         let missing = |what: String| WriteError::NoPartition { what, map_version: map.version.0 };
         let set = map.set(group.set).ok_or_else(|| missing(format!("no partition set {}", group.set)))?;
-        let mut jobs: BTreeMap<PartitionId, Vec<Job>> = BTreeMap::new();
+        let mut jobs = Vec::new();
         let mut open: BTreeMap<PartitionId, (Vec<u32>, RowBatchBuilder)> = BTreeMap::new();
         let order = self.order();
         let (mut key, mut sorted) = (Vec::new(), Vec::new());
@@ -147,7 +152,7 @@ impl<T: Transport> GroupWriter<T> {
             let (places, builder) = open.entry(partition).or_insert_with(new);
             if builder.is_full(key.len() + row_bytes(row)) {
                 let (places, builder) = (std::mem::take(places), std::mem::replace(builder, new().1));
-                jobs.entry(partition).or_default().extend(finish(places, builder));
+                jobs.extend(finish(partition, places, builder));
             }
             match &row.values {
                 None => builder.delete(&key, row.event_time, row.sequence),
@@ -165,7 +170,7 @@ impl<T: Transport> GroupWriter<T> {
             places.push(at as u32);
         }
         for (partition, (places, builder)) in open {
-            jobs.entry(partition).or_default().extend(finish(places, builder));
+            jobs.extend(finish(partition, places, builder));
         }
         Ok(jobs)
     }
@@ -188,28 +193,12 @@ impl<T: Transport> GroupWriter<T> {
         Ok(())
     }
 
-    async fn write_partition(&self, partition: PartitionId, jobs: Vec<Job>, gauge: &Gauge) -> Vec<BatchResult> {
-        let _counted = gauge.hold(1);
-        let mut queue: VecDeque<Job> = jobs.into();
-        let mut results = Vec::with_capacity(queue.len());
-        while let Some(job) = queue.pop_front() {
-            let (settled, result) = match self.options.session {
-                None => (None, self.write_plain(partition, &job.batch).await),
-                Some(session) => self.write_step(partition, session, &job.batch).await,
-            };
-            results.extend(settled.map(|result| BatchResult { partition, rows: Vec::new(), result }));
-            let failed = result.is_err();
-            results.push(BatchResult { partition, rows: job.rows, result });
-            if failed {
-                let skipped = queue.drain(..).map(|job| BatchResult {
-                    partition,
-                    rows: job.rows,
-                    result: Err(WriteError::Skipped { partition }),
-                });
-                results.extend(skipped);
-            }
-        }
-        results
+    async fn write(&self, job: Job) -> (Job, Result<WriteAnswer, WriteError>) {
+        let (settled, result) = match self.options.session {
+            None => (None, self.write_plain(job.partition, &job.batch).await),
+            Some(session) => self.write_step(job.partition, session, &job.batch).await,
+        };
+        (Job { settled, ..job }, result)
     }
 
     async fn write_plain(&self, partition: PartitionId, batch: &RowBatch) -> Result<WriteAnswer, WriteError> {
@@ -335,8 +324,8 @@ fn has_code(error: &WriteError, code: ErrorCode) -> bool {
     last.refusal().is_some_and(|refusal| refusal.code == code)
 }
 
-fn finish(rows: Vec<u32>, builder: RowBatchBuilder) -> Option<Job> {
-    builder.finish().map(|batch| Job { rows, batch })
+fn finish(partition: PartitionId, rows: Vec<u32>, builder: RowBatchBuilder) -> Option<Job> {
+    builder.finish().map(|batch| Job { partition, rows, batch, settled: None })
 }
 
 /// Bytes of a row's values of variable width, not less.

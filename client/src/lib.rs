@@ -15,6 +15,7 @@
 //! | `client.rs`, `connect.rs`, `contact.rs` | a client, over any transport; over the network; how it finds the cluster |
 //! | `view.rs`, `answer.rs`, `columnar.rs` | reads; their columns, value by value and whole |
 //! | `writer.rs`, `group_writer.rs`, `fates.rs` | batches; many rows; what became of keys |
+//! | `pipeline.rs`, `lanes.rs` | many batches on their way, of writers and of loads |
 //! | `admin.rs`, `drops.rs` | definitions, placement, what nodes know of themselves; what leaves the catalog |
 //! | `definitions.rs` | definitions as files have them, search, lineage |
 //! | `changes.rs`, `change_source.rs`, `followers.rs` | the change stream; which replica tells it; for whom logs are held |
@@ -69,11 +70,13 @@ mod followers;
 pub mod group_writer;
 mod housekeeper;
 mod in_flight;
+mod lanes;
 pub mod latency;
 pub mod leaders;
 mod mixing;
 pub mod multi_get;
 pub mod peers;
+pub mod pipeline;
 pub mod plan;
 pub mod retry;
 pub mod routes;

@@ -51,9 +51,9 @@ impl Sessions {
         self.step(session).map_or(none, |step| SessionAnswer { last: step.sequence, index: step.index })
     }
 
-    /// What a step with a batch of this content asks for. Of earlier batches than the last the content is not known, and
-    /// nobody who uses the session alone waits for one of them: a writer has one batch under way at a time. So such a step
-    /// is a late copy, whose answer nobody reads, or that of a second writer, whose rows must not be acknowledged.
+    /// What a step with a batch of this content asks for. Of earlier batches than the last the content is not known. Such a step
+    /// may be that of a second writer, whose rows must not be acknowledged: only a sender whose numbers always mean the same rows, as
+    /// those of a load do, knows better.
     pub fn verdict(&self, step: SessionStep, content: u64) -> StepVerdict {
         let SessionAnswer { last, index } = self.answer(step.session);
         if step.sequence != 0 && step.sequence <= last {

@@ -83,6 +83,8 @@ pub struct State {
     pub is_uneven: bool,
     /// Requests that are still on their way, and to whom.
     pub late: Vec<(u64, Bytes)>,
+    /// The moods that the next writes meet, whatever node they go to.
+    pub write_moods: std::collections::VecDeque<Mood>,
 }
 
 #[derive(Clone)]
@@ -239,6 +241,7 @@ impl Transport for Cluster {
         let node = u64::from(v4.ip().octets()[3]);
         let mood = self.state().moods.get(&node).cloned().unwrap_or_default();
         let (header, _) = decode_frame(&request).unwrap();
+        let mood = self.state().write_moods.pop_front_if(|_| header.kind == Kind::Write as u16).unwrap_or(mood);
         self.state().log.push((Kind::from_number(header.kind).unwrap(), node));
         let is_read = header.kind == Kind::Read as u16;
         let is_behind = is_read && self.state().behind == Some(node) && asks_for_a_position(&request);

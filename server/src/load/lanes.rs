@@ -1,23 +1,27 @@
-//! One writer for each partition: batches of a partition go in order, partitions side by side.
+//! The batches of a load on their way: one task drives the client's [`Pipeline`], and adds up what is acknowledged.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::marker::PhantomData;
 use std::ops::RangeInclusive;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
-use stoa_client::{CallError, Group, WriteError, WriteOptions};
-use stoa_env::{Gauge, Transport, planted, spawn};
-use stoa_protocol::message::SessionStep;
-use stoa_protocol::{ErrorCode, PartitionId};
+use futures_util::{StreamExt, stream};
+use stoa_client::pipeline::{Order, Pipeline};
+use stoa_client::{Group, WriteError};
+use stoa_env::{Transport, spawn};
+use stoa_protocol::PartitionId;
+use stoa_protocol::message::WriteAnswer;
 use tokio::sync::mpsc;
 
 use super::judge::Judge;
+use super::steps::{Step, Steps};
 use super::{Acknowledged, Fates, LoadReport, LoadSession, Progress, ReadyBatch};
 
-/// Batches of one partition that wait for the one before; with 2 MiB each it bounds what a slow partition holds.
-pub(super) const WAITING_BATCHES_MAX: usize = 2;
-/// How long one batch may take over all attempts: a zone may be lost and a leader elected meanwhile.
-const BATCH_DEADLINE: Duration = Duration::from_secs(30);
+/// Partitions that are asked at once what a delete keeps out.
+const ASKED_AT_ONCE: usize = 64;
+
+const FAULT: &str = "its writer stopped by a fault of this program; the log has more";
 
 /// The first batch of a partition that was not acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,18 +39,16 @@ pub struct LaneFailure {
 /// It knows no file. Batches of a session are sent in the order of their numbers, and whoever sends them all again, under
 /// the same session, goes on where the session had come to.
 pub struct Lanes<T: Transport> {
-    group: Group<T>,
-    session: LoadSession,
     told: Arc<Told>,
-    lanes: BTreeMap<PartitionId, mpsc::Sender<ReadyBatch>>,
-    tasks: Vec<(PartitionId, Task)>,
-    /// Counts the batches that wait in a lane.
-    waiting: Gauge,
+    /// `None` once all batches have come.
+    batches: Option<mpsc::Sender<ReadyBatch>>,
+    task: tokio::task::JoinHandle<Option<()>>,
+    /// The partition of the last batch that came.
+    last: Option<PartitionId>,
+    transport: PhantomData<fn() -> T>,
 }
 
-type Task = tokio::task::JoinHandle<Option<Result<(), LaneFailure>>>;
-
-/// What was acknowledged, kept outside the writers: if one panics, it is still told.
+/// What was acknowledged, kept outside the task: if that panics, it is still told.
 struct Told {
     sums: Mutex<Sums>,
     progress: Arc<dyn Progress>,
@@ -59,109 +61,87 @@ struct Sums {
     rows: u64,
     rows_older: u64,
     fates: Fates,
+    /// Of these partitions nothing more counts as acknowledged, whatever became of batches that were sent ahead.
+    failed: BTreeSet<PartitionId>,
+    first_failure: Option<LaneFailure>,
 }
 
 impl<T: Transport> Lanes<T> {
-    /// Writers of a load into a group; none works before its partition's first batch comes. `total` rows are told to
-    /// `progress`.
+    /// Writers of a load into a group; no partition is asked before its first batch comes. `total` rows are told to `progress`.
     pub fn new(group: Group<T>, session: LoadSession, progress: Arc<dyn Progress>, total: Option<u64>) -> Self {
         let told = Arc::new(Told { sums: Mutex::default(), progress, total });
-        let bounds = group.client().bounds_registry();
-        let waiting = bounds.gauge("load: batches of a partition that wait", WAITING_BATCHES_MAX as u64);
-        Self { group, session, told, lanes: BTreeMap::new(), tasks: Vec::new(), waiting }
+        let (batches, coming) = mpsc::channel(1);
+        let task = spawn("load", write_all(group, session, coming, told.clone()));
+        Self { told, batches: Some(batches), task, last: None, transport: PhantomData }
     }
 
-    /// Hands a batch to its partition's writer; false if that one has failed.
+    /// Hands a batch over, once there is room for it; false if the load has failed.
     pub async fn send(&mut self, batch: ReadyBatch) -> bool {
-        let partition = batch.partition;
-        let lane = match self.lanes.get(&partition) {
-            Some(lane) => lane,
-            None => {
-                let (send, receive) = mpsc::channel(WAITING_BATCHES_MAX);
-                let lane = write_lane(self.group.clone(), partition, self.session, receive, self.told.clone());
-                self.tasks.push((partition, spawn("load a partition", lane)));
-                self.lanes.entry(partition).or_insert(send)
-            }
-        };
-        let taken = lane.send(batch).await.is_ok();
-        self.waiting.note_len(lane.max_capacity() - lane.capacity());
-        taken
+        self.last = Some(batch.partition);
+        let batches = self.batches.as_ref().expect("it is there until the end");
+        batches.send(batch).await.is_ok()
     }
 
-    /// Waits for all writers, and adds up what they did. The first failure in the order of their beginnings.
+    /// Waits for all batches, and adds up what became of them. The failure that was known first.
     pub async fn finish(mut self, report: &mut LoadReport) -> Option<LaneFailure> {
-        self.lanes.clear();
-        let mut failed = None;
-        // Taken out one by one: whoever gives up waiting ends the others.
-        while !self.tasks.is_empty() {
-            let (partition, task) = &mut self.tasks[0];
-            let (partition, ended) = (*partition, task.await);
-            self.tasks.remove(0);
-            let failure = match ended {
-                Ok(Some(Ok(()))) => continue,
-                Ok(Some(Err(failure))) => failure,
-                Ok(None) | Err(_) => LaneFailure {
-                    partition,
-                    sequence: self.told.batches(partition) + 1,
-                    error: "its writer stopped by a fault of this program; the log has more".to_owned(),
-                },
-            };
-            failed.get_or_insert(failure);
+        self.batches = None;
+        if let (Ok(None) | Err(_), Some(partition)) = ((&mut self.task).await, self.last) {
+            self.told.fail(partition, FAULT.to_owned());
         }
-        let sums = self.told.sums();
+        let mut sums = self.told.sums();
         report.acknowledged = sums.acknowledged.clone();
         report.rows_acknowledged = sums.rows;
         report.rows_before = sums.acknowledged.values().map(|done| done.rows_before).sum();
         report.rows_older = sums.rows_older;
         report.fates = sums.fates;
-        failed
+        sums.first_failure.take()
     }
 }
 
-/// Nobody waits for them any more: what they have sent arrives or does not, and the rest is not sent.
+/// Nobody waits for them any more: what was sent arrives or does not, and the rest is not sent.
 impl<T: Transport> Drop for Lanes<T> {
     fn drop(&mut self) {
-        self.tasks.iter().for_each(|(_, task)| task.abort());
+        self.task.abort();
     }
 }
 
-async fn write_lane<T: Transport>(
+async fn write_all<T: Transport>(
     group: Group<T>,
-    partition: PartitionId,
     session: LoadSession,
-    mut batches: mpsc::Receiver<ReadyBatch>,
+    mut coming: mpsc::Receiver<ReadyBatch>,
     told: Arc<Told>,
-) -> Result<(), LaneFailure> {
-    let failure = |sequence, error: WriteError| LaneFailure { partition, sequence, error: error.to_string() };
-    let client = group.client();
-    let answer = client.session(partition, session.id, BATCH_DEADLINE).await.map_err(|error| failure(1, error))?;
-    let mut judge = Judge::new(group.clone(), session.now_us);
-    while let Some(ReadyBatch { sequence, lines, batch, .. }) = batches.recv().await {
-        let all = || (0..batch.rows() as u32).collect::<Vec<_>>();
-        if sequence <= answer.last + u64::from(answer.last > 0 && planted!(SkipBatchOnResume)) {
-            let fates = judge.fates(&batch, &all());
-            told.note(partition, sequence, &lines, Wrote { rows: batch.rows() as u64, before: true, older: 0, fates });
-            continue;
-        }
-        let step = Some(SessionStep { session: session.id, sequence });
-        let options = WriteOptions { deadline: BATCH_DEADLINE, step, ..WriteOptions::default() };
-        let answer = loop {
-            match client.write(partition, &batch, &options).await {
-                // As fast as the project's quota allows.
-                Err(WriteError::NotTaken { last, .. }) if is_over_quota(&last) => {}
-                answer => break answer.map_err(|error| failure(sequence, error))?,
+) {
+    let steps = Steps::new(group.client(), session.id);
+    let mut pipeline = Pipeline::new(Order::ByNumbers, group.client().bounds_registry(), |_, step| steps.write(step));
+    let mut judges = BTreeMap::new();
+    loop {
+        let has_room = !pipeline.is_full();
+        tokio::select! {
+            biased;
+            Some((step, outcome)) = pipeline.next() => {
+                let partition = step.ready.partition;
+                let judge = judges.entry(partition).or_insert_with(|| Judge::new(group.clone(), session.now_us));
+                if catch_unwind(AssertUnwindSafe(|| told.take(judge, step, outcome))).is_err() {
+                    told.fail(partition, FAULT.to_owned());
+                }
+                // What is under way is still told. The rest would only take its turn at the deadline, if the cluster is down.
+                if told.sums().first_failure.is_some() {
+                    pipeline.stop();
+                    coming.close();
+                }
             }
-        };
-        let fates = judge.fates(&batch, &answer.older);
-        let older = answer.older.len() as u64;
-        told.note(partition, sequence, &lines, Wrote { rows: batch.rows() as u64, before: false, older, fates });
+            Some(ready) = coming.recv(), if has_room => {
+                pipeline.push(ready.partition, ready.batch.bytes().len(), Step { ready, before: false });
+            }
+            else => break,
+        }
     }
-    told.correct(&judge.kept_out().await);
-    Ok(())
-}
-
-fn is_over_quota(error: &CallError) -> bool {
-    error.refusal().is_some_and(|refusal| refusal.code == ErrorCode::QuotaExceeded)
+    judges.retain(|partition, _| !told.sums().failed.contains(partition));
+    let asked: Vec<_> = judges.into_values().map(Judge::kept_out).collect();
+    let mut answers = stream::iter(asked).buffer_unordered(ASKED_AT_ONCE);
+    while let Some(kept_out) = answers.next().await {
+        told.correct(&kept_out);
+    }
 }
 
 /// What became of a batch.
@@ -174,6 +154,35 @@ struct Wrote {
 }
 
 impl Told {
+    fn take<T: Transport>(&self, judge: &mut Judge<T>, step: Step, outcome: Result<WriteAnswer, WriteError>) {
+        let Step { ready: ReadyBatch { partition, sequence, lines, batch }, before } = step;
+        if self.sums().failed.contains(&partition) {
+            return;
+        }
+        let older = match outcome {
+            Ok(answer) => answer.older,
+            Err(error) => return self.fail(partition, error.to_string()),
+        };
+        let fates = match before {
+            true => judge.fates(&batch, &(0..batch.rows() as u32).collect::<Vec<_>>()),
+            false => judge.fates(&batch, &older),
+        };
+        self.note(
+            partition,
+            sequence,
+            &lines,
+            Wrote { rows: batch.rows() as u64, before, older: older.len() as u64, fates },
+        );
+    }
+
+    /// The next batch of a partition is not acknowledged.
+    fn fail(&self, partition: PartitionId, error: String) {
+        let mut sums = self.sums();
+        let sequence = sums.acknowledged.get(&partition).map_or(0, |done| done.batches) + 1;
+        sums.failed.insert(partition);
+        sums.first_failure.get_or_insert(LaneFailure { partition, sequence, error });
+    }
+
     fn note(&self, partition: PartitionId, sequence: u64, lines: &RangeInclusive<u64>, wrote: Wrote) {
         let Wrote { rows, before, older, fates } = wrote;
         let mut sums = self.sums();
@@ -201,10 +210,6 @@ impl Told {
         let mut sums = self.sums();
         sums.fates.add(kept_out);
         sums.fates.unchanged -= kept_out.deleted;
-    }
-
-    fn batches(&self, partition: PartitionId) -> u64 {
-        self.sums().acknowledged.get(&partition).map_or(0, |done| done.batches)
     }
 
     fn sums(&self) -> std::sync::MutexGuard<'_, Sums> {

@@ -1,7 +1,7 @@
 //! Feature files on their way into a group: `stoa load GROUP FILE`.
 //!
 //! A file is read by [`stoa_files`], in chunks of rows; a [`Batcher`] turns rows into one row batch after the other for each
-//! partition; [`load`] sends them.
+//! partition; [`load`] sends them through the pipeline of the client.
 //!
 //! The same file, group, options and partition ranges give the same batches, byte for byte. That makes a load resumable:
 //! its batches are written under one writer session ([`find_session`]) and numbered 1, 2, 3 … for each partition,
@@ -15,6 +15,7 @@ mod preview;
 mod reading;
 mod report;
 mod run;
+mod steps;
 
 pub use batcher::{Batcher, ReadyBatch};
 pub use identity::{LoadIdentity, LoadSession, find_session};

@@ -173,3 +173,40 @@ async fn bad_rows_are_told_by_line_and_end_the_load_or_are_left_out() {
     assert_eq!(report.bad.iter().map(|bad| bad.line).collect::<Vec<_>>(), [3, 5]);
     assert!(report.bad[0].reason.contains("p_units"), "{}", report.bad[0].reason);
 }
+
+/// Loads 20 batches of one partition, whose writes meet these moods in turn. Says how many writes were sent, and how long it took.
+async fn load_one_partition(moods: Vec<Mood>) -> (usize, std::time::Duration) {
+    let (cluster, file) = (Cluster::new(), file((0..400).map(|id| format!("{id},7"))));
+    let source = SourceFile::open(file.path(), &product(), LoadOptions::new(5)).unwrap();
+    let mut batcher = Batcher::new(&product(), &source.features(), &cluster.map().sets[0], 1).unwrap();
+    let batches = batcher.push(&source.column_chunks().unwrap().next().unwrap().unwrap());
+    let group = cluster.client().await.group("test/product@1").await.unwrap();
+    cluster.state().write_moods = moods.into();
+    let mut lanes = Lanes::new(group, LoadSession { id: 9, is_known: false, now_us: 9 }, Arc::new(Silent), None);
+    #[allow(clippy::disallowed_methods)] // the test's own time, which is paused
+    let (start, mut report) = (tokio::time::Instant::now(), LoadReport::default());
+    for batch in batches.into_iter().filter(|batch| batch.partition == PartitionId(2)).take(20) {
+        assert!(lanes.send(batch).await);
+    }
+    assert_eq!(lanes.finish(&mut report).await, None);
+    assert_eq!((report.rows_acknowledged, report.fates.written, cluster.state().batches), (20, 20, 20));
+    #[allow(clippy::disallowed_methods)] // the same
+    (cluster.asked(Kind::Write).len(), start.elapsed())
+}
+
+#[tokio::test(start_paused = true)]
+async fn batches_of_one_partition_do_not_wait_for_each_other() {
+    let commit = std::time::Duration::from_millis(50);
+    let (writes, took) = load_one_partition(vec![Mood::Slow(commit); 20]).await;
+    assert_eq!((writes, took.div_duration_f32(commit) as u32), (20, 7), "1, 2, and then 4 at a time");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_that_is_lost_or_whose_answer_is_lost_is_applied_once_though_others_have_passed_it() {
+    for lost in [Mood::Silent, Mood::Deaf] {
+        for at in 0..20 {
+            let moods = std::iter::repeat_n(Mood::Well, at).chain([lost.clone()]);
+            assert!(load_one_partition(moods.collect()).await.0 > 20, "{lost:?} at {at}");
+        }
+    }
+}
