@@ -1,6 +1,6 @@
 //! The batches of a load on their way: one task drives the client's [`Pipeline`], and adds up what is acknowledged.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::ops::RangeInclusive;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -61,8 +61,6 @@ struct Sums {
     rows: u64,
     rows_older: u64,
     fates: Fates,
-    /// Of these partitions nothing more counts as acknowledged, whatever became of batches that were sent ahead.
-    failed: BTreeSet<PartitionId>,
     first_failure: Option<LaneFailure>,
 }
 
@@ -125,7 +123,7 @@ async fn write_all<T: Transport>(
                     told.fail(partition, FAULT.to_owned());
                 }
                 // What is under way is still told. The rest would only take its turn at the deadline, if the cluster is down.
-                if told.sums().first_failure.is_some() {
+                if told.has_failed() {
                     pipeline.stop();
                     coming.close();
                 }
@@ -136,7 +134,9 @@ async fn write_all<T: Transport>(
             else => break,
         }
     }
-    judges.retain(|partition, _| !told.sums().failed.contains(partition));
+    if told.has_failed() {
+        return;
+    }
     let asked: Vec<_> = judges.into_values().map(Judge::kept_out).collect();
     let mut answers = stream::iter(asked).buffer_unordered(ASKED_AT_ONCE);
     while let Some(kept_out) = answers.next().await {
@@ -156,12 +156,11 @@ struct Wrote {
 impl Told {
     fn take<T: Transport>(&self, judge: &mut Judge<T>, step: Step, outcome: Result<WriteAnswer, WriteError>) {
         let Step { ready: ReadyBatch { partition, sequence, lines, batch }, before } = step;
-        if self.sums().failed.contains(&partition) {
-            return;
-        }
         let older = match outcome {
-            Ok(answer) => answer.older,
             Err(error) => return self.fail(partition, error.to_string()),
+            // Behind a batch that has failed none counts, whatever became of one that was sent ahead.
+            Ok(_) if self.has_failed() && sequence != self.next_of(partition) => return,
+            Ok(answer) => answer.older,
         };
         let fates = match before {
             true => judge.fates(&batch, &(0..batch.rows() as u32).collect::<Vec<_>>()),
@@ -177,10 +176,16 @@ impl Told {
 
     /// The next batch of a partition is not acknowledged.
     fn fail(&self, partition: PartitionId, error: String) {
-        let mut sums = self.sums();
-        let sequence = sums.acknowledged.get(&partition).map_or(0, |done| done.batches) + 1;
-        sums.failed.insert(partition);
-        sums.first_failure.get_or_insert(LaneFailure { partition, sequence, error });
+        let sequence = self.next_of(partition);
+        self.sums().first_failure.get_or_insert(LaneFailure { partition, sequence, error });
+    }
+
+    fn has_failed(&self) -> bool {
+        self.sums().first_failure.is_some()
+    }
+
+    fn next_of(&self, partition: PartitionId) -> u64 {
+        self.sums().acknowledged.get(&partition).map_or(0, |done| done.batches) + 1
     }
 
     fn note(&self, partition: PartitionId, sequence: u64, lines: &RangeInclusive<u64>, wrote: Wrote) {
