@@ -242,7 +242,7 @@ pub const BUGS: &[PlantedBug] = &[
         short(plan, &[]);
         plan.work.loads = true;
     }),
-    line!(SkipBatchOnResume, "server/src/load/lanes.rs", LOST_ROW,
+    line!(SkipBatchOnResume, "server/src/load/steps.rs", LOST_ROW,
         "a load that goes on takes the first batch that its session lacks for written",
     needs "loads", |plan| {
         short(plan, &[]);
