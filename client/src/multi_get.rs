@@ -10,7 +10,7 @@
 //! | event | reaction |
 //! |---|---|
 //! | the request waits longer than its peer's usual | its sections are also asked elsewhere, if the hedge budget allows |
-//! | the peer is silent and ejected | its sections are also asked elsewhere, outside the budget |
+//! | the peer is silent and ejected | its sections are also asked elsewhere, outside the budget; of a peer that is ejected too, only after a whole silence |
 //! | a section or request fails | asked elsewhere at once; after all replicas failed, again after a pause |
 //! | the node is overloaded | asked elsewhere within the hedge budget, else after a pause; given up if that would outlast the deadline |
 //! | the replica has moved | asked elsewhere, and a newer map is asked for |
@@ -316,6 +316,9 @@ impl MultiGet {
             true => world.peers.on_heard(node, now), // how long it waited is not how slow it is
             false => world.peers.on_answer(node, now.since(sent), now),
         }
+        if results.iter().all(Result::is_ok) {
+            world.peers.on_ping(node, true, now);
+        }
         let mut paid = None;
         for (at, result) in sections.into_iter().zip(results) {
             match result {
@@ -392,7 +395,7 @@ impl MultiGet {
             if request.ended || request.lost {
                 continue;
             }
-            if now >= request.patient_until && world.peers.judge(request.node, Some(request.sent), now) {
+            if self.is_lost(request, now, world) {
                 self.lose(at, now, world);
             } else if request.hedge_at.is_some_and(|hedge_at| hedge_at <= now) {
                 self.requests[at].hedge_at = None;
@@ -677,6 +680,17 @@ impl MultiGet {
             at
         });
         &mut self.assigned[at].1
+    }
+
+    /// Whether others are asked in its place. Where all are ejected, as after a pause of the network or of this process, each has its time:
+    /// to ask all three for every read would overload them when they are back.
+    fn is_lost(&self, request: &Request, now: BootTime, world: &mut World<'_>) -> bool {
+        if now < request.patient_until || !world.peers.judge(request.node, Some(request.sent), now) {
+            return false;
+        }
+        let mut routes = request.sections.iter().flat_map(|&at| world.routes.of(self.sections[at as usize].partition));
+        routes.any(|route| !world.peers.is_ejected(route.node))
+            || now >= world.peers.silent_at(request.node, request.sent, now)
     }
 
     /// A request's peer was ejected: what it still owes is asked elsewhere, outside the budget.

@@ -4,7 +4,8 @@
 //! heard from it for a bounded time. Ejection rests on silence, not on slowness: a slow peer answers, and hedges cover
 //! it; ejecting it would send its load to others that may then be slow too.
 //!
-//! An ejected peer is asked only if nothing else is left, is pinged, and returns after several good pings in a row.
+//! An ejected peer is asked only if nothing else is left, is pinged, and returns after several good pings in a row. A read
+//! that it answers counts as one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -206,7 +207,7 @@ impl Peers {
         due
     }
 
-    /// The result of a ping. Returns whether the peer is in use again.
+    /// The result of a ping, or a read that was answered whole. Returns whether the peer is in use again.
     pub fn on_ping(&mut self, node: NodeId, good: bool, now: BootTime) -> bool {
         let peer = self.peer(node, now);
         let Some(ejection) = &mut peer.ejected else { return true };

@@ -6,7 +6,7 @@ use stoa_protocol::row_block::{AnswerWriter, BlockLayout, parse_answer};
 
 use super::*;
 use crate::budget::HEDGE_BURST;
-use crate::peers::{HEDGE_DELAY, SILENCE_MIN};
+use crate::peers::{HEDGE_DELAY, PINGS_TO_RETURN, SILENCE_MIN};
 use crate::split::tests::map_of;
 
 const A: NodeId = NodeId(1);
@@ -265,6 +265,22 @@ fn an_ejected_peer_is_asked_last_and_returns_after_good_pings() {
         script.peers.eject(node, script.now);
     }
     assert_eq!(script.first_choice(), A, "nothing else is left");
+}
+
+#[test]
+fn where_all_are_ejected_a_read_is_not_sent_thrice_and_answers_bring_a_peer_back() {
+    let mut script = Script::new(0);
+    [A, B, C].into_iter().for_each(|node| script.peers.eject(node, script.now));
+    script.begin(1);
+    script.pass(19.9);
+    assert_eq!(script.sent, [(0, A, Reason::First)]);
+    script.pass(0.2);
+    assert_eq!(script.sent[1..], [(1, B, Reason::Ejected)]);
+    for _ in 0..PINGS_TO_RETURN {
+        assert!(script.peers.is_ejected(A));
+        assert_eq!(script.first_choice(), A);
+    }
+    assert!(!script.peers.is_ejected(A) && script.peers.is_ejected(B));
 }
 
 #[test]
