@@ -1,16 +1,19 @@
 //! The change stream: every batch that was applied to a group, once, in the order of its partition's log.
 //!
 //! One request at a time goes to each node, for all partitions that are read there, and none while changes wait to be taken: a stream
-//! holds one answer a node at the most.
+//! holds one answer a node at the most. Where partitions have split or merged, the old logs are read to their seals before the new ones.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use stoa_env::{BootTime, JoinSet, Peer, Transport};
+use stoa_env::{BootTime, JoinSet, Peer, Transport, planted};
 use stoa_protocol::change_position::ChangePosition;
 use stoa_protocol::change_stream::{CHANGES_WAIT_MS_MAX, ChangesAnswer, ChangesRequest, LoggedBatch, PartitionChanges};
 use stoa_protocol::message::Kind;
-use stoa_protocol::{DecodeError, ErrorClass, ErrorCode, FeatureGroup, LogIndex, NodeId, PartitionId, Wire};
+use stoa_protocol::repartition::{Part, Repartition};
+use stoa_protocol::{
+    DecodeError, ErrorClass, ErrorCode, FeatureGroup, LogIndex, MapVersion, NodeId, PartitionId, Wire,
+};
 
 use crate::change_source::{ChangeSource, Step};
 use crate::client::{Client, OPEN_DEADLINE};
@@ -20,6 +23,9 @@ use crate::error::{AdminError, CallError};
 const CALL_LIMIT: Duration = Duration::from_millis(3 * CHANGES_WAIT_MS_MAX as u64);
 /// How long a stream may look for the present: two replicas may be silent.
 const NOW_LIMIT: Duration = OPEN_DEADLINE.saturating_add(CALL_LIMIT.saturating_mul(2));
+
+/// Between two looks at the map for a partition that it lacks.
+const MAP_PAUSE: Duration = Duration::from_millis(200);
 
 /// Where a stream begins.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -82,6 +88,8 @@ pub struct Changes<T: Transport> {
     arrived: VecDeque<(usize, LogIndex, Option<Change>)>,
     calls: JoinSet<Called>,
     asked: BTreeSet<NodeId>,
+    /// Splits and merges that it has heard of and not passed, oldest first.
+    ahead: Vec<Repartition>,
 }
 
 struct Called {
@@ -98,17 +106,34 @@ impl<T: Transport> Client<T> {
     pub async fn changes(&self, group: &str, after: After) -> Result<Changes<T>, ChangesError> {
         let definition = self.definition_of(group).await?;
         self.wait_for_sets(std::slice::from_ref(&definition)).await;
+        self.inner.shared.wait_for_heard_map(CALL_LIMIT).await;
         let map = self.map();
         let set = map.set(definition.set).ok_or(ChangesError::Unavailable(Vec::new()))?;
-        let start = ChangePosition::start(map.cluster, definition.id, set);
+        let mut start = ChangePosition::start(map.cluster, definition.id, set);
         let is_known = after != After::Now;
         let position = match after {
-            After::Position(given) => given.check_fits(&start).map(|()| given)?,
+            After::Position(given) if given.check_fits(&start).is_ok() => given,
+            After::Position(given)
+                if set.is_as_made() && given.ranges.iter().all(|of| map.partition(of.partition).is_some()) =>
+            {
+                given.check_fits(&start).map(|()| given)?
+            }
+            After::Position(given) => {
+                // Both come to the newest partitions, whichever map each is of.
+                let all = self.repartitions().await?;
+                all.iter().for_each(|repartition| _ = start.pass(repartition));
+                given.check_leads_to(&start, &all).map(|()| given)?
+            }
+            After::Start if !set.is_as_made() => {
+                start.rewind(&self.repartitions().await?);
+                start
+            }
             After::Start | After::Now => start,
         };
         let sources = position.ranges.iter().map(|range| ChangeSource::new(is_known.then_some(range.index))).collect();
         let (arrived, calls, asked) = (VecDeque::new(), JoinSet::new(), BTreeSet::new());
-        let mut changes = Changes { client: self.clone(), definition, position, sources, arrived, calls, asked };
+        let mut changes =
+            Changes { client: self.clone(), definition, position, sources, arrived, calls, asked, ahead: Vec::new() };
         changes.find_present().await?;
         Ok(changes)
     }
@@ -124,6 +149,9 @@ impl<T: Transport> Changes<T> {
         loop {
             if let Some(change) = self.take().await? {
                 return Ok(Some(change));
+            }
+            if self.pass_repartitions().await? {
+                continue;
             }
             if is_over {
                 let stalled = self.stalled();
@@ -187,6 +215,59 @@ impl<T: Transport> Changes<T> {
         Ok(None)
     }
 
+    /// Goes on from logs that were read to their seals, or are erased, to those that took their place; says whether it has. All that has
+    /// arrived was handed over.
+    async fn pass_repartitions(&mut self) -> Result<bool, ChangesError> {
+        let routes = self.client.inner.shared.routes();
+        // One with a higher number than all in the map has not left it, but is yet to come into it.
+        let newest = routes.shares(self.definition.set).map(|set| set.newest);
+        let left: Vec<_> =
+            self.partitions(|_| true).into_iter().filter(|id| routes.has_left(*id) && Some(*id) < newest).collect();
+        if left.iter().any(|partition| self.seal_of(*partition).is_none()) {
+            self.ahead = self.client.repartitions().await?.into_iter().filter(Repartition::has_switched).collect();
+        }
+        for (at, range) in self.position.ranges.iter().enumerate().filter(|(_, range)| left.contains(&range.partition))
+        {
+            let unknown = || {
+                DecodeError::invalid("the position's partitions", "long gone", "those of the last splits and merges")
+            };
+            let (partition, last) = (range.partition, self.seal_of(range.partition).ok_or_else(unknown)?);
+            if routes.of(partition).is_empty() && range.index < last {
+                self.arrived.push_back((
+                    at,
+                    last,
+                    Some(Change::Gap { partition, first: LogIndex(range.index.0 + 1), last }),
+                ));
+                self.sources[at].after = Some(last);
+                self.hang_up();
+                return Ok(true);
+            }
+        }
+        let is_read = |source: &Part| {
+            let is_early = planted!(PassSourcesEarly);
+            self.position
+                .ranges
+                .iter()
+                .any(|of| of.partition == source.partition && (of.index >= source.index || is_early))
+        };
+        let Some(at) = self.ahead.iter().position(|of| of.source_parts().all(is_read)) else { return Ok(false) };
+        self.position.pass(&self.ahead.remove(at));
+        self.hang_up();
+        self.sources = self.position.ranges.iter().map(|range| ChangeSource::new(Some(range.index))).collect();
+        Ok(true)
+    }
+
+    /// The index behind which the log of a partition that has left has no changes.
+    fn seal_of(&self, partition: PartitionId) -> Option<LogIndex> {
+        self.ahead.iter().find_map(|of| of.source(partition)).map(|(source, _)| source.index)
+    }
+
+    /// Gives up the requests that are under way.
+    fn hang_up(&mut self) {
+        (self.calls, self.asked) = (JoinSet::new(), BTreeSet::new());
+        self.sources.iter_mut().for_each(|source| source.is_asked = false);
+    }
+
     /// Asks whoever can be asked, and waits for one answer, or until a pause is over.
     async fn fetch(&mut self, limit: Duration) -> Result<(), ChangesError> {
         let limit = self.ask().min(limit);
@@ -208,9 +289,19 @@ impl<T: Transport> Changes<T> {
         let is_open = self.sources.iter().all(|source| source.after.is_some());
         let (mut wanted, mut pause) = (BTreeMap::<NodeId, Vec<usize>>::new(), CALL_LIMIT);
         let is_due = |source: &ChangeSource| !source.is_asked && (is_open || source.after.is_none());
+        let seals: Vec<_> = self.position.ranges.iter().map(|range| self.seal_of(range.partition)).collect();
         for (at, source) in self.sources.iter_mut().enumerate().filter(|(_, source)| is_due(source)) {
+            if seals[at].is_some_and(|seal| source.after >= Some(seal)) {
+                continue;
+            }
             let partition = self.position.ranges[at].partition;
             let mut replicas: Vec<NodeId> = routes.of(partition).iter().map(|route| route.node).collect();
+            if replicas.is_empty() {
+                // It was erased, or the map does not have it yet.
+                shared.want_map(MapVersion(routes.map().version.0 + 1));
+                (source.is_stalled, pause) = (true, pause.min(MAP_PAUSE));
+                continue;
+            }
             replicas.sort_by_key(|node| ejected.contains(node));
             match source.step(&replicas, now) {
                 Step::Ask(node) => wanted.entry(node).or_default().push(at),

@@ -408,6 +408,14 @@ impl WriteError {
         }
     }
 
+    /// What the node said that was asked last, if one refused.
+    pub fn code(&self) -> Option<ErrorCode> {
+        let (Self::Rejected(last) | Self::NotTaken { last, .. } | Self::OutcomeUnknown { last, .. }) = self else {
+            return None;
+        };
+        last.refusal().map(|refusal| refusal.code)
+    }
+
     /// Whether the batch may have been, or may yet be, applied.
     pub fn may_have_happened(&self) -> bool {
         matches!(self, Self::OutcomeUnknown { .. })

@@ -9,13 +9,13 @@ use stoa_protocol::fate::{FatesAnswer, FatesRequest, KeyFate};
 use stoa_protocol::key::{KeyBlock, encode_key, key_prefix, partition_hash};
 use stoa_protocol::limits::READ_ROWS_MAX;
 use stoa_protocol::message::Kind;
-use stoa_protocol::{KeyValue, PartitionId};
+use stoa_protocol::{ErrorClass, KeyValue, PartitionId};
 
 use crate::error::{RowsError, WriteError};
 use crate::group_writer::PARTITIONS_IN_FLIGHT_MAX;
 use crate::plan::{check_key_bytes, key_error};
 use crate::split::SECTION_KEY_BYTES_MAX;
-use crate::writer::{Group, asked_in_vain};
+use crate::writer::{Again, Group, asked_in_vain};
 
 /// Keys of one partition, with their places among those asked for.
 struct Part {
@@ -61,13 +61,24 @@ impl<T: Transport> Group<T> {
     /// # Errors
     /// [`WriteError`], as a write has it, never with an unknown outcome. Nodes of an earlier version refuse the question.
     pub async fn fates(&self, keys: &[Vec<u8>], deadline: Duration) -> Result<Vec<KeyFate>, WriteError> {
+        let map = self.client.map();
+        match self.ask_fates(keys, deadline).await {
+            // Partitions may have split or merged.
+            Err(error) if error.class() != ErrorClass::Reject && self.client.map().sets != map.sets => {
+                self.ask_fates(keys, deadline).await
+            }
+            fates => fates,
+        }
+    }
+
+    async fn ask_fates(&self, keys: &[Vec<u8>], deadline: Duration) -> Result<Vec<KeyFate>, WriteError> {
         let parts = self.parts(keys)?;
         let group = self.definition().id;
         let asked = parts.into_iter().map(|(partition, Part { places, keys, .. })| async move {
             let request = FatesRequest { partition, group, keys };
             let answer: FatesAnswer = self
                 .client
-                .ask_leader(partition, Kind::Fates, &request, deadline, true)
+                .ask_leader(partition, Kind::Fates, &request, deadline, Again::Freely)
                 .await
                 .map_err(asked_in_vain)?;
             Ok::<_, WriteError>((places, answer.fates))

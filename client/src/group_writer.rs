@@ -1,7 +1,9 @@
 //! Writing many rows: split by partition, laid out in batches, sent to each partition's leader.
 //!
 //! Batches of one partition go one after the other, which keeps their order and a session's steps without gaps; the
-//! partitions go side by side ([`Pipeline`]).
+//! partitions go side by side ([`Pipeline`](crate::pipeline::Pipeline)).
+
+mod rounds;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,9 +15,9 @@ use stoa_protocol::value::ValueError;
 use stoa_protocol::{ClusterMap, ErrorCode, KeyType, KeyValue, PartitionId, RowBatch, RowBatchBuilder, Value};
 
 use crate::error::{RowsError, WriteError};
-use crate::pipeline::{BATCHES_IN_FLIGHT_MAX, Order, Pipeline};
+use crate::pipeline::BATCHES_IN_FLIGHT_MAX;
 use crate::session_place::{SessionPlace, SessionPlaces};
-use crate::writer::{Group, OnLostAnswer, WriteOptions};
+use crate::writer::{Group, OnLostAnswer, WriteOptions, is_sealed};
 
 /// Partitions that one call writes to at the same time.
 pub const PARTITIONS_IN_FLIGHT_MAX: usize = BATCHES_IN_FLIGHT_MAX;
@@ -122,21 +124,12 @@ impl<T: Transport> GroupWriter<T> {
     pub async fn write_rows(&self, rows: &[WriteRow]) -> Result<Vec<BatchResult>, WriteError> {
         let map = self.group.client.map();
         let jobs = self.lay_out(rows, &map)?;
-        let mut pipeline =
-            Pipeline::new(Order::OneByOne, self.group.client.bounds_registry(), |_, job| self.write(job));
-        let mut results = Vec::with_capacity(jobs.len());
-        jobs.into_iter().for_each(|job| pipeline.push(job.partition, job.batch.bytes().len(), job));
-        while let Some((Job { partition, rows, settled, .. }, result)) = pipeline.next().await {
-            results.extend(settled.map(|result| BatchResult { partition, rows: Vec::new(), result }));
-            results.push(BatchResult { partition, rows, result });
-        }
+        let results = self.write_jobs(jobs).await;
         Ok(results.into_iter().skip(usize::from(planted!(DropFirstOutcome))).collect())
     }
 
     fn lay_out(&self, rows: &[WriteRow], map: &ClusterMap) -> Result<Vec<Job>, WriteError> {
         let group = self.group.definition();
-        let missing = |what: String| WriteError::NoPartition { what, map_version: map.version.0 };
-        let set = map.set(group.set).ok_or_else(|| missing(format!("no partition set {}", group.set)))?;
         let mut jobs = Vec::new();
         let mut open: BTreeMap<PartitionId, (Vec<u32>, RowBatchBuilder)> = BTreeMap::new();
         let order = self.order();
@@ -144,10 +137,7 @@ impl<T: Transport> GroupWriter<T> {
         for (at, row) in rows.iter().enumerate() {
             key.clear();
             self.group.encode_key(at, &row.key, &mut key)?;
-            let prefix = key_prefix(&self.types, &key, usize::from(group.entity.partition_by));
-            let hash = partition_hash(prefix.expect("the key has just been encoded"));
-            let partition =
-                set.partition_of(hash).ok_or_else(|| missing(format!("partition set {} is empty", set.name)))?.id;
+            let partition = self.partition_of(map, &key)?;
             let new = || (Vec::new(), RowBatchBuilder::new(group, &self.features));
             let (places, builder) = open.entry(partition).or_insert_with(new);
             if builder.is_full(key.len() + row_bytes(row)) {
@@ -173,6 +163,15 @@ impl<T: Transport> GroupWriter<T> {
             jobs.extend(finish(partition, places, builder));
         }
         Ok(jobs)
+    }
+
+    /// Nodes refuse a key that is none, wherever it is sent.
+    fn partition_of(&self, map: &ClusterMap, key: &[u8]) -> Result<PartitionId, WriteError> {
+        let group = self.group.definition();
+        let missing = |what: String| WriteError::NoPartition { what, map_version: map.version.0 };
+        let set = map.set(group.set).ok_or_else(|| missing(format!("no partition set {}", group.set)))?;
+        let hash = partition_hash(key_prefix(&self.types, key, usize::from(group.entity.partition_by)).unwrap_or(key));
+        set.partition_of(hash).map(|of| of.id).ok_or_else(|| missing(format!("partition set {} is empty", set.name)))
     }
 
     /// For each feature of a batch, ascending: its place among a row's values.
@@ -232,6 +231,8 @@ impl<T: Transport> GroupWriter<T> {
             None => None,
         };
         let result = match &settled {
+            // It stays open, and goes before this one to the partitions that have their keys now.
+            Some(Err(error)) if is_sealed(error) => return (None, Err(error.clone())),
             Some(Err(_)) => Err(WriteError::Skipped { partition }),
             _ => self.send_step(partition, session, place, batch, SentBefore::No).await,
         };
@@ -317,11 +318,7 @@ enum SentBefore {
 }
 
 fn has_code(error: &WriteError, code: ErrorCode) -> bool {
-    let last = match error {
-        WriteError::Rejected(last) | WriteError::OutcomeUnknown { last, .. } => last,
-        _ => return false,
-    };
-    last.refusal().is_some_and(|refusal| refusal.code == code)
+    error.code() == Some(code)
 }
 
 fn finish(partition: PartitionId, rows: Vec<u32>, builder: RowBatchBuilder) -> Option<Job> {

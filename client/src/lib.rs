@@ -17,6 +17,7 @@
 //! | `writer.rs`, `group_writer.rs`, `fates.rs` | batches; many rows; what became of keys |
 //! | `pipeline.rs`, `lanes.rs` | many batches on their way, of writers and of loads |
 //! | `admin.rs`, `drops.rs` | definitions, placement, what nodes know of themselves; what leaves the catalog |
+//! | `repartitions.rs` | splits and merges |
 //! | `definitions.rs` | definitions as files have them, search, lineage |
 //! | `changes.rs`, `change_source.rs`, `followers.rs` | the change stream; which replica tells it; for whom logs are held |
 //!
@@ -78,6 +79,7 @@ pub mod multi_get;
 pub mod peers;
 pub mod pipeline;
 pub mod plan;
+mod repartitions;
 pub mod retry;
 pub mod routes;
 pub mod rows;

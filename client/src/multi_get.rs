@@ -453,6 +453,11 @@ impl MultiGet {
         &self.requests[request].sections
     }
 
+    /// The partitions of the sections that have no answer yet.
+    pub(crate) fn awaited(&self) -> impl Iterator<Item = PartitionId> {
+        self.sections.iter().filter(|section| matches!(section.state, State::Open)).map(|section| section.partition)
+    }
+
     /// The most attempts that were made at a section.
     pub fn attempts_worst(&self) -> u8 {
         self.sections.iter().map(|section| section.attempts).max().unwrap_or(0)

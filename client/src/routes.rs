@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use stoa_env::Peer;
 use stoa_protocol::map::{PartitionSet, find_partition};
-use stoa_protocol::{ClusterMap, NodeId, PartitionId, PartitionSetId};
+use stoa_protocol::{ClusterMap, NodeId, PartitionId, PartitionSetId, Position};
 
 /// A replica to ask.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,6 +24,8 @@ pub struct Routes {
     zones: BTreeMap<NodeId, u16>,
     /// For each set of the map.
     shares: Vec<Shares>,
+    /// Those of sets aside.
+    aside: Vec<PartitionId>,
 }
 
 /// The partitions of a set in shares: those of one have their replicas on the same nodes, so a read asks for them together.
@@ -33,6 +35,8 @@ pub(crate) struct Shares {
     pub of_place: Vec<u32>,
     /// The first partition of each share, whose routes are those of all.
     pub firsts: Vec<PartitionId>,
+    /// The highest number in the set: a partition with a higher one comes of a later split or merge.
+    pub newest: PartitionId,
 }
 
 impl Shares {
@@ -45,6 +49,7 @@ impl Shares {
                 shares.firsts.len() as u32 - 1
             });
             shares.of_place.push(share);
+            shares.newest = shares.newest.max(partition.id);
         }
         shares
     }
@@ -73,7 +78,9 @@ impl Routes {
             partitions.insert(partition.id, routes);
         }
         let shares = map.sets.iter().map(|set| Shares::of(set, &partitions)).collect();
-        Self { map: Arc::new(map), partitions: partitions.into_iter().collect(), zones, shares }
+        let aside =
+            map.sets.iter().filter(|set| set.is_aside()).flat_map(|set| &set.partitions).map(|of| of.id).collect();
+        Self { map: Arc::new(map), partitions: partitions.into_iter().collect(), zones, shares, aside }
     }
 
     /// The map.
@@ -84,6 +91,16 @@ impl Routes {
     /// The replicas of a partition, nearest first; empty if the map does not have it.
     pub fn of(&self, partition: PartitionId) -> &[Route] {
         find_partition(&self.partitions, partition).map_or(&[], Vec::as_slice)
+    }
+
+    /// Whether a partition has no keys: of one that had some, others have taken the place.
+    pub(crate) fn has_left(&self, partition: PartitionId) -> bool {
+        find_partition(&self.partitions, partition).is_none() || self.aside.contains(&partition)
+    }
+
+    /// Whether a position was made by a later map, in partitions that this one would not ask.
+    pub(crate) fn is_behind(&self, position: &Position) -> bool {
+        position.parts().iter().any(|part| self.shares(part.set).is_some_and(|set| part.partition > set.newest))
     }
 
     /// The shares of a set.

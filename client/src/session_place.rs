@@ -20,6 +20,8 @@ use stoa_env::{Bounds, Gauge};
 use stoa_protocol::limits::SET_PARTITIONS_MAX;
 use stoa_protocol::{PartitionId, RowBatch};
 
+use crate::routes::Routes;
+
 /// The place in one partition.
 #[derive(Debug)]
 pub(crate) struct SessionPlace {
@@ -109,6 +111,16 @@ impl SessionPlaces {
         let place = places.entry(partition).or_default().clone();
         self.counted.note_len(places.len());
         place
+    }
+
+    /// Those in partitions that were split or merged.
+    pub fn of_left(&self, routes: &Routes) -> Vec<(PartitionId, HeldPlace)> {
+        let places = self.places.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        places.iter().filter(|(id, _)| routes.has_left(**id)).map(|(id, place)| (*id, place.clone())).collect()
+    }
+
+    pub fn forget(&self, partition: PartitionId) {
+        self.places.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).remove(&partition);
     }
 }
 

@@ -31,6 +31,9 @@ pub const READS_MAX: u64 = 16_384;
 /// [`WriteError::Overloaded`](crate::WriteError::Overloaded).
 pub const WRITES_MAX: u64 = 2 * SET_PARTITIONS_MAX as u64;
 
+/// How long a map that is needed is waited for before the nodes are asked again.
+const MAP_PATIENCE: Duration = Duration::from_millis(20);
+
 pub(crate) struct Shared<T> {
     pub(crate) caller: watch::Sender<Caller>,
     common: Arc<Common<T>>,
@@ -162,6 +165,25 @@ impl<T: Transport> Shared<T> {
     pub(crate) async fn routes_after(&self, version: MapVersion) -> Arc<Routes> {
         let mut maps = self.watch_routes();
         maps.wait_for(|routes| routes.map().version > version).await.expect("the sender is here").clone()
+    }
+
+    /// Asks for maps until one is as it should be, or the time is over; the routes then.
+    pub(crate) async fn wait_for_map(&self, limit: Duration, fits: impl Fn(&Routes) -> bool) -> Arc<Routes> {
+        let end = self.now().plus(limit);
+        loop {
+            let (routes, left) = (self.routes(), end.since(self.now()));
+            if fits(&routes) || left.is_zero() {
+                return routes;
+            }
+            self.want_map(MapVersion(routes.map().version.0 + 1));
+            let _none_yet = stoa_env::timeout(left.min(MAP_PATIENCE), self.routes_after(routes.map().version)).await;
+        }
+    }
+
+    /// Waits for the newest map that it has heard of.
+    pub(crate) async fn wait_for_heard_map(&self, limit: Duration) {
+        let heard = self.map_heard.load(Ordering::Relaxed);
+        self.wait_for_map(limit, |routes| routes.map().version.0 >= heard).await;
     }
 
     pub(crate) fn nodes(&self) -> MutexGuard<'_, NodesState> {

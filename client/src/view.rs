@@ -169,9 +169,12 @@ impl<T: Transport> View<T> {
     ) -> Result<ViewAnswer, ReadError> {
         let shared = &*self.inner.shared;
         let _counted = shared.gauges.reads.take(1).ok_or(ReadError::Overloaded { under_way: READS_MAX })?;
-        let routes = shared.routes();
+        let mut routes = shared.routes();
         if let Some(position) = &options.at_least {
             check_position(position, routes.map())?;
+            if routes.is_behind(position) {
+                routes = Box::pin(shared.wait_for_map(options.deadline, |routes| !routes.is_behind(position))).await;
+            }
         }
         let mixing = match (&options.at_least, options.level) {
             (None, ReadLevel::Local { max_staleness, .. }) => {
@@ -180,13 +183,18 @@ impl<T: Transport> View<T> {
             _ => None,
         };
         let mixing = mixing.filter(|mixing| mixing.may_mix(started));
-        let mut split = match mixing {
-            Some(_) => Split::mixed(&self.plan, rows, &routes)?,
-            None => Split::new(&self.plan, rows, routes.map(), options.at_least.as_ref())?,
-        };
         let mut read = Read { options, started, routes, ticket, mixing };
-        let mut machine = self.machine(&split, &read, turn);
-        let now = self.drive(&mut machine, &mut split, &mut read).await;
+        let (mut split, mut machine);
+        let now = loop {
+            split = match mixing {
+                Some(_) => Split::mixed(&self.plan, rows, &read.routes)?,
+                None => Split::new(&self.plan, rows, read.routes.map(), options.at_least.as_ref())?,
+            };
+            machine = self.machine(&split, &read, turn);
+            if let Some(now) = self.drive(&mut machine, &mut split, &mut read).await {
+                break now;
+            }
+        };
         shared.gauges.section_attempts.note(machine.attempts_worst().into());
         read.ticket
             .take_if(|_| now >= started.plus(options.deadline))
@@ -223,13 +231,22 @@ impl<T: Transport> View<T> {
         machine
     }
 
-    /// Carries out what the machine says until it is done, and says when that was.
-    async fn drive(&self, machine: &mut MultiGet, split: &mut Split, read: &mut Read<'_>) -> BootTime {
+    /// Carries out what the machine says until it is done, and says when that was. `None` if the read must begin anew: a partition that it
+    /// waits for has been split or merged.
+    async fn drive(&self, machine: &mut MultiGet, split: &mut Split, read: &mut Read<'_>) -> Option<BootTime> {
         let shared = &*self.inner.shared;
         let mut first_request = pin!(None);
         let mut in_flight = InFlight::new(first_request.as_mut());
         let (mut now, mut is_first) = (shared.now(), true);
+        if now >= read.deadline() {
+            return Some(now);
+        }
+        let mut has_new_map = false;
         loop {
+            // Not only when the map comes: mixed sections are taken apart by the map that they were made by.
+            if has_new_map && machine.awaited().any(|partition| read.routes.has_left(partition)) {
+                return None;
+            }
             while let Some(action) = machine.poll_action() {
                 match action {
                     Action::Send { request, node, .. } => {
@@ -248,7 +265,7 @@ impl<T: Transport> View<T> {
                 }
             }
             if machine.is_done(now) {
-                return now;
+                return Some(now);
             }
             let wake = machine.poll_timeout(now, &mut shared.nodes().peers);
             // A first request is answered or hedged before any map could help it.
@@ -261,6 +278,7 @@ impl<T: Transport> View<T> {
                 }
                 routes = shared.routes_after(read.routes.map().version), if heeds_maps => {
                     (now, read.routes) = (shared.now(), routes);
+                    has_new_map = true;
                     shared.step(&read.routes, |world| machine.on_map(now, world));
                 }
                 () = stoa_env::sleep(wake.since(now)) => {

@@ -50,6 +50,15 @@ impl Default for WriteOptions {
     }
 }
 
+/// Whether a request is sent again whose answer was lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Again {
+    Never,
+    Freely,
+    /// It is a step of a session, so the answer tells what became of the copies before it.
+    AsStep,
+}
+
 /// How a search for a leader ended without an answer.
 pub(crate) struct LeaderFailure {
     pub(crate) last: CallError,
@@ -91,7 +100,8 @@ impl<T: Transport> Client<T> {
     /// leader.
     ///
     /// # Errors
-    /// [`WriteError`]; [`WriteError::may_have_happened`] says whether the batch may have been applied.
+    /// [`WriteError`]; [`WriteError::may_have_happened`] says whether the batch may have been applied. If the partition
+    /// [has left](Self::has_left), [`GroupWriter::write_batch`](crate::GroupWriter::write_batch) finds those that have its keys now.
     pub async fn write(
         &self,
         partition: PartitionId,
@@ -99,8 +109,12 @@ impl<T: Transport> Client<T> {
         options: &WriteOptions,
     ) -> Result<WriteAnswer, WriteError> {
         let request = WriteRequest { partition, step: options.step, batch: batch.bytes().to_vec() };
-        let resend = options.step.is_some() || options.on_lost_answer == OnLostAnswer::Resend;
-        self.ask_leader(partition, Kind::Write, &request, options.deadline, resend).await
+        let again = match options.on_lost_answer {
+            _ if options.step.is_some() => Again::AsStep,
+            OnLostAnswer::Resend => Again::Freely,
+            OnLostAnswer::Report => Again::Never,
+        };
+        self.ask_leader(partition, Kind::Write, &request, options.deadline, again).await
     }
 
     /// How far a writer session has come in a partition.
@@ -114,7 +128,7 @@ impl<T: Transport> Client<T> {
         deadline: Duration,
     ) -> Result<SessionAnswer, WriteError> {
         let request = SessionRequest { partition, session };
-        self.ask_leader(partition, Kind::Session, &request, deadline, true).await.map_err(asked_in_vain)
+        self.ask_leader(partition, Kind::Session, &request, deadline, Again::Freely).await.map_err(asked_in_vain)
     }
 
     /// The writer session that was used last in a partition, of those whose numbers have this upper half, and what time it
@@ -129,7 +143,7 @@ impl<T: Transport> Client<T> {
         deadline: Duration,
     ) -> Result<Option<NewestSessionAnswer>, WriteError> {
         let request = NewestSessionRequest { partition, upper_half };
-        match self.ask_leader(partition, Kind::NewestSession, &request, deadline, true).await {
+        match self.ask_leader(partition, Kind::NewestSession, &request, deadline, Again::Freely).await {
             Ok(answer) => Ok(Some(answer)),
             // Nothing else can be wrong with the request.
             Err(WriteError::Rejected(error))
@@ -148,7 +162,7 @@ impl<T: Transport> Client<T> {
         kind: Kind,
         request: &R,
         deadline: Duration,
-        resend: bool,
+        again: Again,
     ) -> Result<A, WriteError> {
         if deadline.is_zero() || deadline > Duration::from_micros(DEADLINE_US_MAX) {
             return Err(WriteError::Deadline { given: deadline });
@@ -160,7 +174,7 @@ impl<T: Transport> Client<T> {
             let map_version = shared.routes().map().version.0;
             return Err(WriteError::NoPartition { what: format!("no partition {partition}"), map_version });
         }
-        let failure = match search_leader(shared, partition, kind, request, started.plus(deadline), resend).await {
+        let failure = match search_leader(shared, partition, kind, request, started.plus(deadline), again).await {
             Ok(answer) => return Ok(answer),
             Err(failure) => failure,
         };
@@ -172,6 +186,11 @@ impl<T: Transport> Client<T> {
             _ => WriteError::NotTaken { waited, attempts: failure.attempts, last },
         })
     }
+}
+
+/// Whether a sealed partition has refused a request, and it has not happened.
+pub(crate) fn is_sealed(error: &WriteError) -> bool {
+    !error.may_have_happened() && error.code() == Some(ErrorCode::Sealed)
 }
 
 /// Of a question, which changes nothing: that it may have been answered is no matter.
@@ -189,11 +208,12 @@ pub(crate) async fn ask_root<T: Transport, R: Wire, A: Wire>(
     request: &R,
     deadline: BootTime,
 ) -> Result<A, LeaderFailure> {
-    search_leader(shared, ROOT_PARTITION, kind, request, deadline, kind.repeat() == Repeat::Freely).await
+    let again = if kind.repeat() == Repeat::Freely { Again::Freely } else { Again::Never };
+    search_leader(shared, ROOT_PARTITION, kind, request, deadline, again).await
 }
 
 /// Asks the leader of a partition, whoever it is, until the deadline. A request whose outcome is open is sent again only
-/// if `resend` says that it may be; else there is nothing to gain by waiting for less than the deadline. A node that is
+/// if `again` says that it may be; else there is nothing to gain by waiting for less than the deadline. A node that is
 /// heard and does not answer in time is given twice as long the next time: a slow commit must not make the same batch come
 /// again and again.
 async fn search_leader<T: Transport, R: Wire, A: Wire>(
@@ -202,8 +222,9 @@ async fn search_leader<T: Transport, R: Wire, A: Wire>(
     kind: Kind,
     request: &R,
     deadline: BootTime,
-    resend: bool,
+    again: Again,
 ) -> Result<A, LeaderFailure> {
+    let resend = again != Again::Never;
     let body = shared.body(request);
     let mut search = LeaderSearch::new(shared.leaders().get(&partition).copied());
     let mut backoff = Backoff::default();
@@ -215,6 +236,9 @@ async fn search_leader<T: Transport, R: Wire, A: Wire>(
         shared.gauges.attempts.note(backoff.attempts().into());
         let step = {
             let known = replicas(shared, partition);
+            if known.is_empty() && partition != ROOT_PARTITION {
+                break;
+            }
             let nodes = shared.nodes();
             search.next(&known, |node| nodes.peers.is_ejected(node))
         };
@@ -244,6 +268,20 @@ async fn search_leader<T: Transport, R: Wire, A: Wire>(
             }
             Err(error) => error,
         };
+        if error.refusal().is_some_and(|refusal| refusal.code == ErrorCode::Sealed) {
+            // Until the map has other partitions in its place the seal may be lifted, and a copy that is still on its way applied.
+            if routes.has_left(partition) {
+                return Err(LeaderFailure {
+                    last: error,
+                    attempts: backoff.attempts(),
+                    open: open && again != Again::AsStep,
+                });
+            }
+            (search, last) = (LeaderSearch::new(Some(node)), Some(error));
+            let pause = backoff.pause(Duration::ZERO, shared.entropy.next_u64()).min(deadline.since(shared.now()));
+            shared.wait_for_map(pause, |routes| routes.has_left(partition)).await;
+            continue;
+        }
         if error.refusal().is_some_and(|refusal| refusal.code == ErrorCode::QuotaExceeded) {
             // It leads, and nobody else would take the request: it waits for its turn.
             search = LeaderSearch::new(Some(node));
@@ -319,7 +357,11 @@ async fn call_watched<T: Transport>(
 
 /// What is said when no node could be asked at all.
 fn no_leader(partition: PartitionId) -> CallError {
-    let what = format!("no replica of partition {partition} could be asked within the deadline");
+    nobody_asked(format!("no replica of partition {partition} could be asked within the deadline"))
+}
+
+/// A failure that is of no node.
+pub(crate) fn nobody_asked(what: String) -> CallError {
     let addr = std::net::SocketAddr::from(([0, 0, 0, 0], 0));
     CallError::Unfit { from: addr, what }
 }

@@ -113,6 +113,14 @@ pub enum Bug {
     RefuseEarlierSchema,
     /// The bytes of a batch of an earlier schema are taken for those of the present type.
     EarlierByPlace,
+    /// A partition that is sealed for a split or merge takes writes.
+    WriteBehindSeal,
+    /// Some rows that changed while a partition was copied are not copied again.
+    CopyLacksChanges,
+    /// A partition that was split or merged says that it is fresh.
+    RetiredStaysFresh,
+    /// A change stream goes on to new partitions before it has read the old ones to their end.
+    PassSourcesEarly,
 }
 
 /// Whether the named bug is on. Without the feature `planted` it is the constant `false`.

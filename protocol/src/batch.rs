@@ -25,6 +25,7 @@
 
 mod builder;
 mod retain;
+mod select;
 
 use std::ops::Range;
 

@@ -1,11 +1,12 @@
 //! How far a follower has come in the changes of a group: an opaque token to callers.
 //!
-//! It goes by ranges of the key hash, each with the log that is read for it. A range is a whole partition; but the bytes allow two
-//! ranges at different places of one log, as partitions that split or merge need them.
+//! It goes by ranges of the key hash, each a partition whose log is read. Where partitions have split or merged, it comes to their
+//! targets when it has read all sources up to their seals.
 
 use crate::codec::{DecodeError, Reader, Wire, get_list, put_list};
 use crate::ids::{ClusterId, FeatureGroupId, LogIndex, PartitionId};
 use crate::map::PartitionSet;
+use crate::repartition::{Part, Repartition};
 
 /// Version of the token's bytes.
 const VERSION: u8 = 1;
@@ -35,6 +36,12 @@ pub struct RangePosition {
 }
 crate::wire_struct!(RangePosition { first_hash, partition, index });
 
+impl RangePosition {
+    fn at(part: &Part, index: LogIndex) -> Self {
+        Self { first_hash: part.first_hash, partition: part.partition, index }
+    }
+}
+
 impl ChangePosition {
     /// Before the first change of a group in this set.
     pub fn start(cluster: ClusterId, group: FeatureGroupId, set: &PartitionSet) -> Self {
@@ -42,6 +49,35 @@ impl ChangePosition {
         let ranges =
             set.partitions.iter().map(|of| RangePosition { first_hash: of.first_hash, partition: of.id, index });
         Self { cluster, group, incarnation: set.incarnation, ranges: ranges.collect() }
+    }
+
+    /// Goes on to the targets of a repartition that has switched, if it is in the logs of all its sources; says whether it was.
+    pub fn pass(&mut self, repartition: &Repartition) -> bool {
+        let begin = |target: &Part| RangePosition::at(target, target.index);
+        repartition.has_switched() && self.replace(repartition.source_parts(), repartition.targets.iter().map(begin))
+    }
+
+    /// Goes back to the beginning of the logs that were there before all these repartitions, which are given oldest first.
+    pub fn rewind(&mut self, repartitions: &[Repartition]) {
+        for repartition in repartitions.iter().rev() {
+            let sources = repartition.source_parts().map(|source| RangePosition::at(source, LogIndex(0)));
+            self.replace(repartition.targets.iter(), sources);
+        }
+    }
+
+    /// Checks that these repartitions, given oldest first, lead from its logs to those of another position.
+    pub fn check_leads_to(&self, other: &Self, repartitions: &[Repartition]) -> Result<(), DecodeError> {
+        let mut later = self.clone();
+        repartitions.iter().for_each(|repartition| _ = later.pass(repartition));
+        later.check_fits(other)
+    }
+
+    fn replace<'p>(&mut self, old: impl Iterator<Item = &'p Part>, new: impl Iterator<Item = RangePosition>) -> bool {
+        let old: Vec<PartitionId> = old.map(|part| part.partition).collect();
+        let is_old = |ranges: &[RangePosition]| ranges.iter().map(|range| &range.partition).eq(&old);
+        let Some(at) = self.ranges.windows(old.len().max(1)).position(is_old) else { return false };
+        self.ranges.splice(at..at + old.len(), new);
+        true
     }
 
     /// Checks that it is a place in the same logs as another one.

@@ -76,6 +76,8 @@ codes! {
     NotHere = 2002,
     /// The replica is, or may be, further behind than the read allows; another one may not be.
     Stale = 2003,
+    /// The partition is split or merged: its keys go to others, which a newer map has, or soon will.
+    Sealed = 2004,
     /// The request is not of the form it should have.
     BadRequest = 3001,
     /// The request is of another cluster.
@@ -106,7 +108,7 @@ codes! {
     SessionConflict = 3014,
     /// A replica can be replaced by one in its own zone alone: a voter in each of three zones.
     WrongZone = 3015,
-    /// A replica of the partition is being replaced; one at a time.
+    /// A replica of the partition is being replaced, or a partition of its set split or merged; one at a time.
     MoveUnderWay = 3016,
     /// The replica halted after a fault that must not be passed over.
     Halted = 4001,

@@ -40,6 +40,7 @@ pub mod position;
 pub mod pulse;
 pub mod quota;
 pub mod read;
+pub mod repartition;
 pub mod row_block;
 pub mod search;
 pub mod storage;

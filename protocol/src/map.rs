@@ -9,6 +9,9 @@ use crate::ids::{ClusterId, MapVersion, NodeId, PartitionId, PartitionSetId, Rep
 /// The pool of all nodes and projects that name no other, and the name of its partition set.
 pub const SHARED_POOL: &str = "shared";
 
+/// In the name of a set aside, and in no name of a pool.
+const ASIDE: char = '~';
+
 /// A node of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeInfo {
@@ -55,7 +58,7 @@ pub struct PartitionInfo {
 }
 crate::wire_struct!(PartitionInfo { id, first_hash, replicas: list });
 
-/// A partition set: partitions sorted by their first hash, the first of which is 0.
+/// A partition set: partitions sorted by their first hash, the first of which is 0 unless the set is [aside](Self::is_aside).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionSet {
     /// Its number.
@@ -85,6 +88,27 @@ impl PartitionSet {
             true => Some(guess),
             false => self.partitions.partition_point(|p| p.first_hash <= hash).checked_sub(1),
         }
+    }
+
+    /// The largest hash of the partition at a place.
+    pub fn last_hash(&self, at: usize) -> u64 {
+        self.partitions.get(at + 1).map_or(u64::MAX, |next| next.first_hash.wrapping_sub(1))
+    }
+
+    /// Whether it only holds partitions that a [split or merge](crate::repartition) is filling, or has left behind.
+    pub fn is_aside(&self) -> bool {
+        self.name.contains(ASIDE)
+    }
+
+    /// An empty set aside of this one.
+    #[must_use]
+    pub fn aside(&self, id: PartitionSetId) -> Self {
+        Self { id, name: format!("{}{ASIDE}{id}", self.name), incarnation: self.incarnation, partitions: Vec::new() }
+    }
+
+    /// Whether it has the partitions that it was made with, whose numbers follow its own.
+    pub fn is_as_made(&self) -> bool {
+        self.partitions.iter().zip(1..).all(|(partition, at)| partition.id.0 == self.id.0.wrapping_add(at))
     }
 
     /// The first hash of each of `count` equal ranges.
@@ -131,6 +155,11 @@ impl ClusterMap {
     /// A partition by its id, in whatever set.
     pub fn partition(&self, id: PartitionId) -> Option<&PartitionInfo> {
         self.sets.iter().flat_map(|s| &s.partitions).find(|p| p.id == id)
+    }
+
+    /// The partitions that keys go to: those of all sets that are not [aside](PartitionSet::is_aside).
+    pub fn partitions_in_use(&self) -> impl Iterator<Item = &PartitionInfo> + Clone {
+        self.sets.iter().filter(|set| !set.is_aside()).flat_map(|set| &set.partitions)
     }
 
     /// The nodes that host replicas of the root group.

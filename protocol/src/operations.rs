@@ -10,7 +10,7 @@ use crate::codec::{DecodeError, Reader, Wire};
 use crate::drops::{DropAnswer, DropRequest};
 use crate::facts::{ExamplesRequest, FactsAnswer, FactsRequest};
 use crate::fate::{FatesAnswer, FatesRequest};
-use crate::ids::FeatureGroupId;
+use crate::ids::{FeatureGroupId, LogIndex};
 use crate::key::KeyBlock;
 use crate::listing::{ListAnswer, ListRequest};
 use crate::map::ClusterMap;
@@ -23,6 +23,9 @@ use crate::message::{
 };
 use crate::pulse::{ClaimRequest, PulseAnswer, PulseRequest};
 use crate::read::ReadRequest;
+use crate::repartition::{
+    NewestSessionsRequest, RepartitionReport, RepartitionRequest, RepartitionsAnswer, TransferRequest,
+};
 use crate::search::{LineageAnswer, LineageRequest, SearchAnswer, SearchRequest};
 use crate::traffic::TrafficAnswer;
 
@@ -195,6 +198,12 @@ operations! {
     Followers = 66, FeatureGroupId => FollowersAnswer, Find, Freely;
     /// What a follower will not ask for again.
     Release = 67, ReleaseRequest => Empty, Read, Freely;
+    /// Begins a split or merge, which is answered, or gives one up.
+    Repartition = 68, RepartitionRequest => RepartitionsAnswer, Operate, Freely;
+    /// The splits and merges that are under way, and the last that are done.
+    Repartitions = 69, Empty => RepartitionsAnswer, Find, Freely;
+    /// As [`Kind::NewestSession`], of several beginnings.
+    NewestSessions = 70, NewestSessionsRequest => NewestSessionAnswer, Write, Freely;
     /// Node to node: a Raft message; its body is the raft crate's.
     Raft = 32, Encoded => Encoded, BeNode, Freely;
     /// Node to node: joins the cluster: [`JoinRequest`], [`ClusterMap`](crate::map::ClusterMap) back.
@@ -225,6 +234,10 @@ operations! {
     Bundle = 44, Encoded => Encoded, BeNode, Freely;
     /// Node to node: the asker wants to lead these partitions.
     Claim = 45, ClaimRequest => Empty, BeNode, Freely;
+    /// Node to node: rows for a partition that is to take the place of another, and what its log answers.
+    Transfer = 46, TransferRequest => LogIndex, BeNode, Freely;
+    /// Node to node: how far a split or merge has come, for the root group.
+    ReportRepartition = 47, RepartitionReport => Empty, BeNode, Freely;
 }
 
 #[cfg(test)]

@@ -29,5 +29,7 @@ pub const DROP_VERSION: u32 = 5;
 pub const CATALOG_VERSION: u32 = 6;
 /// From this cluster version on snapshots may have deltas, and logs are held back for those who follow changes.
 pub const WRITES_VERSION: u32 = 7;
+/// From this cluster version on partitions split and merge.
+pub const REPARTITION_VERSION: u32 = 8;
 /// The cluster versions that this program speaks, the lowest and the highest.
-pub const SPOKEN_VERSIONS: (u32, u32) = (FIRST_VERSION, WRITES_VERSION);
+pub const SPOKEN_VERSIONS: (u32, u32) = (FIRST_VERSION, REPARTITION_VERSION);

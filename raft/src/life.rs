@@ -19,6 +19,7 @@
 //!
 //! Then, for `begins`, the replica starts as one that is new (`seam.rs`): first vote, then `lives`.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 use std::path::Path;
@@ -82,6 +83,25 @@ impl<D: Disk, T: Transport> ReplicaEnvironment<D, T> {
     /// Erases what a replica left that has gone for good. No task of it runs any more.
     pub async fn end_life(&self, partition: PartitionId, id: ReplicaId) -> io::Result<()> {
         self.erase(partition, Life::Gone(id)).await
+    }
+
+    /// Erases a group that is no more: no replica of it starts here again. No task of it runs.
+    pub async fn end_group(&self, partition: PartitionId) -> io::Result<()> {
+        self.erase(partition, Life::Gone(ReplicaId(u64::MAX))).await
+    }
+
+    /// The groups that have more files here than `replica`.
+    pub async fn groups_with_files(&self) -> io::Result<BTreeSet<PartitionId>> {
+        let dirs = match self.disk.list(&self.snapshot_dir).await {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            listed => listed?,
+        };
+        let mut groups = BTreeSet::new();
+        for partition in dirs.iter().filter_map(|dir| dir.file_name()?.to_str()?.parse().ok()).map(PartitionId) {
+            let files = self.disk.list(&self.snapshot_dir.join(partition.to_string())).await?;
+            groups.extend(files.iter().any(|file| !file.ends_with(FILE)).then_some(partition));
+        }
+        Ok(groups)
     }
 
     async fn erase(&self, partition: PartitionId, life: Life) -> io::Result<()> {

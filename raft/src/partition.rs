@@ -14,8 +14,8 @@ use stoa_store::{Command, Outcome, Partition, PartitionReader, RestoreError, Sna
 use crate::machine::{ApplyError, Machine, SnapshotChunk, SnapshotEnds, SnapshotPart};
 use crate::partition_time::PartitionTime;
 use stoa_protocol::versions::{
-    EVOLUTION_VERSION, EXPIRY_VERSION, FILE_COLUMNS_VERSION, FIRST_VERSION, STORAGE_VERSION, VALUE_TIMES_VERSION,
-    WRITES_VERSION,
+    EVOLUTION_VERSION, EXPIRY_VERSION, FILE_COLUMNS_VERSION, FIRST_VERSION, REPARTITION_VERSION, STORAGE_VERSION,
+    VALUE_TIMES_VERSION, WRITES_VERSION,
 };
 
 /// Rows that are looked at in one go while it is quiet: commands that come meanwhile wait for a millisecond or two.
@@ -39,6 +39,7 @@ pub struct PartitionMachine {
 /// The cluster version from which on a command may be proposed: an earlier program cannot read it.
 fn version_of(command: &Command) -> u32 {
     match command {
+        Command::Transfer { .. } => REPARTITION_VERSION,
         Command::Stamp { .. } | Command::Sweep(_) => EXPIRY_VERSION,
         Command::Define(_) | Command::Write { .. } => VALUE_TIMES_VERSION,
         Command::DefineByRow(group) if group.has_units() => FILE_COLUMNS_VERSION,
@@ -133,6 +134,11 @@ impl PartitionMachine {
         self.partition.newest_session(upper_half)
     }
 
+    /// The partition, to look at between two commands.
+    pub fn partition(&self) -> &Partition {
+        &self.partition
+    }
+
     fn publish_definitions(&self) {
         let definitions = Arc::new(self.partition.groups().cloned().collect::<Vec<_>>());
         // Nobody reads a group that was dropped.
@@ -170,6 +176,7 @@ impl Machine for PartitionMachine {
                 Ok(Bytes::new())
             }
             Outcome::Swept(removed) => Ok(removed.to_bytes().into()),
+            Outcome::Transferred(index) => Ok(index.to_bytes().into()),
             Outcome::Wrote(answer) => Ok(WriteAnswer::to_bytes(&answer).into()),
             Outcome::Refused(error) => Err(error.into()),
             Outcome::Damaged(error) => Err(ApplyError::Damaged(damage(&self.files, &error).to_string())),

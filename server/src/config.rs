@@ -87,6 +87,8 @@ pub struct Config {
     pub root: Vec<RootMember>,
     /// How the default partition set is made.
     pub bootstrap: BootstrapConfig,
+    /// Which sizes partitions should have; they split and merge by command alone, unless given.
+    pub partitions: Option<PartitionsConfig>,
     /// Times of replication.
     pub raft: RaftConfig,
     /// Sizes of the log.
@@ -258,6 +260,22 @@ pub struct LogConfig {
 impl Default for LogConfig {
     fn default() -> Self {
         Self { segment_mib: 64, live_mib_max: 1_024, replay_mib_max: 128 }
+    }
+}
+
+/// Which sizes partitions should have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct PartitionsConfig {
+    /// MiB of rows, as they count themselves, above which one is split; neighbours with less than a quarter of it together are merged.
+    pub split_mib: u64,
+    /// Partitions of a pool below which none are merged.
+    pub min: u64,
+}
+
+impl Default for PartitionsConfig {
+    fn default() -> Self {
+        Self { split_mib: 512, min: 3 }
     }
 }
 
@@ -513,6 +531,10 @@ impl Config {
         if let Some(max_mib) = self.memory.max_mib {
             check_range("memory.max_mib", max_mib, 64, 1 << 30)?;
         }
+        if let Some(PartitionsConfig { split_mib, min }) = self.partitions {
+            check_range("partitions.split_mib", split_mib, 1, 32 << 10)?;
+            check_range("partitions.min", min, 1, SET_PARTITIONS_MAX as u64)?;
+        }
         check_range("audit.days", self.audit.days, 1, 36_500)?;
         check_range("audit.max_mib", self.audit.max_mib, 16, 1 << 20)?;
         check_range("rebuild_after_s", self.rebuild_after_s, 0, 1 << 30)?;
@@ -595,6 +617,7 @@ struct ConfigFile {
     root: Vec<RootFile>,
     #[serde(default)]
     bootstrap: BootstrapConfig,
+    partitions: Option<PartitionsConfig>,
     #[serde(default)]
     raft: RaftConfig,
     #[serde(default)]
@@ -691,6 +714,7 @@ impl ConfigFile {
             traces: self.traces.map(|traces| TracesConfig { ca: traces.ca.map(|ca| base.join(ca)), ..traces }),
             oidc: self.oidc.map(|oidc| oidc.resolve(base)),
             rebuild_after_s: self.rebuild_after_s.unwrap_or(REBUILD_AFTER_S),
+            partitions: self.partitions,
             threads: self.threads,
         })
     }

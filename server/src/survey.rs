@@ -22,8 +22,8 @@ pub async fn ask(client: &Client<impl Transport>, map: &ClusterMap, limit: Durat
 /// nothing of them.
 pub fn lacks(map: &ClusterMap, node: NodeId, status: &NodeStatus) -> Option<String> {
     let of_root = map.root.iter().filter(|replica| replica.node == node).map(|_| ROOT_PARTITION);
-    let of_sets = map.sets.iter().flat_map(|set| &set.partitions);
-    let of_sets = of_sets.filter(|partition| partition.replicas.iter().any(|replica| replica.node == node));
+    let of_sets =
+        map.partitions_in_use().filter(|partition| partition.replicas.iter().any(|replica| replica.node == node));
     let wanted: Vec<PartitionId> = of_root.chain(of_sets.map(|partition| partition.id)).collect();
     let is_there = |id: &PartitionId| status.replicas.iter().any(|replica| replica.partition == *id);
     let missing = wanted.iter().filter(|id| !is_there(id)).count();

@@ -36,6 +36,8 @@ pub struct Work {
     pub teams: bool,
     /// Whether somebody follows the changes.
     pub follower: bool,
+    /// Whether partitions are split and merged.
+    pub repartitions: bool,
 }
 
 impl Work {
@@ -49,6 +51,7 @@ impl Work {
             aging: Chance::new(seed, "rows that expire").hits(400_000),
             teams: Chance::new(seed, "two teams").hits(400_000),
             follower: Chance::new(seed, "a follower").hits(400_000),
+            repartitions: Chance::new(seed, "splits and merges").hits(400_000),
         }
     }
 
@@ -68,8 +71,9 @@ impl Work {
                 "aging" => work.aging = true,
                 "teams" => work.teams = true,
                 "follower" => work.follower = true,
+                "repartitions" => work.repartitions = true,
                 _ => {
-                    let known = "partial, mortal, catalog, loads, aging, teams, follower or none";
+                    let known = "partial, mortal, catalog, loads, aging, teams, follower, repartitions or none";
                     return Err(format!("there is no work named {name:?}: {known}"));
                 }
             }
@@ -78,7 +82,7 @@ impl Work {
     }
 
     /// Each kind by name, and whether it is in the plan.
-    pub fn kinds(&self) -> [(&'static str, bool); 7] {
+    pub fn kinds(&self) -> [(&'static str, bool); 8] {
         [
             ("partial rows", self.partial_per_million > 0),
             ("mortal clients", self.mortal),
@@ -87,18 +91,19 @@ impl Work {
             ("rows that expire", self.aging),
             ("teams", self.teams),
             ("a follower", self.follower),
+            ("splits and merges", self.repartitions),
         ]
     }
 }
 
 impl fmt::Display for Work {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { partial_per_million, mortal, definitions, loads, aging, teams, follower } = self;
+        let Self { partial_per_million, mortal, definitions, loads, aging, teams, follower, repartitions } = self;
         let percent = partial_per_million / 10_000;
         write!(
             f,
             "partial rows {percent} %, mortal clients {mortal}, catalog changes {definitions}, bulk loads {loads}, \
-             rows that expire {aging}, teams {teams}, a follower {follower}"
+             rows that expire {aging}, teams {teams}, a follower {follower}, splits and merges {repartitions}"
         )
     }
 }

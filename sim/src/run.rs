@@ -36,6 +36,7 @@ use crate::workload::follower::Follower;
 use crate::workload::lives::work_in_lives;
 use crate::workload::loader::Loader;
 use crate::workload::moves::{MoveCounts, Operator};
+use crate::workload::repartitioner::Repartitioner;
 use crate::workload::teams::{self, Teams};
 use crate::workload::{Ager, CATALOG, Counts, Shared, Worker};
 use crate::world::{SimClient, World, now};
@@ -196,6 +197,7 @@ async fn phases(world: &mut World, shared: &Shared, outcome: &mut Outcome) -> Re
         world.trace.clone(),
     );
     let operator = spawn_unwatched(operator.work(stop.clone()));
+    let repartitioner = begin_repartitioner(world, shared, &stop).await?;
     let least = world.plan.least;
     let enough = || {
         let counts = shared.counts();
@@ -217,6 +219,11 @@ async fn phases(world: &mut World, shared: &Shared, outcome: &mut Outcome) -> Re
     let (definer, loader) = world.pass_while(others.end()).await?;
     outcome.alive = Some(revive(world, shared, &clients, healed).await?);
     operator.abort();
+    if let Some(repartitioner) = repartitioner {
+        let repartitioner =
+            world.pass_while(repartitioner).await.map_err(|error| format!("who splits panicked: {error}"))?;
+        world.pass_while(repartitioner.finish()).await?;
+    }
     let mut keys: Vec<i64> = (0..world.plan.keys).collect();
     serve_veterans(world, veterans, &keys).await?;
     // Before the definer writes rows that are in no history.
@@ -253,6 +260,18 @@ async fn begin_follower(
     }
     let client = connect(world, world.plan.clients + 6).await?;
     Ok(Some(spawn_unwatched(Follower::new(client, shared.clone(), &world.plan).work(stop.clone()))))
+}
+
+async fn begin_repartitioner(
+    world: &mut World,
+    shared: &Shared,
+    stop: &Arc<AtomicBool>,
+) -> Result<Option<JoinHandle<Repartitioner>>, String> {
+    if !world.plan.work.repartitions {
+        return Ok(None);
+    }
+    let client = connect_as(world, world.plan.clients + 7, ADMINISTRATOR).await?;
+    Ok(Some(spawn_unwatched(Repartitioner::new(client, shared.clone(), &world.plan).work(stop.clone()))))
 }
 
 /// Who works beside the clients, if the plan has them.

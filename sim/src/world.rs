@@ -280,6 +280,9 @@ impl World {
                 let hosts: Vec<_> = hosts.collect();
                 return Some(format!("node {} knows of {moved:?}; {}", machine.id(), hosts.join("; ")));
             }
+            if let Some(repartition) = state.unended().find(|of| !of.has_switched()) {
+                return Some(format!("node {} knows of {repartition:?}", machine.id()));
+            }
             if state.map.node(node.info().id) != Some(node.info()) {
                 return Some(format!("node {} is known with other data", machine.id()));
             }
@@ -380,8 +383,10 @@ impl World {
                 seen.entry(hosted.replica.partition()).or_default().push(hosted.view.digest());
             }
         }
-        if seen.len() != self.plan.partitions as usize {
-            return Some(format!("{} of {} partitions are hosted", seen.len(), self.plan.partitions));
+        let state = self.machines.first()?.node()?.state();
+        let mapped: BTreeSet<_> = state.map.sets.iter().flat_map(|set| &set.partitions).map(|of| of.id).collect();
+        if mapped.is_empty() || !seen.keys().eq(&mapped) {
+            return Some(format!("partitions {:?} are hosted, and the map has {mapped:?}", seen.keys()));
         }
         let unequal = seen.into_iter().find_map(|(partition, digests)| {
             let equal = digests.len() == ZONES.len() && digests.iter().all(|d| *d == digests[0]);
@@ -462,6 +467,8 @@ fn options(plan: &Plan, id: u64) -> NodeOptions {
         rebuild_after: None,
         // Sooner than in the product, so that hand-overs meet the next fault.
         lead_after: Some(Duration::from_secs(4)),
+        // Shorter than some calls are: they meet partitions that were erased.
+        repartition: stoa::node::RepartitionOptions { keep: Duration::from_secs(3), fit: None },
         audit: stoa::node::audit::AuditOptions::default(),
     }
 }

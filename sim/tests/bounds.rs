@@ -58,6 +58,7 @@ fn a_run_tells_the_most_that_there_was_of_everything_that_the_product_bounds() {
             aging: true,
             teams: true,
             follower: true,
+            repartitions: true,
         },
         ..Plan::calm(1, 2, Duration::from_secs(8))
     };

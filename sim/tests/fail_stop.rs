@@ -60,6 +60,7 @@ fn options() -> NodeOptions {
         partition_bytes_max: 1 << 30,
         rebuild_after: None,
         lead_after: None,
+        repartition: stoa::node::RepartitionOptions::default(),
         audit: stoa::node::audit::AuditOptions::default(),
     }
 }

@@ -6,6 +6,7 @@ use stoa_protocol::message::SessionStep;
 use stoa_protocol::{DecodeError, FeatureGroup, Reader, RowBatch, Wire};
 
 use crate::sweep::Sweep;
+use crate::transfer::Transfer;
 
 const COMMAND_VERSION: u8 = 1;
 const KIND_NOOP: u8 = 0;
@@ -13,6 +14,7 @@ const KIND_DEFINE: u8 = 1;
 const KIND_WRITE: u8 = 2;
 const KIND_STAMP: u8 = 3;
 const KIND_SWEEP: u8 = 4;
+const KIND_TRANSFER: u8 = 5;
 const FLAG_STEP: u8 = 1;
 const FLAG_VALUES: u8 = 2;
 const WRITE_HEADER_BYTES: usize = 40;
@@ -21,16 +23,17 @@ const WRITE_HEADER_BYTES: usize = 40;
 ///
 /// ```text
 ///  0  u8   version, 1
-///  1  u8   kind: 0 noop, 1 define, 2 write, 3 stamp, 4 sweep
+///  1  u8   kind: 0 noop, 1 define, 2 write, 3 stamp, 4 sweep, 5 transfer
 ///  2  u8   flags: 1 the write has a step of a writer session; 2 of a define or a write, that each value has its own time
 ///  3  5 zeros
 ///  8  define: the feature group
 ///     write:  i64 stamp, u128 session, u64 sequence (both 0 without a step), then at 40 the row batch
 ///     stamp:  i64 stamp
 ///     sweep:  i64 stamp, u64 feature group, u64 first hash, u64 last hash, u32 rows at the most
+///     transfer:  i64 stamp, u8 which, then what that has
 /// ```
 ///
-/// Stamp and sweep belong to cluster version 3, as do definitions with a time to live; flag 2 belongs to version 5. An entry is
+/// Stamp and sweep belong to cluster version 3, as do definitions with a time to live; flag 2 belongs to version 5, transfers to 8. An entry is
 /// applied by the rule that it names, whatever the cluster has come to since.
 #[derive(Debug, Clone)]
 pub enum Command {
@@ -65,6 +68,13 @@ pub enum Command {
     },
     /// Removes rows and tombstones that have had their time.
     Sweep(Sweep),
+    /// A step of a split or merge.
+    Transfer {
+        /// The time of the source when its leader sent it, microseconds since 1970-01-01T00:00:00Z.
+        stamp_us: i64,
+        /// The step.
+        transfer: Transfer,
+    },
 }
 
 impl Command {
@@ -117,6 +127,11 @@ impl Command {
             Self::Sweep(sweep) => {
                 put_head(KIND_SWEEP, 0, &mut out);
                 sweep.put(&mut out);
+            }
+            Self::Transfer { stamp_us, transfer } => {
+                put_head(KIND_TRANSFER, 0, &mut out);
+                stamp_us.put(&mut out);
+                transfer.put(&mut out);
             }
         }
         out.into()
@@ -174,7 +189,11 @@ impl Command {
                 }
                 input.finish().map(|()| Self::Sweep(sweep))
             }
-            other => Err(DecodeError::invalid("a command's kind", other, "0 to 4")),
+            KIND_TRANSFER => {
+                let (stamp_us, transfer) = Wire::get(&mut input)?;
+                input.finish().map(|()| Self::Transfer { stamp_us, transfer })
+            }
+            other => Err(DecodeError::invalid("a command's kind", other, "0 to 5")),
         }
     }
 }
@@ -203,6 +222,7 @@ mod tests {
             Command::Write { stamp_us: 9, step, batch: batch.clone() },
             Command::Write { stamp_us: 9, step, batch }.by_row(),
             Command::Stamp { stamp_us: 10 },
+            Command::Transfer { stamp_us: 10, transfer: Transfer::Seal(4) },
             Command::Sweep(Sweep { stamp_us: 11, group: id, first_hash: 1 << 63, last_hash: u64::MAX, rows_max: 7 }),
         ]
     }

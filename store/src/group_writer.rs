@@ -1,6 +1,7 @@
 //! A group of a partition as the writer sees it: row numbers, versions of rows and what they come to.
 
 mod apply;
+mod import;
 
 pub(crate) use apply::Rule;
 

@@ -44,6 +44,7 @@ mod space;
 mod sweep;
 mod tidy;
 mod times;
+mod transfer;
 
 pub use command::Command;
 pub use digest::{DIGEST_RANGES, Digest, GroupDigest};
@@ -55,5 +56,6 @@ pub use outcome::Outcome;
 pub use partition::Partition;
 pub use reader::{PartitionReader, SectionSource, read_sections};
 pub use shelf::{Newcomer, Shelf, Stay};
-pub use snapshot::{ChunkSource, RestoreError, SnapshotBase, SnapshotPart, SnapshotSource};
+pub use snapshot::{ChunkSource, Export, ExportPart, RestoreError, SnapshotBase, SnapshotPart, SnapshotSource};
 pub use sweep::{Sweep, SweepLook};
+pub use transfer::{Finish, Import, Round, Transfer};

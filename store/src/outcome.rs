@@ -1,7 +1,7 @@
 //! What became of a command.
 
-use stoa_protocol::ErrorBody;
 use stoa_protocol::message::WriteAnswer;
+use stoa_protocol::{ErrorBody, LogIndex};
 
 use crate::RestoreError;
 
@@ -16,6 +16,8 @@ pub enum Outcome {
     Wrote(WriteAnswer),
     /// So many rows and tombstones were removed.
     Swept(u32),
+    /// A [command of a split or merge](crate::Transfer) was carried out, with this answer.
+    Transferred(LogIndex),
     /// The command changed nothing but the partition's time. The reason follows from the log alone, so it may be
     /// answered.
     Refused(ErrorBody),

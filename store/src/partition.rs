@@ -1,5 +1,7 @@
 //! One partition: the single writer that turns commands into columns.
 
+mod transfer;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -7,7 +9,8 @@ use std::sync::atomic::Ordering;
 use stoa_planted::planted;
 use stoa_protocol::key::check_key;
 use stoa_protocol::message::{SessionAnswer, SessionStep, WriteAnswer};
-use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex, RowBatch};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex, RowBatch, Wire};
+use xxhash_rust::xxh3::xxh3_128;
 
 use crate::digest::{Digest, state_digest};
 use crate::group_writer::{GroupWriter, Rule};
@@ -20,6 +23,7 @@ use crate::shared::{PublishedGroup, Shared};
 use crate::snapshot::Layout;
 use crate::space::Space;
 use crate::tidy::Tidy;
+use crate::transfer::{Transfer, Transfers};
 use crate::{Command, Outcome, RestoreError, SnapshotBase, SnapshotSource, StoreOptions};
 
 /// The digest of sessions, definitions and time stands under this number among those of the groups: no group has it.
@@ -35,6 +39,7 @@ pub struct Partition {
     /// The sum of what the groups' memory is used for.
     groups_memory: MemoryReport,
     pub(crate) sessions: Sessions,
+    pub(crate) transfers: Transfers,
     /// Partition time: the largest stamp of the commands so far.
     pub(crate) time_us: i64,
     pub(crate) applied: LogIndex,
@@ -55,6 +60,7 @@ impl Partition {
             tidy: Tidy::default(),
             groups_memory: MemoryReport::default(),
             sessions: Sessions::default(),
+            transfers: Transfers::default(),
             time_us: i64::MIN,
             applied: LogIndex(0),
             definitions: 0,
@@ -92,9 +98,13 @@ impl Partition {
             }
             Command::Sweep(sweep) => {
                 self.raise_time(sweep.stamp_us);
-                let writer = self.groups.get_mut(&sweep.group);
+                let writer = self.groups.get_mut(&sweep.group).filter(|_| self.transfers.leaving.is_none());
                 let removed = writer.map_or(0, |writer| writer.sweep(&mut self.space, sweep, index));
                 Outcome::Swept(removed)
+            }
+            Command::Transfer { stamp_us, transfer } => {
+                self.raise_time(*stamp_us);
+                self.transfer(index, transfer)
             }
         };
         self.applied = index;
@@ -211,7 +221,8 @@ impl Partition {
     /// Takes in what a command touches; all rows of a group whose schema changes, and those up to the end of a range that is swept.
     fn thaw_for(&mut self, command: &Command) -> Result<(), RestoreError> {
         match command {
-            Command::Noop | Command::Stamp { .. } => Ok(()),
+            Command::Transfer { transfer: Transfer::Rows(import), .. } => self.thaw_imported(import),
+            Command::Noop | Command::Stamp { .. } | Command::Transfer { .. } => Ok(()),
             Command::Define(group) | Command::DefineByRow(group) if self.changes_schema(group) => {
                 self.thaw_to(group.id, u64::MAX)
             }
@@ -285,9 +296,14 @@ impl Partition {
 
     fn digest_with(&self, of: impl Fn(&GroupWriter) -> crate::GroupDigest) -> Digest {
         Digest {
-            state: state_digest(self.sessions.digest(), self.definitions, self.time_us),
+            state: self.state_digest(),
             groups: self.groups.iter().map(|(id, writer)| (*id, of(writer))).collect(),
         }
+    }
+
+    fn state_digest(&self) -> u128 {
+        let transfers = if self.transfers.is_empty() { 0 } else { xxh3_128(&self.transfers.to_bytes()) };
+        state_digest(self.sessions.digest(), self.definitions, self.time_us).wrapping_add(transfers)
     }
 
     /// Time never goes back, whatever the clock of the next leader says.
@@ -341,6 +357,9 @@ impl Partition {
         if let Some(outcome) = step.and_then(|step| self.settled(step, content)) {
             return outcome;
         }
+        if let Some(error) = self.transfers.refusal() {
+            return Outcome::Refused(error);
+        }
         let Some(writer) = self.groups.get_mut(&batch.group()) else {
             let message = format!("the partition knows no feature group {}", batch.group());
             return Outcome::Refused(ErrorBody::new(ErrorCode::SchemaMismatch, message));
@@ -355,15 +374,20 @@ impl Partition {
         // entry's rule.
         let rule = if writer.knows_all() { rule } else { Rule::ByValue };
         if rule == Rule::ByValue && writer.lacks_times(batch) {
-            let old_bytes = writer.group.replaced_bytes();
-            writer.add_times();
-            // Before the first row that has some: whoever finds that one finds the place as well.
-            self.publish_groups(old_bytes);
+            self.add_times(batch.group());
         }
         let writer = self.groups.get_mut(&batch.group()).expect("it was there above");
         let older = writer.apply(&mut self.space, batch, self.time_us, index, rule);
         let applied = (batch.rows() - older.len()) as u32;
         Outcome::Wrote(WriteAnswer { index, incarnation: self.shared.incarnation, applied, older, repeated: false })
+    }
+
+    /// Before the first row that has some: whoever finds that one finds the place as well.
+    fn add_times(&mut self, group: FeatureGroupId) {
+        let writer = self.groups.get_mut(&group).expect("rows are written to it");
+        let old_bytes = writer.group.replaced_bytes();
+        writer.add_times();
+        self.publish_groups(old_bytes);
     }
 
     /// The outcome of a step that is not the next one of its session.
@@ -437,7 +461,11 @@ impl Partition {
         published.applied = self.applied;
         published.memory = memory;
         published.sessions = self.sessions.len();
-        published.state_digest = state_digest(self.sessions.digest(), self.definitions, self.time_us);
+        published.leaving = self.transfers.leaving;
+        published.state_digest = self.state_digest();
+        self.shared.sealed.store(self.transfers.sealed.unwrap_or_default().0, Ordering::Release);
+        self.shared.retired.store(self.transfers.retired.unwrap_or_default().0, Ordering::Release);
+        self.shared.opened.store(self.transfers.opened.unwrap_or_default().0, Ordering::Release);
         self.shared.untidy.store(self.is_untidy(), Ordering::Relaxed);
         self.shared.logical_bytes.store(memory.logical_bytes, Ordering::Relaxed);
         self.shared.time_us.store(self.time_us, Ordering::Relaxed);

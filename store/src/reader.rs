@@ -74,6 +74,29 @@ impl PartitionReader {
         LogIndex(self.shared.applied.load(Ordering::Acquire))
     }
 
+    /// The entry from which on it refuses writes, for a split or merge.
+    #[inline]
+    pub fn sealed(&self) -> Option<LogIndex> {
+        Some(LogIndex(self.shared.sealed.load(Ordering::Acquire))).filter(|index| index.0 > 0)
+    }
+
+    /// The entry from which on others may take writes in its place. Asked after [`applied`](Self::applied), it is no older than that.
+    #[inline]
+    pub fn retired(&self) -> Option<LogIndex> {
+        Some(LogIndex(self.shared.retired.load(Ordering::Acquire))).filter(|index| index.0 > 0)
+    }
+
+    /// The entry with which it had all rows of those whose place it takes, if it came of a split or merge.
+    #[inline]
+    pub fn opened(&self) -> Option<LogIndex> {
+        Some(LogIndex(self.shared.opened.load(Ordering::Acquire))).filter(|index| index.0 > 0)
+    }
+
+    /// The split or merge that takes its rows away, as its log says.
+    pub fn leaving(&self) -> Option<u64> {
+        self.shared.published().leaving
+    }
+
     /// The partition's time as its log says it: the largest stamp so far, microseconds since 1970-01-01T00:00:00Z;
     /// `i64::MIN` before the first. As old as the last command is; what a node knows besides is the node's to add.
     pub fn time_us(&self) -> i64 {

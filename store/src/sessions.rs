@@ -88,6 +88,18 @@ impl Sessions {
         self.last.insert(at, (step.session, entry));
     }
 
+    /// Notes a session that another partition knew, as one without steps at index 0: such are forgotten first.
+    pub fn inherit(&mut self, session: u128) {
+        if self.step(session).is_none() {
+            self.record(SessionStep { session, sequence: 0 }, LogIndex(0), 0);
+        }
+    }
+
+    /// All, ascending.
+    pub fn numbers(&self) -> Vec<u128> {
+        self.last.iter().map(|(session, _)| *session).collect()
+    }
+
     /// The session that was used last, of those whose upper half is this.
     pub fn newest_with(&self, prefix: u64) -> Option<u128> {
         let first = self.last.partition_point(|(session, _)| upper(*session) < prefix);
@@ -123,13 +135,13 @@ impl Sessions {
         vec_bytes(&self.last)
     }
 
-    /// Asserts that sessions ascend, each with an entry of the log to itself.
+    /// Asserts that sessions ascend, each with an entry of the log to itself, if it has steps.
     pub fn check(&self) {
         assert!(self.last.len() <= WRITER_SESSIONS_MAX);
         assert!(self.last.is_sorted_by(|a, b| a.0 < b.0));
         let mut indices: Vec<_> = self.last.iter().map(|(_, entry)| entry.index).collect();
         indices.sort_unstable();
-        assert!(indices.is_sorted_by(|a, b| a < b), "an entry of the log is applied once");
+        assert!(indices.is_sorted_by(|a, b| a < b || a.0 == 0), "an entry of the log is applied once");
         let sum = self.last.iter().fold(0, |sum: u128, (s, e)| sum.wrapping_add(entry_digest(*s, *e)));
         assert_eq!(sum, self.digest);
     }
@@ -157,7 +169,7 @@ impl Wire for Sessions {
             let step = SessionStep::get(input)?;
             let (index, content) = (LogIndex::get(input)?, u64::get(input)?);
             let after_last = sessions.last.last().is_none_or(|(last, _)| *last < step.session);
-            if !after_last || !indices.insert(index) {
+            if !after_last || !(indices.insert(index) || index.0 == 0) {
                 return Err(DecodeError::invalid("a writer session", step.session, "ascending, with its own index"));
             }
             sessions.record(step, index, content);

@@ -35,6 +35,10 @@ pub(crate) struct Shared {
     pub untidy: AtomicBool,
     /// Whether another partition has taken the place of this one.
     pub superseded: AtomicBool,
+    /// The indices at which it was sealed, retired and opened, or 0: stored before `applied`.
+    pub sealed: AtomicU64,
+    pub retired: AtomicU64,
+    pub opened: AtomicU64,
     published: Mutex<Published>,
 }
 
@@ -56,6 +60,9 @@ impl Shared {
             time_us: AtomicI64::new(i64::MIN),
             untidy: AtomicBool::new(false),
             superseded: AtomicBool::new(false),
+            sealed: AtomicU64::new(0),
+            retired: AtomicU64::new(0),
+            opened: AtomicU64::new(0),
             published: Mutex::new(Published::default()),
         }
     }
@@ -88,6 +95,7 @@ pub(crate) struct Published {
     /// Of all groups, and of what they share.
     pub memory: MemoryReport,
     pub sessions: usize,
+    pub leaving: Option<u64>,
 }
 
 /// Figures of one group.

@@ -22,9 +22,9 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 /// What every replica of a partition holds: the digest of each group, and the number of rows.
 pub type Digests = BTreeMap<PartitionId, (Vec<(FeatureGroupId, u128)>, u64)>;
 
-/// The partitions of the cluster.
+/// The partitions that the cluster has in use.
 pub fn partitions(client: &Client<QuicTransport>) -> BTreeSet<PartitionId> {
-    client.map().sets.iter().flat_map(|set| &set.partitions).map(|partition| partition.id).collect()
+    client.map().partitions_in_use().map(|partition| partition.id).collect()
 }
 
 /// What the digests say of rows alone: without writer sessions, definitions and partition time.

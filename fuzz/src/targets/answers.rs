@@ -42,7 +42,7 @@ pub fn run(data: &[u8]) {
         Kind::Group => drop(canonical::<FeatureGroup>(body)),
         Kind::Write => drop(canonical::<WriteAnswer>(body)),
         Kind::Session => drop(canonical::<SessionAnswer>(body)),
-        Kind::NewestSession => drop(canonical::<NewestSessionAnswer>(body)),
+        Kind::NewestSession | Kind::NewestSessions => drop(canonical::<NewestSessionAnswer>(body)),
         Kind::Apply => drop(canonical::<ApplyAnswer>(body)),
         Kind::Status => drop(stable::<NodeStatus>(body)),
         Kind::Digest => drop(canonical::<DigestAnswer>(body)),
@@ -72,6 +72,11 @@ pub fn run(data: &[u8]) {
         Kind::Changes => drop(canonical::<stoa_protocol::change_stream::ChangesAnswer>(body)),
         Kind::Register | Kind::Followers => drop(canonical::<stoa_protocol::change_stream::FollowersAnswer>(body)),
         Kind::Release => drop(canonical::<stoa_protocol::message::Empty>(body)),
+        Kind::Repartition | Kind::Repartitions => {
+            drop(canonical::<stoa_protocol::repartition::RepartitionsAnswer>(body))
+        }
+        Kind::Transfer => drop(canonical::<stoa_protocol::LogIndex>(body)),
+        Kind::ReportRepartition => drop(canonical::<Empty>(body)),
         Kind::Follow => drop(canonical::<FollowAnswer>(body)),
         Kind::Raft | Kind::Bundle | Kind::Traced => {}
     }

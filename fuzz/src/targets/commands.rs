@@ -5,9 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use stoa_protocol::limits::SWEEP_ROWS_MAX;
 use stoa_protocol::message::{SessionStep, WriteAnswer};
-use stoa_protocol::{FeatureGroup, FeatureGroupId, LogIndex, RowBatch};
+use stoa_protocol::{FeatureGroup, FeatureGroupId, LogIndex, PartitionId, RowBatch};
 use stoa_store::{
-    Command, LaneOrders, Outcome, Partition, PartitionReader, SnapshotPart, SnapshotSource, StoreOptions,
+    Command, ExportPart, LaneOrders, Outcome, Partition, PartitionReader, SnapshotPart, SnapshotSource, StoreOptions,
+    Transfer,
 };
 
 use super::Seed;
@@ -119,6 +120,7 @@ impl Pair {
                 check_answer(answer, batch, index);
             }
             (Outcome::Swept(removed), Command::Sweep(sweep)) => assert!(*removed <= sweep.rows_max),
+            (Outcome::Transferred(_), Command::Transfer { .. }) => {}
             (Outcome::Refused(error), _) => assert!(!error.message.is_empty()),
             other => panic!("{other:?}"),
         }
@@ -168,5 +170,21 @@ pub fn seeds() -> Vec<Seed> {
     };
     let made = [made(1, 3), made(2, 4), vec![2, 1], made(1, 9), vec![3, 0, 10], made(1, 11)].concat();
     let all = each.concat();
-    names.into_iter().zip(each).chain([("all", all), ("made", made)]).collect()
+    let copied = copied().iter().flat_map(bytes).collect();
+    names.into_iter().zip(each).chain([("all", all), ("made", made), ("copied", copied)]).collect()
+}
+
+/// The commands that bring the rows of the sample to another partition, and that seal that one.
+fn copied() -> Vec<Command> {
+    let (mut source, _) = Partition::new(StoreOptions::default());
+    (1..).zip(sample::commands()).for_each(|(index, command)| drop(source.apply(LogIndex(index), &command)));
+    let export = source.export(PartitionId(2), LogIndex(0), vec![0..=u64::MAX], |_| true);
+    let last = [Transfer::Finish(export.finish(1)), Transfer::Leave(1), Transfer::Seal(1), Transfer::Stay(1)];
+    let command = |transfer| Command::Transfer { stamp_us: 1, transfer };
+    let rows = export.filter_map(|part| match part.expect("nothing of it is cold") {
+        ExportPart::Group(group) => Some(Command::Define(group)),
+        ExportPart::Rows(_, import) => Some(command(Transfer::Rows(import))),
+        ExportPart::Pause => None,
+    });
+    rows.chain(last.map(command)).collect()
 }

@@ -68,6 +68,11 @@ pub fn run(data: &[u8]) {
         Kind::Followers => drop(canonical::<stoa_protocol::FeatureGroupId>(body)),
         Kind::Release => drop(canonical::<stoa_protocol::change_stream::ReleaseRequest>(body)),
         Kind::Traced => drop(canonical::<stoa_protocol::traffic::TraceHead>(body)),
+        Kind::Repartition => drop(canonical::<stoa_protocol::repartition::RepartitionRequest>(body)),
+        Kind::NewestSessions => drop(canonical::<stoa_protocol::repartition::NewestSessionsRequest>(body)),
+        Kind::Repartitions => drop(canonical::<Empty>(body)),
+        Kind::Transfer => drop(canonical::<stoa_protocol::repartition::TransferRequest>(body)),
+        Kind::ReportRepartition => drop(canonical::<stoa_protocol::repartition::RepartitionReport>(body)),
         Kind::Follow => drop(canonical::<FollowRequest>(body)),
     }
 }

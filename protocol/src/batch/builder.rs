@@ -107,18 +107,41 @@ impl RowBatchBuilder {
         let mut features = features.to_vec();
         features.sort_unstable();
         features.dedup();
-        let columns = features.into_iter().map(|feature| BuilderColumn {
-            feature,
-            ty: group.features[usize::from(feature)].ty,
-            storage: group.features[usize::from(feature)].storage,
-            validity: Vec::new(),
-            ends: vec![0],
-            values: Grown::default(),
+        let columns = features.into_iter().map(|feature| {
+            let of = &group.features[usize::from(feature)];
+            BuilderColumn::new(feature, of.ty, of.storage)
         });
-        let columns: Vec<_> = columns.collect();
+        Self::of_columns(group.id, group.schema_version, columns.collect())
+    }
+
+    /// An empty batch for rows of another one.
+    pub(super) fn like(batch: &RowBatch) -> Self {
+        let columns = batch.columns().iter().map(|column| BuilderColumn::new(column.feature, column.ty, None));
+        Self::of_columns(batch.group(), batch.schema_version(), columns.collect())
+    }
+
+    /// Adds a row of the batch that this one is [like](Self::like).
+    pub(super) fn push_from(&mut self, batch: &RowBatch, row: usize) {
+        let (place, mut variable_bytes) = (self.rows(), 0);
+        for (at, column) in self.columns.iter_mut().enumerate() {
+            let value = batch.value(at, row);
+            match value {
+                Some(bytes) => column.values.extend_from_slice(bytes),
+                None => column.encode(&Value::Null).expect("a Null fits every type"),
+            }
+            column.set_valid(place, value.is_some());
+            if column.ty.width() == Width::Variable {
+                column.ends.push(column.values.len() as u32);
+                variable_bytes += value.map_or(0, <[u8]>::len);
+            }
+        }
+        self.push_row(batch.key(row), batch.event_time(row), batch.sequence(row), batch.op(row), variable_bytes);
+    }
+
+    fn of_columns(group: FeatureGroupId, schema_version: u32, columns: Vec<BuilderColumn>) -> Self {
         Self {
-            group: group.id,
-            schema_version: group.schema_version,
+            group,
+            schema_version,
             keys: Grown::default(),
             key_ends: vec![0],
             event_times: Vec::new(),
@@ -303,6 +326,10 @@ impl RowBatchBuilder {
 }
 
 impl BuilderColumn {
+    fn new(feature: u16, ty: FeatureType, storage: Option<Storage>) -> Self {
+        Self { feature, ty, storage, validity: Vec::new(), ends: vec![0], values: Grown::default() }
+    }
+
     /// Appends a value, or nothing if it is none of the feature's.
     fn encode(&mut self, value: &Value) -> Result<(), ValueError> {
         self.values.append(|bytes| {

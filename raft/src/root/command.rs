@@ -9,10 +9,13 @@ use stoa_protocol::codec::{DecodeError, Reader, Wire, get_list, put_list};
 use stoa_protocol::drops::DropRequest;
 use stoa_protocol::map::{NodeInfo, ReplicaInfo};
 use stoa_protocol::message::{AbortMove, MoveReport, ReplaceNode, ReplaceReplica};
-
-use stoa_protocol::versions::{CATALOG_VERSION, DROP_VERSION, FIRST_VERSION, MOVES_VERSION, WRITES_VERSION};
+use stoa_protocol::repartition::RepartitionReport;
+use stoa_protocol::versions::{
+    CATALOG_VERSION, DROP_VERSION, FIRST_VERSION, MOVES_VERSION, REPARTITION_VERSION, WRITES_VERSION,
+};
 
 use super::followers::Register;
+use super::repartitions::Repartitioning;
 
 /// A command of the root group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,11 +48,16 @@ pub enum RootCommand {
     JoinPool((Join, String)),
     /// Registers a follower of changes, or removes it.
     Register(Register),
+    /// Begins a split or merge, or gives one up.
+    Repartition(Repartitioning),
+    /// A source of one has come further.
+    ReportRepartition(RepartitionReport),
 }
 stoa_protocol::wire_enum!(RootCommand {
     1 => Form(x), 2 => Join(x), 3 => CreateSet(x), 4 => Define(x), 5 => RaiseVersion(x),
     6 => ReplaceReplica(x), 7 => ReplaceNode(x), 8 => AbortMove(x), 9 => ReportMove(x), 10 => Drop(x),
-    11 => Change(x), 12 => Keys(x), 13 => JoinPool(x), 14 => Register(x),
+    11 => Change(x), 12 => Keys(x), 13 => JoinPool(x), 14 => Register(x), 15 => Repartition(x),
+    16 => ReportRepartition(x),
 });
 
 impl RootCommand {
@@ -63,6 +71,7 @@ impl RootCommand {
             Self::Change(_) | Self::Keys(_) | Self::JoinPool(_) => CATALOG_VERSION,
             Self::Drop(_) => DROP_VERSION,
             Self::Register(_) => WRITES_VERSION,
+            Self::Repartition(_) | Self::ReportRepartition(_) => REPARTITION_VERSION,
             Self::ReplaceReplica(_) | Self::ReplaceNode(_) | Self::AbortMove(_) | Self::ReportMove(_) => MOVES_VERSION,
         }
     }

@@ -6,6 +6,7 @@
 //! - [`difference`]: what a state has that an earlier one has not, for those who copy it.
 //! - [`followers`]: for whom logs are held.
 //! - [`moves`]: replicas that give their place to others.
+//! - [`repartitions`]: partitions that split and merge.
 //! - `pools.rs`: nodes that are kept for some projects.
 //! - What teams agree on is in it and is not looked at here: `stoa_catalog` has the meaning of that.
 //! - [`RootMachine`]: the state under replication, with a watch for those who copy it.
@@ -15,6 +16,7 @@ pub mod difference;
 pub mod followers;
 pub mod moves;
 mod pools;
+pub mod repartitions;
 pub mod state;
 
 use std::io;

@@ -77,7 +77,7 @@ impl RootState {
             return refuse(ErrorCode::NotFound, message);
         }
         // Clients keep what they know of so many.
-        if (self.map.sets.len() + 1) * partitions > SET_PARTITIONS_MAX {
+        if self.partition_count() + partitions > SET_PARTITIONS_MAX {
             let message = format!(
                 "pool {pool} would get {partitions} partitions, and all pools together have up to {SET_PARTITIONS_MAX}"
             );

@@ -10,6 +10,7 @@ use stoa_protocol::drops::DropAnswer;
 use stoa_protocol::limits::{NODES_MAX, SET_PARTITIONS_MAX};
 use stoa_protocol::map::{NodeInfo, PartitionInfo, PartitionSet, ReplicaInfo, SHARED_POOL};
 use stoa_protocol::message::{ApplyAnswer, MoveInfo};
+use stoa_protocol::repartition::Repartition;
 use stoa_protocol::versions::{CATALOG_VERSION, FIRST_VERSION, MOVES_VERSION};
 use stoa_protocol::{
     ClusterId, ClusterMap, ErrorBody, ErrorCode, FeatureGroupId, MapVersion, NodeId, PartitionId, PartitionSetId,
@@ -21,7 +22,9 @@ use super::moves::NO_INCARNATION;
 use super::refuse;
 
 /// The version of the state's bytes.
-const FORMAT: u16 = 4;
+const FORMAT: u16 = 5;
+/// Bytes of this version have no splits and merges.
+const FORMAT_WITHOUT_REPARTITIONS: u16 = 4;
 /// Bytes of this version have no followers of changes.
 const FORMAT_WITHOUT_FOLLOWERS: u16 = 3;
 /// Bytes of this version have nothing that is said of what the catalog holds.
@@ -59,6 +62,8 @@ pub struct RootState {
     pub pools: BTreeMap<NodeId, String>,
     /// For whom logs are held, by their numbers.
     pub followers: Vec<Follower>,
+    /// Splits and merges that are under way, and the last that are done; by their numbers.
+    pub repartitions: Vec<Repartition>,
 }
 
 impl RootState {
@@ -74,7 +79,8 @@ impl RootState {
     fn format(&self) -> u16 {
         let moved = !(self.moves.is_empty() && self.retired.is_empty() && self.root_gone.is_empty());
         match self.cluster_version {
-            _ if !self.followers.is_empty() => FORMAT,
+            _ if !self.repartitions.is_empty() => FORMAT,
+            _ if !self.followers.is_empty() => FORMAT_WITHOUT_REPARTITIONS,
             CATALOG_VERSION.. => FORMAT_WITHOUT_FOLLOWERS,
             MOVES_VERSION.. => FORMAT_WITHOUT_ABOUTS,
             _ if moved => FORMAT_WITHOUT_ABOUTS,
@@ -99,8 +105,11 @@ impl RootState {
         if format > FORMAT_WITHOUT_ABOUTS {
             put_list(&Vec::from_iter(self.pools.clone()), tail);
         }
-        if format == FORMAT {
+        if format > FORMAT_WITHOUT_FOLLOWERS {
             put_list(&self.followers, tail);
+        }
+        if format > FORMAT_WITHOUT_REPARTITIONS {
+            put_list(&self.repartitions, tail);
         }
     }
 }
@@ -127,6 +136,7 @@ impl Wire for RootState {
             root_gone: vec![],
             pools: BTreeMap::new(),
             followers: vec![],
+            repartitions: vec![],
         };
         if format != FORMAT_WITHOUT_MOVES {
             state.moves = get_list(input, "moves")?;
@@ -136,8 +146,11 @@ impl Wire for RootState {
         if format > FORMAT_WITHOUT_ABOUTS {
             state.pools = get_list(input, "pools")?.into_iter().collect();
         }
-        if format == FORMAT {
+        if format > FORMAT_WITHOUT_FOLLOWERS {
             state.followers = get_list(input, "followers")?;
+        }
+        if format > FORMAT_WITHOUT_REPARTITIONS {
+            state.repartitions = get_list(input, "repartitions")?;
         }
         Ok(state)
     }
@@ -158,6 +171,7 @@ impl RootState {
             root_gone: vec![],
             pools: BTreeMap::new(),
             followers: vec![],
+            repartitions: vec![],
         }
     }
 
@@ -186,6 +200,8 @@ impl RootState {
             }
             RootCommand::Keys(asked) => Ok(self.catalog.change_keys(asked)?.to_bytes()),
             RootCommand::Register(asked) => self.register(asked),
+            RootCommand::Repartition(asked) => self.take_repartition(asked),
+            RootCommand::ReportRepartition(report) => self.report_repartition(report).map(|()| Vec::new()),
             RootCommand::Drop(asked) => {
                 let dropped = self.catalog.drop_one(asked, self.next_id)?;
                 self.prune_followers();
@@ -213,7 +229,8 @@ impl RootState {
     fn catalog_and_around(&mut self) -> (&mut Catalog, Around<'_>) {
         let Self { catalog, cluster_version, next_id, map, .. } = self;
         let shared = map.sets.first().map(|set| (SHARED_POOL, set.id));
-        let sets = map.sets.iter().skip(1).map(|set| (set.name.as_str(), set.id)).chain(shared).collect();
+        let pools = map.sets.iter().skip(1).filter(|set| !set.is_aside());
+        let sets = pools.map(|set| (set.name.as_str(), set.id)).chain(shared).collect();
         (catalog, Around { cluster_version: *cluster_version, sets, next_id })
     }
 
@@ -463,7 +480,7 @@ impl RootState {
         assert!(self.map.sets.iter().map(|set| set.id).eq(self.seeds.iter().map(|(id, _)| *id)), "a seed for each set");
         let mut partitions = BTreeSet::from([ROOT_PARTITION]);
         for set in &self.map.sets {
-            assert_eq!(set.partitions[0].first_hash, 0, "the first range begins at 0");
+            assert!(set.partitions[0].first_hash == 0 || set.is_aside(), "the first range begins at 0");
             assert!(set.partitions.windows(2).all(|pair| pair[0].first_hash < pair[1].first_hash));
             for partition in &set.partitions {
                 assert!(partitions.insert(partition.id), "partition {} twice", partition.id);
@@ -477,6 +494,7 @@ impl RootState {
             }
         }
         self.check_moves();
+        self.check_repartitions();
     }
 }
 

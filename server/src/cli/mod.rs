@@ -21,6 +21,7 @@ mod load;
 mod log;
 mod memory;
 mod node;
+mod partition;
 mod plan;
 mod quotas;
 mod replica;
@@ -157,6 +158,9 @@ enum Command {
     /// Replace replicas that are damaged or lost, one by one or all of a node.
     #[command(subcommand)]
     Replica(replica::ReplicaCommand),
+    /// List, split and merge partitions.
+    #[command(subcommand)]
+    Partition(partition::PartitionCommand),
     /// Print what a shell needs to complete this command line.
     Completions(completions::CompletionsCommand),
     /// Show what Stoa is for: three zones, real features, a ranking workload, and the loss of a zone.
@@ -190,6 +194,7 @@ impl Cli {
             Command::Describe(command) => finish(Box::pin(command.run())),
             Command::Status(command) => finish(Box::pin(command.run())),
             Command::Replica(command) => finish(Box::pin(command.run())),
+            Command::Partition(command) => finish(Box::pin(command.run())),
             Command::Completions(command) => command.run(),
             Command::Demo(command) => finish(Box::pin(command.run())),
         }

@@ -132,12 +132,8 @@ fn rights(open: &Open) -> String {
 }
 
 fn text(map: &ClusterMap, nodes: &Nodes, rooms: &Rooms) -> String {
-    let title = format!(
-        "cluster {}, map version {}, {} partitions",
-        map.cluster,
-        map.version,
-        map.sets.iter().map(|s| s.partitions.len()).sum::<usize>()
-    );
+    let title =
+        format!("cluster {}, map version {}, {} partitions", map.cluster, map.version, map.partitions_in_use().count());
     let mut table = Table::new();
     table
         .load_style(UTF8_FULL_CONDENSED)

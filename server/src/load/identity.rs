@@ -13,6 +13,7 @@ use stoa_files::{ColumnMap, TextOptions};
 use stoa_protocol::FeatureGroup;
 use stoa_protocol::codec::Wire;
 use stoa_protocol::map::PartitionSet;
+use stoa_protocol::repartition::Repartition;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Partitions that are asked at once: each question is a round of messages between the leader and its followers.
@@ -120,6 +121,8 @@ fn session_id(hash: u64, began_us: i64) -> u128 {
 /// If no partition knows the load, it begins now: by the latest of the leaders' clocks rather than by that of this machine, so
 /// that of two loads from two machines the later one stands.
 ///
+/// With the session come the partitions to cut batches by. A load keeps those that it began with, whatever has split or merged since.
+///
 /// # Errors
 /// [`WriteError`], if a partition cannot be asked. Without its answer an interrupted load might begin anew, and its rows
 /// would stand in the place of what was written since.
@@ -127,17 +130,33 @@ pub async fn find_session<T: Transport>(
     client: &Client<T>,
     identity: &LoadIdentity<'_>,
     own_now_us: i64,
-) -> Result<LoadSession, WriteError> {
-    let hash = identity.hash();
+) -> Result<(LoadSession, PartitionSet), WriteError> {
+    let unknown = |error| WriteError::NoPartition { what: format!("{error}"), map_version: client.map().version.0 };
+    let history = if identity.set.is_as_made() { Vec::new() } else { client.repartitions().await.map_err(unknown)? };
+    let hashes: &Vec<u64> =
+        &layouts(identity.set, &history).map(|set| LoadIdentity { set: &set, ..*identity }.hash()).collect();
     let partitions: Vec<_> = identity.set.partitions.iter().map(|partition| partition.id).collect();
-    let questions = partitions.into_iter().map(|partition| client.newest_session(partition, hash, ANSWER_LIMIT));
+    let questions = partitions.into_iter().map(|partition| async move {
+        match hashes[..] {
+            [hash] => client.newest_session(partition, hash, ANSWER_LIMIT).await,
+            _ => client.newest_session_of(partition, hashes, ANSWER_LIMIT).await.map(Some),
+        }
+    });
     let answers: Vec<_> = stream::iter(questions).buffer_unordered(ASKED_AT_ONCE).try_collect().await?;
     // A partition whose leader is of an earlier program says nothing.
     let answers = || answers.iter().flatten();
     let now_us = answers().map(|answer| answer.time_us).max().unwrap_or(own_now_us);
     let known = answers().filter_map(|answer| answer.session).max_by_key(|session| *session as u64 as i64);
-    let id = known.unwrap_or_else(|| session_id(hash, identity.at_us.unwrap_or(now_us)));
-    Ok(LoadSession { id, is_known: known.is_some(), now_us })
+    let id = known.unwrap_or_else(|| session_id(hashes[0], identity.at_us.unwrap_or(now_us)));
+    let began_with = layouts(identity.set, &history).zip(hashes).find(|(_, hash)| **hash == (id >> 64) as u64);
+    let set = began_with.map_or_else(|| identity.set.clone(), |(set, _)| set);
+    Ok((LoadSession { id, is_known: known.is_some(), now_us }, set))
+}
+
+/// A set, and then what it was before each of its splits and merges, the last one first.
+fn layouts<'a>(set: &PartitionSet, history: &'a [Repartition]) -> impl Iterator<Item = PartitionSet> + use<'a> {
+    let mut earlier = history.iter().rev();
+    std::iter::successors(Some(set.clone()), move |set| earlier.find_map(|repartition| repartition.undo(set)))
 }
 
 #[cfg(test)]

@@ -109,7 +109,7 @@ async fn write_all<T: Transport>(
     mut coming: mpsc::Receiver<ReadyBatch>,
     told: Arc<Told>,
 ) {
-    let steps = Steps::new(group.client(), session.id);
+    let steps = Steps::new(&group, session.id);
     let mut pipeline = Pipeline::new(Order::ByNumbers, group.client().bounds_registry(), |_, step| steps.write(step));
     let mut judges = BTreeMap::new();
     loop {

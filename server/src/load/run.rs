@@ -185,7 +185,7 @@ impl<T: Transport> OpenLoad<T> {
             map: &request.map,
             text: &request.text,
         };
-        let session = find_session(client, &identity, own_now_us).await.map_err(LoadFailure::Session)?;
+        let (session, set) = find_session(client, &identity, own_now_us).await.map_err(LoadFailure::Session)?;
         source.set_load_time(session.at_us());
         let report = LoadReport {
             began_us: request.at_us.is_none().then(|| session.at_us()),

@@ -1,14 +1,18 @@
 //! One batch of a load as a step of its session. A number means the same rows in every run of the load, so a partition that has come beyond it
 //! has these rows, whoever sent them.
+//!
+//! A load keeps the partitions that it began with. The batches of one that is split or merged meanwhile are **forwarded**: cut anew, one
+//! after the other, and written in a second session.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use stoa_client::{CallError, Client, WriteError, WriteOptions};
+use stoa_client::{BatchResult, Client, Group, GroupWriter, WriteError, WriteOptions, WriterOptions};
 use stoa_env::{Transport, planted};
 use stoa_protocol::message::{SessionAnswer, SessionStep, WriteAnswer};
-use stoa_protocol::{ErrorCode, PartitionId};
+use stoa_protocol::{ErrorCode, LogIndex, PartitionId};
 use tokio::sync::OnceCell;
 
 use super::ReadyBatch;
@@ -27,31 +31,95 @@ pub(super) struct Step {
 pub(super) struct Steps<'a, T: Transport> {
     client: &'a Client<T>,
     session: u128,
-    /// How far each partition had come before this run.
-    found: Mutex<BTreeMap<PartitionId, Arc<OnceCell<SessionAnswer>>>>,
+    forwarder: GroupWriter<T>,
+    lanes: Mutex<BTreeMap<PartitionId, Arc<Lane>>>,
+}
+
+/// What is known of the batches of one partition.
+#[derive(Default)]
+struct Lane {
+    /// How far it had come before this run.
+    found: OnceCell<u64>,
+    /// How far it came, once it has left the map; `None` if it was erased before it could be asked.
+    reached: OnceCell<Option<u64>>,
+    /// The last batch that is written.
+    written: AtomicU64,
+    /// The last one whose outcome was left open, and why.
+    open: Mutex<Option<(u64, WriteError)>>,
+    /// Why one was not forwarded whole. No part of it is sent twice.
+    failure: OnceLock<WriteError>,
 }
 
 impl<'a, T: Transport> Steps<'a, T> {
-    pub fn new(client: &'a Client<T>, session: u128) -> Self {
-        Self { client, session, found: Mutex::default() }
+    pub fn new(group: &'a Group<T>, session: u128) -> Self {
+        let options = WriterOptions { deadline: BATCH_DEADLINE, session: Some(!session), ..WriterOptions::default() };
+        let forwarder = group.writer(&[], options).expect("no feature is named, so none is wrong");
+        Self { client: group.client(), session, forwarder, lanes: Mutex::default() }
     }
 
     /// Writes a batch, unless an earlier run has.
     pub async fn write(&self, Step { ready, .. }: Step) -> (Step, Result<WriteAnswer, WriteError>) {
-        let found =
-            self.found.lock().unwrap_or_else(PoisonError::into_inner).entry(ready.partition).or_default().clone();
-        let (before, outcome) = match found.get_or_try_init(|| self.reached(ready.partition)).await {
-            Ok(found) if ready.sequence <= found.last + u64::from(found.last > 0 && planted!(SkipBatchOnResume)) => {
-                (true, Ok(repeated(found)))
+        let lane =
+            self.lanes.lock().unwrap_or_else(PoisonError::into_inner).entry(ready.partition).or_default().clone();
+        let found = async || self.reached(ready.partition).await.map(Option::unwrap_or_default);
+        let (before, outcome) = match lane.found.get_or_try_init(found).await {
+            Ok(&found) if ready.sequence <= found + u64::from(found > 0 && planted!(SkipBatchOnResume)) => {
+                (true, Ok(applied(Vec::new())))
             }
-            Ok(_) => (false, self.send(&ready).await),
+            Ok(_) => (false, self.send_or_forward(&lane, &ready).await),
             Err(error) => (false, Err(error)),
         };
+        if outcome.is_ok() {
+            lane.written.fetch_max(ready.sequence, Ordering::Relaxed);
+        }
         (Step { ready, before }, outcome)
     }
 
-    async fn reached(&self, partition: PartitionId) -> Result<SessionAnswer, WriteError> {
-        self.client.session(partition, self.session, BATCH_DEADLINE).await
+    /// The last batch that a partition has; `None` if it is erased.
+    async fn reached(&self, partition: PartitionId) -> Result<Option<u64>, WriteError> {
+        match self.client.session(partition, self.session, BATCH_DEADLINE).await {
+            Ok(SessionAnswer { last, .. }) => Ok(Some(last)),
+            Err(_) if self.client.map().partition(partition).is_none() => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn send_or_forward(&self, lane: &Lane, ready: &ReadyBatch) -> Result<WriteAnswer, WriteError> {
+        let ReadyBatch { partition, sequence, .. } = *ready;
+        if !self.client.has_left(partition) {
+            let sent = self.send(ready).await;
+            if let Some(error) = sent.as_ref().err().filter(|error| error.may_have_happened()) {
+                let mut open = lane.open.lock().unwrap_or_else(PoisonError::into_inner);
+                *open = open.take().filter(|(last, _)| *last > sequence).or_else(|| Some((sequence, error.clone())));
+            }
+            if sent.is_ok() || !self.client.has_left(partition) {
+                return sent;
+            }
+        }
+        let open =
+            lane.open.lock().unwrap_or_else(PoisonError::into_inner).clone().filter(|(last, _)| *last >= sequence);
+        match (lane.reached.get_or_try_init(|| self.reached(partition)).await.copied(), open) {
+            (Ok(Some(reached)), _) if sequence <= reached => Ok(applied(Vec::new())),
+            (Ok(None) | Err(_), Some((_, error))) | (Err(error), None) => Err(error),
+            // It was sent ahead, and comes again in its turn.
+            _ if lane.written.load(Ordering::Relaxed) + 1 < sequence => Err(WriteError::Skipped { partition }),
+            _ => match lane.failure.get() {
+                Some(error) => Err(error.clone()),
+                None => self.forward(ready).await.inspect_err(|error| _ = lane.failure.set(error.clone())),
+            },
+        }
+    }
+
+    async fn forward(&self, ready: &ReadyBatch) -> Result<WriteAnswer, WriteError> {
+        let mut older = Vec::new();
+        // Those without rows are of other batches, whose failure has been told.
+        for BatchResult { rows, result, .. } in
+            self.forwarder.write_batch(&ready.batch).await?.into_iter().filter(|of| !of.rows.is_empty())
+        {
+            older.extend(result?.older.iter().filter_map(|at| rows.get(*at as usize)));
+        }
+        older.sort_unstable();
+        Ok(applied(older))
     }
 
     async fn send(
@@ -63,28 +131,22 @@ impl<'a, T: Transport> Steps<'a, T> {
         let error = loop {
             match self.client.write(partition, batch, &options).await {
                 // As fast as the project's quota allows.
-                Err(WriteError::NotTaken { last, .. }) if has_code(&last, ErrorCode::QuotaExceeded) => {}
+                Err(error @ WriteError::NotTaken { .. }) if error.code() == Some(ErrorCode::QuotaExceeded) => {}
                 Err(error) => break error,
                 answer => return answer,
             }
         };
         // Its answer was lost, and a batch behind it has been applied since: a partition knows no rows but those of its last step.
-        if let WriteError::Rejected(last) | WriteError::OutcomeUnknown { last, .. } = &error
-            && has_code(last, ErrorCode::SessionConflict)
-            && let Ok(reached) = self.reached(partition).await
-            && reached.last > sequence
+        if error.code() == Some(ErrorCode::SessionConflict)
+            && self.reached(partition).await.is_ok_and(|reached| reached > Some(sequence))
         {
-            return Ok(repeated(&reached));
+            return Ok(applied(Vec::new()));
         }
         Err(error)
     }
 }
 
 /// Stands for the answer to a step that was applied; a load asks nothing of it but which rows were older.
-fn repeated(reached: &SessionAnswer) -> WriteAnswer {
-    WriteAnswer { index: reached.index, incarnation: 0, applied: 0, older: Vec::new(), repeated: true }
-}
-
-fn has_code(error: &CallError, code: ErrorCode) -> bool {
-    error.refusal().is_some_and(|refusal| refusal.code == code)
+fn applied(older: Vec<u32>) -> WriteAnswer {
+    WriteAnswer { index: LogIndex(0), incarnation: 0, applied: 0, older, repeated: true }
 }

@@ -28,7 +28,7 @@ use stoa_raft::wal::WalOptions;
 use crate::config::Config;
 use crate::http::Port;
 use crate::node::audit::AuditOptions;
-use crate::node::{Node, NodeOptions, World};
+use crate::node::{Fit, Node, NodeOptions, RepartitionOptions, World};
 use certificates::Certificates;
 pub use code::keep_code_in_memory;
 pub(crate) use data_dir::{DataDir, DataDirError};
@@ -167,6 +167,10 @@ async fn options(config: &Config) -> anyhow::Result<NodeOptions> {
             bytes_max: config.audit.max_mib << 20,
         },
         lead_after: Some(LEAD_AFTER),
+        repartition: RepartitionOptions {
+            fit: config.partitions.map(|of| Fit { bytes_max: of.split_mib << 20, partitions_min: of.min as usize }),
+            ..RepartitionOptions::default()
+        },
         rebuild_after: (config.rebuild_after_s > 0).then(|| Duration::from_secs(config.rebuild_after_s)),
     })
 }

@@ -11,6 +11,7 @@ use stoa_protocol::frame::FramedBody;
 use stoa_protocol::key::KeyBlock;
 use stoa_protocol::message::{Caller, decode_request};
 use stoa_protocol::read::{Projection, ReadBody, ReadLevel, ReadRequest};
+use stoa_protocol::versions::REPARTITION_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex, PartitionId};
 use stoa_raft::root::RootState;
 use stoa_raft::{Replica, Scan};
@@ -59,6 +60,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let Some(hosted) = self.hosted(partition).filter(|hosted| !hosted.replica.is_out()) else {
             return PartitionChanges::Unavailable;
         };
+        // A client that knows no splits must not take the silence of a source for that of its keys.
+        let state = self.state();
+        let left = state.repartition_from(partition).filter(|of| of.has_switched()).and_then(|of| of.source(partition));
+        if left.is_some_and(|(source, _)| after >= Some(source.index)) {
+            return PartitionChanges::Unavailable;
+        }
         let (applied, is_fresh) = (hosted.view.reader().applied(), self.is_fresh(&hosted));
         match after {
             // What was applied is right however old it is.
@@ -72,14 +79,16 @@ impl<D: Disk, T: Transport> Node<D, T> {
     fn is_fresh(&self, hosted: &Hosted<D>) -> bool {
         let (now, replica) = (self.now(), &hosted.replica);
         let is_recent = |at| now.since(at) <= AGE_MAX;
-        if hosted.view.expires() {
-            // To ask the leader would have it log the time, and the group would never rest.
+        let reader = hosted.view.reader();
+        let applied = reader.applied();
+        if hosted.view.expires() || reader.retired().is_some() {
+            // To ask the leader would have it log the time, and the group would never rest. One that is retired has no age.
             let follows = || hosted.alone_for(now) <= AGE_MAX && !self.env.wal.stats().full;
             let is_in_touch = if replica.leads() { replica.quorum_acked().is_some_and(is_recent) } else { follows() };
             return replica.is_caught_up() && is_in_touch;
         }
         hosted.freshness.note_read(now);
-        hosted.freshness.reached(hosted.view.reader().applied()).is_some_and(is_recent)
+        hosted.reached(&reader, applied).is_some_and(is_recent)
     }
 
     async fn wait_for_entries(&self, request: &ChangesRequest, limit: Duration) {
@@ -141,6 +150,13 @@ pub(super) fn followed<'s>(state: &'s RootState, who: &Who, id: FeatureGroupId) 
 fn check_partitions(state: &RootState, group: &FeatureGroup, request: &ChangesRequest) -> Result<(), ErrorBody> {
     let set = state.map.set(group.set).filter(|set| set.incarnation == request.incarnation);
     let mut left: BTreeSet<PartitionId> = set.iter().flat_map(|set| &set.partitions).map(|of| of.id).collect();
+    let repartitions = state.repartitions.iter().filter(|of| set.is_some_and(|set| set.id == of.set));
+    left.extend(repartitions.flat_map(|of| of.source_parts().chain(&of.targets)).map(|part| part.partition));
+    // This node may not have heard of a split yet; it has no replica then.
+    let is_new = |partition: &PartitionId| {
+        set.is_some() && partition.0 >= state.next_id && state.cluster_version >= REPARTITION_VERSION
+    };
+    left.extend(request.after.iter().map(|(partition, _)| *partition).filter(is_new));
     if !request.after.is_empty() && request.after.iter().all(|(partition, _)| left.remove(partition)) {
         return Ok(());
     }

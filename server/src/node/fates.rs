@@ -20,6 +20,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let hosted = self.hosted_leader(request.partition)?;
         let index = hosted.replica.barrier(limit).await?;
         hosted.replica.wait_applied(index, limit).await?;
+        hosted.check_whole()?;
         let late_horizon_us = hosted.view.definition(request.group).map_or(0, |group| group.late_horizon_us);
         let reader = hosted.view.reader();
         let fate = |key| match reader.fate(request.group, key) {

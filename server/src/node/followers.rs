@@ -102,7 +102,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if !owns_project && follower.owner != who.to_string() {
             return Err(ErrorBody::new(ErrorCode::Forbidden, format!("follower {name} belongs to {}", follower.owner)));
         }
-        position.check_fits(&start)?;
+        position.check_leads_to(&start, &state.repartitions)?;
         self.followers.released().insert(follower.id, Arc::new(position));
         Ok(Vec::new())
     }
@@ -125,13 +125,30 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
     }
 
+    /// Whether a partition's log is held for somebody from before an index on.
+    pub(super) fn is_followed(&self, state: &RootState, partition: PartitionId, until: LogIndex) -> bool {
+        let needs = |follower| self.holds_of(state, follower).get(&partition).is_some_and(|(_, after)| *after < until);
+        state.followers.iter().any(needs)
+    }
+
     fn holds_of(&self, state: &RootState, follower: &Follower) -> Holds<D> {
         let released = self.followers.released().get(&follower.id).cloned();
         let (newest, log_bytes) = self.followers.at_start;
         let forgotten = if released.is_none() && Some(follower.id) <= newest { log_bytes } else { 0 };
-        let position = released.or_else(|| start_of(state, follower.group).map(Arc::new));
-        let ranges = position.iter().flat_map(|position| &position.ranges);
-        let mut holds = ranges.filter_map(|of| Some((of.partition, (self.hosted(of.partition)?, of.index)))).collect();
+        let from_start = || {
+            let mut start = start_of(state, follower.group)?;
+            start.rewind(&state.unended().cloned().collect::<Vec<_>>());
+            Some(Arc::new(start))
+        };
+        let ahead = released.or_else(from_start).map(|position| logs_ahead(&position, state)).unwrap_or_default();
+        let hold = |(partition, after): (PartitionId, LogIndex)| {
+            let hosted = self.hosted(partition)?;
+            // The rows that a target was filled with are no changes.
+            let reader = hosted.view.reader();
+            let filled = reader.opened().or_else(|| state.is_coming(partition).then(|| reader.applied()));
+            Some((partition, (hosted, after.max(filled.unwrap_or_default()))))
+        };
+        let mut holds = ahead.into_iter().filter_map(hold).collect();
         shorten(&mut holds, follower.hold_bytes + forgotten);
         holds
     }
@@ -163,6 +180,17 @@ fn may_manage(state: &RootState, who: &Who, group: FeatureGroupId) -> Result<boo
 fn start_of(state: &RootState, group: FeatureGroupId) -> Option<ChangePosition> {
     let set = state.map.set(state.catalog.group(group)?.group.set)?;
     Some(ChangePosition::start(state.map.cluster, group, set))
+}
+
+/// The logs that are read from a position on, each with the index after which: its own, and those that take their place.
+fn logs_ahead(position: &ChangePosition, state: &RootState) -> BTreeMap<PartitionId, LogIndex> {
+    let mut logs: BTreeMap<_, _> = position.ranges.iter().map(|range| (range.partition, range.index)).collect();
+    for repartition in &state.repartitions {
+        if repartition.source_parts().any(|source| logs.contains_key(&source.partition)) {
+            logs.extend(repartition.targets.iter().map(|target| (target.partition, target.index)));
+        }
+    }
+    logs
 }
 
 /// Lets the oldest entries of the longest logs go, until all together are within so many bytes.

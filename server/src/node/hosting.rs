@@ -35,6 +35,7 @@ use stoa_raft::{Life, PartitionMachine, Replica};
 use stoa_store::{LaneOrders, StoreOptions};
 
 use super::failures::Failure;
+use super::repartition::Gone;
 use super::{HELD_CALLS, Hosted, Node};
 
 /// How long a voter that is not the preferred leader waits before it forms a group that nobody has formed.
@@ -60,6 +61,7 @@ pub(super) struct Looks {
     stopped: BTreeSet<PartitionId>,
     /// Whether a group has been asked in this look.
     asking: bool,
+    gone: Gone,
     /// What [`Looks::lane_orders`] said last, and of which root state.
     lane_orders: Option<(MapVersion, Arc<LaneOrders>)>,
 }
@@ -122,6 +124,7 @@ pub(super) async fn host_placed<D: Disk, T: Transport>(node: &Arc<Node<D, T>>, l
             host_one(node, &state, set, partition, looks).await;
         }
     }
+    looks.gone.erase(node, &state).await;
 }
 
 async fn host_one<D: Disk, T: Transport>(
@@ -385,5 +388,5 @@ async fn start_one<D: Disk, T: Transport>(
     let mut recovered = node.recovered_of(partition);
     let started = Replica::start(&node.env, partition, replica, machine, &mut recovered).await;
     let replica = started.inspect_err(|_| node.keep_recovered(partition, recovered))?;
-    Ok(Hosted::new(replica, view, node.now(), &node.gauges))
+    Ok(Hosted { was_coming: state.is_coming(partition), ..Hosted::new(replica, view, node.now(), &node.gauges) })
 }

@@ -29,7 +29,7 @@ const HAND_OVERS_MAX: usize = 128;
 
 /// The node that should lead each partition: that of its first replica, unless another has two fewer to lead.
 fn homes(map: &ClusterMap) -> BTreeMap<PartitionId, NodeId> {
-    let partitions = map.sets.iter().flat_map(|set| &set.partitions).filter(|of| !of.replicas.is_empty());
+    let partitions = map.partitions_in_use().filter(|of| !of.replicas.is_empty());
     let nodes: Vec<Vec<NodeId>> = partitions.clone().map(|of| of.replicas.iter().map(|at| at.node).collect()).collect();
     partitions.map(|of| of.id).zip(even_out(&nodes)).collect()
 }
@@ -82,7 +82,10 @@ impl Looks {
             self.at_home = (state.map.version, here.map(|(partition, _)| partition).collect());
         }
         let (before, mut claims) = (std::mem::take(&mut self.followed), BTreeMap::<_, Vec<_>>::new());
-        for &partition in self.at_home.1.iter().filter(|partition| state.move_of(**partition).is_none()) {
+        let is_settled = |partition: &&PartitionId| {
+            state.move_of(**partition).is_none() && state.repartition_from(**partition).is_none()
+        };
+        for &partition in self.at_home.1.iter().filter(is_settled) {
             let serves = node.hosted(partition).filter(|of| of.replica.is_caught_up() && !of.replica.is_out());
             let Some(leader) = serves.and_then(|of| of.replica.leader()).filter(|at| *at != node.info.id) else {
                 continue;

@@ -1,6 +1,6 @@
 //! What a node's memory is used for, by group.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use stoa_env::{Disk, Transport};
 use stoa_protocol::FeatureGroupId;
@@ -15,12 +15,18 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let mut groups: BTreeMap<FeatureGroupId, (String, MemoryReport)> = BTreeMap::new();
         let mut shared = MemoryReport::default();
         let mut partitions = Vec::new();
+        let state = self.state();
+        let in_use: BTreeSet<_> = state.map.partitions_in_use().map(|of| of.id).collect();
         for hosted in self.all_hosted() {
             let reader = hosted.view.reader();
             let (whole, by_group) = reader.memory_by_group();
             shared.add(&whole);
-            for (id, used) in by_group {
+            for (id, mut used) in by_group {
                 shared.subtract(&used);
+                if !in_use.contains(&hosted.replica.partition()) {
+                    // A split or merge has them twice, and they count once.
+                    (used.rows, used.tombstones) = (0, 0);
+                }
                 let name = || hosted.view.definition(id).map_or_else(String::new, |group| group.full_name());
                 groups.entry(id).or_insert_with(|| (name(), MemoryReport::default())).1.add(&used);
             }

@@ -214,7 +214,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             let served = shelves.table.get(seen.id)?;
             served.hosted.freshness.note_read(now);
             (seen.served, seen.applied, seen.timed) = (Some(served), served.reader.applied(), now);
-            seen.reached = served.hosted.freshness.reached(seen.applied);
+            seen.reached = served.hosted.reached(&served.reader, seen.applied);
             new.push(Newcomer {
                 reader: &served.reader,
                 number: served.number,

@@ -10,6 +10,7 @@
 //! - [`hosting`]: replicas are started, and their groups formed; replaced ones are stopped and erased.
 //! - [`failures`]: replicas that do not start, and why.
 //! - [`moves`]: replicas give their place to others.
+//! - [`repartition`]: partitions split and merge.
 //! - [`leaders`]: leaders are evened out, and handed over.
 //! - [`rebuild`]: replicas that are out for good are built anew from the others.
 //! - [`witness`]: nodes remember how far each other's logs reached, so that none comes back as an old image of itself.
@@ -54,6 +55,7 @@ mod pulses;
 mod questions;
 pub mod reads;
 mod rebuild;
+mod repartition;
 pub mod requests;
 mod rights;
 mod room;
@@ -83,14 +85,15 @@ use std::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
 use std::time::Duration;
 
 use stoa_env::trace::SpanSink;
-use stoa_env::{BootTime, Bounded, Bounds, Channel, Clock, Disk, Entropy, Gauge, TaskGroup, Transport};
+use stoa_env::{BootTime, Bounded, Bounds, Channel, Clock, Disk, Entropy, Gauge, TaskGroup, Transport, planted};
 use stoa_protocol::limits::{NODES_MAX, SET_PARTITIONS_MAX, WRITER_SESSIONS_MAX};
 use stoa_protocol::map::NodeInfo;
 use stoa_protocol::message::LogHeight;
-use stoa_protocol::{ClusterId, LogIndex, MapVersion, NodeId, PartitionId, ROOT_PARTITION};
+use stoa_protocol::{ClusterId, ErrorBody, ErrorCode, LogIndex, MapVersion, NodeId, PartitionId, ROOT_PARTITION};
 use stoa_raft::root::{RootMachine, RootState};
 use stoa_raft::wal::{RecoveredGroup, Wal, WalIdentity, WalOptions};
 use stoa_raft::{NodeBudget, NodeContext, PartitionView, Peers, RaftTiming, Replica, ReplicaEnvironment, Vouched};
+use stoa_store::PartitionReader;
 use tokio::sync::{Semaphore, watch};
 
 use audit::{Audit, AuditOptions};
@@ -101,6 +104,7 @@ use freshness::Freshness;
 use gate::Gate;
 use identity::{Identity, IdentityError};
 use questions::Searched;
+pub use repartition::{Fit, RepartitionOptions};
 use requests::ClientRequests;
 use rights::Rights;
 pub use room::ProcessMemory;
@@ -151,6 +155,8 @@ pub struct NodeOptions {
     pub rebuild_after: Option<Duration>,
     /// How long it must have followed one leader, and been well, before it asks to lead its share; never, unless given.
     pub lead_after: Option<Duration>,
+    /// How partitions split and merge.
+    pub repartition: RepartitionOptions,
     /// How long it is known who did what.
     pub audit: AuditOptions,
 }
@@ -275,6 +281,8 @@ pub struct Hosted<D: Disk> {
     pub(crate) followed: AtomicU64,
     /// How old what it serves may be.
     pub(crate) freshness: Freshness,
+    /// Whether it started as a target of a split or merge: to have caught up does not say then that it has its rows.
+    pub(crate) was_coming: bool,
 }
 
 impl<D: Disk> Hosted<D> {
@@ -285,7 +293,27 @@ impl<D: Disk> Hosted<D> {
             barrier: Mutex::default(),
             followed: AtomicU64::new(now.0),
             freshness: Freshness::new(gauges.awaited.clone()),
+            was_coming: false,
         }
+    }
+
+    /// Whether it has all rows of those whose place it takes.
+    #[inline]
+    pub(crate) fn is_open(&self, reader: &PartitionReader) -> bool {
+        !self.was_coming || reader.opened().is_some()
+    }
+
+    /// Refuses what needs all that was acknowledged: once it is retired, that may lie in other partitions.
+    pub(crate) fn check_whole(&self) -> Result<(), ErrorBody> {
+        let message = || format!("partition {} is split or merged: its keys go to others", self.replica.partition());
+        self.view.reader().retired().map_or(Ok(()), |_| Err(ErrorBody::new(ErrorCode::Sealed, message())))
+    }
+
+    /// As [`Freshness::reached`]. Once it is retired, writes may go to other partitions: its log then says nothing of how old its rows are.
+    #[inline]
+    pub(crate) fn reached(&self, reader: &PartitionReader, applied: LogIndex) -> Option<BootTime> {
+        let retired = reader.retired().filter(|_| !planted!(RetiredStaysFresh));
+        self.freshness.reached(retired.map_or(applied, |retired| applied.min(LogIndex(retired.0 - 1))))
     }
 
     /// Whether it has applied what its leader has confirmed since it started.
@@ -492,6 +520,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
         node.spawn_vital("tidy up", upkeep::tidy_up(Arc::downgrade(&node)));
         node.spawn_vital("look around", strangers::look_around(Arc::downgrade(&node)));
         node.spawn_vital("drive moves", moves::drive_moves(Arc::downgrade(&node)));
+        node.spawn_vital("split and merge", repartition::drive(Arc::downgrade(&node)));
+        if let Some(fit) = node.options.repartition.fit {
+            node.spawn_vital("fit partitions", repartition::fit(Arc::downgrade(&node), fit));
+        }
         if let Some(after) = node.options.rebuild_after {
             node.spawn_vital("build replicas anew", rebuild::rebuild(Arc::downgrade(&node), after));
         }

@@ -10,6 +10,7 @@ use stoa_env::{BootTime, Channel, Disk, JoinSet, Transport};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::message::{Caller, Kind, encode_request};
 use stoa_protocol::pulse::{Beat, Echo, PulseAnswer, PulseRequest};
+use stoa_protocol::repartition::Repartition;
 use stoa_protocol::versions::WRITES_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId, ROOT_PARTITION};
 use stoa_raft::{CallError, Peers, Replica};
@@ -68,7 +69,11 @@ pub(super) async fn send<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
             strong.env.couriers.begin_bundles();
         }
         let is_same = seen.replace(state.map.version) == Some(state.map.version);
-        let calm = all_rest && is_same && !pulses.is_empty() && state.moves.is_empty();
+        let calm = all_rest
+            && is_same
+            && !pulses.is_empty()
+            && state.moves.is_empty()
+            && state.unended().all(Repartition::has_switched);
         strong.calm.send_if_modified(|was| std::mem::replace(was, calm) != calm || number.is_multiple_of(CALM_PULSES));
         for (to, (askers, request)) in pulses.into_iter().filter(|(to, _)| strong.is_vouched_by(*to)) {
             sent.spawn(pulse(strong.env.peers.clone(), (to, timing.lease()), askers, request, asked));

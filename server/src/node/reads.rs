@@ -12,6 +12,7 @@ use std::time::Duration;
 use stoa_env::{BootTime, Disk, Transport, planted};
 use stoa_protocol::frame::FramedBody;
 use stoa_protocol::read::{ConfirmBy, OnStale, ReadLevel, ReadRequest, ReadSection, SectionHead, SectionResult};
+use stoa_protocol::repartition::Repartition;
 use stoa_protocol::row_block::{AnswerWriter, Form};
 use stoa_protocol::{ErrorBody, ErrorCode, LogIndex};
 use stoa_store::{PartitionReader, SectionSource, read_sections};
@@ -244,6 +245,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
             waited?;
         }
         let now = self.look(&hosted, at, Some(bound), self.env.context.clock.boot());
+        if now.is_broken && self.state().repartition_from(section.partition).is_some_and(Repartition::has_switched) {
+            hosted.check_whole()?;
+        }
         if !now.is_broken || bound.on_stale == OnStale::Serve {
             return Ok(now);
         }
@@ -285,6 +289,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         };
         let index = index.max(section.at_least);
         self.wait_applied(&hosted, index, end).await?;
+        hosted.check_whole()?;
         let now = self.look(&hosted, at, None, self.env.context.clock.boot());
         // Whatever was acknowledged before the request came is in it.
         Ok(Ready { age: Some(Duration::ZERO), is_broken: false, confirmed: Some(index), ..now })
@@ -314,7 +319,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     ) -> Ready<'r> {
         hosted.freshness.note_read(now);
         // Before the rows are read: they may then be newer, never older.
-        let reached = hosted.freshness.reached(reader.applied());
+        let reached = hosted.reached(&reader, reader.applied());
         Ready {
             at,
             reader,
@@ -347,7 +352,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if let Some(why) = hosted.replica.trouble() {
             return Err(ErrorBody::new(ErrorCode::Halted, format!("partition {partition}: {why}")));
         }
-        if !hosted.replica.is_caught_up() {
+        if !hosted.replica.is_caught_up() || !hosted.is_open(&hosted.view.reader()) {
             let message = format!("partition {partition} on node {} is catching up", self.info.id);
             return Err(ErrorBody::new(ErrorCode::NotReady, message));
         }

@@ -12,10 +12,12 @@ use stoa_protocol::codec::{Reader, Wire};
 use stoa_protocol::frame::{FRAME_HEADER_BYTES, FrameError, FrameHeader, FramedBody, decode_frame, seal_frame};
 use stoa_protocol::limits::FRAME_BYTES_MAX;
 use stoa_protocol::message::{
-    ANSWER, ApplyRequest, Caller, Empty, KIND_ERROR, Kind, NodeStatus, VersionAnswer, decode_request,
+    ANSWER, ApplyRequest, Caller, Empty, KIND_ERROR, Kind, NewestSessionRequest, NodeStatus, VersionAnswer,
+    decode_request,
 };
 use stoa_protocol::operations::{Operation, Right, of};
 use stoa_protocol::read::{ReadBody, ReadLevel};
+use stoa_protocol::repartition::NewestSessionsRequest;
 use stoa_protocol::row_block::Form;
 use stoa_protocol::versions::FIRST_VERSION;
 use stoa_protocol::{ClusterId, ClusterMap, ErrorBody, ErrorCode, MapVersion, NodeId, ROOT_PARTITION};
@@ -296,6 +298,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 Ok(self.barriers(&request, limit).await.to_bytes())
             }
             Kind::Move => self.take_report(&asked!(Move)).await.map(|bytes| bytes.to_vec()),
+            Kind::Transfer => self.take_transfer(asked!(Transfer), limit).await.map(|answer| answer.to_bytes()),
+            Kind::ReportRepartition => self.take_repartition_report(asked!(ReportRepartition)).await,
             Kind::Witness => Ok(self.bear_witness(NodeId(from), &asked!(Witness)).to_bytes()),
             Kind::Clock => {
                 let Empty = asked!(Clock);
@@ -445,6 +449,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
             Kind::Register => Box::pin(self.register(asked!(Register), limit)).await,
             Kind::Followers => self.tell_followers(asked!(Followers)),
             Kind::Release => self.release(asked!(Release)),
+            Kind::Repartition => Box::pin(self.repartition(asked!(Repartition), limit)).await,
+            Kind::Repartitions => {
+                let (_, Empty) = asked!(Repartitions);
+                Ok(self.tell_repartitions())
+            }
             Kind::Traffic => {
                 let (_, Empty) = asked!(Traffic);
                 Ok(self.metrics.traffic().to_bytes())
@@ -483,7 +492,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 self.session(request, limit).await.map(|answer| answer.to_bytes())
             }
             Kind::NewestSession => {
-                let (_, request) = asked!(NewestSession);
+                let (_, NewestSessionRequest { partition, upper_half }) = asked!(NewestSession);
+                let request = NewestSessionsRequest { partition, upper_halves: vec![upper_half] };
+                self.newest_session(request, limit).await.map(|answer| answer.to_bytes())
+            }
+            Kind::NewestSessions => {
+                let (_, request) = asked!(NewestSessions);
                 self.newest_session(request, limit).await.map(|answer| answer.to_bytes())
             }
             Kind::Apply => {

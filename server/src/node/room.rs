@@ -155,8 +155,14 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     /// Refuses what may add rows to a partition if one of its nodes is full.
     pub(super) fn check_room(&self, hosted: &Hosted<D>, batch: &RowBatch) -> Result<(), ErrorBody> {
+        let only_deletes = || (0..batch.rows()).all(|row| batch.op(row) == RowOp::Delete);
+        self.check_room_for_rows(hosted).or_else(|full| if only_deletes() { Ok(()) } else { Err(full) })
+    }
+
+    /// Refuses rows for a partition if one of its nodes is full.
+    pub(super) fn check_room_for_rows(&self, hosted: &Hosted<D>) -> Result<(), ErrorBody> {
         self.room.is_wanted.store(true, Ordering::Relaxed);
-        if !self.room.is_tight.load(Ordering::Relaxed) || (0..batch.rows()).all(|row| batch.op(row) == RowOp::Delete) {
+        if !self.room.is_tight.load(Ordering::Relaxed) {
             return Ok(());
         }
         let known = self.room.lock();

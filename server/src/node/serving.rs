@@ -57,7 +57,8 @@ impl<D: Disk> Table<D> {
     }
 
     pub fn get(&self, partition: PartitionId) -> Option<&Served<D>> {
-        find_partition(&self.0, partition)
-            .filter(|served| served.reader.is_current() && !served.hosted.replica.is_out())
+        find_partition(&self.0, partition).filter(|served| {
+            served.reader.is_current() && !served.hosted.replica.is_out() && served.hosted.is_open(&served.reader)
+        })
     }
 }

@@ -83,7 +83,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         let now = self.now();
         let led: BTreeMap<PartitionId, Arc<Hosted<D>>> = { self.all_hosted().into_iter() }
-            .filter(|hosted| hosted.replica.leads() && hosted.replica.is_caught_up())
+            .filter(|hosted| {
+                hosted.replica.leads() && hosted.replica.is_caught_up() && hosted.view.reader().leaving().is_none()
+            })
             .map(|hosted| (hosted.replica.partition(), hosted))
             .collect();
         passes.retain(|partition, _| led.contains_key(partition));

@@ -33,7 +33,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if state.map.node(self.info.id).is_none_or(|known| known.incarnation != self.info.incarnation) {
             return Some("it has not joined the cluster".into());
         }
-        let all = state.map.sets.iter().flat_map(|set| &set.partitions);
+        let all = state.map.partitions_in_use();
         let share = all.filter(|partition| partition.replicas.iter().any(|replica| replica.node == self.info.id));
         let serves =
             |id| self.hosted(id).is_some_and(|hosted| hosted.replica.is_caught_up() && !hosted.replica.is_out());

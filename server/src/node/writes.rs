@@ -1,5 +1,6 @@
 //! Row batches: checked here, by the leader, before they are proposed, because apply cannot fail on what a user sent.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,11 +12,13 @@ use stoa_protocol::codec::Wire;
 use stoa_protocol::frame::{FrameHeader, FramedBody};
 use stoa_protocol::key::{key_prefix, partition_hash};
 use stoa_protocol::message::{
-    NewestSessionAnswer, NewestSessionRequest, SessionAnswer, SessionRequest, WriteAnswer, WriteRequest,
+    NewestSessionAnswer, SessionAnswer, SessionRequest, SessionStep, WriteAnswer, WriteRequest,
 };
+use stoa_protocol::repartition::{NewestSessionsRequest, Repartition};
 use stoa_protocol::{
     ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, FeatureType, MapVersion, PartitionId, RowBatch,
 };
+use stoa_raft::root::RootState;
 use stoa_raft::{PartitionMachine, partition_entry};
 use stoa_store::Command;
 
@@ -26,6 +29,12 @@ use super::{Hosted, Node};
 /// How long a write waits here for an election, so that its writer need not ask again and again. Not longer: it may be this node that is
 /// cut off.
 const ELECTION_WAIT_MAX: Duration = Duration::from_millis(200);
+
+/// Beginnings of sessions in one question: more than a set has had layouts that are remembered.
+const UPPER_HALVES_MAX: usize = 4_096;
+
+/// How long it waits here for the end of a split or merge, likewise.
+const SEAL_WAIT_MAX: Duration = Duration::from_millis(200);
 
 impl<D: Disk, T: Transport> Node<D, T> {
     pub(super) async fn answer_write(
@@ -58,6 +67,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let hosted = self.hosted_leader(request.partition)?;
         let batch = RowBatch::parse(request.batch.into())?;
         self.refuse_dropped(batch.group())?;
+        let has_left = self.check_seal(&hosted, request.step, limit).await?;
         let definitions = hosted.view.definitions();
         let group = match fitting(&definitions, &batch) {
             Some(group) => group,
@@ -71,9 +81,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let stamp = self.first_stamp(&hosted, limit).await;
         batch.check(group, stamp.events_until_us)?;
         check_json(&batch, group)?;
-        self.check_range(request.partition, &batch, group)?;
-        hosted.view.reader().admits(&batch)?;
-        self.check_room(&hosted, &batch)?;
+        if !has_left {
+            self.check_range(request.partition, &batch, group)?;
+            hosted.view.reader().admits(&batch)?;
+            self.check_room(&hosted, &batch)?;
+        }
         let mut span = Span::begin(SpanKind::Internal, || "replicate and apply".into());
         span.iter_mut().for_each(|span| span.attributes.push(("stoa.partition", request.partition.to_string())));
         let rows = batch.rows();
@@ -87,6 +99,27 @@ impl<D: Disk, T: Transport> Node<D, T> {
             Some(Err(error)) => Err(error),
             None => Err(ErrorBody::new(ErrorCode::OutcomeUnknown, "the entry carried no command")),
         }
+    }
+
+    /// Holds a write while its partition is sealed and may yet take writes again. Says whether the partition has left its set: a step of a
+    /// session then goes to the log, which tells whether it was applied before the seal.
+    async fn check_seal(
+        &self,
+        hosted: &Hosted<D>,
+        step: Option<SessionStep>,
+        limit: Duration,
+    ) -> Result<bool, ErrorBody> {
+        if hosted.view.reader().sealed().is_none() {
+            return Ok(false);
+        }
+        let (partition, mut states) = (hosted.replica.partition(), self.state.subscribe());
+        let has_left =
+            |state: &Arc<RootState>| state.repartition_from(partition).is_some_and(Repartition::has_switched);
+        if stoa_env::timeout(SEAL_WAIT_MAX.min(limit / 2), states.wait_for(has_left)).await.is_err() {
+            let paused = ErrorBody::new(ErrorCode::NotReady, format!("partition {partition} is being split or merged"));
+            return Err(ErrorBody { leader: Some(self.info.id), ..paused });
+        }
+        step.map_or_else(|| hosted.check_whole(), |_| Ok(())).map(|()| true)
     }
 
     /// Partitions go on knowing a group that has left the catalog, and nobody would read what is written to it.
@@ -138,7 +171,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
     fn may_teach(&self, who: &Who, group: &FeatureGroup, partition: PartitionId) -> Result<(), ErrorBody> {
         let state = self.state();
         state.catalog.may_write(who, group.id)?;
-        match state.map.set(group.set).is_some_and(|set| set.partitions.iter().any(|of| of.id == partition)) {
+        let is_in_set = state.map.set(group.set).is_some_and(|set| set.partitions.iter().any(|of| of.id == partition));
+        match is_in_set || state.repartition_from(partition).is_some_and(|of| of.set == group.set) {
             true => Ok(()),
             false => Err(ErrorBody::new(
                 ErrorCode::NotHere,
@@ -158,21 +192,30 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// The writer session that was used last of some whose numbers begin alike, confirmed by a quorum.
     pub(crate) async fn newest_session(
         &self,
-        request: NewestSessionRequest,
+        request: NewestSessionsRequest,
         limit: Duration,
     ) -> Result<NewestSessionAnswer, ErrorBody> {
+        if request.upper_halves.len() > UPPER_HALVES_MAX {
+            return Err(ErrorBody::new(
+                ErrorCode::TooLarge,
+                format!("up to {UPPER_HALVES_MAX} kinds of sessions are looked for"),
+            ));
+        }
         let hosted = self.hosted_leader(request.partition)?;
         let time_us = self.first_stamp(&hosted, limit).await.us;
         let index = hosted.replica.barrier(limit).await?;
         hosted.replica.wait_applied(index, limit).await?;
         let session = hosted
             .replica
-            .ask_machine(move |machine: &PartitionMachine| machine.newest_session(request.upper_half))
+            .ask_machine(move |machine: &PartitionMachine| {
+                let newest = request.upper_halves.iter().filter_map(|half| machine.newest_session(*half));
+                newest.max_by_key(|session| *session as u64 as i64)
+            })
             .await?;
         Ok(NewestSessionAnswer { session, time_us })
     }
 
-    pub(super) fn hosted_leader(&self, partition: PartitionId) -> Result<std::sync::Arc<Hosted<D>>, ErrorBody> {
+    pub(super) fn hosted_leader(&self, partition: PartitionId) -> Result<Arc<Hosted<D>>, ErrorBody> {
         let Some(hosted) = self.hosted(partition) else {
             let (code, message) = match self.failure(partition) {
                 Some(failure) => (ErrorCode::ReplicaOut, format!("partition {partition}: {}", failure.why)),

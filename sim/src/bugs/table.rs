@@ -237,6 +237,17 @@ pub const BUGS: &[PlantedBug] = &[
         needs "a follower, lost answers", |plan| followed(plan, &[Loss, Hold, SlowDisk])),
     line!(HoldNothing, "server/src/node/followers.rs", HELD, "no log is held for registered followers",
         needs "a follower", |plan| followed(plan, &[])),
+    line!(WriteBehindSeal, "store/src/transfer.rs", LINEARIZABLE, "a partition that is sealed for a split or merge takes writes",
+        needs "splits and merges", |plan| repartitioned(plan, &[])),
+    line!(CopyLacksChanges, "store/src/snapshot/export.rs", LINEARIZABLE, "rows that changed while their partition was copied are left behind",
+        needs "splits and merges", |plan| repartitioned(plan, &[])),
+    line!(RetiredStaysFresh, "server/src/node/mod.rs", STALENESS, "a partition that was split or merged says that it is fresh",
+        needs "splits and merges, a node with an old map", |plan| repartitioned(plan, &[CutPair, Loss])),
+    line!(PassSourcesEarly, "client/src/changes.rs", CHANGES, "a change stream leaves partitions that were split or merged before their end",
+        needs "splits and merges, a follower", |plan| {
+        repartitioned(plan, &[]);
+        plan.work.follower = true;
+    }),
     line!(DropLastBatch, "server/src/load/batcher.rs", LOADS, "a load ends without the last batch of the last partition",
     needs "loads", |plan| {
         short(plan, &[]);
@@ -307,6 +318,13 @@ fn followed(plan: &mut Plan, faults: &[FaultKind]) {
     short(plan, faults);
     plan.sizes.snapshot_log_bytes = 16 << 10;
     plan.work.follower = true;
+}
+
+/// The same while partitions split and merge.
+fn repartitioned(plan: &mut Plan, faults: &[FaultKind]) {
+    short(plan, faults);
+    plan.pace = Duration::from_millis(10);
+    plan.work.repartitions = true;
 }
 
 /// The same with two teams.

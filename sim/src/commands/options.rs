@@ -26,7 +26,7 @@ pub struct Overrides {
     /// No operator moves replicas.
     #[arg(long)]
     pub no_moves: bool,
-    /// What clients do besides whole rows and reads: partial, mortal, catalog, loads, aging, teams, follower, with commas between; "none" for
+    /// What clients do besides whole rows and reads: partial, mortal, catalog, loads, aging, teams, follower, repartitions, with commas between; "none" for
     /// none.
     #[arg(long)]
     pub work: Option<String>,

@@ -24,6 +24,12 @@ pub struct Followed {
     /// The first and the last index of what need not come.
     excused: Vec<(PartitionId, LogIndex, LogIndex)>,
     reached: BTreeMap<PartitionId, LogIndex>,
+    /// Where the follower began. Other partitions with lower numbers than one of these had left by then.
+    began: Vec<PartitionId>,
+    /// The partition of the last change of each key: those that take the place of others have higher numbers.
+    homes: BTreeMap<i64, PartitionId>,
+    /// Writes of loads that were run again where partitions split and merge.
+    again: BTreeSet<u64>,
 }
 
 impl Followed {
@@ -35,6 +41,12 @@ impl Followed {
     /// The follower begins here.
     pub fn begin(&mut self, position: &ChangePosition) {
         self.excused.extend(position.ranges.iter().map(|range| (range.partition, LogIndex(0), range.index)));
+        self.began = position.ranges.iter().map(|range| range.partition).collect();
+    }
+
+    /// These writes may come twice.
+    pub fn may_repeat(&mut self, numbers: &[u64]) {
+        self.again.extend(numbers);
     }
 
     /// Judges a change as it comes.
@@ -55,18 +67,29 @@ impl Followed {
                 return Some(format!("partition {partition}: nobody wrote row {row} of entry {first}"));
             };
             self.delivered.entry((partition, first)).or_default().push(write.number());
+            if let Some(later) = self.homes.insert(write.key, partition).filter(|before| *before > partition) {
+                return Some(format!(
+                    "partition {partition}: entry {first} comes after a change of key {} in partition {later}",
+                    write.key
+                ));
+            }
             // Without a session, what the network delivers twice is applied twice.
-            if !self.seen.insert((write.number(), batch.rows.schema_version())) && write.client.is_multiple_of(2) {
+            if !self.seen.insert((write.number(), batch.rows.schema_version()))
+                && write.client.is_multiple_of(2)
+                && !self.again.contains(&write.number())
+            {
                 return Some(format!("partition {partition}: entry {first} brings {write:?} again"));
             }
         }
         None
     }
 
-    /// Whether a position is behind all that was acknowledged.
-    pub fn is_covered_by(&self, position: &ChangePosition) -> bool {
+    /// Whether a position is in the logs of the partitions that are in use, and behind all that these have acknowledged.
+    pub fn is_covered_by(&self, position: &ChangePosition, in_use: &[PartitionId]) -> bool {
         let covers = |partition, index| position.ranges.iter().any(|of| of.partition == partition && of.index >= index);
-        self.acknowledged.keys().all(|(partition, index)| covers(*partition, *index))
+        let mut of_those = self.acknowledged.keys().filter(|(partition, _)| in_use.contains(partition));
+        position.ranges.iter().map(|of| &of.partition).eq(in_use)
+            && of_those.all(|(partition, index)| covers(*partition, *index))
     }
 
     /// Judges the whole, once the follower is there.
@@ -74,6 +97,9 @@ impl Followed {
         for (place @ (partition, index), numbers) in &self.acknowledged {
             let is_excused =
                 || self.excused.iter().any(|(of, first, last)| of == partition && (first..=last).contains(&index));
+            if !self.began.contains(partition) && self.began.iter().any(|began| began > partition) {
+                continue;
+            }
             let came = self.delivered.get(place);
             // Of a batch of an earlier call a writer is told the place alone.
             if !came.is_some_and(|came| came == numbers || numbers.is_empty()) && !is_excused() {

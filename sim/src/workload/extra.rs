@@ -37,6 +37,12 @@ pub struct ExtraCounts {
     pub followed: u64,
     /// Gaps that it was told.
     pub gaps: u64,
+    /// Splits that switched.
+    pub splits: u64,
+    /// Merges that did.
+    pub merges: u64,
+    /// Those of either that were given up.
+    pub given_up: u64,
 }
 
 impl ExtraCounts {
@@ -49,6 +55,7 @@ impl ExtraCounts {
             "rows that expire" => self.aging_rows > 0 && self.expired_reads > 0,
             "teams" => self.rights_changed > 1 && self.rights_judged > 0,
             "a follower" => self.followed > 0,
+            "splits and merges" => self.splits + self.merges > 0,
             _ => self.loaded_rows > 0,
         }
     }
@@ -72,12 +79,15 @@ impl std::ops::AddAssign for ExtraCounts {
         self.rights_judged += other.rights_judged;
         self.followed += other.followed;
         self.gaps += other.gaps;
+        self.splits += other.splits;
+        self.merges += other.merges;
+        self.given_up += other.given_up;
     }
 }
 
 impl fmt::Display for ExtraCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { partial_rows, deaths, orphaned, followed, gaps, .. } = self;
+        let Self { partial_rows, deaths, orphaned, followed, gaps, splits, merges, given_up, .. } = self;
         let Self { definitions, refused_definitions, loads, loads_failed, loads_cut, loaded_rows, .. } = self;
         let Self { aging_rows, aging_reads, expired_reads, rights_changed, rights_judged, .. } = self;
         write!(
@@ -85,7 +95,7 @@ impl fmt::Display for ExtraCounts {
             "{partial_rows} partial rows; {deaths} clients died with {orphaned} rows under way; {definitions} definitions \
              taken, {refused_definitions} refused; {loaded_rows} rows loaded in {loads} runs of loads, {loads_failed} failed, \
              {loads_cut} cut; {aging_rows} rows that expire, read {aging_reads} times, {expired_reads} when they had; {rights_changed} changes of rights, {rights_judged} reads judged by them; \
-             {followed} batches followed, {gaps} gaps"
+             {followed} batches followed, {gaps} gaps; {splits} splits, {merges} merges, {given_up} given up"
         )
     }
 }

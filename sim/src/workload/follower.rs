@@ -76,7 +76,9 @@ impl Follower {
         }
         let end = now() + limit;
         let mut changes = self.open().await.ok_or("the follower cannot open its stream")?;
-        while !self.shared.lock().followed.is_covered_by(changes.position()) {
+        let map = self.client.map();
+        let in_use: Vec<_> = map.partitions_in_use().map(|of| of.id).collect();
+        while !self.shared.lock().followed.is_covered_by(changes.position(), &in_use) {
             if now() > end {
                 return Err(format!("the follower stays at {:?}", changes.position()));
             }

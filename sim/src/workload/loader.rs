@@ -51,6 +51,7 @@ struct Load {
     features: Vec<u16>,
     rows_per_batch: usize,
     acknowledged: Vec<bool>,
+    has_run: bool,
 }
 
 /// Somebody who loads.
@@ -143,7 +144,7 @@ impl Loader {
         self.shared.trace.note(format_args!("{name}: {count} rows from {first}, {rows_per_batch} a batch"));
         let acknowledged = vec![false; rows.len()];
         let features = features.places().map(|feature| feature as u16).collect();
-        self.loads.push(Load { name, rows, numbers, features, rows_per_batch, acknowledged });
+        self.loads.push(Load { name, rows, numbers, features, rows_per_batch, acknowledged, has_run: false });
     }
 
     /// Reads some of the rows that were loaded, which a strong read must show.
@@ -180,6 +181,10 @@ async fn run(client: &SimClient, shared: &Shared, load: &mut Load) {
     let definition = group.definition().clone();
     let map = client.map();
     let Some(set) = map.set(definition.set) else { return };
+    // How far a run has forwarded the batches of a partition that has left, the next one does not know.
+    if std::mem::replace(&mut load.has_run, true) && shared.repartitions {
+        shared.lock().followed.may_repeat(&load.numbers);
+    }
     let identity = LoadIdentity {
         name: &load.name,
         file_digest: load.rows.len() as u128,
@@ -190,8 +195,8 @@ async fn run(client: &SimClient, shared: &Shared, load: &mut Load) {
         map: &[],
         text: &TextOptions::default(),
     };
-    let session = match find_session(client, &identity, WALL_BASE_US).await {
-        Ok(session) => session,
+    let (session, set) = match find_session(client, &identity, WALL_BASE_US).await {
+        Ok(found) => found,
         Err(error) => {
             shared.trace.note(format_args!("{}: whether it has begun is not known: {error}", load.name));
             shared.lock().extra.loads_failed += 1;
@@ -199,7 +204,7 @@ async fn run(client: &SimClient, shared: &Shared, load: &mut Load) {
         }
     };
     let mut lanes = Lanes::new(group, session, Arc::new(Silent), None);
-    let batcher = Batcher::new(&definition, &load.features, set, load.rows_per_batch).expect("the set is its own");
+    let batcher = Batcher::new(&definition, &load.features, &set, load.rows_per_batch).expect("the set is its own");
     let mut batcher = batcher.counted(client.bounds_registry());
     let partition_of = |row: &LoadRow| set.partition_of(partition_hash(&row.key)).map(|partition| partition.id);
     let places: Vec<Option<PartitionId>> = load.rows.iter().map(partition_of).collect();

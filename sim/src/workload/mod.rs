@@ -10,6 +10,7 @@ pub mod lives;
 pub mod loader;
 pub mod moves;
 mod partial;
+pub mod repartitioner;
 pub mod teams;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -108,6 +109,8 @@ pub struct Shared {
     calendars_jump: bool,
     /// Whether there are [lulls](LULL).
     lulls: bool,
+    /// Whether partitions split and merge.
+    repartitions: bool,
     start: Instant,
 }
 
@@ -163,6 +166,7 @@ impl Shared {
             calm,
             calendars_jump,
             lulls: !calm && plan.seed % 4 == 3,
+            repartitions: plan.work.repartitions,
             start: now(),
         }
     }
@@ -311,7 +315,8 @@ impl Worker {
         self.shared.trace.note(format_args!("write c{} {keys:?} {numbers:?} {order:?}", self.number));
         // One batch of a partition: at the most a wait for the session, its place, an earlier batch that is settled, twice
         // and with its place, and this one likewise, each within the deadline.
-        let limit = self.deadline * 8 + GRACE;
+        // Where partitions split, all that in each of three rounds.
+        let limit = self.deadline * if self.shared.repartitions { 8 * 3 } else { 8 } + GRACE;
         let results = match stoa_env::timeout(limit, writer.write_rows(&rows)).await {
             Err(_) => {
                 let what = format!("a write of {} has no result after {limit:?}", self.name());

@@ -78,9 +78,13 @@ impl Thaw {
 impl GroupWriter {
     /// Takes in the rows that a batch touches, so that it finds them in memory.
     pub fn thaw_batch(&mut self, space: &mut Space, batch: &RowBatch) -> Result<(), RestoreError> {
+        self.thaw_each(space, &(0..batch.rows()).map(|row| batch.key(row)).collect::<Vec<_>>())
+    }
+
+    /// Takes in the rows of these keys.
+    pub fn thaw_each(&mut self, space: &mut Space, keys: &[&[u8]]) -> Result<(), RestoreError> {
         let Some(mut thaw) = self.thaw.take() else { return Ok(()) };
         self.stale = true;
-        let keys: Vec<&[u8]> = (0..batch.rows()).map(|row| batch.key(row)).collect();
         let taken = keys.chunks(KEYS_AT_ONCE).try_for_each(|keys| self.thaw_touched(space, &mut thaw, keys));
         self.thaw = Some(thaw);
         taken

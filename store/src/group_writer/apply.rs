@@ -72,7 +72,7 @@ fn given(batch: &RowBatch, whole: &Whole) -> Features {
 }
 
 /// Values that a new version does not have, each behind the place of its dictionary.
-type Retired = Vec<(usize, ArenaRef)>;
+pub(super) type Retired = Vec<(usize, ArenaRef)>;
 
 impl GroupWriter {
     /// Whether rows of a batch may have to say when their values were written, and the group has no place for that.
@@ -348,7 +348,7 @@ impl GroupWriter {
     }
 
     /// Gives the new version, which has none, the times that were written last.
-    fn set_times(&mut self, space: &mut Space, plan: &LanePlan) {
+    pub(super) fn set_times(&mut self, space: &mut Space, plan: &LanePlan) {
         if self.times.is_empty() {
             return;
         }
@@ -360,7 +360,7 @@ impl GroupWriter {
     }
 
     /// Puts the new version in the place of the old one, or of nothing.
-    fn replace(&mut self, space: &mut Space, key: &[u8], hash: u64, found: Option<Found>, retired: Retired) {
+    pub(super) fn replace(&mut self, space: &mut Space, key: &[u8], hash: u64, found: Option<Found>, retired: Retired) {
         if found.is_some() {
             self.account(space, key, Side::Old);
         }

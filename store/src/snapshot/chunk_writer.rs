@@ -93,6 +93,13 @@ impl ChunkWriter {
         self.out.push(REMOVED);
     }
 
+    /// Takes its only row out, if it has one, and shows the key and all bytes of it.
+    pub fn take_row<V>(&mut self, look: impl FnOnce(&[u8], &[u8]) -> V) -> Option<V> {
+        self.entries.pop()?;
+        let row = &self.out[ROWS_AT..];
+        Some(look(&row[2..][..usize::from(u16::from_le_bytes([row[0], row[1]]))], row))
+    }
+
     /// Closes the chunk, if it has rows; the next row begins another.
     pub fn close(&mut self) -> Option<(Bytes, ChunkEntry)> {
         self.end_row()?;

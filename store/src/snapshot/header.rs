@@ -3,6 +3,7 @@
 use stoa_protocol::{DecodeError, LogIndex, Reader, Wire};
 
 use crate::sessions::Sessions;
+use crate::transfer::Transfers;
 
 /// What is said once.
 pub(super) struct Header {
@@ -14,6 +15,8 @@ pub(super) struct Header {
     pub time_us: i64,
     /// The writer sessions.
     pub sessions: Sessions,
+    /// Its part in splits and merges; no bytes if it has none.
+    pub transfers: Transfers,
 }
 
 impl Header {
@@ -28,6 +31,7 @@ impl Header {
             applied: LogIndex::get(&mut input)?,
             time_us: i64::get(&mut input)?,
             sessions: Sessions::get(&mut input)?,
+            transfers: if input.left() > 0 { Transfers::get(&mut input)? } else { Transfers::default() },
         };
         input.finish()?;
         match header.sessions.newest() {
@@ -45,7 +49,7 @@ pub(super) fn put_header(
     seed: u64,
     incarnation: u32,
     (applied, time_us): (LogIndex, i64),
-    sessions: &Sessions,
+    (sessions, transfers): (&Sessions, &Transfers),
 ) -> Vec<u8> {
     let mut out = Vec::new();
     seed.put(&mut out);
@@ -54,6 +58,9 @@ pub(super) fn put_header(
     applied.put(&mut out);
     time_us.put(&mut out);
     sessions.put(&mut out);
+    if !transfers.is_empty() {
+        transfers.put(&mut out);
+    }
     out
 }
 
@@ -68,10 +75,14 @@ mod tests {
         let mut sessions = Sessions::default();
         sessions.record(SessionStep { session: 1, sequence: 1 }, LogIndex(7), 0);
         sessions.record(SessionStep { session: 2, sequence: 4 }, LogIndex(3), 0);
-        let header = |applied| Header::get(&put_header(1, 2, (LogIndex(applied), 3), &sessions));
+        let header =
+            |applied| Header::get(&put_header(1, 2, (LogIndex(applied), 3), (&sessions, &Transfers::default())));
         assert_eq!(header(7).map(|header| header.sessions), Ok(sessions.clone()));
         let refusal = header(6).map(drop).unwrap_err().to_string();
         assert!(refusal.contains("the index of a writer session") && refusal.contains("up to 6"), "{refusal}");
-        assert_eq!(Header::get(&put_header(1, 2, (LogIndex(0), 3), &Sessions::default())).map(drop), Ok(()));
+        assert_eq!(
+            Header::get(&put_header(1, 2, (LogIndex(0), 3), (&Sessions::default(), &Transfers::default()))).map(drop),
+            Ok(())
+        );
     }
 }

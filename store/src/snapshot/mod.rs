@@ -3,6 +3,7 @@
 mod chunk;
 mod chunk_source;
 mod chunk_writer;
+mod export;
 mod group_parts;
 mod header;
 mod live;
@@ -15,6 +16,7 @@ mod table;
 
 pub(crate) use chunk::{ChunkKind, Layout, ROWS_HEAD_BYTES, chunk_of_rows, payload_of, row_checksum};
 pub use chunk_source::ChunkSource;
+pub use export::{Export, ExportPart};
 pub(crate) use merge::RUNS_MAX;
 pub use restore::RestoreError;
 pub use source::{SnapshotPart, SnapshotSource};

@@ -131,6 +131,7 @@ impl Restore {
         partition.applied = header.applied;
         partition.time_us = header.time_us;
         partition.sessions = header.sessions;
+        partition.transfers = header.transfers;
         Ok(Self { partition, reader, last: None, last_key: Vec::new(), ended: false })
     }
 

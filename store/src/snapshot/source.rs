@@ -57,8 +57,12 @@ impl SnapshotSource {
         let (space, applied) = (&partition.space, partition.applied);
         let base = base.filter(|base| base.seed == space.seed && base.applied <= applied);
         let chunk = |kind, payload: Vec<u8>| SnapshotPart::Chunk(seal(kind, Says::NoTimes, &payload));
-        let header =
-            put_header(space.seed, partition.shared.incarnation, (applied, partition.time_us), &partition.sessions);
+        let header = put_header(
+            space.seed,
+            partition.shared.incarnation,
+            (applied, partition.time_us),
+            (&partition.sessions, &partition.transfers),
+        );
         let (mut head, mut groups) = (VecDeque::from([chunk(ChunkKind::Header, header)]), VecDeque::new());
         for (id, writer) in &partition.groups {
             // Changes are known no further back than the last definition.

@@ -110,7 +110,7 @@ pub(super) async fn get_cluster(door: State<Arc<Door>>, asker: Asker) -> Answer<
         .zip(rooms)
         .map(|(info, room)| node(map, &told, info, state.pool_of(info.id), room.ok()))
         .collect();
-    let of_sets = map.sets.iter().flat_map(|set| &set.partitions).map(|partition| (partition.id, &partition.replicas));
+    let of_sets = map.partitions_in_use().map(|partition| (partition.id, &partition.replicas));
     let replicas = survey::by_partition(&told);
     let all = std::iter::once((ROOT_PARTITION, &map.root)).chain(of_sets);
     let partitions: Vec<_> =

@@ -253,6 +253,7 @@ impl Cluster {
             partition_bytes_max: 1 << 30,
             rebuild_after: None,
             lead_after: None,
+            repartition: crate::node::RepartitionOptions { keep: Duration::from_millis(200), fit: None },
             audit: crate::node::audit::AuditOptions::default(),
         }
     }

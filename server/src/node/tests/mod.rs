@@ -10,6 +10,7 @@ mod lane_orders;
 mod mixed;
 mod newest;
 mod reads;
+mod repartitions;
 mod root;
 mod schemas;
 mod versions;

@@ -1,0 +1,384 @@
+//! Splits and merges, as far as the root group decides them: where the targets lie, and the moment at which they take the place of their
+//! sources. The leaders of the sources do the work, and report each [`Stage`].
+//!
+//! Targets before that moment, and sources after it, are the partitions of a set aside. So nodes host them, replicas of them move, and
+//! clients reach them, as any others.
+
+use stoa_protocol::codec::Wire;
+use stoa_protocol::limits::SET_PARTITIONS_MAX;
+use stoa_protocol::map::{PartitionInfo, PartitionSet, ReplicaInfo};
+use stoa_protocol::repartition::{Part, Repartition, RepartitionReport, RepartitionRequest, RepartitionsAnswer, Stage};
+use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, MapVersion, NodeId, PartitionId, PartitionSetId, ReplicaId};
+
+use super::command::FIRST_REPLICA;
+use super::moves::NO_INCARNATION;
+use super::{RootState, refuse};
+
+/// Repartitions of a set that have not ended. Each holds its rows twice.
+pub const UNENDED_MAX: usize = 8;
+
+/// Those that are remembered, for positions in the changes of a group: some 150 KiB.
+const REMEMBERED_MAX: usize = 1_024;
+
+/// A request, and what its proposer has seen.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Repartitioning {
+    /// What is asked.
+    pub asked: RepartitionRequest,
+    /// Nodes that may get replicas, beside those that have the source.
+    pub answering: Vec<NodeId>,
+}
+stoa_protocol::wire_struct!(Repartitioning { asked, answering: list });
+
+impl RootState {
+    /// A repartition by its number.
+    pub fn repartition(&self, id: PartitionSetId) -> Option<&Repartition> {
+        self.repartitions.binary_search_by_key(&id, |of| of.id).ok().map(|at| &self.repartitions[at])
+    }
+
+    /// Those that have not ended.
+    pub fn unended(&self) -> impl Iterator<Item = &Repartition> {
+        self.map.sets.iter().filter_map(|set| self.repartition(set.id))
+    }
+
+    /// The one that a partition is a source of, unless it has ended.
+    pub fn repartition_from(&self, partition: PartitionId) -> Option<&Repartition> {
+        self.unended().find(|of| of.source(partition).is_some())
+    }
+
+    /// Whether a partition is a target that is not in its set yet.
+    pub fn is_coming(&self, partition: PartitionId) -> bool {
+        self.unended().any(|of| !of.has_switched() && of.has_target(partition))
+    }
+
+    /// Whether a repartition was begun, and will never switch. Of one that is yet to come, to this copy of the state, nothing is known.
+    pub fn was_given_up(&self, id: PartitionSetId) -> bool {
+        id.0 < self.next_id && self.repartition(id).is_none()
+    }
+
+    pub(super) fn take_repartition(&mut self, command: &Repartitioning) -> Result<Vec<u8>, ErrorBody> {
+        let Repartitioning { asked, ref answering } = *command;
+        let issued = self.next_id;
+        let (repartitions, changed) = match asked {
+            RepartitionRequest::Split(partition) => (vec![self.begin_repartition(partition, 1, answering)?], false),
+            RepartitionRequest::Merge(partition) => (vec![self.begin_repartition(partition, 2, answering)?], false),
+            RepartitionRequest::Abort(id) => (Vec::new(), self.abort_repartition(id)?),
+        };
+        let version = MapVersion(self.map.version.0 + u64::from(changed || self.next_id > issued));
+        Ok(RepartitionsAnswer { version, repartitions }.to_bytes())
+    }
+
+    /// Of so many sources, from this one on.
+    fn begin_repartition(
+        &mut self,
+        first: PartitionId,
+        count: usize,
+        answering: &[NodeId],
+    ) -> Result<Repartition, ErrorBody> {
+        let is_same = |of: &&Repartition| of.sources.len() == count && of.sources[0].0.partition == first;
+        if let Some(known) = self.repartitions.iter().find(is_same) {
+            return Ok(known.clone());
+        }
+        let place = |set: &PartitionSet| set.partitions.iter().position(|of| of.id == first);
+        let found = self.map.sets.iter().filter(|set| !set.is_aside()).find_map(|set| Some((set.clone(), place(set)?)));
+        let Some((set, at)) = found else {
+            return refuse(ErrorCode::NotFound, format!("there is no partition {first} in use"));
+        };
+        let Some(sources) = set.partitions.get(at..at + count) else {
+            let message = format!("partition {first} is the last of its set: name the first of two neighbours");
+            return refuse(ErrorCode::BadRequest, message);
+        };
+        let (first_hash, last_hash) = (sources[0].first_hash, set.last_hash(at + count - 1));
+        let hashes = match count {
+            1 if first_hash == last_hash => {
+                return refuse(ErrorCode::BadRequest, format!("partition {first} has one hash"));
+            }
+            1 => vec![first_hash, first_hash.midpoint(last_hash) + 1],
+            _ => vec![first_hash],
+        };
+        self.check_repartition(&set, sources)?;
+        let id = PartitionSetId(self.issue_id());
+        let mut aside = set.aside(id);
+        for first_hash in hashes {
+            let nodes = if aside.partitions.is_empty() {
+                nodes_of(&sources[0])
+            } else {
+                self.emptiest_beside(&sources[0], answering)
+            };
+            let replicas = (FIRST_REPLICA.0..).zip(nodes).map(|(id, node)| ReplicaInfo { id: ReplicaId(id), node });
+            aside.partitions.push(PartitionInfo {
+                id: PartitionId(self.issue_id()),
+                first_hash,
+                replicas: replicas.collect(),
+            });
+        }
+        let sources = parts(sources, last_hash).into_iter().map(|part| (part, Stage::Copying)).collect();
+        let repartition = Repartition { id, set: set.id, sources, targets: parts(&aside.partitions, last_hash) };
+        let (_, seed) = *self.seeds.iter().find(|(of, _)| *of == set.id).expect("a seed for each set");
+        self.seeds.push((id, seed));
+        self.map.sets.push(aside);
+        self.repartitions.push(repartition.clone());
+        Ok(repartition)
+    }
+
+    /// One at a time in a set, so that a target has a higher number than all partitions in it.
+    fn check_repartition(&self, set: &PartitionSet, sources: &[PartitionInfo]) -> Result<(), ErrorBody> {
+        let busy = |why: String| refuse(ErrorCode::MoveUnderWay, format!("{why}; ask again later"));
+        let unended: Vec<_> = self.unended().filter(|of| of.set == set.id).collect();
+        if let Some(other) = unended.iter().find(|of| !of.has_switched()) {
+            return busy(format!("partition {} is being split or merged", other.sources[0].0.partition));
+        }
+        if unended.len() >= UNENDED_MAX {
+            return busy(format!("the partitions of the last {UNENDED_MAX} splits and merges are still kept"));
+        }
+        if let Some(moved) = sources.iter().find_map(|of| self.move_of(of.id)) {
+            return busy(format!("a replica of partition {} is being replaced", moved.partition));
+        }
+        if self.partition_count() + 2 > SET_PARTITIONS_MAX {
+            return refuse(ErrorCode::TooLarge, format!("a cluster has up to {SET_PARTITIONS_MAX} partitions"));
+        }
+        Ok(())
+    }
+
+    /// In each zone of a partition the node of its pool that answers and has the fewest replicas; another zone than its first is to lead.
+    fn emptiest_beside(&self, partition: &PartitionInfo, answering: &[NodeId]) -> Vec<NodeId> {
+        let placed = || self.map.partitions_in_use().flat_map(|of| &of.replicas);
+        let emptiest = |beside: NodeId| {
+            let zone = &self.map.node(beside).expect("a replica lies on a known node").zone;
+            let nodes =
+                self.nodes_of(self.pool_of(beside)).filter(|of| of.zone == *zone && of.incarnation != NO_INCARNATION);
+            let nodes = nodes.map(|of| of.id).filter(|node| *node == beside || answering.contains(node));
+            nodes.min_by_key(|node| placed().filter(|of| of.node == *node).count()).unwrap_or(beside)
+        };
+        let mut nodes: Vec<NodeId> = nodes_of(partition).into_iter().map(emptiest).collect();
+        nodes.rotate_left(1);
+        nodes
+    }
+
+    /// Says whether it was under way.
+    fn abort_repartition(&mut self, id: PartitionSetId) -> Result<bool, ErrorBody> {
+        match self.repartition(id).map(Repartition::has_switched) {
+            None if self.was_given_up(id) => Ok(false),
+            None => refuse(ErrorCode::NotFound, format!("there is no split or merge {id}")),
+            Some(true) => refuse(ErrorCode::Conflict, format!("split or merge {id} is done already")),
+            Some(false) => {
+                self.remove_aside(id);
+                self.repartitions.retain(|of| of.id != id);
+                Ok(true)
+            }
+        }
+    }
+
+    pub(super) fn report_repartition(&mut self, report: &RepartitionReport) -> Result<(), ErrorBody> {
+        let RepartitionReport { id, source, stage, ref indices } = *report;
+        let found = self.repartitions.iter_mut().find(|of| of.id == id).and_then(|repartition| {
+            Some((repartition.sources.iter().position(|(part, _)| part.partition == source)?, repartition))
+        });
+        let Some((at, repartition)) = found else {
+            return refuse(ErrorCode::NotFound, format!("partition {source} is no source of split or merge {id}"));
+        };
+        if stage <= repartition.sources[at].1 {
+            return Ok(());
+        }
+        let wanted = if stage == Stage::Switched { 1 + repartition.targets.len() } else { 0 };
+        if stage as u8 != repartition.stage() as u8 + 1 || indices.len() != wanted {
+            return refuse(ErrorCode::Conflict, format!("split or merge {id} is not ready for {stage:?}"));
+        }
+        repartition.sources[at].1 = stage;
+        if let Some((sealed, opened)) = indices.split_first() {
+            repartition.sources[at].0.index = *sealed;
+            repartition
+                .targets
+                .iter_mut()
+                .zip(opened)
+                .for_each(|(target, index)| target.index = target.index.max(*index));
+        }
+        match repartition.clone() {
+            repartition if repartition.stage() != stage => {}
+            repartition if stage == Stage::Switched => self.switch(&repartition),
+            _ if stage == Stage::Ended => self.end_repartition(id),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Sources and targets change places.
+    fn switch(&mut self, repartition: &Repartition) {
+        let place = |id| self.map.sets.iter().position(|set| set.id == id).expect("it has not ended");
+        let places = [place(repartition.set), place(repartition.id)];
+        let [set, aside] = self.map.sets.get_disjoint_mut(places).expect("they are two");
+        let first = set.partitions.iter().position(|of| repartition.source(of.id).is_some()).expect("one at a time");
+        let targets = std::mem::take(&mut aside.partitions);
+        aside.partitions = set.partitions.splice(first..first + repartition.sources.len(), targets).collect();
+    }
+
+    fn end_repartition(&mut self, id: PartitionSetId) {
+        self.remove_aside(id);
+        // From the front alone: positions are followed through all that come after theirs.
+        while self.repartitions.len() > REMEMBERED_MAX && self.repartitions[0].stage() == Stage::Ended {
+            self.repartitions.remove(0);
+        }
+    }
+
+    fn remove_aside(&mut self, id: PartitionSetId) {
+        let at = self.map.sets.iter().position(|set| set.id == id).expect("it has not ended");
+        let aside = self.map.sets.remove(at);
+        let stays = |partition: PartitionId| aside.partitions.iter().all(|of| of.id != partition);
+        self.seeds.retain(|(set, _)| *set != id);
+        self.moves.retain(|moved| stays(moved.partition));
+        self.retired.retain(|(partition, _)| stays(*partition));
+    }
+
+    /// Of all sets.
+    pub(super) fn partition_count(&self) -> usize {
+        self.map.sets.iter().map(|set| set.partitions.len()).sum()
+    }
+
+    /// The invariants of repartitions.
+    pub(super) fn check_repartitions(&self) {
+        assert!(self.repartitions.is_sorted_by(|one, next| one.id < next.id));
+        for aside in self.map.sets.iter().filter(|set| set.is_aside()) {
+            let repartition = self.repartition(aside.id).expect("a set aside is that of a repartition");
+            let parts: Vec<&Part> = match repartition.stage() {
+                Stage::Copying | Stage::Sealing => repartition.targets.iter().collect(),
+                Stage::Switched => repartition.source_parts().collect(),
+                Stage::Ended => Vec::new(),
+            };
+            let has = aside.partitions.iter().map(|of| (of.id, of.first_hash));
+            assert!(
+                has.eq(parts.iter().map(|of| (of.partition, of.first_hash))),
+                "{aside:?} is not of {repartition:?}"
+            );
+        }
+    }
+}
+
+fn nodes_of(partition: &PartitionInfo) -> Vec<NodeId> {
+    partition.replicas.iter().map(|replica| replica.node).collect()
+}
+
+/// Neighbours, the last of which ends at this hash.
+fn parts(partitions: &[PartitionInfo], last_hash: u64) -> Vec<Part> {
+    let ends = partitions.iter().skip(1).map(|next| next.first_hash - 1).chain([last_hash]);
+    let part = |(of, last_hash): (&PartitionInfo, u64)| Part {
+        partition: of.id,
+        first_hash: of.first_hash,
+        last_hash,
+        index: LogIndex(0),
+    };
+    partitions.iter().zip(ends).map(part).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use stoa_protocol::ClusterId;
+    use stoa_protocol::message::ReplaceReplica;
+    use stoa_protocol::versions::REPARTITION_VERSION;
+
+    use super::*;
+    use crate::root::RootCommand;
+    use crate::root::command::{CreateSet, Join};
+    use crate::root::state::tests::node;
+
+    fn cluster(partitions: u32) -> RootState {
+        let mut state = RootState { cluster_version: REPARTITION_VERSION, ..RootState::new(ClusterId(1)) };
+        for id in 1..=6 {
+            let join = Join {
+                node: node(id, ["c", "a", "b"][id as usize % 3]),
+                version_min: 1,
+                version_max: REPARTITION_VERSION,
+            };
+            state.apply(&RootCommand::Join(join)).unwrap();
+        }
+        state.apply(&RootCommand::CreateSet(CreateSet { name: "shared".into(), partitions, seed: 7 })).unwrap();
+        state
+    }
+
+    fn take(state: &mut RootState, command: &RootCommand) -> Result<Vec<u8>, ErrorCode> {
+        let mut next = state.clone();
+        let answer = next.apply(command).map_err(|error| error.code)?;
+        next.check();
+        *state = RootState::from_bytes(&next.to_bytes()).unwrap();
+        assert_eq!(*state, next);
+        Ok(answer)
+    }
+
+    fn ask(state: &mut RootState, asked: RepartitionRequest) -> Result<Option<Repartition>, ErrorCode> {
+        take(state, &RootCommand::Repartition(Repartitioning { asked, answering: vec![NodeId(4), NodeId(5)] }))
+            .map(|bytes| RepartitionsAnswer::from_bytes(&bytes).unwrap().repartitions.pop())
+    }
+
+    fn report(state: &mut RootState, of: &Repartition, source: usize, stage: Stage) -> Result<(), ErrorCode> {
+        let indices =
+            vec![LogIndex(9 - source as u64); if stage == Stage::Switched { 1 + of.targets.len() } else { 0 }];
+        let report = RepartitionReport { id: of.id, source: of.sources[source].0.partition, stage, indices };
+        take(state, &RootCommand::ReportRepartition(report)).map(drop)
+    }
+
+    fn in_use(state: &RootState) -> Vec<PartitionInfo> {
+        state.map.partitions_in_use().cloned().collect()
+    }
+
+    #[test]
+    fn the_halves_of_a_split_lie_on_other_nodes_and_keep_their_seeds_at_the_switch() {
+        let mut state = cluster(1);
+        let whole = in_use(&state).remove(0);
+        let split = ask(&mut state, RepartitionRequest::Split(whole.id)).unwrap().unwrap();
+        let seed = state.index_seed(split.targets[1].partition);
+        assert_eq!(ask(&mut state, RepartitionRequest::Split(whole.id)), Ok(Some(split.clone())), "asked twice");
+        assert_eq!(report(&mut state, &split, 0, Stage::Switched), Err(ErrorCode::Conflict));
+        for stage in [Stage::Sealing, Stage::Switched, Stage::Sealing] {
+            report(&mut state, &split, 0, stage).unwrap();
+        }
+        let [low, high] = &in_use(&state)[..] else { panic!("{state:?}") };
+        assert_eq!((low.first_hash, high.first_hash, state.index_seed(high.id)), (0, 1 << 63, seed));
+        assert_eq!(nodes_of(low), nodes_of(&whole));
+        assert_eq!(nodes_of(high), [5, 3, 4].map(NodeId), "node 6 does not answer");
+        assert_eq!(ask(&mut state, RepartitionRequest::Abort(split.id)), Err(ErrorCode::Conflict));
+        assert_eq!(state.map.partition(whole.id), Some(&whole));
+        report(&mut state, &split, 0, Stage::Ended).unwrap();
+        assert_eq!((state.map.sets.len(), state.was_given_up(split.id)), (1, false));
+    }
+
+    #[test]
+    fn a_merge_switches_when_both_sources_are_sealed_and_one_that_is_given_up_leaves_nothing() {
+        let mut state = cluster(3);
+        let before = in_use(&state);
+        assert_eq!(ask(&mut state, RepartitionRequest::Merge(before[2].id)), Err(ErrorCode::BadRequest));
+        let merge = ask(&mut state, RepartitionRequest::Merge(before[1].id)).unwrap().unwrap();
+        assert_eq!(ask(&mut state, RepartitionRequest::Split(before[0].id)), Err(ErrorCode::MoveUnderWay));
+        report(&mut state, &merge, 0, Stage::Sealing).unwrap();
+        assert_eq!(report(&mut state, &merge, 0, Stage::Switched), Err(ErrorCode::Conflict));
+        report(&mut state, &merge, 1, Stage::Sealing).unwrap();
+        report(&mut state, &merge, 0, Stage::Switched).unwrap();
+        assert_eq!(in_use(&state), before);
+
+        let mut given_up = state.clone();
+        let target = state.map.partition(merge.targets[0].partition).unwrap();
+        let anew = ReplaceReplica { partition: target.id, replica: target.replicas[0].id, to: target.replicas[0].node };
+        take(&mut given_up, &RootCommand::ReplaceReplica(anew)).unwrap();
+        (0..2).for_each(|_| assert_eq!(ask(&mut given_up, RepartitionRequest::Abort(merge.id)), Ok(None)));
+        assert_eq!(report(&mut given_up, &merge, 1, Stage::Switched), Err(ErrorCode::NotFound));
+        assert_eq!(given_up, RootState { next_id: given_up.next_id, ..cluster(3) });
+
+        report(&mut state, &merge, 1, Stage::Switched).unwrap();
+        assert_eq!(
+            in_use(&state).iter().map(|of| of.id).collect::<Vec<_>>(),
+            [before[0].id, merge.targets[0].partition]
+        );
+        assert_eq!(state.repartitions[0].targets[0].index, LogIndex(9), "the later of both");
+    }
+
+    #[test]
+    fn only_so_many_sources_are_kept() {
+        let mut state = cluster(16);
+        let before = in_use(&state);
+        for source in &before[..UNENDED_MAX] {
+            let split = ask(&mut state, RepartitionRequest::Split(source.id)).unwrap().unwrap();
+            [Stage::Sealing, Stage::Switched]
+                .into_iter()
+                .for_each(|stage| report(&mut state, &split, 0, stage).unwrap());
+        }
+        assert_eq!(ask(&mut state, RepartitionRequest::Split(before[15].id)), Err(ErrorCode::MoveUnderWay));
+    }
+}

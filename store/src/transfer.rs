@@ -1,0 +1,238 @@
+//! A partition's part in a split or merge: the commands of it, and what they leave in its state. The rows themselves go out by
+//! [`Export`](crate::Export), and come in by `group_writer/import.rs`.
+
+use bytes::Bytes;
+use stoa_planted::planted;
+use stoa_protocol::codec::put_bytes;
+use stoa_protocol::{DecodeError, ErrorBody, ErrorCode, FeatureGroupId, LogIndex, PartitionId, Reader, Wire};
+
+/// Partitions that one takes rows from: those of a merge.
+const SOURCES_MAX: usize = 2;
+
+/// A command of a repartition. The first four are for a source, and name the repartition; one that comes late changes nothing of a later one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Transfer {
+    /// Sweeps remove nothing from here on: a target would not hear of it.
+    Leave(u64),
+    /// Writes are refused as well. Answers the index from which on that is so.
+    Seal(u64),
+    /// Its last rows are copied, and the switch may come at any moment: from here on it does not know how old its rows are.
+    Retire(u64),
+    /// The repartition was given up: all is as before.
+    Stay(u64),
+    /// Rows of a source take the place of what there is of their keys.
+    Rows(Import),
+    /// A target has all rows of a source as of an index. Answers the highest such index; as of 0 it only asks.
+    Mark(Round),
+    /// The same of a sealed source. With the last of them the target is open. Answers an index before all its writes.
+    Finish(Finish),
+}
+stoa_protocol::wire_enum!(Transfer { 1 => Leave(x), 2 => Seal(x), 3 => Stay(x), 4 => Rows(x), 5 => Mark(x), 6 => Finish(x), 7 => Retire(x) });
+
+/// The rows of a source at one place of its log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Round {
+    /// The source.
+    pub source: PartitionId,
+    /// The place.
+    pub as_of: LogIndex,
+}
+stoa_protocol::wire_struct!(Round { source, as_of });
+
+/// The end of what a source gives.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Finish {
+    /// Its last round.
+    pub round: Round,
+    /// Sources of the target.
+    pub sources: u8,
+    /// The writer sessions that it knows. The target knows them too from then on, without steps: each partition counts its own.
+    pub sessions: Vec<u128>,
+}
+stoa_protocol::wire_struct!(Finish { round, sources, sessions: list });
+
+/// Rows and tombstones of one group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Import {
+    /// Whose, and as of when.
+    pub round: Round,
+    /// The group.
+    pub group: FeatureGroupId,
+    /// The schema that they are laid out by.
+    pub schema_version: u32,
+    /// The features that rows without times were written with.
+    pub known: u16,
+    /// Each as a snapshot has it, behind a u32 length.
+    pub rows: Bytes,
+}
+
+impl Wire for Import {
+    fn put(&self, out: &mut Vec<u8>) {
+        (self.round, (self.group, (self.schema_version, self.known))).put(out);
+        put_bytes(&self.rows, out);
+    }
+
+    fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let (round, (group, (schema_version, known))) = Wire::get(input)?;
+        Ok(Self { round, group, schema_version, known, rows: Vec::<u8>::get(input)?.into() })
+    }
+}
+
+/// What the commands so far have left.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Transfers {
+    /// The repartition that it is a source of.
+    pub leaving: Option<u64>,
+    /// The entry from which on it refuses writes.
+    pub sealed: Option<LogIndex>,
+    /// The entry from which on others may take writes in its place.
+    pub retired: Option<LogIndex>,
+    /// The entry with which it had all rows, if it began as a target.
+    pub opened: Option<LogIndex>,
+    /// Until then.
+    intakes: Vec<Intake>,
+}
+stoa_protocol::wire_struct!(Transfers { leaving, sealed, retired, opened, intakes: list });
+
+/// What a target has of one source.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Intake {
+    source: PartitionId,
+    /// No row is newer than as of this index, and none that is older is taken: a leader that was deposed may still send.
+    newest: LogIndex,
+    /// No row is older.
+    whole: LogIndex,
+    is_finished: bool,
+}
+stoa_protocol::wire_struct!(Intake { source, newest, whole, is_finished });
+
+impl Transfers {
+    /// Whether the partition has no part in any repartition, and did not come of one.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Carries out the command at `index`, but for the rows of it, and gives its answer.
+    pub fn apply(&mut self, index: LogIndex, transfer: &Transfer) -> Result<LogIndex, ErrorBody> {
+        match *transfer {
+            Transfer::Leave(id) => {
+                if self.leaving < Some(id) {
+                    (self.leaving, self.sealed, self.retired) = (Some(id), None, None);
+                }
+                self.check_leaving(id).map(|()| index)
+            }
+            Transfer::Seal(id) => self.check_leaving(id).map(|()| *self.sealed.get_or_insert(index)),
+            Transfer::Retire(id) => self.check_leaving(id).map(|()| *self.retired.get_or_insert(index)),
+            Transfer::Stay(id) => {
+                if self.leaving == Some(id) {
+                    (self.leaving, self.sealed, self.retired) = (None, None, None);
+                }
+                Ok(index)
+            }
+            Transfer::Rows(Import { round, .. }) => self.take(round).map(|_| index),
+            Transfer::Mark(Round { source, as_of: LogIndex(0) }) => {
+                let whole = self.intakes.iter().find(|of| of.source == source).map(|of| of.whole);
+                Ok(if self.opened.is_some() { LogIndex(u64::MAX) } else { whole.unwrap_or_default() })
+            }
+            Transfer::Mark(round) => {
+                self.take(round)?.whole = round.as_of;
+                Ok(round.as_of)
+            }
+            Transfer::Finish(Finish { round, sources, .. }) => self.finish(index, round, sources),
+        }
+    }
+
+    fn check_leaving(&self, id: u64) -> Result<(), ErrorBody> {
+        let over = || ErrorBody::new(ErrorCode::Conflict, format!("the partition is no source of repartition {id}"));
+        (self.leaving == Some(id)).then_some(()).ok_or_else(over)
+    }
+
+    fn finish(&mut self, index: LogIndex, round: Round, sources: u8) -> Result<LogIndex, ErrorBody> {
+        if let Some(opened) = self.opened {
+            return Ok(opened);
+        }
+        if !self.intakes.iter().any(|of| of.source == round.source && of.is_finished) {
+            let intake = self.take(round)?;
+            (intake.whole, intake.is_finished) = (LogIndex(u64::MAX), true);
+        }
+        if self.intakes.iter().filter(|of| of.is_finished).count() >= usize::from(sources) {
+            (self.opened, self.intakes) = (Some(index), Vec::new());
+        }
+        Ok(index)
+    }
+
+    /// Lets a round go on, unless a later one has begun.
+    fn take(&mut self, Round { source, as_of }: Round) -> Result<&mut Intake, ErrorBody> {
+        let is_new = self.opened.is_none() && self.intakes.iter().all(|of| of.source != source);
+        if is_new && self.intakes.len() < SOURCES_MAX {
+            self.intakes.push(Intake { source, newest: as_of, whole: LogIndex(0), is_finished: false });
+        }
+        let fits = |of: &&mut Intake| of.source == source && !of.is_finished && of.newest <= as_of;
+        let Some(intake) = self.intakes.iter_mut().find(fits) else {
+            let message = format!("the partition takes no rows of partition {source} as of entry {as_of} any more");
+            return Err(ErrorBody::new(ErrorCode::Conflict, message));
+        };
+        intake.newest = as_of;
+        Ok(intake)
+    }
+
+    /// The refusal of a write, if it is sealed.
+    pub fn refusal(&self) -> Option<ErrorBody> {
+        let message = "the partition is being split or merged, and takes no writes any more";
+        self.sealed.filter(|_| !planted!(WriteBehindSeal)).map(|_| ErrorBody::new(ErrorCode::Sealed, message))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn round(source: u64, as_of: u64) -> Round {
+        Round { source: PartitionId(source), as_of: LogIndex(as_of) }
+    }
+
+    fn play(transfers: &mut Transfers, script: Vec<(Transfer, Option<u64>)>) {
+        for (index, (transfer, answer)) in (1..).zip(script) {
+            assert_eq!(transfers.apply(LogIndex(index), &transfer).ok(), answer.map(LogIndex), "{index}: {transfer:?}");
+            assert_eq!(Transfers::from_bytes(&transfers.to_bytes()).as_ref(), Ok(&*transfers));
+        }
+    }
+
+    #[test]
+    fn late_commands_of_a_repartition_that_was_given_up_leave_the_seal_of_the_next() {
+        use Transfer::{Leave, Seal, Stay};
+        let mut transfers = Transfers::default();
+        let given_up =
+            vec![(Seal(7), None), (Leave(7), Some(2)), (Seal(7), Some(3)), (Stay(7), Some(4)), (Seal(7), None)];
+        play(&mut transfers, given_up);
+        assert!(transfers.is_empty());
+        let next =
+            vec![(Leave(9), Some(1)), (Seal(9), Some(2)), (Leave(9), Some(3)), (Leave(7), None), (Stay(7), Some(5))];
+        play(&mut transfers, [next, vec![(Seal(9), Some(2))]].concat());
+    }
+
+    #[test]
+    fn a_target_takes_no_older_round_after_a_newer_and_opens_with_its_last_source() {
+        use Transfer::Mark;
+        let finish = |round| Transfer::Finish(Finish { round, sources: 2, sessions: Vec::new() });
+        let mut transfers = Transfers::default();
+        let rows = |round| {
+            Transfer::Rows(Import { round, group: FeatureGroupId(1), schema_version: 1, known: 0, rows: Bytes::new() })
+        };
+        let first = vec![
+            (rows(round(2, 50)), Some(1)),
+            (rows(round(2, 60)), Some(2)),
+            (Mark(round(2, 50)), None),
+            (Mark(round(2, 0)), Some(0)),
+            (Mark(round(2, 60)), Some(60)),
+            (finish(round(2, 70)), Some(6)),
+            (finish(round(2, 71)), Some(7)),
+            (rows(round(2, 80)), None),
+            (Mark(round(2, 0)), Some(u64::MAX)),
+        ];
+        play(&mut transfers, first);
+        assert_eq!(transfers.opened, None);
+        let second = vec![(finish(round(3, 5)), Some(1)), (rows(round(3, 9)), None), (finish(round(2, 70)), Some(1))];
+        play(&mut transfers, second);
+    }
+}

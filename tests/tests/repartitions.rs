@@ -1,0 +1,170 @@
+//! Partitions split and merge under reads, writes, a load and a follower of changes, also while a node dies; and by themselves.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use stoa::local_cluster::{LocalCluster, LocalClusterOptions, ZONES};
+use stoa_client::{After, Change, ChangePosition, WriterOptions};
+use stoa_env::QuicTransport;
+use stoa_protocol::key::decode_key;
+use stoa_protocol::{KeyType, KeyValue, PartitionId, Wire};
+use stoa_tests::command::run;
+use stoa_tests::items::{FIRST_EVENT_US, GROUP, VIEW, define, note, position, read, rows, writer};
+use stoa_tests::replicas::{leader, raised};
+use stoa_tests::skip;
+use stoa_tests::wait::{LIMIT, until};
+
+type Client = stoa_client::Client<QuicTransport>;
+
+/// Items that are written again and again, and others that a file has.
+const ITEMS: i64 = 300;
+const LOADED: std::ops::Range<i64> = 1_000..31_000;
+
+async fn start(name: &str, partitions: u64, config: &str) -> anyhow::Result<(LocalCluster, Client)> {
+    let options = LocalClusterOptions::new(name, env!("CARGO_BIN_EXE_stoa-under-test"));
+    let cluster =
+        LocalCluster::start(LocalClusterOptions { partitions, config: config.into(), ..options }, LIMIT).await?;
+    let client = cluster.client(ZONES[0]).await?;
+    raised(&client).await?;
+    define(&client).await?;
+    Ok((cluster, client))
+}
+
+async fn in_use(client: &Client) -> anyhow::Result<Vec<PartitionId>> {
+    client.repartitions().await?;
+    Ok(client.map().partitions_in_use().map(|of| of.id).collect())
+}
+
+async fn change(cluster: &LocalCluster, what: &str, partition: PartitionId) -> anyhow::Result<()> {
+    let said = run(cluster, &["partition", what, &partition.to_string(), "--wait", "50"]).await?.succeeded()?.out;
+    ensure!(said.starts_with(&format!("the {what} of {partition} ")) && said.ends_with("done\n"), "{said}");
+    Ok(())
+}
+
+/// Writes all items in a session, and reads them elsewhere at its position, until it is told to stop; how often it has written them.
+async fn traffic(writing: &Client, reading: &Client, stop: &Cell<bool>) -> anyhow::Result<i64> {
+    let options = WriterOptions { deadline: LIMIT, session: Some(25), ..WriterOptions::default() };
+    let (writer, items) = (writing.group(GROUP).await?.writer(&["units", "note"], options)?, Vec::from_iter(0..ITEMS));
+    let mut units = 0;
+    while !stop.get() {
+        units += 1;
+        let written = position(writing, &writer.write_rows(&rows(0..ITEMS, units)).await?)?;
+        let found = read(reading, &items, Some(&written)).await?;
+        ensure!(found.values().all(|found| *found == units), "written {units} times: {found:?}");
+        read(reading, &items, None).await?;
+    }
+    Ok(units)
+}
+
+/// Every write of every item must come once, in order.
+async fn follows(client: &Client, kept: &[u8], units: i64) -> anyhow::Result<()> {
+    let mut changes = client.changes(GROUP, After::Position(ChangePosition::from_bytes(kept)?)).await?;
+    let (mut seen, mut left) = (BTreeMap::new(), ITEMS * units);
+    while left > 0 {
+        let Some(Change::Batch { batch, .. }) = changes.next(LIMIT).await? else {
+            bail!("a gap, or {left} rows do not come")
+        };
+        for row in 0..batch.rows.rows() {
+            let [KeyValue::Int(item)] = decode_key(&[KeyType::Int64], batch.rows.key(row))?[..] else {
+                bail!("no key")
+            };
+            let next = seen.entry(item).and_modify(|units| *units += 1).or_insert(1);
+            ensure!(
+                batch.rows.event_time(row) == FIRST_EVENT_US + *next,
+                "item {item} was to come for the {next}. time"
+            );
+            left -= 1;
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_read_fails_and_no_write_is_lost_or_doubled_while_partitions_split_and_merge_and_a_node_dies()
+-> anyhow::Result<()> {
+    let (mut cluster, client) = start("repartitions", 1, "").await?;
+    let (reading, idle) = (cluster.client(ZONES[1]).await?, cluster.client(ZONES[2]).await?);
+    client.register_follower(GROUP, "history", 256 << 20, LIMIT).await?;
+    let kept = client.changes(GROUP, After::Now).await?.position().to_bytes();
+    let stop = Cell::new(false);
+    let changes = async {
+        change(&cluster, "split", in_use(&client).await?[0]).await?;
+        change(&cluster, "split", in_use(&client).await?[1]).await?;
+        let first = in_use(&client).await?[0];
+        let dies = leader(&client, first).await?;
+        let merge = client.merge(first, LIMIT).await?;
+        cluster.kill(&[dies]).await?;
+        // Its leader may die at the seal, and it be given up.
+        until("the merge", async || {
+            ensure!(client.merge(first, LIMIT).await?.has_switched(), "{merge:?}");
+            Ok(())
+        })
+        .await?;
+        cluster.start_node(dies)?;
+        stop.set(true);
+        anyhow::Ok(())
+    };
+    let (units, ()) = tokio::try_join!(traffic(&client, &reading, &stop), changes)?;
+    follows(&idle, &kept, units).await?;
+    run(&cluster, &["status", "--wait", "50"]).await?.succeeded()?;
+    let listed = run(&cluster, &["partition", "list"]).await?.succeeded()?.out;
+    ensure!(["75.00 %", "25.00 %", "the merge of"].iter().all(|words| listed.contains(words)), "{listed}");
+    let last = in_use(&client).await?[1].to_string();
+    for (what, words) in [("merge", "is the last of its set"), ("abort", "is not being split or merged")] {
+        let refused = run(&cluster, &["partition", what, &last]).await?;
+        ensure!(refused.code == Some(1) && refused.err.contains(words), "{refused:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn partitions_merge_while_they_are_empty_and_split_under_a_load() -> anyhow::Result<()> {
+    let (cluster, client) = start("repartitions_fit", 3, "partitions: {split_mib: 1, min: 1}\n").await?;
+    let count = async |fits: fn(usize) -> bool| {
+        let found = in_use(&client).await?;
+        ensure!(fits(found.len()), "{found:?}");
+        Ok(())
+    };
+    until("one partition", async || count(|count| count == 1).await).await?;
+    let mut file = "item_id,event_time,units,note\n".to_owned();
+    for units in 1..=2 {
+        // Equal event times: the later line must stand.
+        LOADED
+            .into_iter()
+            .try_for_each(|item| writeln!(file, "{item},2026-01-01T00:00:00Z,{units},{}", note(item, units)))?;
+    }
+    std::fs::write(cluster.dir().join("items.csv"), file)?;
+    let load = async || {
+        run(&cluster, &["load", GROUP, "items.csv", "--rows-per-batch", "100", "--json"]).await?.succeeded()?.json()
+    };
+    let loaded = load().await?;
+    until("partitions that fit", async || count(|count| count >= 3).await).await?;
+    let found = read(&client, &Vec::from_iter(LOADED), None).await?;
+    ensure!(found.values().all(|units| *units == 2), "{loaded:?}");
+    let again = load().await?;
+    ensure!(loaded["began"].is_string() && again["began"] == loaded["began"], "it is the same load: {loaded}, {again}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_program_that_was_released_first_reads_while_partitions_split() -> anyhow::Result<()> {
+    let Some(released) = std::env::var_os("STOA_TEST_RELEASED") else {
+        return skip("STOA_TEST_RELEASED names no program of an earlier release");
+    };
+    let (mut cluster, client) = start("repartitions_released", 1, "").await?;
+    position(&client, &writer(&client).await?.write_rows(&rows(0..ITEMS, 7)).await?)?;
+    cluster.set_program(released);
+    let split = client.split(in_use(&client).await?[0], LIMIT).await?;
+    let mut has_switched = [false; 2];
+    while !has_switched[0] {
+        let shown = run(&cluster, &["get", VIEW, "item_id=1,2,3,4,5,6"]).await?.succeeded()?.out;
+        ensure!((1..=6).all(|item| shown.contains(&note(item, 7))), "{shown}");
+        has_switched =
+            [has_switched[1], client.repartitions().await?.iter().any(|of| of.id == split.id && of.has_switched())];
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    Ok(())
+}
