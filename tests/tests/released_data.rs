@@ -174,3 +174,18 @@ async fn directories_of_21f6716_open_with_deltas() -> anyhow::Result<()> {
     };
     tokio::time::timeout(4 * LIMIT, opens("21f6716", more)).await?
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn directories_of_b7a8828_open_and_finish_their_split() -> anyhow::Result<()> {
+    let more = async |dir: &Path| {
+        until("the split is done", async || says(dir, "partition list", 0, "10 into 18 and 19: done").await).await?;
+        for (member, age) in [(1, "4711"), (1100, "222222"), (1300, "444444"), (1400, "555555")] {
+            says(dir, &format!("get crm/pair@1 seller_id={member}"), 0, age).await?;
+        }
+        let client = connect(dir).await?;
+        let found = read(&client, READ_ROWS..2 * READ_ROWS).await?;
+        ensure!((READ_ROWS..).zip(found).all(|(id, found)| found == offer(id)), "the split has changed offers");
+        Ok(())
+    };
+    tokio::time::timeout(4 * LIMIT, opens("b7a8828", more)).await?
+}

@@ -182,7 +182,7 @@ impl<D: Disk, T: Transport> Copier<'_, D, T> {
         let here = self.node.hosted(target).map(|hosted| hosted.replica.heard_leader().unwrap_or(self.node.info.id));
         let state = self.node.state();
         let in_turn = || state.map.partition(target).map(|of| of.replicas[(attempt - 1) % of.replicas.len()].node);
-        let to = here.filter(|_| attempt % 4 != 0).or(known).or_else(in_turn);
+        let to = here.filter(|_| !attempt.is_multiple_of(4)).or(known).or_else(in_turn);
         to.ok_or_else(|| ErrorBody::new(ErrorCode::NotFound, format!("there is no partition {target}")))
     }
 
