@@ -17,6 +17,8 @@ use crate::node::Node;
 pub(in crate::node) struct Gone {
     /// By this map nothing is left.
     done: MapVersion,
+    /// The map under which a failure was last warned of.
+    warned: Option<MapVersion>,
     /// Those that have files; `None` before the first look.
     on_disk: Option<BTreeSet<PartitionId>>,
 }
@@ -29,6 +31,9 @@ impl Gone {
         }
         match self.try_erase(node, state).await {
             Ok(()) => self.done = state.map.version,
+            Err(error) if self.warned.replace(state.map.version) != Some(state.map.version) => {
+                tracing::warn!(%error, "a partition that has left the map cannot be erased; it is tried again");
+            }
             Err(error) => tracing::debug!(%error, "erasing a partition that has left the map"),
         }
     }
