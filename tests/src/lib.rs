@@ -1,5 +1,5 @@
-//! End to end: real processes, sockets, certificates and files. Each file under `tests/` is a scenario; this library has
-//! what they share.
+//! End to end: real processes, sockets, certificates and files. Each file under `tests/` is a scenario, and a module of
+//! `tests/main.rs`; this library has what they share.
 //!
 //! It must never know how the product does something, only what a user sees: the command line, the client, the files.
 //! Nothing here waits for a time; everything polls a condition, with a limit that a busy machine does not reach.

@@ -15,6 +15,8 @@ use stoa_tests::replicas::{equal_digests, equal_digests_of, files, files_in};
 use stoa_tests::start;
 use stoa_tests::wait::LIMIT;
 
+use crate::PROGRAM;
+
 const PARTITIONS: u64 = 4;
 /// The node that is stopped, and whose configuration is then spoilt in many ways.
 const STOPPED: u64 = 3;
@@ -32,7 +34,7 @@ fn case(changes: &[(&str, &str)], says: &[&str]) -> Case {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_a_bad_configuration_ends_by_itself_and_changes_nothing() -> anyhow::Result<()> {
-    let mut cluster = start("bad_configuration", env!("CARGO_BIN_EXE_stoa-under-test"), PARTITIONS).await?;
+    let mut cluster = start("bad_configuration", PROGRAM, PARTITIONS).await?;
     let client = cluster.client(ZONES[0]).await?;
     define(&client).await?;
     for batch in writer(&client).await?.write_rows(&rows(0..100, 1)).await? {
@@ -136,7 +138,7 @@ fn cases(cluster: &LocalCluster, good: &str) -> anyhow::Result<Vec<Case>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_second_process_of_a_node_ends_before_it_touches_a_file() -> anyhow::Result<()> {
-    let cluster = start("second_process", env!("CARGO_BIN_EXE_stoa-under-test"), 1).await?;
+    let cluster = start("second_process", PROGRAM, 1).await?;
     let client = cluster.client(ZONES[0]).await?;
     let (before, names) = (equal_digests(&client).await?, files(&cluster)?);
     let config = cluster.config(1)?.to_str().context("the path is UTF-8")?;

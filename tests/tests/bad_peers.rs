@@ -14,6 +14,8 @@ use stoa_tests::replicas::{partitions, serves};
 use stoa_tests::start;
 use stoa_tests::wait::until;
 
+use crate::PROGRAM;
+
 const PARTITIONS: u64 = 4;
 /// The node, and the zone whose clients it serves first.
 const ATTACKED: (u64, &str) = (3, ZONES[2]);
@@ -29,7 +31,7 @@ const LOOKS: usize = 5;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bad_peers_cost_a_node_a_bounded_memory_and_nobody_else_an_answer() -> anyhow::Result<()> {
-    let cluster = start("bad_peers", env!("CARGO_BIN_EXE_stoa-under-test"), PARTITIONS).await?;
+    let cluster = start("bad_peers", PROGRAM, PARTITIONS).await?;
     let client = cluster.client(ATTACKED.1).await?;
     define(&client).await?;
     let all = partitions(&client);

@@ -14,6 +14,8 @@ use stoa_tests::items::{define, rows, writer};
 use stoa_tests::replicas::{Digests, equal_digests, files, raised};
 use stoa_tests::{repository, start};
 
+use crate::PROGRAM;
+
 const PARTITIONS: u64 = 4;
 
 /// A command and what its message must say.
@@ -45,7 +47,7 @@ impl State {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bad_requests_are_refused_by_name_and_change_nothing() -> anyhow::Result<()> {
-    let cluster = start("bad_requests", env!("CARGO_BIN_EXE_stoa-under-test"), PARTITIONS).await?;
+    let cluster = start("bad_requests", PROGRAM, PARTITIONS).await?;
     let client = cluster.client(ZONES[0]).await?;
     define(&client).await?;
     for batch in writer(&client).await?.write_rows(&rows(0..100, 1)).await? {
@@ -218,7 +220,7 @@ async fn a_cluster_that_is_not_there_is_named() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let certs = dir.path().join("certs");
     ensure_local(&certs, None, &["admin"], RealClock.wall())?;
-    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_stoa-under-test"));
+    let mut command = tokio::process::Command::new(PROGRAM);
     command.args(["status", "--seeds", "127.0.0.1:9", "--certs"]).arg(&certs).kill_on_drop(true);
     command.stdout(std::process::Stdio::piped()).stderr(std::process::Stdio::piped());
     let finished = finish(command).await.context("stoa status")?;

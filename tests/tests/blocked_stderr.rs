@@ -14,6 +14,8 @@ use stoa_tests::ledger::Ledger;
 use stoa_tests::replicas::{partitions, serves};
 use stoa_tests::wait::LIMIT;
 
+use crate::PROGRAM;
+
 const PARTITIONS: u64 = 4;
 /// The zone whose node is not read, and the node.
 const UNREAD: (&str, u64) = (ZONES[2], 3);
@@ -32,7 +34,7 @@ async fn a_node_whose_standard_error_nobody_reads_serves_and_ends() -> anyhow::R
     let options = LocalClusterOptions {
         partitions: PARTITIONS,
         places: [(UNREAD.0.to_owned(), Place { launch, ..Place::default() })].into(),
-        ..LocalClusterOptions::new("blocked_stderr", env!("CARGO_BIN_EXE_stoa-under-test"))
+        ..LocalClusterOptions::new("blocked_stderr", PROGRAM)
     };
     let mut cluster = LocalCluster::start(options, LIMIT).await?;
     let client = cluster.client(UNREAD.0).await?;

@@ -14,6 +14,8 @@ use stoa_tests::items::{FIRST_EVENT_US, GROUP, define, key, partition_of};
 use stoa_tests::replicas::{equal_digests, files_in, leader, partitions, raised};
 use stoa_tests::wait::{LIMIT, until};
 
+use crate::PROGRAM;
+
 type Client = stoa_client::Client<QuicTransport>;
 /// Batches by their places.
 type Written = BTreeMap<(PartitionId, LogIndex), RowBatch>;
@@ -23,7 +25,7 @@ const FOLLOWER: &str = "history";
 const MANY: usize = 100;
 
 async fn start(name: &str, partitions: u64) -> anyhow::Result<(LocalCluster, Client)> {
-    let options = LocalClusterOptions::new(name, env!("CARGO_BIN_EXE_stoa-under-test"));
+    let options = LocalClusterOptions::new(name, PROGRAM);
     let config = "log: {replay_mib_max: 1}\n".into();
     let cluster = LocalCluster::start(LocalClusterOptions { partitions, config, ..options }, LIMIT).await?;
     let client = cluster.client(ZONES[0]).await?;

@@ -10,11 +10,13 @@ use stoa_tests::replicas::serves;
 use stoa_tests::start;
 use stoa_tests::wait::LIMIT;
 
+use crate::PROGRAM;
+
 const PARTITIONS: u64 = 2;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_whose_output_nobody_reads_ends_in_order() -> anyhow::Result<()> {
-    let cluster = start("closed_output", env!("CARGO_BIN_EXE_stoa-under-test"), PARTITIONS).await?;
+    let cluster = start("closed_output", PROGRAM, PARTITIONS).await?;
     let client = cluster.client(ZONES[0]).await?;
     define(&client).await?;
     for node in cluster.nodes() {

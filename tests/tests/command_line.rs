@@ -15,8 +15,9 @@ use stoa_tests::replicas::{self, equal_digests, of_rows};
 use stoa_tests::wait::until;
 use stoa_tests::{repository, start};
 
+use crate::PROGRAM;
+
 const PARTITIONS: u64 = 4;
-const PROGRAM: &str = env!("CARGO_BIN_EXE_stoa-under-test");
 const HOUSEHOLDS: &str = "shop/household_activity@1";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -14,6 +14,8 @@ use stoa_tests::replicas::{files_in, leader, partitions, serves, terms};
 use stoa_tests::start;
 use stoa_tests::wait::until;
 
+use crate::PROGRAM;
+
 const PARTITIONS: u64 = 4;
 const ROUNDS: usize = 20;
 /// Batches that every partition acknowledges before and after.
@@ -27,7 +29,7 @@ const MORE_TERMS: u64 = 10;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_crashes_over_and_over_leaves_no_trail() -> anyhow::Result<()> {
-    let mut cluster = start("crash_loop", env!("CARGO_BIN_EXE_stoa-under-test"), PARTITIONS).await?;
+    let mut cluster = start("crash_loop", PROGRAM, PARTITIONS).await?;
     let mut clients = Vec::new();
     for zone in ZONES {
         clients.push(cluster.client(zone).await?);

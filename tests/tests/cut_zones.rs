@@ -17,6 +17,8 @@ use stoa_tests::replicas::{leader, partitions, serves, terms};
 use stoa_tests::wait::LIMIT;
 use stoa_tests::zones::{ZoneNetwork, impossible};
 
+use crate::PROGRAM;
+
 const PARTITIONS: u64 = 4;
 /// Batches that every partition acknowledges in each stage.
 const BATCHES: u64 = 5;
@@ -56,7 +58,7 @@ async fn all(network: ZoneNetwork) -> anyhow::Result<()> {
     let options = LocalClusterOptions {
         partitions: PARTITIONS,
         places: network.places(),
-        ..LocalClusterOptions::new("cut_zones", env!("CARGO_BIN_EXE_stoa-under-test"))
+        ..LocalClusterOptions::new("cut_zones", PROGRAM)
     };
     let cluster = LocalCluster::start(options, LIMIT).await?;
     let mut clients = Vec::new();

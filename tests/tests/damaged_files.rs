@@ -16,6 +16,8 @@ use stoa_tests::items::{define, position, read, rows, writer};
 use stoa_tests::replicas::{Digests, equal_digests, equal_digests_of, files_in, partitions};
 use stoa_tests::wait::{LIMIT, until};
 
+use crate::PROGRAM;
+
 const PARTITIONS: u64 = 2;
 /// Small segments and a small log: so there are several segments, and snapshots, after some MiB.
 /// What is damaged stays so.
@@ -78,7 +80,7 @@ async fn a_node_with_a_damaged_file_has_what_it_had_or_names_the_file() -> anyho
     let options = LocalClusterOptions {
         partitions: PARTITIONS,
         config: CONFIG.to_owned(),
-        ..LocalClusterOptions::new("damaged_files", env!("CARGO_BIN_EXE_stoa-under-test"))
+        ..LocalClusterOptions::new("damaged_files", PROGRAM)
     };
     let mut cluster = LocalCluster::start(options, LIMIT).await?;
     let client = cluster.client(ZONES[0]).await?;

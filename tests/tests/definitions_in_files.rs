@@ -9,6 +9,8 @@ use stoa::local_cluster::LocalCluster;
 use stoa_tests::command::{Finished, run};
 use stoa_tests::start;
 
+use crate::PROGRAM;
+
 const PROJECT: &str = "kind: project\nname: shop\nowner: team-shop\n";
 const ENTITY: &str = "kind: entity\nname: user\nkeys: [{name: user_id, type: Int64}]\n";
 const GROUP: &str = "kind: feature_group
@@ -35,7 +37,7 @@ features:
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn definitions_are_planned_applied_exported_found_and_followed() -> anyhow::Result<()> {
-    let cluster = start("definitions_in_files", env!("CARGO_BIN_EXE_stoa-under-test"), 2).await?;
+    let cluster = start("definitions_in_files", PROGRAM, 2).await?;
     let dir = cluster.dir().join("defined");
     let put = |name: &str, text: &str| -> anyhow::Result<()> {
         let path = dir.join(name);

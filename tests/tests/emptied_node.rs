@@ -10,12 +10,14 @@ use stoa_tests::replicas::{equal_digests, equal_digests_of, of_rows, serves};
 use stoa_tests::start;
 use stoa_tests::wait::until;
 
+use crate::PROGRAM;
+
 const PARTITIONS: u64 = 4;
 const ITEMS: std::ops::Range<i64> = 0..100;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_without_its_data_serves_nothing_and_is_built_anew_by_one_command() -> anyhow::Result<()> {
-    let mut cluster = start("emptied_node", env!("CARGO_BIN_EXE_stoa-under-test"), PARTITIONS).await?;
+    let mut cluster = start("emptied_node", PROGRAM, PARTITIONS).await?;
     let client = cluster.client(ZONES[0]).await?;
     define(&client).await?;
     for batch in writer(&client).await?.write_rows(&rows(ITEMS, 1)).await? {

@@ -9,6 +9,8 @@ use stoa_tests::items::{define, position, read, rows, writer};
 use stoa_tests::replicas::files_in;
 use stoa_tests::wait::{LIMIT, until};
 
+use crate::PROGRAM;
+
 const PARTITIONS: u64 = 16;
 /// A tenth of what Linux gives a process unless told otherwise.
 const FILES: &str = "--nofile=100:100";
@@ -24,7 +26,7 @@ async fn a_node_needs_few_open_files() -> anyhow::Result<()> {
         partitions: PARTITIONS,
         places: ZONES.map(|zone| (zone.to_owned(), place.clone())).into_iter().collect::<BTreeMap<_, _>>(),
         config: "threads: 1\nlog: {segment_mib: 1, live_mib_max: 8}\n".to_owned(),
-        ..LocalClusterOptions::new("few_files", env!("CARGO_BIN_EXE_stoa-under-test"))
+        ..LocalClusterOptions::new("few_files", PROGRAM)
     };
     let mut cluster = LocalCluster::start(options, LIMIT).await?;
     let client = cluster.client(ZONES[0]).await?;

@@ -13,6 +13,8 @@ use stoa_tests::replicas::{leader, partitions};
 use stoa_tests::small_disk::{SmallDisk, impossible};
 use stoa_tests::wait::{LIMIT, until};
 
+use crate::PROGRAM;
+
 const PARTITIONS: u64 = 4;
 /// Room for the log's reserve of 80 MiB, and a little log.
 const DISK_MIB: u32 = 128;
@@ -28,10 +30,7 @@ async fn a_full_disk_costs_leadership_and_three_cost_writes_until_there_is_room(
     if let Some(why) = impossible() {
         return stoa_tests::skip(&why);
     }
-    let options = LocalClusterOptions {
-        partitions: PARTITIONS,
-        ..LocalClusterOptions::new("full_disk", env!("CARGO_BIN_EXE_stoa-under-test"))
-    };
+    let options = LocalClusterOptions { partitions: PARTITIONS, ..LocalClusterOptions::new("full_disk", PROGRAM) };
     let mut cluster = LocalCluster::prepare(options)?;
     // All of them: which one will lead is not known yet.
     let disks = cluster.nodes().into_iter().map(|node| SmallDisk::mount(&cluster.data_dir(node), DISK_MIB));

@@ -12,6 +12,8 @@ use stoa_tests::command::run;
 use stoa_tests::items::{FIRST_EVENT_US, GROUP, define};
 use stoa_tests::wait::{LIMIT, until};
 
+use crate::PROGRAM;
+
 const PARTITIONS: u64 = 2;
 /// The node with little memory.
 const SMALL: u64 = 2;
@@ -31,7 +33,7 @@ async fn rows_are_refused_before_the_memory_ends_and_deletes_make_room() -> anyh
         partitions: PARTITIONS,
         // What was applied leaves the memory soon.
         config: "threads: 1\nlog: {segment_mib: 4, live_mib_max: 256, replay_mib_max: 8}\n".to_owned(),
-        ..LocalClusterOptions::new("full_memory", env!("CARGO_BIN_EXE_stoa-under-test"))
+        ..LocalClusterOptions::new("full_memory", PROGRAM)
     };
     let mut cluster = LocalCluster::start(options, LIMIT).await?;
     define(&cluster.client(ZONES[0]).await?).await?;

@@ -10,6 +10,8 @@ use stoa_tests::ledger::Ledger;
 use stoa_tests::replicas::{leader, partitions, serves};
 use stoa_tests::wait::{LIMIT, until};
 
+use crate::PROGRAM;
+
 const PARTITIONS: u64 = 4;
 /// Batches that every partition acknowledges in each stage.
 const BATCHES: u64 = 5;
@@ -19,10 +21,7 @@ async fn a_leader_whose_disk_hangs_holds_nobody_up() -> anyhow::Result<()> {
     if let Some(why) = impossible() {
         return stoa_tests::skip(&why);
     }
-    let options = LocalClusterOptions {
-        partitions: PARTITIONS,
-        ..LocalClusterOptions::new("hanging_disk", env!("CARGO_BIN_EXE_stoa-under-test"))
-    };
+    let options = LocalClusterOptions { partitions: PARTITIONS, ..LocalClusterOptions::new("hanging_disk", PROGRAM) };
     let mut cluster = LocalCluster::prepare(options)?;
     // All of them: which one will lead is not known yet.
     let nodes = cluster.nodes();

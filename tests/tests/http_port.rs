@@ -9,7 +9,7 @@ use stoa_tests::command::run;
 use stoa_tests::wait::{LIMIT, until};
 use stoa_tests::{repository, skip};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_stoa-under-test");
+use crate::PROGRAM;
 
 fn post(cluster: &LocalCluster, node: u64, key: &str, path: &str, body: &Value) -> anyhow::Result<Value> {
     let request = ureq::post(format!("http://{}/v1/{path}", cluster.http(node)?)).config().proxy(None).build();

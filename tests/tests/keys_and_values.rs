@@ -6,6 +6,8 @@ use stoa::local_cluster::LocalCluster;
 use stoa_tests::command::run;
 use stoa_tests::start;
 
+use crate::PROGRAM;
+
 const CATALOG: &str = "
 kind: project
 name: crm
@@ -53,7 +55,7 @@ Ann,2026-12-01,2026-12-01T08:00:00Z,-0.05,,0.1,,,,
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_people_write_is_what_they_see_and_what_they_ask_by() -> anyhow::Result<()> {
-    let cluster = start("keys_and_values", env!("CARGO_BIN_EXE_stoa-under-test"), 4).await?;
+    let cluster = start("keys_and_values", PROGRAM, 4).await?;
     std::fs::write(cluster.dir().join("crm.yaml"), CATALOG)?;
     std::fs::write(cluster.dir().join("visits.csv"), ROWS)?;
     run(&cluster, &["apply", "-f", "crm.yaml"]).await?.succeeded()?;

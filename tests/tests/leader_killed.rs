@@ -10,12 +10,14 @@ use stoa_tests::items::{define, position, read, rows, writer};
 use stoa_tests::replicas::{self, equal_digests, leader, partitions, serves};
 use stoa_tests::start;
 
+use crate::PROGRAM;
+
 const PARTITIONS: u64 = 4;
 const ITEMS: std::ops::Range<i64> = 0..200;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_of_a_partition_is_killed_and_comes_back() -> anyhow::Result<()> {
-    let mut cluster = start("leader_killed", env!("CARGO_BIN_EXE_stoa-under-test"), PARTITIONS).await?;
+    let mut cluster = start("leader_killed", PROGRAM, PARTITIONS).await?;
     let mut clients = Vec::new();
     for zone in ZONES {
         clients.push(cluster.client(zone).await?);

@@ -6,6 +6,8 @@ use stoa_tests::command::run;
 use stoa_tests::start;
 use stoa_tests::wait::until;
 
+use crate::PROGRAM;
+
 const CATALOG: &str = "
 {kind: project, name: crm, access: {owners: [admin]}}
 ---
@@ -23,7 +25,7 @@ const CATALOG: &str = "
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_owner_sees_rows_nulls_and_who_still_reads_also_with_a_node_down() -> anyhow::Result<()> {
-    let mut cluster = start("live_facts", env!("CARGO_BIN_EXE_stoa-under-test"), 4).await?;
+    let mut cluster = start("live_facts", PROGRAM, 4).await?;
     let row = |id: u32| format!("{id},2026-01-{:02}T00:00:00Z,{},\n", id % 20 + 1, if id < 25 { "" } else { "40" });
     std::fs::write(
         cluster.dir().join("rows.csv"),

@@ -1,12 +1,13 @@
 //! A node keeps the code that it has run in memory.
 
+use crate::PROGRAM;
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_locks_its_code_in_memory_and_not_the_heaps_of_its_threads() -> anyhow::Result<()> {
     if !rustix::process::geteuid().is_root() {
         return stoa_tests::skip("only root may lock as much memory as a program has");
     }
-    let program = env!("CARGO_BIN_EXE_stoa-under-test");
-    let mut cluster = stoa_tests::start("locked_code", program, 1).await?;
+    let mut cluster = stoa_tests::start("locked_code", PROGRAM, 1).await?;
     let maps = std::fs::read_to_string(format!("/proc/{}/smaps", cluster.process_id(1)?))?;
     let log = cluster.log(1)?;
     cluster.stop().await;

@@ -14,12 +14,14 @@ use stoa_tests::replicas::serves;
 use stoa_tests::start;
 use stoa_tests::wait::{LIMIT, until};
 
+use crate::PROGRAM;
+
 const PARTITIONS: u64 = 2;
 const ITEMS: std::ops::Range<i64> = 0..50;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_that_come_back_under_other_addresses_are_found() -> anyhow::Result<()> {
-    let mut cluster = start("new_addresses", env!("CARGO_BIN_EXE_stoa-under-test"), PARTITIONS).await?;
+    let mut cluster = start("new_addresses", PROGRAM, PARTITIONS).await?;
     let nodes = cluster.nodes();
     let before = nodes.iter().map(|node| Ok(cluster.addr(*node)?.port())).collect::<anyhow::Result<Vec<u16>>>()?;
     // From now on they call each other by name.

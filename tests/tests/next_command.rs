@@ -6,6 +6,8 @@ use stoa::local_cluster::{LocalCluster, ZONES};
 use stoa_tests::command::{Finished, command, finish};
 use stoa_tests::start;
 
+use crate::PROGRAM;
+
 /// More than the nodes learn in the moment between two commands.
 const PARTITIONS: u64 = 16;
 /// Groups that are defined, loaded and read one after the other, by way of each node.
@@ -22,7 +24,7 @@ keys: [{name: user_id, type: Int64}]
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_was_defined_is_loaded_in_the_next_line_and_read_in_the_one_after() -> anyhow::Result<()> {
-    let mut cluster = start("next_command", env!("CARGO_BIN_EXE_stoa-under-test"), PARTITIONS).await?;
+    let mut cluster = start("next_command", PROGRAM, PARTITIONS).await?;
     std::fs::write(cluster.dir().join("first.yaml"), FIRST)?;
     for round in 0..ROUNDS {
         for (node, zone) in ZONES.into_iter().enumerate() {

@@ -7,6 +7,8 @@ use stoa_tests::command::{Finished, run};
 use stoa_tests::replicas::equal_digests;
 use stoa_tests::start;
 
+use crate::PROGRAM;
+
 const CATALOG: &str = "
 kind: project
 name: crm
@@ -49,7 +51,7 @@ const SAID: [&str; 4] = ["--map", "Kunde=customer_id", "--dates", "day-first"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn files_are_read_as_their_users_say_and_shown_before() -> anyhow::Result<()> {
-    let cluster = start("own_files", env!("CARGO_BIN_EXE_stoa-under-test"), 2).await?;
+    let cluster = start("own_files", PROGRAM, 2).await?;
     let good = "customer_id,ordered_at,seen,share\n1,1709337600,1709337600123,0.1\n";
     for (name, bytes) in [("crm.yaml", CATALOG.as_bytes()), ("orders.csv", ORDERS), ("good.csv", good.as_bytes())] {
         std::fs::write(cluster.dir().join(name), bytes)?;

@@ -15,6 +15,8 @@ use stoa_tests::ledger::Ledger;
 use stoa_tests::replicas::{leader, partitions, serves};
 use stoa_tests::start;
 
+use crate::PROGRAM;
+
 const PARTITIONS: u64 = 4;
 const ROUNDS: i64 = 3;
 /// Batches that every partition acknowledges while its leader stands still: more than one, so that the new leader works.
@@ -30,7 +32,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_stood_still_for_longer_than_its_lease_answers_nothing_wrong() -> anyhow::Result<()> {
-    let cluster = start("paused_leader", env!("CARGO_BIN_EXE_stoa-under-test"), PARTITIONS).await?;
+    let cluster = start("paused_leader", PROGRAM, PARTITIONS).await?;
     let (clients, ledger, writers) = Ledger::begin(&cluster, BATCHES).await?;
     let group = clients[0].group(GROUP).await?.definition().clone();
     let (mut answers, mut reads) = (BTreeMap::new(), BTreeMap::new());
@@ -71,7 +73,7 @@ async fn a_leader_that_stood_still_for_longer_than_its_lease_answers_nothing_wro
 /// All nodes stand still at once, as on a machine that was suspended with a whole cluster on it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_that_stood_still_goes_on() -> anyhow::Result<()> {
-    let cluster = start("paused_cluster", env!("CARGO_BIN_EXE_stoa-under-test"), PARTITIONS).await?;
+    let cluster = start("paused_cluster", PROGRAM, PARTITIONS).await?;
     let (clients, ledger, writers) = Ledger::begin(&cluster, BATCHES).await?;
     let all = partitions(&clients[0]);
     let nodes = cluster.nodes();

@@ -7,6 +7,8 @@ use stoa_protocol::Value;
 use stoa_tests::command::run;
 use stoa_tests::wait::{LIMIT, until};
 
+use crate::PROGRAM;
+
 const CATALOG: &str = "
 {kind: project, name: shop, pool: ranking}
 ---
@@ -28,7 +30,7 @@ const CATALOG: &str = "
 
 /// Nodes 1 to 3 are shared, 4 to 6 of the pool.
 async fn start() -> anyhow::Result<LocalCluster> {
-    let options = LocalClusterOptions::new("pools", env!("CARGO_BIN_EXE_stoa-under-test"));
+    let options = LocalClusterOptions::new("pools", PROGRAM);
     let mut cluster = LocalCluster::prepare(LocalClusterOptions { partitions: 4, nodes_per_zone: 2, ..options })?;
     for node in cluster.nodes() {
         let config = std::fs::read_to_string(cluster.config(node)?)?.replace("nodes: 6", "nodes: 3");

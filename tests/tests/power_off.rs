@@ -10,6 +10,8 @@ use stoa_tests::ledger::Ledger;
 use stoa_tests::start;
 use stoa_tests::wait::until;
 
+use crate::PROGRAM;
+
 const PARTITIONS: u64 = 4;
 const WRITERS: usize = 6;
 /// Batches acknowledged before the power goes.
@@ -18,7 +20,7 @@ const ROUNDS: u64 = 2;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_power_goes_in_all_zones_in_the_middle_of_writing() -> anyhow::Result<()> {
-    let mut cluster = start("power_off", env!("CARGO_BIN_EXE_stoa-under-test"), PARTITIONS).await?;
+    let mut cluster = start("power_off", PROGRAM, PARTITIONS).await?;
     define(&cluster.client(ZONES[0]).await?).await?;
     let ledger = Arc::new(Ledger::default());
     for round in 1..=ROUNDS {

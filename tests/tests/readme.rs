@@ -11,7 +11,7 @@ use stoa_tests::wait::{LIMIT, until};
 use stoa_tests::{repository, skip};
 use tokio::process::{Child, Command};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_stoa-under-test");
+use crate::PROGRAM;
 
 /// The blocks of code of a page, by their language.
 fn blocks(page: &str) -> BTreeMap<&str, Vec<&str>> {

@@ -12,6 +12,8 @@ use stoa_tests::items::{define, position, rows, writer};
 use stoa_tests::replicas::{equal_digests, files_in};
 use stoa_tests::wait::{LIMIT, until};
 
+use crate::PROGRAM;
+
 const PARTITIONS: u64 = 2;
 /// Snapshots come soon, and replicas that are out stay so for long enough to see what they say.
 const CONFIG: &str = "threads: 1\nlog: {segment_mib: 1, live_mib_max: 8}\nrebuild_after_s: 5\n";
@@ -27,7 +29,7 @@ async fn a_damaged_replica_says_so_once_and_is_built_anew() -> anyhow::Result<()
     let options = LocalClusterOptions {
         partitions: PARTITIONS,
         config: CONFIG.to_owned(),
-        ..LocalClusterOptions::new("rebuilt_replica", env!("CARGO_BIN_EXE_stoa-under-test"))
+        ..LocalClusterOptions::new("rebuilt_replica", PROGRAM)
     };
     let mut cluster = LocalCluster::start(options, LIMIT).await?;
     let client = cluster.client(ZONES[0]).await?;

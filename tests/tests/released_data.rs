@@ -15,6 +15,8 @@ use stoa_tests::repository;
 use stoa_tests::wait::{LIMIT, until};
 use tokio::process::{Child, Command};
 
+use crate::PROGRAM;
+
 /// Where the nodes of these clusters have always been. No other test uses these addresses.
 const NODES: [&str; 3] = ["127.9.9.1:7100", "127.9.9.2:7100", "127.9.9.3:7100"];
 static ADDRESSES: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
@@ -55,7 +57,7 @@ fn key(id: i64) -> Vec<KeyValue> {
 fn start_nodes(dir: &Path) -> anyhow::Result<Vec<Child>> {
     let start = |node: usize| {
         let log = std::fs::File::create(dir.join(format!("node-{node}.log")))?;
-        let mut command = Command::new(env!("CARGO_BIN_EXE_stoa-under-test"));
+        let mut command = Command::new(PROGRAM);
         command.args(["node", "--config"]).arg(format!("node-{node}.yaml")).current_dir(dir).stdin(Stdio::null());
         Ok(command.stdout(Stdio::null()).stderr(log).kill_on_drop(true).spawn()?)
     };
@@ -82,7 +84,7 @@ async fn read(client: &Client<QuicTransport>, ids: std::ops::Range<i64>) -> anyh
 
 /// Runs a command line, which must end with this code and these words.
 async fn says(dir: &Path, line: &str, code: i32, wanted: &str) -> anyhow::Result<()> {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_stoa-under-test"));
+    let mut command = Command::new(PROGRAM);
     command.args(line.split(' ')).current_dir(dir).env("STOA_SEEDS", NODES[0]).env("STOA_CERTS", "certs");
     let ended = finish(command).await?;
     ensure!(ended.code == Some(code) && format!("{}{}", ended.out, ended.err).contains(wanted), "{line}: {ended:?}");

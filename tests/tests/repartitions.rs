@@ -17,6 +17,8 @@ use stoa_tests::replicas::{leader, raised};
 use stoa_tests::skip;
 use stoa_tests::wait::{LIMIT, until};
 
+use crate::PROGRAM;
+
 type Client = stoa_client::Client<QuicTransport>;
 
 /// Items that are written again and again, and others that a file has.
@@ -24,7 +26,7 @@ const ITEMS: i64 = 300;
 const LOADED: std::ops::Range<i64> = 1_000..31_000;
 
 async fn start(name: &str, partitions: u64, config: &str) -> anyhow::Result<(LocalCluster, Client)> {
-    let options = LocalClusterOptions::new(name, env!("CARGO_BIN_EXE_stoa-under-test"));
+    let options = LocalClusterOptions::new(name, PROGRAM);
     let cluster =
         LocalCluster::start(LocalClusterOptions { partitions, config: config.into(), ..options }, LIMIT).await?;
     let client = cluster.client(ZONES[0]).await?;

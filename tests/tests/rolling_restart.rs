@@ -15,6 +15,8 @@ use stoa_tests::start;
 use stoa_tests::wait::{LIMIT, until};
 use tokio::task::JoinHandle;
 
+use crate::PROGRAM;
+
 const PARTITIONS: u64 = 4;
 const ITEMS: std::ops::Range<i64> = 0..100;
 /// Reads of every zone, and writes, that must have ended before the next step.
@@ -43,7 +45,7 @@ impl Shared {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_fails_no_read_and_no_write() -> anyhow::Result<()> {
-    let mut cluster = start("rolling_restart", env!("CARGO_BIN_EXE_stoa-under-test"), PARTITIONS).await?;
+    let mut cluster = start("rolling_restart", PROGRAM, PARTITIONS).await?;
     let admin = cluster.client(ZONES[0]).await?;
     define(&admin).await?;
     for node in cluster.nodes() {

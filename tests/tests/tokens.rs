@@ -13,6 +13,8 @@ use stoa::local_cluster::{LocalCluster, LocalClusterOptions};
 use stoa_tests::command::{Finished, run};
 use stoa_tests::wait::{LIMIT, until};
 
+use crate::PROGRAM;
+
 const CATALOG: &str = "
 {kind: project, name: shop, access: {owners: [admin], readers: ['group:ranking']}}
 ---
@@ -67,10 +69,7 @@ async fn refused(cluster: &LocalCluster, token: &str, args: &[&str], why: &str) 
 /// A cluster that finds the keys of `file` where `source` says, and has followed a change of them.
 async fn follows_keys(source: &str, file: &Path) -> anyhow::Result<LocalCluster> {
     std::fs::write(file, fixture()?["keys"].to_string())?;
-    let mut options = LocalClusterOptions {
-        partitions: 2,
-        ..LocalClusterOptions::new("tokens", env!("CARGO_BIN_EXE_stoa-under-test"))
-    };
+    let mut options = LocalClusterOptions { partitions: 2, ..LocalClusterOptions::new("tokens", PROGRAM) };
     options.config += &format!("oidc: {{issuer: 'https://id.example', audience: stoa, {source}}}\n");
     let cluster = LocalCluster::start(options, LIMIT).await?;
     std::fs::write(cluster.dir().join("catalog.yaml"), CATALOG)?;

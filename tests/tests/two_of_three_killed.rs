@@ -14,6 +14,8 @@ use stoa_tests::replicas::{equal_digests, leader, partitions, serves};
 use stoa_tests::start;
 use stoa_tests::wait::{LIMIT, until};
 
+use crate::PROGRAM;
+
 const PARTITIONS: u64 = 4;
 const ITEMS: std::ops::Range<i64> = 0..100;
 /// The deadline of writes that cannot be taken.
@@ -21,7 +23,7 @@ const DEADLINE: Duration = Duration::from_secs(2);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn with_one_node_of_three_nothing_is_acknowledged_and_reads_go_on() -> anyhow::Result<()> {
-    let mut cluster = start("two_killed", env!("CARGO_BIN_EXE_stoa-under-test"), PARTITIONS).await?;
+    let mut cluster = start("two_killed", PROGRAM, PARTITIONS).await?;
     let admin = cluster.client(ZONES[0]).await?;
     define(&admin).await?;
     let written = position(&admin, &writer(&admin).await?.write_rows(&rows(ITEMS, 1)).await?)?;

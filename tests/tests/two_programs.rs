@@ -14,6 +14,8 @@ use stoa_tests::replicas::{equal_digests, raised, serves};
 use stoa_tests::skip;
 use stoa_tests::wait::LIMIT;
 
+use crate::PROGRAM;
+
 const PARTITIONS: u64 = 2;
 const CATALOG: &str = "
 kind: project
@@ -107,7 +109,7 @@ async fn nodes_of_two_programs_hold_the_same_until_all_are_of_the_new_one() -> a
     for node in cluster.nodes() {
         let status = cluster.terminate(node, LIMIT).await?;
         ensure!(status.success(), "node {node} was asked to end, and ended with {status}");
-        cluster.set_program(env!("CARGO_BIN_EXE_stoa-under-test"));
+        cluster.set_program(PROGRAM);
         cluster.start_node(node)?;
         serves(&cluster, &client, node).await?;
         round += 1;

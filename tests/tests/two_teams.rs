@@ -10,6 +10,8 @@ use stoa_protocol::ErrorCode;
 use stoa_tests::command::{Finished, command, finish};
 use stoa_tests::start;
 
+use crate::PROGRAM;
+
 /// What a right that was taken away may still be good for.
 const TAKEN_MAX: Duration = Duration::from_secs(5);
 
@@ -65,7 +67,7 @@ async fn forbidden(cluster: &LocalCluster, who: &str, args: &[&str]) -> anyhow::
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_granted_feature_is_read_a_foreign_one_is_not_and_a_right_ends_within_seconds() -> anyhow::Result<()> {
-    let cluster = start("two_teams", env!("CARGO_BIN_EXE_stoa-under-test"), 4).await?;
+    let cluster = start("two_teams", PROGRAM, 4).await?;
     std::fs::write(cluster.dir().join("catalog.yaml"), CATALOG)?;
     std::fs::write(cluster.dir().join("rows.csv"), "customer_id,age,income\n1,33,40000\n2,44,50000\n")?;
     for who in ["crm_owner", "crm_reader", "shop_owner", "ranker", "stranger"] {

@@ -11,6 +11,8 @@ use stoa_protocol::Value;
 use stoa_tests::command::run;
 use stoa_tests::wait::{LIMIT, until};
 
+use crate::PROGRAM;
+
 /// Enough that each node leads some.
 const PARTITIONS: u64 = 8;
 const ITEMS: std::ops::Range<i64> = 0..200;
@@ -57,11 +59,8 @@ async fn calendars_that_differ_and_jump_refuse_nothing_and_expire_nothing() -> a
     }
     // From the first row on, one of them is two hours behind.
     set(ZONES[0], -2 * HOUR_S)?;
-    let options = LocalClusterOptions {
-        partitions: PARTITIONS,
-        places,
-        ..LocalClusterOptions::new("wrong_clocks", env!("CARGO_BIN_EXE_stoa-under-test"))
-    };
+    let options =
+        LocalClusterOptions { partitions: PARTITIONS, places, ..LocalClusterOptions::new("wrong_clocks", PROGRAM) };
     let mut cluster = LocalCluster::start(options, LIMIT).await?;
     std::fs::write(cluster.dir().join("seen.yaml"), CATALOG)?;
     run(&cluster, &["apply", "-f", "seen.yaml"]).await?.succeeded()?;

@@ -1,0 +1,55 @@
+//! All scenarios as one program, so that they run side by side: most of them wait for elections and time limits, and cargo runs the
+//! programs of tests one after the other. A scenario therefore changes nothing that belongs to the whole process.
+
+mod bad_configuration;
+mod bad_peers;
+mod bad_requests;
+mod blocked_stderr;
+mod change_stream;
+mod closed_output;
+mod command_line;
+mod crash_loop;
+mod cut_zones;
+mod damaged_files;
+mod definitions_in_files;
+mod emptied_node;
+mod few_files;
+mod full_disk;
+mod full_memory;
+mod hanging_disk;
+mod http_port;
+mod keys_and_values;
+mod leader_killed;
+mod live_facts;
+mod locked_code;
+mod new_addresses;
+mod next_command;
+mod own_files;
+mod paused_leader;
+mod pools;
+mod power_off;
+mod readme;
+mod real_writers;
+mod rebuilt_replica;
+mod released_data;
+mod repartitions;
+mod rolling_restart;
+mod tokens;
+mod two_of_three_killed;
+mod two_programs;
+mod two_teams;
+mod wrong_clocks;
+
+/// The program under test.
+const PROGRAM: &str = env!("CARGO_BIN_EXE_stoa-under-test");
+
+#[test]
+fn no_file_of_a_scenario_is_left_out() -> anyhow::Result<()> {
+    for entry in std::fs::read_dir(stoa_tests::repository("tests/tests"))? {
+        let file = entry?.file_name();
+        let Some(name) = file.to_str().and_then(|file| file.strip_suffix(".rs")) else { continue };
+        let line = format!("mod {name};");
+        assert!(name == "main" || include_str!("main.rs").lines().any(|has| has == line), "main.rs lacks `{line}`");
+    }
+    Ok(())
+}
