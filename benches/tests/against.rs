@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
+use stoa::definitions::load_definitions;
 use stoa::demo::shop::load_shop;
 use stoa::local_cluster::{LocalCluster, LocalClusterOptions};
 
@@ -19,9 +20,11 @@ async fn cluster() -> LocalCluster {
     std::fs::write(&zones, r#"{"one_way_us": 0, "jitter_us": 0, "zones": {}}"#).unwrap();
     cluster.set_node_args(["--zones".into(), zones.into_os_string()]);
     cluster.start_all(FORM_LIMIT).await.unwrap();
-    let data = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../demo");
-    load_shop(&cluster.client("a").await.unwrap(), &data).await.unwrap();
     cluster
+}
+
+fn demo() -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../demo")
 }
 
 fn against(cluster: &LocalCluster, args: &[&str]) -> Output {
@@ -39,6 +42,7 @@ fn report(file: &Path) -> serde_json::Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_view_is_loaded_with_keys_of_the_command_line_and_the_picture_is_written() {
     let mut cluster = cluster().await;
+    load_shop(&cluster.client("a").await.unwrap(), &demo()).await.unwrap();
     let (json, html) = (cluster.dir().join("run.json"), cluster.dir().join("run.html"));
     let keys = ["--key", "household_id=1..2500", "--key", "product_id=26540,1029743", "--key", "store_id=300..450"];
     let run = ["--one", "household_id,store_id", "--rows", "20", "--rate", "20,40", "--seconds", "2"];
@@ -65,6 +69,8 @@ async fn a_view_is_loaded_with_keys_of_the_command_line_and_the_picture_is_writt
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_that_do_not_fit_the_view_are_refused_before_anything_is_sent() {
     let mut cluster = cluster().await;
+    let definitions = load_definitions(&demo().join("shop.yaml")).unwrap();
+    cluster.client("a").await.unwrap().apply(definitions, FORM_LIMIT).await.unwrap();
     for (keys, wanted) in [
         (&["--key", "household_id=1..2500"][..], "the view needs its key column product_id"),
         (&["--key", "buyer=1"], "its key columns are household_id, product_id, store_id"),
