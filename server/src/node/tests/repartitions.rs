@@ -1,24 +1,70 @@
-//! What a split leaves on the nodes.
+//! What a split leaves on the nodes, and what they answer meanwhile.
 
-use stoa_protocol::ReplicaId;
+use std::sync::Arc;
+
+use stoa_protocol::key::KeyBlock;
+use stoa_protocol::read::{Projection, ReadLevel, ReadRequest, ReadSection};
 use stoa_protocol::repartition::RepartitionRequest;
+use stoa_protocol::row_block::parse_answer;
 use stoa_protocol::versions::REPARTITION_VERSION;
+use stoa_protocol::{ErrorCode, FeatureGroupId, LogIndex, PartitionId, ReplicaId};
 use stoa_raft::Life;
 use stoa_raft::root::RootCommand;
 use stoa_raft::root::repartitions::Repartitioning;
 
-use super::cluster::{Cluster, until};
+use super::cluster::{Cluster, TestNode, until};
 use crate::node::NODE_CALL_LIMIT;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_missed_a_whole_split_erases_the_source_and_serves_the_targets() {
-    let mut cluster = Cluster::formed(1, 3).await;
+/// A cluster that can split, and its one partition.
+async fn cluster_of_one_partition() -> (Cluster, PartitionId) {
+    let cluster = Cluster::formed(1, 3).await;
     until("the version is raised", || cluster.node(1).state().cluster_version >= REPARTITION_VERSION).await;
     let source = cluster.node(1).state().map.sets[0].partitions[0].id;
-    cluster.stop(3).await;
+    (cluster, source)
+}
+
+async fn begin_split(cluster: &Cluster, source: PartitionId) {
     let split =
         RootCommand::Repartition(Repartitioning { asked: RepartitionRequest::Split(source), answering: Vec::new() });
     while cluster.root_leader().await.propose_to_root(split.clone(), NODE_CALL_LIMIT).await.is_err() {}
+}
+
+/// Why a read of a partition gives no rows. No group is defined, so one that serves says that.
+async fn refusal(node: &Arc<TestNode>, partition: PartitionId) -> ErrorCode {
+    let request = ReadRequest {
+        level: ReadLevel::default(),
+        projections: vec![Projection { group: FeatureGroupId(1), schema_version: 1, features: Vec::new() }],
+        keys: KeyBlock::new(),
+        sections: vec![ReadSection { partition, at_least: LogIndex(0), projection: 0, first_key: 0, keys: 0 }],
+    };
+    let answer = node.read(&request, NODE_CALL_LIMIT).await;
+    parse_answer(answer.0.into_body().into()).unwrap().remove(0).expect_err("there are no rows").code
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_partition_answers_no_read_before_it_has_its_rows() {
+    let (cluster, source) = cluster_of_one_partition().await;
+    // It commits nothing more, so no copy begins.
+    cluster.net.silence(source);
+    begin_split(&cluster, source).await;
+    let node = cluster.node(1);
+    let targets = || {
+        let all = node.all_hosted().into_iter().filter(|of| of.replica.is_caught_up());
+        all.map(|of| of.replica.partition()).filter(|partition| *partition != source).collect::<Vec<_>>()
+    };
+    until("both targets have all of their logs", || targets().len() == 2).await;
+    node.serving.renew(&node.all_hosted());
+    for target in targets() {
+        assert!(node.serving.table().get(target).is_none(), "{target} is read at once");
+        assert_eq!(refusal(&node, target).await, ErrorCode::NotReady);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_missed_a_whole_split_erases_the_source_and_serves_the_targets() {
+    let (mut cluster, source) = cluster_of_one_partition().await;
+    cluster.stop(3).await;
+    begin_split(&cluster, source).await;
     until("the source has ended", || cluster.node(1).state().map.partition(source).is_none()).await;
     let back = cluster.start(3).await;
     let serve = || {
