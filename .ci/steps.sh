@@ -1,0 +1,39 @@
+# How the checks run their steps, one after the other and side by side. For `source`.
+
+: "${STOA_CI_BEGAN:=$(date +%s)}"
+export STOA_CI_BEGAN
+
+# Prints the minute and a command, and runs it.
+step() {
+  local seconds=$(($(date +%s) - STOA_CI_BEGAN))
+  printf '\n== %d:%02d %s\n' $((seconds / 60)) $((seconds % 60)) "$*"
+  "$@"
+}
+
+declare -A lanes=()
+
+# `beside NAME COMMAND...` begins a command or function, in a group of processes of its own, and keeps what it prints for `finish`.
+beside() {
+  mkdir -p target/lanes
+  trap 'for lane in "${lanes[@]}"; do kill -- "-$lane" 2>/dev/null || true; done' EXIT
+  set -m
+  ("${@:2}") </dev/null >"target/lanes/$1.txt" 2>&1 &
+  set +m
+  lanes[$1]=$!
+}
+
+# `finish NAME` waits for it, prints what it has printed, and fails if it has failed.
+finish() {
+  local status=0
+  wait "${lanes[$1]}" || status=$?
+  unset "lanes[$1]"
+  cat "target/lanes/$1.txt"
+  [ "$status" = 0 ] || printf '\n%s: failed with status %d\n' "$1" "$status"
+  return "$status"
+}
+
+# From here on this shell and what it starts get a core only when nobody else wants it.
+yield_cores() {
+  local shell=$BASHPID
+  chrt --idle --pid 0 "$shell" 2>/dev/null || renice -n 19 -p "$shell" >/dev/null
+}
