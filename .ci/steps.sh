@@ -12,10 +12,21 @@ step() {
 
 declare -A lanes=()
 
+# After a failure: what the others have printed so far. An installation is left to end, since half of one would make tests skip.
+give_up_lanes() {
+  local name
+  for name in "${!lanes[@]}"; do
+    [ "$name" = install ] || kill -- "-${lanes[$name]}" 2>/dev/null || true
+    wait "${lanes[$name]}" || true
+    printf '\n== %s, given up; its last lines:\n' "$name"
+    tail -n 20 "target/lanes/$name.txt"
+  done
+}
+
 # `beside NAME COMMAND...` begins a command or function, in a group of processes of its own, and keeps what it prints for `finish`.
 beside() {
   mkdir -p target/lanes
-  trap 'for lane in "${lanes[@]}"; do kill -- "-$lane" 2>/dev/null || true; done' EXIT
+  trap give_up_lanes EXIT
   set -m
   ("${@:2}") </dev/null >"target/lanes/$1.txt" 2>&1 &
   set +m
