@@ -1,13 +1,14 @@
 """Three real nodes with HTTP ports on loopback. STOA_PROGRAM names the program."""
 
 import os
+import random
 import re
 import shutil
 import socket
 import subprocess
 import time
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
@@ -15,6 +16,8 @@ import requests
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 NODES = (1, 2, 3)
+# Below those that the system gives to clients, and above those of the clusters of other tests.
+PORTS = range(32_000, 32_768)
 T = TypeVar("T")
 
 
@@ -32,8 +35,15 @@ def until(what: str, look: Callable[[], T | None], limit_s: float = 90) -> T:
 
 
 def free_ports(count: int) -> list[int]:
-    with ExitStack() as held:
-        return [held.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
+    """Ports that are free for TCP and for UDP."""
+    free = []
+    for port in random.sample(PORTS, len(PORTS)):
+        with suppress(OSError), socket.create_server(("127.0.0.1", port)), socket.socket(type=socket.SOCK_DGRAM) as udp:
+            udp.bind(("127.0.0.1", port))
+            free.append(port)
+        if len(free) == count:
+            return free
+    raise OSError(f"fewer than {count} ports of {PORTS} are free")
 
 
 class Cluster:

@@ -48,13 +48,15 @@ async fn a_new_partition_answers_no_read_before_it_has_its_rows() {
     cluster.net.silence(source);
     begin_split(&cluster, source).await;
     let node = cluster.node(1);
-    let targets = || {
+    let mut targets = Vec::new();
+    until("both targets have all of their logs", || {
         let all = node.all_hosted().into_iter().filter(|of| of.replica.is_caught_up());
-        all.map(|of| of.replica.partition()).filter(|partition| *partition != source).collect::<Vec<_>>()
-    };
-    until("both targets have all of their logs", || targets().len() == 2).await;
+        targets = all.map(|of| of.replica.partition()).filter(|partition| *partition != source).collect();
+        targets.len() == 2
+    })
+    .await;
     node.serving.renew(&node.all_hosted());
-    for target in targets() {
+    for target in targets {
         assert!(node.serving.table().get(target).is_none(), "{target} is read at once");
         assert_eq!(refusal(&node, target).await, ErrorCode::NotReady);
     }
