@@ -11,16 +11,19 @@
 //! | `kills.rs` | P6 |
 //! | `quiet.rs` | P8 |
 //! | `partitions.rs`, `overload.rs`, `idle.rs` | P12, P13 and an idle node, each with its row |
+//! | `crowd.rs`, `offered.rs` | for P13: bare frames; what became of requests |
 //! | `judge.rs`, `parts.rs` | figures become rows of the table; nothing is measured there |
 //!
 //! A part of the run that fails voids its rows, and the others go on.
 
 mod apart;
 mod big;
+mod crowd;
 mod depth;
 mod idle;
 mod judge;
 mod kills;
+mod offered;
 mod overload;
 mod partitions;
 mod parts;

@@ -5,23 +5,24 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use futures_util::FutureExt;
-use hdrhistogram::Histogram;
 use stoa_client::routes::Routes;
 use stoa_client::split::Split;
 use stoa_client::{ReadError, ReadLevel, ReadOptions, Rows, View};
-use stoa_env::{Channel, JoinSet, Peer, QuicOptions, RealTransport, Transport};
-use stoa_protocol::frame::{FrameHeader, encode_frame, glance};
-use stoa_protocol::message::{Caller, KIND_ERROR, Kind};
+use stoa_env::JoinSet;
+use stoa_protocol::frame::{FrameHeader, encode_frame};
+use stoa_protocol::message::{Caller, Kind};
 use stoa_protocol::{ClusterMap, Wire};
 
 use super::big::{PARTITIONS, READERS, alone, node_a, shape};
+use super::crowd::{Asked, Crowd};
 use super::judge::repeat;
+use super::offered::{Fate, Offered};
 use super::parts::{Bar, part, ratio, row, side, void_if};
 use super::plan::Plan;
+use crate::cpu;
 use crate::fixture::{BenchClient, BenchTransport, Fixture, FixtureOptions};
-use crate::load::{GOOD, closed_loop, histogram};
+use crate::load::{GOOD, closed_loop};
 use crate::machine::Cores;
 use crate::report::model::{Part, Row};
 use crate::rows::Picks;
@@ -33,42 +34,8 @@ use crate::workload::{Keys, Reads, rows_of};
 pub const TITLE: &str = "reads offered at 3 and 10 times the peak of a node";
 /// Requests that are made beforehand and sent in turn: their rows are far more than any cache holds.
 const REQUESTS: u64 = 4_096;
-/// Connections of the bare frames.
-const CONNECTIONS: usize = 4;
-/// Requests that are begun before answers have their turn.
-const AT_ONCE_MAX: u64 = 2_048;
-
-#[derive(Clone, Copy, PartialEq)]
-enum Fate {
-    Answered,
-    Refused,
-    Failed,
-}
-
-/// Times of the requests by their fate, from when they were due.
-struct Offered {
-    times: [Histogram<u64>; 3],
-    took: Duration,
-    /// When the last one was due that was not answered.
-    last_lost: Duration,
-}
-
-impl Offered {
-    fn rate(&self, fate: Fate) -> f64 {
-        self.times[fate as usize].len() as f64 / self.took.as_secs_f64()
-    }
-
-    fn ms(&self, fate: Fate, quantile: f64) -> f64 {
-        self.times[fate as usize].value_at_quantile(quantile) as f64 / 1e6
-    }
-
-    fn note(&mut self, (due, done, fate): (Duration, Duration, Fate)) {
-        self.times[fate as usize].saturating_record(done.saturating_sub(due).as_nanos() as u64);
-        if fate != Fate::Answered {
-            self.last_lost = self.last_lost.max(due);
-        }
-    }
-}
+/// What is offered, by the peak.
+const TIMES: [f64; 2] = [3.0, 10.0];
 
 /// An open loop in which a request that ends at once costs no task.
 async fn offer<F: Future<Output = Fate> + Send + 'static>(
@@ -76,15 +43,12 @@ async fn offer<F: Future<Output = Fate> + Send + 'static>(
     time: Duration,
     call: impl Fn(usize) -> F,
 ) -> anyhow::Result<Offered> {
-    let mut found = Offered { times: std::array::from_fn(|_| histogram()), took: time, last_lost: Duration::ZERO };
-    let (start, mut under_way, mut next) = (Instant::now(), JoinSet::new(), 0);
+    let (mut found, mut under_way, start) = (Offered::new(rate, time), JoinSet::new(), Instant::now());
     while let now = start.elapsed()
         && now < time
     {
-        let end = ((now.as_secs_f64() * rate) as u64).min(next + AT_ONCE_MAX);
-        for n in std::mem::replace(&mut next, end)..end {
-            let (due, mut request) =
-                (Duration::from_nanos((n as f64 * 1e9 / rate) as u64), Box::pin(call((n % REQUESTS) as usize)));
+        for (n, due) in found.due(now) {
+            let mut request = Box::pin(call(n % REQUESTS as usize));
             match tokio::task::coop::unconstrained(&mut request).now_or_never() {
                 Some(fate) => found.note((due, now, fate)),
                 None => under_way.spawn(request.map(move |fate| (due, start.elapsed(), fate))),
@@ -102,18 +66,21 @@ async fn offer<F: Future<Output = Fate> + Send + 'static>(
 }
 
 /// Overload sets in, is measured, and falls to half of the peak.
-async fn overload<F: Future<Output = Fate> + Send + 'static>(
-    (plan, cores): (Plan, &Cores),
+async fn overload(
+    (plan, cores, node): (Plan, &Cores, u32),
     name: &str,
     (peak, times): (f64, f64),
-    call: impl Fn(usize) -> F,
+    mut offer: impl AsyncFnMut(f64, Duration) -> anyhow::Result<Offered>,
 ) -> anyhow::Result<([Part; 3], String)> {
-    let first = offer(peak * times, plan.repetition() / 4, &call).await?;
-    let run = offer(peak * times, plan.repetition(), &call).await?;
+    let first = offer(peak * times, plan.repetition() / 4).await?;
+    let before = cpu::of_process(node)?;
+    let run = offer(peak * times, plan.repetition()).await?;
+    let busy = (cpu::of_process(node)? - before).div_duration_f64(run.took) * 100.0;
     let watch = Watch::begin(cores);
-    let after = offer(peak / 2.0, plan.repetition(), &call).await?;
+    let after = offer(peak / 2.0, plan.repetition()).await?;
     let stalls = watch.end().told(after.took);
-    let [answered, refused, failed] = [Fate::Answered, Fate::Refused, Fate::Failed].map(|fate| run.rate(fate));
+    let [answered, refused, failed, unsent] =
+        [Fate::Answered, Fate::Refused, Fate::Failed, Fate::Unsent].map(|fate| run.rate(fate));
     let made = (answered + refused + failed) / peak;
     let void = (made < times * 0.95).then(|| format!("the load came to {made:.1} times the peak"));
     let name = format!("{times} x, {name}");
@@ -138,8 +105,9 @@ async fn overload<F: Future<Output = Fate> + Send + 'static>(
         ),
     ];
     let note = format!(
-        "{name}: {refused:.0} a second were refused, after {:.2} ms (p50) and {:.2} (p99); {failed:.0} failed otherwise. p99 of answers: {:.1} ms in the \
-         second in which overload set in, {:.1} ms afterwards at half of the peak. Afterwards: {stalls}",
+        "{name}: {refused:.0} a second were refused, after {:.2} ms (p50) and {:.2} (p99); {failed:.0} failed otherwise, and {unsent:.0} found \
+         no room on a connection. The node had its core for {busy:.0} % of the time. p99 of answers: {:.1} ms in the second in which overload \
+         set in, {:.1} ms afterwards at half of the peak. Afterwards: {stalls}",
         run.ms(Fate::Refused, 0.5),
         run.ms(Fate::Refused, 0.99),
         first.ms(Fate::Answered, 0.99),
@@ -161,7 +129,7 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Row> {
         let ids =
             |n: u64| Picks::new(n * scene.shape.rows as u64, scene.rows).take(scene.shape.rows).collect::<Vec<_>>();
         let rows = (0..REQUESTS).map(|n| rows_of(&ids(n))).collect::<Result<Vec<Rows>, _>>()?;
-        let frames = Arc::new(Frames::of(fixture, &client, &reads.view, &rows)?);
+        let frames = frames(fixture, &client, &reads.view, &rows)?;
         let asked = Arc::new((reads.view.clone(), rows, ReadOptions::default()));
         let read = |at: usize| {
             let asked = asked.clone();
@@ -173,68 +141,51 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Row> {
                 }
             }
         };
-        let runs = [
-            overload((plan, cores), "the client", (peak, 3.0), read).await?,
-            overload((plan, cores), "the client", (peak, 10.0), read).await?,
-            overload((plan, cores), "bare frames", (peak, 3.0), |at| frames.clone().send(at)).await?,
-        ];
+        let (node, mut runs) = (node_a(fixture)?, Vec::new());
+        let on = (plan, cores, fixture.cluster.process_id(node)?);
+        for times in TIMES {
+            runs.push(
+                overload(on, "the client", (peak, times), async |rate, time| offer(rate, time, read).await).await?,
+            );
+        }
+        let mut crowd = Crowd::connect(fixture.cluster.addr(node)?, &fixture.cluster.certs(), frames)?;
+        for times in TIMES {
+            runs.push(overload(on, "bare frames", (peak, times), async |rate, time| crowd.offer(rate, time)).await?);
+        }
         let (parts, notes): (Vec<_>, _) = runs.into_iter().unzip();
         Ok(Row { notes, ..row("P13", TITLE, &repeat("P13"), parts.concat()) })
     })
     .await
 }
 
-struct Frames {
-    to: Peer,
-    transports: Vec<RealTransport>,
-    frames: Vec<Bytes>,
-}
-
-impl Frames {
-    fn of(fixture: &Fixture, client: &BenchClient, view: &View<BenchTransport>, rows: &[Rows]) -> anyhow::Result<Self> {
-        let (map, remaining_us) = (client.map(), ReadOptions::default().deadline.as_micros() as u64);
-        let header = FrameHeader {
-            kind: Kind::Read as u16,
-            request_id: 1,
-            cluster: map.cluster,
-            map_version: map.version,
-            remaining_us,
-        };
-        let routes = Routes::new(ClusterMap::clone(&map), "", 0);
-        let frame = |rows| {
-            let split = Split::mixed(view.plan(), rows, &routes)?;
-            let mut body =
-                Caller { project: fixture.cluster.options().project.clone(), principal: String::new() }.to_bytes();
-            split.put_request(
-                view.plan(),
-                ReadLevel::default(),
-                &Vec::from_iter(0..split.sections.len() as u32),
-                &mut body,
-            );
-            Ok(encode_frame(&header, &body))
-        };
-        let transport =
-            |_| Ok(RealTransport::client_only(fixture.cluster.client_credentials()?, QuicOptions::default())?);
-        Ok(Self {
-            to: Peer { addr: fixture.cluster.addr(node_a(fixture)?)?, node: None },
-            transports: (0..CONNECTIONS).map(transport).collect::<anyhow::Result<_>>()?,
-            frames: rows.iter().map(frame).collect::<anyhow::Result<_>>()?,
-        })
-    }
-
-    async fn send(self: Arc<Self>, at: usize) -> Fate {
-        let sent = self.transports[at % CONNECTIONS].call(
-            self.to,
-            Channel::Client,
-            self.frames[at].clone(),
-            ReadOptions::default().deadline,
+/// The reads of these rows, as the client would send them.
+fn frames(
+    fixture: &Fixture,
+    client: &BenchClient,
+    view: &View<BenchTransport>,
+    rows: &[Rows],
+) -> anyhow::Result<Asked> {
+    let (map, deadline) = (client.map(), ReadOptions::default().deadline);
+    let header = FrameHeader {
+        kind: Kind::Read as u16,
+        request_id: 1,
+        cluster: map.cluster,
+        map_version: map.version,
+        remaining_us: deadline.as_micros() as u64,
+    };
+    let routes = Routes::new(ClusterMap::clone(&map), "", 0);
+    let frame = |rows| {
+        let split = Split::mixed(view.plan(), rows, &routes)?;
+        let mut body =
+            Caller { project: fixture.cluster.options().project.clone(), principal: String::new() }.to_bytes();
+        split.put_request(
+            view.plan(),
+            ReadLevel::default(),
+            &Vec::from_iter(0..split.sections.len() as u32),
+            &mut body,
         );
-        match sent.await {
-            Ok(answer) if glance(&answer).is_some_and(|header| header.kind == KIND_ERROR) => Fate::Refused,
-            Ok(answer) if answer.len() > shape().rows * usize::from(shape().floats) * size_of::<f32>() => {
-                Fate::Answered
-            }
-            _ => Fate::Failed,
-        }
-    }
+        Ok(encode_frame(&header, &body))
+    };
+    let values_bytes = shape().rows * usize::from(shape().floats) * size_of::<f32>();
+    Ok(Asked { frames: rows.iter().map(frame).collect::<anyhow::Result<_>>()?, values_bytes, deadline })
 }

@@ -1,0 +1,199 @@
+//! A crowd of small clients, none of which holds back: ready frames, straight into connections over TLS. Each client of a real crowd has a
+//! core of its own, so a request has no task, timer or queue here: with those, one core is spent before the node is.
+#![allow(clippy::disallowed_methods)] // a measurement is in true time
+
+use std::io::{BufRead, ErrorKind, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use bytes::Bytes;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, ClientConnection, RootCertStore};
+use stoa_env::transport::credentials::ANY_NODE_NAME;
+use stoa_env::transport::quic::provider;
+use stoa_env::transport::tcp::messages::{FRAME, Head, Messages, PING, RESET};
+use stoa_protocol::frame::glance;
+use stoa_protocol::message::KIND_ERROR;
+
+use super::offered::{Fate, Offered};
+
+const CONNECTIONS: usize = 4;
+/// Calls that a node lets one connection have open.
+const CALLS: u16 = 256;
+/// Of one connection in a turn.
+const READ_BYTES: usize = 256 << 10;
+/// How long the node may take over a handshake, and over the last calls.
+const LIMIT: Duration = Duration::from_secs(10);
+
+/// What is asked, and how an answer is judged.
+pub struct Asked {
+    /// Sent in turn.
+    pub frames: Vec<Bytes>,
+    /// An answer with all rows has more bytes.
+    pub values_bytes: usize,
+    /// What comes later has failed.
+    pub deadline: Duration,
+}
+
+impl Asked {
+    fn fate(&self, answer: &[u8], took: Duration) -> Fate {
+        match glance(answer) {
+            _ if took > self.deadline => Fate::Failed,
+            Some(header) if header.kind == KIND_ERROR => Fate::Refused,
+            Some(_) if answer.len() > self.values_bytes => Fate::Answered,
+            _ => Fate::Failed,
+        }
+    }
+}
+
+pub struct Crowd {
+    asked: Asked,
+    connections: Vec<Connection>,
+}
+
+impl Crowd {
+    /// With the certificates of a local cluster.
+    pub fn connect(node: SocketAddr, certs: &Path, asked: Asked) -> anyhow::Result<Self> {
+        let mut roots = RootCertStore::empty();
+        roots.add(CertificateDer::from_pem_file(certs.join("ca.pem"))?)?;
+        let chain = vec![CertificateDer::from_pem_file(certs.join("client-app.pem"))?];
+        let mut tls = ClientConfig::builder_with_provider(Arc::new(provider()))
+            .with_protocol_versions(&[&rustls::version::TLS13])?
+            .with_root_certificates(roots)
+            .with_client_auth_cert(chain, PrivateKeyDer::from_pem_file(certs.join("client-app.key"))?)?;
+        tls.alpn_protocols = vec![b"stoa/1/client".to_vec()];
+        let tls = Arc::new(tls);
+        let connections = (0..CONNECTIONS).map(|_| Connection::open(node, tls.clone()));
+        Ok(Self { asked, connections: connections.collect::<anyhow::Result<_>>()? })
+    }
+
+    /// An open loop. It keeps its thread until the last call has ended.
+    pub fn offer(&mut self, rate: f64, time: Duration) -> anyhow::Result<Offered> {
+        let Self { asked, connections } = self;
+        let (mut found, mut buffer, start) = (Offered::new(rate, time), vec![0; READ_BYTES], Instant::now());
+        while let now = start.elapsed()
+            && (now < time || connections.iter().any(Connection::waits))
+        {
+            ensure!(now < time + LIMIT, "the node has left calls open for {LIMIT:?}");
+            for (n, due) in (now < time).then(|| found.due(now)).into_iter().flatten() {
+                if !connections[n % CONNECTIONS].ask(&asked.frames[n % asked.frames.len()], due) {
+                    found.note((due, now, Fate::Unsent));
+                }
+            }
+            for connection in connections.iter_mut() {
+                connection.send()?;
+                connection.receive(&mut buffer, |due, answer| {
+                    let done = start.elapsed();
+                    found.note((due, done, asked.fate(answer, done.saturating_sub(due))));
+                })?;
+            }
+        }
+        Ok(found)
+    }
+}
+
+struct Connection {
+    socket: TcpStream,
+    tls: ClientConnection,
+    unsent: Vec<u8>,
+    messages: Messages,
+    /// When each call was due, by its number.
+    due: Vec<Duration>,
+    free: Vec<u16>,
+}
+
+impl Connection {
+    fn open(node: SocketAddr, config: Arc<ClientConfig>) -> anyhow::Result<Self> {
+        let (mut socket, mut tls) =
+            (TcpStream::connect(node)?, ClientConnection::new(config, ANY_NODE_NAME.try_into()?)?);
+        socket.set_nodelay(true)?;
+        socket.set_read_timeout(Some(LIMIT))?;
+        tls.set_buffer_limit(None);
+        // The node's first ping says that it has let us in.
+        rustls::Stream::new(&mut tls, &mut socket).read_exact(&mut Head { bytes: 0, call: 0, kind: PING }.encode())?;
+        socket.set_nonblocking(true)?;
+        let (due, free) = (vec![Duration::ZERO; CALLS.into()], (0..CALLS).collect());
+        Ok(Self { socket, tls, unsent: Vec::new(), messages: Messages::default(), due, free })
+    }
+
+    fn waits(&self) -> bool {
+        self.free.len() < self.due.len()
+    }
+
+    /// Whether a call was free.
+    fn ask(&mut self, frame: &[u8], due: Duration) -> bool {
+        let Some(call) = self.free.pop() else { return false };
+        self.due[usize::from(call)] = due;
+        self.unsent.extend_from_slice(&Head { bytes: frame.len() as u32, call, kind: FRAME }.encode());
+        self.unsent.extend_from_slice(frame);
+        true
+    }
+
+    fn send(&mut self) -> anyhow::Result<()> {
+        self.tls.writer().write_all(&self.unsent)?;
+        self.unsent.clear();
+        while self.tls.wants_write() {
+            match self.tls.write_tls(&mut self.socket) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                written => drop(written?),
+            }
+        }
+        Ok(())
+    }
+
+    /// Tells of each call that has ended when it was due, and what came.
+    fn receive(&mut self, buffer: &mut [u8], mut ended: impl FnMut(Duration, &[u8])) -> anyhow::Result<()> {
+        let count = match self.socket.read(buffer) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
+            read => read?,
+        };
+        ensure!(count > 0, "the node has closed a connection");
+        let mut bytes = &buffer[..count];
+        while !bytes.is_empty() {
+            ensure!(self.tls.read_tls(&mut bytes)? > 0, "the node has closed a connection");
+            self.tls.process_new_packets()?;
+            let mut reader = self.tls.reader();
+            while let Ok(mut piece @ [_, ..]) = reader.fill_buf() {
+                let taken = piece.len();
+                while let Some((head, body)) = self.messages.take(&mut piece, |head| matches!(head.kind, FRAME | RESET))
+                {
+                    ended(*self.due.get(usize::from(head.call)).context("an answer to no call")?, &body);
+                    self.free.push(head.call);
+                }
+                reader.consume(taken);
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use stoa_protocol::frame::{FrameHeader, encode_frame};
+    use stoa_protocol::message::Kind;
+
+    use super::*;
+
+    #[test]
+    fn only_a_whole_answer_in_time_counts_as_one() {
+        let asked = Asked { frames: Vec::new(), values_bytes: 1_000, deadline: Duration::from_millis(50) };
+        let fate = |kind, bytes, ms| {
+            let header = FrameHeader {
+                kind,
+                request_id: 1,
+                cluster: stoa_protocol::ClusterId(1),
+                map_version: stoa_protocol::MapVersion(1),
+                remaining_us: 0,
+            };
+            asked.fate(&encode_frame(&header, &vec![0; bytes]), Duration::from_millis(ms))
+        };
+        let read = Kind::Read as u16;
+        assert_eq!([fate(read, 1_000, 50), fate(KIND_ERROR, 10, 50)], [Fate::Answered, Fate::Refused]);
+        assert_eq!([fate(read, 1_000, 51), fate(KIND_ERROR, 10, 51), fate(read, 10, 1)], [Fate::Failed; 3]);
+        assert_eq!(asked.fate(&[0; 8], Duration::ZERO), Fate::Failed, "the code of a reset");
+    }
+}

@@ -1,0 +1,57 @@
+//! What became of requests that were offered at a rate.
+
+use std::time::Duration;
+
+use hdrhistogram::Histogram;
+
+use crate::load::histogram;
+
+/// Requests that are begun before answers have their turn.
+const AT_ONCE_MAX: u64 = 2_048;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Fate {
+    Answered,
+    Refused,
+    Failed,
+    /// It never left, since all calls of its connection were open.
+    Unsent,
+}
+
+/// Times of the requests by their fate, from when they were due.
+pub struct Offered {
+    times: [Histogram<u64>; 4],
+    rate: f64,
+    begun: u64,
+    pub took: Duration,
+    /// When the last one was due that was not answered.
+    pub last_lost: Duration,
+}
+
+impl Offered {
+    pub fn new(rate: f64, took: Duration) -> Self {
+        Self { times: std::array::from_fn(|_| histogram()), rate, begun: 0, took, last_lost: Duration::ZERO }
+    }
+
+    /// The requests to begin now: their numbers, and when each was due.
+    pub fn due(&mut self, now: Duration) -> impl Iterator<Item = (usize, Duration)> + use<> {
+        let (end, rate) = (((now.as_secs_f64() * self.rate) as u64).min(self.begun + AT_ONCE_MAX), self.rate);
+        let numbers = std::mem::replace(&mut self.begun, end)..end;
+        numbers.map(move |n| (n as usize, Duration::from_nanos((n as f64 * 1e9 / rate) as u64)))
+    }
+
+    pub fn note(&mut self, (due, done, fate): (Duration, Duration, Fate)) {
+        self.times[fate as usize].saturating_record(done.saturating_sub(due).as_nanos() as u64);
+        if fate != Fate::Answered {
+            self.last_lost = self.last_lost.max(due);
+        }
+    }
+
+    pub fn rate(&self, fate: Fate) -> f64 {
+        self.times[fate as usize].len() as f64 / self.took.as_secs_f64()
+    }
+
+    pub fn ms(&self, fate: Fate, quantile: f64) -> f64 {
+        self.times[fate as usize].value_at_quantile(quantile) as f64 / 1e6
+    }
+}
