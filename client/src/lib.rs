@@ -76,6 +76,7 @@ pub mod latency;
 pub mod leaders;
 mod mixing;
 pub mod multi_get;
+mod patience;
 pub mod peers;
 pub mod pipeline;
 pub mod plan;

@@ -100,6 +100,11 @@ impl Peers {
         self.peer(node, now).heard(now);
     }
 
+    /// When a node has last answered anything; long ago if it is not known.
+    pub(crate) fn last_heard(&self, node: NodeId) -> BootTime {
+        self.peers.get(&node).map_or(BootTime(0), |peer| peer.last_heard)
+    }
+
     /// Somebody else answered first, after `waited`; this peer's answer is not awaited any more.
     pub fn on_overtaken(&mut self, node: NodeId, waited: Duration, now: BootTime) {
         // Without this, the slow answers of a peer would never be counted, and its percentile would look good.

@@ -17,6 +17,7 @@ use crate::budget::{HEDGE_BURST, HedgeBudget};
 use crate::error::CallError;
 use crate::exchange::{Ask, exchange};
 use crate::multi_get::{SECTION_ATTEMPTS_MAX, World};
+use crate::patience::Patience;
 use crate::peers::{PeerFailure, Peers};
 use crate::retry::CALL_ATTEMPTS_MAX;
 use crate::routes::Routes;
@@ -58,6 +59,7 @@ pub(crate) struct Common<T> {
     routes: watch::Sender<Arc<Routes>>,
     nodes: Mutex<NodesState>,
     leaders: Mutex<BTreeMap<PartitionId, NodeId>>,
+    pub(crate) patience: Patience,
     pub(crate) bounds: Bounds,
     pub(crate) gauges: Gauges,
     next_request: AtomicU64,
@@ -130,6 +132,7 @@ impl<T: Transport> Shared<T> {
             zone: zone.to_owned(),
             nodes: Mutex::default(),
             leaders: Mutex::default(),
+            patience: Patience::default(),
             gauges: Gauges::new(&bounds),
             bounds,
             map_wanted: AtomicU64::new(0),

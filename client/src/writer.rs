@@ -1,6 +1,5 @@
 //! Writing: one batch to its partition's leader, found and found again within the deadline.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,8 +17,12 @@ use stoa_protocol::{ErrorClass, ErrorCode, FeatureGroup, MapVersion, NodeId, Par
 use crate::client::{Client, NODE_LIMIT};
 use crate::error::{CallError, WriteError};
 use crate::leaders::{LeaderSearch, Step};
+use crate::peers::PeerFailure;
 use crate::retry::Backoff;
 use crate::shared::{Shared, WRITES_MAX};
+
+/// How long a node that owes an answer may leave a ping unanswered, and all else: about as long as its followers wait for it.
+const SILENCE_MAX: Duration = Duration::from_millis(600);
 
 /// What to do when a request's answer is lost, so that it may have been carried out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -213,9 +216,9 @@ pub(crate) async fn ask_root<T: Transport, R: Wire, A: Wire>(
 }
 
 /// Asks the leader of a partition, whoever it is, until the deadline. A request whose outcome is open is sent again only
-/// if `again` says that it may be; else there is nothing to gain by waiting for less than the deadline. A node that is
-/// heard and does not answer in time is given twice as long the next time: a slow commit must not make the same batch come
-/// again and again.
+/// if `again` says that it may be; else there is nothing to gain by waiting for less than the deadline. A slow commit must not
+/// make the same batch come again and again: so a write begins with the [patience](crate::patience) that others have taught, and a node that
+/// is heard and does not answer in time is given twice as long the next time.
 async fn search_leader<T: Transport, R: Wire, A: Wire>(
     shared: &Shared<T>,
     partition: PartitionId,
@@ -256,13 +259,21 @@ async fn search_leader<T: Transport, R: Wire, A: Wire>(
             shared.want_map(MapVersion(routes.map().version.0 + 1));
             continue;
         };
-        let limit = patience.min(deadline.since(shared.now()));
-        let (answer, alive) = call_watched(shared, node, to, kind, &body, limit).await;
+        let sent = shared.now();
+        let usual = if kind == Kind::Write { shared.patience.limit(sent) } else { NODE_LIMIT };
+        // Half of the time is left for a successor, should this one be cut off from its followers.
+        let left = deadline.since(sent);
+        let limit = patience.max(usual.min(left / 2)).min(left);
+        let (answer, alive) = call_watched(shared, (node, to), kind, &body, limit, again).await;
         let answer = answer.and_then(|body| {
             A::from_bytes(&body).map_err(|error| CallError::Unfit { from: to.addr, what: error.to_string() })
         });
         let error = match answer {
             Ok(answer) => {
+                if kind == Kind::Write {
+                    let now = shared.now();
+                    shared.patience.on_answer(now.since(sent), now);
+                }
                 shared.set_leader(partition, node);
                 return Ok(answer);
             }
@@ -297,7 +308,7 @@ async fn search_leader<T: Transport, R: Wire, A: Wire>(
         }
         // A node that is heard is slow; one that is silent may be dead, and is not given more of an election's time.
         if matches!(error, CallError::Transport(TransportError::TimedOut { .. })) && alive {
-            patience = patience.saturating_mul(2);
+            patience = limit.saturating_mul(2);
         }
         open |= error.leaves_outcome_open() && !planted!(UnknownIsFailed);
         if let Some(refusal) = error.refusal() {
@@ -325,34 +336,47 @@ async fn search_leader<T: Transport, R: Wire, A: Wire>(
     Err(LeaderFailure { last, attempts: backoff.attempts(), open })
 }
 
-/// Calls a node, and pings it beside the call once half of the limit has gone by without an answer. Returns what came of
-/// the call, and whether the node was heard at all: a leader that commits slowly answers pings, a dead one does not.
+/// Calls a node, and pings it whenever it has answered nobody for a while: a leader that commits slowly answers pings, a dead one does not. What may be
+/// sent again does not wait for a silent node until the limit. Returns what came of the call, and whether the node was heard to the end.
 async fn call_watched<T: Transport>(
     shared: &Shared<T>,
-    node: NodeId,
-    to: Peer,
+    (node, to): (NodeId, Peer),
     kind: Kind,
     body: &[u8],
     limit: Duration,
+    again: Again,
 ) -> (Result<Bytes, CallError>, bool) {
-    let mut call = pin!(shared.call_node(node, to, kind, body, limit));
-    let mut ping = pin!(async {
-        stoa_env::sleep(limit / 2).await;
-        let alive = shared.call(to, Kind::Ping, &shared.body(&Empty), limit / 2).await.is_ok();
-        if alive {
+    let (sent, mut alive) = (shared.now(), false);
+    let (pause, ping_limit) = (NODE_LIMIT.min(limit / 2), SILENCE_MAX.min(limit / 2));
+    let last_heard = || shared.nodes().peers.last_heard(node);
+    let silence = async {
+        let mut quiet_since = sent;
+        loop {
+            stoa_env::sleep(quiet_since.plus(pause).since(shared.now())).await;
+            let (asked, heard) = (shared.now(), last_heard());
+            if heard > quiet_since {
+                (quiet_since, alive) = (heard, true);
+                continue;
+            }
+            let ping = shared.call(to, Kind::Ping, &shared.body(&Empty), ping_limit).await;
             let now = shared.now();
-            shared.nodes().peers.on_heard(node, now);
+            if ping.is_ok() {
+                shared.nodes().peers.on_heard(node, now);
+            }
+            (quiet_since, alive) = (now, ping.is_ok() || last_heard() > asked);
+            // A ping that failed at once says nothing of a call that is under way. One that found no place on the connection does.
+            if !alive && now.since(asked) > ping_limit / 2 && again != Again::Never {
+                shared.nodes().peers.on_failure(node, asked, PeerFailure::Silent, now);
+                return TransportError::TimedOut { addr: to.addr, limit: now.since(sent) };
+            }
         }
-        alive
-    });
-    let mut alive = None;
-    loop {
-        tokio::select! {
-            biased;
-            answer = &mut call => return (answer, alive.unwrap_or(false)),
-            heard = &mut ping, if alive.is_none() => alive = Some(heard),
-        }
-    }
+    };
+    let answer = tokio::select! {
+        biased;
+        answer = shared.call_node(node, to, kind, body, limit) => answer,
+        silent = silence => Err(silent.into()),
+    };
+    (answer, alive)
 }
 
 /// What is said when no node could be asked at all.

@@ -123,6 +123,71 @@ async fn a_leader_that_is_slow_to_commit_is_waited_for() {
     assert!(sent <= 3, "{sent} times the same batch");
 }
 
+/// A client that has had a write answered after 2 s, and the options of that write.
+async fn used_to_slow_writes(cluster: &Cluster) -> (stoa_client::Client<Cluster>, WriteOptions) {
+    let (client, (partition, rows)) = (cluster.client().await, batch(cluster, 5));
+    let options = WriteOptions { deadline: Duration::from_secs(20), on_lost_answer: OnLostAnswer::Resend, step: None };
+    cluster.set(1, Mood::Slow(Duration::from_secs(2)));
+    client.write(partition, &rows, &options).await.unwrap();
+    cluster.asked(Kind::Write);
+    (client, options)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_is_known_to_be_busy_gets_each_write_once() {
+    let cluster = Cluster::new();
+    let ((client, options), (partition, rows)) = (used_to_slow_writes(&cluster).await, batch(&cluster, 5));
+    for _ in 0..10 {
+        client.write(partition, &rows, &options).await.unwrap();
+    }
+    assert_eq!(cluster.asked(Kind::Write), [1; 10]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_answers_other_writes_is_waited_for_and_not_pinged() {
+    let cluster = Cluster::new();
+    let ((client, options), (partition, rows)) = (used_to_slow_writes(&cluster).await, batch(&cluster, 5));
+    cluster.set(1, Mood::Well);
+    cluster.state().write_moods.push_back(Mood::Slow(Duration::from_secs(2)));
+    let others = async {
+        for _ in 0..10 {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            client.write(partition, &rows, &options).await.unwrap();
+        }
+    };
+    tokio::join!(client.write(partition, &rows, &options), others).0.unwrap();
+    assert_eq!(cluster.state().log, [(Kind::Write, 1); 11]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_answers_pings_and_commits_nothing_leaves_time_for_its_successor() {
+    let cluster = Cluster::new();
+    let ((client, options), (partition, rows)) = (used_to_slow_writes(&cluster).await, batch(&cluster, 5));
+    cluster.set(1, Mood::Slow(Duration::from_secs(60)));
+    cluster.state().leader = 2;
+    client.write(partition, &rows, &WriteOptions { deadline: Duration::from_secs(3), ..options }).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_busy_leader_that_goes_silent_is_left_within_a_second() {
+    for silent_after in [0, 1_000].map(Duration::from_millis) {
+        let cluster = Cluster::new();
+        let ((client, options), (partition, rows)) = (used_to_slow_writes(&cluster).await, batch(&cluster, 5));
+        cluster.state().write_moods.push_back(Mood::Silent);
+        let death = async {
+            tokio::time::sleep(silent_after).await;
+            cluster.set(1, Mood::Silent);
+            cluster.state().leader = 2;
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        };
+        tokio::select! {
+            biased;
+            written = client.write(partition, &rows, &options) => drop(written.unwrap()),
+            () = death => panic!("it waits for a node that has been silent since {silent_after:?}"),
+        }
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_write_ends_at_its_deadline_with_what_it_met() {
     let cluster = Cluster::new();
