@@ -25,6 +25,9 @@ use crate::peers::{CallError, Peers};
 
 /// Bytes of entries with which a bundle is full: about a millisecond of a link. A larger call travels by itself.
 const BUNDLE_BYTES: usize = 1 << 20;
+/// A bundle waits behind those before it, so it has the time of their bytes too: else a busy node would get it twice. Up to so many, so that
+/// one that is lost is missed a second later at the most, and answers wait half a second longer for that of a group that hangs.
+const AHEAD_BYTES_MAX: usize = crate::network::APPEND_RATE_MIN;
 /// What a call has beside its entries, as a rule.
 const CALL_BYTES: usize = 96;
 /// How long calls wait for the answer to the bundle before theirs: a round trip between zones with its sync.
@@ -171,6 +174,7 @@ fn is_full(letters: usize, bytes: usize) -> bool {
 }
 
 async fn carry<T: Transport>(peers: Peers<T>, lane: Lane, mailbox: Arc<Mailbox>) {
+    let open_bytes = AtomicUsize::new(0);
     let mut under_way = FuturesUnordered::new();
     loop {
         tokio::select! {
@@ -184,18 +188,26 @@ async fn carry<T: Transport>(peers: Peers<T>, lane: Lane, mailbox: Arc<Mailbox>)
             _ = under_way.next() => stoa_env::task::let_others_run().await,
             _ = stoa_env::timeout(LINGER, mailbox.until(is_full)) => {}
         }
-        under_way.push(deliver(&peers, lane, mailbox.take()));
+        under_way.push(deliver(&peers, lane, mailbox.take(), &open_bytes));
     }
 }
 
-async fn deliver<T: Transport>(peers: &Peers<T>, lane: Lane, (letters, bytes): (Vec<Letter>, usize)) {
+/// `open_bytes` counts the entries of the lane's bundles that have no answer yet.
+async fn deliver<T: Transport>(
+    peers: &Peers<T>,
+    lane: Lane,
+    (letters, bytes): (Vec<Letter>, usize),
+    open_bytes: &AtomicUsize,
+) {
     let mut body = FramedBody::with_capacity(letters.len() * CALL_BYTES + bytes);
     let mut callers = Vec::with_capacity(letters.len());
     for Letter { envelope, call, answer, .. } in letters {
         put_part(body.out(), |out| seal_into(&envelope, &call, out));
         callers.push(answer);
     }
-    let answer = peers.send(lane.node, lane.channel, Kind::Bundle, body, append_limit(lane.limit, bytes)).await;
+    let ahead = open_bytes.fetch_add(bytes, Ordering::Relaxed).min(AHEAD_BYTES_MAX);
+    let answer = peers.send(lane.node, lane.channel, Kind::Bundle, body, append_limit(lane.limit, ahead + bytes)).await;
+    open_bytes.fetch_sub(bytes, Ordering::Relaxed);
     let bad = |error: stoa_protocol::DecodeError| CallError::BadAnswer { node: lane.node, why: error.to_string() };
     // A caller that has given up does not listen any more.
     match answer.and_then(|answer| open_bundle(&answer).map_err(bad)) {
@@ -215,15 +227,15 @@ mod tests {
     use super::*;
     use crate::types::Vote;
 
-    /// Answers with what it was asked after 50 ms, and notes the calls of each message.
+    /// Answers with what it was asked after 50 ms, and notes the calls and the limit of each message.
     #[derive(Clone, Default)]
-    struct Mirror(Arc<Mutex<Vec<usize>>>);
+    struct Mirror(Arc<Mutex<Vec<(usize, Duration)>>>);
 
     impl Transport for Mirror {
-        async fn call(&self, _: Peer, _: Channel, request: Bytes, _: Duration) -> Result<Bytes, TransportError> {
+        async fn call(&self, _: Peer, _: Channel, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
             let (header, body) = decode_frame(&request).unwrap();
             let calls = if header.kind == Kind::Raft as u16 { 1 } else { open_bundle(&body).unwrap().len() };
-            self.0.lock().unwrap().push(calls);
+            self.0.lock().unwrap().push((calls, limit));
             stoa_env::sleep(Duration::from_millis(50)).await;
             Ok(encode_frame(&FrameHeader { kind: header.kind | ANSWER, ..header }, &body))
         }
@@ -231,6 +243,10 @@ mod tests {
 
     /// The calls of each message, when groups call after so many milliseconds with so many bytes.
     async fn messages(couriers: &Couriers, calls: &[(u64, usize)]) -> Vec<usize> {
+        with_limits(couriers, calls).await.into_iter().map(|(calls, _)| calls).collect()
+    }
+
+    async fn with_limits(couriers: &Couriers, calls: &[(u64, usize)]) -> Vec<(usize, Duration)> {
         let mirror = Mirror::default();
         let peers = Peers::new(mirror.clone(), ClusterId(1));
         peers.learn(NodeId(2), "127.0.0.1:2".parse().unwrap());
@@ -258,6 +274,14 @@ mod tests {
         assert_eq!(messages(&Couriers::default(), &[(1, 10); 3]).await, [1, 1, 1]);
         assert_eq!(messages(&bundling(), &[(1, 10); 300]).await, [256, 44]);
         assert_eq!(messages(&bundling(), &[(1, 400_000), (1, 400_000), (1, 4_000_000), (1, 10)]).await, [2, 1, 1]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_bundle_has_the_time_of_those_that_are_still_before_it_up_to_a_second() {
+        let half = AHEAD_BYTES_MAX / 2;
+        let sent = with_limits(&bundling(), &[(1, half), (10, half), (20, half), (30, half), (200, half)]).await;
+        let limits: Vec<_> = sent.iter().map(|(_, limit)| limit.as_millis()).collect();
+        assert_eq!(limits, [1_500, 2_000, 2_500, 2_500, 1_500]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -6,8 +6,8 @@
 //! entries have a limit of their own, and a size that follows what goes through:
 //! - Heartbeats keep openraft's limit. They go by a connection and by tasks of their own, and they alone keep the lease:
 //!   a slow append delays no election and no lease.
-//! - An append has the heartbeat interval and the time that its bytes take at [`APPEND_RATE_MIN`]. A lost call of few
-//!   bytes is still noticed within about a heartbeat; nothing waits on it but this follower's own replication, which
+//! - An append has the heartbeat interval and the time that its bytes, and some of those before it, take at [`APPEND_RATE_MIN`]. A lost call of few
+//!   bytes on a calm link is still noticed within about a heartbeat; nothing waits on it but this follower's own replication, which
 //!   openraft cancels if leadership ends.
 //! - Its bytes are at most a window, which begins small, doubles with each success and halves with each failure, down to
 //!   one entry. So a link that is slower than the rate moves one entry at a time, as long as that fits its limit: an
