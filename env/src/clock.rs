@@ -1,6 +1,6 @@
 //! The time of one node. Three readings, because three questions are different: how long did this take (boot time, which
 //! runs on while the machine is suspended, so that a lease cannot outlive its holder's sleep), and what does the
-//! calendar say (wall time, which jumps and is used for event times alone). Monotonic time that stops during suspension
+//! calendar say (wall time, which jumps and is used for event times, and to wake nodes together). Monotonic time that stops during suspension
 //! (`CLOCK_MONOTONIC`) drives tokio's sleeps; nobody may draw a verdict from it.
 
 use std::time::Duration;
@@ -27,11 +27,19 @@ impl BootTime {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WallTime(pub i64);
 
+impl WallTime {
+    /// The time until the first multiple of `step` that is at least `least` away. It is less than both together, whatever the calendar says.
+    pub fn until_step(self, step: Duration, least: Duration) -> Duration {
+        let then = i128::from(self.0) + least.as_micros() as i128;
+        least + Duration::from_micros((-then).rem_euclid(step.as_micros().max(1) as i128) as u64)
+    }
+}
+
 /// The clocks of one node. Readings of `boot` never go backward.
 pub trait Clock: Send + Sync + 'static {
     /// Time since boot, suspension included: for deadlines, leases, elections, ages.
     fn boot(&self) -> BootTime;
-    /// Calendar time: for stamps of events alone, never for a verdict about order or leases.
+    /// Calendar time: for stamps of events and to wake together, never for a verdict about order or leases.
     fn wall(&self) -> WallTime;
 }
 
@@ -54,6 +62,14 @@ impl Clock for RealClock {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_next_step_is_the_same_for_all_and_near_by_any_calendar() {
+        let (step, least) = (Duration::from_micros(200), Duration::from_micros(25));
+        let until = |now| WallTime(now).until_step(step, least).as_micros();
+        assert_eq!([1_000, 1_003, 1_175, 1_176, -3, -100].map(until), [200, 197, 25, 224, 203, 100]);
+        assert!([i64::MIN, i64::MAX].map(until).iter().all(|until| (25..225).contains(until)));
+    }
 
     #[test]
     fn boot_time_never_goes_backward_and_differences_saturate() {

@@ -122,10 +122,10 @@ pub struct QuicOptions {
     pub bounds: Bounds,
     /// Largest request or answer, in bytes; [`FRAME_BYTES_MAX`], and no more.
     pub frame_bytes_max: usize,
-    /// Silence after which a connection counts as broken; 3 s. A dialer's [`keep_alive`](Self::keep_alive) keeps a
+    /// Silence after which a connection counts as broken; 3 s (up to 3.2 over QUIC). A dialer's [`keep_alive`](Self::keep_alive) keeps a
     /// quiet one alive.
     pub idle_max: Duration,
-    /// Silence after which a dialer pings; 1 s, so that two lost pings break nothing.
+    /// Silence after which a dialer pings; 1 s (up to 1.2 over QUIC), so that two lost pings break nothing.
     pub keep_alive: Duration,
     /// Time for one attempt to connect; 1 s. Callers wait for it no longer than their own limit.
     pub connect_within: Duration,

@@ -16,6 +16,7 @@ mod real;
 mod socket;
 mod stream;
 pub mod tcp;
+mod timers;
 mod tls;
 
 use std::future::Future;

@@ -9,7 +9,7 @@
 //! | `stream.rs` | one message on one stream, reset codes |
 //! | `outcome.rs` | what quinn's errors mean to a caller |
 //! | `credentials.rs`, `tls.rs` | who may talk to whom |
-//! | `limits.rs`, `socket.rs` | bounds, settings of quinn, the UDP socket |
+//! | `limits.rs`, `socket.rs`, `timers.rs` | bounds, settings of quinn, its UDP socket and timers |
 //!
 //! On the wire: a connection has one channel, settled as its ALPN protocol. A call is one bidirectional stream that the
 //! dialer opens: the request and FIN, then the answer and FIN. A side that gives up resets its half with a code of
@@ -26,7 +26,7 @@ use bytes::Bytes;
 use quinn::crypto::rustls::QuicServerConfig;
 use quinn::{
     Connection, ConnectionId, ConnectionIdGenerator, Endpoint, EndpointConfig, ReadError, RecvStream, SendStream,
-    ServerConfig, TokioRuntime, WriteError,
+    ServerConfig, WriteError,
 };
 
 pub use super::credentials::{Credentials, CredentialsError};
@@ -41,6 +41,7 @@ use super::limits::{HANDSHAKES_MAX, INCOMING_BYTES_MAX};
 use super::outcome::{CloseCode, Stage, lost, not_connected, reset};
 use super::pool::Pool;
 use super::stream::{ResetCode, WholeError, read_whole};
+use super::timers::InStep;
 use super::tls::{reset_key, server_config};
 use super::{Channel, Handler, Peer, TransportError};
 use crate::{Entropy, TaskGroup};
@@ -70,7 +71,7 @@ impl Quic {
             .cid_generator(move || Box::new(RandomIds(entropy.clone())))
             // Each is smaller than the packet it answers; a restarted node owes one to every old connection at once.
             .min_reset_interval(Duration::from_millis(1));
-        let endpoint = Endpoint::new(config, None, socket, Arc::new(TokioRuntime))?;
+        let endpoint = Endpoint::new(config, None, socket, Arc::new(InStep(options.clock.clone())))?;
         let pool = Arc::new(Pool::new(endpoint.clone(), &credentials, options.clone()));
         let accepting = Mutex::new(Accepting { credentials, serving: false });
         Ok(Self { endpoint, pool, tasks: TaskGroup::new(), accepting, options })

@@ -14,7 +14,7 @@ use crate::node::{Node, ProcessMemory};
 /// The budget's part of what there is, in percent. The rest is for what grows between two looks, and for the files that are mapped.
 const SHARE: u64 = 80;
 
-/// How often the process is looked at. At the speed of a disk it grows by some 100 MiB meanwhile.
+/// How often the process is looked at, unless all groups rest. At the speed of a disk it grows by some 100 MiB meanwhile.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// The budget in bytes; 0 if nothing says how much there is.
@@ -30,8 +30,10 @@ pub(super) async fn watch<D: Disk, T: Transport>(node: Weak<Node<D, T>>, max: u6
             Ok(status) => strong.note_memory(of_process(&status, max)).await,
             Err(error) => return tracing::warn!(%error, "what memory this process has is not known, and has no limit"),
         }
+        // Rows that are refused wake no group.
+        let (is_tight, lull) = (strong.is_tight(), strong.lull(LOOK_EVERY));
         drop(strong);
-        tokio::time::sleep(LOOK_EVERY).await;
+        if is_tight { tokio::time::sleep(LOOK_EVERY).await } else { lull.await }
     }
 }
 

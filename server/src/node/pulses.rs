@@ -78,14 +78,17 @@ pub(super) async fn send<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
         for (to, (askers, request)) in pulses.into_iter().filter(|(to, _)| strong.is_vouched_by(*to)) {
             sent.spawn(pulse(strong.env.peers.clone(), (to, timing.lease()), askers, request, asked));
         }
+        // Calm nodes pulse at the same moment, so each wakes once for its own and for those of the others, and finds its replicas in the cache.
+        let in_step = || strong.env.context.clock.wall().until_step(timing.pulse(), timing.pulse() / 16);
+        let pause = if calm { in_step() } else { timing.pulse() };
         drop((strong, state));
-        stoa_env::sleep(timing.pulse()).await;
+        stoa_env::sleep(pause).await;
     }
 }
 
 impl<D: Disk, T: Transport> Node<D, T> {
     /// The pause of a loop that has nothing to do while all groups rest: `usual`, or longer for as long as they do.
-    pub(super) fn lull(&self, usual: Duration) -> impl Future<Output = ()> + use<D, T> {
+    pub(crate) fn lull(&self, usual: Duration) -> impl Future<Output = ()> + use<D, T> {
         let (mut calm, mut state) = (self.calm.subscribe(), self.state.subscribe());
         async move {
             if !*calm.borrow_and_update() {

@@ -97,6 +97,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.room.lock().own
     }
 
+    /// Whether this node is full, or one that it knows of.
+    pub(crate) fn is_tight(&self) -> bool {
+        self.room.is_tight.load(Ordering::Relaxed)
+    }
+
     /// Takes note of what the process has, and asks other nodes if that matters.
     pub async fn note_memory(&self, process: ProcessMemory) {
         let rows: u64 = self.all_hosted().iter().map(|hosted| hosted.view.reader().memory().total).sum();

@@ -1,0 +1,94 @@
+//! quinn's timers. A quiet node spends more on waking than on what it wakes for, so these wake it as seldom as they can.
+
+use std::fmt;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
+use tokio::time::{Sleep, sleep_until};
+
+use crate::{Clock, WallTime};
+
+/// Timers of at least so long are those of pings and of silence, and of a packet that was lost many times.
+const LONG: Duration = Duration::from_millis(800);
+/// They end at a multiple of this by the calendar: together with each other, and with the usual pulses of all nodes.
+const STEP: Duration = Duration::from_millis(200);
+
+/// tokio, with these timers.
+pub(super) struct InStep(pub Arc<dyn Clock>);
+
+pin_project_lite::pin_project! {
+    struct Timer {
+        #[pin]
+        sleep: Sleep,
+        clock: Arc<dyn Clock>,
+    }
+}
+
+/// By how much a timer that has so long to run is put off.
+fn delay(left: Duration, wall: impl FnOnce() -> WallTime) -> Duration {
+    if left < LONG { Duration::ZERO } else { wall().until_step(STEP, left) - left }
+}
+
+fn sleep(end: Instant, clock: &dyn Clock) -> Sleep {
+    let left = end.saturating_duration_since(TokioRuntime.now());
+    sleep_until((end + delay(left, || clock.wall())).into())
+}
+
+impl Runtime for InStep {
+    fn new_timer(&self, end: Instant) -> Pin<Box<dyn AsyncTimer>> {
+        Box::pin(Timer { sleep: sleep(end, &*self.0), clock: self.0.clone() })
+    }
+
+    fn spawn(&self, future: Pin<Box<dyn Future<Output = ()> + Send>>) {
+        TokioRuntime.spawn(future);
+    }
+
+    fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> std::io::Result<Arc<dyn AsyncUdpSocket>> {
+        TokioRuntime.wrap_udp_socket(socket)
+    }
+
+    fn now(&self) -> Instant {
+        TokioRuntime.now()
+    }
+}
+
+impl AsyncTimer for Timer {
+    /// A new sleep, since one that is put off still wakes the runtime at its old time: after every packet that was acknowledged in time.
+    fn reset(self: Pin<&mut Self>, end: Instant) {
+        let mut this = self.project();
+        this.sleep.set(sleep(end, &**this.clock));
+    }
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        Future::poll(self.project().sleep, context)
+    }
+}
+
+impl fmt::Debug for InStep {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("InStep")
+    }
+}
+
+impl fmt::Debug for Timer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.sleep.fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::QuicOptions;
+
+    #[test]
+    fn long_timers_end_together_and_two_pings_still_fit_into_the_idle_time() {
+        let (ms, now) = (Duration::from_millis, || WallTime(7_000_030_000));
+        assert_eq!([2, 799, 800, 970, 971].map(|left| delay(ms(left), now)), [0, 0, 170, 0, 199].map(ms));
+        let options = QuicOptions::default();
+        assert!((options.keep_alive + STEP) * 2 < options.idle_max);
+    }
+}
