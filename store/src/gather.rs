@@ -97,7 +97,8 @@ enum Found {
 }
 
 impl<'g> Probe<'g> {
-    #[inline]
+    /// Built in its place: a copy from the stack would wait for the stores before it.
+    #[inline(always)]
     fn new(of: &'g Target<'g>, key: &'g [u8], to: usize) -> Self {
         let hash = index_hash(of.seed, key);
         of.index.prefetch_place(hash);

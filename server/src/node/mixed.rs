@@ -98,8 +98,10 @@ impl<D: Disk> Stocked<'_, D> {
     fn number(&mut self, keys: KeyRange<'_>) -> Option<Vec<u16>> {
         let mut numbers = Vec::with_capacity(2 * keys.len());
         let partition_by = usize::from(self.group.entity.partition_by);
+        let is_by_all = partition_by >= self.key_types.len();
         for key in keys.iter() {
-            let place = self.set.place_of(partition_hash(key_prefix(&self.key_types, key, partition_by).ok()?))?;
+            let prefix = if is_by_all { key } else { key_prefix(&self.key_types, key, partition_by).ok()? };
+            let place = self.set.place_of(partition_hash(prefix))?;
             if self.numbers[place] == ABSENT {
                 self.numbers[place] = self.partitions.len() as u16;
                 let id = self.set.partitions[place].id;
