@@ -12,13 +12,16 @@ use stoa::local_cluster::ZONES;
 use stoa_client::{Hedging, ReadOptions};
 use stoa_protocol::NodeId;
 
-use super::big::{READERS, node_a, shape};
+use super::big::{READERS, alone, node_a, shape};
 use super::plan::Plan;
 use crate::fixture::{BenchTransport, Fixture, FixtureOptions};
 use crate::health::wait_until_healthy;
-use crate::load::{Pace, Schedule, Summary, closed_loop, histogram, open_loop, open_loop_until, open_loop_watched};
+use crate::load::{
+    Pace, Schedule, Service, Summary, closed_loop, histogram, open_loop, open_loop_until, open_loop_watched,
+};
 use crate::machine::Cores;
 use crate::measure::micros;
+use crate::peers::echo::{Echo, Over};
 use crate::process::step;
 use crate::profile::profile;
 use crate::report::model::{Event, Run, Timeline, ZoneRow};
@@ -66,6 +69,8 @@ pub struct Apart {
     pub half: SilentZone,
     /// The same at half of the peak with a zone that is killed.
     pub killed: SilentZone,
+    /// The load of P2's run on an echo of the same bytes, or why there was none: what the machine allows.
+    pub echo: anyhow::Result<(Summary, Stalls)>,
     /// P11's run, or why it came to no end.
     pub rolling: anyhow::Result<Summary>,
     /// When the machine stood still during it.
@@ -153,6 +158,8 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Apart> {
         let half = lose_zone((fixture, cores), spread.clone(), share(0.5), short, Loss::Silence).await?;
         let rate = share(0.5).max(RATE_MIN);
         let loss = lose_zone((fixture, cores), spread.clone(), rate, plan.loss_run(), Loss::Silence).await?;
+        step("the same load on an echo");
+        let echo = on_echo(plan, fixture, scene, cores, rate).await;
         step("a rolling restart, then the loss of a zone");
         let rolling_rate = share(ROLLING_SHARE).min(ROLLING_RATE_MAX);
         let watch = Watch::begin(cores);
@@ -169,6 +176,7 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Apart> {
             loss,
             half,
             killed,
+            echo,
             rolling,
             rolling_stalls,
             rolling_rate,
@@ -344,6 +352,26 @@ async fn lose_zone(
     wait_until_healthy(fixture, HEALTH_LIMIT).await?;
     let calm_p99 = Duration::from_nanos(calm.value_at_quantile(0.99));
     Ok(SilentZone { rate, time, at, run, calm_p99, stalls, how })
+}
+
+async fn on_echo(
+    plan: Plan,
+    fixture: &Fixture,
+    scene: &Scene,
+    cores: &Cores,
+    rate: u32,
+) -> anyhow::Result<(Summary, Stalls)> {
+    let (client, counts) = fixture.counted_client_of_node(node_a(fixture)?).await?;
+    let reads = Reads::new(&client, scene.shape, Keys::Uniform(scene.rows), alone()).await?;
+    counts.take();
+    let _its_bytes_are_counted = reads.call(0).await;
+    let bytes = counts.take();
+    anyhow::ensure!(bytes.calls > 0, "the read that tells its bytes has failed");
+    let echo = cores.start_server(Echo::start(Over::Tls, bytes.down)).await?;
+    let calls = Arc::new(echo.calls(bytes.up, READERS).await?);
+    let (watch, schedule) =
+        (Watch::begin(cores), Schedule { rate, warm_up: Duration::ZERO, measured: plan.loss_run() });
+    Ok((open_loop(calls, schedule, Pace::Exact).await, watch.end()))
 }
 
 /// All nodes are restarted, one after the other, each when the cluster is healthy; then a zone is killed and comes back.

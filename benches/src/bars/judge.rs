@@ -94,6 +94,17 @@ pub fn p2(apart: &Apart) -> Row {
     };
     row.notes = vec![
         told("The bar's run", &apart.loss),
+        match &apart.echo {
+            Ok((run, stalls)) => format!(
+                "An echo over TLS of the same bytes, at the same rate for as long, and nothing lost: p99 {:.2} ms; {:.3} % of the calls were \
+                 complete within {} ms. {}",
+                run.p99.as_secs_f64() * 1e3,
+                share(run.late_between(Duration::ZERO, Duration::MAX)),
+                GOOD.as_millis(),
+                stalls.told(apart.loss.time)
+            ),
+            Err(error) => format!("The same load on an echo failed: {error:#}"),
+        },
         told("At half of the peak, silent", &apart.half),
         told("At half of the peak, killed", &apart.killed),
         format!(
@@ -220,6 +231,8 @@ pub fn p5(depth: Option<&Depth>, big: Option<&Big>, why: &str) -> Row {
             writes.failed + writes.dropped,
             big.beside_stalls.0.told(big.beside_stalls.1)
         ));
+        let first = [alone, beside, writes].into_iter().find_map(|of| of.first_failure.as_ref());
+        row.notes.extend(first.map(|why| format!("The first that failed: {why}")));
     }
     row
 }
