@@ -31,7 +31,7 @@ fn raw_answer(stream: &mut impl Read) -> (u16, u16, Vec<u8>) {
     loop {
         stream.read_exact(&mut byte).unwrap();
         if let Some((head, body)) = messages.take(&mut &byte[..], |head| head.kind != PING) {
-            return (head.call, head.kind, body);
+            return (head.call, head.kind, body.into_owned());
         }
     }
 }

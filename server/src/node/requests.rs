@@ -42,6 +42,8 @@ const REQUEST_BYTES_MAX: u64 = 2 * NODE_BYTES_MAX as u64;
 
 /// How long a caller that was refused should pause: some answers of those that wait.
 const OVERLOADED_PAUSE_MS: u32 = 5;
+/// Room for an error besides its message.
+const ERROR_FIELDS_BYTES: usize = 32;
 
 /// Requests of clients that wait until this node's copy of the catalog is as new as what they have heard of. A client may
 /// claim to have heard of anything; those that wait for what never comes must not take the places of reads and writes.
@@ -172,7 +174,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     pub(super) fn error_frame(&self, request_id: u64, error: ErrorBody) -> Bytes {
         let error = ErrorBody { map_version: self.map_version(), ..error };
-        self.frame(KIND_ERROR, request_id, error.to_bytes()[..].into())
+        let mut body = FramedBody::with_capacity(error.message.len() + ERROR_FIELDS_BYTES);
+        error.put(body.out());
+        self.frame(KIND_ERROR, request_id, body)
     }
 
     fn frame(&self, kind: u16, request_id: u64, body: FramedBody) -> Bytes {

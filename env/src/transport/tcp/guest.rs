@@ -1,5 +1,6 @@
 //! One connection at a node, and the bounds on what it may cost.
 
+use std::borrow::Cow;
 use std::io::{self, ErrorKind, Read};
 use std::sync::Arc;
 
@@ -57,29 +58,38 @@ impl<'a> Guest<'a> {
         }
     }
 
-    /// Reads once, and adds the requests that are whole; each is owed a [`reply`](Self::reply). Whether there may be more.
-    pub fn receive(&mut self, buffer: &mut [u8], now: BootTime, requests: &mut Vec<(u16, Bytes)>) -> io::Result<bool> {
+    /// Reads once, and shows `admit` the requests that are whole. Each is owed a [`reply`](Self::reply), unless `admit` gives a refusal, which is
+    /// sent with the next flush. Whether there may be more.
+    pub fn receive(
+        &mut self,
+        buffer: &mut [u8],
+        now: BootTime,
+        mut admit: impl FnMut(u16, Cow<'_, [u8]>) -> Option<Bytes>,
+    ) -> io::Result<bool> {
         let count = match self.arrival.socket.read(buffer) {
             Ok(0) => return Err(closed()),
             Err(error) if error.kind() == ErrorKind::WouldBlock => 0,
             read => read?,
         };
         let Self { arrival, options, counted, messages, open, reading, .. } = self;
-        let mut refused = Vec::new();
+        let (mut reset, mut refused) = (Vec::new(), Vec::new());
         arrival.pipe.receive(&buffer[..count], |mut piece| {
             loop {
                 let wants = |head: Head| {
                     let room =
-                        || room(head, *open, options, counted).map_err(|code| refused.push((head.call, code))).ok();
+                        || room(head, *open, options, counted).map_err(|code| reset.push((head.call, code))).ok();
                     *reading = (head.kind == FRAME).then(room).flatten().map(|taken| (now, taken));
                     reading.is_some()
                 };
                 let Some((head, body)) = messages.take(&mut piece, wants) else { break };
                 (*open, *reading) = (*open + 1, None);
-                requests.push((head.call, body.into()));
+                refused.extend(admit(head.call, body).map(|refusal| (head.call, refusal)));
             }
         })?;
-        refused.into_iter().for_each(|(call, code)| self.reset(call, code));
+        reset.into_iter().for_each(|(call, code)| self.reset(call, code));
+        for (call, refusal) in refused {
+            self.reply(call, Ok(refusal));
+        }
         Ok(count == buffer.len())
     }
 

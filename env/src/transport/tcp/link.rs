@@ -222,7 +222,7 @@ impl Driver {
         let limit = self.options.frame_bytes_max;
         self.pipe.receive(input.filled(), |mut piece| {
             while let Some((head, body)) = self.messages.take(&mut piece, |head| self.calls.wants(head, limit)) {
-                self.calls.take(head, body, limit);
+                self.calls.take(head, body.into_owned(), limit);
             }
         })?;
         Ok(true)

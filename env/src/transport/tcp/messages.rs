@@ -7,6 +7,8 @@
 //! 8  the body
 //! ```
 
+use std::borrow::Cow;
+
 /// Bytes before a body.
 pub const HEAD_BYTES: usize = 8;
 
@@ -54,8 +56,12 @@ pub struct Messages {
 
 impl Messages {
     /// Takes bytes off `input` until a message is whole, or none are left. `wants` sees each head, and so bounds the memory: a message that
-    /// it does not want is passed over.
-    pub fn take(&mut self, input: &mut &[u8], mut wants: impl FnMut(Head) -> bool) -> Option<(Head, Vec<u8>)> {
+    /// it does not want is passed over. A body that lies in `input` whole is not copied.
+    pub fn take<'a>(
+        &mut self,
+        input: &mut &'a [u8],
+        mut wants: impl FnMut(Head) -> bool,
+    ) -> Option<(Head, Cow<'a, [u8]>)> {
         loop {
             if self.filled < HEAD_BYTES {
                 let piece = up_to(input, HEAD_BYTES - self.filled);
@@ -66,7 +72,12 @@ impl Messages {
                 }
                 let head = Head::decode(self.head);
                 self.missing = head.bytes as usize;
-                self.body = wants(head).then(|| Vec::with_capacity(self.missing));
+                let is_wanted = wants(head);
+                if is_wanted && self.missing <= input.len() {
+                    self.filled = 0;
+                    return Some((head, up_to(input, self.missing).into()));
+                }
+                self.body = is_wanted.then(|| Vec::with_capacity(self.missing));
             }
             let piece = up_to(input, self.missing);
             self.missing -= piece.len();
@@ -76,7 +87,7 @@ impl Messages {
             }
             self.filled = 0;
             if let Some(body) = self.body.take() {
-                return Some((Head::decode(self.head), body));
+                return Some((Head::decode(self.head), body.into()));
             }
         }
     }
@@ -94,7 +105,8 @@ mod tests {
 
     #[test]
     fn messages_are_the_same_however_their_bytes_are_cut() {
-        let message = |call, kind, body: &[u8]| (Head { bytes: body.len() as u32, call, kind }, body.to_vec());
+        let message =
+            |call, kind, body: &'static [u8]| (Head { bytes: body.len() as u32, call, kind }, Cow::from(body));
         let sent =
             [message(1, FRAME, b"a request"), message(0, PING, b""), message(2, 9, b"later"), message(300, FRAME, b"")];
         let bytes: Vec<u8> = sent.iter().flat_map(|(head, body)| [&head.encode()[..], body].concat()).collect();
@@ -104,6 +116,7 @@ mod tests {
                 got.extend(std::iter::from_fn(|| messages.take(&mut piece, |head| head.kind == FRAME)));
             }
             assert_eq!(got, [sent[0].clone(), sent[3].clone()], "pieces of {size}");
+            assert_eq!(matches!(got[0].1, Cow::Borrowed(_)), size >= HEAD_BYTES + sent[0].1.len(), "pieces of {size}");
         }
     }
 }

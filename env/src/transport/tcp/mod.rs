@@ -7,7 +7,7 @@
 //! | `dial.rs`, `link.rs` | a client's connections; calls on one of them |
 //! | `listen.rs` | a node takes connections, and hands each to a thread |
 //! | `server.rs`, `guest.rs` | such a thread; one of its connections |
-//! | `queue.rs` | which requests may wait for it |
+//! | `queue.rs`, `precedence.rs` | which requests may wait for it; its place on a busy core |
 
 pub(super) mod dial;
 mod guest;
@@ -15,5 +15,6 @@ mod link;
 pub(super) mod listen;
 pub mod messages;
 mod pipe;
+mod precedence;
 mod queue;
 mod server;

@@ -43,22 +43,25 @@ impl<T> Queue<T> {
         self.waiting.is_empty()
     }
 
-    /// Lets one wait, or gives it back.
-    pub fn offer(&mut self, request: T, haste: Haste, now: BootTime) -> Result<(), T> {
+    /// Whether one that comes now may [wait](Self::push).
+    pub fn lets_in(&mut self, haste: Haste, now: BootTime) -> bool {
         let length = self.waiting.len();
         let wait = self.cost * length as u32;
         if length >= if haste == Haste::Patient { PATIENT_MAX } else { LENGTH_MAX } {
-            return Err(request);
+            return false;
         } else if length < LENGTH_MIN || wait <= WAIT_MAX {
             self.long_since = None;
         } else if now < self.overloaded_until || now.since(*self.long_since.get_or_insert(now)) > BURST {
             self.overloaded_until = now.plus(BURST);
-            return Err(request);
+            return false;
         } else if matches!(haste, Haste::Urgent(patience) if wait > patience) {
-            return Err(request);
+            return false;
         }
+        true
+    }
+
+    pub fn push(&mut self, request: T, now: BootTime) {
         self.waiting.push_back((request, now));
-        Ok(())
     }
 
     /// The next one, and when it came.
@@ -85,7 +88,12 @@ mod tests {
     fn run(queue: &mut Queue<()>, now: &mut BootTime, each: usize, steps: usize) -> (usize, Duration) {
         let (mut refused, mut wait) = (0, Duration::ZERO);
         for _ in 0..steps {
-            refused += (0..each).filter(|_| queue.offer((), Haste::Urgent(PATIENCE), *now).is_err()).count();
+            for _ in 0..each {
+                match queue.lets_in(Haste::Urgent(PATIENCE), *now) {
+                    true => queue.push((), *now),
+                    false => refused += 1,
+                }
+            }
             *now = now.plus(COST);
             if let Some(((), came)) = queue.pop() {
                 queue.done(came, *now);

@@ -27,8 +27,6 @@ const STAY: Duration = Duration::from_millis(20);
 const READ_BYTES: usize = 256 << 10;
 /// Connections that are heard of in a turn.
 const EVENTS_MAX: usize = 1_024;
-/// How much less nice than the others the thread is, where the process may do that: on a core that both want, it gets nine tenths.
-const PRECEDENCE: i32 = 10;
 const INBOX: Token = Token(0);
 
 /// Bounded by the connections of the node, and their open requests.
@@ -62,8 +60,7 @@ impl Server {
         let (server, runtime) = (Self(inbox.clone()), tokio::runtime::Handle::current());
         std::thread::Builder::new().name("reads".to_owned()).spawn(move || {
             let _inside = runtime.enter();
-            // On Linux it is a thread's own.
-            let _not_allowed = rustix::process::nice(-PRECEDENCE);
+            super::precedence::take();
             let (guests, readable, unflushed) = Default::default();
             let (queue, handlers, now) = (Queue::new(), JoinSet::new(), node.options.clock.boot());
             let thread = Thread {
@@ -80,7 +77,7 @@ impl Server {
                 tick_at: now,
             };
             let (events, buffer) = (Events::with_capacity(EVENTS_MAX), vec![0; READ_BYTES]);
-            if let Err(error) = thread.run(&mut Input { noted, events, buffer, requests: Vec::new() }) {
+            if let Err(error) = thread.run(&mut Input { noted, events, buffer }) {
                 tracing::error!(%error, "a thread for connections over TCP has ended");
             }
         })?;
@@ -144,7 +141,6 @@ struct Input {
     noted: mpsc::Receiver<Note>,
     events: Events,
     buffer: Vec<u8>,
-    requests: Vec<(u16, Bytes)>,
 }
 
 impl<'a, H: Handler> Thread<'a, H> {
@@ -174,7 +170,7 @@ impl<'a, H: Handler> Thread<'a, H> {
 
     /// Takes in what has come. With nothing to do it waits for that, but not beyond `until`. Breaks when the thread is to end.
     fn take_in(&mut self, input: &mut Input, until: BootTime) -> io::Result<ControlFlow<()>> {
-        let Input { noted, events, buffer, requests } = input;
+        let Input { noted, events, buffer } = input;
         let is_idle = self.queue.is_empty() && self.readable.is_empty();
         let polled = self.poll.poll(events, Some(if is_idle { until.since(self.now) } else { Duration::ZERO }));
         self.now = self.node.options.clock.boot();
@@ -195,10 +191,7 @@ impl<'a, H: Handler> Thread<'a, H> {
         }
         std::iter::from_fn(|| self.handlers.try_join_next()).for_each(|ended| report("handler", ended));
         for token in std::mem::take(&mut self.readable) {
-            let more = self.with(token, |guest, now| guest.receive(buffer, now, requests));
-            self.readable.extend((more == Some(true)).then_some(token));
-            self.unflushed.insert(token);
-            requests.drain(..).for_each(|(call, bytes)| self.admit(Request { token, call, bytes }));
+            self.receive(token, buffer);
         }
         Ok(ControlFlow::Continue(()))
     }
@@ -238,18 +231,30 @@ impl<'a, H: Handler> Thread<'a, H> {
         None
     }
 
-    fn admit(&mut self, request: Request) {
-        let handler = &self.node.handler;
-        let Some(haste) = handler.haste(&request.bytes).filter(|_| request.bytes.len() <= SMALL_REQUEST_BYTES) else {
-            return self.hand_over(request);
-        };
-        let Err(request) = self.queue.offer(request, haste, self.now) else { return };
-        if haste == Haste::Patient {
-            return self.hand_over(request);
+    /// Reads a connection once. What is refused is not copied.
+    fn receive(&mut self, token: Token, buffer: &mut [u8]) {
+        let Self { node, guests, queue, now, .. } = self;
+        let Some(guest) = guests.get_mut(&token) else { return };
+        let mut others = Vec::new();
+        let received = guest.receive(buffer, *now, |call, bytes| {
+            let haste = node.handler.haste(&bytes).filter(|_| bytes.len() <= SMALL_REQUEST_BYTES);
+            let waits = haste.is_some_and(|haste| queue.lets_in(haste, *now));
+            if !waits && matches!(haste, Some(Haste::Urgent(_))) {
+                return Some(node.handler.refuse(&bytes));
+            }
+            let request = Request { token, call, bytes: bytes.into_owned().into() };
+            if waits {
+                queue.push(request, *now)
+            } else {
+                others.push(request)
+            }
+            None
+        });
+        if self.with(token, |_, _| received) == Some(true) {
+            self.readable.insert(token);
         }
-        // Written with all other refusals of this turn.
-        let refusal = handler.refuse(&request.bytes);
-        self.with(request.token, |guest, _| Ok(guest.reply(request.call, Ok(refusal))));
+        self.unflushed.insert(token);
+        others.into_iter().for_each(|request| self.hand_over(request));
     }
 
     /// Answers requests for a turn; false after a panic.
