@@ -39,6 +39,7 @@ pub(crate) async fn start() -> (tempfile::TempDir, Arc<Replica<RealDisk>>) {
         timing: RaftTiming::default(),
         budget: NodeBudget::default(),
         couriers: crate::Couriers::default(),
+        applying: crate::ApplyTurns::default(),
         thawing: Arc::new(Semaphore::new(0)),
     };
     let (machine, _state) = RootMachine::new(ClusterId(1), 1);

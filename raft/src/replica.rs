@@ -41,6 +41,7 @@ use crate::seam::check_seam;
 use crate::snapshots::SnapshotStore;
 use crate::state_machine::{Builds, StateMachine};
 use crate::transfer::{Announcement, Incoming};
+use crate::turns::ApplyTurns;
 use crate::types::{Command, Entry, Member, Reply, StoaTypes, decode_snapshot_meta};
 use crate::vouched::Vouched;
 use crate::wal::{RecoveredGroup, Wal, WalError, WalErrorClass};
@@ -74,6 +75,8 @@ pub struct ReplicaEnvironment<D, T> {
     pub budget: NodeBudget,
     /// Whose turn it is to take in what its machine was restored from: one place.
     pub thawing: Arc<Semaphore>,
+    /// Whose turn it is to apply entries.
+    pub applying: ApplyTurns,
 }
 
 /// One replica of one group.
@@ -131,7 +134,7 @@ impl<D: Disk> Replica<D> {
         check_seam(&env.disk, snapshots.dir(), partition, id, &mut log, covered).await?;
         let untouched = log.is_untouched(id) && newest.is_none();
         let verdicts = machine.verdicts();
-        let machine = StateMachine::open(machine, snapshots.clone(), newest).await?;
+        let machine = StateMachine::open(machine, snapshots.clone(), newest, env.applying.clone()).await?;
         let (restored, builds) = (machine.restored(), machine.builds());
         let network = GroupNetwork::new(env, partition, id);
         let cutting = network.cutting.clone();

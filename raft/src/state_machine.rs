@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 
 use crate::machine::{ApplyError, Machine, SnapshotPart};
 use crate::snapshots::{SnapshotHandle, SnapshotStore, SnapshotWriter, reach};
+use crate::turns::ApplyTurns;
 use crate::types::{LogId, Reply, SnapshotMeta, StoaTypes, StoredMembership};
 
 /// A machine with its place in the log. What kind it is, only those know who ask it: so openraft is compiled once for all kinds.
@@ -28,6 +29,7 @@ pub struct StateMachine<D> {
     membership: StoredMembership,
     /// Notified when the machine has been restored.
     restored: Arc<Notify>,
+    turns: ApplyTurns,
 }
 
 /// What is known of how a replica's snapshots come about.
@@ -61,6 +63,7 @@ impl<D: Disk> StateMachine<D> {
         mut machine: Box<dyn Machine>,
         snapshots: SnapshotStore<D>,
         newest: Option<SnapshotHandle<D>>,
+        turns: ApplyTurns,
     ) -> io::Result<Self> {
         let (mut applied, mut membership) = (None, StoredMembership::default());
         let restored = Arc::new(Notify::new());
@@ -73,7 +76,8 @@ impl<D: Disk> StateMachine<D> {
             machine.verdicts().load(snapshots.disk(), snapshots.dir()).await;
             restored.notify_one();
         }
-        Ok(Self { machine, snapshots, newest: Arc::new(Mutex::new(newest)), builds, applied, membership, restored })
+        let newest = Arc::new(Mutex::new(newest));
+        Ok(Self { machine, snapshots, newest, builds, applied, membership, restored, turns })
     }
 
     /// Has the machine take in what it was restored from; see [`Machine::thaw`].
@@ -125,6 +129,7 @@ impl<D: Disk> RaftStateMachine<StoaTypes> for StateMachine<D> {
         S: Stream<Item = Result<EntryResponder<StoaTypes>, io::Error>> + Unpin + Send,
     {
         let mut entries = std::pin::pin!(entries.peekable());
+        let mut turn = self.turns.begin();
         while let Some(item) = entries.next().await {
             let (mut entry, responder) = item?;
             let index = LogIndex(entry.log_id.index);
@@ -147,6 +152,7 @@ impl<D: Disk> RaftStateMachine<StoaTypes> for StateMachine<D> {
                     None
                 }
                 EntryPayload::Normal(command) => {
+                    turn.take(command.bytes.len()).await;
                     let machine = &mut self.machine;
                     // A panic here is a bug that every replica has: this group stops on this node, and nothing else.
                     let result = std::panic::catch_unwind(AssertUnwindSafe(|| machine.apply(index, &command.bytes)));

@@ -446,6 +446,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             timing: options.timing,
             budget: NodeBudget::default(),
             couriers: stoa_raft::Couriers::default(),
+            applying: stoa_raft::ApplyTurns::default(),
             // There is a turn when replicas have caught up.
             thawing: Arc::new(Semaphore::new(0)),
         };

@@ -274,6 +274,7 @@ impl Process {
             timing: RaftTiming::default(),
             budget: NodeBudget::default(),
             couriers: stoa_raft::Couriers::default(),
+            applying: stoa_raft::ApplyTurns::default(),
             thawing: std::sync::Arc::new(tokio::sync::Semaphore::new(1)),
         };
         Ok((Self { disk: disk.clone(), wal, env }, recovered))

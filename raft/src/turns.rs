@@ -1,0 +1,106 @@
+//! Groups take turns to apply large entries, and between two turns the node does whatever else is ready.
+//!
+//! A batch takes a millisecond or two. tokio looks at its sockets once in 61 tasks, so dozens of groups that all apply would keep heartbeats
+//! and appends waiting for longer than these may take.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+/// Bytes of entries that a group applies without a turn when it begins: a small write does not wait behind the batches of all others.
+const FREE_BYTES: usize = 8 << 10;
+/// Bytes of entries of a turn, after which all else goes first: about a millisecond.
+const TURN_BYTES: usize = 128 << 10;
+/// What an entry costs beside its rows, in bytes of rows.
+const ENTRY_BYTES: usize = 1 << 10;
+
+/// The turns of a node; clones share them.
+#[derive(Clone)]
+pub struct ApplyTurns(Arc<Shared>);
+
+struct Shared {
+    places: Semaphore,
+    /// Since the last pause.
+    bytes: AtomicUsize,
+}
+
+impl Default for ApplyTurns {
+    /// With a place for each thread of the runtime that it is made in.
+    fn default() -> Self {
+        let threads = tokio::runtime::Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
+        Self(Arc::new(Shared { places: Semaphore::new(threads), bytes: AtomicUsize::new(0) }))
+    }
+}
+
+/// One group's way through the entries that it applies in one go.
+pub(crate) struct Turn<'a> {
+    shared: &'a Shared,
+    /// Bytes that it may apply before it waits again.
+    left: usize,
+    place: Option<SemaphorePermit<'a>>,
+}
+
+impl ApplyTurns {
+    pub(crate) fn begin(&self) -> Turn<'_> {
+        Turn { shared: &self.0, left: FREE_BYTES, place: None }
+    }
+}
+
+impl Turn<'_> {
+    /// Waits until an entry of so many bytes may be applied.
+    pub async fn take(&mut self, bytes: usize) {
+        let (bytes, Shared { places, bytes: applied }) = (bytes + ENTRY_BYTES, self.shared);
+        if bytes > self.left {
+            self.place = None;
+            (self.place, self.left) = (places.acquire().await.ok(), TURN_BYTES);
+            if applied.load(Ordering::Relaxed) + bytes > TURN_BYTES {
+                applied.store(0, Ordering::Relaxed);
+                // With the place: else the next group would take it, and nothing would go first.
+                tokio::task::yield_now().await;
+            }
+        }
+        self.left = self.left.saturating_sub(bytes);
+        applied.fetch_add(bytes, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex;
+
+    use stoa_env::JoinSet;
+
+    use super::*;
+
+    /// In which order groups apply their entries of so many bytes.
+    async fn order(groups: &[(usize, usize)]) -> Vec<usize> {
+        let (turns, order, mut tasks) = (ApplyTurns::default(), Arc::new(Mutex::new(Vec::new())), JoinSet::new());
+        for (group, &(entries, bytes)) in groups.iter().enumerate() {
+            let (turns, order) = (turns.clone(), order.clone());
+            tasks.spawn(async move {
+                let mut turn = turns.begin();
+                for _ in 0..entries {
+                    turn.take(bytes).await;
+                    order.lock().unwrap().push(group);
+                }
+            });
+        }
+        while let Some(ended) = tasks.join_next().await {
+            ended.unwrap();
+        }
+        order.lock().unwrap().clone()
+    }
+
+    #[tokio::test]
+    async fn groups_apply_large_entries_in_turn_and_a_small_one_goes_between() {
+        assert_eq!(order(&[(3, TURN_BYTES), (3, TURN_BYTES), (2, 100)]).await, [2, 2, 0, 1, 0, 1, 0, 1]);
+    }
+
+    #[tokio::test]
+    async fn a_turn_is_as_long_with_small_entries_as_with_a_large_one() {
+        let order = order(&[(3, TURN_BYTES), (300, 0)]).await;
+        let turns: Vec<_> = order.chunk_by(|one, next| one == next).map(|turn| (turn[0], turn.len())).collect();
+        assert_eq!(turns, [(1, 8), (0, 1), (1, 128), (0, 1), (1, 128), (0, 1), (1, 36)]);
+    }
+}
