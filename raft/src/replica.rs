@@ -532,7 +532,9 @@ impl<D: Disk> Replica<D> {
             }
             RaftCall::Vote(request) => RaftAnswer::Vote(self.raft.vote(request).await.map_err(|e| e.to_string())?),
             RaftCall::PreVote(request) => {
+                let theirs = request.last_log_id;
                 let answer: VoteResponse<StoaTypes> = self.raft.pre_vote(request).await.map_err(|e| e.to_string())?;
+                self.campaign_if_ahead(theirs, answer.last_log_id).await;
                 RaftAnswer::Vote(answer)
             }
             RaftCall::Transfer(_) if silent => {

@@ -169,6 +169,11 @@ impl Rest {
         self.heard.is_some_and(|(heard, campaigns)| campaigns < 2 && now.since(heard) > wait)
     }
 
+    /// Whether it may campaign in place of a voter that cannot win: once, when the leader's lease has run out.
+    pub fn may_step_in(&self, now: BootTime) -> bool {
+        self.heard.is_some_and(|(heard, campaigns)| campaigns == 0 && now.since(heard) > self.timing.lease())
+    }
+
     /// It campaigns ahead of its timers, which run from now on.
     pub fn on_campaign(&mut self, now: BootTime) {
         self.heard = self.heard.map(|(heard, campaigns)| (heard, campaigns + 1));
@@ -259,6 +264,16 @@ mod tests {
         assert_eq!(at(1_800, |_, _| {}), (true, true));
         assert_eq!(at(1_800, Rest::on_campaign), (true, true));
         assert_eq!(at(2_000, Rest::on_campaign), (true, false));
+    }
+
+    #[test]
+    fn a_follower_steps_in_once_after_the_lease() {
+        let mut rest = Rest::new(RaftTiming::default(), ms(0));
+        assert!(!rest.may_step_in(ms(900)), "it has never heard a leader");
+        rest.on_heartbeat(ms(1_000));
+        assert!(!rest.may_step_in(ms(1_600)) && rest.may_step_in(ms(1_601)));
+        rest.on_campaign(ms(1_700));
+        assert!(!rest.may_step_in(ms(1_800)));
     }
 
     #[test]

@@ -7,6 +7,7 @@ use stoa_env::{Disk, planted};
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId, ReplicaId};
 
 use crate::replica::Replica;
+use crate::types::LogId;
 
 /// Entries that a voter may lack when proposals are held for it: those that may be under way.
 const LAG_MAX: u64 = crate::budget::PROPOSALS_MAX as u64;
@@ -68,9 +69,21 @@ impl<D: Disk> Replica<D> {
             return;
         }
         if self.leader().is_some_and(|leader| self.successors(leader).first() == Some(&self.id())) && may_campaign() {
-            self.with_rest(|rest, now| rest.on_campaign(now));
-            let _halted_meanwhile = self.context.run(self.raft.trigger().elect(true)).await;
+            self.campaign().await;
         }
+    }
+
+    /// After another voter has asked whether it would be elected, with the ends of both logs. With the shorter log it cannot be, and would keep
+    /// the group waiting for this one's timers.
+    pub(crate) async fn campaign_if_ahead(&self, theirs: Option<LogId>, ours: Option<LogId>) {
+        if theirs < ours && self.with_rest(|rest, now| rest.may_step_in(now)) && !self.leads() {
+            self.campaign().await;
+        }
+    }
+
+    async fn campaign(&self) {
+        self.with_rest(|rest, now| rest.on_campaign(now));
+        let _halted_meanwhile = self.context.run(self.raft.trigger().elect(true)).await;
     }
 
     /// The voters that may follow the leader on a node, in their order. They take turns, so that two nodes share what a third has led.

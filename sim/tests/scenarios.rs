@@ -46,6 +46,11 @@ fn leadership_is_handed_over_without_holding_a_write_up() {
     keeps_all(scenarios::handed_over);
 }
 
+#[test]
+fn the_follower_with_the_longer_log_does_not_wait_for_the_other_to_fail() {
+    keeps_all(scenarios::shorter_log);
+}
+
 /// That the scenarios can fail: `cargo test -p stoa-sim --features planted --test scenarios`.
 #[cfg(feature = "planted")]
 mod planted {

@@ -12,6 +12,7 @@ mod new_leader;
 mod restarted_voter;
 mod resting_group;
 mod rot_in_the_middle;
+mod shorter_log;
 mod stage;
 
 use crate::judges::Broken;
@@ -25,6 +26,7 @@ pub use new_leader::play as new_leader;
 pub use restarted_voter::play as restarted_voter;
 pub use resting_group::play as resting_group;
 pub use rot_in_the_middle::play as rot_in_the_middle;
+pub use shorter_log::play as shorter_log;
 
 /// A scenario.
 pub struct Scenario {
@@ -37,7 +39,7 @@ pub struct Scenario {
 }
 
 /// All scenarios.
-pub const ALL: [Scenario; 9] = [
+pub const ALL: [Scenario; 10] = [
     Scenario {
         name: "restarted_voter",
         what: "lease reads at a leader whose only voter restarts and is asked for its vote at once",
@@ -82,5 +84,10 @@ pub const ALL: [Scenario; 9] = [
         name: "handed_over",
         what: "leadership goes home under writes, and past a voter that has just died",
         play: handed_over,
+    },
+    Scenario {
+        name: "shorter_log",
+        what: "the follower that campaigns first lacks an entry, and the other is elected without a wait",
+        play: shorter_log,
     },
 ];
