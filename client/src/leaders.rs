@@ -30,11 +30,14 @@ impl LeaderSearch {
     /// Whom to ask next among `replicas` (in the order of the map, the preferred leader first). Ejected nodes come last.
     pub fn next(&mut self, replicas: &[NodeId], is_ejected: impl Fn(NodeId) -> bool) -> Step {
         // A hint outside the map is followed too: the map may be older than the hint. The caller finds no address then.
-        let hint = self.hint.take().filter(|node| !self.tried.contains(node) && !is_ejected(*node));
+        let named = self.hint.take().filter(|node| !is_ejected(*node));
+        let hint = named.filter(|node| !self.tried.contains(node));
         let rest = || replicas.iter().copied().filter(|node| !self.tried.contains(node));
         let choice = hint.or_else(|| rest().min_by_key(|node| is_ejected(*node)));
-        // Silent for this client and for all other replicas: to wait for it would be to miss the end of the election.
-        let is_dead = |node: &NodeId| self.leaderless >= replicas.len().max(3) - 1 && is_ejected(*node);
+        // Silent for this client, and all other replicas hear no leader or name one that was elected since it was asked: to wait for it would
+        // be to miss the end of the election.
+        let is_elsewhere = named.is_some() || self.leaderless >= replicas.len().max(3) - 1;
+        let is_dead = |node: &NodeId| is_elsewhere && is_ejected(*node);
         match choice.filter(|node| !is_dead(node)) {
             Some(node) => {
                 self.tried.push(node);
@@ -42,7 +45,7 @@ impl LeaderSearch {
             }
             None => {
                 self.tried.clear();
-                self.leaderless = 0;
+                (self.hint, self.leaderless) = (named, 0);
                 Step::Pause
             }
         }
@@ -82,6 +85,16 @@ mod tests {
         let mut search = LeaderSearch::new(Some(NodeId(1)));
         let order: Vec<_> = (0..4).map(|_| search.next(&REPLICAS, |node| node == NodeId(1))).collect();
         assert_eq!(order, [Step::Ask(NodeId(2)), Step::Ask(NodeId(3)), Step::Ask(NodeId(1)), Step::Pause]);
+    }
+
+    #[test]
+    fn one_that_was_elected_since_it_was_asked_is_asked_again_before_a_silent_node() {
+        let (mut search, is_silent) = (LeaderSearch::default(), |node: NodeId| node.0 == 1);
+        assert_eq!(search.next(&REPLICAS, is_silent), Step::Ask(NodeId(2)));
+        search.on_leaderless();
+        assert_eq!(search.next(&REPLICAS, is_silent), Step::Ask(NodeId(3)));
+        search.on_hint(NodeId(2));
+        assert_eq!([(); 2].map(|()| search.next(&REPLICAS, is_silent)), [Step::Pause, Step::Ask(NodeId(2))]);
     }
 
     #[test]

@@ -17,12 +17,17 @@ use stoa_protocol::{ErrorClass, ErrorCode, FeatureGroup, MapVersion, NodeId, Par
 use crate::client::{Client, NODE_LIMIT};
 use crate::error::{CallError, WriteError};
 use crate::leaders::{LeaderSearch, Step};
-use crate::peers::PeerFailure;
+use crate::peers::{PeerFailure, Peers};
 use crate::retry::Backoff;
 use crate::shared::{Shared, WRITES_MAX};
 
 /// How long a node that owes an answer may leave a ping unanswered, and all else: about as long as its followers wait for it.
 const SILENCE_MAX: Duration = Duration::from_millis(600);
+
+/// For so long, which an election takes, a node that was silent is sent a request only if it answers a ping within the limit: else the request
+/// would wait there while a successor is ready.
+const WARY: Duration = Duration::from_secs(2);
+const WARY_PING_LIMIT: Duration = Duration::from_millis(100);
 
 /// What to do when a request's answer is lost, so that it may have been carried out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -233,8 +238,9 @@ async fn search_leader<T: Transport, R: Wire, A: Wire>(
     let mut backoff = Backoff::default();
     let mut open = false;
     let mut retry_after = Duration::ZERO;
-    let mut last: Option<CallError> = None;
+    let (mut last, mut unreached): (Option<CallError>, _) = (None, None);
     let mut patience = if resend { NODE_LIMIT } else { deadline.since(shared.now()) };
+    let wary_until = shared.now().plus(WARY.min(deadline.since(shared.now()) / 2));
     while shared.now() < deadline && backoff.attempt() {
         shared.gauges.attempts.note(backoff.attempts().into());
         let step = {
@@ -259,6 +265,10 @@ async fn search_leader<T: Transport, R: Wire, A: Wire>(
             shared.want_map(MapVersion(routes.map().version.0 + 1));
             continue;
         };
+        if let Err(error) = knock(shared, (node, to), wary_until).await {
+            unreached = Some(error);
+            continue;
+        }
         let sent = shared.now();
         let usual = if kind == Kind::Write { shared.patience.limit(sent) } else { NODE_LIMIT };
         // Half of the time is left for a successor, should this one be cut off from its followers.
@@ -332,8 +342,23 @@ async fn search_leader<T: Transport, R: Wire, A: Wire>(
             break;
         }
     }
-    let last = last.unwrap_or_else(|| no_leader(partition));
+    let last = last.or(unreached).unwrap_or_else(|| no_leader(partition));
     Err(LeaderFailure { last, attempts: backoff.attempts(), open })
+}
+
+/// Fails if the node is ejected, has answered nobody of late, and a ping does not reach it. All else is left to the request.
+async fn knock<T: Transport>(shared: &Shared<T>, (node, to): (NodeId, Peer), until: BootTime) -> Result<(), CallError> {
+    let now = shared.now();
+    let is_silent = |peers: &Peers| peers.is_ejected(node) && now.since(peers.last_heard(node)) >= NODE_LIMIT;
+    if until.since(now) < WARY_PING_LIMIT || !is_silent(&shared.nodes().peers) {
+        return Ok(());
+    }
+    match shared.call(to, Kind::Ping, &shared.body(&Empty), WARY_PING_LIMIT).await {
+        Err(error @ CallError::Transport(TransportError::TimedOut { .. } | TransportError::NotSent { .. })) => {
+            Err(error)
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Calls a node, and pings it whenever it has answered nobody for a while: a leader that commits slowly answers pings, a dead one does not. What may be

@@ -69,6 +69,20 @@ async fn a_dead_leader_is_left_for_the_next_one() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_silent_leader_is_not_sent_the_write_again_though_the_others_still_name_it() {
+    let cluster = Cluster::new();
+    let (client, (partition, rows)) = (cluster.client().await, batch(&cluster, 5));
+    cluster.set(1, Mood::Silent);
+    let electing = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        cluster.state().leader = 2;
+    };
+    let options = WriteOptions { on_lost_answer: OnLostAnswer::Resend, ..WriteOptions::default() };
+    tokio::join!(client.write(partition, &rows, &options), electing).0.unwrap();
+    assert_eq!(cluster.asked(Kind::Write).into_iter().filter(|node| *node == 1).count(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lost_answer_is_an_open_outcome_unless_the_batch_may_be_sent_again() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
