@@ -26,6 +26,7 @@ pub struct Metrics {
     /// Those for overload, which come by the ten thousand and must cost little.
     overloads: IntCounter,
     pub(super) declined: IntCounter,
+    pub(super) held: IntCounter,
     writes: Histogram,
     rows_written: IntCounter,
     pub(super) syncs: Histogram,
@@ -104,6 +105,10 @@ impl Default for Metrics {
             declined: register(
                 &registry,
                 IntCounter::new("stoa_declined_reads_total", "Reads that were told to ask partition by partition."),
+            ),
+            held: register(
+                &registry,
+                IntCounter::new("stoa_held_writes_total", "Batches that waited for a node that lags."),
             ),
             views: Mutex::default(),
             past: Mutex::default(),

@@ -18,6 +18,7 @@
 //! - [`upkeep`]: replicas are taught their schema, brought up to date, their logs cut, their memory given back.
 //! - [`memory`]: what it is used for, by group.
 //! - [`room`]: how full it is, here and at the nodes of followers.
+//! - [`pace`]: heavy writers wait for nodes that [`lag`].
 //! - [`requests`]: frames in, frames out; [`reads`], [`writes`], [`fates`], [`facts`], [`listing`] and [`questions`] do the work; [`unwritten`]: reads of groups
 //!   that a partition has never been written to.
 //! - [`at_once`]: reads that need no waiting, of the replicas in [`serving`]; [`mixed`]: those whose keys are of any partitions.
@@ -44,12 +45,14 @@ mod freshness;
 pub mod gate;
 pub mod hosting;
 pub mod identity;
+mod lag;
 mod leaders;
 pub(crate) mod listing;
 mod memory;
 pub mod metrics;
 mod mixed;
 mod moves;
+mod pace;
 mod preflight;
 mod pulses;
 mod questions;
@@ -384,6 +387,7 @@ pub struct Node<D: Disk, T: Transport> {
     pub(crate) witness: Witness,
     pub(crate) clocks: Clocks,
     pub(crate) room: Room,
+    pace: pace::Pace,
     /// The copy of the root state on disk.
     pub(crate) written_state: tokio::sync::Mutex<state_file::Written>,
     pub(crate) told: Told,
@@ -484,6 +488,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             witness,
             clocks: Clocks::new(&bounds),
             room: Room::default(),
+            pace: pace::Pace::default(),
             written_state: tokio::sync::Mutex::new(state_file::Written::of(cached_version)),
             told,
             unwritten,
@@ -513,6 +518,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         node.spawn_vital("teach schemas", upkeep::teach_schemas(Arc::downgrade(&node)));
         node.spawn_vital("catch up", upkeep::catch_up(Arc::downgrade(&node)));
         node.spawn_vital("keep fresh", freshness::keep_fresh(Arc::downgrade(&node)));
+        node.spawn_vital("watch followers", pace::watch_followers(Arc::downgrade(&node)));
         node.spawn_vital("send pulses", pulses::send(Arc::downgrade(&node)));
         node.spawn_vital("place leaders", leaders::place(Arc::downgrade(&node)));
         node.spawn_vital("ask for clocks", clocks::ask(Arc::downgrade(&node)));

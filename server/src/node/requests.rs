@@ -646,6 +646,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         for hosted in self.all_hosted() {
             let reader = hosted.view.reader();
             let mut status = hosted.replica.status();
+            // Raft hears of it when all of a long row of entries is applied.
+            status.applied = status.applied.max(reader.applied().min(status.committed));
             status.rows = reader.rows();
             status.bytes = reader.memory().total;
             let alone = hosted.alone_for(self.env.context.clock.boot());

@@ -67,7 +67,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let hosted = self.hosted_leader(request.partition)?;
         let batch = RowBatch::parse(request.batch.into())?;
         self.refuse_dropped(batch.group())?;
-        let has_left = self.check_seal(&hosted, request.step, limit).await?;
+        if self.state().catalog.may_write(who, batch.group()).is_ok() {
+            self.keep_pace(&hosted, batch.bytes().len(), end.since(self.now())).await;
+        }
+        let has_left = self.check_seal(&hosted, request.step, end.since(self.now())).await?;
         let definitions = hosted.view.definitions();
         let group = match fitting(&definitions, &batch) {
             Some(group) => group,

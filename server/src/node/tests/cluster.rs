@@ -53,6 +53,7 @@ struct NetState {
     cut: BTreeSet<(u64, u64)>,
     dropped: BTreeSet<(u64, u16)>,
     strangers: BTreeSet<u64>,
+    narrow: BTreeSet<SocketAddr>,
     silenced: BTreeSet<PartitionId>,
     seen: BTreeSet<(Channel, u16)>,
 }
@@ -79,6 +80,11 @@ impl Net {
     /// Loses nothing more of what [`lose`](Self::lose) was asked for.
     pub(super) fn lose_nothing_more(&self) {
         self.lock().dropped.clear();
+    }
+
+    /// What is sent to a node takes a second for 1.5 MB: little more than replication needs.
+    pub(super) fn narrow(&self, node: u64) {
+        self.lock().narrow.insert(addr(node));
     }
 
     /// A node whose certificate the others do not accept, nor it theirs.
@@ -149,6 +155,9 @@ impl MemoryTransport {
 impl Transport for MemoryTransport {
     async fn call(&self, to: Peer, channel: Channel, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
         let addr = to.addr;
+        if self.net.lock().narrow.contains(&addr) {
+            tokio::time::sleep(Duration::from_micros(request.len() as u64 * 2 / 3)).await;
+        }
         let node = match self.route(to, channel, &request) {
             Route::Node(node) => node,
             Route::Nobody => return Err(TransportError::NotSent { addr, reason: "nobody listens".into() }),

@@ -9,6 +9,7 @@ mod hosting;
 mod lane_orders;
 mod mixed;
 mod newest;
+mod pace;
 mod reads;
 mod repartitions;
 mod root;
