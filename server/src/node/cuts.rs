@@ -92,13 +92,16 @@ struct LogRoom {
 impl LogRoom {
     /// What each group may keep: `after_max` after its snapshot, and for followers that lag as much, of which all that this node
     /// leads share a quarter of the log. Once that is half full, each may keep its part of a quarter of it after its snapshot,
-    /// and nothing behind it: then the log finds enough that may go.
+    /// and half as much for followers, who would need whole snapshots just when the node is busiest. From three quarters on nothing stays
+    /// for them: then the log finds enough that may go.
     fn bounds(self, after_max: u64) -> CutBounds {
         let quarter = self.live_bytes_max / 4;
+        let has_room = !self.is_full && self.live_bytes <= quarter * 3;
+        let lagging_max = if has_room { after_max.min(quarter / self.leaders) } else { 0 };
         if self.live_bytes > self.live_bytes_max / 2 {
-            return CutBounds { after_max: after_max.min(quarter / self.replicas), kept_max: 0, lagging_max: 0 };
+            let after_max = after_max.min(quarter / self.replicas);
+            return CutBounds { after_max, kept_max: 0, lagging_max: lagging_max / 2 };
         }
-        let lagging_max = if self.is_full { 0 } else { after_max.min(quarter / self.leaders) };
         CutBounds { after_max, kept_max: KEPT_BYTES, lagging_max }
     }
 }
@@ -149,7 +152,8 @@ mod tests {
         assert_eq!(room.bounds(15).lagging_max, 15);
         assert_eq!(LogRoom { is_full: true, ..room }.bounds(1_000).lagging_max, 0);
         let pressed = LogRoom { live_bytes: 513, ..room };
-        assert_eq!(pressed.bounds(1_000), CutBounds { after_max: 4, kept_max: 0, lagging_max: 0 });
+        assert_eq!(pressed.bounds(1_000), CutBounds { after_max: 4, kept_max: 0, lagging_max: 8 });
+        assert_eq!(LogRoom { live_bytes: 769, ..room }.bounds(1_000).lagging_max, 0);
     }
 
     fn log(after: u64, written: u64) -> Logged {
