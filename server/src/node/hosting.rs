@@ -36,6 +36,7 @@ use stoa_store::{LaneOrders, StoreOptions};
 
 use super::failures::Failure;
 use super::repartition::Gone;
+use super::upkeep::each;
 use super::{HELD_CALLS, Hosted, Node};
 
 /// How long a voter that is not the preferred leader waits before it forms a group that nobody has formed.
@@ -47,6 +48,9 @@ const HANDOVER_LIMIT: Duration = Duration::from_secs(1);
 /// How long a leader may take to say whether its group can spare a voter, and the pause before it is asked again.
 const SPARE_LIMIT: Duration = Duration::from_millis(300);
 const SPARE_PAUSE: Duration = Duration::from_millis(500);
+
+/// Replicas that start side by side, unless the node has more threads: each waits for the device, and applies its log.
+const STARTS_AT_ONCE: usize = 4;
 
 /// What the loop remembers between two looks.
 #[derive(Debug, Default)]
@@ -75,6 +79,16 @@ impl Looks {
         let known = self.lane_orders.take().filter(|(of, _)| *of == version);
         let (_, orders) = self.lane_orders.insert(known.unwrap_or_else(|| (version, Arc::new(orders_of(state)))));
         orders.clone()
+    }
+
+    /// The replica has started that is placed here.
+    fn note_start(&mut self, partition: &PartitionInfo, replica: ReplicaId, now: BootTime) {
+        self.stopped.remove(&partition.id);
+        // Only the first replicas form a group. Where one of them has been replaced, the group has been formed, by them: to
+        // form it again, with others, would give the same place in the log another meaning.
+        if partition.replicas.iter().all(|other| other.id.0 <= FIRST_REPLICAS) && replica.0 <= FIRST_REPLICAS {
+            self.unformed.insert(partition.id, now);
+        }
     }
 }
 
@@ -119,12 +133,51 @@ pub(super) async fn host_placed<D: Disk, T: Transport>(node: &Arc<Node<D, T>>, l
     }
     node.accept_data();
     looks.asking = false;
+    resume(node, &state, looks).await;
     for set in &state.map.sets {
         for partition in &set.partitions {
             host_one(node, &state, set, partition, looks).await;
         }
     }
     looks.gone.erase(node, &state).await;
+}
+
+/// Starts side by side those replicas that go on with their own files, as all do after a restart. All other cases are for [`host_one`].
+async fn resume<D: Disk, T: Transport>(node: &Arc<Node<D, T>>, state: &Arc<RootState>, looks: &mut Looks) {
+    let at_once = STARTS_AT_ONCE.max(tokio::runtime::Handle::current().metrics().num_workers());
+    let (mut starts, mut begun) = (JoinSet::new(), Vec::new());
+    for (incarnation, partition) in missing(node, state) {
+        let id = partition.id;
+        let Some(replica) = state.replica_on(partition, node.info.id) else { continue };
+        if !node.env.life_of(id).await.is_ok_and(|life| life == Some(Life::Lives(replica))) {
+            continue;
+        }
+        if starts.len() == at_once
+            && let Some(Err(error)) = starts.join_next().await
+            && let Ok(panic) = error.try_into_panic()
+        {
+            std::panic::resume_unwind(panic);
+        }
+        begun.push((partition, replica));
+        let (node, state, orders) = (node.clone(), state.clone(), looks.lane_orders(state));
+        starts.spawn(async move {
+            match start_one(&node, &state, incarnation, (id, replica), orders).await {
+                Ok(hosted) => node.add_hosted(hosted),
+                Err(error) => node.fail_replica(id, Failure::of_start(replica, &error, node.now())),
+            }
+        });
+    }
+    each(starts, |()| {}).await;
+    for (partition, replica) in begun.into_iter().filter(|(partition, _)| node.hosted(partition.id).is_some()) {
+        looks.note_start(partition, replica, node.now());
+    }
+}
+
+/// The partitions of which no replica runs here, and none has failed or is damaged; each with the incarnation of its set.
+fn missing<'a, D: Disk, T: Transport>(node: &Node<D, T>, state: &'a RootState) -> Vec<(u32, &'a PartitionInfo)> {
+    let all = state.map.sets.iter().flat_map(|set| set.partitions.iter().map(|of| (set.incarnation, of)));
+    let is_missing = |id| node.hosted(id).is_none() && node.failure(id).is_none() && node.damaged(id, false).is_none();
+    all.filter(|(_, partition)| is_missing(partition.id)).collect()
 }
 
 async fn host_one<D: Disk, T: Transport>(
@@ -216,6 +269,12 @@ async fn is_spared<D: Disk, T: Transport>(
 }
 
 impl<D: Disk, T: Transport> Node<D, T> {
+    fn add_hosted(&self, hosted: Hosted<D>) {
+        let partition = hosted.replica.partition();
+        self.forget_recovered(partition);
+        self.partitions.write().unwrap_or_else(|e| e.into_inner()).insert(partition, Arc::new(hosted));
+    }
+
     /// Whether the leader of a group says that it can do without a voter: all others have everything.
     pub(super) async fn ask_to_spare(&self, state: &RootState, partition: &PartitionInfo, replica: ReplicaId) -> bool {
         if let Some(hosted) = self.hosted(partition.id).filter(|hosted| hosted.replica.leads()) {
@@ -303,16 +362,16 @@ async fn start_placed<D: Disk, T: Transport>(
             if stopped || failed || node.damaged(partition.id, false).is_some() {
                 return Ok(());
             }
-            let hosted = match start_one(node, state, set, (partition.id, id), looks.lane_orders(state)).await {
-                Ok(hosted) => hosted,
-                // It is this one that failed, and not the one that is to take its place.
-                Err(error) => {
-                    node.fail_replica(partition.id, Failure::of_start(id, &error, node.now()));
-                    return Ok(());
-                }
-            };
-            node.forget_recovered(partition.id);
-            node.partitions.write().unwrap_or_else(|e| e.into_inner()).insert(partition.id, Arc::new(hosted));
+            let hosted =
+                match start_one(node, state, set.incarnation, (partition.id, id), looks.lane_orders(state)).await {
+                    Ok(hosted) => hosted,
+                    // It is this one that failed, and not the one that is to take its place.
+                    Err(error) => {
+                        node.fail_replica(partition.id, Failure::of_start(id, &error, node.now()));
+                        return Ok(());
+                    }
+                };
+            node.add_hosted(hosted);
             return Ok(());
         }
         Some(_) => {
@@ -325,15 +384,8 @@ async fn start_placed<D: Disk, T: Transport>(
     if let Some(damage) = node.damaged(partition.id, life.is_some_and(|life| life != Life::Lives(replica))) {
         return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, damage));
     }
-    let hosted = start_one(node, state, set, (partition.id, replica), looks.lane_orders(state)).await?;
-    looks.stopped.remove(&partition.id);
-    node.forget_recovered(partition.id);
-    node.partitions.write().unwrap_or_else(|e| e.into_inner()).insert(partition.id, Arc::new(hosted));
-    // Only the first replicas form a group. Where one of them has been replaced, the group has been formed, by them: to
-    // form it again, with others, would give the same place in the log another meaning.
-    if partition.replicas.iter().all(|other| other.id.0 <= FIRST_REPLICAS) && replica.0 <= FIRST_REPLICAS {
-        looks.unformed.insert(partition.id, node.now());
-    }
+    node.add_hosted(start_one(node, state, set.incarnation, (partition.id, replica), looks.lane_orders(state)).await?);
+    looks.note_start(partition, replica, node.now());
     Ok(())
 }
 
@@ -368,7 +420,7 @@ async fn form_if_nobody_has<D: Disk, T: Transport>(
 async fn start_one<D: Disk, T: Transport>(
     node: &Arc<Node<D, T>>,
     state: &RootState,
-    set: &PartitionSet,
+    incarnation: u32,
     (partition, replica): (PartitionId, ReplicaId),
     lane_orders: Arc<LaneOrders>,
 ) -> std::io::Result<Hosted<D>> {
@@ -376,7 +428,7 @@ async fn start_one<D: Disk, T: Transport>(
     let seed = state.index_seed(partition);
     let options = StoreOptions {
         index_seed: seed.ok_or_else(|| std::io::Error::other("its set has no seed"))?,
-        incarnation: set.incarnation,
+        incarnation,
         logical_bytes_max: Some(node.options.partition_bytes_max),
         lane_orders,
         ..StoreOptions::default()
