@@ -68,6 +68,9 @@ const TRANSFER_CALL_LIMIT: Duration = Duration::from_secs(1);
 /// The pause before entries are sent again to a node whose log has no room.
 const NO_ROOM_PAUSE: Duration = Duration::from_millis(20);
 
+/// The pause before a replica is asked again whose node has refused an append.
+const REFUSED_PAUSE: Duration = Duration::from_millis(100);
+
 /// The pause before entries are sent again to a node that answers nothing. Heartbeats and pulses go on, and the first answer to one ends it.
 const SILENT_PAUSE: Duration = Duration::from_secs(10);
 /// The pause before a node is spoken to again that has not vouched for this one.
@@ -172,6 +175,8 @@ pub struct ReplicaLink<T, D> {
     window: Window,
     /// Whether its last answer was too late for its bundle.
     is_slow: bool,
+    /// Whether its node has refused the last call, as one does whose replica has not started yet.
+    is_refused: bool,
     /// Appends in a row that got no answer.
     unanswered: u32,
     cutting: Arc<Notify>,
@@ -221,6 +226,7 @@ impl<T: Transport, D: Disk> RaftNetworkFactory<StoaTypes> for GroupNetwork<T, D>
             peers: self.peers.clone(),
             couriers: self.couriers.clone(),
             is_slow: false,
+            is_refused: false,
             unanswered: 0,
             cutting: self.cutting.clone(),
             vouched: self.vouched.clone(),
@@ -269,7 +275,9 @@ impl<T: Transport, D: Disk> ReplicaLink<T, D> {
         {
             return Err(lost(format!("the answer is from {envelope:?}")));
         }
-        match open_message(&message).map_err(lost)? {
+        let answer = open_message(&message).map_err(lost)?;
+        self.is_refused = matches!(answer, RaftAnswer::Refused(_));
+        match answer {
             RaftAnswer::Refused(why) => Err(lost(why)),
             answer => Ok(answer),
         }
@@ -352,6 +360,19 @@ impl<T: Transport, D: Disk> ReplicaLink<T, D> {
         Ok(answer)
     }
 
+    /// After a refusal no entries are sent until an append without any is taken: a node that starts has other work than to throw them away.
+    async fn knock_and_send(
+        &mut self,
+        rpc: AppendEntriesRequest<StoaTypes>,
+        heartbeat: Duration,
+    ) -> Result<RaftAnswer, NetworkError<StoaTypes>> {
+        if std::mem::take(&mut self.is_refused) {
+            let knock = AppendEntriesRequest { entries: Vec::new(), ..rpc };
+            self.call(Channel::Append, RaftCall::Append(knock), heartbeat).await?;
+        }
+        self.call(Channel::Append, RaftCall::Append(rpc), heartbeat).await
+    }
+
     /// Sends entries, as many as the window lets through.
     async fn append_some(
         &mut self,
@@ -364,7 +385,7 @@ impl<T: Transport, D: Disk> ReplicaLink<T, D> {
         self.appended.note_len(bytes);
         let last = rpc.entries.last().map(|entry| entry.log_id);
         let (term, before) = (rpc.vote.leader_id.term, rpc.prev_log_id);
-        let sent = self.call(Channel::Append, RaftCall::Append(rpc), heartbeat).await;
+        let sent = self.knock_and_send(rpc, heartbeat).await;
         self.unanswered = if sent.is_ok() { 0 } else { self.unanswered.saturating_add(1) };
         match sent {
             Ok(RaftAnswer::Append(answer)) => {
@@ -385,7 +406,9 @@ impl<T: Transport, D: Disk> ReplicaLink<T, D> {
             Err(_) if planted!(AckOnOneReplica) => Ok(AppendEntriesResponse::Success),
             Err(error) => {
                 self.window.shrink();
-                if self.unanswered > 1 {
+                if self.is_refused {
+                    stoa_env::sleep(REFUSED_PAUSE).await;
+                } else if self.unanswered > 1 {
                     tokio::select! {
                         biased;
                         () = self.cutting.notified() => {}
