@@ -32,6 +32,9 @@ const NAME_QUEUE_MAX: usize = 64;
 /// dropped while theirs was in flight.
 const FILE_QUEUE_MAX: usize = 4;
 
+/// A file of this size is read into huge pages: to get small ones takes longer than to fill them.
+const LARGE_FILE_BYTES: u64 = 16 << 20;
+
 const _: () = assert!(NAME_THREADS >= 2 && NAME_QUEUE_MAX >= NAME_THREADS && FILE_QUEUE_MAX >= 2);
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -184,7 +187,7 @@ impl Disk for RealDisk {
 }
 
 fn read_whole(path: &Path, limit: usize) -> io::Result<Bytes> {
-    let file = fs::File::open(path)?;
+    let mut file = fs::File::open(path)?;
     let len = file.metadata()?.len();
     let too_long = |len: u64| {
         let text = format!("{} holds {len} bytes, more than the {limit} allowed", path.display());
@@ -192,6 +195,12 @@ fn read_whole(path: &Path, limit: usize) -> io::Result<Bytes> {
     };
     if len > limit as u64 {
         return Err(too_long(len));
+    }
+    if len >= LARGE_FILE_BYTES {
+        let mut bytes = memmap2::MmapMut::map_anon(len as usize)?;
+        let _small_pages_do = bytes.advise(memmap2::Advice::HugePage);
+        file.read_exact(&mut bytes)?;
+        return Ok(Bytes::from_owner(bytes));
     }
     let mut bytes = Vec::with_capacity(len as usize);
     // One byte over the limit, so that a file that grows meanwhile is noticed.

@@ -178,14 +178,14 @@ impl Walk {
             && durable <= file.bytes.len() as u64
             && !items.iter().any(|item| item.offset() < durable && matches!(item, Item::Damage { .. }));
         let first = self.enter(file);
-        let body: u64 = items.iter().filter_map(Copied::of).map(|c| frame::frame_bytes(c.payload.len())).sum();
+        let body: u64 = items.iter().filter_map(Copied::wanted).map(|(_, bytes)| frame::frame_bytes(bytes.len())).sum();
         let split = match &file.header {
             // Rule 6: a small sound segment is written again whole, and goes.
             Some(header) if whole && body <= SUPERSEDE_BYTES_MAX => {
                 self.continues = Position { segment: header.previous, offset: header.previous_valid };
                 self.chain.pop();
                 self.replaced = Some(file.id);
-                let body = items.iter().find(|item| Copied::of(item).is_some());
+                let body = items.iter().find(|item| Copied::wanted(item).is_some());
                 body.map_or(durable, |item| item.offset()).min(durable)
             }
             _ => {

@@ -165,11 +165,15 @@ pub(super) struct Copied {
 }
 
 impl Copied {
-    /// A copy of a frame that speaks of a group; the others are of no use elsewhere.
+    /// A frame that speaks of a group; the others are of no use elsewhere.
+    pub(super) fn wanted<'a>(item: &Item<'a>) -> Option<(FrameHeader, &'a [u8])> {
+        let Item::Frame(header, payload) = *item else { return None };
+        (!matches!(header.kind, Kind::Segment | Kind::HardState | Kind::Mark)).then_some((header, payload))
+    }
+
+    /// A copy of such a frame.
     pub(super) fn of(item: &Item<'_>) -> Option<Self> {
-        let Item::Frame(header, payload) = item else { return None };
-        let speaks = !matches!(header.kind, Kind::Segment | Kind::HardState | Kind::Mark);
-        speaks.then(|| Self {
+        Self::wanted(item).map(|(header, payload)| Self {
             kind: header.kind,
             group: header.group,
             sequence: header.sequence,
