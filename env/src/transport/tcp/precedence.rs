@@ -1,25 +1,76 @@
 //! A thread for reads goes before the others of its core. Both are wishes: without them everything works, and reads wait longer.
 
-/// How much less nice than the others the thread is, where the process may do that: on a core that both want, it gets nine tenths.
-const PRECEDENCE: i32 = 10;
+use std::time::Duration;
+
+use rustix::process::{getpriority_process, setpriority_process};
+
+use crate::BootTime;
+
+/// How much less nice than the others the thread is, where the process may do that. While it is busy it gets nine tenths of a core that both
+/// want, so that replication goes on under overload. While it leaves them time anyhow it has more: whenever it has had its share, it waits for
+/// the kernel's next tick, some milliseconds, and at 99 hundredths that happens a tenth as often.
+const BUSY: i32 = 10;
+const AT_EASE: i32 = 20;
+
+/// It is at ease if it has slept for a fifth of this time.
+const LOOK_BACK: Duration = Duration::from_millis(100);
 
 /// The thread's slice of time: a few reads. From Linux 6.12 on, one that wakes takes the core at once from one with a longer slice, and
 /// need not wait until that is used up, some milliseconds later.
 #[cfg(target_os = "linux")]
 const SLICE_NS: u64 = 300_000;
 
-/// For the thread that calls it.
-pub(super) fn take() {
-    // On Linux it is a thread's own.
-    let _not_allowed = rustix::process::nice(-PRECEDENCE);
-    #[cfg(target_os = "linux")]
-    shorten_slice();
+/// That of one thread.
+pub(super) struct Precedence {
+    /// The niceness of the others.
+    usual: i32,
+    since: BootTime,
+    slept: Duration,
+    /// What was asked for last.
+    ahead: i32,
+}
+
+impl Precedence {
+    /// For the thread that calls it: on Linux niceness is a thread's own.
+    pub fn take(now: BootTime) -> Self {
+        let taken = Self::new(getpriority_process(None).unwrap_or(0), now);
+        taken.ask();
+        #[cfg(target_os = "linux")]
+        shorten_slice();
+        taken
+    }
+
+    /// After each look at the sockets, in which the thread has slept for so long.
+    pub fn note(&mut self, slept: Duration, now: BootTime) {
+        if self.changes(slept, now) {
+            self.ask();
+        }
+    }
+
+    fn new(usual: i32, now: BootTime) -> Self {
+        Self { usual, since: now, slept: Duration::ZERO, ahead: BUSY }
+    }
+
+    fn changes(&mut self, slept: Duration, now: BootTime) -> bool {
+        self.slept += slept;
+        let passed = now.since(self.since);
+        if passed < LOOK_BACK {
+            return false;
+        }
+        let ahead = if self.slept < passed / 5 { BUSY } else { AT_EASE };
+        (self.since, self.slept) = (now, Duration::ZERO);
+        std::mem::replace(&mut self.ahead, ahead) != ahead
+    }
+
+    fn ask(&self) {
+        let _not_allowed = setpriority_process(None, self.usual - self.ahead);
+    }
 }
 
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code)] // no library offers this call
 fn shorten_slice() {
-    let Ok(nice) = rustix::process::getpriority_process(None) else { return };
+    let Ok(nice) = getpriority_process(None) else { return };
     let wanted = libc::sched_attr {
         size: size_of::<libc::sched_attr>() as u32,
         sched_policy: 0,
@@ -43,6 +94,22 @@ mod tests {
     fn told(name: &str) -> Option<u64> {
         let all = std::fs::read_to_string("/proc/thread-self/sched").ok()?;
         all.lines().find_map(|line| line.strip_prefix(name)?.trim_start().strip_prefix(':')?.trim().parse().ok())
+    }
+
+    #[test]
+    fn a_thread_that_hardly_sleeps_gives_way_until_it_does_again() {
+        let (mut precedence, mut now) = (Precedence::new(0, BootTime(0)), BootTime(0));
+        let after_sleeping = |percent: u64| {
+            let changes = (0..300).filter(|_| {
+                now = now.plus(Duration::from_millis(1));
+                precedence.changes(Duration::from_micros(percent * 10), now)
+            });
+            (changes.count(), precedence.ahead)
+        };
+        assert_eq!(
+            [50, 21, 19, 0, 99].map(after_sleeping),
+            [(1, AT_EASE), (0, AT_EASE), (1, BUSY), (0, BUSY), (1, AT_EASE)]
+        );
     }
 
     #[test]

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use mio::{Events, Interest, Poll, Token, Waker};
 
 use super::guest::{Arrival, Guest};
+use super::precedence::Precedence;
 use super::queue::Queue;
 use crate::transport::accept::{Acceptor, report};
 use crate::transport::limits::SMALL_REQUEST_BYTES;
@@ -60,7 +61,6 @@ impl Server {
         let (server, runtime) = (Self(inbox.clone()), tokio::runtime::Handle::current());
         std::thread::Builder::new().name("reads".to_owned()).spawn(move || {
             let _inside = runtime.enter();
-            super::precedence::take();
             let (guests, readable, unflushed) = Default::default();
             let (queue, handlers, now) = (Queue::new(), JoinSet::new(), node.options.clock.boot());
             let thread = Thread {
@@ -73,6 +73,7 @@ impl Server {
                 unflushed,
                 queue,
                 handlers,
+                precedence: Precedence::take(now),
                 now,
                 tick_at: now,
             };
@@ -132,6 +133,7 @@ struct Thread<'a, H> {
     unflushed: BTreeSet<Token>,
     queue: Queue<Request>,
     handlers: JoinSet<()>,
+    precedence: Precedence,
     now: BootTime,
     tick_at: BootTime,
 }
@@ -172,8 +174,10 @@ impl<'a, H: Handler> Thread<'a, H> {
     fn take_in(&mut self, input: &mut Input, until: BootTime) -> io::Result<ControlFlow<()>> {
         let Input { noted, events, buffer } = input;
         let is_idle = self.queue.is_empty() && self.readable.is_empty();
-        let polled = self.poll.poll(events, Some(if is_idle { until.since(self.now) } else { Duration::ZERO }));
+        let lay_down = is_idle.then(|| self.node.options.clock.boot());
+        let polled = self.poll.poll(events, Some(lay_down.map_or(Duration::ZERO, |now| until.since(now))));
         self.now = self.node.options.clock.boot();
+        self.precedence.note(lay_down.map_or(Duration::ZERO, |then| self.now.since(then)), self.now);
         match polled {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(ControlFlow::Continue(())),
             polled => polled?,
