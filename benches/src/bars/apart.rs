@@ -269,6 +269,8 @@ async fn until_seen(reads: &Reads<BenchTransport>, id: u64, version: i64, acknow
         if seen.is_some_and(|seen| seen >= version) {
             return acknowledged.elapsed();
         }
+        // It counts into the figure. Without it the readers, which have precedence, would take the nodes' one core from replication.
+        tokio::time::sleep(Duration::from_millis(1)).await;
     }
     VISIBLE_LIMIT
 }

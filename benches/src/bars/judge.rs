@@ -367,7 +367,8 @@ pub fn p10(apart: &Apart) -> Row {
     let parts = vec![part("p99", at(0.99), "ms", (Bar::AtMost, 20.0, "ms"))];
     let mut row = row("P10", title, &repeat("P10"), parts);
     row.notes = vec![format!(
-        "{} writes, one after the other, zones {:.1} ms apart one way; p50 {:.1} ms, the longest {:.1} ms.",
+        "{} writes, one after the other, zones {:.1} ms apart one way, each looked for until it is there with pauses of 1 to 2 ms; \
+         p50 {:.1} ms, the longest {:.1} ms.",
         visible.len(),
         WAY.0.as_secs_f64() * 1e3,
         at(0.5),
