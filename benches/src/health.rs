@@ -1,4 +1,4 @@
-//! Whether a cluster is whole again: every partition has a leader, and every replica has what is committed.
+//! Whether a cluster is whole again: every partition has a leader, and every replica has started and has what is committed.
 
 #![allow(clippy::disallowed_methods)] // a measurement is in true time
 
@@ -79,11 +79,15 @@ async fn trouble(fixture: &Fixture, client: &BenchClient, allowed: Behind) -> Op
         match client.status(NodeId(node), STATUS_LIMIT).await {
             Err(error) => return Some(format!("node {node}: {error}")),
             Ok(status) => {
+                let lacks = stoa::survey::lacks(&client.map(), NodeId(node), &status);
                 for replica in status.replicas {
                     if !replica.trouble.is_empty() {
                         return Some(format!("node {node}, partition {}: {}", replica.partition, replica.trouble));
                     }
                     replicas.entry(replica.partition).or_default().push(replica);
+                }
+                if let Some(lacks) = lacks {
+                    return Some(format!("node {node}: {lacks}"));
                 }
             }
         }

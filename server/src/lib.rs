@@ -15,5 +15,5 @@ pub mod load;
 pub mod local_cluster;
 mod machine;
 pub mod node;
-mod survey;
+pub mod survey;
 mod web;

@@ -9,6 +9,7 @@ use stoa_env::Transport;
 use stoa_protocol::message::{MoveInfo, NodeStatus, ReplicaStatus};
 use stoa_protocol::{ClusterMap, NodeId, PartitionId, ROOT_PARTITION};
 
+/// What each node has said, or why it has not.
 pub type Nodes = BTreeMap<NodeId, Result<NodeStatus, String>>;
 
 /// Asks all at once.
@@ -44,6 +45,7 @@ pub fn moves(nodes: &Nodes) -> Vec<MoveInfo> {
     newest.map(|status| status.moves.clone()).unwrap_or_default()
 }
 
+/// What the replicas of each partition have said.
 pub fn by_partition(nodes: &Nodes) -> BTreeMap<PartitionId, Vec<(NodeId, ReplicaStatus)>> {
     let mut out: BTreeMap<PartitionId, Vec<_>> = BTreeMap::new();
     for (node, status) in nodes.iter().filter_map(|(node, status)| Some((*node, status.as_ref().ok()?))) {

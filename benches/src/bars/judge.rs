@@ -289,8 +289,12 @@ pub fn p7(big: &Big) -> Row {
         let late = || format!("not within {} s more", FAST_LIMIT.as_secs());
         let fast = found.fast.map_or_else(late, |fast| format!("{:.1} s", fast.as_secs_f64()));
         let (before, ms) = (&found.before, |time: Duration| time.as_secs_f64() * 1e3);
+        let times = match found.right {
+            Ok(_) => format!("right after {right:.1} s; p99 within twice that before after: {fast}"),
+            Err(_) => "given up".to_owned(),
+        };
         notes.push(format!(
-            "{name}: right after {right:.1} s; p99 within twice that before after: {fast}. Before, under the same writes: p50 \
+            "{name}: {times}. Before, under the same writes: p50 \
              {:.2} ms, p99 {:.2} ms, {} of {} reads not answered whole in time.",
             ms(before.p50),
             ms(before.p99),
