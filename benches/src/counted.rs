@@ -70,4 +70,8 @@ impl<T: Transport> Transport for Counted<T> {
         }
         Ok(answer)
     }
+
+    fn is_connected(&self, to: Peer, channel: Channel) -> bool {
+        self.inner.is_connected(to, channel)
+    }
 }

@@ -29,4 +29,8 @@ impl<T: Transport> Transport for Directed<T> {
             _ => self.inner.call(to, channel, request, limit).await,
         }
     }
+
+    fn is_connected(&self, to: Peer, channel: Channel) -> bool {
+        self.only.is_some() || self.inner.is_connected(to, channel)
+    }
 }

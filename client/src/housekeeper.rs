@@ -1,11 +1,12 @@
-//! What goes on beside the calls: pings of ejected peers, newer maps, and the way back to a cluster of which no node is left.
+//! What goes on beside the calls: pings of ejected peers, spare connections, newer maps, and the way back to a cluster of which no node is left.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use stoa_env::{Address, Transport};
+use stoa_env::{Address, Channel, Transport};
 use stoa_protocol::message::{Empty, Kind};
 use stoa_protocol::{MapVersion, NodeId};
 
@@ -17,10 +18,13 @@ use crate::shared::Shared;
 /// Time between two attempts to fetch a map: answers that show a newer one come by the hundred.
 const MAP_PAUSE: Duration = Duration::from_millis(20);
 
+/// Time between two attempts to make spare connections: less than a node takes from its start until the next one may end.
+const SPARE_PAUSE: Duration = Duration::from_millis(400);
+
 /// The client's one background task; it ends when its task group is dropped.
 pub(crate) async fn housekeep<T: Transport>(shared: Arc<Shared<T>>, seeds: Vec<Address>) {
     // Loops of one task, so that a slow ping does not delay a map.
-    tokio::join!(keep_pinging(&shared), keep_map(&shared), keep_contact(&shared, &seeds));
+    tokio::join!(keep_pinging(&shared), keep_spares(&shared), keep_map(&shared), keep_contact(&shared, &seeds));
 }
 
 async fn keep_pinging<T: Transport>(shared: &Shared<T>) {
@@ -39,6 +43,29 @@ async fn ping<T: Transport>(shared: &Shared<T>, node: NodeId) {
     let good = shared.call(to, Kind::Ping, &shared.body(&Empty), PING_EVERY).await.is_ok();
     let now = shared.now();
     shared.nodes().peers.on_ping(node, good, now);
+}
+
+/// Connects ahead of need: when a zone is lost, all of its readers would else shake hands at once, with nodes that are busy electing. A ping
+/// that fails says nothing of its node here: a handshake may take longer, and goes on without it.
+async fn keep_spares<T: Transport>(shared: &Shared<T>) {
+    loop {
+        stoa_env::sleep(SPARE_PAUSE).await;
+        join_all(unconnected(shared).into_iter().map(|node| ping(shared, node))).await;
+    }
+}
+
+/// The nodes in use that a read may have to turn to, and would need a handshake with.
+fn unconnected<T: Transport>(shared: &Shared<T>) -> Vec<NodeId> {
+    let routes = shared.routes();
+    let stand_ins = {
+        let peers = &shared.nodes().peers;
+        let mut nodes = routes.stand_ins(|node| peers.was_read(node));
+        nodes.retain(|node| !peers.is_ejected(*node));
+        nodes
+    };
+    let lacks =
+        |node: &NodeId| routes.peer(*node).is_some_and(|to| !shared.transport.is_connected(to, Channel::Client));
+    stand_ins.into_iter().filter(lacks).collect()
 }
 
 async fn keep_map<T: Transport>(shared: &Shared<T>) {

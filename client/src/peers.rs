@@ -57,6 +57,7 @@ pub struct Peers {
 struct PeerState {
     latency: LatencyDigest,
     last_heard: BootTime,
+    was_read: bool,
     /// When the first of the unanswered requests was sent.
     silent_since: Option<BootTime>,
     unanswered: u32,
@@ -84,6 +85,7 @@ impl Peers {
     /// A request goes out.
     pub fn on_sent(&mut self, node: NodeId, now: BootTime) {
         let peer = self.peer(node, now);
+        peer.was_read = true;
         peer.silent_since.get_or_insert(now);
         peer.unanswered = peer.unanswered.saturating_add(1);
     }
@@ -103,6 +105,11 @@ impl Peers {
     /// When a node has last answered anything; long ago if it is not known.
     pub(crate) fn last_heard(&self, node: NodeId) -> BootTime {
         self.peers.get(&node).map_or(BootTime(0), |peer| peer.last_heard)
+    }
+
+    /// Whether it was ever sent a read that does not wait.
+    pub(crate) fn was_read(&self, node: NodeId) -> bool {
+        self.peers.get(&node).is_some_and(|peer| peer.was_read)
     }
 
     /// Somebody else answered first, after `waited`; this peer's answer is not awaited any more.
@@ -249,6 +256,7 @@ impl Peers {
         self.peers.entry(node).or_insert_with(|| PeerState {
             latency: LatencyDigest::new(now),
             last_heard: BootTime(0),
+            was_read: false,
             silent_since: None,
             unanswered: 0,
             ejected: None,

@@ -1,6 +1,6 @@
 //! The map from one client's point of view: which replica of each partition it would rather ask.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use stoa_env::Peer;
@@ -113,6 +113,12 @@ impl Routes {
         let mut nodes: Vec<NodeId> = self.zones.keys().copied().collect();
         nodes.sort_by_key(|node| (self.zones[node], *node));
         nodes
+    }
+
+    /// The nodes that have a replica of a partition of which one of `these` has one, those included.
+    pub(crate) fn stand_ins(&self, these: impl Fn(NodeId) -> bool) -> BTreeSet<NodeId> {
+        let shares = self.shares.iter().flat_map(|set| &set.firsts).map(|first| self.of(*first));
+        shares.filter(|routes| routes.iter().any(|route| these(route.node))).flatten().map(|route| route.node).collect()
     }
 
     /// Where a node listens.

@@ -234,6 +234,27 @@ async fn reads_go_on_within_10_ms_when_a_zone_falls_silent() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_client_that_reads_connects_to_the_other_zones_before_it_needs_them_and_again_after_their_restarts() {
+    let cluster = Cluster::new();
+    let view = cluster.client().await.view("test/rank@1").await.unwrap();
+    let pinged_in_a_second = async || {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        cluster.asked(Kind::Ping)
+    };
+    cluster.state().unconnected = [2, 3].into();
+    assert_eq!(pinged_in_a_second().await, [], "it has not read");
+    view.get(&rows(0..1), &ReadOptions::default()).await.unwrap();
+    assert_eq!(pinged_in_a_second().await, [2, 3]);
+    assert_eq!(pinged_in_a_second().await, []);
+
+    cluster.set(2, Mood::Down);
+    cluster.state().unconnected.insert(2);
+    assert!((2..=3).contains(&pinged_in_a_second().await.len()));
+    cluster.set(2, Mood::Well);
+    assert_eq!(pinged_in_a_second().await, [2], "it was not ejected");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_read_survives_nodes_that_are_down_not_ready_or_talk_nonsense() {
     for mood in [Mood::Down, Mood::Refusing(ErrorCode::NotReady), Mood::Garbled, Mood::Slow(Duration::from_millis(30))]
     {

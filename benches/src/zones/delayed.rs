@@ -55,6 +55,10 @@ impl<T: Transport> Transport for Delayed<T> {
         self.shared.line.wait(back).await;
         result
     }
+
+    fn is_connected(&self, to: Peer, channel: Channel) -> bool {
+        self.inner.is_connected(to, channel)
+    }
 }
 
 #[cfg(test)]

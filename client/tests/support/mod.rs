@@ -83,6 +83,8 @@ pub struct State {
     pub is_uneven: bool,
     /// Requests that are still on their way, and to whom.
     pub late: Vec<(u64, Bytes)>,
+    /// Nodes that the client has no connection to, until they answer a call.
+    pub unconnected: BTreeSet<u64>,
     /// The moods that the next writes meet, whatever node they go to.
     pub write_moods: std::collections::VecDeque<Mood>,
 }
@@ -229,7 +231,16 @@ fn asks_for_a_position(request: &Bytes) -> bool {
     request.sections.iter().any(|section| section.at_least.0 > 0)
 }
 
+fn node_of(to: Peer) -> u64 {
+    let SocketAddr::V4(v4) = to.addr else { unreachable!("the fake cluster speaks IPv4") };
+    v4.ip().octets()[3].into()
+}
+
 impl Transport for Cluster {
+    fn is_connected(&self, to: Peer, _: Channel) -> bool {
+        !self.state().unconnected.contains(&node_of(to))
+    }
+
     async fn call(
         &self,
         to: Peer,
@@ -237,8 +248,7 @@ impl Transport for Cluster {
         request: Bytes,
         limit: Duration,
     ) -> Result<Bytes, TransportError> {
-        let SocketAddr::V4(v4) = to.addr else { unreachable!("the fake cluster speaks IPv4") };
-        let node = u64::from(v4.ip().octets()[3]);
+        let node = node_of(to);
         let mood = self.state().moods.get(&node).cloned().unwrap_or_default();
         let (header, _) = decode_frame(&request).unwrap();
         let mood = self.state().write_moods.pop_front_if(|_| header.kind == Kind::Write as u16).unwrap_or(mood);
@@ -267,6 +277,7 @@ impl Transport for Cluster {
         match answer {
             Some(answer) if wait < limit => {
                 tokio::time::sleep(wait).await;
+                self.state().unconnected.remove(&node);
                 Ok(answer)
             }
             _ => {

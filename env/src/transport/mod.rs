@@ -140,6 +140,11 @@ pub trait Transport: Clone + Send + Sync + 'static {
         request: Bytes,
         limit: Duration,
     ) -> impl Future<Output = Result<Bytes, TransportError>> + Send;
+
+    /// Whether a small request could go out now by its best way, without a handshake. A transport without connections says yes.
+    fn is_connected(&self, _to: Peer, _channel: Channel) -> bool {
+        true
+    }
 }
 
 /// What becomes of a request when too many wait before it.

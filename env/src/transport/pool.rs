@@ -51,7 +51,7 @@ struct LinkKey {
 
 enum Link {
     Connecting { attempt: u64, outcome: watch::Receiver<Option<Outcome>> },
-    Up { connection: Connection, used: BootTime },
+    Up { connection: Connection, since: BootTime, used: BootTime },
     Down { error: TransportError, since: BootTime },
 }
 
@@ -81,10 +81,13 @@ impl Pool {
         outcome.clone().unwrap_or_else(|| Err(ended()))
     }
 
-    /// Whether the connection stands.
-    pub(super) fn is_up(&self, to: Peer, channel: Channel) -> bool {
+    /// When the connection was made, if it stands.
+    pub(super) fn up_since(&self, to: Peer, channel: Channel) -> Option<BootTime> {
         let key = LinkKey { addr: to.addr, channel, node: to.node };
-        matches!(self.lock().by_key.get(&key), Some(Link::Up { connection, .. }) if connection.close_reason().is_none())
+        match self.lock().by_key.get(&key)? {
+            Link::Up { connection, since, .. } if connection.close_reason().is_none() => Some(*since),
+            _ => None,
+        }
     }
 
     /// Has no more use for a connection: quinn closes it when its last call has ended.
@@ -109,7 +112,7 @@ impl Pool {
         let now = self.options.clock.boot();
         let mut links = self.lock();
         match links.by_key.get_mut(&key) {
-            Some(Link::Up { connection, used }) => match connection.close_reason() {
+            Some(Link::Up { connection, used, .. }) => match connection.close_reason() {
                 None => {
                     *used = now;
                     return Lookup::Ready(Ok(connection.clone()));
@@ -183,7 +186,7 @@ impl Pool {
             return Err(TransportError::NotSent { addr: key.addr, reason });
         }
         let link = match &outcome {
-            Ok(connection) => Link::Up { connection: connection.clone(), used: now },
+            Ok(connection) => Link::Up { connection: connection.clone(), since: now, used: now },
             Err(error) => Link::Down { error: error.clone(), since: now },
         };
         links.by_key.insert(key, link);

@@ -186,9 +186,20 @@ impl Transport for RealTransport {
         let outcome = tokio::time::timeout(limit, self.shared.exchange(to, channel, request, &mut stage)).await;
         outcome.unwrap_or_else(|_| Err(stage.timed_out(addr, limit)))
     }
+
+    fn is_connected(&self, to: Peer, channel: Channel) -> bool {
+        match self.shared.prefers_tcp(channel) {
+            true => self.shared.dialer.link(to, 0).is_some(),
+            false => self.shared.quic.pool.up_since(to, channel).is_some(),
+        }
+    }
 }
 
 impl Shared {
+    fn prefers_tcp(&self, channel: Channel) -> bool {
+        self.options.over != Over::Quic && channel == Channel::Client
+    }
+
     // The rare ways are boxed: their state would be moved about with every call.
     async fn exchange(
         &self,
@@ -197,7 +208,7 @@ impl Shared {
         request: Bytes,
         stage: &mut Stage,
     ) -> Result<Bytes, TransportError> {
-        if self.options.over != Over::Quic && channel == Channel::Client {
+        if self.prefers_tcp(channel) {
             let link = match self.dialer.link(to, request.len()) {
                 None => Box::pin(self.choose(to, request.len())).await?,
                 link => link,
@@ -211,13 +222,15 @@ impl Shared {
 
     /// The connection over TCP for a request, or `None` if one over QUIC stands first. Nothing is sent before that is settled.
     async fn choose(&self, to: Peer, bytes: usize) -> Result<Option<Arc<Link>>, TransportError> {
-        let (pool, has_quic) = (self.quic.pool.clone(), self.quic.pool.is_up(to, Channel::Client));
-        let backoff = if has_quic { RETRY_PAUSE } else { self.options.reconnect_backoff };
+        let (pool, quic_since) = (self.quic.pool.clone(), self.quic.pool.up_since(to, Channel::Client));
+        // What failed before QUIC got through says nothing of TCP: the node may have been down.
+        let pause = |since| RETRY_PAUSE.min(self.options.clock.boot().since(since));
+        let backoff = quic_since.map_or(self.options.reconnect_backoff, pause);
         let mut attempt = self.dialer.dial(to, bytes, backoff, move || pool.release(to, Channel::Client));
         if self.options.over == Over::Tcp {
             return attempt.outcome(to.addr).await.map(Some);
         }
-        if has_quic {
+        if quic_since.is_some() {
             return Ok(None);
         }
         let alone = attempt.began().plus(HEAD_START).since(self.options.clock.boot());

@@ -124,6 +124,35 @@ async fn where_tcp_gets_no_answer_quic_carries_the_calls() {
 }
 
 #[tokio::test]
+async fn tcp_that_was_refused_before_quic_got_through_is_tried_again_at_once() {
+    let ca = Ca::new("one");
+    let taken = TcpListener::bind(any_port()).await.unwrap();
+    let node = node_with(&ca, 1, taken.local_addr().unwrap(), QuicOptions::default()).unwrap();
+    let options = QuicOptions { clock: Arc::new(Steps::default()), ..QuicOptions::default() };
+    let anna = QuicTransport::client_only(ca.client("anna"), options).unwrap();
+    drop(taken);
+    assert_eq!(ask(&anna, node.peer, "q").await.unwrap(), "later");
+    assert!(!anna.is_connected(node.peer, Channel::Client), "not by its best way");
+    let again = TcpListener::bind(node.peer.addr).await.unwrap();
+    assert_eq!(ask(&anna, node.peer, "q").await.unwrap(), "later");
+    tokio::time::timeout(Duration::from_secs(10), again.accept()).await.unwrap().unwrap();
+}
+
+/// A clock that goes on by a microsecond whenever it is read: no pause ever ends by it.
+#[derive(Default)]
+struct Steps(std::sync::atomic::AtomicU64);
+
+impl Clock for Steps {
+    fn boot(&self) -> stoa_env::BootTime {
+        stoa_env::BootTime(self.0.fetch_add(1_000, Ordering::SeqCst))
+    }
+
+    fn wall(&self) -> stoa_env::WallTime {
+        RealClock.wall()
+    }
+}
+
+#[tokio::test]
 async fn where_udp_gets_no_answer_tcp_carries_the_calls_until_it_falls_silent_too() {
     let ca = Ca::new("one");
     let (node, anna) = (node(&ca, 1), over(Over::Either, ca.client("anna")));
@@ -152,9 +181,11 @@ async fn a_node_that_ends_breaks_its_calls_and_the_next_one_at_its_port_is_reach
         node.transport.close().await;
     });
     assert!(matches!(outcome, Err(TransportError::Broken { .. })), "{outcome:?}");
+    assert!(!anna.is_connected(peer, Channel::Client));
     let _next =
         eventually("the port is free", async || node_with(&ca, 1, peer.addr, QuicOptions::default()).ok()).await;
     eventually("it answers", async || ask(&anna, peer, "e").await.ok()).await;
+    assert!(anna.is_connected(peer, Channel::Client));
 }
 
 #[tokio::test]

@@ -94,6 +94,10 @@ impl Transport for Way {
         let answer = answer.map_err(|_| TransportError::TimedOut { addr: to.addr, limit })?;
         answer.map_err(|error| TransportError::Broken { addr: to.addr, reason: error.to_string() })
     }
+
+    fn is_connected(&self, to: Peer, channel: Channel) -> bool {
+        to.node.is_none_or(|node| node == self.host.info().id.0) || self.others.is_connected(to, channel)
+    }
 }
 
 pub(super) struct Inside {
