@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa_env::{BootTime, Peer, Transport, TransportError, planted};
+use stoa_env::{BootTime, Channel, Peer, Transport, TransportError, planted};
 use stoa_protocol::ids::ROOT_PARTITION;
 use stoa_protocol::limits::DEADLINE_US_MAX;
 use stoa_protocol::message::{
@@ -240,7 +240,8 @@ async fn search_leader<T: Transport, R: Wire, A: Wire>(
     let mut retry_after = Duration::ZERO;
     let (mut last, mut unreached): (Option<CallError>, _) = (None, None);
     let mut patience = if resend { NODE_LIMIT } else { deadline.since(shared.now()) };
-    let wary_until = shared.now().plus(WARY.min(deadline.since(shared.now()) / 2));
+    let halfway = shared.now().plus(deadline.since(shared.now()) / 2);
+    let wary_until = shared.now().plus(WARY).min(halfway);
     while shared.now() < deadline && backoff.attempt() {
         shared.gauges.attempts.note(backoff.attempts().into());
         let step = {
@@ -265,12 +266,15 @@ async fn search_leader<T: Transport, R: Wire, A: Wire>(
             shared.want_map(MapVersion(routes.map().version.0 + 1));
             continue;
         };
-        if let Err(error) = knock(shared, (node, to), wary_until).await {
+        // A request that waits for a handshake gets no further than a ping does.
+        let until = if shared.transport.is_connected(to, Channel::Client) { wary_until } else { halfway };
+        if let Err(error) = knock(shared, (node, to), until).await {
             unreached = Some(error);
             continue;
         }
         let sent = shared.now();
-        let usual = if kind == Kind::Write { shared.patience.limit(sent) } else { NODE_LIMIT };
+        let others = shared.gauges.writes.now().saturating_sub(1) as u32;
+        let usual = if kind == Kind::Write { shared.patience.limit(others, sent) } else { NODE_LIMIT };
         // Half of the time is left for a successor, should this one be cut off from its followers.
         let left = deadline.since(sent);
         let limit = patience.max(usual.min(left / 2)).min(left);

@@ -137,6 +137,35 @@ async fn a_leader_that_is_slow_to_commit_is_waited_for() {
     assert!(sent <= 3, "{sent} times the same batch");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_write_behind_a_burst_of_others_is_waited_for_and_sent_once() {
+    let cluster = Cluster::new();
+    let (client, (partition, rows)) = (cluster.client().await, batch(&cluster, 5));
+    let _others = client.bounds_registry().node_gauge("client: writes under way", WRITES_MAX).hold(500);
+    cluster.set(1, Mood::Slow(Duration::from_millis(800)));
+    cluster.asked(Kind::Write);
+    let options = WriteOptions { on_lost_answer: OnLostAnswer::Resend, ..WriteOptions::default() };
+    client.write(partition, &rows, &options).await.unwrap();
+    assert_eq!(cluster.asked(Kind::Write), [1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_does_not_wait_for_handshakes_with_a_dead_node_however_long_the_election_takes() {
+    let cluster = Cluster::new();
+    let (client, (partition, rows)) = (cluster.client().await, batch(&cluster, 5));
+    cluster.set(1, Mood::Silent);
+    cluster.state().unconnected.insert(1);
+    [2, 3].into_iter().for_each(|node| cluster.set(node, Mood::Refusing(ErrorCode::NoQuorum)));
+    let options = WriteOptions { deadline: Duration::from_secs(20), on_lost_answer: OnLostAnswer::Resend, step: None };
+    let election = async {
+        tokio::time::sleep(Duration::from_secs(8)).await;
+        cluster.state().leader = 2;
+        cluster.set(2, Mood::Well);
+    };
+    tokio::join!(client.write(partition, &rows, &options), election).0.unwrap();
+    assert_eq!(cluster.asked(Kind::Write).into_iter().filter(|node| *node == 1).count(), 1);
+}
+
 /// A client that has had a write answered after 2 s, and the options of that write.
 async fn used_to_slow_writes(cluster: &Cluster) -> (stoa_client::Client<Cluster>, WriteOptions) {
     let (client, (partition, rows)) = (cluster.client().await, batch(cluster, 5));
