@@ -3,9 +3,12 @@
 //! A call that finds its lane empty leaves at once. Others wait until what is under way has been answered, a bundle is full, or
 //! [`LINGER`] has passed: so bundles grow with the load, and a lost one holds nobody up. Each link between two replicas has one call
 //! open at a time, which bounds the queues.
+//!
+//! A node with hundreds of groups awake may need longer than a heartbeat for one round of their tasks. Were calls given up by then, all of its
+//! work would be in vain and be done again, and no group would come to rest. So it [gives them slack](Couriers::set_slack).
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -44,6 +47,12 @@ pub(crate) struct Lane {
     pub is_slow: bool,
 }
 
+impl Lane {
+    fn with_slack(self, slack_us: &AtomicU64) -> Self {
+        Self { limit: self.limit + Duration::from_micros(slack_us.load(Ordering::Relaxed)), ..self }
+    }
+}
+
 struct Letter {
     envelope: Envelope,
     call: RaftCall,
@@ -65,6 +74,7 @@ pub struct Couriers(Arc<Shared>);
 #[derive(Default)]
 struct Shared {
     bundles: AtomicBool,
+    slack_us: Arc<AtomicU64>,
     /// Calls with entries that have no answer yet.
     appends: AtomicUsize,
     lanes: Mutex<BTreeMap<Lane, Arc<Mailbox>>>,
@@ -93,6 +103,11 @@ impl Couriers {
         self.0.bundles.store(true, Ordering::Relaxed);
     }
 
+    /// Calls have so much time beyond their limits from now on: up to [`RaftTiming::crowd_slack`](crate::RaftTiming::crowd_slack).
+    pub fn set_slack(&self, slack: Duration) {
+        self.0.slack_us.store(slack.as_micros() as u64, Ordering::Relaxed);
+    }
+
     /// Calls with entries that are open, over all groups.
     pub(crate) fn open_appends(&self) -> usize {
         self.0.appends.load(Ordering::Relaxed)
@@ -109,9 +124,9 @@ impl Couriers {
         if lane.channel == Channel::Snapshot || !self.0.bundles.load(Ordering::Relaxed) {
             let mut body = FramedBody::with_capacity(CALL_BYTES + bytes);
             seal_into(&envelope, &call, body.out());
+            let limit = append_limit(lane.with_slack(&self.0.slack_us).limit, bytes);
             // Boxed: every link would have room for it.
-            return Box::pin(peers.send(lane.node, lane.channel, Kind::Raft, body, append_limit(lane.limit, bytes)))
-                .await;
+            return Box::pin(peers.send(lane.node, lane.channel, Kind::Raft, body, limit)).await;
         }
         let _open = (bytes > 0).then(|| OpenAppend::new(&self.0.appends));
         let (answer, answered) = oneshot::channel();
@@ -122,7 +137,7 @@ impl Couriers {
     fn mailbox<T: Transport>(&self, peers: &Peers<T>, lane: Lane) -> Arc<Mailbox> {
         let open = || {
             let mailbox = Arc::new(Mailbox::default());
-            self.0.tasks.spawn("courier", carry(peers.clone(), lane, mailbox.clone()));
+            self.0.tasks.spawn("courier", carry(peers.clone(), lane, mailbox.clone(), self.0.slack_us.clone()));
             mailbox
         };
         self.0.lanes.lock().unwrap_or_else(PoisonError::into_inner).entry(lane).or_insert_with(open).clone()
@@ -173,7 +188,7 @@ fn is_full(letters: usize, bytes: usize) -> bool {
     letters >= BUNDLE_CALLS_MAX || bytes > BUNDLE_BYTES
 }
 
-async fn carry<T: Transport>(peers: Peers<T>, lane: Lane, mailbox: Arc<Mailbox>) {
+async fn carry<T: Transport>(peers: Peers<T>, lane: Lane, mailbox: Arc<Mailbox>, slack_us: Arc<AtomicU64>) {
     let open_bytes = AtomicUsize::new(0);
     let mut under_way = FuturesUnordered::new();
     loop {
@@ -188,7 +203,7 @@ async fn carry<T: Transport>(peers: Peers<T>, lane: Lane, mailbox: Arc<Mailbox>)
             _ = under_way.next() => stoa_env::task::let_others_run().await,
             _ = stoa_env::timeout(LINGER, mailbox.until(is_full)) => {}
         }
-        under_way.push(deliver(&peers, lane, mailbox.take(), &open_bytes));
+        under_way.push(deliver(&peers, lane.with_slack(&slack_us), mailbox.take(), &open_bytes));
     }
 }
 
@@ -282,6 +297,19 @@ mod tests {
         let sent = with_limits(&bundling(), &[(1, half), (10, half), (20, half), (30, half), (200, half)]).await;
         let limits: Vec<_> = sent.iter().map(|(_, limit)| limit.as_millis()).collect();
         assert_eq!(limits, [1_500, 2_000, 2_500, 2_500, 1_500]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_bundle_has_the_slack_of_the_moment_at_which_it_leaves() {
+        let couriers = bundling();
+        let crowd = async {
+            for slack in [300, 0] {
+                stoa_env::sleep(Duration::from_millis(100)).await;
+                couriers.set_slack(Duration::from_millis(slack));
+            }
+        };
+        let (sent, ()) = tokio::join!(with_limits(&couriers, &[(1, 0), (150, 0), (250, 0)]), crowd);
+        assert_eq!(sent.iter().map(|(_, limit)| limit.as_millis()).collect::<Vec<_>>(), [1_000, 1_300, 1_000]);
     }
 
     #[tokio::test(start_paused = true)]

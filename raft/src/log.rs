@@ -50,6 +50,8 @@ struct State {
     /// Counts the bytes of what is here, with those of the node's other groups.
     memory: Gauge,
     entries: BTreeMap<u64, Slot>,
+    /// That of the last of them. Each pulse asks every group for it, and the way through the tree misses the cache.
+    tail: Option<LogId>,
     entry_bytes: u64,
     /// Where the bytes of the next entry begin if there is none.
     purged_bytes: u64,
@@ -209,7 +211,7 @@ impl Drop for State {
 impl State {
     fn new(memory: Gauge) -> Self {
         let (entries, entry_bytes, purged_bytes) = Default::default();
-        Self { memory, entries, entry_bytes, purged_bytes, vote: None, committed: None, purged: None }
+        Self { memory, entries, tail: None, entry_bytes, purged_bytes, vote: None, committed: None, purged: None }
     }
 
     fn insert(&mut self, entry: Entry, bytes: usize) {
@@ -218,6 +220,7 @@ impl State {
         let before = self.entries.last_key_value().map_or(self.purged_bytes, |(_, slot)| slot.end());
         self.entry_bytes += bytes as u64;
         self.memory.add(bytes as u64);
+        self.tail = Some(entry.log_id);
         self.entries.insert(index, Slot { entry, bytes: bytes as u32, before });
     }
 
@@ -247,10 +250,11 @@ impl State {
             self.memory.sub(u64::from(slot.bytes));
             self.purged_bytes = self.purged_bytes.max(slot.end());
         }
+        self.tail = self.entries.last_key_value().map(|(_, slot)| slot.entry.log_id);
     }
 
     fn last(&self) -> Option<LogId> {
-        self.entries.last_key_value().map(|(_, slot)| slot.entry.log_id).or(self.purged)
+        self.tail.or(self.purged)
     }
 
     /// All invariants: indices without a gap, beginning after the purge point, terms never falling, bytes summed up.
@@ -268,7 +272,7 @@ impl State {
             bytes += u64::from(slot.bytes);
             last = Some(slot.entry.log_id);
         }
-        assert_eq!(bytes, self.entry_bytes);
+        assert_eq!((bytes, last), (self.entry_bytes, self.last()));
     }
 
     fn read(&self, range: impl RangeBounds<u64>, bytes_max: usize) -> Vec<Entry> {

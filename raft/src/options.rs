@@ -56,6 +56,11 @@ impl RaftTiming {
         self.heartbeat * 10
     }
 
+    /// How much longer calls may take while a node is crowded with groups that are awake. A heartbeat that is answered so late gives what is left of its lease.
+    pub fn crowd_slack(&self) -> Duration {
+        self.lease() / 2
+    }
+
     /// How long after a start a replica neither votes nor campaigns: the lease that it may have granted before, by the
     /// slowest allowed clock. openraft forgets that lease at a restart.
     pub fn silence_after_start(&self) -> Duration {

@@ -28,8 +28,8 @@ impl<D: Disk> Replica<D> {
     }
 
     /// Once in each [pulse](crate::RaftTiming::pulse): what to ask of which nodes. One that misses its leader wakes and campaigns, if
-    /// its node says that one of its rank may: 0 is the follower whose turn it is, 1 the other. A leader rests when it was idle for `rest_after`.
-    pub fn beats(&self, rest_after: Duration, may_campaign: impl FnOnce(u32) -> bool) -> Option<Beats> {
+    /// its node says that one of its rank may: 0 is the follower whose turn it is, 1 the other. On a crowded node a leader rests sooner.
+    pub fn beats(&self, is_crowded: bool, may_campaign: impl FnOnce(u32) -> bool) -> Option<Beats> {
         // What a group has settled on stays true for as long as the log does not move.
         let mut leader = None;
         let led = match self.with_rest(|rest, _| rest.state()) {
@@ -43,7 +43,7 @@ impl<D: Disk> Replica<D> {
         let led = led.filter(|settled| !self.hands_over(settled.at.term));
         let ((role, Settled { at, others }), asked) = self.with_rest(|rest, now| {
             rest.note_leader(leader, now);
-            rest.on_pulse(led, rest_after, now);
+            rest.on_pulse(led, is_crowded, now);
             self.wake_if_moved(rest, now);
             if rest.misses_leader(now).is_some_and(may_campaign) {
                 rest.wake(now);

@@ -36,7 +36,7 @@ use crate::network::GroupNetwork;
 use crate::options::RaftTiming;
 use crate::peers::Peers;
 use crate::rest::Rest;
-use crate::runtime::{NodeContext, NodeInstant, with_heartbeat};
+use crate::runtime::{NodeContext, NodeInstant, with_timing};
 use crate::seam::check_seam;
 use crate::snapshots::SnapshotStore;
 use crate::state_machine::{Builds, StateMachine};
@@ -144,8 +144,8 @@ impl<D: Disk> Replica<D> {
             if untouched || planted!(VoteAfterRestart) { Duration::ZERO } else { env.timing.silence_after_start() };
         let raft = env
             .context
-            .run(with_heartbeat(
-                env.timing.heartbeat,
+            .run(with_timing(
+                env.timing,
                 id,
                 openraft::Raft::new(id.0, Arc::new(config), network, log.clone(), machine),
             ))

@@ -7,10 +7,8 @@
 //!     └──────────────────────────► Follows
 //! ```
 //!
-//! All go back to `Awake` when the log or the term moves, or when nobody is heard any more. Rest decides when elections begin and
+//! On a crowded node a leader leaves `Offers` out. All go back to `Awake` when the log or the term moves, or when nobody is heard any more. Rest decides when elections begin and
 //! heartbeats are sent, and nothing of who may win or what is committed: it gives no lease.
-
-use std::time::Duration;
 
 use stoa_env::BootTime;
 use stoa_protocol::{NodeId, ReplicaId};
@@ -105,14 +103,17 @@ impl Rest {
         self.woke.is_some_and(|woke| now.since(woke) < self.timing.lease())
     }
 
-    /// A pulse has passed. `led` is its group, if this replica leads one that could rest.
-    pub fn on_pulse(&mut self, led: Option<Settled>, rest_after: Duration, now: BootTime) {
+    /// A pulse has passed. `led` is its group, if this replica leads one that could rest. On a crowded node heartbeats stop at once: they would
+    /// take the core that all need to settle.
+    pub fn on_pulse(&mut self, led: Option<Settled>, is_crowded: bool, now: BootTime) {
         let passed = now.since(self.since);
+        let (rest_after, first) =
+            if is_crowded { (self.timing.pulse() / 2, Role::Leads) } else { (self.timing.rest_after(), Role::Offers) };
         match (self.state, led) {
             (Some((Role::Follows { .. }, _)), _) => {}
             (_, None) => self.wake(now),
             (None, Some(_)) if passed < rest_after => {}
-            (None, Some(settled)) => (self.state, self.since) = (Some((Role::Offers, settled)), now),
+            (None, Some(settled)) => (self.state, self.since) = (Some((first, settled)), now),
             (Some(_), Some(_)) if passed > self.timing.lease() => self.wake(now),
             (Some((_, settled)), Some(_)) if self.confirmed >= Some(self.since) => {
                 self.state = Some((Role::Leads, settled))
@@ -190,8 +191,11 @@ impl Rest {
 
     /// Whether it knows that the leader lives, which Raft, without heartbeats, does not.
     pub fn stands_by_leader(&self, now: BootTime) -> bool {
-        let heard =
-            if self.is_awake() { self.confirmed.filter(|_| self.has_just_woken(now)) } else { Some(self.since) };
+        let heard = match self.state {
+            Some((Role::Follows { .. }, _)) => Some(self.since),
+            Some((Role::Leads, _)) => self.confirmed,
+            _ => self.confirmed.filter(|_| self.has_just_woken(now)),
+        };
         heard.is_some_and(|heard| now.since(heard) < self.timing.lease())
     }
 }
@@ -210,24 +214,35 @@ mod tests {
     #[test]
     fn a_leader_stops_its_heartbeats_only_while_a_follower_answers_its_beats() {
         let mut rest = Rest::new(RaftTiming::default(), ms(0));
-        rest.on_pulse(Some(SETTLED), Duration::from_secs(1), ms(800));
+        rest.on_pulse(Some(SETTLED), false, ms(800));
         assert_eq!(rest.state(), None);
-        rest.on_pulse(Some(SETTLED), Duration::from_secs(1), ms(1_000));
-        rest.on_pulse(Some(SETTLED), Duration::from_secs(1), ms(1_200));
+        rest.on_pulse(Some(SETTLED), false, ms(1_000));
+        rest.on_pulse(Some(SETTLED), false, ms(1_200));
         assert!(rest.state().is_some() && rest.ticks());
         rest.on_followed(ms(1_200));
-        rest.on_pulse(Some(SETTLED), Duration::from_secs(1), ms(1_400));
+        rest.on_pulse(Some(SETTLED), false, ms(1_400));
         assert!(!rest.ticks() && rest.stands_by_leader(ms(1_400)));
-        rest.on_pulse(Some(SETTLED), Duration::from_secs(1), ms(1_900));
+        rest.on_pulse(Some(SETTLED), false, ms(1_900));
         assert!(rest.ticks() && rest.has_just_woken(ms(2_000)) && !rest.has_just_woken(ms(2_500)));
+    }
+
+    #[test]
+    fn on_a_crowded_node_an_idle_leader_stops_its_heartbeats_at_once_and_begins_again_if_nobody_follows() {
+        let mut rest = Rest::new(RaftTiming::default(), ms(0));
+        let ticks = [50, 250, 450, 650, 851].map(|now| {
+            rest.on_pulse(Some(SETTLED), true, ms(now));
+            assert!(!rest.stands_by_leader(ms(now)), "nobody has answered it");
+            rest.ticks()
+        });
+        assert_eq!(ticks, [true, false, false, false, true]);
     }
 
     #[test]
     fn a_leader_that_wakes_grants_no_vote_before_its_heartbeats_are_answered() {
         let mut rest = Rest::new(RaftTiming::default(), ms(0));
-        rest.on_pulse(Some(SETTLED), Duration::from_secs(1), ms(1_000));
+        rest.on_pulse(Some(SETTLED), false, ms(1_000));
         rest.on_followed(ms(1_000));
-        rest.on_pulse(Some(SETTLED), Duration::from_secs(1), ms(1_200));
+        rest.on_pulse(Some(SETTLED), false, ms(1_200));
         rest.wake(ms(1_300));
         assert!(rest.stands_by_leader(ms(1_350)) && !rest.stands_by_leader(ms(1_600)));
     }
@@ -279,8 +294,8 @@ mod tests {
     #[test]
     fn a_follower_asks_the_third_voter_too_unless_its_leader_has_answered_the_last_beat() {
         let mut rest = Rest::new(RaftTiming::default(), ms(0));
-        rest.on_pulse(Some(SETTLED), Duration::ZERO, ms(0));
-        assert_eq!(rest.voters_asked(ms(0)), 2, "a leader asks both");
+        rest.on_pulse(Some(SETTLED), true, ms(100));
+        assert_eq!(rest.voters_asked(ms(100)), 2, "a leader asks both");
         rest.follow(SETTLED, 0, ms(0));
         assert_eq!(rest.voters_asked(ms(0)), 2);
         rest.on_leader_answered(ms(0));

@@ -38,11 +38,13 @@ tokio::task_local! {
 /// each heartbeat is up to a look late. A little more than half of a heartbeat is as good for both. Groups look at the same
 /// moments, so that their heartbeats share a bundle; the voters of one group do not, or they would campaign together. openraft has no
 /// setting for it, so its loop is known by its name; under another name it would go on as openraft has it.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 struct Ticks {
     every: Duration,
     /// By how much the moments are shifted.
     phase: Duration,
+    /// What openraft's limits on calls are prolonged by. Calls end by limits of our own, which may be as much longer.
+    slack: Duration,
     /// Whether this task is the loop.
     is_loop: bool,
 }
@@ -58,14 +60,14 @@ impl Ticks {
 /// In the name of the loop's type.
 const TICK_LOOP: &str = "::tick_loop";
 
-/// Starts a group's core, which looks at its timers as this heartbeat needs it.
-pub(crate) fn with_heartbeat<F: Future>(
-    heartbeat: Duration,
+/// Starts a group's core, which looks at its timers as this timing needs it.
+pub(crate) fn with_timing<F: Future>(
+    timing: crate::RaftTiming,
     replica: stoa_protocol::ReplicaId,
     start: F,
 ) -> impl Future<Output = F::Output> {
-    let every = heartbeat * 27 / 50;
-    TICKS.scope(Ticks { every, phase: every / 3 * (replica.0 % 3) as u32, is_loop: false }, start)
+    let (every, slack) = (timing.heartbeat * 27 / 50, timing.crowd_slack());
+    TICKS.scope(Ticks { every, phase: every / 3 * (replica.0 % 3) as u32, slack, is_loop: false }, start)
 }
 
 impl NodeContext {
@@ -194,7 +196,7 @@ impl AsyncRuntime for StoaRuntime {
         let context = CONTEXT.with(NodeContext::clone);
         let is_loop = std::any::type_name::<T>().contains(TICK_LOOP);
         let ticks = TICKS.try_with(|ticks| Ticks { is_loop, ..*ticks });
-        let ticks = ticks.unwrap_or(Ticks { every: Duration::ZERO, phase: Duration::ZERO, is_loop });
+        let ticks = ticks.unwrap_or(Ticks { is_loop, ..Ticks::default() });
         // Else the task would have room for it twice: before it runs, and while it does.
         let future = Box::pin(future);
         NodeJoinHandle(stoa_env::task::spawn_unwatched(async move { context.run(TICKS.scope(ticks, future)).await }))
@@ -213,7 +215,7 @@ impl AsyncRuntime for StoaRuntime {
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
-        stoa_env::timeout(duration, future)
+        stoa_env::timeout(duration.saturating_add(TICKS.try_with(|ticks| ticks.slack).unwrap_or_default()), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Self::Instant, future: F) -> Self::Timeout<R, F> {

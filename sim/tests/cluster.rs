@@ -56,6 +56,14 @@ fn the_same_seed_gives_the_same_trace_and_another_one_another() {
 }
 
 #[test]
+fn faults_break_no_promise_on_nodes_that_are_crowded_with_groups() {
+    let faults = FaultKind::all().collect();
+    let outcome = go(Plan { faults, overlap: 2, keys: 400, ..Plan::calm(1, 150, Duration::from_secs(8)) });
+    assert_eq!(outcome.broken, []);
+    assert!(!outcome.strikes.is_empty() && outcome.alive.is_some(), "{outcome:?}");
+}
+
+#[test]
 fn faults_break_no_promise() {
     for seed in 1..=4 {
         let outcome = go(Plan {

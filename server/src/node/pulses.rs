@@ -19,8 +19,7 @@ use super::{Hosted, Node};
 
 /// Elections that a node begins in one pulse: a bundle of votes. More would wait until they are too late.
 const ELECTIONS_MAX: usize = 256;
-/// With more replicas awake than this, groups rest at the first pulse that finds them idle: the heartbeats of a thousand would take the
-/// core that they need to settle.
+/// With more replicas awake than this a node is crowded: groups rest at the first pulse that finds them idle, and calls get more time.
 const AWAKE_MAX: usize = 128;
 /// Loops look once in so many pulses while all groups rest and the root state stays as it is. All at once: to wake costs more than they do.
 const CALM_PULSES: u64 = 8;
@@ -42,7 +41,7 @@ pub(super) async fn send<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
         // While it is behind with its own turns, so is the other follower's node.
         let (is_behind, mut all_rest) = (std::mem::take(&mut elections) > ELECTIONS_MAX, true);
         let timing = strong.options.timing;
-        let rest_after = if std::mem::take(&mut awake) > AWAKE_MAX { timing.pulse() / 2 } else { timing.rest_after() };
+        let is_crowded = std::mem::take(&mut awake) > AWAKE_MAX;
         let mut pulses: BTreeMap<NodeId, (Vec<Asker<D>>, PulseRequest)> = BTreeMap::new();
         let root = strong.root_replica().map(|root| (root, None));
         let hosted = strong.all_hosted();
@@ -55,7 +54,7 @@ pub(super) async fn send<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
                 is_turn && elections <= ELECTIONS_MAX
             };
             asker.0.campaign_if_first(|| may_campaign(0)).await;
-            let beats = asker.0.beats(rest_after, may_campaign);
+            let beats = asker.0.beats(is_crowded, may_campaign);
             awake += usize::from(beats.is_none());
             all_rest &= beats.is_some() && (asker.1.is_none() || asker.0.is_caught_up());
             for (to, beat) in beats.into_iter().flatten() {
@@ -64,6 +63,11 @@ pub(super) async fn send<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
                 request.beats.push(beat);
             }
         }
+        strong.env.couriers.set_slack(if is_crowded || awake > AWAKE_MAX {
+            timing.crowd_slack()
+        } else {
+            Duration::ZERO
+        });
         let state = strong.state();
         if state.cluster_version >= WRITES_VERSION {
             strong.env.couriers.begin_bundles();

@@ -64,7 +64,7 @@ pub(super) async fn sweep<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     loop {
         let Some(strong) = node.upgrade() else { return };
         last = strong.sweep_step(&mut passes, last).await;
-        let lull = strong.lull(LOOP_PAUSE);
+        let lull = strong.lull(strong.long_pause());
         drop(strong);
         if last.is_some() { stoa_env::sleep(LOOP_PAUSE).await } else { lull.await }
     }

@@ -59,7 +59,7 @@ pub(super) async fn teach_schemas<D: Disk, T: Transport>(node: Weak<Node<D, T>>)
                 lessons.spawn(teach_all(hosted, outdated, state.cluster_version));
             }
         }
-        let pause = strong.lull(LOOP_PAUSE);
+        let pause = strong.lull(strong.long_pause());
         drop(strong);
         tokio::select! {
             biased;

@@ -22,6 +22,25 @@ async fn restart(process: Process, member: Member, net: &Net, node: u64) -> (Pro
 }
 
 #[test]
+fn heartbeats_that_are_answered_after_their_interval_count_only_with_slack() {
+    let disks: Vec<SimDisk> = (0..3).map(|_| SimDisk::new()).collect();
+    let net = Net::default();
+    life(async {
+        let all = group(&disks, &net, &wal_options()).await;
+        let (leader, timing) = (leader(&all), all[0].0.env.timing);
+        let set_slack = |slack| all.iter().for_each(|(process, _)| process.env.couriers.set_slack(slack));
+        set_slack(timing.crowd_slack());
+        // A heartbeat takes between one interval and three.
+        net.set_speed(Some(600));
+        pause(3_000).await;
+        leader.barrier(timing.lease()).await.unwrap();
+        set_slack(Duration::ZERO);
+        pause(500).await;
+        leader.barrier(timing.lease()).await.unwrap_err();
+    });
+}
+
+#[test]
 fn a_replica_that_started_a_moment_ago_grants_no_vote_and_does_not_campaign() {
     let disks: Vec<SimDisk> = (0..3).map(|_| SimDisk::new()).collect();
     let net = Net::default();
