@@ -91,7 +91,7 @@ pub struct Config {
     pub partitions: Option<PartitionsConfig>,
     /// Times of replication.
     pub raft: RaftConfig,
-    /// Sizes of the log.
+    /// Sizes of the log, and its pace.
     pub log: LogConfig,
     /// Memory of the process.
     pub memory: MemoryConfig,
@@ -244,7 +244,7 @@ impl RaftConfig {
     }
 }
 
-/// Sizes of the log.
+/// Sizes of the log, and its pace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LogConfig {
@@ -255,11 +255,13 @@ pub struct LogConfig {
     /// Size of all that a start would have to apply, beyond which snapshots are taken, in MiB; 128 unless given. A start
     /// serves sooner with less, which costs more writing, as each snapshot writes again what has changed.
     pub replay_mib_max: u64,
+    /// How long a batch of a heavy writer may wait for a node that lags, in milliseconds; 1,000 unless given. With 0 none waits.
+    pub hold_ms_max: u64,
 }
 
 impl Default for LogConfig {
     fn default() -> Self {
-        Self { segment_mib: 64, live_mib_max: 1_024, replay_mib_max: 128 }
+        Self { segment_mib: 64, live_mib_max: 1_024, replay_mib_max: 128, hold_ms_max: 1_000 }
     }
 }
 
@@ -524,6 +526,7 @@ impl Config {
         check_range("log.segment_mib", self.log.segment_mib, 1, 256)?;
         check_range("log.live_mib_max", self.log.live_mib_max, 1, 1 << 30)?;
         check_range("log.replay_mib_max", self.log.replay_mib_max, 1, 1 << 30)?;
+        check_range("log.hold_ms_max", self.log.hold_ms_max, 0, 10_000)?;
         if self.log.live_mib_max < 2 * self.log.segment_mib {
             let LogConfig { segment_mib, live_mib_max, .. } = self.log;
             return Err(ConfigProblem::LogSmall { segment_mib, live_mib_max });

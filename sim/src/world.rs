@@ -462,6 +462,7 @@ fn options(plan: &Plan, id: u64) -> NodeOptions {
         },
         snapshot_log_bytes: plan.sizes.snapshot_log_bytes,
         replay_log_bytes: plan.sizes.replay_log_bytes,
+        hold_max: Duration::from_secs(1),
         partition_bytes_max: 1 << 30,
         // The operator of a run is quicker, and judges first what the node says of its damage.
         rebuild_after: None,

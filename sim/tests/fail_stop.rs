@@ -57,6 +57,7 @@ fn options() -> NodeOptions {
         wal: WalOptions { reserve_bytes: 0, ..WalOptions::default() },
         snapshot_log_bytes: 1 << 20,
         replay_log_bytes: 1 << 20,
+        hold_max: Duration::from_secs(1),
         partition_bytes_max: 1 << 30,
         rebuild_after: None,
         lead_after: None,

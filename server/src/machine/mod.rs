@@ -161,6 +161,7 @@ async fn options(config: &Config) -> anyhow::Result<NodeOptions> {
         },
         snapshot_log_bytes: SNAPSHOT_LOG_BYTES,
         replay_log_bytes: config.log.replay_mib_max << 20,
+        hold_max: Duration::from_millis(config.log.hold_ms_max),
         partition_bytes_max: PARTITION_BYTES_MAX,
         audit: AuditOptions {
             keep: Duration::from_secs(config.audit.days * 86_400),

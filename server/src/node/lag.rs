@@ -13,6 +13,8 @@ use stoa_protocol::{LogIndex, PartitionId};
 const DUE: Duration = Duration::from_millis(150);
 /// A node stands still that has come no nearer to any overdue mark for so long.
 const STILL: Duration = Duration::from_secs(2);
+/// Or for so long, if it has replicas yet to start: a start shows nothing until it has applied its log.
+const STILL_STARTING: Duration = Duration::from_secs(10);
 /// After so long a mark counts no more.
 const GIVEN_UP: Duration = Duration::from_secs(30);
 
@@ -50,7 +52,7 @@ impl Lag {
 
     /// Takes the answer to a question that was asked at `now`, and says whether writers should wait.
     pub fn note(&mut self, places: impl Iterator<Item = Place>, now: BootTime) -> bool {
-        let (before, mut is_overdue) = (std::mem::take(&mut self.marks), false);
+        let (before, mut is_overdue, mut still) = (std::mem::take(&mut self.marks), false, STILL);
         if std::mem::take(&mut self.was_silent) {
             self.moved = Some(now);
         }
@@ -63,9 +65,12 @@ impl Lag {
             let (index, since) = open.map_or((ours, now), |mark| (mark.index, mark.since));
             let was_overdue = (DUE..GIVEN_UP).contains(&now.since(since));
             is_overdue |= was_overdue;
+            if was_overdue && theirs == LogIndex(0) {
+                still = STILL_STARTING;
+            }
             self.marks.insert(partition, Mark { index, since, theirs, was_overdue });
         }
-        is_overdue && self.moved.is_some_and(|moved| now.since(moved) < STILL)
+        is_overdue && self.moved.is_some_and(|moved| now.since(moved) < still)
     }
 }
 
@@ -111,7 +116,7 @@ mod tests {
         lag.note([place].into_iter(), BootTime(0));
         lag.note_silence();
         assert_eq!(
-            [3, 4, 5].map(|at| lag.note([place].into_iter(), BootTime(at * 1_000_000_000))),
+            [3, 12, 13].map(|at| lag.note([place].into_iter(), BootTime(at * 1_000_000_000))),
             [true, true, false]
         );
     }

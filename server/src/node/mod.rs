@@ -152,6 +152,8 @@ pub struct NodeOptions {
     pub snapshot_log_bytes: u64,
     /// Bytes of all groups' logs together, that a start would have to apply, after which snapshots are taken.
     pub replay_log_bytes: u64,
+    /// How long a batch of a heavy writer may wait for a node that lags.
+    pub hold_max: Duration,
     /// Bytes of rows, as the rows count them, that one partition takes; writes beyond are refused, reads go on.
     pub partition_bytes_max: u64,
     /// How long a replica must have been out for good before it is built anew by itself; never, unless given.

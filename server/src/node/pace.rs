@@ -4,7 +4,8 @@
 //! leave the third zone ever further behind, and a node that has restarted would never catch up.
 //!
 //! While a node takes more than [`FREE_RATE`], it asks the other voters of what it leads how far they have applied. If one [lags](super::lag),
-//! writes to the partitions that it has replicas of wait for their turn at that rate. None is refused, and none waits for longer than [`HOLD_MAX`].
+//! writes to the partitions that it has replicas of wait for their turn at that rate. None is refused, and none waits for longer than
+//! `log.hold_ms_max`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -26,8 +27,6 @@ const FREE_RATE: u64 = 1 << 20;
 const BURST: Duration = Duration::from_millis(500);
 /// Batches up to this size never wait, not behind those of a load either.
 const FREE_BYTES: usize = 4 << 10;
-/// The longest wait of a write.
-const HOLD_MAX: Duration = Duration::from_secs(1);
 /// Of its time a write keeps a third for itself, and no less than this.
 const LEFT_MIN: Duration = Duration::from_millis(200);
 /// Bytes of the batches that wait; further ones go. With those that are proposed they leave room among the node's requests for reads.
@@ -35,6 +34,8 @@ const HELD_BYTES_MAX: usize = 64 << 20;
 /// Between two questions to the other nodes, and how long an answer may take.
 const ASK_PAUSE: Duration = Duration::from_millis(100);
 const ASK_LIMIT: Duration = Duration::from_millis(500);
+/// Between two lines of the log about one node.
+const TELL_PAUSE: Duration = Duration::from_secs(60);
 
 /// The pace of the writes that a node leads.
 #[derive(Debug)]
@@ -86,14 +87,14 @@ impl Pace {
     }
 
     /// Counts a batch, and says how long it would wait if a node lags.
-    fn count(&self, bytes: usize, now: BootTime) -> Duration {
+    fn count(&self, bytes: usize, hold_max: Duration, now: BootTime) -> Duration {
         if bytes <= FREE_BYTES {
             return Duration::ZERO;
         }
         let mut through = lock(&self.through);
         let ahead = through.since(now);
         let takes = Duration::from_micros(bytes as u64 * 1_000_000 / FREE_RATE);
-        *through = now.plus((ahead + takes).min(BURST + HOLD_MAX));
+        *through = now.plus((ahead + takes).min(BURST + hold_max));
         ahead.saturating_sub(BURST)
     }
 }
@@ -105,6 +106,7 @@ fn lock<V>(shared: &Mutex<V>) -> MutexGuard<'_, V> {
 /// Finds out who lags, for as long as writes are heavy.
 pub(super) async fn watch_followers<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     let Some(heavy) = node.upgrade().map(|node| node.pace.heavy.clone()) else { return };
+    let mut told: BTreeMap<NodeId, BootTime> = BTreeMap::new();
     loop {
         heavy.notified().await;
         let mut lags = BTreeMap::new();
@@ -112,6 +114,14 @@ pub(super) async fn watch_followers<D: Disk, T: Transport>(node: Weak<Node<D, T>
             let Some(strong) = node.upgrade() else { return };
             let is_heavy = *lock(&strong.pace.through) > strong.now();
             let lagging = if is_heavy { strong.ask_followers(&mut lags).await } else { BTreeSet::new() };
+            let now = strong.now();
+            told.retain(|_, when| now.since(*when) < TELL_PAUSE);
+            for node in &lagging {
+                told.entry(*node).or_insert_with(|| {
+                    tracing::info!(node = node.0, "heavy writers wait for a node that lags");
+                    now
+                });
+            }
             strong.pace.set_lagging(lagging);
             if !is_heavy {
                 break;
@@ -126,7 +136,10 @@ pub(super) async fn watch_followers<D: Disk, T: Transport>(node: Weak<Node<D, T>
 impl<D: Disk, T: Transport> Node<D, T> {
     /// Holds a batch back while a voter of its partition lags, for a part of `limit`.
     pub(super) async fn keep_pace(&self, hosted: &Hosted<D>, bytes: usize, limit: Duration) {
-        let wait = self.pace.count(bytes, self.now()).min(limit.saturating_sub(LEFT_MIN.max(limit / 3)));
+        let wait = self
+            .pace
+            .count(bytes, self.options.hold_max, self.now())
+            .min(limit.saturating_sub(LEFT_MIN.max(limit / 3)));
         if wait.is_zero() {
             return;
         }
@@ -175,11 +188,12 @@ mod tests {
     #[test]
     fn batches_beyond_the_free_rate_would_wait_up_to_a_bound_and_small_ones_never() {
         let (pace, quarter) = (Pace::default(), FREE_RATE as usize / 4);
-        let wait = |bytes, ms: u64| pace.count(bytes, BootTime(ms * 1_000_000)).as_millis();
+        let wait = |bytes, ms: u64| pace.count(bytes, Duration::from_secs(1), BootTime(ms * 1_000_000)).as_millis();
         assert!((1..20).all(|n| wait(quarter, n * 250) == 0), "at the free rate");
         assert_eq!([(); 9].map(|()| wait(quarter, 10_000)), [0, 0, 0, 250, 500, 750, 1_000, 1_000, 1_000]);
         assert_eq!(wait(FREE_BYTES, 10_000), 0);
         assert_eq!(wait(quarter, 11_000), 0, "no debt outlasts the longest wait");
+        assert!((0..9).all(|_| pace.count(quarter, Duration::ZERO, BootTime(1 << 40)).is_zero()), "it is switched off");
     }
 
     #[tokio::test(start_paused = true)]

@@ -259,6 +259,7 @@ impl Cluster {
             wal: WalOptions { segment_bytes: 64 << 10, reserve_bytes: 0, ..WalOptions::default() },
             snapshot_log_bytes: 1 << 20,
             replay_log_bytes: 4 << 20,
+            hold_max: Duration::from_secs(1),
             partition_bytes_max: 1 << 30,
             rebuild_after: None,
             lead_after: None,
