@@ -37,7 +37,7 @@ impl<D: Disk> Replica<D> {
     /// The batches of a group that were applied after an index, with the features that it has now.
     pub fn changes(&self, group: &FeatureGroup, after: LogIndex, scan: &mut Scan) -> PartitionChanges {
         // By Raft's word, which comes after the verdict; readers of the partition hear of an index before that.
-        let applied = self.raft.metrics().borrow_watched().last_applied.map_or(0, |id| id.index);
+        let applied = self.metrics().last_applied.map_or(0, |id| id.index);
         let mut stretch = Stretch { through: after, batches: Vec::new() };
         while stretch.through.0 < applied && !scan.is_spent() {
             let index = LogIndex(stretch.through.0 + 1);

@@ -11,7 +11,6 @@
 //!
 //! A follower that is further behind holds nothing up: it needs a snapshot, and is waited for again from there on.
 
-use openraft::async_runtime::watch::WatchReceiver;
 use stoa_env::Disk;
 use stoa_protocol::LogIndex;
 
@@ -35,7 +34,7 @@ pub struct CutBounds {
 impl<D: Disk> Replica<D> {
     /// Bytes of entries that a start would have to apply: those after the last snapshot.
     pub fn replay_bytes(&self) -> u64 {
-        let covered = index(self.raft.metrics().borrow_watched().snapshot);
+        let covered = index(self.metrics().snapshot);
         self.log.bytes_after(covered)
     }
 
@@ -47,8 +46,7 @@ impl<D: Disk> Replica<D> {
     /// Whether a snapshot that is asked for is taken now, and covers more than the last one.
     pub fn can_snapshot(&self) -> bool {
         let covers_more = {
-            let metrics = self.raft.metrics();
-            let metrics = metrics.borrow_watched();
+            let metrics = self.metrics();
             index(metrics.last_applied) > index(metrics.snapshot)
         };
         covers_more && !self.builds.is_pausing() && self.trouble().is_none()
@@ -65,8 +63,7 @@ impl<D: Disk> Replica<D> {
         }
         self.incoming.tidy(self.context.clock.boot()).await;
         let (covered, applied, purged) = {
-            let metrics = self.raft.metrics();
-            let metrics = metrics.borrow_watched();
+            let metrics = self.metrics();
             (index(metrics.snapshot), index(metrics.last_applied), index(metrics.purged))
         };
         self.verdicts.forget(LogIndex(purged.unwrap_or(0)));
@@ -96,8 +93,7 @@ impl<D: Disk> Replica<D> {
     /// If this replica leads, the place after which all stays for its slowest member of those that are waited for; `Some(None)` if
     /// nothing may go.
     fn awaited(&self, purged: Option<u64>, lagging_max: u64) -> Option<Option<u64>> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics();
         let matched = metrics.replication.iter().flat_map(|members| members.values());
         // What has gone is waited for by nobody: whoever lacks it gets a snapshot, which ends there or later.
         let places = matched.map(|id| index(*id).max(purged));

@@ -8,7 +8,6 @@
 use std::sync::PoisonError;
 use std::time::Duration;
 
-use openraft::async_runtime::watch::WatchReceiver;
 use stoa_env::{BootTime, Disk, planted};
 use stoa_protocol::pulse::{Beat, Echo};
 use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, NodeId};
@@ -147,8 +146,7 @@ impl<D: Disk> Replica<D> {
     }
 
     fn settled(&self) -> Option<Settled> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics();
         let at = metrics.local_committed.map(|id| LogPlace { index: id.index, term: id.leader_id.term })?;
         let membership = metrics.membership_config.membership();
         let [voters] = &membership.get_joint_config()[..] else { return None };

@@ -22,7 +22,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft::ChangeMembers;
-use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::Precondition;
 use stoa_env::Disk;
@@ -112,8 +111,7 @@ fn lacking(
 impl<D: Disk> Replica<D> {
     /// The members of the group, as far as this replica knows.
     pub fn members(&self) -> Members {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics();
         let stored = &metrics.membership_config;
         let membership = stored.membership();
         let of = |id: u64| Some((ReplicaId(id), membership.get_node(&id)?.node()));
@@ -152,8 +150,7 @@ impl<D: Disk> Replica<D> {
     /// Removes a learner; nothing happens if it is none.
     pub async fn remove_learner(&self, learner: ReplicaId, limit: Duration) -> Result<(), ErrorBody> {
         let at = {
-            let metrics = self.raft.metrics();
-            let metrics = metrics.borrow_watched();
+            let metrics = self.metrics();
             let stored = &metrics.membership_config;
             let is_learner = stored.membership().learner_ids().any(|id| id == learner.0);
             let votes = stored.membership().voter_ids().any(|id| id == self.id().0);
@@ -174,12 +171,11 @@ impl<D: Disk> Replica<D> {
         // What an earlier leader acknowledged is in this one's log, and counts from here on.
         let committed = self.barrier(limit).await?;
         // Entries after this one cannot be acknowledged with the help of a replica that has stopped before.
-        let end = self.raft.metrics().borrow_watched().last_log_index.max(Some(committed.0));
+        let end = self.metrics().last_log_index.max(Some(committed.0));
         let until = self.context.clock.boot().plus(limit);
         loop {
             let lacks = {
-                let metrics = self.raft.metrics();
-                let metrics = metrics.borrow_watched();
+                let metrics = self.metrics();
                 let leads = metrics.current_leader == Some(self.id().0);
                 let Some(matched) = metrics.replication.as_ref().filter(|_| leads) else {
                     let message = format!("this node does not lead partition {}", self.partition());
@@ -200,8 +196,7 @@ impl<D: Disk> Replica<D> {
     }
 
     fn derive_step(&self, moved: &MoveInfo) -> Option<(Option<LogId>, Step)> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics();
         let stored = &metrics.membership_config;
         if metrics.current_leader != Some(self.id().0)
             || stored.log_id() != metrics.committed_membership_config.log_id()

@@ -10,6 +10,7 @@
 //! - It does not serve until it has applied what was committed when it started ([`Replica::catch_up`]).
 
 use std::any::Any;
+use std::ops::Deref;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -19,7 +20,8 @@ use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, ForwardReason, RaftError};
 use openraft::raft::VoteResponse;
-use openraft::{EntryPayload, LinearizerOption};
+use openraft::type_config::alias::WatchReceiverOf;
+use openraft::{EntryPayload, LinearizerOption, RaftMetrics};
 use stoa_env::{BootTime, Disk, TaskGroup, Transport, planted};
 use stoa_protocol::message::ReplicaStatus;
 use stoa_protocol::read::ConfirmBy;
@@ -84,6 +86,8 @@ pub struct Replica<D: Disk> {
     partition: PartitionId,
     id: ReplicaId,
     pub(crate) raft: openraft::Raft<StoaTypes, StateMachine<D>>,
+    /// Kept, since to ask Raft for a receiver costs more than the look, and loops look at every group.
+    metrics: WatchReceiverOf<StoaTypes, RaftMetrics<StoaTypes>>,
     pub(crate) log: GroupLog,
     wal: Wal,
     pub(crate) context: NodeContext,
@@ -154,6 +158,7 @@ impl<D: Disk> Replica<D> {
         let replica = Arc::new(Self {
             partition,
             id,
+            metrics: raft.metrics(),
             raft,
             log,
             wal: env.wal.clone(),
@@ -191,6 +196,11 @@ impl<D: Disk> Replica<D> {
         self.id
     }
 
+    /// What Raft has said last of itself. It waits while this is held.
+    pub(crate) fn metrics(&self) -> impl Deref<Target = RaftMetrics<StoaTypes>> {
+        self.metrics.borrow_watched()
+    }
+
     /// Forms the group of these voters if it has not been formed. Safe to call on several of them, with equal members.
     pub async fn form(&self, members: &[(ReplicaId, NodeId)]) -> Result<(), ErrorBody> {
         if self.is_formed().await {
@@ -211,24 +221,21 @@ impl<D: Disk> Replica<D> {
 
     /// Whether this replica leads, as far as it knows. For a hint, never for a verdict.
     pub fn leads(&self) -> bool {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics();
         // The last word of one that has halted names the leader that it knew then, itself maybe.
         metrics.current_leader == Some(self.id.0) && metrics.state == openraft::ServerState::Leader
     }
 
     /// The node that leads, as far as this replica knows.
     pub fn leader(&self) -> Option<NodeId> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics();
         let leader = metrics.current_leader?;
         metrics.membership_config.membership().get_node(&leader).map(|member| member.node())
     }
 
     /// The voters, as far as this replica knows.
     pub fn voters(&self) -> Vec<(ReplicaId, NodeId)> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics();
         let membership = metrics.membership_config.membership();
         membership
             .voter_ids()
@@ -322,7 +329,7 @@ impl<D: Disk> Replica<D> {
             // Whoever takes over need not wait for the lease. It is looked at after the verdict: had the handover begun
             // before, this would see it; what begins now cannot have made another leader before the verdict.
             Ok(Ok(_))
-                if by == ConfirmBy::Lease && self.hands_over(self.raft.metrics().borrow_watched().current_term) =>
+                if by == ConfirmBy::Lease && self.hands_over(self.metrics().current_term) =>
             {
                 let message = format!("partition {}: its leader hands leadership over", self.partition);
                 Err(ErrorBody::new(ErrorCode::NoQuorum, message))
@@ -348,8 +355,7 @@ impl<D: Disk> Replica<D> {
     /// Beats count, so this is no lease.
     pub fn quorum_acked(&self) -> Option<BootTime> {
         let resting = self.with_rest(|rest, _| rest.confirmed());
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics();
         let acked = metrics.last_quorum_acked.as_deref().copied().map(NodeInstant::boot)?;
         resting.max(Some(acked))
     }
@@ -414,8 +420,7 @@ impl<D: Disk> Replica<D> {
     pub async fn transfer_leader(&self, to: ReplicaId) -> bool {
         self.stir();
         let ready = {
-            let metrics = self.raft.metrics();
-            let metrics = metrics.borrow_watched();
+            let metrics = self.metrics();
             let matched = metrics.replication.as_ref().and_then(|all| all.get(&to.0)).and_then(|id| *id);
             let voter = metrics.membership_config.membership().voter_ids().any(|id| id == to.0);
             let ready = voter && to != self.id && matched.is_some_and(|id| Some(id.index) >= metrics.last_log_index);
@@ -439,8 +444,7 @@ impl<D: Disk> Replica<D> {
     /// Where the replica stands; rows and bytes are the machine's to fill in.
     pub fn status(&self) -> ReplicaStatus {
         let leader = self.leader();
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics();
         let index = |id: &Option<crate::types::LogId>| LogIndex(id.as_ref().map_or(0, |id| id.index));
         ReplicaStatus {
             partition: self.partition,
@@ -460,8 +464,7 @@ impl<D: Disk> Replica<D> {
 
     /// Entries that the slowest follower lacks, if this one leads.
     pub fn followers_lack(&self) -> u64 {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics();
         let reached = metrics.replication.iter().flatten().map(|(_, id)| id.as_ref().map_or(0, |id| id.index)).min();
         metrics.last_log_index.zip(reached).map_or(0, |(last, reached)| last.saturating_sub(reached))
     }
@@ -500,7 +503,7 @@ impl<D: Disk> Replica<D> {
 
     /// Why Raft has ended here, if it has. Nothing may be asked of it then: each question would be another error in the log.
     pub(crate) fn ended(&self) -> Option<String> {
-        self.raft.metrics().borrow_watched().running_state.as_ref().err().map(ToString::to_string)
+        self.metrics().running_state.as_ref().err().map(ToString::to_string)
     }
 
     /// Whether it has started so recently that it neither votes nor campaigns.

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use openraft::ServerState;
-use openraft::async_runtime::watch::WatchReceiver;
 use stoa_env::Disk;
 use stoa_protocol::{PartitionId, ReplicaId};
 
@@ -49,8 +48,7 @@ pub struct Standing {
 impl<D: Disk> Replica<D> {
     /// Where this replica stands.
     pub fn standing(&self) -> Standing {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics();
         let place = |id: &Option<LogId>| id.map(|id| LogPlace { index: id.index, term: id.leader_id.term });
         Standing {
             partition: self.partition(),

@@ -37,7 +37,7 @@ impl<D: Disk> Replica<D> {
     /// Refuses what is asked of a leader that has handed over and stands still since. With a device that hangs, Raft cannot save its vote
     /// for the successor, says that it leads, and answers nobody.
     pub(crate) fn check_succeeded(&self) -> Result<(), ErrorBody> {
-        let term = self.raft.metrics().borrow_watched().current_term;
+        let term = self.metrics().current_term;
         let is_old = |acked| self.context.clock.boot().since(acked) > self.timing.heartbeat * 3;
         if self.hands_over(term) && self.quorum_acked().is_some_and(is_old) {
             return Err(ErrorBody::new(
@@ -103,8 +103,7 @@ impl<D: Disk> Replica<D> {
         }
         let asked = self.context.clock.boot();
         let has_answered = || {
-            let metrics = self.raft.metrics();
-            let sent = metrics.borrow_watched().heartbeat.as_ref().and_then(|all| *all.get(&voter.0)?);
+            let sent = self.metrics().heartbeat.as_ref().and_then(|all| *all.get(&voter.0)?);
             sent.is_some_and(|sent| sent.into_inner().boot() >= asked)
         };
         let began = self.barrier(self.timing.heartbeat * 2).await;
@@ -112,8 +111,7 @@ impl<D: Disk> Replica<D> {
     }
 
     fn lag_of(&self, voter: ReplicaId) -> Option<u64> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics();
         let matched = (*metrics.replication.as_ref()?.get(&voter.0)?)?;
         Some(metrics.last_log_index?.saturating_sub(matched.index))
     }
