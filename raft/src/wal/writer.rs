@@ -447,9 +447,10 @@ impl<D: Disk> Writer<D> {
 
     /// How many of the oldest segments nobody needs: every entry in them is purged, and no damage pins them.
     fn dispensable(&self) -> usize {
-        let pin = self.pinned_from();
+        // Each round asks, and the pin takes a look at every group.
+        let pin = std::cell::LazyCell::new(|| self.pinned_from());
         let older = self.segments.len() - 1;
-        let free = |segment: &&Segment| segment.id < pin && self.needing(segment).next().is_none();
+        let free = |segment: &&Segment| self.needing(segment).next().is_none() && segment.id < *pin;
         self.segments.iter().take(older).take_while(free).count()
     }
 
