@@ -1,7 +1,8 @@
 //! What a node's proposals may hold of its memory while their callers wait for the commit, over all groups. What comes of
-//! an entry whose caller has given up is bounded by the log.
+//! an entry whose caller has given up is bounded by the log. And how many groups they may wake at once.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use stoa_env::{Bounds, Gauge, Hold};
 use stoa_protocol::{ErrorBody, ErrorCode, PartitionId};
@@ -18,6 +19,10 @@ pub const GROUP_BYTES_MAX: usize = NODE_BYTES_MAX / 8;
 /// Bytes of all proposals of a node that wait for their commit: what a slow quorum can make it hold beside its logs.
 pub const NODE_BYTES_MAX: usize = 128 << 20;
 
+/// Groups that proposals wake at once, for each thread of the node. A leader has to get its lease and use it before it runs out: were hundreds to
+/// try at once, each would be too late, and try again.
+const WAKING_MAX: usize = 32;
+
 /// How long a caller that was refused should pause: some rounds of the log.
 const PAUSE_MS: u32 = 5;
 
@@ -28,11 +33,14 @@ const _: () = assert!(NODE_BYTES_MAX <= u32::MAX as usize, "permits are counted 
 #[derive(Clone)]
 pub struct NodeBudget {
     bytes: Arc<Semaphore>,
+    waking: Arc<Semaphore>,
 }
 
 impl Default for NodeBudget {
+    /// For the threads of the runtime that it is made in.
     fn default() -> Self {
-        Self { bytes: Arc::new(Semaphore::new(NODE_BYTES_MAX)) }
+        let threads = tokio::runtime::Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
+        Self { bytes: Arc::new(Semaphore::new(NODE_BYTES_MAX)), waking: Arc::new(Semaphore::new(WAKING_MAX * threads)) }
     }
 }
 
@@ -49,6 +57,9 @@ pub(crate) struct GroupBudget {
 // Held, never read. The count falls before the permit is back, so that no other thread counts itself in beside this one.
 pub(crate) struct Place(#[allow(dead_code)] [(Hold, OwnedSemaphorePermit); 3]);
 
+/// The place of a group among those that wake; dropping it gives it back.
+pub(crate) type Waking = OwnedSemaphorePermit;
+
 impl GroupBudget {
     pub(crate) fn new(partition: PartitionId, node: NodeBudget, bounds: &Bounds) -> Self {
         let (count, bytes) = (Semaphore::new(PROPOSALS_MAX), Semaphore::new(GROUP_BYTES_MAX));
@@ -58,6 +69,15 @@ impl GroupBudget {
             bounds.node_gauge("bytes of proposals of the node", NODE_BYTES_MAX as u64),
         ];
         Self { partition, node, count: Arc::new(count), bytes: Arc::new(bytes), gauges }
+    }
+
+    /// Waits for a place among the groups that wake, within the limit.
+    pub(crate) async fn wake(&self, limit: Duration) -> Result<Waking, ErrorBody> {
+        let place = stoa_env::timeout(limit, self.node.waking.clone().acquire_owned()).await;
+        place.ok().and_then(Result::ok).ok_or_else(|| {
+            let message = format!("partition {} rests, and many others wake before it; send it again", self.partition);
+            ErrorBody { retry_after_ms: PAUSE_MS, ..ErrorBody::new(ErrorCode::Overloaded, message) }
+        })
     }
 
     /// A place for a proposal of `bytes`, or the refusal with what is used up.
@@ -91,6 +111,23 @@ impl GroupBudget {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_group_waits_for_its_turn_to_wake_and_is_refused_if_that_comes_too_late() {
+        let (node, limit) = (NodeBudget::default(), Duration::from_secs(1));
+        let group = |id| GroupBudget::new(PartitionId(id as u64), node.clone(), &Bounds::default());
+        let mut waking = Vec::new();
+        for id in 0..WAKING_MAX {
+            waking.push(group(id).wake(limit).await.unwrap());
+        }
+        let last = group(WAKING_MAX);
+        assert_eq!(last.wake(limit).await.unwrap_err().code, ErrorCode::Overloaded);
+        let one_is_done = async {
+            stoa_env::sleep(limit / 2).await;
+            waking.pop();
+        };
+        tokio::join!(last.wake(limit), one_is_done).0.map(drop).unwrap();
+    }
 
     #[test]
     fn proposals_are_bounded_by_number_and_bytes_of_the_group_and_bytes_of_the_node() {

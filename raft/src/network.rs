@@ -4,7 +4,7 @@
 //! **How long an append may take.** openraft gives every append one heartbeat interval (100 ms), which 4 MiB of entries do
 //! not meet on a slow link or a busy device; sent again whole they would miss it again, for ever. So appends that carry
 //! entries have a limit of their own, and a size that follows what goes through:
-//! - Heartbeats keep openraft's limit, but for the [slack](crate::couriers) of a crowded node. They go by a connection and by tasks of their own, and they alone keep the lease:
+//! - Heartbeats keep openraft's limit, but for the [slack](crate::couriers) of a crowded node. They go by a connection and by tasks of their own, and they keep the lease unless appends are answered in time:
 //!   a slow append delays no election and no lease.
 //! - An append has the heartbeat interval and the time that its bytes, and some of those before it, take at [`APPEND_RATE_MIN`]. A lost call of few
 //!   bytes on a calm link is still noticed within about a heartbeat; nothing waits on it but this follower's own replication, which

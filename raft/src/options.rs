@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use stoa_env::planted;
 
+/// A follower that has acknowledged something so recent gets no heartbeat. Reads that are confirmed by heartbeat may wait as much longer.
+const HEARTBEAT_SPARED_MAX: Duration = Duration::from_millis(50);
+
 /// Timing of all groups of a node. Equal on all nodes is wise; safety does not depend on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RaftTiming {
@@ -126,6 +129,7 @@ impl RaftTiming {
         openraft::Config {
             cluster_name: format!("partition {partition}"),
             heartbeat_interval: self.heartbeat.as_millis() as u64,
+            heartbeat_min_interval: Some((self.heartbeat / 2).min(HEARTBEAT_SPARED_MAX).as_millis() as u64),
             election_timeout_min: self.election_min.as_millis() as u64,
             election_timeout_max: self.election_max.as_millis() as u64,
             install_snapshot_timeout: crate::network::SNAPSHOT_CHUNK_LIMIT.as_millis() as u64,

@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use stoa_env::{BootTime, Disk, planted};
 use stoa_protocol::pulse::{Beat, Echo};
-use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, NodeId};
+use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, NodeId, ROOT_PARTITION};
 
+use crate::budget::Waking;
 use crate::envelope::RaftAnswer;
 use crate::replica::Replica;
 use crate::rest::{Rest, Role, Settled};
@@ -19,6 +20,15 @@ use crate::standing::LogPlace;
 
 /// The beats of one replica in one pulse, each with the node that is asked.
 type Beats = std::iter::Take<std::array::IntoIter<(NodeId, Beat), 2>>;
+
+/// See [`Replica::await_heartbeat`].
+pub(crate) struct AwaitsHeartbeat<'a, D: Disk>(&'a Replica<D>);
+
+impl<D: Disk> Drop for AwaitsHeartbeat<'_, D> {
+    fn drop(&mut self) {
+        self.0.with_rest(|rest, _| rest.end_wait());
+    }
+}
 
 impl<D: Disk> Replica<D> {
     /// Whether beats stand for its heartbeats.
@@ -30,22 +40,27 @@ impl<D: Disk> Replica<D> {
     /// its node says that one of its rank may: 0 is the follower whose turn it is, 1 the other. On a crowded node a leader rests sooner.
     pub fn beats(&self, is_crowded: bool, may_campaign: impl FnOnce(u32) -> bool) -> Option<Beats> {
         // What a group has settled on stays true for as long as the log does not move.
-        let mut leader = None;
+        let (mut leader, mut may_vote) = (None, true);
         let led = match self.with_rest(|rest, _| rest.state()) {
             Some((Role::Follows { .. }, _)) => None,
+            Some((Role::Leads, settled)) => Some(settled),
             _ if !self.leads() => {
-                leader = self.leader();
+                (leader, may_vote) = (self.leader(), self.may_vote());
                 None
             }
             resting => resting.map(|(_, settled)| settled).or_else(|| self.settled()),
         };
         let led = led.filter(|settled| !self.hands_over(settled.at.term));
         let ((role, Settled { at, others }), asked) = self.with_rest(|rest, now| {
-            rest.note_leader(leader, now);
             rest.on_pulse(led, is_crowded, now);
             self.wake_if_moved(rest, now);
             if rest.misses_leader(now).is_some_and(may_campaign) {
                 rest.wake(now);
+            }
+            // After all that may wake it: a follower may have taken over meanwhile.
+            match may_vote {
+                true => rest.note_leader(leader, now),
+                false => rest.note_no_vote(),
             }
             Some((rest.state()?, rest.voters_asked(now)))
         })?;
@@ -92,28 +107,71 @@ impl<D: Disk> Replica<D> {
         });
     }
 
-    /// A leader sends heartbeats again, and goes on for a while. A follower is left alone: its timer has run out long ago, and it
+    /// A leader wakes, or stays awake for a while longer. A follower is left alone: its timer has run out long ago, and it
     /// would campaign.
     pub(crate) fn stir(&self) {
         if self.leads() {
-            self.with_rest(Rest::wake);
+            self.with_rest(Rest::stir);
         }
     }
 
-    /// Before a proposal, which Raft refuses without a lease: one that has rested gets one by a round trip. Says how much of `limit` is left.
-    pub(crate) async fn rouse(&self, limit: Duration) -> Result<Duration, ErrorBody> {
-        self.stir();
+    /// Before a proposal, which Raft refuses without a lease: one that has rested gets one by a round trip. Says how much of `limit` is left, and
+    /// gives the place among those that wake, if it took one.
+    pub(crate) async fn rouse(&self, limit: Duration) -> Result<(Duration, Option<Waking>), ErrorBody> {
         let (lease, began) = (self.timing.lease(), self.context.clock.boot());
+        let left = || limit.saturating_sub(self.context.clock.boot().since(began));
         if self.door.try_read().is_err() && stoa_env::timeout(limit, self.door.read()).await.is_err() {
-            let message = format!("partition {}: its leader hands leadership over", self.partition());
+            let message = format!("partition {}: its leader hands leadership over, or waits to wake", self.partition());
             return Err(ErrorBody::new(ErrorCode::NoQuorum, message));
         }
+        let waking = self.wait_to_wake(left() * 3 / 4).await?;
+        self.stir();
         self.check_succeeded()?;
         let has_lease = || self.standing().quorum_age.is_some_and(|age| age < lease / 2);
         if self.with_rest(|rest, now| rest.has_just_woken(now)) && !has_lease() {
-            self.barrier(limit.min(lease)).await?;
+            self.barrier(left().min(lease)).await?;
         }
-        Ok(limit.saturating_sub(self.context.clock.boot().since(began)))
+        // One that has just been elected gets its lease with the answers to its first entry.
+        let is_acked = || self.metrics().last_quorum_acked.is_some() || !self.leads();
+        if !is_acked() && !self.until((left() / 2).min(lease), is_acked).await {
+            let message =
+                format!("partition {}: this node was elected, and no majority has answered it yet", self.partition());
+            return Err(ErrorBody::new(ErrorCode::NoQuorum, message));
+        }
+        Ok((left(), waking))
+    }
+
+    /// A leader that rests waits for a place among those that wake, or until something else has woken it. The root group goes first.
+    async fn wait_to_wake(&self, limit: Duration) -> Result<Option<Waking>, ErrorBody> {
+        let woken = self.woken.notified();
+        if !self.rests() || !self.leads() || self.partition() == ROOT_PARTITION {
+            return Ok(None);
+        }
+        // Later proposals stay behind this one.
+        let _closed = self.door.try_write();
+        tokio::select! {
+            biased;
+            place = self.budget.wake(limit) => place.map(Some),
+            () = woken => Ok(None),
+        }
+    }
+
+    /// Keeps a place among those that wake until a proposal is done, but for no more than a lease from here on: one that stands still must not keep
+    /// other groups at rest.
+    pub(crate) async fn while_waking<F: Future>(&self, place: Option<Waking>, proposal: F) -> F::Output {
+        let mut proposal = std::pin::pin!(proposal);
+        if let Some(_place) = place
+            && let Ok(done) = stoa_env::timeout(self.timing.lease(), &mut proposal).await
+        {
+            return done;
+        }
+        proposal.await
+    }
+
+    /// Until the guard is dropped, a call counts as waiting for the answers to a heartbeat. Says whether there may be no next one.
+    pub(crate) fn await_heartbeat(&self) -> (AwaitsHeartbeat<'_, D>, bool) {
+        let may_rest = self.with_rest(|rest, _| rest.begin_wait());
+        (AwaitsHeartbeat(self), may_rest)
     }
 
     /// After Raft has answered another replica, and so has set its timer anew.
@@ -131,10 +189,13 @@ impl<D: Disk> Replica<D> {
     /// The one way to the state of rest, so that Raft's timers always follow it.
     pub(crate) fn with_rest<V>(&self, step: impl FnOnce(&mut Rest, BootTime) -> V) -> V {
         let mut rest = self.rest.lock().unwrap_or_else(PoisonError::into_inner);
-        let ticked = rest.ticks();
+        let (ticked, was_awake) = (rest.ticks(), rest.is_awake());
         let value = step(&mut rest, self.context.clock.boot());
         if rest.ticks() != ticked {
             self.raft.runtime_config().tick(rest.ticks());
+        }
+        if rest.is_awake() && !was_awake {
+            self.woken.notify_waiters();
         }
         value
     }
@@ -143,6 +204,13 @@ impl<D: Disk> Replica<D> {
         if rest.state().is_some_and(|(_, settled)| !self.log.ends_at(settled.at) || self.is_out()) {
             rest.wake(now);
         }
+    }
+
+    /// By the rule by which Raft's timers let it campaign.
+    fn may_vote(&self) -> bool {
+        let metrics = self.metrics();
+        let known = [&metrics.membership_config, &metrics.committed_membership_config];
+        known.iter().flat_map(|stored| stored.get_joint_config()).any(|voters| voters.contains(&self.id().0))
     }
 
     fn settled(&self) -> Option<Settled> {

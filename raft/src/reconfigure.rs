@@ -147,6 +147,11 @@ impl<D: Disk> Replica<D> {
         }
     }
 
+    /// Adds the nodes of its members to these.
+    pub fn add_nodes_to(&self, nodes: &mut BTreeSet<NodeId>) {
+        nodes.extend(self.metrics().membership_config.nodes().map(|(_, member)| member.node()));
+    }
+
     /// Removes a learner; nothing happens if it is none.
     pub async fn remove_learner(&self, learner: ReplicaId, limit: Duration) -> Result<(), ErrorBody> {
         let at = {
@@ -217,7 +222,7 @@ impl<D: Disk> Replica<D> {
         limit: Duration,
     ) -> Result<(), ErrorBody> {
         self.check_trouble()?;
-        let limit = self.rouse(limit).await?;
+        let (limit, _) = self.rouse(limit).await?;
         let derived_from = Precondition::LastMembershipLogId { last_membership_log_id: at };
         tracing::info!(partition = self.partition().0, %change, "the members of a group change");
         let changed = self.context.run(self.raft.change_membership_if(change, false, [derived_from]));

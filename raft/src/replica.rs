@@ -93,8 +93,10 @@ pub struct Replica<D: Disk> {
     pub(crate) context: NodeContext,
     pub(crate) timing: RaftTiming,
     pub(crate) rest: Mutex<Rest>,
+    /// Notified when it ceases to rest.
+    pub(crate) woken: Notify,
     pub(crate) incoming: Incoming<D>,
-    /// Proposals pass it; it is closed while leadership is handed over.
+    /// Proposals pass it; it is closed while leadership is handed over, and while one waits to wake the group.
     pub(crate) door: tokio::sync::RwLock<()>,
     pub(crate) cutting: Arc<Notify>,
     silent_until: BootTime,
@@ -103,7 +105,7 @@ pub struct Replica<D: Disk> {
     handed_over: AtomicU64,
     pub(crate) builds: Arc<Builds>,
     pub(crate) verdicts: Arc<crate::Verdicts>,
-    budget: GroupBudget,
+    pub(crate) budget: GroupBudget,
     trouble: OnceLock<String>,
     tasks: TaskGroup,
 }
@@ -165,6 +167,7 @@ impl<D: Disk> Replica<D> {
             context: env.context.clone(),
             timing: env.timing,
             rest: Mutex::new(Rest::new(env.timing, now)),
+            woken: Notify::new(),
             incoming: Incoming::new(snapshots, &env.context.bounds),
             door: tokio::sync::RwLock::default(),
             cutting,
@@ -208,6 +211,7 @@ impl<D: Disk> Replica<D> {
         }
         let members: std::collections::BTreeMap<u64, Member> =
             members.iter().map(|(replica, node)| (replica.0, Member { node: node.0 })).collect();
+        self.with_rest(Rest::on_campaign);
         match self.context.run(self.raft.initialize(members)).await {
             Ok(()) | Err(RaftError::APIError(openraft::errors::InitializeError::NotAllowed(_))) => Ok(()),
             Err(error) => Err(ErrorBody::new(ErrorCode::Halted, error.to_string())),
@@ -246,17 +250,29 @@ impl<D: Disk> Replica<D> {
     /// Proposes a command and waits until this replica, as leader, has applied it. An error of class retry with code
     /// `OutcomeUnknown` says that it may or may not have happened; every other error says that it has not.
     pub async fn propose(&self, command: Bytes, limit: Duration) -> Result<Reply, ErrorBody> {
+        self.propose_behind(None, command, limit).await
+    }
+
+    /// As [`propose`](Self::propose), with another command before it, as a rule in the same round trip and sync. Nobody is told what becomes of that
+    /// one: Raft may refuse it, and take the second.
+    pub async fn propose_behind(
+        &self,
+        first: Option<Bytes>,
+        command: Bytes,
+        limit: Duration,
+    ) -> Result<Reply, ErrorBody> {
         self.check_trouble()?;
-        let _place = self.budget.take(command.len())?;
-        let limit = self.rouse(limit).await?;
-        let room = self
-            .wal
-            .admit(command.len() + ENTRY_OVERHEAD_BYTES)
-            .map_err(|error| log_refusal(self.partition, &error))?;
-        let mut command = Command::new(command);
-        command.give_room(Arc::new(room));
-        let written = self.context.run(self.raft.client_write(command));
-        match stoa_env::timeout(limit, written).await {
+        let _places =
+            (first.as_ref().map(|first| self.budget.take(first.len())).transpose()?, self.budget.take(command.len())?);
+        let (limit, waking) = self.rouse(limit).await?;
+        let (first, command) = (first.map(|first| self.with_room(first)).transpose()?, self.with_room(command)?);
+        let written = self.context.run(async {
+            if let Some(first) = first {
+                Box::pin(self.raft.client_write_ff(first, None)).await?;
+            }
+            self.raft.client_write(command).await
+        });
+        match self.while_waking(waking, stoa_env::timeout(limit, written)).await {
             Ok(Ok(response)) => Ok(response.data),
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))))
                 if forward.reason == ForwardReason::LeaseExpired =>
@@ -284,6 +300,14 @@ impl<D: Disk> Replica<D> {
                 format!("partition {}: the write was not committed within {limit:?}", self.partition),
             )),
         }
+    }
+
+    /// Takes room in the log for a command, before openraft has it.
+    fn with_room(&self, bytes: Bytes) -> Result<Command, ErrorBody> {
+        let room = self.wal.admit(bytes.len() + ENTRY_OVERHEAD_BYTES);
+        let mut command = Command::new(bytes);
+        command.give_room(Arc::new(room.map_err(|error| log_refusal(self.partition, &error))?));
+        Ok(command)
     }
 
     /// A commit index that a quorum has confirmed after this call began (read index). Only the leader can give one.
@@ -318,7 +342,8 @@ impl<D: Disk> Replica<D> {
         };
         // An acknowledgement that is too old is no refusal: a new one is asked for, or comes by itself. Raft waits no longer
         // than the caller.
-        let asks = by != ConfirmBy::Heartbeat || self.with_rest(|rest, _| rest.state().is_some());
+        let (_waits, may_rest) = self.await_heartbeat();
+        let asks = by != ConfirmBy::Heartbeat || may_rest;
         // Those who keep replicas fresh ask by heartbeat, and must not keep a group awake.
         if by != ConfirmBy::Heartbeat {
             self.stir();
@@ -328,9 +353,7 @@ impl<D: Disk> Replica<D> {
         match stoa_env::timeout(limit, asked).await {
             // Whoever takes over need not wait for the lease. It is looked at after the verdict: had the handover begun
             // before, this would see it; what begins now cannot have made another leader before the verdict.
-            Ok(Ok(_))
-                if by == ConfirmBy::Lease && self.hands_over(self.metrics().current_term) =>
-            {
+            Ok(Ok(_)) if by == ConfirmBy::Lease && self.hands_over(self.metrics().current_term) => {
                 let message = format!("partition {}: its leader hands leadership over", self.partition);
                 Err(ErrorBody::new(ErrorCode::NoQuorum, message))
             }

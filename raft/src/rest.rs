@@ -7,7 +7,8 @@
 //!     └──────────────────────────► Follows
 //! ```
 //!
-//! On a crowded node a leader leaves `Offers` out. All go back to `Awake` when the log or the term moves, or when nobody is heard any more. Rest decides when elections begin and
+//! A leader leaves `Offers` out on a crowded node, and after a long rest, unless a call waits for a heartbeat: one write a minute is not worth a second of heartbeats.
+//! All go back to `Awake` when the log or the term moves, or when nobody is heard any more. Rest decides when elections begin and
 //! heartbeats are sent, and nothing of who may win or what is committed: it gives no lease.
 
 use stoa_env::BootTime;
@@ -49,8 +50,16 @@ pub(crate) struct Rest {
     woke: Option<BootTime>,
     /// When it last heard a leader, and how often it has campaigned since.
     heard: Option<(BootTime, u8)>,
-    /// Whether it followed a leader that was not overdue at the last pulse.
+    /// Whether it has no reason to campaign before the next pulse.
     is_content: bool,
+    /// When it last stopped its heartbeats.
+    rested: BootTime,
+    /// Whether it had rested for long when it woke last.
+    is_seldom_woken: bool,
+    /// Whether a call has woken it from such a rest, and it may rest again before a heartbeat is due.
+    is_hushed: bool,
+    /// Calls that wait for the answers to a heartbeat.
+    waiting: u32,
 }
 
 impl Rest {
@@ -64,6 +73,10 @@ impl Rest {
             woke: None,
             heard: None,
             is_content: false,
+            rested: now,
+            is_seldom_woken: false,
+            is_hushed: false,
+            waiting: 0,
         }
     }
 
@@ -74,12 +87,18 @@ impl Rest {
 
     /// Whether Raft's timers run. A follower that hears its leader has no use for them: the next pulse comes before any could run out.
     pub fn ticks(&self) -> bool {
-        self.is_awake() && !self.is_content
+        self.is_awake() && !self.is_content && !self.is_hushed
     }
 
-    /// Once in each pulse, with the other node that it takes for the leader.
+    /// Once in each pulse, with the other node that it takes for the leader; one that rests need not say which.
     pub fn note_leader(&mut self, leader: Option<NodeId>, now: BootTime) {
-        self.is_content = leader.is_some() && self.heard.is_some() && !self.doubts_leader(now);
+        let follows = leader.is_some() || matches!(self.state, Some((Role::Follows { .. }, _)));
+        self.is_content = follows && self.heard.is_some() && !self.doubts_leader(now);
+    }
+
+    /// Once in each pulse, in place of [`note_leader`](Self::note_leader): it is no voter, or knows of none yet, so its timers would do nothing.
+    pub fn note_no_vote(&mut self) {
+        self.is_content = true;
     }
 
     pub fn is_awake(&self) -> bool {
@@ -94,8 +113,16 @@ impl Rest {
     pub fn wake(&mut self, now: BootTime) {
         if let Some((Role::Leads, _)) = self.state {
             self.woke = Some(now);
+            self.is_seldom_woken = self.confirmed.is_some_and(|at| at.since(self.rested) >= self.timing.rest_after());
         }
         (self.state, self.since) = (None, now);
+    }
+
+    /// A call needs the leader. After a long rest its own messages do for the followers, until a pulse shows whether more calls come.
+    pub fn stir(&mut self, now: BootTime) {
+        let has_rested = !self.is_awake();
+        self.wake(now);
+        self.is_hushed |= has_rested && self.is_seldom_woken;
     }
 
     /// Whether its lease may have run out for no other reason than that it has rested.
@@ -107,19 +134,41 @@ impl Rest {
     /// take the core that all need to settle.
     pub fn on_pulse(&mut self, led: Option<Settled>, is_crowded: bool, now: BootTime) {
         let passed = now.since(self.since);
-        let (rest_after, first) =
-            if is_crowded { (self.timing.pulse() / 2, Role::Leads) } else { (self.timing.rest_after(), Role::Offers) };
+        let is_hasty = is_crowded || self.is_seldom_woken;
+        let rest_after = match (is_hasty, self.is_hushed) {
+            (_, true) => self.timing.pulse() / 4,
+            (true, _) => self.timing.pulse() / 2,
+            _ => self.timing.rest_after(),
+        };
+        self.is_hushed &= self.woke.is_some_and(|woke| now.since(woke) < rest_after);
+        let first = if is_hasty && self.waiting == 0 { Role::Leads } else { Role::Offers };
+        if self.is_awake() {
+            self.rested = now;
+        }
         match (self.state, led) {
             (Some((Role::Follows { .. }, _)), _) => {}
             (_, None) => self.wake(now),
             (None, Some(_)) if passed < rest_after => {}
             (None, Some(settled)) => (self.state, self.since) = (Some((first, settled)), now),
             (Some(_), Some(_)) if passed > self.timing.lease() => self.wake(now),
+            // The first pulse of a calm node comes early.
+            (Some(_), Some(_)) if self.waiting > 0 && passed < self.timing.pulse() * 7 / 8 => {}
             (Some((_, settled)), Some(_)) if self.confirmed >= Some(self.since) => {
                 self.state = Some((Role::Leads, settled))
             }
             (Some(_), Some(_)) => {}
         }
+    }
+
+    /// A call begins to wait for the answers to a heartbeat: if it offers to rest meanwhile, heartbeats go on for a pulse. Says whether the
+    /// call has to ask for one.
+    pub fn begin_wait(&mut self) -> bool {
+        self.waiting += 1;
+        self.state.is_some() || !self.ticks()
+    }
+
+    pub fn end_wait(&mut self) {
+        self.waiting -= 1;
     }
 
     /// A follower rests by a beat that was sent at `asked`.
@@ -177,7 +226,8 @@ impl Rest {
 
     /// It campaigns ahead of its timers, which run from now on.
     pub fn on_campaign(&mut self, now: BootTime) {
-        self.heard = self.heard.map(|(heard, campaigns)| (heard, campaigns + 1));
+        self.heard = self.heard.map(|(heard, campaigns)| (heard, campaigns.saturating_add(1)));
+        self.is_content = false;
         self.wake(now);
     }
 
@@ -235,6 +285,80 @@ mod tests {
             rest.ticks()
         });
         assert_eq!(ticks, [true, false, false, false, true]);
+    }
+
+    #[test]
+    fn a_leader_that_is_woken_seldom_rests_again_at_once_and_one_that_is_woken_often_does_not() {
+        let mut rest = Rest::new(RaftTiming::default(), ms(0));
+        // For how many pulses it sends heartbeats, of so many after a write.
+        let mut awake_for = |write: u64, pulses: u64| {
+            rest.wake(ms(write));
+            let ticks = |pulse: &u64| {
+                let now = ms(write + pulse * 200);
+                rest.on_pulse(Some(SETTLED), false, now);
+                rest.state().inspect(|_| rest.on_followed(now));
+                rest.ticks()
+            };
+            (1..=pulses).filter(ticks).count()
+        };
+        assert_eq!(awake_for(0, 20), 5, "it has never rested");
+        assert_eq!(awake_for(4_000, 20), 0);
+        assert_eq!(awake_for(8_000, 3), 0);
+        assert_eq!(awake_for(8_600, 7), 5, "that rest was short");
+    }
+
+    #[test]
+    fn a_single_call_after_a_long_rest_brings_no_heartbeats_and_further_ones_do() {
+        let ticks = |calls: &[u64], led| {
+            let mut rest = Rest::new(RaftTiming::default(), ms(0));
+            rest.on_pulse(Some(SETTLED), true, ms(200));
+            rest.on_followed(ms(1_800));
+            [2_000, 2_200, 2_400].map(|pulse| {
+                calls.iter().filter(|call| (pulse - 200..pulse).contains(*call)).for_each(|call| rest.stir(ms(*call)));
+                rest.on_pulse(led, false, ms(pulse));
+                rest.ticks()
+            })
+        };
+        assert_eq!(ticks(&[1_900], Some(SETTLED)), [false; 3]);
+        assert_eq!(ticks(&[1_990], Some(SETTLED)), [false; 3]);
+        assert_eq!(ticks(&[1_990], None), [false, true, true], "it is not committed");
+        assert_eq!(ticks(&[1_900, 1_990, 2_190], Some(SETTLED)), [true, true, false]);
+    }
+
+    #[test]
+    fn heartbeats_go_on_for_a_call_that_waits_for_one_also_on_a_crowded_node() {
+        let mut rest = Rest::new(RaftTiming::default(), ms(0));
+        assert!(!rest.begin_wait());
+        rest.on_pulse(Some(SETTLED), true, ms(200));
+        assert!(rest.ticks());
+        rest.on_followed(ms(200));
+        rest.on_pulse(Some(SETTLED), true, ms(220));
+        assert!(rest.ticks(), "a pulse that comes early");
+        rest.on_pulse(Some(SETTLED), true, ms(400));
+        assert!(!rest.ticks(), "calls that come from the offer on ask for a heartbeat themselves");
+    }
+
+    #[test]
+    fn a_follower_that_wakes_has_timers_only_if_its_leader_is_overdue() {
+        for (pulse, ticks) in [(200, false), (400, true)] {
+            let mut rest = Rest::new(RaftTiming::default(), ms(0));
+            rest.follow(SETTLED, 0, ms(0));
+            rest.note_leader(None, ms(pulse));
+            rest.wake(ms(pulse));
+            assert_eq!(rest.ticks(), ticks);
+        }
+    }
+
+    #[test]
+    fn a_replica_without_a_vote_has_no_timers_until_it_forms_its_group_or_gets_one() {
+        let mut rest = Rest::new(RaftTiming::default(), ms(0));
+        rest.note_no_vote();
+        assert!(!rest.ticks());
+        rest.on_campaign(ms(10));
+        assert!(rest.ticks());
+        rest.note_no_vote();
+        rest.note_leader(None, ms(200));
+        assert!(rest.ticks());
     }
 
     #[test]

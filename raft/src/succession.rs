@@ -117,7 +117,7 @@ impl<D: Disk> Replica<D> {
     }
 
     /// Looks whenever Raft has done something; whether it held within the limit.
-    async fn until(&self, limit: Duration, holds: impl Fn() -> bool) -> bool {
+    pub(crate) async fn until(&self, limit: Duration, holds: impl Fn() -> bool) -> bool {
         let mut metrics = self.raft.metrics();
         let looks = async { while !holds() && metrics.changed().await.is_ok() {} };
         let _elapsed = stoa_env::timeout(limit, looks).await;

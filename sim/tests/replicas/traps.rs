@@ -41,6 +41,48 @@ fn heartbeats_that_are_answered_after_their_interval_count_only_with_slack() {
 }
 
 #[test]
+fn appends_stand_for_heartbeats_while_they_come() {
+    let disks: Vec<SimDisk> = (0..3).map(|_| SimDisk::new()).collect();
+    let net = Net::default();
+    life(async {
+        let all = group(&disks, &net, &wal_options()).await;
+        let leader = leader(&all);
+        write(&leader, "first").await;
+        pause(10).await;
+        let before = net.calls("heartbeat");
+        for _ in 0..100 {
+            write(&leader, "next").await;
+            pause(10).await;
+        }
+        assert_eq!(net.calls("heartbeat") - before, 200, "the news of each commit, to two followers");
+        pause(1_000).await;
+        assert!(net.calls("heartbeat") - before > 200 + 14);
+    });
+}
+
+#[test]
+fn a_leader_that_has_just_been_elected_takes_two_commands_in_their_order_with_one_append() {
+    let disks: Vec<SimDisk> = (0..3).map(|_| SimDisk::new()).collect();
+    let net = Net::default();
+    life(async {
+        let all = group(&disks, &net, &wal_options()).await;
+        let heir = all.iter().map(|(_, member)| member).find(|member| !member.leads()).unwrap();
+        pause(100).await;
+        net.set_speed(Some(10_000));
+        assert!(leader(&all).transfer_leader(heir.id()).await);
+        until("it is elected", || heir.leads()).await;
+        assert_eq!(heir.standing().quorum_age, None, "Raft would refuse a proposal");
+        heir.propose("first".into(), LIMIT).await.unwrap();
+        pause(100).await;
+        let before = net.calls("append");
+        heir.propose_behind(Some("a".into()), "b".into(), LIMIT).await.unwrap();
+        assert_eq!(net.calls("append") - before, 2, "one for each follower");
+        let sum = b"firstab".iter().fold(0, |sum, byte| sum * 31 + u64::from(*byte));
+        assert_eq!(heir.ask_machine(|tape: &Tape| (tape.count, tape.sum)).await.unwrap(), (3, sum));
+    });
+}
+
+#[test]
 fn a_replica_that_started_a_moment_ago_grants_no_vote_and_does_not_campaign() {
     let disks: Vec<SimDisk> = (0..3).map(|_| SimDisk::new()).collect();
     let net = Net::default();
