@@ -217,8 +217,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Asks others for their calendars; says whether anybody answered.
     async fn ask_clocks(&self) -> bool {
         let mut answers = JoinSet::new();
-        let leaders = self.all_hosted().iter().filter_map(|hosted| hosted.replica.leader()).collect();
-        for to in asked(self.partners(), &leaders) {
+        let (partners, mut leaders) = (self.partners(), BTreeSet::new());
+        if partners.len() > ASKED_MAX {
+            leaders.extend(self.all_hosted().iter().filter_map(|hosted| hosted.replica.leader()));
+        }
+        for to in asked(partners, &leaders) {
             let (peers, at) = (self.env.peers.clone(), self.now());
             answers.spawn(async move {
                 let body = encode_request(&Caller::default(), &Empty);

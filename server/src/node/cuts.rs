@@ -35,7 +35,7 @@ pub(super) async fn cut_logs<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     loop {
         let Some(strong) = node.upgrade() else { return };
         strong.cut_logs_once(&mut first).await;
-        let pause = strong.lull(strong.long_pause());
+        let pause = strong.lull_of_scan(strong.long_pause());
         drop(strong);
         pause.await;
     }

@@ -147,7 +147,8 @@ pub(super) async fn keep_fresh<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
         let Some(strong) = node.upgrade() else { return };
         strong.refresh();
         let pulses_do = strong.options.timing.pulse() <= FRESH_EVERY
-            && !strong.all_hosted().iter().any(|hosted| hosted.view.expires());
+            && strong.lulls.is_calm()
+            && strong.hosted_where(|hosted| hosted.view.expires()).is_empty();
         let lull = strong.lull(FRESH_EVERY / 2);
         drop(strong);
         if pulses_do { lull.await } else { stoa_env::sleep(FRESH_EVERY / 2).await }
@@ -162,10 +163,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
             let asked = BootTime(hosted.freshness.asked.load(Ordering::Relaxed));
             now.since(asked) < FRESH_EVERY * 3 / 2 && !hosted.view.expires() && hosted.replica.rests()
         };
-        let is_due = |hosted: &Arc<Hosted<D>>| {
-            hosted.freshness.is_due(now) && hosted.replica.is_caught_up() && !awaits_pulse(hosted)
-        };
-        for hosted in self.all_hosted().into_iter().filter(is_due) {
+        let is_due =
+            |hosted: &Hosted<D>| hosted.freshness.is_due(now) && hosted.replica.is_caught_up() && !awaits_pulse(hosted);
+        for hosted in self.hosted_where(is_due) {
             if let Some(lane) = Lane::of(&hosted, by) {
                 self.join_round(lane, [hosted.replica.partition()], None);
             }

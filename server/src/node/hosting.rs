@@ -106,7 +106,7 @@ pub(crate) async fn host_partitions<D: Disk, T: Transport>(node: Weak<Node<D, T>
     loop {
         let Some(strong) = node.upgrade() else { return };
         host_placed(&strong, &mut looks).await;
-        let pause = strong.lull(strong.long_pause());
+        let pause = strong.lull_of_scan(strong.long_pause());
         drop(strong);
         pause.await;
     }

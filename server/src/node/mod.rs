@@ -26,7 +26,7 @@
 //! - [`gate`]: who asks, and whether that one may; [`rights`]: how old that knowledge is; [`audit`]: who did what.
 //! - [`clocks`]: the stamps of leaders, bounded by other nodes' calendars; [`sweeps`]: what expires, and what is removed.
 //! - [`rounds`]: leaders are asked what is committed; [`freshness`]: how old what a replica serves may be.
-//! - [`pulses`]: groups that rest, and loops that have nothing to do meanwhile.
+//! - [`pulses`]: groups that rest; [`lulls`]: loops that have little to do meanwhile.
 //! - [`metrics`], [`vitals`], [`traced`]: what is counted, what is so now, and single requests that are followed.
 
 mod at_once;
@@ -48,6 +48,7 @@ pub mod identity;
 mod lag;
 mod leaders;
 pub(crate) mod listing;
+mod lulls;
 mod memory;
 pub mod metrics;
 mod mixed;
@@ -373,8 +374,7 @@ pub struct Node<D: Disk, T: Transport> {
     pub(crate) partitions: RwLock<BTreeMap<PartitionId, Arc<Hosted<D>>>>,
     pub(crate) rounds: Rounds,
     serving: Serving<D>,
-    /// Whether all replicas rest.
-    calm: watch::Sender<bool>,
+    lulls: lulls::Lulls,
     /// Whether it is about to end, and wants to lead nothing. Held while it asks for something to lead.
     is_leaving: tokio::sync::Mutex<bool>,
     pub(crate) requests: ClientRequests,
@@ -482,7 +482,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             partitions: RwLock::default(),
             rounds: Rounds::new(&bounds),
             serving: Serving::new(),
-            calm: watch::Sender::new(false),
+            lulls: lulls::Lulls::default(),
             is_leaving: tokio::sync::Mutex::default(),
             requests: ClientRequests::new(&bounds),
             gauges: NodeGauges::new(&bounds),
@@ -601,6 +601,17 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.partitions.read().unwrap_or_else(|e| e.into_inner()).values().cloned().collect()
     }
 
+    /// Those of them of which something holds, which must not ask the node for replicas.
+    pub(crate) fn hosted_where(&self, holds: impl Fn(&Hosted<D>) -> bool) -> Vec<Arc<Hosted<D>>> {
+        let all = self.partitions.read().unwrap_or_else(|e| e.into_inner());
+        all.values().filter(|hosted| holds(hosted)).cloned().collect()
+    }
+
+    /// Those that lead, as far as they know.
+    pub(crate) fn all_leading(&self) -> Vec<Arc<Hosted<D>>> {
+        self.hosted_where(|hosted| hosted.replica.leads())
+    }
+
     /// Waits until the node cannot go on, and says why.
     pub async fn wait_fatal(&self) -> String {
         let mut watch = self.fatal.subscribe();
@@ -682,16 +693,7 @@ pub(crate) const HELD_CALLS: Channel = Channel::Client;
 /// How often loops look again when nothing told them to.
 pub(crate) const LOOP_PAUSE: Duration = Duration::from_millis(50);
 
-/// What a loop that looks at every replica may add to its pause for each of them: it is to take a small part of a core.
-const PAUSE_EACH: Duration = Duration::from_micros(200);
-
 impl<D: Disk, T: Transport> Node<D, T> {
-    /// How long a loop pauses that looks at every replica.
-    pub(crate) fn long_pause(&self) -> Duration {
-        let replicas = self.partitions.read().unwrap_or_else(|e| e.into_inner()).len();
-        LOOP_PAUSE.max(PAUSE_EACH * replicas as u32)
-    }
-
     /// Starts this node's replica of the root group. If it cannot, the node goes on: it serves its partitions by its copy
     /// of the root state, and follows the root group as a node does that has no replica of it. For a reason that may pass it is
     /// tried again.

@@ -26,7 +26,7 @@ pub(super) async fn drive_moves<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
         for moved in state.active_moves() {
             driven.spawn(strong.clone().drive(moved));
         }
-        for hosted in strong.all_hosted().into_iter().filter(|hosted| hosted.replica.leads()) {
+        for hosted in strong.all_leading() {
             for learner in unknown_learners(&hosted.replica, &state) {
                 let hosted = hosted.clone();
                 driven.spawn(async move { remove_learner(&hosted.replica, learner).await });
@@ -35,7 +35,7 @@ pub(super) async fn drive_moves<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
         if let Some(root) = strong.root_replica().filter(|root| root.leads()) {
             driven.spawn(async move { tidy_root(&root).await });
         }
-        let pause = strong.lull(strong.long_pause());
+        let pause = strong.lull_of_scan(strong.long_pause());
         drop(strong);
         each(driven, |()| {}).await;
         pause.await;

@@ -153,7 +153,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// The nodes that lag. One that gives no answer holds nobody up.
     async fn ask_followers(&self, lags: &mut BTreeMap<NodeId, Lag>) -> BTreeSet<NodeId> {
         let mut led: BTreeMap<NodeId, Vec<(PartitionId, LogIndex)>> = BTreeMap::new();
-        for hosted in self.all_hosted().into_iter().filter(|hosted| hosted.replica.leads()) {
+        for hosted in self.all_leading() {
             for (_, node) in hosted.replica.voters().into_iter().filter(|(_, node)| *node != self.info.id) {
                 led.entry(node).or_default().push((hosted.replica.partition(), hosted.view.reader().applied()));
             }

@@ -29,7 +29,7 @@ pub(super) async fn rebuild<D: Disk, T: Transport>(node: Weak<Node<D, T>>, after
     let mut since: BTreeMap<Lost, BootTime> = BTreeMap::new();
     let mut begun: BTreeMap<PartitionId, BootTime> = BTreeMap::new();
     loop {
-        let Some(pause) = node.upgrade().map(|node| node.lull(LOOK_PAUSE)) else { return };
+        let Some(pause) = node.upgrade().map(|node| node.lull_of_scan(LOOK_PAUSE)) else { return };
         pause.await;
         let Some(strong) = node.upgrade() else { return };
         let (state, now) = (strong.state(), strong.now());

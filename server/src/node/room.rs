@@ -132,7 +132,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     /// Asks the nodes with replicas of what this one leads. Who gives no answer stops nobody: the others may be a quorum.
     async fn ask_for_room(&self) {
-        let led = self.all_hosted().into_iter().filter(|hosted| hosted.replica.leads());
+        let led = self.all_leading().into_iter();
         let mut nodes: BTreeSet<NodeId> = led.flat_map(|hosted| nodes_of(&hosted)).collect();
         nodes.remove(&self.info.id);
         let mut asked = JoinSet::new();

@@ -40,6 +40,9 @@ const STAMP_BEHIND_US_MAX: i64 = super::clocks::STAMP_AHEAD_US_MAX;
 /// Rows that are looked at in one step, some milliseconds' work.
 const LOOK_ROWS: usize = SWEEP_ROWS_MAX as usize;
 
+/// For how long a step goes on to further partitions where passes end. Each step looks at every replica, which is too much for so little.
+const STEP_MAX: Duration = Duration::from_millis(2);
+
 /// A pass begins again after this part of the time that rows stay: they take up to so much more room.
 const PASS_SHARE: i64 = 16;
 /// The shortest time between passes through one partition, and the longest.
@@ -64,14 +67,14 @@ pub(super) async fn sweep<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     loop {
         let Some(strong) = node.upgrade() else { return };
         last = strong.sweep_step(&mut passes, last).await;
-        let lull = strong.lull(strong.long_pause());
+        let lull = strong.lull_of_scan(strong.long_pause());
         drop(strong);
         if last.is_some() { stoa_env::sleep(LOOP_PAUSE).await } else { lull.await }
     }
 }
 
 impl<D: Disk, T: Transport> Node<D, T> {
-    /// One step of the partition after `last` that has one to do; says which that was.
+    /// One step of the partition after `last` that has one to do, and of further ones if its pass ends; says which was the last.
     async fn sweep_step(
         &self,
         passes: &mut BTreeMap<PartitionId, Pass>,
@@ -82,10 +85,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
             return None;
         }
         let now = self.now();
-        let led: BTreeMap<PartitionId, Arc<Hosted<D>>> = { self.all_hosted().into_iter() }
-            .filter(|hosted| {
-                hosted.replica.leads() && hosted.replica.is_caught_up() && hosted.view.reader().leaving().is_none()
-            })
+        let led: BTreeMap<PartitionId, Arc<Hosted<D>>> = { self.all_leading().into_iter() }
+            .filter(|hosted| hosted.replica.is_caught_up() && hosted.view.reader().leaving().is_none())
             .map(|hosted| (hosted.replica.partition(), hosted))
             .collect();
         passes.retain(|partition, _| led.contains_key(partition));
@@ -100,14 +101,24 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
         }
         let is_due = |pass: &Pass| pass.at.is_some() || pass.due <= now;
-        let mut due = passes.iter().filter(|(_, pass)| is_due(pass)).map(|(partition, _)| *partition);
-        let next = { due.clone() }.find(|partition| Some(*partition) > last).or_else(|| due.next())?;
-        let pass = passes.get_mut(&next).expect("it was found among them");
-        if let Err(error) = self.sweep_on(&led[&next], pass).await {
-            tracing::debug!(partition = next.0, %error, "a sweep");
-            (pass.due, pass.at) = (now.plus(PASS_EVERY_MIN), None);
+        let mut due: Vec<_> = passes.iter().filter(|(_, pass)| is_due(pass)).map(|(partition, _)| *partition).collect();
+        let before = due.partition_point(|partition| Some(*partition) <= last);
+        due.rotate_left(before);
+        let (began, mut stepped) = (self.now(), None);
+        for next in due {
+            stepped = Some(next);
+            let pass = passes.get_mut(&next).expect("it was found among them");
+            if let Err(error) = self.sweep_on(&led[&next], pass).await {
+                tracing::debug!(partition = next.0, %error, "a sweep");
+                (pass.due, pass.at) = (self.now().plus(PASS_EVERY_MIN), None);
+                break;
+            }
+            // A pass that has ended has looked at no row in this step.
+            if pass.at.is_some() || self.now().since(began) >= STEP_MAX {
+                break;
+            }
         }
-        Some(next)
+        stepped
     }
 
     /// Looks at the next rows of a partition, and has removed what has had its time.

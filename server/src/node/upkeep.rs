@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use stoa_env::{BootTime, Disk, JoinSet, Transport};
@@ -38,11 +39,7 @@ pub(super) async fn teach_schemas<D: Disk, T: Transport>(node: Weak<Node<D, T>>)
     loop {
         let Some(strong) = node.upgrade() else { return };
         let state = catalog.borrow_and_update().clone();
-        for hosted in strong
-            .all_hosted()
-            .into_iter()
-            .filter(|hosted| hosted.replica.leads() && hosted.replica.trouble().is_none())
-        {
+        for hosted in strong.hosted_where(|hosted| hosted.replica.leads() && !hosted.replica.is_out()) {
             let partition = hosted.replica.partition();
             let known = hosted.view.definitions();
             let is_same = |(version, then): &(MapVersion, Arc<Vec<FeatureGroup>>)| {
@@ -59,7 +56,7 @@ pub(super) async fn teach_schemas<D: Disk, T: Transport>(node: Weak<Node<D, T>>)
                 lessons.spawn(teach_all(hosted, outdated, state.cluster_version));
             }
         }
-        let pause = strong.lull(strong.long_pause());
+        let pause = strong.lull_of_scan(strong.long_pause());
         drop(strong);
         tokio::select! {
             biased;
@@ -100,16 +97,21 @@ pub(super) async fn teach<D: Disk>(
     cluster_version: u32,
     limit: Duration,
 ) -> Result<(), ErrorBody> {
-    let command = partition_entry(Command::Define(group.clone()), cluster_version);
-    // A committed command that cannot be read halts every replica.
-    if let Err(error) = Command::decode(&command) {
-        tracing::error!(group = group.full_name(), %error, "a schema is not proposed");
-        return Ok(());
-    }
+    let Some(command) = lesson(group, cluster_version) else { return Ok(()) };
     if let Some(Err(error)) = hosted.replica.propose(command, limit).await?.outcome {
         tracing::error!(group = group.full_name(), %error, "a schema was refused");
     }
     Ok(())
+}
+
+/// The entry that teaches a group, unless it could not be read: committed, it would halt every replica.
+pub(super) fn lesson(group: &FeatureGroup, cluster_version: u32) -> Option<Bytes> {
+    let command = partition_entry(Command::Define(group.clone()), cluster_version);
+    if let Err(error) = Command::decode(&command) {
+        tracing::error!(group = group.full_name(), %error, "a schema is not proposed");
+        return None;
+    }
+    Some(command)
 }
 
 /// The groups that a partition knows, as the catalog has them, where that is newer. Others it learns at their first write; but readers of
@@ -182,7 +184,7 @@ pub(super) async fn catch_up<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
         for (leader, waiting) in strong.without_barrier() {
             asked.spawn(strong.clone().ask_barriers(leader, waiting));
         }
-        let pause = strong.lull(strong.long_pause());
+        let pause = strong.lull_of_scan(strong.long_pause());
         drop(strong);
         each(asked, |()| {}).await;
         pause.await;
@@ -206,11 +208,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Lets replicas serve that have reached their barriers, and gives those that have none, by their leaders.
     fn without_barrier(&self) -> BTreeMap<NodeId, Vec<Arc<Hosted<D>>>> {
         let mut waiting: BTreeMap<NodeId, Vec<Arc<Hosted<D>>>> = BTreeMap::new();
-        for hosted in self.all_hosted() {
+        for hosted in self.hosted_where(|hosted| !hosted.replica.is_caught_up() && !hosted.replica.is_out()) {
             let replica: &Replica<D> = &hosted.replica;
-            if replica.is_caught_up() || replica.trouble().is_some() {
-                continue;
-            }
             let barrier = hosted.barrier.lock().unwrap_or_else(|e| e.into_inner()).index;
             if barrier.is_some_and(|index| hosted.view.reader().applied() >= index) {
                 if self.knows_time(&hosted) || !self.is_patient(&hosted) {
@@ -293,7 +292,7 @@ pub(super) async fn tidy_up<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
         }
         seen = now;
         let pause = strong.long_pause();
-        let (is_tidy, lull) = (tidied.is_empty(), strong.lull(pause));
+        let (is_tidy, lull) = (tidied.is_empty(), strong.lull_of_scan(pause));
         drop(strong);
         each(tidied, drop).await;
         if is_tidy { lull.await } else { stoa_env::sleep(pause).await }

@@ -231,9 +231,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let mut nodes = std::mem::take(&mut self.witness.lock().unknown);
         for partition in state.map.sets.iter().flat_map(|set| &set.partitions) {
             let coming = state.move_of(partition.id).map(|moved| moved.to);
-            let placed: BTreeSet<NodeId> =
-                partition.replicas.iter().chain(&coming).map(|replica| replica.node).collect();
-            if placed.contains(&me) {
+            let placed = partition.replicas.iter().chain(&coming).map(|replica| replica.node);
+            if placed.clone().any(|node| node == me) {
                 nodes.extend(placed);
             }
         }
@@ -245,11 +244,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
             nodes.extend(root);
         }
         // Groups may be ahead of this copy of the root state.
-        let hosted = self.all_hosted().into_iter().map(|hosted| hosted.replica.members());
-        for members in hosted.chain(self.root_replica().map(|root| root.members())) {
-            let all = members.voters.into_iter().flatten().chain(members.learners);
-            nodes.extend(all.map(|(_, node)| node));
-        }
+        self.all_hosted().iter().for_each(|hosted| hosted.replica.add_nodes_to(&mut nodes));
+        self.root_replica().iter().for_each(|root| root.add_nodes_to(&mut nodes));
         nodes.remove(&me);
         nodes
     }

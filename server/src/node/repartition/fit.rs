@@ -53,7 +53,7 @@ pub(in crate::node) async fn fit<D: Disk, T: Transport>(node: Weak<Node<D, T>>, 
                 Err(error) => tracing::debug!(?asked, %error, "asking for a split or merge"),
             }
         }
-        let pause = strong.lull(LOOK_PAUSE);
+        let pause = strong.lull_of_scan(LOOK_PAUSE);
         drop((strong, state));
         pause.await;
     }

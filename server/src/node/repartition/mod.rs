@@ -92,7 +92,7 @@ pub(super) async fn drive<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
         let (state, now) = (states.borrow_and_update().clone(), strong.now());
         let since = |of: &Repartition| seen.get(&of.id).copied().filter(|(stage, _)| *stage == of.stage());
         seen = state.unended().map(|of| (of.id, since(of).unwrap_or((of.stage(), now)))).collect();
-        for hosted in strong.all_hosted().into_iter().filter(|hosted| hosted.replica.leads()) {
+        for hosted in strong.all_leading() {
             for (id, duty) in strong.duties(&state, &seen, &hosted) {
                 let key = (hosted.replica.partition(), id, duty);
                 if busy.insert(key) {
@@ -104,7 +104,7 @@ pub(super) async fn drive<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
                 }
             }
         }
-        let (is_idle, lull) = (seen.is_empty() && tasks.is_empty(), strong.lull(IDLE_PAUSE));
+        let (is_idle, lull) = (seen.is_empty() && tasks.is_empty(), strong.lull_of_scan(IDLE_PAUSE));
         let pause = strong.long_pause();
         drop((strong, state));
         tokio::select! {
