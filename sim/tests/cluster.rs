@@ -63,6 +63,26 @@ fn faults_break_no_promise_on_nodes_that_are_crowded_with_groups() {
     assert!(!outcome.strikes.is_empty() && outcome.alive.is_some(), "{outcome:?}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn groups_that_take_seconds_to_start_are_each_formed_by_one_election_of_their_preferred_leader() {
+    let (plan, start) = (Plan::calm(1, 200, SHORT), stoa_sim::world::now());
+    let mut world = World::new(plan, stoa_sim::trace::Trace::new(start, None).unwrap(), start);
+    for machine in &mut world.machines {
+        machine.disk.set_delay(Duration::from_millis(20));
+        machine.start();
+    }
+    world.pass(Duration::from_secs(20)).await;
+    for node in world.machines.iter().map(|machine| machine.node().unwrap()) {
+        let state = node.state();
+        assert_eq!(state.map.sets[0].partitions.len(), 200);
+        for partition in &state.map.sets[0].partitions {
+            let replica = node.hosted(partition.id).unwrap().replica.clone();
+            let found = (replica.standing().term, replica.leader(), replica.rests());
+            assert_eq!(found, (1, Some(partition.replicas[0].node), true), "partition {}", partition.id);
+        }
+    }
+}
+
 #[test]
 fn faults_break_no_promise() {
     for seed in 1..=4 {

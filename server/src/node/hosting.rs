@@ -41,6 +41,10 @@ use super::{HELD_CALLS, Hosted, Node};
 
 /// How long a voter that is not the preferred leader waits before it forms a group that nobody has formed.
 const FORM_PATIENCE: Duration = Duration::from_secs(3);
+/// And for each replica that has started with it: the preferred leaders have those to start and to form, too.
+const FORM_PATIENCE_EACH: Duration = Duration::from_millis(20);
+/// Groups that are formed in one look. Hundreds of elections at once would all be too late.
+const FORMS_MAX: usize = 64;
 
 /// How long a replica that is to be stopped waits for another one to lead, to which it may hand leadership over.
 const HANDOVER_LIMIT: Duration = Duration::from_secs(1);
@@ -51,11 +55,13 @@ const SPARE_PAUSE: Duration = Duration::from_millis(500);
 
 /// Replicas that start side by side, unless the node has more threads: each waits for the device, and applies its log.
 const STARTS_AT_ONCE: usize = 4;
+/// And new ones, which only wait for syncs, and share them.
+const FIRST_STARTS_AT_ONCE: usize = 32;
 
 /// What the loop remembers between two looks.
 #[derive(Debug, Default)]
 pub(super) struct Looks {
-    /// Replicas whose group may not have been formed, and since when they run.
+    /// Replicas whose group may not have been formed, and when the preferred leader is overdue with that.
     unformed: BTreeMap<PartitionId, BootTime>,
     /// Replicas that are to be stopped, and since when they wait for another one to lead.
     leaving: BTreeMap<PartitionId, BootTime>,
@@ -65,6 +71,8 @@ pub(super) struct Looks {
     stopped: BTreeSet<PartitionId>,
     /// Whether a group has been asked in this look.
     asking: bool,
+    /// Groups that may still be formed in this look.
+    forms_left: usize,
     gone: Gone,
     /// What [`Looks::lane_orders`] said last, and of which root state.
     lane_orders: Option<(MapVersion, Arc<LaneOrders>)>,
@@ -81,13 +89,13 @@ impl Looks {
         orders.clone()
     }
 
-    /// The replica has started that is placed here.
-    fn note_start(&mut self, partition: &PartitionInfo, replica: ReplicaId, now: BootTime) {
+    /// The replica has started that is placed here, one of so many.
+    fn note_start(&mut self, partition: &PartitionInfo, replica: ReplicaId, of: usize, now: BootTime) {
         self.stopped.remove(&partition.id);
         // Only the first replicas form a group. Where one of them has been replaced, the group has been formed, by them: to
         // form it again, with others, would give the same place in the log another meaning.
         if partition.replicas.iter().all(|other| other.id.0 <= FIRST_REPLICAS) && replica.0 <= FIRST_REPLICAS {
-            self.unformed.insert(partition.id, now);
+            self.unformed.insert(partition.id, now.plus(FORM_PATIENCE + FORM_PATIENCE_EACH * of as u32));
         }
     }
 }
@@ -133,7 +141,8 @@ pub(super) async fn host_placed<D: Disk, T: Transport>(node: &Arc<Node<D, T>>, l
     }
     node.accept_data();
     looks.asking = false;
-    resume(node, &state, looks).await;
+    // Other nodes start their replicas at about the same time, and a vote that is asked for too early costs an election.
+    looks.forms_left = if start_plain(node, &state, looks).await { 0 } else { FORMS_MAX };
     for set in &state.map.sets {
         for partition in &set.partitions {
             host_one(node, &state, set, partition, looks).await;
@@ -142,21 +151,25 @@ pub(super) async fn host_placed<D: Disk, T: Transport>(node: &Arc<Node<D, T>>, l
     looks.gone.erase(node, &state).await;
 }
 
-/// Starts side by side those replicas that go on with their own files, as all do after a restart. All other cases are for [`host_one`].
-async fn resume<D: Disk, T: Transport>(node: &Arc<Node<D, T>>, state: &Arc<RootState>, looks: &mut Looks) {
-    let at_once = STARTS_AT_ONCE.max(tokio::runtime::Handle::current().metrics().num_workers());
+/// Starts side by side those replicas that go on with their own files, as all do after a restart, and those that find none. Says whether
+/// there were any. All other cases are for [`host_one`].
+async fn start_plain<D: Disk, T: Transport>(node: &Arc<Node<D, T>>, state: &Arc<RootState>, looks: &mut Looks) -> bool {
+    let threads = tokio::runtime::Handle::current().metrics().num_workers();
     let (mut starts, mut begun) = (JoinSet::new(), Vec::new());
     for (incarnation, partition) in missing(node, state) {
         let id = partition.id;
         let Some(replica) = state.replica_on(partition, node.info.id) else { continue };
-        if !node.env.life_of(id).await.is_ok_and(|life| life == Some(Life::Lives(replica))) {
-            continue;
-        }
-        if starts.len() == at_once
-            && let Some(Err(error)) = starts.join_next().await
-            && let Ok(panic) = error.try_into_panic()
-        {
-            std::panic::resume_unwind(panic);
+        let at_once = match node.env.life_of(id).await {
+            Ok(None) => FIRST_STARTS_AT_ONCE,
+            Ok(Some(Life::Lives(found))) if found == replica => STARTS_AT_ONCE.max(threads),
+            _ => continue,
+        };
+        while starts.len() >= at_once {
+            if let Some(Err(error)) = starts.join_next().await
+                && let Ok(panic) = error.try_into_panic()
+            {
+                std::panic::resume_unwind(panic);
+            }
         }
         begun.push((partition, replica));
         let (node, state, orders) = (node.clone(), state.clone(), looks.lane_orders(state));
@@ -168,9 +181,11 @@ async fn resume<D: Disk, T: Transport>(node: &Arc<Node<D, T>>, state: &Arc<RootS
         });
     }
     each(starts, |()| {}).await;
-    for (partition, replica) in begun.into_iter().filter(|(partition, _)| node.hosted(partition.id).is_some()) {
-        looks.note_start(partition, replica, node.now());
+    begun.retain(|(partition, _)| node.hosted(partition.id).is_some());
+    for (partition, replica) in &begun {
+        looks.note_start(partition, *replica, begun.len(), node.now());
     }
+    !begun.is_empty()
 }
 
 /// The partitions of which no replica runs here, and none has failed or is damaged; each with the incarnation of its set.
@@ -385,7 +400,7 @@ async fn start_placed<D: Disk, T: Transport>(
         return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, damage));
     }
     node.add_hosted(start_one(node, state, set.incarnation, (partition.id, replica), looks.lane_orders(state)).await?);
-    looks.note_start(partition, replica, node.now());
+    looks.note_start(partition, replica, 1, node.now());
     Ok(())
 }
 
@@ -395,13 +410,19 @@ async fn form_if_nobody_has<D: Disk, T: Transport>(
     hosted: &Hosted<D>,
     looks: &mut Looks,
 ) {
-    let Some(since) = looks.unformed.get(&partition.id).copied() else { return };
-    if hosted.replica.is_formed().await || partition.replicas.iter().any(|other| other.id.0 > FIRST_REPLICAS) {
+    let Some(overdue) = looks.unformed.get(&partition.id).copied() else { return };
+    if !hosted.replica.voters().is_empty() || partition.replicas.iter().any(|other| other.id.0 > FIRST_REPLICAS) {
         looks.unformed.remove(&partition.id);
         return;
     }
     let preferred = partition.replicas.first().map(|replica| replica.node) == Some(node.info.id);
-    if preferred || node.now().since(since) > FORM_PATIENCE {
+    if looks.forms_left > 0 && (preferred || node.now() > overdue) {
+        // It has voted for one that has formed the group.
+        if hosted.replica.is_formed().await {
+            looks.unformed.remove(&partition.id);
+            return;
+        }
+        looks.forms_left -= 1;
         let mut members: Vec<_> = partition.replicas.iter().map(|replica| (replica.id, replica.node)).collect();
         let mate = |other: &&NodeInfo| other.zone == node.info.zone && other.id != node.info.id;
         if planted!(TwoReplicasInOneZone)
