@@ -212,7 +212,7 @@ impl GroupWriter {
     }
 
     pub fn logical_bytes(&self) -> u64 {
-        (self.rows + self.tombstones) * row_logical_bytes(&self.group) + self.variable_bytes
+        (self.rows + self.tombstones) * row_logical_bytes(&self.group.definition) + self.variable_bytes
     }
 
     /// Rows in memory: all but those that are cold.
@@ -715,10 +715,10 @@ enum Side {
 }
 
 /// Logical bytes of a row of a group besides its key and its values of variable length.
-pub(crate) fn row_logical_bytes(group: &Group) -> u64 {
+pub(crate) fn row_logical_bytes(definition: &FeatureGroup) -> u64 {
     let width = |feature: &Feature| match feature.stored_width() {
         Width::Fixed(width) => width as u64,
         Width::Variable => 8,
     };
-    ROW_LOGICAL_BYTES + group.definition.features.iter().map(width).sum::<u64>()
+    ROW_LOGICAL_BYTES + definition.features.iter().map(width).sum::<u64>()
 }

@@ -10,7 +10,7 @@ use stoa_protocol::message::DigestAnswer;
 use stoa_protocol::read::{Projection, SectionHead, SectionResult};
 use stoa_protocol::row_block::{AnswerWriter, SectionRows, parse_answer};
 use stoa_protocol::types::Width;
-use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, LogIndex, RowBatch, RowOp};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex, RowBatch, RowOp};
 
 use crate::cold::Lookup;
 use crate::gather::{self, Target};
@@ -177,6 +177,12 @@ impl PartitionReader {
     /// is what makes room.
     pub fn admits(&self, batch: &RowBatch) -> Result<(), ErrorBody> {
         admits(&self.shared, batch)
+    }
+
+    /// Whether that limit leaves room for a batch all of whose rows are new, of a group that need not have been learnt.
+    pub fn has_room_for_new(&self, group: &FeatureGroup, batch: &RowBatch) -> bool {
+        let used = self.shared.logical_bytes.load(Ordering::Relaxed);
+        self.shared.logical_bytes_max.is_none_or(|limit| used.saturating_add(growth_max(group, batch)) <= limit)
     }
 }
 
@@ -468,10 +474,10 @@ pub(crate) fn admits(shared: &Shared, batch: &RowBatch) -> Result<(), ErrorBody>
         let message = format!("the partition has not learnt feature group {} yet", batch.group());
         return Err(ErrorBody::new(ErrorCode::SchemaNotReady, message));
     };
-    let row_bytes = row_logical_bytes(group);
+    let row_bytes = row_logical_bytes(&group.definition);
     let used = shared.logical_bytes.load(Ordering::Relaxed);
     // Far from the limit no key has to be looked for.
-    if used.saturating_add(row_bytes * batch.rows() as u64 + batch.bytes().len() as u64) <= limit {
+    if used.saturating_add(growth_max(&group.definition, batch)) <= limit {
         return Ok(());
     }
     let index = group.index.view(&guard);
@@ -499,4 +505,9 @@ pub(crate) fn admits(shared: &Shared, batch: &RowBatch) -> Result<(), ErrorBody>
          limit or add partitions; reads go on"
     );
     Err(ErrorBody::new(ErrorCode::TooLarge, message))
+}
+
+/// The most logical bytes that a batch can add.
+fn growth_max(group: &FeatureGroup, batch: &RowBatch) -> u64 {
+    row_logical_bytes(group) * batch.rows() as u64 + batch.bytes().len() as u64
 }

@@ -23,12 +23,14 @@ use stoa_raft::{PartitionMachine, partition_entry};
 use stoa_store::Command;
 
 use super::requests::BEHIND_LIMIT;
-use super::upkeep::teach;
+use super::upkeep::{lesson, teach};
 use super::{Hosted, Node};
 
 /// How long a write waits here for an election, so that its writer need not ask again and again. Not longer: it may be this node that is
 /// cut off.
 const ELECTION_WAIT_MAX: Duration = Duration::from_millis(200);
+/// Or so many pauses of a loop, up to a lease: hundreds of elections take longer, and so many questions would slow them.
+const ELECTION_WAIT_PAUSES: u32 = 3;
 
 /// Beginnings of sessions in one question: more than a set has had layouts that are remembered.
 const UPPER_HALVES_MAX: usize = 4_096;
@@ -62,7 +64,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let came = self.now();
         let end = came.plus(limit);
         if let Some(hosted) = self.hosted(request.partition).filter(|hosted| !hosted.replica.leads()) {
-            hosted.replica.wait_for_leader(ELECTION_WAIT_MAX.min(limit / 2)).await;
+            let of_many = (self.long_pause() * ELECTION_WAIT_PAUSES).min(self.options.timing.lease());
+            hosted.replica.wait_for_leader(ELECTION_WAIT_MAX.max(of_many).min(limit / 2)).await;
         }
         let hosted = self.hosted_leader(request.partition)?;
         let batch = RowBatch::parse(request.batch.into())?;
@@ -72,7 +75,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         let has_left = self.check_seal(&hosted, request.step, end.since(self.now())).await?;
         let definitions = hosted.view.definitions();
-        let group = match fitting(&definitions, &batch) {
+        let (first, lesson) = self.first_lesson(&hosted, &definitions, &batch, who).unzip();
+        let group = match fitting(&definitions, &batch).or(first.as_ref()) {
             Some(group) => group,
             None => &Box::pin(self.learn(&hosted, &batch, who, heard, end)).await?,
         };
@@ -86,18 +90,24 @@ impl<D: Disk, T: Transport> Node<D, T> {
         check_json(&batch, group)?;
         if !has_left {
             self.check_range(request.partition, &batch, group)?;
-            hosted.view.reader().admits(&batch)?;
+            if first.is_none() {
+                hosted.view.reader().admits(&batch)?;
+            }
             self.check_room(&hosted, &batch)?;
         }
         let mut span = Span::begin(SpanKind::Internal, || "replicate and apply".into());
         span.iter_mut().for_each(|span| span.attributes.push(("stoa.partition", request.partition.to_string())));
         let rows = batch.rows();
         let command = Command::Write { stamp_us: stamp.us, step: request.step, batch };
-        let reply = hosted.replica.propose(partition_entry(command, self.state().cluster_version), limit).await?;
-        match reply.outcome {
+        let entry = partition_entry(command, self.state().cluster_version);
+        match hosted.replica.propose_behind(lesson, entry, limit).await?.outcome {
             Some(Ok(bytes)) => {
                 self.metrics.written(rows, self.now().since(came));
                 Ok(WriteAnswer::from_bytes(&bytes)?)
+            }
+            // The lesson did not get into the log.
+            Some(Err(error)) if first.is_some() && error.code == ErrorCode::SchemaMismatch => {
+                Err(schema_not_ready(error.message))
             }
             Some(Err(error)) => Err(error),
             None => Err(ErrorBody::new(ErrorCode::OutcomeUnknown, "the entry carried no command")),
@@ -134,6 +144,27 @@ impl<D: Disk, T: Transport> Node<D, T> {
         Err(ErrorBody::new(ErrorCode::NotFound, message))
     }
 
+    /// The group of a batch and the entry that teaches it, if they may go into the log together: the partition knows nothing of the group, and
+    /// has room for all the rows. All other cases are for [`learn`](Self::learn).
+    fn first_lesson(
+        &self,
+        hosted: &Hosted<D>,
+        known: &[FeatureGroup],
+        batch: &RowBatch,
+        who: &Who,
+    ) -> Option<(FeatureGroup, Bytes)> {
+        if known.iter().any(|group| group.id == batch.group()) {
+            return None;
+        }
+        let (state, reader) = (self.state(), hosted.view.reader());
+        let group = &state.catalog.group(batch.group())?.group;
+        let is_plain = group.schema_version >= batch.schema_version()
+            && reader.sealed().is_none()
+            && reader.has_room_for_new(group, batch)
+            && self.may_teach(who, group, hosted.replica.partition()).is_ok();
+        is_plain.then(|| Some((group.clone(), lesson(group, state.cluster_version)?)))?
+    }
+
     /// Teaches a partition that this node leads the schema of a batch: rows may come before the catalog's way has brought it.
     async fn learn(
         &self,
@@ -166,7 +197,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             let (partition, group, version) = (hosted.replica.partition(), batch.group(), batch.schema_version());
             let why = why.unwrap_or_else(|| "it has refused it".to_owned());
             let message = format!("partition {partition} does not know schema {version} of group {group} yet: {why}");
-            ErrorBody { retry_after_ms: 20, ..ErrorBody::new(ErrorCode::SchemaNotReady, message) }
+            schema_not_ready(message)
         })
     }
 
@@ -254,6 +285,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         Ok(())
     }
+}
+
+fn schema_not_ready(message: String) -> ErrorBody {
+    ErrorBody { retry_after_ms: 20, ..ErrorBody::new(ErrorCode::SchemaNotReady, message) }
 }
 
 /// A group as a partition knows it, if that is enough for a batch.

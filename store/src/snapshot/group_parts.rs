@@ -68,8 +68,9 @@ impl GroupParts {
     /// The older runs of the base, and one more with what has changed from their end up to `applied`.
     pub fn in_runs(writer: &GroupWriter, space: &Space, base: Option<&SnapshotBase>, applied: LogIndex) -> Self {
         let before = base.and_then(|base| base.group(writer.group.definition.id));
-        let runs =
-            before.zip(base).map(|((table, _), base)| table.runs_to(base.applied, row_logical_bytes(&writer.group)));
+        let runs = before
+            .zip(base)
+            .map(|((table, _), base)| table.runs_to(base.applied, row_logical_bytes(&writer.group.definition)));
         let mut runs = runs.unwrap_or_default();
         writer.eras.keep_apart(runs.iter().map(|run| run.applied).chain([applied]).collect());
         let (bytes, rows) = match choose_delta(writer, space.seed, &mut runs) {
@@ -87,7 +88,7 @@ impl GroupParts {
     }
 
     fn new(writer: &GroupWriter, rows: SortedRows, layout: Layout, logical_bytes: u64) -> Self {
-        let (table, row_logical_bytes) = (writer.table(), row_logical_bytes(&writer.group));
+        let (table, row_logical_bytes) = (writer.table(), row_logical_bytes(&writer.group.definition));
         let chunk = ChunkWriter::new(table.id, layout, logical_bytes);
         Self { steps: VecDeque::new(), rows, chunk, table, run_to: None, row_logical_bytes }
     }
