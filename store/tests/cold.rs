@@ -315,6 +315,13 @@ fn keys_whose_hashes_begin_alike_are_told_apart() {
         assert_eq!(rounds(&reader, &alike), wanted);
         assert!(!restored.thaw(usize::MAX).unwrap());
         assert_eq!(rounds(&reader, &alike), wanted);
+        for id in alike {
+            let (mut restored, reader) = restore(&whole(&partition));
+            apply(&mut restored, &write([id].into_iter(), 0));
+            let wanted = alike.map(|other| there.contains(&other).then_some(1).or((other == id).then_some(0)));
+            assert_eq!(rounds(&reader, &alike), wanted, "an older event changes no row, and makes its own");
+            restored.check();
+        }
     }
 }
 

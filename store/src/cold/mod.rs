@@ -16,8 +16,10 @@
 //!    their hashes first.
 
 mod cursor;
+mod finder;
 mod row;
 mod rows;
+mod sieve;
 mod thaw;
 
 use std::ops::Range;
@@ -27,7 +29,7 @@ use stoa_protocol::{FeatureGroupId, Reader, Wire};
 
 pub(crate) use cursor::Cursor;
 pub(crate) use row::{ColdRow, REMOVED, TOMBSTONE, WITH_TIMES, WITHOUT_TIMES};
-use rows::{GUESSES, Rows};
+use rows::Rows;
 pub(crate) use thaw::Thaw;
 
 use crate::lanes::sync::{AtomicU8, AtomicU64, Ordering};
@@ -106,15 +108,10 @@ impl Cold {
 
     /// Looks for a key that the index did not know.
     pub fn lookup(&self, hash: u64, key: &[u8]) -> Result<Lookup<'_>, RestoreError> {
-        self.lookup_from(0, hash, key)
-    }
-
-    /// The same of a key that none of so many newest runs has.
-    fn lookup_from(&self, run: usize, hash: u64, key: &[u8]) -> Result<Lookup<'_>, RestoreError> {
         if self.is_thawed(hash) {
             return Ok(Lookup::Thawed);
         }
-        for chunk in self.runs[run..].iter().flat_map(|run| self.chunks_of(run, hash)) {
+        for chunk in self.runs.iter().flat_map(|run| self.chunks_of(run, hash)) {
             let rows = self.rows(chunk)?;
             for row in rows.candidates(hash) {
                 let row = rows.get(row)?;
@@ -126,31 +123,8 @@ impl Cold {
         Ok(Lookup::Missing)
     }
 
-    /// For each hash, how many of the newest runs do not have it; its row in the next one is asked for. All hashes take each step
-    /// together, so that they wait for memory together.
-    fn runs_without(&self, hashes: &[u64]) -> Result<Vec<usize>, RestoreError> {
-        let mut without = vec![self.runs.len(); hashes.len()];
-        let mut probes = Vec::with_capacity(hashes.len());
-        for (number, run) in self.runs.iter().enumerate() {
-            for (key, hash) in hashes.iter().enumerate().filter(|(key, _)| without[*key] > number) {
-                for chunk in self.chunks_of(run, *hash) {
-                    probes.push((key, self.rows(chunk)?, 0));
-                }
-            }
-            for _ in 0..GUESSES {
-                probes.iter_mut().for_each(|(key, rows, at)| *at = rows.nearer(*at, hashes[*key]));
-            }
-            for (key, rows, at) in probes.drain(..) {
-                if let Some(row) = rows.candidates_near(at, hashes[key]).next() {
-                    rows.prefetch(row);
-                    without[key] = number;
-                }
-            }
-        }
-        Ok(without)
-    }
-
     /// The chunks of a run that may have a hash: its rows may go over the end of one.
+    #[inline]
     fn chunks_of(&self, run: &Range<usize>, hash: u64) -> impl Iterator<Item = usize> {
         let before = self.chunks[run.clone()].partition_point(|chunk| chunk.entry.first_hash < hash);
         (run.start + before.saturating_sub(1)..run.end).take_while(move |at| self.first_hash(*at) <= hash)

@@ -6,7 +6,7 @@ use crate::snapshot::{Layout, ROWS_HEAD_BYTES, RestoreError, row_checksum};
 
 /// Hashes are spread evenly, so this many steps by the distance that is left end beside a row; halving would wait for a dozen lines of
 /// memory.
-pub(super) const GUESSES: usize = 3;
+const GUESSES: usize = 3;
 
 /// A chunk of rows whose frame has been verified.
 #[derive(Clone, Copy)]
@@ -78,15 +78,20 @@ impl<'a> Rows<'a> {
         (at..self.count).take_while(move |row| self.upper(*row) == wanted)
     }
 
-    /// A better guess than `at` of the row with a hash, whose entry is asked for.
+    /// A better guess than `at` of the row with a hash.
     #[inline]
-    pub fn nearer(&self, at: usize, hash: u64) -> usize {
+    fn nearer(&self, at: usize, hash: u64) -> usize {
         let Some(last) = self.count.checked_sub(1) else { return 0 };
         let density = last as f32 / (self.upper(last) - self.upper(0)).max(1) as f32;
         let distance = ((hash >> 32) as i64 - i64::from(self.upper(at))) as f32 * density;
-        let at = at.saturating_add_signed(distance as isize).min(last);
-        prefetch(&self.entries[at * self.layout.entry_bytes()]);
-        at
+        at.saturating_add_signed(distance as isize).min(last)
+    }
+
+    /// Asks for what leads to a row to be brought near, and for the entries on both sides.
+    #[inline]
+    pub fn prefetch_entry(&self, row: usize) {
+        let at = |row: usize| self.entries.get(row * self.layout.entry_bytes());
+        [row.saturating_sub(1), row + 2].into_iter().filter_map(at).for_each(prefetch);
     }
 
     /// Asks for the first lines of a row to be brought near.

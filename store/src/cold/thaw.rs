@@ -5,7 +5,8 @@ use std::sync::Arc;
 use stoa_protocol::key::check_key;
 use stoa_protocol::{DecodeError, RowBatch};
 
-use super::{Cold, ColdRow, Cursor, Lookup, ignores_damage};
+use super::finder::Finder;
+use super::{Cold, ColdRow, Cursor, ignores_damage};
 use crate::GroupDigest;
 use crate::digest::{range_of, row_digest};
 use crate::group::Group;
@@ -26,6 +27,7 @@ pub(crate) struct Thaw {
     cold: Arc<Cold>,
     /// The next key to take in.
     cursor: Cursor,
+    finder: Finder,
     /// Rows that are not in memory yet.
     left: u64,
     /// What the rows seen come to, and what all must come to.
@@ -55,7 +57,8 @@ impl Thaw {
         };
         let (version, scratch) = (RowBuffer::default(), Vec::new());
         let left = table.rows + table.tombstones;
-        Self { cursor: Cursor::new(&cold, seed), cold, left, seen: Sums::default(), expected, version, scratch }
+        let (cursor, finder) = (Cursor::new(&cold, seed), Finder::new(&cold));
+        Self { cursor, finder, cold, left, seen: Sums::default(), expected, version, scratch }
     }
 
     /// Rows that are not in memory yet.
@@ -71,7 +74,7 @@ impl Thaw {
     /// Bytes in the heap, without the chunks themselves.
     pub fn bytes(&self) -> usize {
         let buffers = self.version.bytes.capacity() + self.scratch.capacity();
-        size_of::<Self>() + buffers + self.cursor.bytes() + self.cold.bytes()
+        size_of::<Self>() + buffers + self.cursor.bytes() + self.finder.bytes() + self.cold.bytes()
     }
 }
 
@@ -95,9 +98,10 @@ impl GroupWriter {
         let hashed = keys.iter().map(|key| (index_hash(space.seed, key), *key));
         let (hashes, keys): (Vec<u64>, Vec<&[u8]>) = hashed.filter(|(hash, _)| !cold.is_thawed(*hash)).unzip();
         hashes.iter().for_each(|hash| self.index.prefetch(*hash));
-        for ((run, hash), key) in cold.runs_without(&hashes)?.into_iter().zip(hashes).zip(keys) {
-            if !self.is_in_memory(space, hash, key)
-                && let Lookup::Row(row) = cold.lookup_from(run, hash, key)?
+        for ((lead, hash), key) in thaw.finder.leads(&cold, &hashes)?.into_iter().zip(hashes).zip(keys) {
+            if let Some(lead) = lead
+                && !self.is_in_memory(space, hash, key)
+                && let Some(row) = lead.follow(&cold, hash, key)?
             {
                 self.take_in(space, thaw, row, hash)?;
             }

@@ -1,0 +1,81 @@
+//! Looking for many keys at once, as the writer does for a batch: all take each step together, so that they wait for memory together.
+
+use super::sieve::Sieve;
+use super::{Cold, ColdRow, Lookup, Rows};
+use crate::memory::vec_bytes;
+use crate::snapshot::RestoreError;
+
+/// The sieves of the chunks that commands have touched. They are the writer's: readers never wait for one to be made.
+pub(super) struct Finder {
+    sieves: Vec<Option<Sieve>>,
+    sieve_bytes: usize,
+}
+
+/// The newest row whose hash begins as that of a key does; as a rule it is the key's.
+#[derive(Clone, Copy)]
+pub(super) struct Lead<'a> {
+    rows: Rows<'a>,
+    row: usize,
+}
+
+impl Finder {
+    pub fn new(cold: &Cold) -> Self {
+        Self { sieves: (0..cold.len()).map(|_| None).collect(), sieve_bytes: 0 }
+    }
+
+    /// Bytes in the heap.
+    pub fn bytes(&self) -> usize {
+        vec_bytes(&self.sieves) + self.sieve_bytes
+    }
+
+    /// The lead of each hash, whose row is asked for; `None` if no run has the hash.
+    pub fn leads<'a>(&mut self, cold: &'a Cold, hashes: &[u64]) -> Result<Vec<Option<Lead<'a>>>, RestoreError> {
+        let mut leads = vec![None; hashes.len()];
+        let mut probes = Vec::with_capacity(hashes.len());
+        for run in &cold.runs {
+            for (key, hash) in hashes.iter().enumerate().filter(|(key, _)| leads[*key].is_none()) {
+                for chunk in cold.chunks_of(run, *hash) {
+                    if let Some(near) = self.sieve(cold, chunk)?.near((hash >> 32) as u32) {
+                        let rows = cold.rows(chunk)?;
+                        rows.prefetch_entry(near);
+                        probes.push((key, rows, near));
+                    }
+                }
+            }
+            for (key, rows, near) in probes.drain(..) {
+                if let Some(row) = rows.candidates_near(near, hashes[key]).next() {
+                    rows.prefetch(row);
+                    leads[key] = Some(Lead { rows, row });
+                }
+            }
+        }
+        Ok(leads)
+    }
+
+    #[inline]
+    fn sieve(&mut self, cold: &Cold, chunk: usize) -> Result<&Sieve, RestoreError> {
+        match &mut self.sieves[chunk] {
+            Some(sieve) => Ok(sieve),
+            none => {
+                let rows = cold.rows(chunk)?;
+                let sieve = none.insert(Sieve::new(rows.len(), |row| rows.upper(row)));
+                self.sieve_bytes += sieve.bytes();
+                Ok(sieve)
+            }
+        }
+    }
+}
+
+impl<'a> Lead<'a> {
+    /// The row of the key, if it has one.
+    pub fn follow(self, cold: &'a Cold, hash: u64, key: &[u8]) -> Result<Option<ColdRow<'a>>, RestoreError> {
+        let row = self.rows.get(self.row)?;
+        if row.key == key {
+            return Ok(Some(row).filter(|row| !row.is_removed()));
+        }
+        Ok(match cold.lookup(hash, key)? {
+            Lookup::Row(row) => Some(row),
+            Lookup::Missing | Lookup::Thawed => None,
+        })
+    }
+}
