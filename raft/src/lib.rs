@@ -7,6 +7,7 @@
 //! Start reading at [`replica`] (what openraft is wrapped in, and why), then [`wal`] (what is believed after a crash),
 //! then [`root`] (what the cluster knows of itself).
 
+mod between;
 mod budget;
 mod bundle;
 mod changes;
@@ -38,6 +39,7 @@ mod state_machine;
 #[cfg(test)]
 mod storage_suite;
 mod succession;
+mod thawing;
 mod transfer;
 mod turns;
 mod types;

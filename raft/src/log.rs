@@ -12,9 +12,10 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, Range, RangeBounds};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use stoa_env::{Gauge, planted};
@@ -25,7 +26,7 @@ use crate::types::{
     Entry, LogId, StoaTypes, Vote, decode_entry, decode_log_id, decode_vote, encode_entry, encode_log_id, encode_vote,
     entry_payload,
 };
-use crate::wal::{RecoveredGroup, Room, Wal, WalError};
+use crate::wal::{RecoveredGroup, Room, SHARED_BYTES_MIN, Wal, WalError};
 
 /// Most bytes of entries handed to replication at once: half a frame, so that an append fits one with room to spare.
 pub const REPLICATION_BYTES_MAX: usize = stoa_protocol::limits::FRAME_BYTES_MAX / 2;
@@ -58,6 +59,8 @@ struct State {
     vote: Option<Vote>,
     committed: Option<LogId>,
     purged: Option<LogId>,
+    /// Entries that may still lie in segments as recovery read them.
+    shared: Range<u64>,
 }
 
 struct Slot {
@@ -106,9 +109,31 @@ impl GroupLog {
             if state.entries.last_key_value().is_some_and(|(last, _)| last + 1 != index) {
                 return Err(bad(&format!("entry {index}"), &"entries before it are missing"));
             }
+            if bytes.len() >= SHARED_BYTES_MIN {
+                state.shared.end = index.saturating_add(1);
+            }
             state.insert(entry, bytes.len());
         }
         Ok(Self { partition, wal, state: Arc::new(Mutex::new(state)) })
+    }
+
+    /// Gives entries that recovery found memory of their own, about so many bytes of them; says whether there are more. Until then each
+    /// keeps its whole segment in memory.
+    pub(crate) fn copy_recovered(&self, bytes_max: u64) -> bool {
+        let State { entries, shared, .. } = &mut *self.lock();
+        let mut bytes = 0;
+        for (index, slot) in entries.range_mut(shared.clone()) {
+            if bytes >= bytes_max {
+                shared.start = *index;
+                return true;
+            }
+            if let EntryPayload::Normal(command) = &mut slot.entry.payload {
+                command.bytes = Bytes::copy_from_slice(&command.bytes);
+            }
+            bytes += u64::from(slot.bytes);
+        }
+        *shared = 0..0;
+        false
     }
 
     /// What recovery would find now. For another start in the same process: a start that fails may have saved a vote before,
@@ -211,7 +236,8 @@ impl Drop for State {
 impl State {
     fn new(memory: Gauge) -> Self {
         let (entries, entry_bytes, purged_bytes) = Default::default();
-        Self { memory, entries, tail: None, entry_bytes, purged_bytes, vote: None, committed: None, purged: None }
+        let (tail, vote, committed, purged) = Default::default();
+        Self { memory, entries, tail, entry_bytes, purged_bytes, vote, committed, purged, shared: 0..0 }
     }
 
     fn insert(&mut self, entry: Entry, bytes: usize) {

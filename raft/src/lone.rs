@@ -9,7 +9,7 @@ use stoa_protocol::{ClusterId, ROOT_PARTITION, ReplicaId};
 use tokio::sync::Semaphore;
 
 use crate::root::RootMachine;
-use crate::wal::{Wal, WalIdentity, WalOptions};
+use crate::wal::{RecoveredGroup, Wal, WalIdentity, WalOptions};
 use crate::{NodeBudget, NodeContext, Peers, RaftTiming, Replica, ReplicaEnvironment, Vouched};
 
 #[derive(Clone)]
@@ -24,6 +24,14 @@ impl Transport for Alone {
 
 /// The replica, and the directory that it needs.
 pub(crate) async fn start() -> (tempfile::TempDir, Arc<Replica<RealDisk>>) {
+    start_with(RecoveredGroup::default(), Arc::new(Semaphore::new(0))).await
+}
+
+/// The same with a log, and with turns to thaw.
+pub(crate) async fn start_with(
+    mut recovered: RecoveredGroup,
+    thawing: Arc<Semaphore>,
+) -> (tempfile::TempDir, Arc<Replica<RealDisk>>) {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::new(dir.path()).unwrap();
     let options = WalOptions { reserve_bytes: 0, ..WalOptions::default() };
@@ -40,9 +48,9 @@ pub(crate) async fn start() -> (tempfile::TempDir, Arc<Replica<RealDisk>>) {
         budget: NodeBudget::default(),
         couriers: crate::Couriers::default(),
         applying: crate::ApplyTurns::default(),
-        thawing: Arc::new(Semaphore::new(0)),
+        thawing,
     };
     let (machine, _state) = RootMachine::new(ClusterId(1), 1);
-    let replica = Replica::start(&env, ROOT_PARTITION, ReplicaId(1), machine, &mut Default::default()).await;
+    let replica = Replica::start(&env, ROOT_PARTITION, ReplicaId(1), machine, &mut recovered).await;
     (dir, replica.unwrap())
 }

@@ -9,7 +9,6 @@
 //!   stops.
 //! - It does not serve until it has applied what was committed when it started ([`Replica::catch_up`]).
 
-use std::any::Any;
 use std::ops::Deref;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -42,6 +41,7 @@ use crate::runtime::{NodeContext, NodeInstant, with_timing};
 use crate::seam::check_seam;
 use crate::snapshots::SnapshotStore;
 use crate::state_machine::{Builds, StateMachine};
+use crate::thawing::thaw;
 use crate::transfer::{Announcement, Incoming};
 use crate::turns::ApplyTurns;
 use crate::types::{Command, Entry, Member, Reply, StoaTypes, decode_snapshot_meta};
@@ -50,10 +50,6 @@ use crate::wal::{RecoveredGroup, Wal, WalError, WalErrorClass};
 
 /// What an entry adds to its command, and the log to each entry of a batch.
 const ENTRY_OVERHEAD_BYTES: usize = 96;
-/// Rows that a machine takes in at once: about a millisecond.
-const THAWED_ROWS: usize = 500;
-/// What lies between two pieces: so that thawing takes half of a core at the most.
-const THAWING_PAUSE: Duration = Duration::from_millis(1);
 
 /// Everything a replica needs from its node.
 pub struct ReplicaEnvironment<D, T> {
@@ -393,35 +389,6 @@ impl<D: Disk> Replica<D> {
         })
     }
 
-    /// Asks the machine something between two commands. The question names the kind that the replica was started with.
-    pub async fn ask_machine<M: Machine, V: Send + 'static>(
-        &self,
-        question: impl FnOnce(&M) -> V + Send + 'static,
-    ) -> Result<V, ErrorBody> {
-        if let Some(why) = self.ended() {
-            return Err(self.halted(why));
-        }
-        let asked = self.raft.with_state_machine(move |machine| {
-            let machine: &dyn Any = machine.machine();
-            let answer = question(machine.downcast_ref().expect("the kind that the replica was started with"));
-            Box::pin(async move { answer })
-        });
-        self.context.run(asked).await.map_err(|fatal| self.halted(fatal.to_string()))
-    }
-
-    /// Lets the machine do some of what commands leave for quiet times, between two of them; says whether there is more. A
-    /// replica that has halted has nothing to do.
-    pub async fn tidy(&self) -> bool {
-        if self.ended().is_some() {
-            return false;
-        }
-        let asked = self.raft.with_state_machine(|machine| {
-            let more = machine.tidy();
-            Box::pin(async move { more })
-        });
-        self.context.run(asked).await.unwrap_or(false)
-    }
-
     /// Notes that what was committed when this replica started has been applied: from now on it serves.
     pub fn set_caught_up(&self) {
         self.caught_up.store(true, Ordering::Release);
@@ -641,35 +608,6 @@ async fn campaign_after_silence<D: Disk>(
         stoa_env::sleep(until.since(context.clock.boot())).await;
     }
     raft.runtime_config().elect(true);
-}
-
-/// Has the machine take in what it was restored from: small pieces with pauses between them, and one replica of the node after the
-/// other, so that reads and commands go on.
-async fn thaw<D: Disk>(replica: std::sync::Weak<Replica<D>>, restored: Arc<Notify>, turns: Arc<Semaphore>) {
-    loop {
-        restored.notified().await;
-        let Ok(_turn) = turns.acquire().await else { return };
-        loop {
-            let Some(strong) = replica.upgrade().filter(|strong| strong.trouble().is_none()) else { return };
-            let thawed = strong.raft.with_state_machine(|machine| {
-                let more = machine.thaw(THAWED_ROWS);
-                Box::pin(async move { more })
-            });
-            match strong.context.run(thawed).await {
-                Ok(Ok(true)) => {}
-                Ok(Ok(false)) => break,
-                Ok(Err(error)) => {
-                    strong.halted(error.to_string());
-                    // As after damage that a command meets: it neither leads nor votes nor acknowledges with what it has.
-                    let _ended = strong.context.run(strong.raft.shutdown()).await;
-                    return;
-                }
-                Err(fatal) => return drop(strong.halted(fatal.to_string())),
-            }
-            drop(strong);
-            stoa_env::sleep(THAWING_PAUSE).await;
-        }
-    }
 }
 
 async fn watch_for_halt<D: Disk>(replica: std::sync::Weak<Replica<D>>) {

@@ -28,7 +28,7 @@ pub struct RecoveredGroup {
     pub committed: Option<Bytes>,
     /// Up to where the group was purged, and the log id given with it.
     pub purged: Option<(u64, Bytes)>,
-    /// The entries, without gaps.
+    /// The entries, without gaps. Large ones keep their whole segment in memory: whoever keeps one for long copies it.
     pub entries: BTreeMap<u64, Bytes>,
 }
 
@@ -349,6 +349,24 @@ mod tests {
             wal.close().await.unwrap();
             assert!(wal.stats().segments >= 2);
         }
+    }
+
+    #[tokio::test]
+    async fn large_entries_are_found_where_their_segment_was_read_to_and_small_ones_do_not_keep_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || async {
+            let options = WalOptions { reserve_bytes: 0, ..WalOptions::default() };
+            let (disk, identity) = (RealDisk::new(dir.path()).unwrap(), WalIdentity { cluster: 1, node: 2 });
+            Wal::open(disk, "wal".into(), identity, options, Arc::new(RealClock)).await.unwrap()
+        };
+        let (wal, _) = open().await;
+        let large = crate::wal::SHARED_BYTES_MIN;
+        let entries = [(0, large - 1), (1, large), (2, large)].map(|(at, bytes)| (at, vec![at as u8; bytes].into()));
+        wal.append(5, entries.to_vec(), |result| result.unwrap()).unwrap();
+        wal.close().await.unwrap();
+        let found = open().await.1.groups.remove(&5).unwrap().entries;
+        assert_eq!(found, entries.into());
+        assert_eq!(found.values().map(Bytes::is_unique).collect::<Vec<_>>(), [true, false, false]);
     }
 
     #[tokio::test]

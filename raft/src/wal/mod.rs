@@ -46,5 +46,6 @@ pub use options::{
     GROUPS_MAX, PAYLOAD_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SMALL_BYTES_MAX, WalIdentity, WalOptions,
 };
 pub(crate) use queue::Payload;
+pub(crate) use replay::SHARED_BYTES_MIN;
 pub use room::Room;
 pub use stats::WalStats;

@@ -199,7 +199,7 @@ impl Walk {
             let Item::Frame(header, payload) = item else { continue };
             let mut header = *header;
             header.at.segment = self.next_segment; // where it will stand
-            self.replay.frame(&header, payload, first);
+            self.replay.frame(&header, payload, &file.bytes, first);
             self.copied.extend(Copied::of(item));
         }
     }
@@ -228,7 +228,7 @@ impl Walk {
         }
         for item in items.iter().take_while(|item| item.offset() < valid) {
             match item {
-                Item::Frame(header, payload) => self.replay.frame(header, payload, first),
+                Item::Frame(header, payload) => self.replay.frame(header, payload, &file.bytes, first),
                 Item::Damage { offset, header } => {
                     self.replay.damage(file.id, *offset, header.as_ref(), named);
                     if header.is_none() {

@@ -9,6 +9,10 @@ use stoa_env::planted;
 use super::frame::{FrameHeader, Item, Kind};
 use super::hard_state::{HardState, Suspicion, SuspicionCause};
 
+/// Entries of so many bytes are not copied out of their segment: new pages for them would take most of the time of a recovery. Smaller ones
+/// are, since every quiet group has some, for good.
+pub(crate) const SHARED_BYTES_MIN: usize = 4 << 10;
+
 /// One group while its frames are replayed.
 #[derive(Debug, Default, Clone)]
 pub(super) struct GroupReplay {
@@ -26,8 +30,8 @@ pub(super) struct Replay {
 }
 
 impl Replay {
-    /// Takes one sound frame in its turn.
-    pub(super) fn frame(&mut self, header: &FrameHeader, payload: &[u8], first_segment: bool) {
+    /// Takes one sound frame in its turn; its payload lies in `segment`.
+    pub(super) fn frame(&mut self, header: &FrameHeader, payload: &[u8], segment: &Bytes, first_segment: bool) {
         match header.kind {
             Kind::Segment | Kind::Mark => {}
             Kind::HardState => match HardState::decode(payload) {
@@ -39,8 +43,9 @@ impl Replay {
             }
             _ => {
                 self.advance(header);
-                let group = self.groups.entry(header.group).or_default();
-                group.take(header, Bytes::copy_from_slice(payload));
+                let is_shared = matches!(header.kind, Kind::Entry | Kind::Moved) && payload.len() >= SHARED_BYTES_MIN;
+                let payload = if is_shared { segment.slice_ref(payload) } else { Bytes::copy_from_slice(payload) };
+                self.group(header.group).take(header, payload);
             }
         }
     }
