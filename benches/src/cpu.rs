@@ -22,12 +22,21 @@ pub fn of_process(id: u32) -> anyhow::Result<Duration> {
 /// # Errors
 /// If one of them has ended.
 pub fn bytes_written(processes: &[u32]) -> anyhow::Result<u64> {
-    let of = |id: &u32| {
-        let text = std::fs::read_to_string(format!("/proc/{id}/io")).with_context(|| format!("/proc/{id}/io"))?;
-        let bytes = text.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse::<u64>().ok());
-        bytes.context("the kernel does not count what processes write")
-    };
-    processes.iter().map(of).sum()
+    processes.iter().map(|id| of_device(*id, "write_bytes: ")).sum()
+}
+
+/// Bytes that a process has had from devices, and not from the page cache.
+///
+/// # Errors
+/// If it has ended.
+pub fn bytes_read(process: u32) -> anyhow::Result<u64> {
+    of_device(process, "read_bytes: ")
+}
+
+fn of_device(id: u32, name: &str) -> anyhow::Result<u64> {
+    let text = std::fs::read_to_string(format!("/proc/{id}/io")).with_context(|| format!("/proc/{id}/io"))?;
+    let bytes = text.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok());
+    bytes.context("the kernel does not count what processes read and write")
 }
 
 /// Of this process.

@@ -290,7 +290,12 @@ pub fn p7(big: &Big) -> Row {
         let fast = found.fast.map_or_else(late, |fast| format!("{:.1} s", fast.as_secs_f64()));
         let (before, ms) = (&found.before, |time: Duration| time.as_secs_f64() * 1e3);
         let times = match found.right {
-            Ok(_) => format!("right after {right:.1} s; p99 within twice that before after: {fast}"),
+            Ok(_) => format!(
+                "right after {right:.1} s, in which the node had its core for {:.1} s and read {} MiB from its device; p99 within \
+                 twice that before after: {fast}",
+                found.cpu.as_secs_f64(),
+                found.from_device >> 20
+            ),
             Err(_) => "given up".to_owned(),
         };
         notes.push(format!(
@@ -424,7 +429,7 @@ mod tests {
         let writes = WRITES.map(|(batch, _)| (batch, repetitions(100.0, 1.0, 0.9, 0.5)));
         let restart = |right| {
             let (before, profile) = (summary(1_000), vec!["50 % replay".to_owned()]);
-            Ok(Restart { right, fast: None, before, profile })
+            Ok(Restart { right, fast: None, from_device: 3 << 20, cpu: Duration::from_secs(1), before, profile })
         };
         Big {
             load_rate: 1.0,

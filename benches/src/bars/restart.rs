@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods)] // a measurement is in true time
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
@@ -12,6 +13,7 @@ use stoa_env::JoinSet;
 
 use super::big::node_a;
 use super::plan::Plan;
+use crate::cpu;
 use crate::fixture::{BenchTransport, Fixture};
 use crate::load::{Pace, Schedule, Summary, closed_loop, open_loop};
 use crate::profile::profile;
@@ -41,7 +43,7 @@ const WRITERS: usize = 16;
 /// Where the files of a node are while it is away.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PageCache {
-    /// In the kernel's memory, as a process' end leaves them.
+    /// In the kernel's memory. They are read once before the writes begin: some kernels drop what was not used for a minute.
     Warm,
     /// On the device alone, as after a restart of the machine.
     Dropped,
@@ -54,6 +56,10 @@ pub struct Restart {
     pub right: Result<Duration, String>,
     /// Until the 99th percentile was within twice that before; `None` if it was not within the time given.
     pub fast: Option<Duration>,
+    /// Bytes that the node read from its device until the keys were right.
+    pub from_device: u64,
+    /// CPU time of the node until then.
+    pub cpu: Duration,
     /// Reads before, under the same writes.
     pub before: Summary,
     /// What the node spent its first seconds on.
@@ -70,6 +76,10 @@ pub async fn measure_restart(
 ) -> anyhow::Result<Restart> {
     let node = node_a(fixture)?;
     let reads = reads_of(fixture, scene, node).await?;
+    if cache == PageCache::Warm {
+        let dir = fixture.cluster.data_dir(node);
+        tokio::task::spawn_blocking(move || read_files(&dir)).await?.context("warming the page cache")?;
+    }
     let writes = PreparedWrites::new(&scene.clients[0], &scene.by_partition, scene.shape, 1_000, versions);
     let mut under_way = JoinSet::new();
     let time = plan.repetition() * 2 + GIVE_UP + FAST_LIMIT;
@@ -83,13 +93,14 @@ pub async fn measure_restart(
     let start = Instant::now();
     fixture.start_node(node)?;
     let process = fixture.cluster.process_id(node)?;
-    let (right, profile) = tokio::join!(until_right(&reads, scene, start), profile(process, PROFILED));
+    let right = async { (until_right(&reads, scene, start).await, cpu::bytes_read(process), cpu::of_process(process)) };
+    let ((right, from_device, cpu), profile) = tokio::join!(right, profile(process, PROFILED));
     let fast = match &right {
         Ok(_) => until_fast(&reads, before.p99, start).await,
         Err(_) => None,
     };
     drop(under_way);
-    Ok(Restart { right, fast, before, profile })
+    Ok(Restart { right, fast, from_device: from_device?, cpu: cpu?, before, profile })
 }
 
 async fn reads_of(fixture: &Fixture, scene: &Scene, node: u64) -> anyhow::Result<Arc<Reads<BenchTransport>>> {
@@ -140,6 +151,15 @@ fn lacks(answer: &ViewAnswer) -> String {
     let fresh = rows().filter(|row| answer.age(*row, 0).is_some_and(|age| age <= AGE_MAX)).count();
     let (all, old) = (answer.rows(), answer.rows() - unanswered - fresh);
     format!("of {all} rows {unanswered} were not answered, and {old} were too old")
+}
+
+/// Reads a file, or all below a directory. What a running node removes meanwhile is left out.
+fn read_files(path: &Path) -> std::io::Result<()> {
+    let read = || match path.is_dir() {
+        true => std::fs::read_dir(path)?.try_for_each(|entry| read_files(&entry?.path())),
+        false => std::io::copy(&mut std::fs::File::open(path)?, &mut std::io::sink()).map(drop),
+    };
+    read().or_else(|error| if error.kind() == std::io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
 /// Has the kernel forget what files hold.
