@@ -127,7 +127,9 @@ impl GroupLog {
                 shared.start = *index;
                 return true;
             }
-            if let EntryPayload::Normal(command) = &mut slot.entry.payload {
+            if let EntryPayload::Normal(command) = &mut slot.entry.payload
+                && slot.bytes as usize >= SHARED_BYTES_MIN
+            {
                 command.bytes = Bytes::copy_from_slice(&command.bytes);
             }
             bytes += u64::from(slot.bytes);

@@ -9,7 +9,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use crate::replica::Replica;
 
-/// Rows that a machine takes in at once, and bytes of entries that are copied: about a millisecond.
+/// Rows that a machine takes in at once, and bytes of entries that are copied: about a millisecond, unless one entry is larger.
 const THAWED_ROWS: usize = 500;
 const COPIED_BYTES: u64 = 512 << 10;
 /// What lies between two pieces: so that they take half of a core at the most.

@@ -100,7 +100,9 @@ pub async fn measure_restart(
         Err(_) => None,
     };
     drop(under_way);
-    Ok(Restart { right, fast, from_device: from_device?, cpu: cpu?, before, profile })
+    // Of a node that has ended, what was wrong says more.
+    let (from_device, cpu) = if right.is_ok() { (from_device?, cpu?) } else { Default::default() };
+    Ok(Restart { right, fast, from_device, cpu, before, profile })
 }
 
 async fn reads_of(fixture: &Fixture, scene: &Scene, node: u64) -> anyhow::Result<Arc<Reads<BenchTransport>>> {

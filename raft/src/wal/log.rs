@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn large_entries_are_found_where_their_segment_was_read_to_and_small_ones_do_not_keep_it() {
+    async fn large_entries_stay_where_their_segment_was_read_to_unless_most_of_that_is_purged() {
         let dir = tempfile::tempdir().unwrap();
         let open = || async {
             let options = WalOptions { reserve_bytes: 0, ..WalOptions::default() };
@@ -364,9 +364,15 @@ mod tests {
         let entries = [(0, large - 1), (1, large), (2, large)].map(|(at, bytes)| (at, vec![at as u8; bytes].into()));
         wal.append(5, entries.to_vec(), |result| result.unwrap()).unwrap();
         wal.close().await.unwrap();
-        let found = open().await.1.groups.remove(&5).unwrap().entries;
-        assert_eq!(found, entries.into());
-        assert_eq!(found.values().map(Bytes::is_unique).collect::<Vec<_>>(), [true, false, false]);
+        let are_copies =
+            |found: &Recovered| found.groups[&5].entries.values().map(Bytes::is_unique).collect::<Vec<_>>();
+        let (wal, found) = open().await;
+        assert_eq!(found.groups[&5].entries, entries.into());
+        assert_eq!(are_copies(&found), [true, false, false]);
+        wal.append(5, vec![(3, vec![3; large].into()), (4, vec![4; large].into())], |result| result.unwrap()).unwrap();
+        wal.purge(5, 2, Bytes::from_static(b"id")).await.unwrap();
+        wal.close().await.unwrap();
+        assert_eq!(are_copies(&open().await.1), [true, true]);
     }
 
     #[tokio::test]

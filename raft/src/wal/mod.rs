@@ -27,6 +27,7 @@
 mod error;
 mod frame;
 mod hard_state;
+mod held;
 mod in_time;
 mod log;
 mod options;
@@ -41,11 +42,11 @@ mod writer;
 pub(crate) use error::is_full;
 pub use error::{WalError, WalErrorClass};
 pub use hard_state::{Suspicion, SuspicionCause};
+pub(crate) use held::SHARED_BYTES_MIN;
 pub use log::{Recovered, RecoveredGroup, Wal};
 pub use options::{
     GROUPS_MAX, PAYLOAD_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SMALL_BYTES_MAX, WalIdentity, WalOptions,
 };
 pub(crate) use queue::Payload;
-pub(crate) use replay::SHARED_BYTES_MIN;
 pub use room::Room;
 pub use stats::WalStats;

@@ -9,6 +9,7 @@ use stoa_env::{Disk, planted};
 
 use super::frame::{self, Item, Kind, Position};
 use super::hard_state::HardState;
+use super::held::Held;
 use super::options::{SEGMENT_FILE_BYTES_MAX, SUPERSEDE_BYTES_MAX};
 use super::replay::{Copied, GroupReplay, Replay};
 use super::segment::{self, HeaderRefusal, Name, SegmentHeader, segment_name};
@@ -62,16 +63,21 @@ pub(super) async fn load<D: Disk>(disk: &D, dir: &Path, identity: WalIdentity) -
         WalError::io(dir, std::io::Error::other(text))
     })?;
     let mut walk = Walk::new(identity.salt(), next_segment);
-    let mut current: Option<File> = None;
+    let (mut current, mut held) = (None::<File>, Held::default());
     for id in ids {
         let next = read(disk, dir, id, identity).await?;
         if let Some(file) = current.replace(next) {
             let next = current.as_ref().expect("just replaced");
             walk.sealed(&file, next);
+            if held.add(file.bytes) {
+                held.thin(walk.replay.entries());
+            }
         }
     }
     if let Some(last) = current {
         walk.last(&last);
+        held.add(last.bytes);
+        held.thin(walk.replay.entries());
     }
     Ok(walk.finish(dir, drafts))
 }

@@ -8,10 +8,7 @@ use stoa_env::planted;
 
 use super::frame::{FrameHeader, Item, Kind};
 use super::hard_state::{HardState, Suspicion, SuspicionCause};
-
-/// Entries of so many bytes are not copied out of their segment: new pages for them would take most of the time of a recovery. Smaller ones
-/// are, since every quiet group has some, for good.
-pub(crate) const SHARED_BYTES_MIN: usize = 4 << 10;
+use super::held::SHARED_BYTES_MIN;
 
 /// One group while its frames are replayed.
 #[derive(Debug, Default, Clone)]
@@ -84,6 +81,11 @@ impl Replay {
                 group.state.suspect.get_or_insert(found);
             }
         }
+    }
+
+    /// The entries of all groups.
+    pub(super) fn entries(&mut self) -> impl Iterator<Item = &mut Bytes> {
+        self.groups.values_mut().flat_map(|group| group.entries.values_mut().map(|(_, bytes)| bytes))
     }
 
     fn group(&mut self, group: u64) -> &mut GroupReplay {

@@ -45,7 +45,7 @@ impl Finder {
             for (key, rows, near) in probes.drain(..) {
                 if let Some(row) = rows.candidates_near(near, hashes[key]).next() {
                     rows.prefetch(row);
-                    leads[key] = Some(Lead { rows, row });
+                    leads[key].get_or_insert(Lead { rows, row });
                 }
             }
         }
