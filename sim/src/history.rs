@@ -262,10 +262,7 @@ impl History {
             return true;
         }
         let Known::Acknowledged(at) = write.known else { return false };
-        // Behind a write that gave its row one time, a late delete is applied to nothing but features that the group has got since.
-        let is_before = |other: &Write| other.sent < at && other.known != Known::Failed;
-        let is_late = || self.of(write.key).any(|other| is_before(other) && self.beats(other.event, write.event));
-        if !self.by_value && (write.took != Took::Applied || (self.grows && write.deletes() && is_late())) {
+        if !self.by_value && write.took != Took::Applied {
             return false;
         }
         let covers = match seen.demand {

@@ -121,25 +121,6 @@ mod tests {
     }
 
     #[test]
-    fn a_late_delete_may_leave_a_row_of_one_time_as_it_is_only_if_the_group_has_grown() {
-        let is_broken = |by_value, grows, is_late| {
-            let mut history = History::new(Rule::Newest);
-            (history.by_value, history.grows) = (by_value, grows);
-            let mut writes = [(10, TEXT), (20, What::Delete), (30, NUMBER)];
-            writes[1..].rotate_left(usize::from(is_late));
-            let numbers = writes.map(|(time, what)| {
-                let number = history.send(0, 1, time, what);
-                history.acknowledge(number, Took::Applied);
-                number
-            });
-            let kept = row(30, Some(numbers[if is_late { 1 } else { 2 }]), Some(numbers[0]), None);
-            judge(&history, &Seen { demand: Demand::All, sent: 99, ..kept }).is_some()
-        };
-        assert!(!is_broken(false, true, true));
-        assert!(is_broken(true, true, true) && is_broken(false, false, true) && is_broken(false, true, false));
-    }
-
-    #[test]
     fn what_a_row_shows_of_a_write_it_shows_whole() {
         let (history, [whole, number, text]) = three();
         assert_eq!(half_row::judge(&history, &row(10, Some(whole), Some(whole), Some(whole))), None);
