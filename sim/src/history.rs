@@ -7,6 +7,7 @@ use stoa_protocol::Value;
 use stoa_protocol::read::ReadLevel;
 use tokio::time::Instant;
 
+use crate::observe::by_row::ByRow;
 use crate::rows::{FEATURES, Features, What, number_of, value_of};
 use crate::world::now;
 
@@ -136,9 +137,8 @@ pub enum Rule {
 pub struct History {
     /// The rule.
     pub rule: Rule,
-    /// Whether every entry of the logs is applied by the rule that each value has a time of its own. Where programs of before take
-    /// part, an event may also have been dropped for being older than its row.
-    pub by_value: bool,
+    /// The events that may have been applied to a row of one time. Of all others each value has a time of its own.
+    pub by_row: ByRow,
     /// Whether the group may have got features since the run began.
     pub grows: bool,
     writes: Vec<Write>,
@@ -157,7 +157,7 @@ impl History {
     pub fn new(rule: Rule) -> Self {
         let (by_key, by_event) = (BTreeMap::new(), BTreeMap::new());
         let (writes, times) = (Vec::new(), Vec::new());
-        Self { rule, by_value: true, grows: false, writes, by_key, by_event, times, shown: BTreeMap::new() }
+        Self { rule, by_row: ByRow::default(), grows: false, writes, by_key, by_event, times, shown: BTreeMap::new() }
     }
 
     /// The next moment.
@@ -262,15 +262,32 @@ impl History {
             return true;
         }
         let Known::Acknowledged(at) = write.known else { return false };
-        if !self.by_value && write.took != Took::Applied {
-            return false;
-        }
         let covers = match seen.demand {
             Demand::Any => matches!(seen.level, ReadLevel::Linearizable { .. }),
             Demand::OwnWrites => write.client == seen.client,
             Demand::All => true,
         };
-        (covers && at < seen.sent) || shown.iter().any(|shown| at < shown.sent)
+        let is_applied = (covers && at < seen.sent) || shown.iter().any(|shown| at < shown.sent);
+        is_applied && !self.may_be_dropped(write)
+    }
+
+    /// Whether a write may have left all of [`FEATURES`] as they were only because its row had one time: it was logged by that
+    /// rule and came after a newer event, or it came after a newer update that was.
+    pub fn may_be_dropped(&self, write: &Write) -> bool {
+        let came_after = |other: &Write| {
+            let is_in_time = !matches!(write.known, Known::Acknowledged(at) if at < other.sent);
+            is_in_time && other.known != Known::Failed && self.beats(other.event, write.event)
+        };
+        let gave_one_time =
+            |other: &Write| !other.deletes() && other.took != Took::Older && self.by_row.has(other.event);
+        let is_behind = || self.of(write.key).any(|other| came_after(other) && gave_one_time(other));
+        match write.took {
+            // To nothing but the features that the group has got since.
+            Took::Applied => write.deletes() && self.grows && is_behind(),
+            Took::Older | Took::Untold => {
+                is_behind() || (self.by_row.has(write.event) && self.of(write.key).any(came_after))
+            }
+        }
     }
 
     /// The values that a feature may have on a replica whose newest event of a key is `top`. Of each feature the newest event stands

@@ -102,9 +102,12 @@ pub fn run(plan: Plan, trace_file: Option<&Path>, planted: &Planted) -> std::io:
         let _log = trace_file.map(|_| log::follow(trace.clone()));
         trace.note(format_args!("plan {plan}"));
         let mut history = History::new(planted.rule);
-        history.by_value = !plan.upgrades();
-        let shared = Shared::new(history, trace.clone(), &plan);
-        let mut world = World::new(plan, trace, start);
+        let mut world = World::new(plan, trace.clone(), start);
+        // In any other run the version is raised before the first write.
+        if world.plan.upgrades() {
+            history.by_row = world.observer.by_row();
+        }
+        let shared = Shared::new(history, trace, &world.plan);
         (planted.world)(&mut world);
         let mut outcome = live(&mut world, &shared, start).await;
         outcome.broken.append(&mut world.broken);

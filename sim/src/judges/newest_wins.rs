@@ -11,7 +11,7 @@ pub fn judge_answer(history: &History, number: u64, said_older: bool) -> Option<
     let was = |other: &Write| matches!(other.known, Known::Acknowledged(at) if at < write.sent);
     let is_newer = |other: &&Write| history.beats(other.event, write.event);
     match said_older {
-        true if history.by_value && !history.is_covered(write, may_be) => {
+        true if !history.is_covered(write, may_be) && !history.may_be_dropped(write) => {
             Some(format!("{write:?} was called older, and nothing newer that says all of it had been sent"))
         }
         true if !history.of(write.key).filter(is_newer).any(may_be) => {

@@ -52,6 +52,10 @@ mod tests {
         (history, numbers)
     }
 
+    fn log_by_row(history: &History, number: u64) {
+        history.by_row.note(&[history.write(number).unwrap().event]);
+    }
+
     #[test]
     fn a_feature_shows_what_the_newest_event_gave_it_that_was_reached() {
         let (mut history, [whole, number, text]) = three();
@@ -87,7 +91,10 @@ mod tests {
         assert!(newest_wins::judge_answer(&history, number, true).is_some(), "nothing newer gives a number");
         let audit = Seen { demand: Demand::All, sent: history.tick(), ..row(30, Some(whole), Some(text), Some(whole)) };
         assert!(judge(&history, &audit).is_some(), "nor is there one");
-        history.by_value = false;
+        log_by_row(&history, whole);
+        assert!(newest_wins::judge_answer(&history, number, true).is_some(), "the rule of an older event is no reason");
+        assert!(judge(&history, &audit).is_some());
+        log_by_row(&history, text);
         assert_eq!(
             newest_wins::judge_answer(&history, number, true),
             None,
@@ -118,6 +125,40 @@ mod tests {
         let audit = |seen: Seen| Seen { demand: Demand::All, sent: 99, ..seen };
         assert_eq!(judge(&history, &audit(row(30, None, Some(text), None))), None);
         assert!(judge(&history, &audit(row(30, Some(whole), Some(text), Some(whole)))).is_some());
+    }
+
+    #[test]
+    fn a_late_event_that_is_logged_by_row_is_dropped_behind_any_newer_one() {
+        let (mut history, [whole, number, text]) = three();
+        history.acknowledge(number, Took::Untold);
+        let audit = Seen { demand: Demand::All, sent: history.tick(), ..row(30, Some(whole), Some(text), Some(whole)) };
+        assert!(judge(&history, &audit).is_some());
+        log_by_row(&history, number);
+        assert_eq!(judge(&history, &audit), None);
+    }
+
+    #[test]
+    fn a_delete_leaves_values_only_behind_a_newer_update_by_row_in_a_group_that_has_grown() {
+        const TIMES: [i64; 3] = [10, 20, 30];
+        let is_broken = |by_row: &[i64], grows, arrival: [usize; 3]| {
+            let mut history = History::new(Rule::Newest);
+            history.grows = grows;
+            let mut numbers = [0; 3];
+            for at in arrival {
+                numbers[at] = history.send(0, 1, TIMES[at], [TEXT, What::Delete, NUMBER][at]);
+                history.acknowledge(numbers[at], Took::Applied);
+                if by_row.contains(&TIMES[at]) {
+                    log_by_row(&history, numbers[at]);
+                }
+            }
+            let kept = row(30, Some(numbers[2]), Some(numbers[0]), None);
+            judge(&history, &Seen { demand: Demand::All, sent: 99, ..kept }).is_some()
+        };
+        let (late, in_order) = ([0, 2, 1], [0, 1, 2]);
+        assert!(!is_broken(&[10, 30], true, late));
+        assert!(is_broken(&[10], true, late), "the newer update was by value, in a cluster that was upgraded");
+        assert!(is_broken(&[10, 30], false, late), "there was nothing else to apply it to");
+        assert!(is_broken(&TIMES, true, in_order), "it came first");
     }
 
     #[test]

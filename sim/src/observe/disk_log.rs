@@ -88,7 +88,7 @@ impl GroupLog {
 
     fn take(&mut self, frame: &Frame, segment: u64) {
         match &frame.said {
-            Said::Entry { term, hash, moved, members } => {
+            Said::Entry { term, hash, moved, members, .. } => {
                 let held = |(first, last): (u64, u64)| (first..=last).contains(&frame.index);
                 // What is moved and not here any more was dropped since.
                 if !moved {

@@ -3,6 +3,9 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::by_row::events_of;
+use crate::history::Event;
+
 const MAGIC: &[u8; 4] = b"SWAL";
 const HEADER_BYTES: usize = 80;
 const CRC_AT: usize = 72;
@@ -82,6 +85,8 @@ pub enum Said {
         hash: u64,
         /// Its members, if it changes them.
         members: Option<Box<Members>>,
+        /// Its events, if it is a write by the rule of before cluster version 5.
+        by_row: Vec<Event>,
         /// Whether it is one of an older segment once more.
         moved: bool,
     },
@@ -186,7 +191,8 @@ fn said(kind: u8, index: u64, payload: &[u8]) -> Option<Said> {
                 2 => Some(Box::new(members(&payload[10..])?)),
                 _ => None,
             };
-            Said::Entry { term, hash: xxh3_64(payload), members, moved: kind == 10 }
+            let by_row = if payload[9] == 1 { events_of(&payload[10..]) } else { Vec::new() };
+            Said::Entry { term, hash: xxh3_64(payload), members, by_row, moved: kind == 10 }
         }
         4 => Said::Vote(vote(payload)?),
         5 => Said::Committed(log_id(payload)?),

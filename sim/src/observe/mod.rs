@@ -4,6 +4,7 @@
 //!
 //! Nothing here is seen by a process, and nothing takes simulated time.
 
+pub mod by_row;
 pub mod disk_log;
 pub mod frames;
 pub mod snapshots;
@@ -40,6 +41,7 @@ use crate::judges::{
 use crate::machine::Machine;
 use crate::trace::Trace;
 use crate::world::now;
+use by_row::ByRow;
 use disk_log::{DiskLog, GroupLog};
 use frames::{Frame, LogId, Said, Vote};
 
@@ -117,6 +119,7 @@ struct Judges {
     catalogs: Catalogs,
     deltas: Deltas,
     high_water: HighWater,
+    by_row: ByRow,
     /// Up to where groups of the node that is looked at were purged since the last look. One that was erased in the same
     /// sync has no snapshot any more, and needs none.
     purges: BTreeMap<u64, u64>,
@@ -138,6 +141,7 @@ impl Judges {
             catalogs: Catalogs::default(),
             deltas: Deltas::default(),
             high_water: HighWater::default(),
+            by_row: ByRow::default(),
             purges: BTreeMap::new(),
             broken: Vec::new(),
         }
@@ -156,7 +160,8 @@ impl Judges {
         let group = frame.group;
         match &frame.said {
             Said::Entry { moved: true, .. } => {}
-            Said::Entry { term, hash, members, .. } => {
+            Said::Entry { term, hash, members, by_row, .. } => {
+                self.by_row.note(by_row);
                 let previous = frame.index.checked_sub(1).and_then(|index| before.term_at(index));
                 let broken = self.log_matching.judge(node, group, (frame.index, *term), *hash, previous);
                 self.report("logs match", broken);
@@ -290,6 +295,11 @@ impl Observer {
     /// What nodes knew of the catalog when they were last looked at.
     pub fn known(&self) -> Known {
         self.lock().known
+    }
+
+    /// The events that were logged by the rule of before cluster version 5, now and from now on.
+    pub fn by_row(&self) -> ByRow {
+        self.lock().judges.by_row.clone()
     }
 
     /// Looks at all machines.
