@@ -1,4 +1,4 @@
-//! What clients have written and read, as they know it: the oracle that the judges ask.
+//! What clients have written and read, as they know it, and the rule that each write was logged by: the oracle that the judges ask.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -139,8 +139,8 @@ pub struct History {
     pub rule: Rule,
     /// The events that may have been applied to a row of one time. Of all others each value has a time of its own.
     pub by_row: ByRow,
-    /// Whether the group may have got features since the run began.
-    pub grows: bool,
+    /// The last moment at which the group had certainly got no feature, once it may have.
+    grown_after: Option<u64>,
     writes: Vec<Write>,
     by_key: BTreeMap<i64, Vec<usize>>,
     /// The events of each key in their order, and the numbers of their writes.
@@ -157,7 +157,16 @@ impl History {
     pub fn new(rule: Rule) -> Self {
         let (by_key, by_event) = (BTreeMap::new(), BTreeMap::new());
         let (writes, times) = (Vec::new(), Vec::new());
-        Self { rule, by_row: ByRow::default(), grows: false, writes, by_key, by_event, times, shown: BTreeMap::new() }
+        Self {
+            rule,
+            by_row: ByRow::default(),
+            grown_after: None,
+            writes,
+            by_key,
+            by_event,
+            times,
+            shown: BTreeMap::new(),
+        }
     }
 
     /// The next moment.
@@ -174,6 +183,16 @@ impl History {
     /// The true time of a moment that has been.
     pub fn time_of(&self, moment: u64) -> Instant {
         self.times[moment as usize - 1]
+    }
+
+    /// Notes that the group may get a feature from now on.
+    pub fn note_growth(&mut self) {
+        self.grown_after.get_or_insert(self.times.len() as u64);
+    }
+
+    /// Whether the group may have got a feature before a write was applied.
+    pub fn has_grown_for(&self, write: &Write) -> bool {
+        self.grown_after.is_some_and(|moment| !matches!(write.known, Known::Acknowledged(at) if at <= moment))
     }
 
     /// Notes what a strong read has shown that has just ended: whatever strong read begins from now on shows no less.
@@ -268,22 +287,23 @@ impl History {
             Demand::All => true,
         };
         let is_applied = (covers && at < seen.sent) || shown.iter().any(|shown| at < shown.sent);
-        is_applied && !self.may_be_dropped(write)
+        // What came before it on this replica is no newer than the row.
+        is_applied && !self.may_be_dropped(write, |other| shown.iter().any(|shown| other.event <= shown.event))
     }
 
     /// Whether a write may have left all of [`FEATURES`] as they were only because its row had one time: it was logged by that
-    /// rule and came after a newer event, or it came after a newer update that was.
-    pub fn may_be_dropped(&self, write: &Write) -> bool {
+    /// rule and came after a newer event, or it came after a newer update that was. `counts` picks those that may have been applied.
+    pub fn may_be_dropped(&self, write: &Write, counts: impl Fn(&Write) -> bool) -> bool {
         let came_after = |other: &Write| {
             let is_in_time = !matches!(write.known, Known::Acknowledged(at) if at < other.sent);
-            is_in_time && other.known != Known::Failed && self.beats(other.event, write.event)
+            is_in_time && other.known != Known::Failed && self.beats(other.event, write.event) && counts(other)
         };
         let gave_one_time =
             |other: &Write| !other.deletes() && other.took != Took::Older && self.by_row.has(other.event);
         let is_behind = || self.of(write.key).any(|other| came_after(other) && gave_one_time(other));
         match write.took {
             // To nothing but the features that the group has got since.
-            Took::Applied => write.deletes() && self.grows && is_behind(),
+            Took::Applied => write.deletes() && self.has_grown_for(write) && is_behind(),
             Took::Older | Took::Untold => {
                 is_behind() || (self.by_row.has(write.event) && self.of(write.key).any(came_after))
             }

@@ -1,5 +1,5 @@
 //! Judges: each states one promise and looks whether it was kept. Those of reads know the history as clients know it, and
-//! nothing of how Stoa works; those of replication know what is on the disks, what nodes answer, and where replicas say
+//! the rule that each write was logged by; those of replication know what is on the disks, what nodes answer, and where replicas say
 //! they stand ([`crate::observe`]).
 
 pub mod bounds;

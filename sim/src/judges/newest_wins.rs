@@ -11,7 +11,7 @@ pub fn judge_answer(history: &History, number: u64, said_older: bool) -> Option<
     let was = |other: &Write| matches!(other.known, Known::Acknowledged(at) if at < write.sent);
     let is_newer = |other: &&Write| history.beats(other.event, write.event);
     match said_older {
-        true if !history.is_covered(write, may_be) && !history.may_be_dropped(write) => {
+        true if !history.is_covered(write, may_be) && !history.may_be_dropped(write, may_be) => {
             Some(format!("{write:?} was called older, and nothing newer that says all of it had been sent"))
         }
         true if !history.of(write.key).filter(is_newer).any(may_be) => {
@@ -20,7 +20,7 @@ pub fn judge_answer(history: &History, number: u64, said_older: bool) -> Option<
         // A delete says something of features that no client writes, too, and nothing of those that the group gets after it.
         false if write.deletes() => {
             let other = history.of(write.key).filter(is_newer).find(|other| other.deletes() && was(other))?;
-            (!history.grows).then(|| format!("{write:?} was applied over {other:?}"))
+            (!history.has_grown_for(write)).then(|| format!("{write:?} was applied over {other:?}"))
         }
         false if history.is_covered(write, was) => {
             Some(format!("{write:?} was applied, and nothing of it was the newest"))

@@ -140,25 +140,41 @@ mod tests {
     #[test]
     fn a_delete_leaves_values_only_behind_a_newer_update_by_row_in_a_group_that_has_grown() {
         const TIMES: [i64; 3] = [10, 20, 30];
-        let is_broken = |by_row: &[i64], grows, arrival: [usize; 3]| {
+        let is_broken = |by_row: &[i64], grows_at, arrival: [usize; 3]| {
             let mut history = History::new(Rule::Newest);
-            history.grows = grows;
             let mut numbers = [0; 3];
-            for at in arrival {
+            for (step, at) in arrival.into_iter().enumerate() {
+                if step == grows_at {
+                    history.note_growth();
+                }
                 numbers[at] = history.send(0, 1, TIMES[at], [TEXT, What::Delete, NUMBER][at]);
                 history.acknowledge(numbers[at], Took::Applied);
                 if by_row.contains(&TIMES[at]) {
                     log_by_row(&history, numbers[at]);
                 }
             }
+            history.note_growth();
             let kept = row(30, Some(numbers[2]), Some(numbers[0]), None);
             judge(&history, &Seen { demand: Demand::All, sent: 99, ..kept }).is_some()
         };
         let (late, in_order) = ([0, 2, 1], [0, 1, 2]);
-        assert!(!is_broken(&[10, 30], true, late));
-        assert!(is_broken(&[10], true, late), "the newer update was by value, in a cluster that was upgraded");
-        assert!(is_broken(&[10, 30], false, late), "there was nothing else to apply it to");
-        assert!(is_broken(&TIMES, true, in_order), "it came first");
+        assert!(!is_broken(&[10, 30], 2, late));
+        assert!(is_broken(&[10], 2, late), "the newer update was by value, in a cluster that was upgraded");
+        assert!(is_broken(&[10, 30], 3, late), "there was nothing else to apply it to then");
+        assert!(is_broken(&TIMES, 0, in_order), "it came first");
+    }
+
+    #[test]
+    fn an_update_by_row_that_is_newer_than_the_row_excuses_no_delete() {
+        let mut history = History::new(Rule::Newest);
+        history.note_growth();
+        let [text, open, delete, number] = [(10, TEXT), (30, NUMBER), (20, What::Delete), (25, NUMBER)]
+            .map(|(time, what)| history.send(0, 1, time, what));
+        log_by_row(&history, open);
+        [text, delete, number].into_iter().for_each(|write| history.acknowledge(write, Took::Applied));
+        let audit = |time, number| Seen { demand: Demand::All, sent: 99, ..row(time, Some(number), Some(text), None) };
+        assert_eq!(judge(&history, &audit(30, open)), None);
+        assert!(judge(&history, &audit(25, number)).is_some());
     }
 
     #[test]

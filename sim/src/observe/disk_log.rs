@@ -288,7 +288,7 @@ impl DiskLog {
 
     /// Forgets the damage of what was erased, and takes the groups for suspect that the rest may have hit.
     fn suspect(&mut self) {
-        let forgotten = self.forgotten();
+        let forgotten = if self.rot.is_empty() { BTreeMap::new() } else { self.forgotten() };
         let erased = |group: u64, at: (u64, usize)| forgotten.get(&group).is_some_and(|forgot| *forgot > at);
         self.rot.retain(|&(id, at, owner)| !matches!(owner, Owner::Group(group) if erased(group, (id, at))));
         doubt(&mut self.groups, &self.rot);

@@ -203,7 +203,9 @@ impl Definer {
         let text = match self.chance.below(10) {
             0..=3 => {
                 let (group, should) = self.changed();
-                self.shared.lock().history.grows |= group.features.len() > self.row_group().features.len();
+                if group.features.len() > self.row_group().features.len() {
+                    self.shared.lock().history.note_growth();
+                }
                 let text = format!("{group:?}");
                 return Asked { text, definitions: vec![Definition::Group(group)], should, unsure: false };
             }
