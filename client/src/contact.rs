@@ -91,7 +91,7 @@ async fn ask_for_map<T: Transport>(
         remaining: None,
     };
     let body = encode_request(caller, &Empty);
-    let (header, body) = exchange(transport, Peer { addr, node: None }, ask, &body, limit).await?;
+    let (header, body) = exchange(transport, Peer { addr, node: None }, ask, body[..].into(), limit).await?;
     check_map(addr, header.cluster, &body)
 }
 

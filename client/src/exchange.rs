@@ -6,7 +6,7 @@ use bytes::Bytes;
 use stoa_env::trace::{Span, SpanKind};
 use stoa_env::{Channel, Peer, Transport};
 use stoa_protocol::access::{KEY_MARK, TOKEN_MARK};
-use stoa_protocol::frame::{FRAME_HEADER_BYTES, FrameHeader, decode_frame, encode_frame};
+use stoa_protocol::frame::{FRAME_HEADER_BYTES, FrameHeader, FramedBody, decode_frame, seal_frame};
 use stoa_protocol::limits::{DEADLINE_US_MAX, FRAME_BYTES_MAX};
 use stoa_protocol::message::{ANSWER, KIND_ERROR, Kind};
 use stoa_protocol::traffic::TraceHead;
@@ -31,44 +31,43 @@ pub(crate) async fn exchange<T: Transport>(
     transport: &T,
     to: Peer,
     ask: Ask,
-    body: &[u8],
+    body: FramedBody,
     limit: Duration,
 ) -> Result<(FrameHeader, Bytes), CallError> {
-    match Span::begin(SpanKind::Client, || format!("stoa/{:?}", ask.kind)) {
-        None => send(transport, to, ask, (ask.kind, body), limit).await,
-        Some(span) => Box::pin(send_traced(transport, to, ask, body, limit, span)).await,
+    if let Some(span) = Span::begin(SpanKind::Client, || format!("stoa/{:?}", ask.kind)) {
+        return Box::pin(send_traced(transport, to, ask, body.into_body(), limit, span)).await;
     }
+    let request = seal(ask, ask.kind, body, limit)?;
+    open(to, ask, &transport.call(to, Channel::Client, request, limit).await?)
 }
 
 async fn send_traced<T: Transport>(
     transport: &T,
     to: Peer,
     ask: Ask,
-    body: &[u8],
+    body: Vec<u8>,
     limit: Duration,
     mut span: Box<Span>,
 ) -> Result<(FrameHeader, Bytes), CallError> {
     span.attributes.push(("server.address", to.addr.to_string()));
     let head = TraceHead { trace: span.trace.id, span: span.id, kind: ask.kind as u16 };
-    let mut outcome = send(transport, to, ask, (Kind::Traced, &[&head.to_bytes(), body].concat()), limit).await;
+    let send = |kind, body: &[u8]| {
+        let request = seal(ask, kind, body.into(), limit);
+        async move { open(to, ask, &transport.call(to, Channel::Client, request?, limit).await?) }
+    };
+    let mut outcome = send(Kind::Traced, &[&head.to_bytes()[..], &body].concat()).await;
     // Nothing came of it, and the head may be the cause: an earlier node does not know it.
     let is_unfit = |error: &CallError| {
         matches!(error, CallError::TooLarge { .. }) || error.to_body().code == ErrorCode::BadRequest
     };
     if outcome.as_ref().is_err_and(is_unfit) {
-        outcome = send(transport, to, ask, (ask.kind, body), limit).await;
+        outcome = send(ask.kind, &body).await;
     }
     span.error = outcome.as_ref().err().map(|error| format!("{:?}", error.to_body().code));
     outcome
 }
 
-async fn send<T: Transport>(
-    transport: &T,
-    to: Peer,
-    ask: Ask,
-    (kind, body): (Kind, &[u8]),
-    limit: Duration,
-) -> Result<(FrameHeader, Bytes), CallError> {
+fn seal(ask: Ask, kind: Kind, body: FramedBody, limit: Duration) -> Result<Bytes, CallError> {
     let limit_bytes = FRAME_BYTES_MAX - FRAME_HEADER_BYTES;
     if body.len() > limit_bytes {
         return Err(CallError::TooLarge { bytes: body.len(), limit: limit_bytes });
@@ -82,8 +81,11 @@ async fn send<T: Transport>(
             .unwrap_or(u64::MAX)
             .min(DEADLINE_US_MAX),
     };
-    let answer = transport.call(to, Channel::Client, encode_frame(&header, body), limit).await?;
-    let (header, body) = decode_frame(&answer).map_err(|error| CallError::Frame { from: to.addr, error })?;
+    Ok(seal_frame(&header, body))
+}
+
+fn open(to: Peer, ask: Ask, answer: &Bytes) -> Result<(FrameHeader, Bytes), CallError> {
+    let (header, body) = decode_frame(answer).map_err(|error| CallError::Frame { from: to.addr, error })?;
     check(to, ask, &header)?;
     if header.kind != KIND_ERROR {
         return Ok((header, body));
@@ -123,7 +125,43 @@ fn check(to: Peer, ask: Ask, header: &FrameHeader) -> Result<(), CallError> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use stoa_env::TransportError;
+    use stoa_env::trace::Trace;
+    use stoa_protocol::frame::encode_frame;
+
     use super::*;
+
+    /// Answers with the body of the request, and knows no heads of traces.
+    #[derive(Clone)]
+    struct EarlierNode;
+
+    impl Transport for EarlierNode {
+        async fn call(&self, _: Peer, _: Channel, request: Bytes, _: Duration) -> Result<Bytes, TransportError> {
+            let (header, body) = decode_frame(&request).unwrap();
+            let refusal = ErrorBody::new(ErrorCode::BadRequest, "no such kind").to_bytes();
+            Ok(match header.kind == Kind::Traced as u16 {
+                true => encode_frame(&FrameHeader { kind: KIND_ERROR, ..header }, &refusal),
+                false => encode_frame(&FrameHeader { kind: header.kind | ANSWER, ..header }, &body),
+            })
+        }
+    }
+
+    #[tokio::test]
+    async fn a_request_goes_without_its_trace_where_that_is_not_known_or_does_not_fit() {
+        let to = Peer { addr: ([127, 0, 0, 1], 1).into(), node: None };
+        let ask =
+            Ask { kind: Kind::Read, request_id: 1, cluster: ClusterId(1), map_version: MapVersion(1), remaining: None };
+        let most = FRAME_BYTES_MAX - FRAME_HEADER_BYTES;
+        for bytes in [3, most, most + 1] {
+            let (body, trace) = (vec![7; bytes], Trace { id: 1, parent: 1, sink: Arc::new(|_| {}) });
+            match trace.over(exchange(&EarlierNode, to, ask, body[..].into(), Duration::from_secs(1))).await {
+                Ok((_, answer)) => assert!(answer == body),
+                Err(error) => assert!(bytes > most && matches!(error, CallError::TooLarge { .. }), "{error}"),
+            }
+        }
+    }
 
     #[test]
     fn a_secret_that_an_earlier_node_repeats_is_not_passed_on() {

@@ -21,11 +21,12 @@ impl<'a, F: Future> InFlight<'a, F> {
         self.one.is_none() && self.more.as_ref().is_none_or(FuturesUnordered::is_empty)
     }
 
+    /// A request is large, so it is made where it stays.
     #[inline]
-    pub fn push(&mut self, request: F) {
+    pub fn push(&mut self, request: impl FnOnce() -> F) {
         match self.one.is_none() {
-            true => self.one.set(Some(request)),
-            false => self.more.get_or_insert_default().push(request),
+            true => self.one.set(Some(request())),
+            false => self.more.get_or_insert_default().push(request()),
         }
     }
 

@@ -4,7 +4,7 @@ use stoa_protocol::catalog::ViewRole;
 use stoa_protocol::limits::KEY_BYTES_MAX;
 use stoa_protocol::message::ViewAnswer as ViewDefinition;
 use stoa_protocol::{
-    FeatureGroup, FeatureGroupId, FeatureType, FeatureView, KeyColumn, KeyError, PartitionSetId, Width,
+    FeatureGroup, FeatureGroupId, FeatureType, FeatureView, KeyColumn, KeyError, PartitionSetId, Width, Wire,
 };
 
 use crate::error::RowsError;
@@ -50,6 +50,8 @@ pub struct GroupPlan {
     pub features: Vec<u16>,
     /// Their types.
     pub types: Vec<FeatureType>,
+    /// The same as a block of an answer names them.
+    pub(crate) types_said: Vec<u8>,
     /// Bytes of a row in an answer, estimated.
     pub(crate) answer_bytes_a_row: usize,
     /// The columns whose bytes can be wrong for their type, though of the right length.
@@ -67,6 +69,7 @@ impl GroupPlan {
         self.answer_bytes_a_row += if let Width::Fixed(bytes) = ty.width() { bytes } else { VARIABLE_BYTES_GUESS };
         self.features.push(feature);
         self.types.push(ty);
+        ty.put(&mut self.types_said);
     }
 }
 
@@ -143,6 +146,7 @@ impl ViewPlan {
             entity: at,
             features: Vec::new(),
             types: Vec::new(),
+            types_said: Vec::new(),
             answer_bytes_a_row: ROW_HEAD_BYTES,
             doubtful: Vec::new(),
         });
@@ -151,7 +155,11 @@ impl ViewPlan {
 }
 
 /// Where each of `keys` stands among the columns `given`, each of which must be one of `keys`.
-pub(crate) fn match_columns(of: &str, keys: &[KeyColumn], given: &[String]) -> Result<Vec<usize>, RowsError> {
+pub(crate) fn match_columns<C: FromIterator<usize>>(
+    of: &str,
+    keys: &[KeyColumn],
+    given: &[String],
+) -> Result<C, RowsError> {
     let wanted = || keys.iter().map(|key| format!("{} {}", key.name, key.ty)).collect();
     for (at, column) in given.iter().enumerate() {
         if !keys.iter().any(|key| key.name == *column) {

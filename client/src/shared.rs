@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use stoa_env::{BootTime, Bounds, Clock, Entropy, Gauge, Peer, Transport, TransportError};
+use stoa_protocol::frame::FramedBody;
 use stoa_protocol::ids::ROOT_PARTITION;
 use stoa_protocol::limits::{NODES_MAX, SET_PARTITIONS_MAX};
 use stoa_protocol::message::{Caller, Kind};
@@ -220,7 +221,7 @@ impl<T: Transport> Shared<T> {
         body: &[u8],
         limit: Duration,
     ) -> Result<(MapVersion, Bytes), CallError> {
-        self.call_for(to, kind, body, limit, None).await
+        self.call_for(to, kind, body.into(), limit, None).await
     }
 
     /// As [`Shared::call`]; the node may work on it for `remaining`, if that is less.
@@ -228,7 +229,7 @@ impl<T: Transport> Shared<T> {
         &self,
         to: Peer,
         kind: Kind,
-        body: &[u8],
+        body: FramedBody,
         limit: Duration,
         remaining: Option<Duration>,
     ) -> Result<(MapVersion, Bytes), CallError> {

@@ -16,7 +16,7 @@ use stoa_protocol::{ClusterMap, FeatureType, KeyType, KeyValue, LogIndex, Partit
 
 use crate::distinct::Distinct;
 use crate::error::{ReadError, RowsError};
-use crate::plan::{EntityPlan, GroupPlan, ViewPlan, check_key_bytes, key_error};
+use crate::plan::{EntityPlan, GroupPlan, ViewPlan, check_key_bytes, key_error, match_columns};
 use crate::routes::{Routes, Shares};
 use crate::rows::Rows;
 
@@ -146,7 +146,7 @@ impl Split {
         (map, mixed): (&ClusterMap, Option<&Routes>),
         at_least: Option<&Position>,
     ) -> Result<Self, ReadError> {
-        let columns = plan.match_columns(rows.columns())?;
+        let columns: Few<usize> = match_columns(&plan.name, &plan.keys, rows.columns())?;
         let mut split = Self {
             sections: Vec::new(),
             entities: Vec::with_capacity(plan.entities.len()),
@@ -264,17 +264,6 @@ impl Split {
     /// Whether an answer is one to a section: as many rows and columns, of the same types, of the schema asked or a newer
     /// one. A newer one has the features asked for still at their places, some in a wider type; the whole answer is of it.
     pub fn fits(&self, plan: &ViewPlan, section: usize, answer: &SectionRows) -> Result<(), String> {
-        self.fits_as(plan, section, answer, &mut None)
-    }
-
-    /// The same of one section after the other: the columns of a block are looked at once.
-    pub(crate) fn fits_as(
-        &self,
-        plan: &ViewPlan,
-        section: usize,
-        answer: &SectionRows,
-        before: &mut Option<Fitting>,
-    ) -> Result<(), String> {
         let asked = &self.sections[section];
         let group = &plan.groups[asked.group];
         if answer.head.schema_version < group.schema_version {
@@ -291,12 +280,8 @@ impl Split {
         if asked.is_mixed == (answer.reaches().len() == 0) {
             return Err("it is of a mixed section where one of a partition was asked, or the other way".to_owned());
         }
-        let is_alike = |before: &Fitting| {
-            (before.group, before.rows.head.schema_version) == (asked.group, answer.head.schema_version)
-                && before.rows.lies_with(answer)
-        };
-        if !before.as_ref().is_some_and(is_alike) {
-            *before = Some(Fitting::of(plan, asked.group, answer)?);
+        if !answer.has_types(&group.types_said) && !is_widened(group, answer) {
+            return Err(format!("its columns of {} are not of the types asked", group.name));
         }
         for &column in &group.doubtful {
             for value in (0..rows).filter_map(|row| answer.value(column, row)) {
@@ -340,22 +325,12 @@ impl Split {
     }
 }
 
-/// Rows whose columns fit a group.
-pub(crate) struct Fitting {
-    group: usize,
-    rows: SectionRows,
-}
-
-impl Fitting {
-    fn of(plan: &ViewPlan, group: usize, rows: &SectionRows) -> Result<Self, String> {
-        let GroupPlan { name, types, schema_version, .. } = &plan.groups[group];
-        let newer = rows.head.schema_version > *schema_version;
-        let same = |(found, asked): (FeatureType, &FeatureType)| found == *asked || (newer && widens(*asked, found));
-        if rows.types().len() != types.len() || !rows.types().zip(types).all(same) {
-            return Err(format!("its columns of {name} are not of the types asked"));
-        }
-        Ok(Self { group, rows: rows.clone() })
-    }
+/// Whether rows are of a newer schema, with the columns asked for, each of its type or a wider one.
+fn is_widened(group: &GroupPlan, rows: &SectionRows) -> bool {
+    let fits = |(found, asked): (FeatureType, &FeatureType)| found == *asked || widens(*asked, found);
+    rows.head.schema_version > group.schema_version
+        && rows.types().len() == group.types.len()
+        && rows.types().zip(&group.types).all(fits)
 }
 
 /// What the keys of an entity are divided among: the partitions of its set, or their shares.
@@ -514,6 +489,8 @@ pub(crate) mod tests {
     use std::net::SocketAddr;
 
     use stoa_protocol::map::{NodeInfo, PartitionInfo, PartitionSet, ReplicaInfo};
+    use stoa_protocol::read::{SectionHead, SectionResult};
+    use stoa_protocol::row_block::{AnswerWriter, BlockLayout, parse_answer};
     use stoa_protocol::{ClusterId, MapVersion, NodeId, PartitionSetId, ReplicaId};
 
     use super::*;
@@ -664,6 +641,37 @@ pub(crate) mod tests {
         let wholes = split.sections.len();
         let parts: usize = (0..wholes).map(|section| split.take_apart(&plan, section).len()).sum();
         assert_eq!(keys(&split, wholes..wholes + parts), keys(&split, 0..wholes));
+    }
+
+    #[test]
+    fn an_answer_fits_with_the_types_asked_and_with_wider_ones_of_a_newer_schema() {
+        use FeatureType::{Float32, Float64, Int32, String as Text};
+        let plan = ViewPlan::new(&shop()).unwrap();
+        let split = Split::new(&plan, &rows(0..1), &map_of(1), None).unwrap();
+        let section = split.first_section[1] as usize;
+        let fits = |types: &[FeatureType], newer_by: u32| {
+            let (layout, mut answer) = (BlockLayout::packed(types.iter().copied()), AnswerWriter::new(1));
+            let (block, writer) = answer.block(&layout, 1);
+            writer.finish();
+            let schema_version = plan.groups[1].schema_version + newer_by;
+            let head = SectionHead {
+                schema_version,
+                block,
+                first_row: 0,
+                rows: 1,
+                applied: LogIndex(0),
+                incarnation: 0,
+                age: None,
+                stale: false,
+            };
+            let answer = parse_answer(answer.finish(&[SectionResult::Rows(head)]).into_body().into()).unwrap();
+            split.fits(&plan, section, answer[0].as_ref().unwrap()).is_ok()
+        };
+        assert!(fits(&[Float32, Text], 0) && fits(&[Float32, Text], 1) && fits(&[Float64, Text], 1));
+        assert!(!fits(&[Float64, Text], 0), "only a new schema widens");
+        for types in [&[Text, Float32][..], &[Int32, Text], &[Float32], &[Float32, Text, Text]] {
+            assert!(!fits(types, 0) && !fits(types, 1), "{types:?}");
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use stoa_env::{BootTime, Peer, Transport};
+use stoa_protocol::frame::FramedBody;
 use stoa_protocol::limits::{DEADLINE_US_MAX, READ_DEADLINE_US_DEFAULT};
 use stoa_protocol::message::Kind;
 use stoa_protocol::read::{ConfirmBy, DEADLINE_URGENT_MAX, OnStale, ReadLevel};
@@ -112,7 +113,9 @@ impl<T: Transport> Clone for View<T> {
 struct Message {
     request: usize,
     to: Peer,
-    body: Vec<u8>,
+    body: FramedBody,
+    /// How long its answer is waited for.
+    limit: Duration,
     /// Whether the node may have to wait before it can answer.
     may_wait: bool,
     /// How many it has.
@@ -155,8 +158,8 @@ impl<T: Transport> View<T> {
                 return Err(ReadError::Overloaded { under_way });
             }
         };
-        // Boxed, so that a refusal costs next to nothing.
-        Box::pin(self.read(rows, options, started, turn, ticket)).await
+        // Boxed, so that a refusal costs next to nothing. The box comes first, so that its kilobytes are not copied.
+        Box::into_pin(Box::write(Box::new_uninit(), self.read(rows, options, started, turn, ticket))).await
     }
 
     async fn read(
@@ -190,8 +193,9 @@ impl<T: Transport> View<T> {
                 Some(_) => Split::mixed(&self.plan, rows, &read.routes)?,
                 None => Split::new(&self.plan, rows, read.routes.map(), options.at_least.as_ref())?,
             };
-            machine = self.machine(&split, &read, turn);
-            if let Some(now) = self.drive(&mut machine, &mut split, &mut read).await {
+            let now = shared.now();
+            machine = self.machine(&split, &read, turn, now);
+            if let Some(now) = self.drive(&mut machine, &mut split, &mut read, now).await {
                 break now;
             }
         };
@@ -212,7 +216,7 @@ impl<T: Transport> View<T> {
     }
 
     /// A machine that has been started.
-    fn machine(&self, split: &Split, read: &Read<'_>, turn: Option<Turn>) -> MultiGet {
+    fn machine(&self, split: &Split, read: &Read<'_>, turn: Option<Turn>, now: BootTime) -> MultiGet {
         let shared = &*self.inner.shared;
         let sections = split.sections.iter().map(|section| (section.partition, section.weight));
         let mut machine = MultiGet::new(sections, read.deadline());
@@ -225,19 +229,25 @@ impl<T: Transport> View<T> {
             machine.prefer(|partition| leaders.get(&partition).copied());
         }
         match turn {
-            Some(turn) => shared.step(&read.routes, |world| machine.start_in_turn(turn, shared.now(), world)),
-            None => shared.step(&read.routes, |world| machine.start(shared.now(), world)),
+            Some(turn) => shared.step(&read.routes, |world| machine.start_in_turn(turn, now, world)),
+            None => shared.step(&read.routes, |world| machine.start(now, world)),
         }
         machine
     }
 
     /// Carries out what the machine says until it is done, and says when that was. `None` if the read must begin anew: a partition that it
     /// waits for has been split or merged.
-    async fn drive(&self, machine: &mut MultiGet, split: &mut Split, read: &mut Read<'_>) -> Option<BootTime> {
+    async fn drive(
+        &self,
+        machine: &mut MultiGet,
+        split: &mut Split,
+        read: &mut Read<'_>,
+        mut now: BootTime,
+    ) -> Option<BootTime> {
         let shared = &*self.inner.shared;
         let mut first_request = pin!(None);
         let mut in_flight = InFlight::new(first_request.as_mut());
-        let (mut now, mut is_first) = (shared.now(), true);
+        let mut is_first = true;
         if now >= read.deadline() {
             return Some(now);
         }
@@ -256,10 +266,11 @@ impl<T: Transport> View<T> {
                             request,
                             to: read.routes.peer(node).expect("routes name nodes of their own map alone"),
                             body: self.body(read.options.level, split, sections),
+                            limit: read.deadline().since(now),
                             may_wait: read.options.level != ReadLevel::default() || sections.iter().any(at_least),
                             sections: sections.len(),
                         };
-                        in_flight.push(self.send(message, read.deadline()));
+                        in_flight.push(|| self.send(message));
                     }
                     Action::RefreshMap { newer_than } => shared.want_map(MapVersion(newer_than.0 + 1)),
                 }
@@ -290,22 +301,21 @@ impl<T: Transport> View<T> {
     }
 
     /// The bytes of a [`ReadRequest`](stoa_protocol::read::ReadRequest), behind who asks.
-    fn body(&self, level: ReadLevel, split: &Split, sections: &[u32]) -> Vec<u8> {
+    fn body(&self, level: ReadLevel, split: &Split, sections: &[u32]) -> FramedBody {
         let bytes = sections.iter().map(|&at| split.sections[at as usize].weight.request_bytes).sum::<usize>();
-        let mut body = Vec::with_capacity(bytes + 256);
-        self.inner.shared.caller.borrow().put_by_view(self.id, &mut body);
-        split.put_request(&self.plan, level, sections, &mut body);
+        let mut body = FramedBody::with_capacity(bytes + 256);
+        self.inner.shared.caller.borrow().put_by_view(self.id, body.out());
+        split.put_request(&self.plan, level, sections, body.out());
         body
     }
 
-    async fn send(&self, message: Message, deadline: BootTime) -> Outcome {
+    async fn send(&self, message: Message) -> Outcome {
         let shared = &*self.inner.shared;
-        let Message { request, to, body, may_wait, sections } = message;
-        let limit = deadline.since(shared.now());
+        let Message { request, to, body, limit, may_wait, sections } = message;
         // A node waits for a position that it has not applied, or for a leader, with all sections of the request. Half of the
         // time is left to ask another one.
         let remaining = may_wait.then_some(limit / 2);
-        let result = shared.call_for(to, Kind::Read, &body, limit, remaining).await;
+        let result = shared.call_for(to, Kind::Read, body, limit, remaining).await;
         let results = result.and_then(|(_, body)| {
             let unfit = |what| CallError::Unfit { from: to.addr, what };
             let answer = parse_answer(body).map_err(|error| unfit(error.to_string()))?;
@@ -359,11 +369,10 @@ impl<T: Transport> View<T> {
     }
 
     fn judge(&self, split: &Split, asked: &[u32], results: &mut [Result<SectionRows, ErrorBody>]) {
-        let mut before = None;
         for (&at, result) in asked.iter().zip(results) {
             match result {
                 Ok(rows) => {
-                    if let Err(what) = split.fits_as(&self.plan, at as usize, rows, &mut before) {
+                    if let Err(what) = split.fits(&self.plan, at as usize, rows) {
                         // Another replica may do better; this one is asked last for a while.
                         *result = Err(ErrorBody::new(ErrorCode::NotReady, format!("the answer does not fit: {what}")));
                     }

@@ -305,6 +305,8 @@ struct Columns {
     /// What was checked: their bytes, those of a row, and those of its validity bits.
     said: (Box<[u8]>, usize, usize),
     all: Vec<BlockColumn>,
+    /// The bytes of their types, one after the other.
+    types: Vec<u8>,
     /// Those of variable width.
     variable: Vec<BlockColumn>,
 }
@@ -346,7 +348,9 @@ impl Columns {
             return Err(DecodeError::invalid("the bytes of a row", stride, format!("{values_at} and more")));
         }
         let variable = all.iter().copied().filter(|column| column.ty.width() == Width::Variable).collect();
-        Ok(Self { said: (bytes.into(), stride, validity_bytes), all, variable })
+        let mut types = Vec::new();
+        all.iter().for_each(|column| column.ty.put(&mut types));
+        Ok(Self { said: (bytes.into(), stride, validity_bytes), all, types, variable })
     }
 }
 
@@ -443,13 +447,15 @@ pub fn parse_answer(body: Bytes) -> Result<Vec<Result<SectionRows, ErrorBody>>, 
     if count > READ_SECTIONS_MAX {
         return Err(DecodeError::invalid("blocks", count, format!("up to {READ_SECTIONS_MAX}")));
     }
-    let blocks: Result<Vec<_>, _> = (0..count).map(|_| Block::parse(&mut input, &body).map(Arc::new)).collect();
-    let blocks = blocks?;
+    // Most answers have one, which needs no list.
+    let mut blocks = (0..count).map(|_| Block::parse(&mut input, &body).map(Arc::new));
+    let (first, more) = (blocks.next().transpose()?, blocks.collect::<Result<Vec<_>, _>>()?);
     let section = |result: Result<(SectionHead, _), _>| match result {
         Err(error) => Ok(Err(error)),
         Ok((head, reaches)) => {
             let end = head.first_row.checked_add(head.rows).map(|end| end as usize);
-            match blocks.get(usize::from(head.block)).filter(|block| end.is_some_and(|end| end <= block.rows)) {
+            let block = usize::from(head.block).checked_sub(1).map_or(first.as_ref(), |at| more.get(at));
+            match block.filter(|block| end.is_some_and(|end| end <= block.rows)) {
                 Some(block) => Ok(Ok(SectionRows { head, block: block.clone(), reaches })),
                 None => Err(DecodeError::invalid("a section's rows", format!("{head:?}"), "rows of a block")),
             }
@@ -477,16 +483,15 @@ impl SectionRows {
         self.block.columns.all.iter().map(|column| column.ty)
     }
 
+    /// Whether its [types](Self::types) are these, each as [`Wire::put`] writes it: one comparison for all columns.
+    pub fn has_types(&self, types: &[u8]) -> bool {
+        self.block.columns.types == types
+    }
+
     /// How far each partition of a mixed section reaches, in no order; nothing of another section.
     pub fn reaches(&self) -> impl ExactSizeIterator<Item = Reach> {
         let bytes = &self.block.body[self.reaches.start as usize..self.reaches.end as usize];
         bytes.as_chunks().0.iter().map(Reach::of_bytes)
-    }
-
-    /// Whether both lie in one block, and so have the same columns.
-    #[inline]
-    pub fn lies_with(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.block, &other.block)
     }
 
     /// What became of a key.
@@ -624,6 +629,22 @@ mod tests {
                 rows(head(second, 0, 0)),
             ])
             .into_body()
+    }
+
+    #[test]
+    fn a_section_has_the_block_that_it_names() {
+        let layout = BlockLayout::packed(TYPES.into_iter());
+        let event_time_in = |named| {
+            let mut answer = AnswerWriter::new(1);
+            for event_time in [10, 11, 12] {
+                let (_, mut block) = answer.block(&layout, 1);
+                block.set_status(0, RowStatus::Found, event_time);
+                block.finish();
+            }
+            let sections = parse_answer(answer.finish(&[SectionResult::Rows(head(named, 0, 1))]).into_body().into());
+            sections.ok().map(|sections| sections[0].as_ref().unwrap().event_time(0))
+        };
+        assert_eq!([0, 1, 2, 3].map(event_time_in), [Some(10), Some(11), Some(12), None]);
     }
 
     #[test]
