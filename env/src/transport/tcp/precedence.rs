@@ -1,5 +1,6 @@
 //! A thread for reads goes before the others of its core. Both are wishes: without them everything works, and reads wait longer.
 
+use std::sync::Once;
 use std::time::Duration;
 
 use rustix::process::{getpriority_process, setpriority_process};
@@ -63,7 +64,11 @@ impl Precedence {
     }
 
     fn ask(&self) {
-        let _not_allowed = setpriority_process(None, self.usual - self.ahead);
+        static SAID: Once = Once::new();
+        let nice = self.usual - self.ahead;
+        if let Err(error) = setpriority_process(None, nice) {
+            SAID.call_once(|| tracing::info!(%error, nice, "reads do not get their whole precedence: that needs CAP_SYS_NICE or LimitNICE=-20"));
+        }
     }
 }
 
