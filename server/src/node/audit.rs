@@ -147,8 +147,10 @@ impl<D: Disk> Trail<D> {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
                 _ => self.parts.retain(|part| part.path != path),
             }
-            self.file = Some(disk.create(&path).await?);
+            let file = disk.create(&path).await?;
             disk.sync_dir(&self.dir).await?;
+            // Together, and after all that may fail: a file is written to only once its name is durable.
+            self.file = Some(file);
             self.parts.push_back(Part { path, first: self.next, begun, bytes: 0 });
             self.clear(disk, options, begun).await?;
         }
@@ -387,6 +389,8 @@ pub(super) async fn write<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
 
 #[cfg(test)]
 mod tests {
+    use std::task::Poll;
+
     use stoa_env::RealDisk;
 
     use super::*;
@@ -399,6 +403,28 @@ mod tests {
             out.extend(String::from_utf8_lossy(&bytes).lines().map(ToOwned::to_owned));
         }
         out
+    }
+
+    /// As a failure of the disk at that step leaves it.
+    #[tokio::test]
+    async fn a_record_that_ends_at_any_step_leaves_no_file_open_that_is_no_part() {
+        let options = AuditOptions { keep: Duration::from_secs(1_000), bytes_max: FILE_BYTES_MAX };
+        for steps in 0.. {
+            let dir = tempfile::tempdir().unwrap();
+            let disk = RealDisk::new(dir.path()).unwrap();
+            let mut trail: Trail<RealDisk> = Trail::open(&disk, Path::new("audit")).await.unwrap();
+            let (mut put, mut waits) = (Box::pin(trail.put(&disk, options, 0, json!({}))), 0..steps);
+            let step = std::future::poll_fn(|context| match put.as_mut().poll(context) {
+                Poll::Pending if waits.next().is_some() => Poll::Pending,
+                polled => Poll::Ready(polled.is_ready()),
+            });
+            let is_written = step.await;
+            drop(put);
+            assert!(trail.file.is_none() || trail.parts.len() == 1, "after {steps} steps");
+            if is_written {
+                break;
+            }
+        }
     }
 
     #[tokio::test]
