@@ -405,6 +405,12 @@ impl Segment {
             self.read = frame.end;
             self.frames.push(frame);
         }
+        // The last frame of a sealed segment, all there and with a sound header, has an owner like any other.
+        let is_last = |end: &usize| *end as u64 == sealed && *end <= bytes.len();
+        if let Some(end) = frames::end(bytes, id, self.read, self.salt).filter(is_last) {
+            self.rot.push((self.read, frames::owner(bytes, id, self.read, self.salt)));
+            self.read = end;
+        }
         self.damaged |= (self.read as u64) < self.attested;
         from
     }

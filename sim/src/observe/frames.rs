@@ -156,6 +156,12 @@ pub fn owner(file: &[u8], segment: u64, offset: usize, salt: u32) -> Owner {
     }
 }
 
+/// Where the frame at `offset` ends, if its header is sound.
+pub fn end(file: &[u8], segment: u64, offset: usize, salt: u32) -> Option<usize> {
+    let payload_len = u32_at(header(file, segment, offset, salt)?, 8)? as usize;
+    Some(offset + HEADER_BYTES + payload_len.next_multiple_of(8))
+}
+
 /// The frame at `offset`, if a whole and sound one stands there.
 pub fn read(file: &[u8], segment: u64, offset: usize, salt: u32) -> Option<Frame> {
     let header = header(file, segment, offset, salt)?;
