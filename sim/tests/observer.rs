@@ -190,8 +190,37 @@ async fn rotten_in_the_middle(forget: bool) -> (bool, bool) {
     assert!(!log.is_damaged(), "nothing is");
     let (segment, at) = &places[1];
     disk.flip(segment, at + 150, 3);
+    damage_found(&disk, &mut log).await
+}
+
+/// A log whose first segment ends with an entry of one group, which has rotted.
+async fn rotten_at_the_end_of_a_segment(forget: bool) -> (bool, bool) {
+    let disk = SimDisk::new();
+    let (wal, _) = open(&disk).await;
+    let segments = || disk.paths().into_iter().filter(|path| path.extension().is_some_and(|end| end == "wal"));
+    let (first, mut index) = (segments().min().unwrap(), 0);
+    wal.save_vote(2, vote(1)).await.unwrap();
+    while segments().count() < 2 {
+        index += 1;
+        let (durable, is_durable) = tokio::sync::oneshot::channel::<()>();
+        wal.append(1, vec![(index, entry(1, 1_000))], |_| drop(durable)).unwrap();
+        is_durable.await.unwrap_err();
+    }
+    if forget {
+        wal.forget(1).await.unwrap();
+    }
+    wal.save_vote(2, vote(9)).await.unwrap();
+    drop(wal);
+    let at = disk.bytes(&first).windows(1_000).rposition(|bytes| bytes == [7; 1_000]).unwrap();
+    disk.flip(&first, at, 3);
+    damage_found(&disk, &mut DiskLog::default()).await
+}
+
+/// By the reader, which looks once more before the process ends, and by the log itself.
+async fn damage_found(disk: &SimDisk, log: &mut DiskLog) -> (bool, bool) {
+    log.refresh(disk, &mut |_, _| {});
     disk.kill();
-    log.refresh(&disk, &mut |_, _| {});
+    log.refresh(disk, &mut |_, _| {});
     let (_, recovered) = open(&disk.copy()).await;
     (log.is_damaged(), !recovered.suspect.is_empty() || recovered.unattributed.is_some())
 }
@@ -200,4 +229,10 @@ async fn rotten_in_the_middle(forget: bool) -> (bool, bool) {
 async fn rot_between_sound_frames_is_seen_and_not_counted_once_its_group_is_no_more() {
     assert_eq!(rotten_in_the_middle(false).await, (true, true));
     assert_eq!(rotten_in_the_middle(true).await, (false, false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn rot_in_the_last_frame_of_a_segment_is_that_of_its_group() {
+    assert_eq!(rotten_at_the_end_of_a_segment(false).await, (true, true));
+    assert_eq!(rotten_at_the_end_of_a_segment(true).await, (false, false));
 }

@@ -202,10 +202,10 @@ impl DiskLog {
         !self.rot.is_empty()
     }
 
-    /// Reads what has become durable since the last time.
+    /// Reads what has become durable since the last time; after the end of a process all of it, as the next one will.
     pub fn refresh(&mut self, disk: &SimDisk, see: See<'_>) {
         disk.durable(|durable| {
-            if self.changes == Some(durable.changes()) {
+            if self.changes == Some(durable.changes()) && self.epoch == durable.epoch() {
                 return;
             }
             self.changes = Some(durable.changes());
