@@ -142,6 +142,13 @@ pub fn seal_frame(header: &FrameHeader, framed: FramedBody) -> Bytes {
     bytes.into()
 }
 
+/// Makes a whole frame the same answer to another request.
+pub fn readdress(frame: &mut [u8], request_id: u64) {
+    let (head, header_crc) = frame[..FRAME_HEADER_BYTES].split_at_mut(FRAME_HEADER_BYTES - 4);
+    head[16..24].copy_from_slice(&request_id.to_le_bytes());
+    header_crc.copy_from_slice(&crc32fast::hash(head).to_le_bytes());
+}
+
 /// What the header says, with nothing checked: for the choice of a queue, or a refusal.
 pub fn glance(bytes: &[u8]) -> Option<FrameHeader> {
     let head: &[u8; FRAME_HEADER_BYTES] = bytes.first_chunk()?;
@@ -212,6 +219,13 @@ mod tests {
         let bytes = encode_frame(&header(), b"body");
         let (back, body) = decode_frame(&bytes).unwrap();
         assert_eq!((back, &body[..]), (header(), &b"body"[..]));
+    }
+
+    #[test]
+    fn a_readdressed_frame_is_the_one_that_would_be_made_for_that_request() {
+        let mut frame = encode_frame(&header(), b"body").to_vec();
+        readdress(&mut frame, u64::MAX - 1);
+        assert_eq!(frame, encode_frame(&FrameHeader { request_id: u64::MAX - 1, ..header() }, b"body"));
     }
 
     #[test]

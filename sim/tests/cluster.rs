@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+use stoa_env::{Handler, PeerIdentity};
+use stoa_protocol::frame::{FrameHeader, decode_frame, encode_frame};
+use stoa_protocol::message::{KIND_ERROR, Kind};
+use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 use stoa_sim::bugs::worlds::{altering_network, forgetful_disks};
 use stoa_sim::history::Rule;
 use stoa_sim::plan::{FaultKind, LEAST, Plan};
@@ -81,6 +85,42 @@ async fn groups_that_take_seconds_to_start_are_each_formed_by_one_election_of_th
             assert_eq!(found, (1, Some(partition.replicas[0].node), true), "partition {}", partition.id);
         }
     }
+}
+
+/// A cluster that has formed, and the header of a read for it.
+async fn formed() -> (World, FrameHeader) {
+    let start = stoa_sim::world::now();
+    let mut world = World::new(Plan::calm(1, 1, SHORT), stoa_sim::trace::Trace::new(start, None).unwrap(), start);
+    for machine in &mut world.machines {
+        machine.start();
+    }
+    world.pass(Duration::from_secs(3)).await;
+    let state = world.machines[0].node().unwrap().state();
+    let (cluster, map_version) = (state.map.cluster, state.map.version);
+    (world, FrameHeader { kind: Kind::Read as u16, request_id: 1, cluster, map_version, remaining_us: 50_000 })
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_that_are_refused_together_each_get_their_own_error_with_a_time_to_come_back() {
+    let ((world, read), mut refusal) = (formed().await, Vec::new());
+    for read in [7, 8, 1 << 40].map(|request_id| FrameHeader { request_id, ..read }) {
+        world.machines[0].node().unwrap().refuse(&encode_frame(&read, b"keys"), &mut refusal);
+        let (header, body) = decode_frame(&refusal.clone().into()).unwrap();
+        assert_eq!(header, FrameHeader { kind: KIND_ERROR, remaining_us: 0, ..read });
+        let error = ErrorBody::from_bytes(&body).unwrap();
+        assert_eq!((error.code, error.retry_after_ms), (ErrorCode::Overloaded, 50));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_whose_time_has_passed_in_the_queue_is_not_even_decoded() {
+    let (world, read) = formed().await;
+    let (node, request) = (world.machines[0].node().unwrap(), encode_frame(&read, b"no keys"));
+    let error_after = |ms| {
+        let answer = node.answer_now(&PeerIdentity::Node(2), &request, Duration::from_millis(ms))?;
+        Some(ErrorBody::from_bytes(&decode_frame(&answer).unwrap().1).unwrap().code)
+    };
+    assert_eq!([50, 51].map(error_after), [None, Some(ErrorCode::DeadlineExceeded)]);
 }
 
 #[test]
@@ -205,8 +245,7 @@ fn a_node_that_ends_for_no_fault_of_the_plan_is_seen() {
 /// A client's reads, their level turned into the local one on the way: a node that serves strong reads as if they were
 /// local ones.
 fn weaken(bytes: bytes::Bytes) -> bytes::Bytes {
-    use stoa_protocol::frame::{decode_frame, encode_frame};
-    use stoa_protocol::message::{Kind, decode_request, encode_request};
+    use stoa_protocol::message::{decode_request, encode_request};
     use stoa_protocol::read::{ReadLevel, ReadRequest};
     let Ok((header, body)) = decode_frame(&bytes) else { return bytes };
     let Ok((caller, request)) = decode_request::<ReadRequest>(&body) else { return bytes };
@@ -222,8 +261,7 @@ fn weaken(bytes: bytes::Bytes) -> bytes::Bytes {
 /// The answer to a read, and every age in it turned into nothing: a node that thinks that it is up to date.
 fn rejuvenate(bytes: bytes::Bytes) -> bytes::Bytes {
     use stoa_protocol::codec::put_list;
-    use stoa_protocol::frame::{decode_frame, encode_frame};
-    use stoa_protocol::message::{ANSWER, Kind};
+    use stoa_protocol::message::ANSWER;
     use stoa_protocol::read::{Reach, SectionHead, SectionResult};
     use stoa_protocol::row_block::parse_answer;
     let Ok((header, body)) = decode_frame(&bytes) else { return bytes };

@@ -186,8 +186,7 @@ pub trait Handler: Send + Sync + 'static {
         stay(&mut |from, request, waited| self.answer_now(from, request, waited));
     }
 
-    /// The answer to an urgent request that would wait too long for that thread. Must not panic.
-    fn refuse(&self, _request: &[u8]) -> Bytes {
-        Bytes::new()
-    }
+    /// Makes `refusal` the answer to an urgent request that would wait too long for that thread. It is empty, or the refusal of one that came with
+    /// this one: under overload there are hundreds. Must not panic.
+    fn refuse(&self, _request: &[u8], _refusal: &mut Vec<u8>) {}
 }

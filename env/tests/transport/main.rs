@@ -133,7 +133,7 @@ impl Handler for Scripted {
 
     fn answer_now(&self, _: &PeerIdentity, request: &Bytes, _: Duration) -> Option<Bytes> {
         assert_ne!(request, "qp", "the handler was asked to panic");
-        if request == "qs" {
+        if request.starts_with(b"qs") {
             // A millisecond of work.
             let end = RealClock.boot().plus(Duration::from_millis(1));
             while RealClock.boot() < end {}
@@ -147,8 +147,8 @@ impl Handler for Scripted {
         self.stays[1].fetch_add(1, Ordering::SeqCst);
     }
 
-    fn refuse(&self, _: &[u8]) -> Bytes {
-        "refused".into()
+    fn refuse(&self, request: &[u8], refusal: &mut Vec<u8>) {
+        *refusal = [b"refused ", request].concat();
     }
 }
 

@@ -195,9 +195,26 @@ async fn a_thread_that_stays_behind_refuses_and_answers_all_again_afterwards() {
     let mut callers = JoinSet::new();
     for _ in 0..200 {
         let (anna, peer) = (anna.clone(), node.peer);
-        callers.spawn(async move { while ask(&anna, peer, "qs").await.unwrap() != "refused" {} });
+        callers.spawn(async move { while ask(&anna, peer, "qs").await.is_ok() {} });
     }
-    tokio::time::timeout(PATIENCE, callers.join_next()).await.unwrap().unwrap().unwrap();
+    eventually("several are refused at once", async || {
+        // These leave together, and so come together.
+        let (mut together, mut refused) = (JoinSet::new(), 0);
+        for request in (0..20).map(|number| format!("qs {number}")) {
+            let (anna, peer) = (anna.clone(), node.peer);
+            together.spawn(async move {
+                (anna.call(peer, Channel::Client, request.clone().into(), PATIENCE).await, request)
+            });
+        }
+        while let Some(ended) = together.join_next().await {
+            let (answer, request) = ended.unwrap();
+            let answer = answer.unwrap();
+            assert!(answer == "at once" || answer == format!("refused {request}"), "{request}: {answer:?}");
+            refused += usize::from(answer != "at once");
+        }
+        (refused > 5).then_some(())
+    })
+    .await;
     drop(callers);
     eventually("it answers", async || (ask(&anna, node.peer, "q").await.unwrap() == "at once").then_some(())).await;
 }

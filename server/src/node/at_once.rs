@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use stoa_env::{AnswerNow, Channel, Disk, Handler, Haste, PeerIdentity, Transport};
-use stoa_protocol::frame::{FramedBody, decode_frame, glance};
+use stoa_protocol::frame::{FramedBody, decode_frame, glance, readdress};
 use stoa_protocol::limits::READ_DEADLINE_US_DEFAULT;
 use stoa_protocol::message::Kind;
 use stoa_protocol::read::{DEADLINE_URGENT_MAX, ReadBody};
@@ -42,11 +42,14 @@ impl<D: Disk, T: Transport> Handler for Node<D, T> {
         });
     }
 
-    fn refuse(&self, request: &[u8]) -> Bytes {
+    fn refuse(&self, request: &[u8], refusal: &mut Vec<u8>) {
         self.metrics.refused(ErrorCode::Overloaded);
         let request_id = glance(request).map_or(0, |header| header.request_id);
+        if !refusal.is_empty() {
+            return readdress(refusal, request_id);
+        }
         let error = ErrorBody::new(ErrorCode::Overloaded, "this node gets more reads than it can answer");
-        self.error_frame(request_id, ErrorBody { retry_after_ms: RETRY_AFTER_MS, ..error })
+        *refusal = self.error_frame(request_id, ErrorBody { retry_after_ms: RETRY_AFTER_MS, ..error }).into();
     }
 }
 

@@ -4,7 +4,6 @@ use std::borrow::Cow;
 use std::io::{self, ErrorKind, Read};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use mio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -58,13 +57,13 @@ impl<'a> Guest<'a> {
         }
     }
 
-    /// Reads once, and shows `admit` the requests that are whole. Each is owed a [`reply`](Self::reply), unless `admit` gives a refusal, which is
-    /// sent with the next flush. Whether there may be more.
+    /// Reads once, and shows `admit` the requests that are whole. Each is owed a [`reply`](Self::reply), unless `admit` says false: then it has made
+    /// its last argument [a refusal](crate::Handler::refuse), which is sent with the next flush. Whether there may be more.
     pub fn receive(
         &mut self,
         buffer: &mut [u8],
         now: BootTime,
-        mut admit: impl FnMut(u16, Cow<'_, [u8]>) -> Option<Bytes>,
+        mut admit: impl FnMut(u16, Cow<'_, [u8]>, &mut Vec<u8>) -> bool,
     ) -> io::Result<bool> {
         let count = match self.arrival.socket.read(buffer) {
             Ok(0) => return Err(closed()),
@@ -72,7 +71,7 @@ impl<'a> Guest<'a> {
             read => read?,
         };
         let Self { arrival, options, counted, messages, open, reading, .. } = self;
-        let (mut reset, mut refused) = (Vec::new(), Vec::new());
+        let (mut reset, mut refused, mut refusal, mut refusals) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         arrival.pipe.receive(&buffer[..count], |mut piece| {
             loop {
                 let wants = |head: Head| {
@@ -83,26 +82,29 @@ impl<'a> Guest<'a> {
                 };
                 let Some((head, body)) = messages.take(&mut piece, wants) else { break };
                 (*open, *reading) = (*open + 1, None);
-                refused.extend(admit(head.call, body).map(|refusal| (head.call, refusal)));
+                if !admit(head.call, body, &mut refusal) {
+                    refused.push((head.call, refusals.len()..refusals.len() + refusal.len()));
+                    refusals.extend_from_slice(&refusal);
+                }
             }
         })?;
         reset.into_iter().for_each(|(call, code)| self.reset(call, code));
-        for (call, refusal) in refused {
-            self.reply(call, Ok(refusal));
+        for (call, bytes) in refused {
+            self.reply(call, Ok(&refusals[bytes]));
         }
         Ok(count == buffer.len())
     }
 
     /// Ends a call. Whether enough has come together to [`flush`](Self::flush) it now.
-    pub fn reply(&mut self, call: u16, answer: Result<Bytes, ResetCode>) -> bool {
+    pub fn reply(&mut self, call: u16, answer: Result<&[u8], ResetCode>) -> bool {
         (self.open, self.unflushed) = (self.open - 1, self.unflushed + 1);
         match answer {
-            Ok(answer) if answer.is_empty() => self.reset(call, ResetCode::NoAnswer),
+            Ok([]) => self.reset(call, ResetCode::NoAnswer),
             Ok(answer) if answer.len() > self.options.frame_bytes_max => {
                 self.reset(call, ResetCode::AnswerTooLarge(answer.len()))
             }
             Ok(answer) if !self.has_room(answer.len()) => self.reset(call, ResetCode::ReaderTooSlow),
-            Ok(answer) => self.arrival.pipe.send(FRAME, call, &answer),
+            Ok(answer) => self.arrival.pipe.send(FRAME, call, answer),
             Err(code) => self.reset(call, code),
         }
         self.unflushed >= TOGETHER.0 || self.arrival.pipe.unsent() >= TOGETHER.1

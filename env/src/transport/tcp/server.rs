@@ -240,11 +240,12 @@ impl<'a, H: Handler> Thread<'a, H> {
         let Self { node, guests, queue, now, .. } = self;
         let Some(guest) = guests.get_mut(&token) else { return };
         let mut others = Vec::new();
-        let received = guest.receive(buffer, *now, |call, bytes| {
+        let received = guest.receive(buffer, *now, |call, bytes, refusal| {
             let haste = node.handler.haste(&bytes).filter(|_| bytes.len() <= SMALL_REQUEST_BYTES);
             let waits = haste.is_some_and(|haste| queue.lets_in(haste, *now));
             if !waits && matches!(haste, Some(Haste::Urgent(_))) {
-                return Some(node.handler.refuse(&bytes));
+                node.handler.refuse(&bytes, refusal);
+                return false;
             }
             let request = Request { token, call, bytes: bytes.into_owned().into() };
             if waits {
@@ -252,7 +253,7 @@ impl<'a, H: Handler> Thread<'a, H> {
             } else {
                 others.push(request)
             }
-            None
+            true
         });
         if self.with(token, |_, _| received) == Some(true) {
             self.readable.insert(token);
@@ -284,6 +285,7 @@ impl<'a, H: Handler> Thread<'a, H> {
     }
 
     fn reply(&mut self, token: Token, call: u16, answer: Result<Bytes, ResetCode>) {
+        let answer = answer.as_deref().map_err(|code| *code);
         self.with(token, |guest, now| if guest.reply(call, answer) { guest.flush(now) } else { Ok(()) });
         self.unflushed.insert(token);
     }
