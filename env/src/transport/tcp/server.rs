@@ -21,7 +21,7 @@ use crate::transport::stream::ResetCode;
 use crate::{AnswerNow, BootTime, Channel, Handler, Haste, JoinSet};
 
 /// How long requests are answered before the sockets are looked at again: so soon what is too much is refused.
-const TURN: Duration = Duration::from_micros(600);
+const TURN: Duration = Duration::from_micros(300);
 /// How long a handler may keep what it has found out for a request: at 1,000 a second twenty share it, and it is little beside the age of a replica.
 const STAY: Duration = Duration::from_millis(20);
 /// Bytes that are read of one connection in a turn.
