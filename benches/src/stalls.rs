@@ -95,9 +95,40 @@ impl Stalls {
     }
 }
 
+/// The time in which a core of a virtual machine had work and its host gave it none, in pauses of any length.
+pub struct Stolen(Option<[u64; 2]>);
+
+impl Stolen {
+    /// Counts from now on.
+    pub fn from_now() -> Self {
+        Self(std::fs::read_to_string("/proc/stat").ok().as_deref().and_then(ticks))
+    }
+
+    /// Of the time of all cores until now; 0 where the kernel does not say.
+    pub fn percent(&self) -> f64 {
+        let share = |([stolen_then, then], [stolen, all]): ([u64; 2], [u64; 2])| {
+            100.0 * stolen.saturating_sub(stolen_then) as f64 / all.saturating_sub(then).max(1) as f64
+        };
+        self.0.zip(Self::from_now().0).map_or(0.0, share)
+    }
+}
+
+/// Those that were stolen, and all. The columns behind the eighth count some of them again.
+fn ticks(stat: &str) -> Option<[u64; 2]> {
+    let columns = stat.lines().next()?.strip_prefix("cpu ")?.split_ascii_whitespace().take(8);
+    let columns = columns.map(|ticks| ticks.parse().ok()).collect::<Option<Vec<u64>>>()?;
+    Some([*columns.get(7)?, columns.iter().sum()])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn stolen_ticks_are_the_eighth_column_and_those_of_guests_count_once() {
+        assert_eq!(ticks("cpu  100 1 20 70 2 0 3 4 50 1\ncpu0 9 9 9 9 9 9 9 9 9 9\n"), Some([4, 200]));
+        assert_eq!(ticks("cpu  100 1 20 70\n"), None);
+    }
 
     #[test]
     fn stalls_of_both_cores_at_once_are_one_and_the_end_of_each_makes_no_call_late() {

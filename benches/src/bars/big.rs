@@ -12,6 +12,7 @@ use stoa::local_cluster::ZONES;
 use stoa_client::{Hedging, ReadOptions};
 
 use super::plan::Plan;
+use super::resident::resident_bytes;
 use super::restart::{PageCache, Restart, measure_restart};
 use crate::cpu;
 use crate::fixture::{BenchTransport, Fixture, FixtureOptions};
@@ -169,13 +170,6 @@ async fn beside_writes(
         open_loop(writes, schedule(rate(written)), Pace::Timer)
     );
     ((alone, beside), (writes, rate(written)))
-}
-
-/// What the kernel counts as resident for a process, in bytes.
-pub fn resident_bytes(process: u32) -> anyhow::Result<u64> {
-    let text = std::fs::read_to_string(format!("/proc/{process}/statm"))?;
-    let pages: u64 = text.split_ascii_whitespace().nth(1).and_then(|field| field.parse().ok()).unwrap_or(0);
-    Ok(pages * rustix::param::page_size() as u64)
 }
 
 /// The node of the first zone: that which is measured where it is one.

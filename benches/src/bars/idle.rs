@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::big::{PARTITIONS, resident_bytes};
+use super::big::PARTITIONS;
 use super::judge::repeat;
 use super::parts::{Bar, part, row};
 use super::plan::Plan;
 use super::quiet::{FEW, SETTLE};
+use super::resident::{program_bytes, resident_bytes};
 use crate::cpu;
 use crate::fixture::{Fixture, FixtureOptions};
 use crate::machine::{Cores, Place};
@@ -36,7 +37,7 @@ impl Idle {
         let few = Fixture::start(FixtureOptions::new(FEW), cores).await?;
         let fixture = Fixture::start(FixtureOptions::new(PARTITIONS), cores).await?;
         sleep(SETTLE).await;
-        let bytes = mean_bytes(&fixture)?;
+        let bytes = mean(&fixture, resident_bytes)?;
         let cpu_of =
             || fixture.processes()?.into_iter().map(cpu::of_process).collect::<anyhow::Result<Vec<Duration>>>();
         let (since, before) = (Instant::now(), cpu_of()?);
@@ -54,10 +55,12 @@ impl Idle {
     /// Waits until it has had its time, and judges it.
     pub async fn end(mut self, plan: Plan) -> anyhow::Result<Row> {
         sleep_until(self.since + plan.idle().1).await;
-        let (last, few) = (mean_bytes(&self.fixture)?, mean_bytes(&self.few)?);
+        let (last, few) = (mean(&self.fixture, resident_bytes)?, mean(&self.few, resident_bytes)?);
+        let of_program = mean(&self.fixture, program_bytes)? - mean(&self.few, program_bytes)?;
         self.few.cluster.stop().await;
         self.fixture.cluster.stop().await;
-        let each = (last - few) / (PARTITIONS - FEW) as f64 / 1024.0;
+        let [each, with_program] =
+            [last - few - of_program, last - few].map(|bytes| bytes / (PARTITIONS - FEW) as f64 / 1024.0);
         let parts = vec![
             part("CPU of a node", self.core * 100.0, "%", (Bar::Below, 1.0, "% of a core")),
             part("memory of a partition", each, "KiB", (Bar::Below, 100.0, "KiB")),
@@ -65,13 +68,14 @@ impl Idle {
         let [few, first, last] = [few, self.bytes, last].map(|bytes| bytes / f64::from(1 << 20));
         let minutes = self.since.elapsed().as_secs() / 60;
         let note = format!(
-            "A node has {first:.1} MiB resident at first and {last:.1} after {minutes} minutes; one with {FEW} partitions has {few:.1} then."
+            "A node has {first:.1} MiB resident at first and {last:.1} after {minutes} minutes; one with {FEW} partitions has {few:.1} then. \
+             Pages of the program are left out of the difference; with them it is {with_program:.1} KiB a partition."
         );
         Ok(Row { notes: vec![note], ..row("IDLE", TITLE, &repeat("IDLE"), parts) })
     }
 }
 
-fn mean_bytes(fixture: &Fixture) -> anyhow::Result<f64> {
+fn mean(fixture: &Fixture, bytes: fn(u32) -> anyhow::Result<u64>) -> anyhow::Result<f64> {
     let nodes = fixture.processes()?;
-    Ok(nodes.iter().map(|node| resident_bytes(*node)).sum::<anyhow::Result<u64>>()? as f64 / nodes.len() as f64)
+    Ok(nodes.iter().map(|node| bytes(*node)).sum::<anyhow::Result<u64>>()? as f64 / nodes.len() as f64)
 }

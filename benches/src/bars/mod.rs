@@ -12,6 +12,7 @@
 //! | `quiet.rs` | P8 |
 //! | `partitions.rs`, `overload.rs`, `idle.rs` | P12, P13 and an idle node, each with its row |
 //! | `crowd.rs`, `offered.rs` | for P13: bare frames; what became of requests |
+//! | `resident.rs` | the memory of a node |
 //! | `judge.rs`, `parts.rs` | figures become rows of the table; nothing is measured there |
 //!
 //! A part of the run that fails voids its rows, and the others go on.
@@ -31,6 +32,7 @@ mod peers;
 mod plan;
 mod quiet;
 mod reads;
+mod resident;
 mod restart;
 
 use std::path::PathBuf;
@@ -45,6 +47,7 @@ use crate::machine::{self, Cores};
 use crate::process::{interruptible, say, step};
 use crate::report::figures::bars_table;
 use crate::report::model::{Report, Row};
+use crate::stalls::Stolen;
 use crate::workloads;
 pub use depth::DepthBench;
 use plan::Plan;
@@ -96,7 +99,7 @@ impl BarsCommand {
     /// Runs it. The exit status says whether everything could be run, not whether the bars hold.
     #[allow(clippy::disallowed_methods)] // a measurement is in true time
     pub fn run(&self) -> anyhow::Result<ExitCode> {
-        let (cores, start) = (Cores::of_this_process()?, Instant::now());
+        let (cores, start, stolen) = (Cores::of_this_process()?, Instant::now(), Stolen::from_now());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let mut report = Report {
             run: "bars".to_owned(),
@@ -115,6 +118,7 @@ impl BarsCommand {
         }))?;
         report.rows.sort_by_key(|row| BARS.iter().position(|(id, _)| *id == row.id));
         self.void_by_options(&cores, &mut report.rows);
+        report.machine["taken_by_the_host"] = format!("{:.1} % of the time of the cores", stolen.percent()).into();
         report.took_s = start.elapsed().as_secs_f64();
         if let Some(file) = &self.json {
             report.save(file)?;

@@ -23,6 +23,8 @@ pub struct Offered {
     times: [Histogram<u64>; 4],
     rate: f64,
     begun: u64,
+    /// Answers that came before the end.
+    in_time: u64,
     pub took: Duration,
     /// When the last one was due that was not answered.
     pub last_lost: Duration,
@@ -30,7 +32,14 @@ pub struct Offered {
 
 impl Offered {
     pub fn new(rate: f64, took: Duration) -> Self {
-        Self { times: std::array::from_fn(|_| histogram()), rate, begun: 0, took, last_lost: Duration::ZERO }
+        Self {
+            times: std::array::from_fn(|_| histogram()),
+            rate,
+            begun: 0,
+            in_time: 0,
+            took,
+            last_lost: Duration::ZERO,
+        }
     }
 
     /// The requests to begin now: their numbers, and when each was due.
@@ -42,6 +51,7 @@ impl Offered {
 
     pub fn note(&mut self, (due, done, fate): (Duration, Duration, Fate)) {
         self.times[fate as usize].saturating_record(done.saturating_sub(due).as_nanos() as u64);
+        self.in_time += u64::from(fate == Fate::Answered && done <= self.took);
         if fate != Fate::Answered {
             self.last_lost = self.last_lost.max(due);
         }
@@ -51,7 +61,32 @@ impl Offered {
         self.times[fate as usize].len() as f64 / self.took.as_secs_f64()
     }
 
+    /// Answers a second. As at a peak, those that come after the end do not count.
+    pub fn goodput(&self) -> f64 {
+        self.in_time as f64 / self.took.as_secs_f64()
+    }
+
+    /// Requests a second that have left.
+    pub fn made(&self) -> f64 {
+        [Fate::Answered, Fate::Refused, Fate::Failed].into_iter().map(|fate| self.rate(fate)).sum()
+    }
+
     pub fn ms(&self, fate: Fate, quantile: f64) -> f64 {
         self.times[fate as usize].value_at_quantile(quantile) as f64 / 1e6
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_after_the_end_is_no_goodput_and_what_never_left_is_no_load() {
+        let (mut offered, at) = (Offered::new(10.0, Duration::from_secs(1)), Duration::from_millis);
+        for (done, fate) in [(990, Fate::Answered), (1_010, Fate::Answered), (990, Fate::Refused), (990, Fate::Unsent)]
+        {
+            offered.note((at(980), at(done), fate));
+        }
+        assert_eq!((offered.goodput(), offered.made()), (1.0, 3.0));
     }
 }

@@ -22,12 +22,13 @@ use super::parts::{Bar, part, ratio, row, side, void_if};
 use super::plan::Plan;
 use crate::cpu;
 use crate::fixture::{BenchClient, BenchTransport, Fixture, FixtureOptions};
-use crate::load::{GOOD, closed_loop};
+use crate::load::{GOOD, closed_loop, median_and_spread};
 use crate::machine::Cores;
-use crate::report::model::{Part, Row};
+use crate::measure::{Measured, closed};
+use crate::report::model::{Part, Row, Side};
 use crate::rows::Picks;
 use crate::scene::Scene;
-use crate::stalls::Watch;
+use crate::stalls::{Stolen, Watch};
 use crate::workload::{Keys, Reads, rows_of};
 
 /// What the row is about.
@@ -36,6 +37,8 @@ pub const TITLE: &str = "reads offered at 3 and 10 times the peak of a node";
 const REQUESTS: u64 = 4_096;
 /// What is offered, by the peak.
 const TIMES: [f64; 2] = [3.0, 10.0];
+/// Turns of the peak and of overload in a repetition: a shared host changes its speed within seconds.
+const TURNS: usize = 5;
 
 /// An open loop in which a request that ends at once costs no task.
 async fn offer<F: Future<Output = Fate> + Send + 'static>(
@@ -65,31 +68,86 @@ async fn offer<F: Future<Output = Fate> + Send + 'static>(
     Ok(found)
 }
 
-/// Overload sets in, is measured, and falls to half of the peak.
+/// What is measured on.
+#[derive(Clone, Copy)]
+struct On<'a> {
+    plan: Plan,
+    cores: &'a Cores,
+    /// The node's process.
+    node: u32,
+    reads: &'a Arc<Reads<BenchTransport>>,
+}
+
+/// The peak, and overload right after it.
+struct Turn {
+    peak: Measured,
+    overload: Offered,
+}
+
+impl On<'_> {
+    /// The turns, and the rate that was offered at last: so many times the best peak until then.
+    async fn turns(
+        self,
+        times: f64,
+        offer: &mut impl AsyncFnMut(f64, Duration) -> anyhow::Result<Offered>,
+    ) -> anyhow::Result<(Vec<Turn>, f64)> {
+        let (lead, time) = (self.plan.repetition() / 16, self.plan.repetition() / 10);
+        // In this one the client also connects again, if bare frames have kept it from its core.
+        let mut rate = times * closed_loop(self.reads.clone(), READERS, time, time * 4).await.rate;
+        let mut turns = Vec::new();
+        for _ in 0..self.plan.repetitions() * TURNS {
+            closed_loop(self.reads.clone(), READERS, Duration::ZERO, lead).await;
+            let peak = closed(self.reads.clone(), READERS, time, &[self.node]).await?;
+            rate = rate.max(times * peak.summary.rate);
+            offer(rate, lead).await?;
+            turns.push(Turn { peak, overload: offer(rate, time).await? });
+        }
+        Ok((turns, rate))
+    }
+}
+
+/// The upper quartile of rates. A busy host lowers them, and a peak more than overload, in which no core sleeps: medians alone would flatter.
+fn undisturbed(name: &str, mut rates: Vec<f64>) -> Side {
+    rates.sort_by(f64::total_cmp);
+    Side { spread: median_and_spread(&rates).1, ..side(name, rates[rates.len() * 3 / 4], "req/s") }
+}
+
+/// Overload takes turns with the peak. Then comes a long run, in which it sets in, is measured, and falls to half of the peak.
 async fn overload(
-    (plan, cores, node): (Plan, &Cores, u32),
+    on: On<'_>,
     name: &str,
-    (peak, times): (f64, f64),
+    times: f64,
     mut offer: impl AsyncFnMut(f64, Duration) -> anyhow::Result<Offered>,
-) -> anyhow::Result<([Part; 3], String)> {
-    let first = offer(peak * times, plan.repetition() / 4).await?;
+) -> anyhow::Result<([Part; 4], String)> {
+    let (On { plan, cores, node, .. }, stolen) = (on, Stolen::from_now());
+    let (turns, rate) = on.turns(times, &mut offer).await?;
+    let all = |of: fn(&Turn) -> f64| turns.iter().map(of).collect::<Vec<_>>();
+    let median = |of| median_and_spread(&all(of)).0;
+    let (goodput, peak) = (
+        undisturbed("answered", all(|turn| turn.overload.goodput())),
+        undisturbed("peak", all(|turn| turn.peak.summary.rate)),
+    );
+    let usual_peak = median(|turn| turn.peak.summary.rate);
+    // So that overload sets in anew.
+    offer(usual_peak / 2.0, plan.repetition() / 8).await?;
+    let first = offer(rate, plan.repetition() / 4).await?;
     let before = cpu::of_process(node)?;
-    let run = offer(peak * times, plan.repetition()).await?;
+    let run = offer(rate, plan.repetition()).await?;
     let busy = (cpu::of_process(node)? - before).div_duration_f64(run.took) * 100.0;
     let watch = Watch::begin(cores);
-    let after = offer(peak / 2.0, plan.repetition()).await?;
+    let after = offer(usual_peak / 2.0, plan.repetition()).await?;
     let stalls = watch.end().told(after.took);
-    let [answered, refused, failed, unsent] =
-        [Fate::Answered, Fate::Refused, Fate::Failed, Fate::Unsent].map(|fate| run.rate(fate));
-    let made = (answered + refused + failed) / peak;
-    let void = (made < times * 0.95).then(|| format!("the load came to {made:.1} times the peak"));
-    let name = format!("{times} x, {name}");
-    let parts = [
+    let [refused, failed, unsent] = [Fate::Refused, Fate::Failed, Fate::Unsent].map(|fate| run.rate(fate));
+    let void = |made: f64| (made < times * 0.95).then(|| format!("the load came to {made:.1} times the peak"));
+    let (name, bar) = (format!("{times} x, {name}"), (Bar::AtLeast, 0.9, "x the peak"));
+    let made_in_turns = median(|turn| turn.overload.made()) / peak.value;
+    let in_turns = void_if(ratio(&format!("{name}: goodput in turns"), goodput, peak, bar), void(made_in_turns));
+    let [sustained, p99, back] = [
         ratio(
-            &format!("{name}: goodput"),
-            side("answered", answered, "req/s"),
-            side("peak", peak, "req/s"),
-            (Bar::AtLeast, 0.9, "x the peak"),
+            &format!("{name}: goodput of the long run"),
+            side("answered", run.goodput(), "req/s"),
+            side("peak", usual_peak, "req/s"),
+            bar,
         ),
         part(
             &format!("{name}: p99 of what is answered"),
@@ -103,17 +161,21 @@ async fn overload(
             "s",
             (Bar::AtMost, 2.0, "s"),
         ),
-    ];
+    ]
+    .map(|part| void_if(part, void(run.made() / usual_peak)));
     let note = format!(
-        "{name}: {refused:.0} a second were refused, after {:.2} ms (p50) and {:.2} (p99); {failed:.0} failed otherwise, and {unsent:.0} found \
-         no room on a connection. The node had its core for {busy:.0} % of the time. p99 of answers: {:.1} ms in the second in which overload \
-         set in, {:.1} ms afterwards at half of the peak. Afterwards: {stalls}",
+        "{name}: turn by turn the median goodput is {:.2} x the peak, at which the node had its core for {:.0} % of the time. In the long run it had it for {busy:.0} %; \
+         {refused:.0} a second were refused, after {:.2} ms (p50) and {:.2} (p99); {failed:.0} failed otherwise, and {unsent:.0} found no room on a connection. p99 of answers: \
+         {:.1} ms in the second in which overload set in, {:.1} ms afterwards at half of the peak. Afterwards: {stalls} The host took {:.1} % of the time of the cores.",
+        median(|turn| turn.overload.goodput() / turn.peak.summary.rate),
+        median(|turn| turn.peak.server) * 100.0,
         run.ms(Fate::Refused, 0.5),
         run.ms(Fate::Refused, 0.99),
         first.ms(Fate::Answered, 0.99),
-        after.ms(Fate::Answered, 0.99)
+        after.ms(Fate::Answered, 0.99),
+        stolen.percent()
     );
-    Ok((parts.map(|part| void_if(part, void.clone())), note))
+    Ok(([in_turns, sustained, p99, back], note))
 }
 
 /// Measures and judges it.
@@ -121,11 +183,6 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Row> {
     Scene::with(FixtureOptions::new(PARTITIONS), cores, (shape(), plan.hash_rows()), async |fixture, scene| {
         let client = fixture.client_of_node(node_a(fixture)?).await?;
         let reads = Arc::new(Reads::new(&client, scene.shape, Keys::Uniform(scene.rows), alone()).await?);
-        // The best of several: one that a busy host has lowered would flatter the goodput.
-        let mut peak = 0_f64;
-        for _ in 0..plan.repetitions() {
-            peak = peak.max(closed_loop(reads.clone(), READERS, plan.repetition() / 5, plan.repetition()).await.rate);
-        }
         let ids =
             |n: u64| Picks::new(n * scene.shape.rows as u64, scene.rows).take(scene.shape.rows).collect::<Vec<_>>();
         let rows = (0..REQUESTS).map(|n| rows_of(&ids(n))).collect::<Result<Vec<Rows>, _>>()?;
@@ -142,15 +199,13 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Row> {
             }
         };
         let (node, mut runs) = (node_a(fixture)?, Vec::new());
-        let on = (plan, cores, fixture.cluster.process_id(node)?);
+        let on = On { plan, cores, node: fixture.cluster.process_id(node)?, reads: &reads };
         for times in TIMES {
-            runs.push(
-                overload(on, "the client", (peak, times), async |rate, time| offer(rate, time, read).await).await?,
-            );
+            runs.push(overload(on, "the client", times, async |rate, time| offer(rate, time, read).await).await?);
         }
         let mut crowd = Crowd::connect(fixture.cluster.addr(node)?, &fixture.cluster.certs(), frames)?;
         for times in TIMES {
-            runs.push(overload(on, "bare frames", (peak, times), async |rate, time| crowd.offer(rate, time)).await?);
+            runs.push(overload(on, "bare frames", times, async |rate, time| crowd.offer(rate, time)).await?);
         }
         let (parts, notes): (Vec<_>, _) = runs.into_iter().unzip();
         Ok(Row { notes, ..row("P13", TITLE, &repeat("P13"), parts.concat()) })
@@ -188,4 +243,15 @@ fn frames(
     };
     let values_bytes = shape().rows * usize::from(shape().floats) * size_of::<f32>();
     Ok(Asked { frames: rows.iter().map(frame).collect::<anyhow::Result<_>>()?, values_bytes, deadline })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn neither_a_slow_spell_nor_one_lucky_turn_decides_a_rate() {
+        let rates = [vec![50.0], vec![10.0; 9], vec![40.0; 5]].concat();
+        assert_eq!(undisturbed("peak", rates).value, 40.0);
+    }
 }

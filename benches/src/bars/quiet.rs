@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 
 use stoa::local_cluster::ZONES;
 
-use super::big::{node_a, resident_bytes, shape};
+use super::big::{node_a, shape};
 use super::kills::{WRITABLE_LIMIT, all_writable};
 use super::plan::Plan;
+use super::resident::resident_bytes;
 use crate::cpu;
 use crate::fixture::FixtureOptions;
 use crate::load::histogram;

@@ -108,8 +108,9 @@ pub async fn closed_loop<S: Service>(
     for _ in 0..callers {
         let (service, numbers, recorder) = (service.clone(), numbers.clone(), recorder.clone());
         tasks.spawn(async move {
-            while start.elapsed() < end {
-                let sent = start.elapsed();
+            while let sent = start.elapsed()
+                && sent < end
+            {
                 let outcome = service.call(numbers.fetch_add(1, Ordering::Relaxed)).await;
                 let done = start.elapsed();
                 let mut recorder = recorder.lock().unwrap_or_else(|e| e.into_inner());

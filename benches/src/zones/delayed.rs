@@ -43,7 +43,7 @@ impl<T: Transport> Delayed<T> {
 
 impl<T: Transport> Transport for Delayed<T> {
     async fn call(&self, to: Peer, channel: Channel, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
-        let (Some(there), Some(back)) = (self.delay(to), self.delay(to)) else {
+        let Some((there, back)) = self.delay(to).and_then(|there| Some((there, self.delay(to)?))) else {
             return self.inner.call(to, channel, request, limit).await;
         };
         let Some(left) = limit.checked_sub(there + back).filter(|left| !left.is_zero()) else {

@@ -1,0 +1,51 @@
+//! What the kernel counts as resident for a process.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// In bytes.
+pub fn resident_bytes(process: u32) -> anyhow::Result<u64> {
+    let text = std::fs::read_to_string(format!("/proc/{process}/statm"))?;
+    let pages: u64 = text.split_ascii_whitespace().nth(1).and_then(|field| field.parse().ok()).unwrap_or(0);
+    Ok(pages * rustix::param::page_size() as u64)
+}
+
+/// Those of them that are unchanged pages of the program and its libraries.
+pub fn program_bytes(process: u32) -> anyhow::Result<u64> {
+    Ok(program_kib(&std::fs::read_to_string(format!("/proc/{process}/smaps"))?) << 10)
+}
+
+/// A file of the program is one of which some part may be executed.
+fn program_kib(smaps: &str) -> u64 {
+    let (mut kib, mut programs, mut inode) = (BTreeMap::<&str, u64>::new(), BTreeSet::new(), "0");
+    for line in smaps.lines() {
+        match line.split_ascii_whitespace().collect::<Vec<_>>()[..] {
+            ["Rss:", count, _] => *kib.entry(inode).or_default() += count.parse().unwrap_or(0),
+            ["Anonymous:", count, _] => *kib.entry(inode).or_default() -= count.parse().unwrap_or(0),
+            [range, rights, _, _, of, ..] if !range.ends_with(':') => {
+                inode = of;
+                programs.extend(rights.contains('x').then_some(inode));
+            }
+            _ => {}
+        }
+    }
+    programs.into_iter().filter_map(|inode| kib.get(inode)).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn neither_the_heap_nor_a_mapped_snapshot_nor_a_changed_page_is_the_program() {
+        let mappings = [
+            ("r--p 0 fe:00 7 /bin/stoa", 1, 0),
+            ("r-xp 0 fe:00 7 /bin/stoa", 20, 0),
+            ("rw-p 0 fe:00 7 /bin/stoa", 308, 8),
+            ("rw-p 0 00:00 0", 4_000, 4_000),
+            ("r--s 0 fe:00 9 /data/a snapshot", 50_000, 0),
+        ];
+        let told =
+            |(of, rss, own)| format!("1000-2000 {of}\nRss: {rss} kB\nAnonymous: {own} kB\nVmFlags: rd ex mr mw me\n");
+        assert_eq!(program_kib(&mappings.map(told).concat()), 321);
+    }
+}
