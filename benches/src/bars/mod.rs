@@ -124,10 +124,10 @@ impl BarsCommand {
             report.save(file)?;
         }
         say(&bars_table(&report).terminal());
-        if wrong_values() > 0 {
-            say(&format!("{} values were wrong", wrong_values()));
+        if let Some((count, first)) = wrong_values() {
+            say(&format!("{count} values were wrong; the first: {first}"));
         }
-        let broken = wrong_values() > 0 || report.rows.iter().any(|row| row.parts.is_empty());
+        let broken = wrong_values().is_some() || report.rows.iter().any(|row| row.parts.is_empty());
         Ok(if broken { ExitCode::FAILURE } else { ExitCode::SUCCESS })
     }
 

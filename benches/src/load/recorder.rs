@@ -1,5 +1,6 @@
 //! What became of the requests. No clock: times come in as arguments.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -31,10 +32,11 @@ pub enum Outcome {
 
 /// Wrong values that anybody recorded in this process.
 static WRONG: AtomicU64 = AtomicU64::new(0);
+static FIRST_WRONG: OnceLock<String> = OnceLock::new();
 
-/// Wrong values in all runs of this process, whatever became of their figures: with one, the process has failed.
-pub fn wrong_values() -> u64 {
-    WRONG.load(Ordering::Relaxed)
+/// Wrong values in all runs of this process, whatever became of their figures: with one, the process has failed. How many, and the first.
+pub fn wrong_values() -> Option<(u64, &'static str)> {
+    FIRST_WRONG.get().map(|first| (WRONG.load(Ordering::Relaxed), first.as_str()))
 }
 
 /// Of latencies in nanoseconds, up to [`LATENCY_MAX`]; what is longer is recorded as that by `saturating_record`.
@@ -112,6 +114,7 @@ impl Recorder {
     /// A wrong value of a request whose time is not recorded.
     pub fn record_wrong(&mut self, what: String) {
         WRONG.fetch_add(1, Ordering::Relaxed);
+        FIRST_WRONG.get_or_init(|| what.clone());
         self.wrong += 1;
         self.first_wrong.get_or_insert(what);
     }

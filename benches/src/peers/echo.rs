@@ -243,7 +243,8 @@ impl Echo {
                 for _ in 0..callers {
                     let stream = TcpStream::connect(self.addr).await?;
                     stream.set_nodelay(true)?;
-                    streams.push(Mutex::new(connector.connect(ServerName::try_from(NAME)?, stream).await?));
+                    let stream = connector.connect(ServerName::try_from(NAME)?, stream).await?;
+                    streams.push(Mutex::new(OneByOne { stream, owes: false }));
                 }
                 Line::Tls(streams)
             }
@@ -255,7 +256,26 @@ impl Echo {
 enum Line {
     /// The endpoint lives as long as its connection.
     Quic(#[allow(dead_code)] Endpoint, Connection),
-    Tls(Vec<Mutex<TlsStream<TcpStream>>>),
+    Tls(Vec<Mutex<OneByOne<TlsStream<TcpStream>>>>),
+}
+
+/// A connection that carries one call after the other.
+struct OneByOne<S> {
+    stream: S,
+    /// Whether an answer is still to come.
+    owes: bool,
+}
+
+impl<S: AsyncReadExt + AsyncWriteExt + Unpin> OneByOne<S> {
+    async fn call(&mut self, request: &[u8]) -> anyhow::Result<Vec<u8>> {
+        ensure!(!std::mem::replace(&mut self.owes, true), "an earlier call on this connection was given up");
+        self.stream.write_all(&[&(request.len() as u32).to_le_bytes()[..], request].concat()).await?;
+        self.stream.flush().await?;
+        let mut answer = Vec::new();
+        read_message(&mut self.stream, &mut answer).await?;
+        self.owes = false;
+        Ok(answer)
+    }
 }
 
 /// Calls to an echo.
@@ -281,16 +301,13 @@ impl EchoCalls {
                 let mut stream = match free {
                     Some(stream) => stream,
                     // More callers than connections.
-                    None => streams[n as usize % streams.len()].lock().await,
+                    None => {
+                        // The other half is for the call: one that is given up costs its connection.
+                        let turn = tokio::time::timeout(LIMIT / 2, streams[n as usize % streams.len()].lock());
+                        turn.await.context("no connection to the echo came free")?
+                    }
                 };
-                let mut message = Vec::with_capacity(4 + self.up);
-                message.extend_from_slice(&(self.up as u32).to_le_bytes());
-                message.extend_from_slice(&request);
-                stream.write_all(&message).await?;
-                stream.flush().await?;
-                let mut answer = Vec::new();
-                read_message(&mut *stream, &mut answer).await?;
-                answer
+                stream.call(&request).await?
             }
         };
         if answer.len() != self.down || answer[..HEAD] != n.to_le_bytes() {
@@ -310,4 +327,22 @@ impl Service for EchoCalls {
 
 fn bail_late() -> anyhow::Result<Outcome> {
     bail!("no answer from the echo within {LIMIT:?}")
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_answer_to_a_call_that_was_given_up_goes_to_no_other() {
+        let (stream, mut echo) = tokio::io::duplex(64);
+        let mut calls = OneByOne { stream, owes: false };
+        echo.write_all(b"\x01\0\0\0a").await.unwrap();
+        assert_eq!(calls.call(b"a").await.unwrap(), b"a");
+        assert!(calls.call(b"b").now_or_never().is_none());
+        echo.write_all(b"\x01\0\0\0b").await.unwrap();
+        assert!(calls.call(b"c").await.is_err());
+    }
 }
