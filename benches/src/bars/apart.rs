@@ -65,9 +65,9 @@ pub struct Apart {
     pub peak: f64,
     /// P2's run.
     pub loss: SilentZone,
-    /// The same at half of the peak, if that is less.
-    pub half: SilentZone,
-    /// The same at half of the peak with a zone that is killed.
+    /// The same at the lower of the two rates of which P2 has the higher.
+    pub lower: SilentZone,
+    /// That with a zone that is killed.
     pub killed: SilentZone,
     /// The load of P2's run on an echo of the same bytes, or why there was none: what the machine allows.
     pub echo: anyhow::Result<(Summary, Stalls)>,
@@ -153,9 +153,9 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Apart> {
             }
         }
         step("a zone is killed, and one goes silent");
-        let short = plan.loss_run() / 3;
-        let killed = lose_zone((fixture, cores), spread.clone(), share(0.5), short, Loss::Kill).await?;
-        let half = lose_zone((fixture, cores), spread.clone(), share(0.5), short, Loss::Silence).await?;
+        let (short, low) = (plan.loss_run() / 3, share(0.5).min(RATE_MIN));
+        let killed = lose_zone((fixture, cores), spread.clone(), low, short, Loss::Kill).await?;
+        let lower = lose_zone((fixture, cores), spread.clone(), low, short, Loss::Silence).await?;
         let rate = share(0.5).max(RATE_MIN);
         let loss = lose_zone((fixture, cores), spread.clone(), rate, plan.loss_run(), Loss::Silence).await?;
         step("the same load on an echo");
@@ -165,7 +165,7 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Apart> {
         let watch = Watch::begin(cores);
         let rolling = rolling(fixture, spread, rolling_rate, plan.rolling_calls()).await;
         let rolling_stalls = watch.end();
-        let mut timelines = vec![killed.timeline(), half.timeline(), loss.timeline()];
+        let mut timelines = vec![killed.timeline(), lower.timeline(), loss.timeline()];
         let rolling = rolling.map(|(run, events)| {
             let name = format!("Rolling restarts and losses of a zone, at {rolling_rate} requests/s");
             timelines.push(Timeline { name, events, slots: run.slots.clone() });
@@ -174,7 +174,7 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Apart> {
         Ok(Apart {
             peak,
             loss,
-            half,
+            lower,
             killed,
             echo,
             rolling,

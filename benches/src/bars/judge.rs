@@ -105,8 +105,8 @@ pub fn p2(apart: &Apart) -> Row {
             ),
             Err(error) => format!("The same load on an echo failed: {error:#}"),
         },
-        told("At half of the peak, silent", &apart.half),
-        told("At half of the peak, killed", &apart.killed),
+        told("At a lower rate, silent", &apart.lower),
+        told("At a lower rate, killed", &apart.killed),
         format!(
             "The peak of all zones together is {:.0} requests/s (three nodes on one core). Zones are {:.1} ms apart, one way; at {} s the \
              node of a zone stands still. A read is answered in its client's own zone, so nothing is taken off for the way.",

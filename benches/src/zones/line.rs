@@ -14,6 +14,9 @@ use tokio::sync::oneshot;
 /// How late the kernel may wake the thread on purpose, in nanoseconds; 50,000 unless set.
 const SLACK_NS: NonZeroU64 = NonZeroU64::new(1_000).expect("it is not 0");
 
+/// After it has ended waits, the thread sleeps for at least so long. To wake for each of thousands a second would take a large part of its core.
+const REST: Duration = Duration::from_micros(200);
+
 /// Lets many wait, each for its own time. The thread ends with the last handle.
 pub struct DelayLine {
     shared: Arc<Shared>,
@@ -101,17 +104,18 @@ impl Shared {
     fn run(&self) {
         // Without it delays are 50 us longer: less exact, and nothing else.
         let _refused = set_current_timer_slack(Some(SLACK_NS));
-        let mut state = self.lock();
+        let (mut state, mut rested) = (self.lock(), Instant::now());
         while !state.ended {
             let now = Instant::now();
             while state.waiting.peek().is_some_and(|next| next.due <= now) {
+                rested = now + REST;
                 let next = state.waiting.pop().expect("it is the first");
                 let _gave_up = next.wake.send(());
             }
             state = match state.waiting.peek().map(|next| next.due) {
                 None => self.changed.wait(state).unwrap_or_else(|e| e.into_inner()),
                 Some(due) => {
-                    let left = due.saturating_duration_since(Instant::now());
+                    let left = due.max(rested).saturating_duration_since(Instant::now());
                     self.changed.wait_timeout(state, left).unwrap_or_else(|e| e.into_inner()).0
                 }
             };
