@@ -90,12 +90,13 @@ async fn groups_that_take_seconds_to_start_are_each_formed_by_one_election_of_th
 /// A cluster that has formed, and the header of a read for it.
 async fn formed() -> (World, FrameHeader) {
     let start = stoa_sim::world::now();
-    let mut world = World::new(Plan::calm(1, 1, SHORT), stoa_sim::trace::Trace::new(start, None).unwrap(), start);
+    let mut world =
+        World::new(Plan::calm(1, 1, SHORT), stoa_sim::trace::Trace::new(start, None).expect("no file"), start);
     for machine in &mut world.machines {
         machine.start();
     }
     world.pass(Duration::from_secs(3)).await;
-    let state = world.machines[0].node().unwrap().state();
+    let state = world.machines[0].node().expect("it runs").state();
     let (cluster, map_version) = (state.map.cluster, state.map.version);
     (world, FrameHeader { kind: Kind::Read as u16, request_id: 1, cluster, map_version, remaining_us: 50_000 })
 }

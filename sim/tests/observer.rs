@@ -199,7 +199,8 @@ async fn rotten_at_the_end_of_a_segment(forget: bool) -> (bool, bool) {
     let (wal, _) = open(&disk).await;
     let segments = || disk.paths().into_iter().filter(|path| path.extension().is_some_and(|end| end == "wal"));
     let (first, mut index) = (segments().min().unwrap(), 0);
-    wal.save_vote(2, vote(1)).await.unwrap();
+    // It keeps the segment when the other group is no more.
+    wal.append(2, vec![(1, entry(1, 100))], |_| {}).unwrap();
     while segments().count() < 2 {
         index += 1;
         let (durable, is_durable) = tokio::sync::oneshot::channel::<()>();
