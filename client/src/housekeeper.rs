@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::join_all;
-use futures_util::stream::FuturesUnordered;
+use futures_util::stream::{FuturesUnordered, pending};
 use stoa_env::{Address, Channel, Transport};
 use stoa_protocol::message::{Empty, Kind};
 use stoa_protocol::{MapVersion, NodeId};
@@ -28,13 +28,15 @@ pub(crate) async fn housekeep<T: Transport>(shared: Arc<Shared<T>>, seeds: Vec<A
 }
 
 async fn keep_pinging<T: Transport>(shared: &Shared<T>) {
+    // They outlast a round, so that a silent node does not delay the return of others.
+    let mut pings = FuturesUnordered::new();
     loop {
+        let going_on = pings.by_ref().chain(pending()).collect::<()>();
         // Half the interval: a due ping is late by no more than that.
-        stoa_env::sleep(PING_EVERY / 2).await;
+        let _never_ends = stoa_env::timeout(PING_EVERY / 2, going_on).await;
         let now = shared.now();
         let due = shared.nodes().peers.pings_due(now);
-        let mut pings: FuturesUnordered<_> = due.into_iter().map(|node| ping(shared, node)).collect();
-        while pings.next().await.is_some() {}
+        pings.extend(due.into_iter().map(|node| ping(shared, node)));
     }
 }
 

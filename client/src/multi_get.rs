@@ -220,6 +220,9 @@ struct Request {
     /// Its node was ejected while it waited; an answer is still welcome.
     lost: bool,
     hedge_at: Option<BootTime>,
+    /// Whether it counts among its node's unanswered ones. One that may wait does only from `hedge_at` on; so does a hedge, which the first
+    /// request often overtakes before any node could have answered.
+    is_owed: bool,
     /// Until then its silence says nothing of its node.
     patient_until: BootTime,
 }
@@ -399,8 +402,8 @@ impl MultiGet {
                 self.lose(at, now, world);
             } else if request.hedge_at.is_some_and(|hedge_at| hedge_at <= now) {
                 self.requests[at].hedge_at = None;
-                if self.may_wait {
-                    world.peers.on_sent(self.requests[at].node, now); // from here on it owes an answer
+                if !std::mem::replace(&mut self.requests[at].is_owed, true) {
+                    world.peers.on_sent(self.requests[at].node, now);
                 }
                 self.hedge(at, now, world);
             }
@@ -547,7 +550,7 @@ impl MultiGet {
             let other = &mut self.requests[other as usize];
             other.open -= 1;
             if other.open == 0 {
-                if !self.may_wait {
+                if !self.may_wait && other.is_owed {
                     world.peers.on_overtaken(other.node, now.since(other.sent), now);
                 }
                 other.lost = true; // nothing of it is awaited
@@ -664,7 +667,7 @@ impl MultiGet {
         let busy = |node| section.asked.iter().any(|&r| self.requests[r as usize].node == node);
         let worth = |route: &Route| {
             let failed = section.failed.contains(&route.node);
-            let ejected = world.peers.is_ejected(route.node);
+            let ejected = world.peers.place_if_ejected(route.node);
             let unready = world.peers.is_unready(route.node, section.partition, now);
             (failed, ejected, unready, section.first.is_some_and(|first| first != route.node))
         };
@@ -786,7 +789,9 @@ impl MultiGet {
             true => (now.plus(WAITING_HEDGE_DELAY), now.plus(self.deadline.since(now) / 2)),
             false => (now.plus(world.peers.hedge_delay(node, now)), now),
         };
-        if !self.may_wait {
+        world.peers.on_asked(node);
+        let is_owed = !self.may_wait && reason != Reason::Hedge;
+        if is_owed {
             world.peers.on_sent(node, now);
         }
         self.requests.push(Request {
@@ -797,6 +802,7 @@ impl MultiGet {
             ended: false,
             lost: false,
             hedge_at: Some(hedge_at),
+            is_owed,
             patient_until,
         });
         self.actions.insert(0, Action::Send { request, node, reason });
@@ -805,7 +811,7 @@ impl MultiGet {
     fn abandon(&mut self, now: BootTime, peers: &mut Peers) {
         for request in self.requests.iter_mut().filter(|request| !request.ended && !request.lost) {
             request.ended = true;
-            if !self.may_wait {
+            if !self.may_wait && request.is_owed {
                 peers.on_overtaken(request.node, now.since(request.sent), now);
             }
         }

@@ -5,7 +5,7 @@
 //! it; ejecting it would send its load to others that may then be slow too.
 //!
 //! An ejected peer is asked only if nothing else is left, is pinged, and returns after several good pings in a row. A read
-//! that it answers counts as one.
+//! that it answers counts as one. After a stall all may be ejected, and only some be back: then reads go round until one answers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,8 +19,7 @@ use crate::latency::LatencyDigest;
 /// within 10 ms out of their burst, which must outlast the silence, so it cannot be much longer.
 pub const SILENCE_MIN: Duration = Duration::from_millis(20);
 
-/// A peer whose 95th percentile is high is given three times that, up to this: half of the default deadline is lost by
-/// then.
+/// A peer whose 95th percentile is high is given three times that, up to this: twice the default deadline.
 pub const SILENCE_MAX: Duration = Duration::from_millis(100);
 
 /// Requests unanswered in a row after which silence counts though no single request waited that long (a hedge answered
@@ -51,6 +50,8 @@ const _: () = {
 pub struct Peers {
     peers: BTreeMap<NodeId, PeerState>,
     unready: BTreeMap<(NodeId, PartitionId), BootTime>,
+    /// The last [`Ejection::place`] that was given out.
+    places: u64,
 }
 
 #[derive(Debug, Clone)]
@@ -68,6 +69,10 @@ struct PeerState {
 struct Ejection {
     good_pings: u32,
     next_ping: BootTime,
+    /// Its place in the queue of the ejected: it goes to the end when its turn is over, and to the front, 0, when it answers.
+    place: u64,
+    /// Requests of its turn, which has [`UNANSWERED_MIN`].
+    asked: u32,
 }
 
 /// Why a request to a peer gave no answer.
@@ -88,6 +93,16 @@ impl Peers {
         peer.was_read = true;
         peer.silent_since.get_or_insert(now);
         peer.unanswered = peer.unanswered.saturating_add(1);
+    }
+
+    /// A read is sent, whether or not its answer is owed yet.
+    pub(crate) fn on_asked(&mut self, node: NodeId) {
+        let Some(ejection) = self.peers.get_mut(&node).and_then(|peer| peer.ejected.as_mut()) else { return };
+        ejection.asked += 1;
+        if ejection.asked == UNANSWERED_MIN {
+            self.places += 1;
+            (ejection.place, ejection.asked) = (self.places, 0);
+        }
     }
 
     /// An answer came, whatever it says.
@@ -151,18 +166,24 @@ impl Peers {
 
     /// Takes a peer out of use until pings bring it back.
     pub fn eject(&mut self, node: NodeId, now: BootTime) {
+        self.places += 1;
+        let new = Ejection { good_pings: 0, next_ping: now.plus(PING_EVERY), place: self.places, asked: 0 };
         let peer = self.peer(node, now);
         if peer.ejected.is_none() {
             tracing::debug!(%node, unanswered = peer.unanswered, "a peer is ejected");
         }
         // A failure while ejected starts the count of good pings anew.
-        let next_ping = peer.ejected.map_or(now.plus(PING_EVERY), |old| old.next_ping);
-        peer.ejected = Some(Ejection { good_pings: 0, next_ping });
+        peer.ejected.get_or_insert(new).good_pings = 0;
     }
 
     /// Whether the peer is out of use.
     pub fn is_ejected(&self, node: NodeId) -> bool {
         self.peers.get(&node).is_some_and(|peer| peer.ejected.is_some())
+    }
+
+    /// Of an ejected peer: its place among all that are. The lowest is asked next.
+    pub(crate) fn place_if_ejected(&self, node: NodeId) -> Option<u64> {
+        self.peers.get(&node)?.ejected.map(|ejection| ejection.place)
     }
 
     /// Whether no node is ejected and no replica is known to be unready.
@@ -224,6 +245,9 @@ impl Peers {
         let peer = self.peer(node, now);
         let Some(ejection) = &mut peer.ejected else { return true };
         ejection.good_pings = if good { ejection.good_pings + 1 } else { 0 };
+        if good {
+            (ejection.place, ejection.asked) = (0, 0);
+        }
         if ejection.good_pings < PINGS_TO_RETURN {
             return false;
         }
@@ -269,6 +293,7 @@ impl PeerState {
         self.last_heard = now;
         self.silent_since = None;
         self.unanswered = 0;
+        self.ejected.iter_mut().for_each(|ejection| (ejection.place, ejection.asked) = (0, 0));
     }
 }
 

@@ -234,6 +234,40 @@ async fn reads_go_on_within_10_ms_when_a_zone_falls_silent() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_zone_that_stays_silent_after_a_stall_of_all_nodes_costs_few_reads() {
+    let cluster = Cluster::new();
+    let view = cluster.client().await.view("test/rank@1").await.unwrap();
+    let failed_of = async |reads: u32| {
+        let read = async |n| {
+            tokio::time::sleep(Duration::from_millis(2) * n).await;
+            view.get(&rows(0..50), &ReadOptions::default()).await.is_ok_and(|answer| answer.is_complete())
+        };
+        futures_util::future::join_all((0..reads).map(read)).await.iter().filter(|is_whole| !**is_whole).count()
+    };
+    // From here on a node may be silent for longer than a read lasts.
+    (1..=3).for_each(|node| cluster.set(node, Mood::Slow(Duration::from_millis(18))));
+    assert_eq!(failed_of(100).await, 0);
+    (1..=3).for_each(|node| cluster.set(node, Mood::Silent));
+    assert_eq!(failed_of(100).await, 100);
+    (2..=3).for_each(|node| cluster.set(node, Mood::Well));
+    let failed = failed_of(500).await;
+    assert!(failed <= 3, "{failed} reads failed, with two zones well");
+}
+
+#[tokio::test(start_paused = true)]
+async fn pings_keep_their_pace_while_some_are_not_answered() {
+    let cluster = Cluster::new();
+    let view = cluster.client().await.view("test/rank@1").await.unwrap();
+    cluster.set(1, Mood::Silent);
+    let options = ReadOptions { hedging: stoa_client::Hedging::Off, ..ReadOptions::default() };
+    assert_eq!(view.get(&rows(0..50), &options).await.unwrap().stats().ejected, 1);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    cluster.asked(Kind::Ping);
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    assert_eq!(cluster.asked(Kind::Ping), [1; 30]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_client_that_reads_connects_to_the_other_zones_before_it_needs_them_and_again_after_their_restarts() {
     let cluster = Cluster::new();
     let view = cluster.client().await.view("test/rank@1").await.unwrap();

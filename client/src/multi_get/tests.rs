@@ -284,6 +284,76 @@ fn where_all_are_ejected_a_read_is_not_sent_thrice_and_answers_bring_a_peer_back
 }
 
 #[test]
+fn where_all_are_ejected_reads_turn_to_the_one_that_answers() {
+    let mut script = Script::new(0);
+    [A, B, C].into_iter().for_each(|node| script.peers.eject(node, script.now));
+    let mut asked = Vec::new();
+    for _ in 0..12 {
+        script.begin(1);
+        asked.extend(script.sent.iter().map(|(_, node, _)| *node));
+        match script.sent[0].1 {
+            C => script.answer(0, 1),
+            silent => script.peers.on_failure(silent, script.now, PeerFailure::Silent, script.now),
+        }
+    }
+    assert_eq!(asked, [A, A, A, B, B, B, C, C, C, C, C, C]);
+    assert!(!script.peers.is_ejected(C));
+}
+
+#[test]
+fn a_long_stall_does_not_make_a_node_that_is_ejected_after_it_the_first_choice() {
+    let mut script = Script::new(0);
+    [A, B, C].into_iter().for_each(|node| script.peers.eject(node, script.now));
+    (0..900).for_each(|_| script.begin(1));
+    (0..PINGS_TO_RETURN).for_each(|_| assert_eq!(script.first_choice(), A));
+    assert!(!script.peers.is_ejected(A));
+    script.peers.eject(A, script.now);
+    assert_eq!(script.first_choice(), B);
+}
+
+#[test]
+fn reads_that_may_wait_take_turns_at_ejected_nodes_too() {
+    let mut script = Script::new(0);
+    [A, B, C].into_iter().for_each(|node| script.peers.eject(node, script.now));
+    for _ in 0..7 {
+        let sections = [(PartitionId(2), SectionWeight::default())].into_iter();
+        script.read = MultiGet::new(sections, script.now.plus(Duration::from_millis(10)));
+        script.read.expect_waits();
+        script.step(|read, now, world| read.start(now, world));
+    }
+    assert_eq!(script.sent.iter().map(|(_, node, _)| *node).collect::<Vec<_>>(), [A, A, A, B, B, B, C]);
+}
+
+/// Reads of which the own zone answers each so long after its hedge went out, every 30 ms.
+fn hedges_that_lose(script: &mut Script, reads: usize, after_ms: f64) {
+    for _ in 0..reads {
+        script.budget = HedgeBudget::default();
+        script.begin(1);
+        script.pass(HEDGE_DELAY.1.as_secs_f64() * 1_000.0 + after_ms);
+        script.answer(0, 1);
+        script.finish();
+        script.pass(30.0);
+    }
+}
+
+#[test]
+fn hedges_that_had_no_time_to_be_answered_eject_nobody() {
+    let mut script = Script::new(0);
+    hedges_that_lose(&mut script, 100, 0.5);
+    hedges_that_lose(&mut script, 4, 1.5);
+    hedges_that_lose(&mut script, 1, 6.0);
+    assert_eq!(script.sent[1], (1, B, Reason::Hedge));
+    assert!(!script.peers.is_ejected(B));
+}
+
+#[test]
+fn hedges_that_had_their_time_eject_a_silent_node() {
+    let mut script = Script::new(0);
+    hedges_that_lose(&mut script, 4, 6.0);
+    assert!(script.peers.is_ejected(B));
+}
+
+#[test]
 fn a_replica_that_is_not_ready_is_left_out_for_a_while() {
     let mut script = Script::new(4);
     script.refuse(0, ErrorCode::NotReady);
