@@ -16,7 +16,7 @@ use stoa_protocol::{ClusterMap, Wire};
 
 use super::big::{PARTITIONS, READERS, alone, node_a, shape};
 use super::crowd::{Asked, Crowd};
-use super::judge::repeat;
+use super::judge::{bounded, repeat};
 use super::offered::{Fate, Offered};
 use super::parts::{Bar, part, ratio, row, side, void_if};
 use super::plan::Plan;
@@ -25,6 +25,7 @@ use crate::fixture::{BenchClient, BenchTransport, Fixture, FixtureOptions};
 use crate::load::{GOOD, closed_loop, median_and_spread};
 use crate::machine::Cores;
 use crate::measure::{Measured, closed};
+use crate::profile::profile;
 use crate::report::model::{Part, Row, Side};
 use crate::rows::Picks;
 use crate::scene::Scene;
@@ -85,12 +86,12 @@ struct Turn {
 }
 
 impl On<'_> {
-    /// The turns, and the rate that was offered at last: so many times the best peak until then.
+    /// In each, so many times the best peak until then is offered.
     async fn turns(
         self,
         times: f64,
         offer: &mut impl AsyncFnMut(f64, Duration) -> anyhow::Result<Offered>,
-    ) -> anyhow::Result<(Vec<Turn>, f64)> {
+    ) -> anyhow::Result<Vec<Turn>> {
         let (lead, time) = (self.plan.repetition() / 16, self.plan.repetition() / 10);
         // In this one the client also connects again, if bare frames have kept it from its core.
         let mut rate = times * closed_loop(self.reads.clone(), READERS, time, time * 4).await.rate;
@@ -102,7 +103,7 @@ impl On<'_> {
             offer(rate, lead).await?;
             turns.push(Turn { peak, overload: offer(rate, time).await? });
         }
-        Ok((turns, rate))
+        Ok(turns)
     }
 }
 
@@ -110,6 +111,13 @@ impl On<'_> {
 fn undisturbed(name: &str, mut rates: Vec<f64>) -> Side {
     rates.sort_by(f64::total_cmp);
     Side { spread: median_and_spread(&rates).1, ..side(name, rates[rates.len() * 3 / 4], "req/s") }
+}
+
+/// Goodput by the peak, from both rates of each turn: of the upper quartiles, and the median of the turns' own ratios. Either may flatter.
+fn ratios(goodputs: &[f64], peaks: &[f64]) -> [f64; 2] {
+    let own: Vec<f64> = goodputs.iter().zip(peaks).map(|(goodput, peak)| goodput / peak).collect();
+    let upper = |rates: &[f64]| undisturbed("", rates.to_vec()).value;
+    [upper(goodputs) / upper(peaks), median_and_spread(&own).0]
 }
 
 /// Overload takes turns with the peak. Then comes a long run, in which it sets in, is measured, and falls to half of the peak.
@@ -120,13 +128,13 @@ async fn overload(
     mut offer: impl AsyncFnMut(f64, Duration) -> anyhow::Result<Offered>,
 ) -> anyhow::Result<([Part; 4], String)> {
     let (On { plan, cores, node, .. }, stolen) = (on, Stolen::from_now());
-    let (turns, rate) = on.turns(times, &mut offer).await?;
+    let turns = on.turns(times, &mut offer).await?;
     let all = |of: fn(&Turn) -> f64| turns.iter().map(of).collect::<Vec<_>>();
     let median = |of| median_and_spread(&all(of)).0;
-    let (goodput, peak) = (
-        undisturbed("answered", all(|turn| turn.overload.goodput())),
-        undisturbed("peak", all(|turn| turn.peak.summary.rate)),
-    );
+    let (goodputs, peaks) = (all(|turn| turn.overload.goodput()), all(|turn| turn.peak.summary.rate));
+    let [of_quartiles, turn_by_turn] = ratios(&goodputs, &peaks);
+    let (goodput, peak) = (undisturbed("answered", goodputs).value, undisturbed("peak", peaks));
+    let rate = times * peak.value;
     let usual_peak = median(|turn| turn.peak.summary.rate);
     // So that overload sets in anew.
     offer(usual_peak / 2.0, plan.repetition() / 8).await?;
@@ -141,14 +149,10 @@ async fn overload(
     let void = |made: f64| (made < times * 0.95).then(|| format!("the load came to {made:.1} times the peak"));
     let (name, bar) = (format!("{times} x, {name}"), (Bar::AtLeast, 0.9, "x the peak"));
     let made_in_turns = median(|turn| turn.overload.made()) / peak.value;
-    let in_turns = void_if(ratio(&format!("{name}: goodput in turns"), goodput, peak, bar), void(made_in_turns));
+    let in_turns = part(&format!("{name}: goodput in turns"), of_quartiles.min(turn_by_turn), "x", bar);
+    let (in_turns, made) = (void_if(in_turns, void(made_in_turns)), run.made() / peak.value);
     let [sustained, p99, back] = [
-        ratio(
-            &format!("{name}: goodput of the long run"),
-            side("answered", run.goodput(), "req/s"),
-            side("peak", usual_peak, "req/s"),
-            bar,
-        ),
+        ratio(&format!("{name}: goodput of the long run"), side("answered", run.goodput(), "req/s"), peak, bar),
         part(
             &format!("{name}: p99 of what is answered"),
             run.ms(Fate::Answered, 0.99),
@@ -162,12 +166,11 @@ async fn overload(
             (Bar::AtMost, 2.0, "s"),
         ),
     ]
-    .map(|part| void_if(part, void(run.made() / usual_peak)));
+    .map(|part| void_if(part, void(made)));
     let note = format!(
-        "{name}: turn by turn the median goodput is {:.2} x the peak, at which the node had its core for {:.0} % of the time. In the long run it had it for {busy:.0} %; \
+        "{name}: goodput in turns is {goodput:.0} requests/s or {of_quartiles:.2} x by upper quartiles, and {turn_by_turn:.2} x turn by turn. At the peak the node had its core for {:.0} % of the time. In the long run it had it for {busy:.0} %; \
          {refused:.0} a second were refused, after {:.2} ms (p50) and {:.2} (p99); {failed:.0} failed otherwise, and {unsent:.0} found no room on a connection. p99 of answers: \
          {:.1} ms in the second in which overload set in, {:.1} ms afterwards at half of the peak. Afterwards: {stalls} The host took {:.1} % of the time of the cores.",
-        median(|turn| turn.overload.goodput() / turn.peak.summary.rate),
         median(|turn| turn.peak.server) * 100.0,
         run.ms(Fate::Refused, 0.5),
         run.ms(Fate::Refused, 0.99),
@@ -208,9 +211,29 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Row> {
             runs.push(overload(on, "bare frames", times, async |rate, time| crowd.offer(rate, time)).await?);
         }
         let (parts, notes): (Vec<_>, _) = runs.into_iter().unzip();
-        Ok(Row { notes, ..row("P13", TITLE, &repeat("P13"), parts.concat()) })
+        let row = Row { notes, ..row("P13", TITLE, &repeat("P13"), parts.concat()) };
+        Ok(bounded(row, &profile_under(on, &mut crowd).await))
     })
     .await
+}
+
+/// The node's profile under the highest load of bare frames.
+async fn profile_under(on: On<'_>, crowd: &mut Crowd) -> Vec<String> {
+    let turn = on.plan.repetition() / 8;
+    let rate = TIMES[1] * closed_loop(on.reads.clone(), READERS, turn, turn).await.rate;
+    let load = async {
+        loop {
+            match crowd.offer(rate, turn) {
+                Ok(_) => tokio::task::yield_now().await,
+                Err(error) => return vec![format!("no profile: {error:#}")],
+            }
+        }
+    };
+    let functions = tokio::select! {
+        functions = profile(on.node, on.plan.repetition()) => functions,
+        why = load => why,
+    };
+    functions.iter().map(|line| format!("node, {} x, bare frames: {line}", TIMES[1])).collect()
 }
 
 /// The reads of these rows, as the client would send them.
@@ -253,5 +276,10 @@ mod tests {
     fn neither_a_slow_spell_nor_one_lucky_turn_decides_a_rate() {
         let rates = [vec![50.0], vec![10.0; 9], vec![40.0; 5]].concat();
         assert_eq!(undisturbed("peak", rates).value, 40.0);
+    }
+
+    #[test]
+    fn two_lucky_turns_raise_the_quartile_and_not_the_median_of_ratios() {
+        assert_eq!(ratios(&[8.0, 12.0, 8.0, 12.0, 8.0], &[10.0; 5]), [1.2, 0.8]);
     }
 }

@@ -1,14 +1,16 @@
 //! P12: what partitions cost a read. Two clusters with the same rows are asked in turn.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::big::{PARTITIONS, READERS, alone, node_a, shape};
-use super::judge::repeat;
+use super::judge::{bounded, repeat};
 use super::parts::{Bar, ratio, row, void_if};
 use super::plan::Plan;
 use crate::fixture::{Fixture, FixtureOptions};
 use crate::machine::Cores;
 use crate::measure::{Measured, Repetitions, closed};
+use crate::profile::profile;
 use crate::report::model::Row;
 use crate::scene::Scene;
 use crate::workload::{Keys, Reads, Shape};
@@ -18,33 +20,47 @@ pub const TITLE: &str = "reads of 64 partitions beside reads of 3";
 const FEW: u64 = 3;
 /// Turns of each cluster in a repetition: short ones, so that both meet the same spells of a shared host.
 const TURNS: usize = 5;
+/// Functions that are named of each profile.
+const FUNCTIONS: usize = 7;
 
 /// Measures and judges it.
 pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Row> {
     let rows = (shape(), plan.hash_rows());
     Scene::with(FixtureOptions::new(FEW), cores, rows, async |few, _| {
         Scene::with(FixtureOptions::new(PARTITIONS), cores, rows, async |many, _| {
-            let mut found = Vec::new();
+            let (mut found, turn) = (Vec::new(), plan.repetition() / 2 / TURNS as u32);
             for rows in [shape().rows, 1] {
                 let (mut of_many, mut of_few) = (Repetitions::default(), Repetitions::default());
                 for _ in 0..plan.repetitions() * TURNS {
-                    of_many.0.push(peak(plan, many, rows).await?);
-                    of_few.0.push(peak(plan, few, rows).await?);
+                    of_many.0.push(peak(plan, many, rows, turn).await?);
+                    of_few.0.push(peak(plan, few, rows, turn).await?);
                 }
                 found.push((rows, of_many, of_few));
             }
-            Ok(judge(&found))
+            let node = |fixture: &Fixture| fixture.cluster.process_id(node_a(fixture)?);
+            let mut functions = Vec::new();
+            for (name, process, fixture, rows) in [
+                ("node, 64 partitions", node(many)?, &*many, shape().rows),
+                ("node, 3 partitions", node(few)?, &*few, shape().rows),
+                ("client, 1 row", std::process::id(), &*many, 1),
+            ] {
+                let time = plan.repetition();
+                let (lines, during) = tokio::join!(profile(process, time), peak(plan, fixture, rows, time));
+                let lines = during.map_or_else(|error| vec![format!("no profile: {error:#}")], |_| lines);
+                functions.extend(lines.iter().take(FUNCTIONS).map(|line| format!("{name}: {line}")));
+            }
+            Ok(bounded(judge(&found), &functions))
         })
         .await
     })
     .await
 }
 
-async fn peak(plan: Plan, fixture: &Fixture, rows: usize) -> anyhow::Result<Measured> {
+async fn peak(plan: Plan, fixture: &Fixture, rows: usize, time: Duration) -> anyhow::Result<Measured> {
     let node = node_a(fixture)?;
     let client = fixture.client_of_node(node).await?;
     let reads = Reads::new(&client, Shape { rows, ..shape() }, Keys::Uniform(plan.hash_rows()), alone()).await?;
-    closed(Arc::new(reads), READERS, plan.repetition() / 2 / TURNS as u32, &[fixture.cluster.process_id(node)?]).await
+    closed(Arc::new(reads), READERS, time, &[fixture.cluster.process_id(node)?]).await
 }
 
 fn judge(found: &[(usize, Repetitions, Repetitions)]) -> Row {
