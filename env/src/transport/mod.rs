@@ -152,7 +152,7 @@ pub trait Transport: Clone + Send + Sync + 'static {
 pub enum Haste {
     /// It is refused. Its caller waits for so long.
     Urgent(Duration),
-    /// It leaves its place to urgent ones, and [`Handler::handle`] gets it.
+    /// It lets urgent ones go first. Where they need the room, [`Handler::handle`] gets it.
     Patient,
 }
 

@@ -128,7 +128,9 @@ impl Handler for Scripted {
     }
 
     fn haste(&self, request: &[u8]) -> Option<Haste> {
-        request.starts_with(b"q").then_some(Haste::Urgent(PATIENCE))
+        request
+            .starts_with(b"q")
+            .then(|| if request.ends_with(b"!") { Haste::Patient } else { Haste::Urgent(PATIENCE) })
     }
 
     fn answer_now(&self, _: &PeerIdentity, request: &Bytes, _: Duration) -> Option<Bytes> {

@@ -220,6 +220,20 @@ async fn a_thread_that_stays_behind_refuses_and_answers_all_again_afterwards() {
 }
 
 #[tokio::test]
+async fn a_burst_of_patient_requests_is_answered_by_the_thread_of_its_connection() {
+    let ca = Ca::new("one");
+    let (node, anna) = (node(&ca, 1), over(Over::Tcp, ca.client("anna")));
+    let mut callers = JoinSet::new();
+    for _ in 0..200 {
+        let (anna, peer) = (anna.clone(), node.peer);
+        callers.spawn(async move { ask(&anna, peer, "qs!").await });
+    }
+    while let Some(answer) = callers.join_next().await {
+        assert_eq!(answer.unwrap().unwrap(), "at once");
+    }
+}
+
+#[tokio::test]
 async fn clients_over_both_share_one_limit() {
     let ca = Ca::new("one");
     let node = node_with(&ca, 1, any_port(), QuicOptions { inbound_clients_max: 1, ..QuicOptions::default() }).unwrap();

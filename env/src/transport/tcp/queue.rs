@@ -14,13 +14,19 @@ const WAIT_MAX: Duration = Duration::from_millis(4);
 const BURST: Duration = Duration::from_millis(100);
 /// So many may always wait: a few callers of large reads are no overload.
 const LENGTH_MIN: usize = 40;
-/// With so many, patient ones leave the rest to urgent ones.
+/// So many patient ones may stand before an urgent one. Further ones wait aside: on the runtime they would wait for replication.
 const PATIENT_MAX: usize = 32;
-/// And never more, however little each is thought to take: up to 128 MiB.
+/// And never more, with those aside, however little each is thought to take: up to 128 MiB.
 const LENGTH_MAX: usize = 2_048;
+/// Of these, so many may be aside.
+const ASIDE_MAX: usize = LENGTH_MAX / 2;
 
 pub(super) struct Queue<T> {
-    waiting: VecDeque<(T, BootTime)>,
+    waiting: VecDeque<(T, Haste, BootTime)>,
+    /// How many of them are patient.
+    patient: usize,
+    /// Patient ones, of which the first comes in when another has its turn.
+    aside: VecDeque<(T, Haste, BootTime)>,
     /// What one takes, of late.
     cost: Duration,
     last_done: BootTime,
@@ -32,6 +38,8 @@ impl<T> Queue<T> {
     pub fn new() -> Self {
         Self {
             waiting: VecDeque::new(),
+            patient: 0,
+            aside: VecDeque::new(),
             cost: Duration::ZERO,
             last_done: BootTime(0),
             long_since: None,
@@ -47,8 +55,12 @@ impl<T> Queue<T> {
     pub fn lets_in(&mut self, haste: Haste, now: BootTime) -> bool {
         let length = self.waiting.len();
         let wait = self.cost * length as u32;
-        if length >= if haste == Haste::Patient { PATIENT_MAX } else { LENGTH_MAX } {
+        if length + self.aside.len() >= LENGTH_MAX {
             return false;
+        } else if haste == Haste::Patient {
+            // Once urgent ones need the places that are always theirs, the thread is left to them.
+            let is_needed = length >= PATIENT_MAX && length - self.patient >= LENGTH_MIN - PATIENT_MAX;
+            return !is_needed && self.aside.len() < ASIDE_MAX;
         } else if length < LENGTH_MIN || wait <= WAIT_MAX {
             self.long_since = None;
         } else if now < self.overloaded_until || now.since(*self.long_since.get_or_insert(now)) > BURST {
@@ -60,13 +72,24 @@ impl<T> Queue<T> {
         true
     }
 
-    pub fn push(&mut self, request: T, now: BootTime) {
-        self.waiting.push_back((request, now));
+    pub fn push(&mut self, request: T, haste: Haste, now: BootTime) {
+        if haste == Haste::Patient && self.patient == PATIENT_MAX {
+            return self.aside.push_back((request, haste, now));
+        }
+        self.patient += usize::from(haste == Haste::Patient);
+        self.waiting.push_back((request, haste, now));
     }
 
     /// The next one, and when it came.
     pub fn pop(&mut self) -> Option<(T, BootTime)> {
-        self.waiting.pop_front()
+        let (request, haste, came) = self.waiting.pop_front()?;
+        if haste == Haste::Patient {
+            match self.aside.pop_front() {
+                Some(next) => self.waiting.push_back(next),
+                None => self.patient -= 1,
+            }
+        }
+        Some((request, came))
     }
 
     /// One is answered that came at `came`.
@@ -90,7 +113,7 @@ mod tests {
         for _ in 0..steps {
             for _ in 0..each {
                 match queue.lets_in(Haste::Urgent(PATIENCE), *now) {
-                    true => queue.push((), *now),
+                    true => queue.push((), Haste::Urgent(PATIENCE), *now),
                     false => refused += 1,
                 }
             }
@@ -101,6 +124,35 @@ mod tests {
             }
         }
         (refused, wait)
+    }
+
+    #[test]
+    fn a_burst_of_patient_ones_stays_in_its_order_and_an_urgent_one_waits_for_few_of_them() {
+        let (mut queue, now) = (Queue::new(), BootTime(1));
+        for _ in 0..2 {
+            let mut count = 0;
+            while queue.lets_in(Haste::Patient, now) {
+                queue.push(Some(count), Haste::Patient, now);
+                count += 1;
+            }
+            assert_eq!(count, PATIENT_MAX + ASIDE_MAX);
+            assert!(queue.lets_in(Haste::Urgent(PATIENCE), now));
+            queue.push(None, Haste::Urgent(PATIENCE), now);
+            let mut order: Vec<_> = std::iter::from_fn(|| queue.pop()).map(|(number, _)| number).collect();
+            assert_eq!(order.remove(PATIENT_MAX), None);
+            assert_eq!(order, (0..count).map(Some).collect::<Vec<_>>());
+        }
+    }
+
+    #[test]
+    fn patient_ones_leave_a_crowded_queue_to_urgent_ones() {
+        let (mut queue, now) = (Queue::new(), BootTime(1));
+        (0..100).for_each(|_| queue.push((), Haste::Patient, now));
+        for _ in PATIENT_MAX..LENGTH_MIN {
+            assert!(queue.lets_in(Haste::Patient, now));
+            queue.push((), Haste::Urgent(PATIENCE), now);
+        }
+        assert!(!queue.lets_in(Haste::Patient, now));
     }
 
     #[test]

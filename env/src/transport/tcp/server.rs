@@ -242,16 +242,15 @@ impl<'a, H: Handler> Thread<'a, H> {
         let mut others = Vec::new();
         let received = guest.receive(buffer, *now, |call, bytes, refusal| {
             let haste = node.handler.haste(&bytes).filter(|_| bytes.len() <= SMALL_REQUEST_BYTES);
-            let waits = haste.is_some_and(|haste| queue.lets_in(haste, *now));
-            if !waits && matches!(haste, Some(Haste::Urgent(_))) {
+            let waits = haste.filter(|haste| queue.lets_in(*haste, *now));
+            if waits.is_none() && matches!(haste, Some(Haste::Urgent(_))) {
                 node.handler.refuse(&bytes, refusal);
                 return false;
             }
             let request = Request { token, call, bytes: bytes.into_owned().into() };
-            if waits {
-                queue.push(request, *now)
-            } else {
-                others.push(request)
+            match waits {
+                Some(haste) => queue.push(request, haste, *now),
+                None => others.push(request),
             }
             true
         });
