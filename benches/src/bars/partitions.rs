@@ -8,6 +8,7 @@ use super::judge::{bounded, repeat};
 use super::parts::{Bar, ratio, row, void_if};
 use super::plan::Plan;
 use crate::fixture::{Fixture, FixtureOptions};
+use crate::load::median_and_spread;
 use crate::machine::Cores;
 use crate::measure::{Measured, Repetitions, closed};
 use crate::profile::profile;
@@ -81,7 +82,11 @@ fn judge(found: &[(usize, Repetitions, Repetitions)]) -> Row {
         ];
         parts.extend(both.map(|part| void_if(part, many.void().or(few.void()))));
         let (server, client) = (few.median(Measured::server_us), few.median(Measured::client_us));
-        notes.push(format!("{of} of 3 partitions: the server takes {server:.1} us, the client {client:.1}."));
+        let own: Vec<f64> = many.0.iter().zip(&few.0).map(|(many, few)| many.summary.rate / few.summary.rate).collect();
+        notes.push(format!(
+            "{of} of 3 partitions: the server takes {server:.1} us, the client {client:.1}. Turn by turn, 64 reach {:.2} x their rate.",
+            median_and_spread(&own).0
+        ));
     }
     notes.push(
         "The client's CPU is that of its whole process, which also makes keys and checks every 16th answer.".to_owned(),
