@@ -58,9 +58,7 @@ impl<T> Queue<T> {
         if length + self.aside.len() >= LENGTH_MAX {
             return false;
         } else if haste == Haste::Patient {
-            // Once urgent ones need the places that are always theirs, the thread is left to them.
-            let is_needed = length >= PATIENT_MAX && length - self.patient >= LENGTH_MIN - PATIENT_MAX;
-            return !is_needed && self.aside.len() < ASIDE_MAX;
+            return !self.is_needed() && self.aside.len() < ASIDE_MAX;
         } else if length < LENGTH_MIN || wait <= WAIT_MAX {
             self.long_since = None;
         } else if now < self.overloaded_until || now.since(*self.long_since.get_or_insert(now)) > BURST {
@@ -78,6 +76,17 @@ impl<T> Queue<T> {
         }
         self.patient += usize::from(haste == Haste::Patient);
         self.waiting.push_back((request, haste, now));
+    }
+
+    /// Those aside, if the thread is to be left to urgent ones.
+    pub fn displace(&mut self) -> impl Iterator<Item = T> {
+        let count = if self.is_needed() { self.aside.len() } else { 0 };
+        self.aside.drain(..count).map(|(request, ..)| request)
+    }
+
+    /// Whether urgent ones have taken the places that patient ones always leave them.
+    fn is_needed(&self) -> bool {
+        self.waiting.len() >= PATIENT_MAX && self.waiting.len() - self.patient >= LENGTH_MIN - PATIENT_MAX
     }
 
     /// The next one, and when it came.
@@ -149,10 +158,12 @@ mod tests {
         let (mut queue, now) = (Queue::new(), BootTime(1));
         (0..100).for_each(|_| queue.push((), Haste::Patient, now));
         for _ in PATIENT_MAX..LENGTH_MIN {
-            assert!(queue.lets_in(Haste::Patient, now));
+            assert!(queue.lets_in(Haste::Patient, now) && queue.displace().next().is_none());
             queue.push((), Haste::Urgent(PATIENCE), now);
         }
         assert!(!queue.lets_in(Haste::Patient, now));
+        assert_eq!(queue.displace().count(), 100 - PATIENT_MAX);
+        assert_eq!(std::iter::from_fn(|| queue.pop()).count(), LENGTH_MIN);
     }
 
     #[test]

@@ -254,6 +254,7 @@ impl<'a, H: Handler> Thread<'a, H> {
             }
             true
         });
+        others.extend(queue.displace());
         if self.with(token, |_, _| received) == Some(true) {
             self.readable.insert(token);
         }
