@@ -189,7 +189,7 @@ fn an_acknowledged_entry_on_one_disk_alone_is_seen() {
     let members = Members { configs: vec![vec![1, 2, 3]], nodes: vec![(1, 11), (2, 12), (3, 13), (4, 14)] };
     let judge = |logs: [&GroupLog; 4]| {
         let disks: BTreeMap<u64, &GroupLog> = (11..).zip(logs).collect();
-        durable_quorum::judge(GROUP, 2, &disks, &|_| vec![(1, members.clone())])
+        durable_quorum::judge(GROUP, (2, None), &disks, &|_| vec![(1, members.clone())])
     };
     let (has, lacks, other) = (log(&[1, 2]), log(&[1]), log(&[1, 1]));
     let covered = GroupLog { snapshot: Some(9), ..GroupLog::default() };
@@ -199,5 +199,8 @@ fn an_acknowledged_entry_on_one_disk_alone_is_seen() {
     assert!(judge([&has, &lacks, &lacks, &lacks]).is_err());
     assert!(judge([&has, &other, &lacks, &lacks]).is_err(), "two entries of different terms are no two copies");
     assert!(judge([&has, &lacks, &lacks, &has]).is_err(), "the fourth is no voter");
-    assert!(durable_quorum::judge(GROUP, 2, &(11..).zip([&has]).collect(), &|_| vec![]).is_err(), "nobody votes");
+    assert!(
+        durable_quorum::judge(GROUP, (2, None), &(11..).zip([&has]).collect(), &|_| vec![]).is_err(),
+        "nobody votes"
+    );
 }

@@ -13,10 +13,11 @@ use crate::observe::frames::Members;
 
 /// The term of entry `index` of `group`, which is acknowledged, or what is wrong. No term where it is in snapshots alone.
 /// `disks` are what is durable on each node; `deciding` are the memberships that count in a log, each with its index: the
-/// last one up to the entry, and those after it.
+/// last one up to the entry, and those after it. `known` is the term that is known to be committed there, and is tried first: a snapshot counts
+/// for any term, so with one of them an entry that was never committed would seem to be on a majority.
 pub fn judge(
     group: u64,
-    index: u64,
+    (index, known): (u64, Option<u64>),
     disks: &BTreeMap<u64, &GroupLog>,
     deciding: &dyn Fn(&GroupLog) -> Vec<(u64, Members)>,
 ) -> Result<Option<u64>, String> {
@@ -36,7 +37,7 @@ pub fn judge(
             holds(disks, index, term, &members) || members.configs.len() > 1 && is_final(at) && on_newer_half()
         })
     };
-    terms(disks, index).find(|term| decides(*term)).ok_or_else(|| {
+    known.map(Some).into_iter().chain(terms(disks, index)).find(|term| decides(*term)).ok_or_else(|| {
         let held: Vec<_> = disks
             .iter()
             .map(|(node, disk)| format!("node {node}: term {:?}, snapshot to {:?}", disk.term_at(index), disk.snapshot))
@@ -83,7 +84,24 @@ mod tests {
         let disks = (1..).zip(&logs).collect();
         let configs = configs.iter().map(|config| config.to_vec()).collect();
         let members = Members { configs, nodes: (1..=4).map(|id| (id, id)).collect() };
-        judge(7, 9, &disks, &|_| vec![(5, members.clone())]).is_ok()
+        judge(7, (9, None), &disks, &|_| vec![(5, members.clone())]).is_ok()
+    }
+
+    #[test]
+    fn a_snapshot_gives_no_majority_to_a_later_entry_in_the_place_of_a_committed_one() {
+        let (mut logs, nodes) = ([log(9), log(0), log(9)], (1..=3).map(|id| (id, id)).collect());
+        logs[1].snapshot = Some(9);
+        logs[2].entries.insert(9, Held::new(2, 9));
+        let members = Members { configs: vec![vec![1, 2, 3]], nodes };
+        let verdict =
+            |logs: &[GroupLog]| judge(7, (9, Some(1)), &(1..).zip(logs).collect(), &|_| vec![(5, members.clone())]);
+        assert_eq!(verdict(&logs), Ok(Some(1)));
+        logs[1] = logs[2].clone();
+        assert_eq!(
+            verdict(&logs),
+            Ok(Some(2)),
+            "two logs are a majority, and the judge of committed entries hears of it"
+        );
     }
 
     #[test]

@@ -460,8 +460,9 @@ impl Inner {
         let mut before = disks.clone();
         before.extend(lost);
         let deciding = |log: &GroupLog| judges.memberships.deciding(group, index, log, &judges.committed);
-        let verdict = durable_quorum::judge(group, index, &disks, &deciding);
-        match verdict.or_else(|what| durable_quorum::judge(group, index, &before, &deciding).map_err(|_| what)) {
+        let entry = (index, judges.committed.of(group).and_then(|all| all.get(&index)).map(|stands| stands.term));
+        let verdict = durable_quorum::judge(group, entry, &disks, &deciding);
+        match verdict.or_else(|what| durable_quorum::judge(group, entry, &before, &deciding).map_err(|_| what)) {
             Err(what) => judges.report("acknowledged is durable on a quorum", Some(what)),
             // Who has it knows now what is committed; who has another one there has not heard of it yet.
             Ok(Some(term)) => {
