@@ -14,6 +14,7 @@ mod changes;
 mod couriers;
 mod cuts;
 mod envelope;
+mod first_entry;
 mod life;
 mod log;
 #[cfg(test)]

@@ -210,6 +210,23 @@ impl GroupLog {
         self.save_vote(&first_vote(id)).await
     }
 
+    /// Of a log that Raft has left: writes this entry if there never was one, and waits until all that is here is durable.
+    pub(crate) async fn begin_with(&self, first: Entry) -> Result<(), WalError> {
+        let vote = {
+            let mut state = self.lock();
+            let Some(vote) = state.vote else { return Ok(()) };
+            if state.last().is_none() {
+                let payload = entry_payload(&first);
+                let bytes = payload.bytes();
+                self.wal.append_parts(self.partition.0, vec![(first.log_id.index, payload)], |_| {})?;
+                state.insert(first, bytes);
+            }
+            vote
+        };
+        // Nothing overtakes in the queue.
+        self.wal.save_vote(self.partition.0, encode_vote(&vote)).await
+    }
+
     /// Empties the log; it begins after `covered`.
     pub(crate) async fn restart_after(&mut self, covered: LogId) -> io::Result<()> {
         let keep = self.lock().purged.map(|purged| purged.index);

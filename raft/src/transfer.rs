@@ -163,6 +163,11 @@ impl<D: Disk> Incoming<D> {
         }
     }
 
+    /// Whether a transfer has begun, and has neither ended nor been dropped.
+    pub(crate) fn is_under_way(&self) -> bool {
+        !self.slot.try_lock().is_ok_and(|slot| slot.is_none())
+    }
+
     /// Ends all transfers, and all writing of snapshots.
     pub(crate) async fn close(&self) {
         self.snapshots.close().await;

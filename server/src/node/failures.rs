@@ -77,7 +77,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         recovered.get(&partition.0).cloned().unwrap_or_default()
     }
 
-    /// A start has failed, and left this of what recovery found: the next one in this process begins with it.
+    /// A start that failed, or a replica that was ended, has left this: the next start in this process begins with it.
     pub(crate) fn keep_recovered(&self, partition: PartitionId, left: RecoveredGroup) {
         self.recovered.lock().unwrap_or_else(|e| e.into_inner()).insert(partition.0, left);
     }

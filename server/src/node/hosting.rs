@@ -63,6 +63,8 @@ const FIRST_STARTS_AT_ONCE: usize = 32;
 pub(super) struct Looks {
     /// Replicas whose group may not have been formed, and when the preferred leader is overdue with that.
     unformed: BTreeMap<PartitionId, BootTime>,
+    /// Those of them that have voted, and when the first entry is overdue.
+    voted: BTreeMap<PartitionId, BootTime>,
     /// Replicas that are to be stopped, and since when they wait for another one to lead.
     leaving: BTreeMap<PartitionId, BootTime>,
     /// Voters that are to go, and when their groups were last asked to spare them.
@@ -97,6 +99,11 @@ impl Looks {
         if partition.replicas.iter().all(|other| other.id.0 <= FIRST_REPLICAS) && replica.0 <= FIRST_REPLICAS {
             self.unformed.insert(partition.id, now.plus(FORM_PATIENCE + FORM_PATIENCE_EACH * of as u32));
         }
+    }
+
+    fn forget_forming(&mut self, partition: PartitionId) {
+        self.unformed.remove(&partition);
+        self.voted.remove(&partition);
     }
 }
 
@@ -253,7 +260,7 @@ async fn stop_replaced<D: Disk, T: Transport>(
     }
     tracing::info!(partition = partition.0, replica = hosted.replica.id().0, "a replica that was replaced is stopped");
     looks.leaving.remove(&partition);
-    looks.unformed.remove(&partition);
+    looks.forget_forming(partition);
     looks.stopped.insert(partition);
     node.partitions.write().unwrap_or_else(|e| e.into_inner()).remove(&partition);
     // What it has written is to be erased, now or at the next attempt.
@@ -412,15 +419,17 @@ async fn form_if_nobody_has<D: Disk, T: Transport>(
 ) {
     let Some(overdue) = looks.unformed.get(&partition.id).copied() else { return };
     if !hosted.replica.voters().is_empty() || partition.replicas.iter().any(|other| other.id.0 > FIRST_REPLICAS) {
-        looks.unformed.remove(&partition.id);
-        return;
+        return looks.forget_forming(partition.id);
     }
     let preferred = partition.replicas.first().map(|replica| replica.node) == Some(node.info.id);
     if looks.forms_left > 0 && (preferred || node.now() > overdue) {
-        // It has voted for one that has formed the group.
-        if hosted.replica.is_formed().await {
-            looks.unformed.remove(&partition.id);
-            return;
+        let has_voted = hosted.replica.is_formed().await;
+        if has_voted {
+            // For one that has formed the group, and sends the first entry unless it is lost.
+            let due = *looks.voted.entry(partition.id).or_insert_with(|| node.now().plus(FORM_PATIENCE));
+            if node.now() < due || hosted.replica.receives_snapshot() {
+                return;
+            }
         }
         looks.forms_left -= 1;
         let mut members: Vec<_> = partition.replicas.iter().map(|replica| (replica.id, replica.node)).collect();
@@ -430,7 +439,16 @@ async fn form_if_nobody_has<D: Disk, T: Transport>(
         {
             members[2].1 = mate.id;
         }
-        if let Err(error) = hosted.replica.form(&members).await {
+        if has_voted {
+            tracing::info!(
+                partition = partition.id.0,
+                "a replica has voted and got no entry; it forms its group itself"
+            );
+            looks.forget_forming(partition.id);
+            node.partitions.write().unwrap_or_else(|e| e.into_inner()).remove(&partition.id);
+            // The next look starts it again.
+            node.keep_recovered(partition.id, hosted.replica.end_formed(&members).await);
+        } else if let Err(error) = hosted.replica.form(&members).await {
             tracing::warn!(partition = partition.id.0, %error, "forming a group");
         }
     }

@@ -14,9 +14,9 @@ use stoa_env::{
 use stoa_protocol::frame::decode_frame;
 use stoa_protocol::message::Kind;
 use stoa_protocol::versions::SPOKEN_VERSIONS;
-use stoa_protocol::{ClusterId, NodeId, PartitionId};
-use stoa_raft::RaftTiming;
+use stoa_protocol::{ClusterId, NodeId, PartitionId, ROOT_PARTITION};
 use stoa_raft::wal::WalOptions;
+use stoa_raft::{RaftCall, RaftTiming};
 
 use crate::node::{Node, NodeError, NodeOptions, RootMember, World};
 
@@ -55,7 +55,18 @@ struct NetState {
     strangers: BTreeSet<u64>,
     narrow: BTreeSet<SocketAddr>,
     silenced: BTreeSet<PartitionId>,
+    starving: BTreeSet<u64>,
     seen: BTreeSet<(Channel, u16)>,
+}
+
+impl NetState {
+    /// Whether a call of Raft that a node sends is lost.
+    fn loses(&self, from: u64, call: &Bytes) -> bool {
+        let (envelope, message) = stoa_raft::open_envelope(call).unwrap();
+        let is_append = || matches!(stoa_raft::open_message(&message), Ok(RaftCall::Append(_)));
+        self.silenced.contains(&envelope.partition)
+            || self.starving.contains(&from) && envelope.partition != ROOT_PARTITION && is_append()
+    }
 }
 
 /// The network.
@@ -97,6 +108,11 @@ impl Net {
         self.lock().silenced.insert(partition);
     }
 
+    /// Loses the appends and heartbeats that a node sends, but for those of the root group.
+    pub(super) fn lose_appends(&self, from: u64) {
+        self.lock().starving.insert(from);
+    }
+
     /// The channels over which requests of a kind went.
     pub(super) fn channels_of(&self, kind: Kind) -> BTreeSet<Channel> {
         self.lock().seen.iter().filter(|(_, seen)| *seen == kind as u16).map(|(channel, _)| *channel).collect()
@@ -118,14 +134,14 @@ enum Route {
 }
 
 impl MemoryTransport {
-    /// A bundle without the calls of partitions that are silenced.
+    /// A bundle without the calls that are lost.
     fn sift(&self, request: Bytes) -> Bytes {
         let Some((header, body)) = decode_frame(&request).ok().filter(|(of, _)| of.kind == Kind::Bundle as u16) else {
             return request;
         };
         let mut sifted = Vec::new();
         for call in stoa_raft::open_bundle(&body).unwrap() {
-            let is_lost = self.net.lock().silenced.contains(&stoa_raft::open_envelope(&call).unwrap().0.partition);
+            let is_lost = self.net.lock().loses(self.me, &call);
             stoa_protocol::codec::put_bytes(if is_lost { &[] } else { &call }, &mut sifted);
         }
         stoa_protocol::frame::encode_frame(&header, &sifted)
@@ -140,8 +156,7 @@ impl MemoryTransport {
         if net.cut.contains(&(self.me, id)) || net.dropped.contains(&(self.me, kind)) {
             return Route::Lost;
         }
-        let partition = (kind == Kind::Raft as u16).then(|| stoa_raft::open_envelope(&body).unwrap().0.partition);
-        if partition.is_some_and(|partition| net.silenced.contains(&partition)) {
+        if kind == Kind::Raft as u16 && net.loses(self.me, &body) {
             return Route::Lost;
         }
         let strange = net.strangers.contains(&id) != net.strangers.contains(&self.me);

@@ -27,6 +27,27 @@ async fn a_first_member_without_its_data_learns_from_any_other_that_it_must_form
 }
 
 #[tokio::test]
+async fn a_partition_gets_a_leader_though_the_node_that_formed_it_is_lost_between_the_votes_and_the_first_entry() {
+    let mut cluster = Cluster::new(1, 3);
+    cluster.net.lose_appends(1);
+    for node in 1..=3 {
+        cluster.start(node).await;
+    }
+    let nodes = [2, 3].map(|node| cluster.node(node));
+    let replicas = || nodes.iter().flat_map(|node| node.all_hosted()).map(|hosted| hosted.replica.clone());
+    until("both have voted", || replicas().filter(|replica| replica.standing().term > 0).count() == 2).await;
+    cluster.wipe(1).await;
+    until("both serve", || replicas().filter(|replica| replica.is_caught_up()).count() == 2).await;
+    assert!(replicas().all(|replica| replica.voters().len() == 3 && replica.trouble().is_none()));
+    drop(nodes);
+    for node in 2..=3 {
+        cluster.stop(node).await;
+        let node = cluster.start(node).await;
+        until("its log is whole", || node.all_hosted().iter().any(|hosted| hosted.replica.log_size().last > 0)).await;
+    }
+}
+
+#[tokio::test]
 async fn a_node_that_was_not_among_the_first_members_is_told_so() {
     let mut cluster = Cluster::formed(1, 3).await;
     cluster.stop(3).await;

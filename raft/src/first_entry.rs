@@ -1,0 +1,81 @@
+//! The first entry for a replica that has voted without one.
+//!
+//! Entry 0 names a group's first voters. It is the same wherever it is written, and needs no leader. Raft writes it only before the replica's
+//! first vote; so where the one that formed the group is lost between the votes and its first append, no other can ever campaign. To write
+//! it later is as safe: each candidate had that entry too, so each vote that was given would have been given with it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use openraft::{EntryPayload, Membership};
+use stoa_env::Disk;
+use stoa_protocol::{NodeId, ReplicaId};
+
+use crate::replica::Replica;
+use crate::types::{Entry, Member, log_id};
+use crate::wal::RecoveredGroup;
+
+impl<D: Disk> Replica<D> {
+    /// Whether a leader is sending it a snapshot, which will name the voters.
+    pub fn receives_snapshot(&self) -> bool {
+        self.incoming.is_under_way()
+    }
+
+    /// Ends the replica, and gives its log the entry that [`form`](Self::form) writes unless it has entries by then. Gives what its next
+    /// start in this process goes on with; all of that is durable, or the node's log has failed.
+    pub async fn end_formed(&self, members: &[(ReplicaId, NodeId)]) -> RecoveredGroup {
+        self.shutdown().await;
+        if let Err(error) = self.log.begin_with(first_entry(members)).await {
+            tracing::warn!(partition = self.partition().0, %error, "writing the first entry of a group");
+        }
+        self.log.recovered()
+    }
+}
+
+fn first_entry(members: &[(ReplicaId, NodeId)]) -> Entry {
+    let nodes: BTreeMap<u64, Member> = members.iter().map(|(id, node)| (id.0, Member { node: node.0 })).collect();
+    let voters: BTreeSet<u64> = nodes.keys().copied().collect();
+    let membership = Membership::new(vec![voters], nodes).expect("each voter has its node");
+    Entry { log_id: log_id(0, 0), payload: EntryPayload::Membership(membership) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use tokio::sync::Semaphore;
+
+    use super::*;
+    use crate::lone;
+    use crate::types::{Vote, encode_entry, encode_vote};
+
+    const MEMBERS: [(ReplicaId, NodeId); 3] =
+        [(ReplicaId(1), NodeId(7)), (ReplicaId(2), NodeId(5)), (ReplicaId(3), NodeId(6))];
+
+    #[tokio::test]
+    async fn it_is_the_entry_that_raft_writes_and_none_is_added_to_a_log_that_has_one() {
+        let (_dir, replica) = lone::start().await;
+        replica.form(&MEMBERS).await.unwrap();
+        let left = replica.end_formed(&MEMBERS[..1]).await;
+        assert_eq!(left.entries.into_iter().collect::<Vec<_>>(), [(0, encode_entry(&first_entry(&MEMBERS)))]);
+    }
+
+    #[tokio::test]
+    async fn a_replica_that_has_voted_keeps_its_vote_and_knows_the_voters_at_its_next_start() {
+        let (vote, turns) = (Some(encode_vote(&Vote::new(4, 2))), Arc::new(Semaphore::new(0)));
+        let voted = RecoveredGroup { vote: vote.clone(), ..Default::default() };
+        let (_dir, replica) = lone::start_with(voted, turns.clone()).await;
+        replica.form(&MEMBERS).await.unwrap();
+        assert_eq!(replica.voters(), [], "Raft does not form it");
+        let left = replica.end_formed(&MEMBERS).await;
+        assert_eq!(left.vote, vote);
+        let (_dir, replica) = lone::start_with(left, turns).await;
+        let started = async {
+            while replica.standing().term == 0 {
+                tokio::task::yield_now().await;
+            }
+        };
+        stoa_env::timeout(Duration::from_secs(60), started).await.unwrap();
+        assert_eq!(replica.voters(), MEMBERS);
+    }
+}
