@@ -21,6 +21,8 @@ use crate::world::World;
 
 /// An operator's look at a machine after it has started.
 const LOOK_AFTER: Duration = Duration::from_secs(2);
+/// Halves of that for which a node that catches up may leave the rows of its snapshots unread: the 30 s of docs/limits.md.
+const HEAD_START_LOOKS: u32 = 30;
 /// Within this time others have heard how far a log has come.
 const HEARD_AFTER: Duration = Duration::from_secs(1);
 const SECTOR: usize = 512;
@@ -167,6 +169,18 @@ fn found_and_mended(at: usize, lasts: Duration) -> Vec<Step> {
         world.machines[at].start();
         life.set(world.machines[at].life());
     };
+    let (rot, mut looks) = (rotten.clone(), 0);
+    let in_head_start = move |world: &World| {
+        looks += 1;
+        let (id, rot) = (world.machines[at].id(), rot.borrow());
+        let is_of_rows =
+            |rot: &Rot| rot.group != ROOT_PARTITION.0 && rot.file.extension().is_some_and(|of| of == "chunk");
+        let is_unseen = |rot: &Rot| {
+            let runs = world.machines[at].node().is_some_and(|node| node.hosted(PartitionId(rot.group)).is_some());
+            !runs && is_well(world, at) || rot_found::judge_files(id, rot, running(world, at, rot.group)).is_some()
+        };
+        looks < HEAD_START_LOOKS && rot.iter().all(is_of_rows) && rot.iter().any(is_unseen) && catches_up(world, at)
+    };
     let look = move |world: &mut World| {
         let (id, well) = (world.machines[at].id(), is_well(world, at));
         // One that has only just started again has not looked at everything yet.
@@ -185,7 +199,17 @@ fn found_and_mended(at: usize, lasts: Duration) -> Vec<Step> {
             rebuild(world, at);
         }
     };
-    vec![Step::new(lasts, restart), Step::new(LOOK_AFTER, look)]
+    vec![Step::new(lasts, restart), Step::wait(LOOK_AFTER / 2, in_head_start), Step::new(LOOK_AFTER / 2, look)]
+}
+
+/// Whether a replica that the map gives to a machine has not started, or is in no trouble and does not serve yet.
+fn catches_up(world: &World, at: usize) -> bool {
+    let Some(node) = world.machines[at].node() else { return false };
+    let state = node.state();
+    let partitions = state.map.sets.iter().flat_map(|set| &set.partitions);
+    let ours = partitions.filter(|partition| partition.replicas.iter().any(|replica| replica.node == node.info().id));
+    ours.map(|partition| node.hosted(partition.id))
+        .any(|hosted| hosted.is_none_or(|hosted| !hosted.replica.is_caught_up() && hosted.replica.trouble().is_none()))
 }
 
 /// Whether the node runs, and has no trouble with anything on its disk. That it hears from nobody, or is behind, is none.

@@ -32,12 +32,19 @@ pub struct Step {
     pub after: Duration,
     /// What happens.
     pub act: Box<dyn FnOnce(&mut World)>,
+    /// Asked after the pause, which begins again for as long as this says so.
+    pub waits: Box<dyn FnMut(&World) -> bool>,
 }
 
 impl Step {
     /// A step after a pause.
     pub fn new(after: Duration, act: impl FnOnce(&mut World) + 'static) -> Self {
-        Self { after, act: Box::new(act) }
+        Self { after, act: Box::new(act), waits: Box::new(|_| false) }
+    }
+
+    /// Pauses, one at the least, until `waits` says no more.
+    pub fn wait(each: Duration, waits: impl FnMut(&World) -> bool + 'static) -> Self {
+        Self { after: each, act: Box::new(|_| {}), waits: Box::new(waits) }
     }
 }
 

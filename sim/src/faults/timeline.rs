@@ -25,6 +25,8 @@ struct Line {
     steps: VecDeque<Step>,
     /// What had come of the kind when it struck last, where it lies in wait.
     effect: Option<u64>,
+    /// Whether a step of this strike has been put off: the run lasts until the others have been taken.
+    is_late: bool,
 }
 
 /// A run whose clients have not done enough goes on for so long at a time, and for so many times its planned time in all.
@@ -48,7 +50,7 @@ pub async fn strike(world: &mut World, enough: &dyn Fn() -> bool) -> Strikes {
         let next = lines.iter().map(|line| line.at).min().filter(|at| *at < end).unwrap_or(end);
         world.pass(next.saturating_duration_since(now())).await;
         if next == end {
-            if enough() || end >= latest + REST {
+            if enough() && lines.iter().all(|line| !line.is_late) || end >= latest + REST {
                 break;
             }
             end += LONGER;
@@ -71,7 +73,7 @@ impl Line {
         let chance = Chance::new(world.plan.seed, &format!("fault {kind:?}"));
         let pause = world.plan.pause_of(kind);
         let at = now() + chance.between(Duration::from_millis(100), pause);
-        Self { kind, chance, pause, at, steps: VecDeque::new(), effect: None }
+        Self { kind, chance, pause, at, steps: VecDeque::new(), effect: None, is_late: false }
     }
 
     /// Strikes, if there is something to strike.
@@ -98,6 +100,10 @@ impl Line {
     }
 
     fn step(&mut self, world: &mut World, strikes: &mut Strikes) {
+        if self.steps.front_mut().is_some_and(|step| (step.waits)(world)) {
+            self.is_late = true;
+            return self.aim(world, strikes);
+        }
         let step = self.steps.pop_front().expect("asked before");
         world.trace.note(format_args!("fault {:?} goes on, {} steps left", self.kind, self.steps.len()));
         (step.act)(world);
@@ -108,6 +114,7 @@ impl Line {
         match self.steps.front() {
             Some(step) => self.at = now() + step.after,
             None => {
+                self.is_late = false;
                 self.reckon(world, strikes);
                 self.rest();
             }
