@@ -212,6 +212,8 @@ pub fn p5(depth: Option<&Depth>, big: Option<&Big>, why: &str) -> Row {
             let wrong = [alone, beside, writes].iter().find_map(|of| of.void.clone().filter(|_| of.wrong > 0));
             let few = writes.rate < f64::from(*due) * FULL_RATE;
             let void = wrong.or(few.then(|| format!("{:.0} of {due} writes a second were made", writes.rate)));
+            let lost = alone.failed + alone.dropped;
+            let void = void.or((lost > 0).then(|| format!("{lost} reads failed without any writes")));
             void_if(ratio("end to end", p99("beside writes", beside), p99("alone", alone), bar), void)
         },
     );
@@ -464,6 +466,14 @@ mod tests {
         let mut few = big();
         few.beside_writes.1 = 1_000;
         assert!(p5(None, Some(&few), "").parts[1].void.is_some());
+    }
+
+    #[test]
+    fn reads_that_fail_without_writes_are_no_measure_of_those_beside_them() {
+        let mut big = big();
+        (big.beside.0.failed, big.beside.0.p99) = (9, Duration::from_secs(1));
+        let end_to_end = &p5(None, Some(&big), "").parts[1];
+        assert_eq!((end_to_end.holds, end_to_end.void.as_deref()), (None, Some("9 reads failed without any writes")));
     }
 
     #[test]
