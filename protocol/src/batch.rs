@@ -228,6 +228,7 @@ impl RowBatch {
     }
 
     /// The canonical key of a row.
+    #[inline]
     pub fn key(&self, row: usize) -> &[u8] {
         let start = self.u32_at(&self.key_ends, row);
         let end = self.u32_at(&self.key_ends, row + 1);
@@ -235,6 +236,7 @@ impl RowBatch {
     }
 
     /// The event time of a row, microseconds since 1970-01-01T00:00:00Z.
+    #[inline]
     pub fn event_time(&self, row: usize) -> i64 {
         i64::from_le_bytes(self.eight(&self.event_times, row))
     }
@@ -258,6 +260,7 @@ impl RowBatch {
     }
 
     /// All values of the column at place `column`: for whoever wants those of one row after the other.
+    #[inline]
     pub fn column(&self, column: usize) -> ColumnValues<'_> {
         let BatchColumn { ty, validity, ends, values, .. } = &self.columns[column];
         let width = match ty.width() {

@@ -12,6 +12,7 @@ use crate::widen::{widen, widens};
 
 impl Feature {
     /// The type that it had in a schema version of its group.
+    #[inline]
     pub fn type_at(&self, schema_version: u32) -> FeatureType {
         self.earlier.iter().find(|earlier| schema_version < earlier.until).map_or(self.ty, |earlier| earlier.ty)
     }

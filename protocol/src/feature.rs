@@ -58,6 +58,7 @@ impl Feature {
     }
 
     /// Bytes of a value of fixed width where it is kept: in lanes, in snapshots, and in the limit on writes.
+    #[inline]
     pub fn stored_width(&self) -> Width {
         self.storage.map_or_else(|| self.ty.width(), |storage| Width::Fixed(storage.width(self.ty)))
     }
