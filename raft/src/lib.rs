@@ -33,6 +33,7 @@ mod rest;
 pub mod root;
 mod runtime;
 mod runtime_channel;
+mod runtime_watch;
 mod seam;
 mod snapshots;
 mod standing;

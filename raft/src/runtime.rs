@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime, OptionalSend, instant};
-use openraft_rt_tokio::{TokioMutex, TokioOneshot, TokioRuntime, TokioWatch};
+use openraft_rt_tokio::{TokioMutex, TokioOneshot, TokioRuntime};
 use stoa_env::{BootTime, Bounds, Clock, Entropy};
 
 /// What a node's tasks carry with them.
@@ -183,7 +183,7 @@ impl AsyncRuntime for StoaRuntime {
     type Timeout<R, T: Future<Output = R> + OptionalSend> = stoa_env::timer::Timeout<T>;
     type ThreadLocalRng = NodeRng;
     type Mpsc = crate::runtime_channel::Boxes;
-    type Watch = TokioWatch;
+    type Watch = crate::runtime_watch::Watches;
     type Oneshot = TokioOneshot;
     type Mutex<T: OptionalSend + 'static> = TokioMutex<T>;
 
