@@ -63,6 +63,10 @@ impl<F: DiskFile> DiskFile for UnsyncedFile<F> {
         self.0.append(bytes).await
     }
 
+    async fn append_parts(&mut self, parts: Vec<Bytes>) -> io::Result<()> {
+        self.0.append_parts(parts).await
+    }
+
     async fn sync(&mut self) -> io::Result<()> {
         Ok(())
     }

@@ -63,6 +63,10 @@ impl DiskMap for Bytes {}
 pub trait DiskFile: Send + 'static {
     /// Appends all bytes, or fails; after a failure the file's end is unknown until `len` is asked.
     fn append(&mut self, bytes: Bytes) -> impl Future<Output = io::Result<()>> + Send;
+    /// As one [`append`](Self::append) of all these, in their order.
+    fn append_parts(&mut self, parts: Vec<Bytes>) -> impl Future<Output = io::Result<()>> + Send {
+        self.append(parts.concat().into())
+    }
     /// Makes every byte appended so far durable (`fdatasync`: data and size).
     fn sync(&mut self) -> impl Future<Output = io::Result<()>> + Send;
     /// Cuts the file to `len` bytes.

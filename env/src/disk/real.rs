@@ -249,6 +249,10 @@ impl DiskFile for RealFile {
         self.run(move |file| file.write_all(&bytes)).await
     }
 
+    async fn append_parts(&mut self, parts: Vec<Bytes>) -> io::Result<()> {
+        self.run(move |file| write_parts(file, &parts)).await
+    }
+
     async fn sync(&mut self) -> io::Result<()> {
         self.run(|file| file.sync_data()).await
     }
@@ -260,6 +264,21 @@ impl DiskFile for RealFile {
     async fn len(&mut self) -> io::Result<u64> {
         self.run(|file| Ok(file.metadata()?.len())).await
     }
+}
+
+/// One call takes up to 1,024 parts, and may take less than it is given.
+fn write_parts(file: &mut impl Write, parts: &[Bytes]) -> io::Result<()> {
+    let mut slices: Vec<_> = parts.iter().filter(|part| !part.is_empty()).map(|part| io::IoSlice::new(part)).collect();
+    let mut left = &mut slices[..];
+    while !left.is_empty() {
+        match file.write_vectored(left) {
+            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+            Ok(written) => io::IoSlice::advance_slices(&mut left, written),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 /// A mapped file.
@@ -324,6 +343,16 @@ mod tests {
         file.append(Bytes::from_static(b"!")).await.unwrap();
         assert_eq!(disk.read(Path::new("a/b/log"), 6).await.unwrap(), "hello!");
         assert_eq!(disk.read(Path::new("a/b/log"), 5).await.unwrap_err().kind(), io::ErrorKind::InvalidData);
+    }
+
+    #[tokio::test]
+    async fn more_parts_than_the_kernel_takes_at_once_are_appended_in_their_order() {
+        let (_dir, disk) = disk();
+        let parts: Vec<Bytes> = (0..3_000).map(|at| vec![at as u8; at % 7].into()).collect();
+        let mut file = disk.create(Path::new("log")).await.unwrap();
+        file.append_parts(vec![Bytes::new()]).await.unwrap();
+        file.append_parts(parts.clone()).await.unwrap();
+        assert_eq!(disk.read(Path::new("log"), 1 << 20).await.unwrap(), parts.concat());
     }
 
     #[tokio::test]

@@ -98,11 +98,13 @@ pub(super) struct FrameTitle {
 
 /// Appends a frame to `out`.
 pub(super) fn encode(out: &mut Vec<u8>, title: FrameTitle, payload: &[u8], salt: u32) {
-    encode_parts(out, title, [&[], payload], salt);
+    let padding = encode_header(out, title, [&[], payload], salt);
+    out.extend_from_slice(payload);
+    out.resize(out.len() + padding, 0);
 }
 
-/// The same, of a payload in two parts.
-pub(super) fn encode_parts(out: &mut Vec<u8>, title: FrameTitle, parts: [&[u8]; 2], salt: u32) {
+/// Appends what stands before a payload of two parts, and says how many zeros stand behind it.
+pub(super) fn encode_header(out: &mut Vec<u8>, title: FrameTitle, parts: [&[u8]; 2], salt: u32) -> usize {
     let (length, mut crc) = (parts[0].len() + parts[1].len(), crc32fast::Hasher::new());
     parts.iter().for_each(|part| crc.update(part));
     assert!(length <= PAYLOAD_BYTES_MAX, "payloads are measured before they are queued");
@@ -127,8 +129,7 @@ pub(super) fn encode_parts(out: &mut Vec<u8>, title: FrameTitle, parts: [&[u8]; 
     let crc = header_crc(&out[start..start + CRC_AT], title.kind, salt);
     out.extend_from_slice(&crc.to_le_bytes());
     out.extend_from_slice(&[0; 4]);
-    parts.iter().for_each(|part| out.extend_from_slice(part));
-    out.resize(start + frame_bytes(length) as usize, 0);
+    frame_bytes(length) as usize - (out.len() - start) - length
 }
 
 /// A segment header carries the identity the salt comes from, so it is not salted itself.

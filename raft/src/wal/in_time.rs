@@ -59,6 +59,9 @@ impl<F: DiskFile> DiskFile for InTime<F> {
     async fn append(&mut self, bytes: Bytes) -> io::Result<()> {
         in_time(self.0.append(bytes)).await
     }
+    async fn append_parts(&mut self, parts: Vec<Bytes>) -> io::Result<()> {
+        in_time(self.0.append_parts(parts)).await
+    }
     async fn sync(&mut self) -> io::Result<()> {
         in_time(self.0.sync()).await
     }

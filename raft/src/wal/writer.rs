@@ -9,6 +9,7 @@
 //!    in step 3, so a crash between cannot leave a group without both its entries and the purge of them.
 
 mod clean;
+mod unwritten;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -19,6 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use stoa_env::{Clock, Disk, DiskFile, planted};
 
+use self::unwritten::Unwritten;
 use super::frame::{self, FrameTitle, Kind, Position, frame_bytes};
 use super::hard_state::HardState;
 use super::options::{PAYLOAD_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_FILE_BYTES_MAX};
@@ -104,7 +106,7 @@ pub(super) struct Writer<D: Disk> {
     queue: Arc<Queue>,
     file: D::File,
     /// Frames encoded and not yet appended; the first will stand at `at`.
-    buffer: Vec<u8>,
+    buffer: Unwritten,
     frames: u64,
     at: Position,
     durable: Position,
@@ -177,7 +179,7 @@ impl<D: Disk> Writer<D> {
             clock,
             queue,
             file,
-            buffer: Vec::new(),
+            buffer: Unwritten::default(),
             frames: 0,
             at,
             durable: at,
@@ -277,7 +279,6 @@ impl<D: Disk> Writer<D> {
     /// Steps 1 to 3 of a round.
     async fn write(&mut self, ops: &mut [Op]) -> Result<(), WalError> {
         let mut sync = false;
-        self.buffer.reserve(ops.iter().map(|op| op.bytes as usize).sum());
         for op in ops {
             sync |= op.request.needs_sync()
                 && !(planted!(AckBeforeFsync) && matches!(op.request, Request::Append(_)))
@@ -295,12 +296,12 @@ impl<D: Disk> Writer<D> {
         let group = op.group;
         match &mut op.request {
             Request::Append(entries) => {
-                // Taken, not borrowed: each payload is let go as soon as its frame is encoded.
                 for (index, payload) in std::mem::take(entries) {
-                    self.push_parts(Kind::Entry, group, index, payload.parts()).await?;
+                    let bytes = payload.bytes();
+                    self.push_parts(Kind::Entry, group, index, &payload.head, payload.body).await?;
                     self.groups.entry(group).or_default().appended(index);
                     let current = self.segments.back_mut().expect("there is always a current segment");
-                    current.hold(group, index, payload.bytes());
+                    current.hold(group, index, bytes);
                 }
             }
             Request::Vote(vote) => {
@@ -348,16 +349,23 @@ impl<D: Disk> Writer<D> {
 
     /// Encodes one frame, in a new segment if the current one is full.
     async fn push(&mut self, kind: Kind, group: u64, index: u64, payload: &[u8]) -> Result<(), WalError> {
-        self.push_parts(kind, group, index, [&[], payload]).await
+        self.push_parts(kind, group, index, payload, Bytes::new()).await
     }
 
-    async fn push_parts(&mut self, kind: Kind, group: u64, index: u64, parts: [&[u8]; 2]) -> Result<(), WalError> {
-        let end = self.at.offset + self.buffer.len() as u64;
-        let fits = end + frame_bytes(parts[0].len() + parts[1].len()) <= self.options.segment_bytes;
+    async fn push_parts(
+        &mut self,
+        kind: Kind,
+        group: u64,
+        index: u64,
+        head: &[u8],
+        body: Bytes,
+    ) -> Result<(), WalError> {
+        let end = self.at.offset + self.buffer.bytes();
+        let fits = end + frame_bytes(head.len() + body.len()) <= self.options.segment_bytes;
         if !fits && end > self.preamble {
             Box::pin(self.roll()).await?;
         }
-        let at = Position { segment: self.at.segment, offset: self.at.offset + self.buffer.len() as u64 };
+        let at = Position { segment: self.at.segment, offset: self.at.offset + self.buffer.bytes() };
         let mut sequence = 0;
         if kind != Kind::Mark {
             let state = self.groups.entry(group).or_default();
@@ -365,25 +373,25 @@ impl<D: Disk> Writer<D> {
             state.next_sequence += 1;
         }
         let title = FrameTitle { kind, at, group, sequence, durable: self.durable, index };
-        frame::encode_parts(&mut self.buffer, title, parts, self.salt);
+        self.buffer.push(title, head, body, self.salt);
         self.frames += 1;
         Ok(())
     }
 
     /// Appends what is encoded.
     async fn flush(&mut self) -> Result<(), WalError> {
-        if self.buffer.is_empty() {
+        let length = self.buffer.bytes();
+        if length == 0 {
             return Ok(());
         }
-        let bytes = Bytes::from(std::mem::take(&mut self.buffer));
-        let length = bytes.len() as u64;
-        match self.file.append(bytes.clone()).await {
+        let parts = self.buffer.take();
+        match self.file.append_parts(parts.clone()).await {
             Ok(()) => {}
             Err(error) if is_full(&error) && self.reserve => {
                 // Nothing of it was synced or answered: cut the torn part away, and write it again into the reserve.
                 self.give_up_reserve().await?;
                 self.cut_back().await?;
-                self.file.append(bytes).await.map_err(|e| WalError::failed("appending into the reserve", e))?;
+                self.file.append_parts(parts).await.map_err(|e| WalError::failed("appending into the reserve", e))?;
             }
             Err(error) => return Err(WalError::failed("appending to a segment", error)),
         }

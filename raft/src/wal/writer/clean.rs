@@ -68,7 +68,7 @@ impl<D: Disk> Writer<D> {
         for (group, index, payload) in entries {
             self.push(Kind::Moved, group, index, &payload).await?;
             self.segments.back_mut().expect("there is always a current segment").hold(group, index, payload.len());
-            if self.buffer.len() as u64 >= self.options.round_bytes {
+            if self.buffer.bytes() >= self.options.round_bytes {
                 self.flush().await?;
             }
         }

@@ -1,0 +1,67 @@
+//! Frames that are encoded and not yet appended. A large batch stays where it is, and the kernel takes it from there.
+
+use bytes::Bytes;
+
+use crate::wal::frame::{self, FrameTitle, frame_bytes};
+
+/// From this size on the body of an entry is a part of its own. Below it, a copy costs less.
+const SHARED_BYTES_MIN: usize = 4 << 10;
+
+#[derive(Default)]
+pub(super) struct Unwritten {
+    parts: Vec<Bytes>,
+    /// What follows the parts.
+    copied: Vec<u8>,
+    bytes: u64,
+}
+
+impl Unwritten {
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Adds a frame whose payload is `head` and then `body`.
+    pub fn push(&mut self, title: FrameTitle, head: &[u8], body: Bytes, salt: u32) {
+        let padding = frame::encode_header(&mut self.copied, title, [head, &body], salt);
+        self.bytes += frame_bytes(head.len() + body.len());
+        self.copied.extend_from_slice(head);
+        match body.len() < SHARED_BYTES_MIN {
+            true => self.copied.extend_from_slice(&body),
+            false => self.parts.extend([std::mem::take(&mut self.copied).into(), body]),
+        }
+        self.copied.resize(self.copied.len() + padding, 0);
+    }
+
+    /// All of it, in order.
+    pub fn take(&mut self) -> Vec<Bytes> {
+        let Self { mut parts, copied, .. } = std::mem::take(self);
+        parts.push(copied.into());
+        parts
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wal::frame::{Kind, Position};
+
+    #[test]
+    fn the_parts_are_the_frames_and_large_bodies_are_not_copied() {
+        let at = Position { segment: 1, offset: 0 };
+        let title = FrameTitle { kind: Kind::Entry, at, group: 2, sequence: 3, durable: at, index: 4 };
+        let bodies =
+            [0, 5, SHARED_BYTES_MIN, SHARED_BYTES_MIN - 1, 100_003, 100_005].map(|bytes| Bytes::from(vec![7; bytes]));
+        let (mut unwritten, mut whole) = (Unwritten::default(), Vec::new());
+        for body in &bodies {
+            unwritten.push(title, b"head", body.clone(), 9);
+            frame::encode(&mut whole, title, &[b"head", &body[..]].concat(), 9);
+        }
+        assert_eq!(unwritten.bytes(), whole.len() as u64);
+        let parts = unwritten.take();
+        assert!(parts.concat() == whole);
+        let shared =
+            bodies.each_ref().map(|body| !body.is_empty() && parts.iter().any(|part| part.as_ptr() == body.as_ptr()));
+        assert_eq!(shared, [false, false, true, false, true, true]);
+        assert_eq!((unwritten.bytes(), unwritten.take().concat()), (0, Vec::new()));
+    }
+}
