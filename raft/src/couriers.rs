@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use stoa_env::task::Gatherer;
 use stoa_env::{Channel, TaskGroup, Transport};
 use stoa_protocol::NodeId;
 use stoa_protocol::frame::FramedBody;
@@ -169,6 +170,12 @@ impl Mailbox {
         }
     }
 
+    /// The letters that wait, or `usize::MAX` if they fill a bundle.
+    fn pending(&self) -> usize {
+        let (letters, bytes) = &*self.lock();
+        if is_full(letters.len(), *bytes) { usize::MAX } else { letters.len() }
+    }
+
     /// The letters of the next bundle, and their bytes.
     fn take(&self) -> (Vec<Letter>, usize) {
         let (letters, left) = &mut *self.lock();
@@ -190,7 +197,7 @@ fn is_full(letters: usize, bytes: usize) -> bool {
 
 async fn carry<T: Transport>(peers: Peers<T>, lane: Lane, mailbox: Arc<Mailbox>, slack_us: Arc<AtomicU64>) {
     let open_bytes = AtomicUsize::new(0);
-    let mut under_way = FuturesUnordered::new();
+    let (mut under_way, mut gatherer) = (FuturesUnordered::new(), Gatherer::default());
     loop {
         tokio::select! {
             biased;
@@ -202,6 +209,10 @@ async fn carry<T: Transport>(peers: Peers<T>, lane: Lane, mailbox: Arc<Mailbox>,
             // Groups that are ready to run add their calls.
             _ = under_way.next() => stoa_env::task::let_others_run().await,
             _ = stoa_env::timeout(LINGER, mailbox.until(is_full)) => {}
+        }
+        // Heartbeats and votes have no time to spare.
+        if lane.channel == Channel::Append {
+            gatherer.gather(|| mailbox.pending()).await;
         }
         under_way.push(deliver(&peers, lane.with_slack(&slack_us), mailbox.take(), &open_bytes));
     }

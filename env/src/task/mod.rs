@@ -1,6 +1,7 @@
 //! Tasks whose end is seen. A bare `tokio::spawn` loses a panic silently; these log it with the task's name, and a
 //! [`TaskGroup`] ends all its tasks when it is dropped, and a [`Process`] can be killed as a whole.
 
+mod gatherer;
 mod process;
 mod set;
 
@@ -8,6 +9,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Mutex;
 
+pub use gatherer::Gatherer;
 pub use process::Process;
 pub use set::JoinSet;
 

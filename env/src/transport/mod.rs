@@ -174,6 +174,12 @@ pub trait Handler: Send + Sync + 'static {
         None
     }
 
+    /// Whether a request from TCP may share one task with others of its kind: it mostly waits, and its work is in proportion to its bytes.
+    /// Must not panic.
+    fn shares_task(&self, _request: &[u8]) -> bool {
+        false
+    }
+
     /// Answers on the thread that has read the request from TCP, `waited` ago, if nothing has to be waited for. Else it does nothing, and
     /// [`handle`](Self::handle) gets the request.
     fn answer_now(&self, _from: &PeerIdentity, _request: &Bytes, _waited: Duration) -> Option<Bytes> {

@@ -115,6 +115,7 @@ impl Handler for Scripted {
             Some(b'e') => request,
             Some(b'q') => Bytes::from("later"),
             Some(b'w') => Bytes::from(format!("{from:?} on {channel:?}")),
+            Some(b't') => Bytes::from(tokio::task::id().to_string()),
             Some(b'p') => panic!("the handler was asked to panic"),
             Some(b'0') => Bytes::new(),
             Some(b'L') => Bytes::from(vec![7; FRAME_BYTES_MAX + 1]),
@@ -131,6 +132,10 @@ impl Handler for Scripted {
         request
             .starts_with(b"q")
             .then(|| if request.ends_with(b"!") { Haste::Patient } else { Haste::Urgent(PATIENCE) })
+    }
+
+    fn shares_task(&self, request: &[u8]) -> bool {
+        request.ends_with(b"&")
     }
 
     fn answer_now(&self, _: &PeerIdentity, request: &Bytes, _: Duration) -> Option<Bytes> {

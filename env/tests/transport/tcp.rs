@@ -88,6 +88,22 @@ async fn a_call_that_fails_or_is_given_up_leaves_the_one_beside_it_alone() {
 }
 
 #[tokio::test]
+async fn requests_that_may_share_a_task_do_and_none_that_waits_or_panics_there_holds_another_up() {
+    let ca = Ca::new("one");
+    let (node, anna) = (node(&ca, 1), over(Over::Tcp, ca.client("anna")));
+    let task_of = async |request: &'static str| ask(&anna, node.peer, request).await.unwrap();
+    let (waited, ()) = tokio::join!(ask(&anna, node.peer, "n&"), async {
+        handled(&node, 1).await;
+        let shared = task_of("t&").await;
+        assert!(matches!(ask(&anna, node.peer, "p&").await, Err(TransportError::Broken { .. })));
+        assert_eq!(task_of("t&").await, shared);
+        assert_ne!(task_of("t").await, shared);
+        node.handler.released.notify_one();
+    });
+    assert_eq!(waited.unwrap(), "n&");
+}
+
+#[tokio::test]
 async fn both_ends_check_certificates_and_renewed_ones_count() {
     let (ours, theirs) = (Ca::new("ours"), Ca::new("theirs"));
     let node = node(&ours, 1);

@@ -209,6 +209,15 @@ impl Queue {
         }
     }
 
+    /// Requests that wait for a sync, or `usize::MAX` if they fill a round.
+    pub(super) fn pending(&self) -> usize {
+        let state = self.lock();
+        match state.bytes < self.options.round_bytes {
+            true => state.ops.iter().filter(|op| op.request.needs_sync()).count(),
+            false => usize::MAX,
+        }
+    }
+
     pub(super) async fn wait(&self) {
         self.wake.notified().await;
     }

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use stoa_env::task::Gatherer;
 use stoa_env::{Clock, Disk, DiskFile, planted};
 
 use self::unwritten::Unwritten;
@@ -198,8 +199,11 @@ impl<D: Disk> Writer<D> {
     /// Works until the log is closed, fails, or is abandoned.
     pub(super) async fn run(mut self) {
         let _end = EndOnDrop(self.queue.clone());
+        let mut gatherer = Gatherer::default();
         loop {
             let _they_go_alone = stoa_env::timeout(COMMITTED_LINGER, self.queue.gather()).await;
+            let queue = &self.queue;
+            gatherer.gather(|| queue.pending()).await;
             match self.queue.take() {
                 Taken::Ops(ops) => {
                     let bytes = ops.iter().map(|op| op.bytes).sum();

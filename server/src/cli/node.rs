@@ -50,6 +50,10 @@ impl NodeCommand {
             });
         }
         let mut builder = tokio::runtime::Builder::new_multi_thread();
+        // A task that is woken waits for its turn, and does not run next: by then more has come for it, and the same step of other groups has
+        // run before it and left its code in the cache.
+        #[cfg(tokio_unstable)]
+        builder.disable_lifo_slot();
         if let Some(threads) = config.threads {
             builder.worker_threads(usize::from(threads));
         }

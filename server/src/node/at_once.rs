@@ -32,6 +32,10 @@ impl<D: Disk, T: Transport> Handler for Node<D, T> {
         Some(if patience <= DEADLINE_URGENT_MAX { Haste::Urgent(patience) } else { Haste::Patient })
     }
 
+    fn shares_task(&self, request: &[u8]) -> bool {
+        glance(request).is_some_and(|header| header.kind == Kind::Write as u16)
+    }
+
     fn answer_now(&self, from: &PeerIdentity, request: &Bytes, waited: Duration) -> Option<Bytes> {
         self.with_shelves(|shelves| self.answer_with(shelves, from, request, waited))
     }

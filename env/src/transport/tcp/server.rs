@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mio::{Events, Interest, Poll, Token, Waker};
 
+use super::errands::{Errand, Errands, Room, Seat};
 use super::guest::{Arrival, Guest};
 use super::precedence::Precedence;
 use super::queue::Queue;
@@ -30,10 +31,15 @@ const READ_BYTES: usize = 256 << 10;
 const EVENTS_MAX: usize = 1_024;
 const INBOX: Token = Token(0);
 
+/// A connection, a call on it, and its seat if it is an errand.
+type Call = (Token, u16, Option<Seat>);
+type Answer = Result<Bytes, ResetCode>;
+
 /// Bounded by the connections of the node, and their open requests.
 enum Note {
     Arrival(Box<Arrival>),
-    Answer(Token, u16, Result<Bytes, ResetCode>),
+    /// `None` is of a handler that has panicked, or was dropped.
+    Answers(Vec<(Call, Option<Answer>)>),
     Stop,
 }
 
@@ -61,8 +67,10 @@ impl Server {
         let (server, runtime) = (Self(inbox.clone()), tokio::runtime::Handle::current());
         std::thread::Builder::new().name("reads".to_owned()).spawn(move || {
             let _inside = runtime.enter();
-            let (guests, readable, unflushed) = Default::default();
-            let (queue, handlers, now) = (Queue::new(), JoinSet::new(), node.options.clock.boot());
+            let (guests, readable, unflushed, room, unposted) = Default::default();
+            let (queue, mut handlers, now) = (Queue::new(), JoinSet::new(), node.options.clock.boot());
+            let errands = Arc::new(Errands::new());
+            handlers.spawn(run_errands(errands.clone(), inbox.clone()));
             let thread = Thread {
                 node: &node,
                 poll,
@@ -73,6 +81,9 @@ impl Server {
                 unflushed,
                 queue,
                 handlers,
+                errands,
+                room,
+                unposted,
                 precedence: Precedence::take(now),
                 now,
                 tick_at: now,
@@ -109,18 +120,22 @@ struct Request {
 }
 
 /// The answer of a handler on the runtime, which is given when this is dropped, by a panic too.
-struct Owed(Arc<Inbox>, Token, u16, Result<Bytes, ResetCode>);
+struct Owed(Arc<Inbox>, Token, u16, Option<Answer>);
 
 impl Owed {
-    fn give(mut self, answer: Result<Bytes, ResetCode>) {
-        self.3 = answer;
+    fn give(mut self, answer: Answer) {
+        self.3 = Some(answer);
     }
 }
 
 impl Drop for Owed {
     fn drop(&mut self) {
-        self.0.put(Note::Answer(self.1, self.2, std::mem::replace(&mut self.3, Err(ResetCode::NoAnswer))));
+        self.0.put(Note::Answers(vec![((self.1, self.2, None), self.3.take())]));
     }
+}
+
+async fn run_errands(errands: Arc<Errands<Call, Answer>>, inbox: Arc<Inbox>) {
+    errands.run(|answers| inbox.put(Note::Answers(answers))).await;
 }
 
 struct Thread<'a, H> {
@@ -133,6 +148,10 @@ struct Thread<'a, H> {
     unflushed: BTreeSet<Token>,
     queue: Queue<Request>,
     handlers: JoinSet<()>,
+    errands: Arc<Errands<Call, Answer>>,
+    room: Room,
+    /// The errands of a turn, for which the runtime is woken once.
+    unposted: Vec<Errand<Call, Answer>>,
     precedence: Precedence,
     now: BootTime,
     tick_at: BootTime,
@@ -189,7 +208,12 @@ impl<'a, H: Handler> Thread<'a, H> {
         for note in noted.try_iter() {
             match note {
                 Note::Arrival(arrival) => self.welcome(*arrival),
-                Note::Answer(token, call, answer) => self.reply(token, call, answer),
+                Note::Answers(answers) => {
+                    for ((token, call, seat), answer) in answers {
+                        seat.into_iter().for_each(|seat| self.room.give_back(seat));
+                        self.reply(token, call, answer.unwrap_or(Err(ResetCode::NoAnswer)));
+                    }
+                }
                 Note::Stop => return Ok(ControlFlow::Break(())),
             }
         }
@@ -200,8 +224,9 @@ impl<'a, H: Handler> Thread<'a, H> {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// Writes what there is to write, pings among it.
+    /// Posts errands, and writes what there is to write, pings among it.
     fn give_out(&mut self) {
+        self.errands.post(&mut self.unposted);
         while let Some(token) = self.unflushed.pop_first() {
             self.with(token, Guest::flush);
         }
@@ -284,7 +309,7 @@ impl<'a, H: Handler> Thread<'a, H> {
         true
     }
 
-    fn reply(&mut self, token: Token, call: u16, answer: Result<Bytes, ResetCode>) {
+    fn reply(&mut self, token: Token, call: u16, answer: Answer) {
         let answer = answer.as_deref().map_err(|code| *code);
         self.with(token, |guest, now| if guest.reply(call, answer) { guest.flush(now) } else { Ok(()) });
         self.unflushed.insert(token);
@@ -294,12 +319,19 @@ impl<'a, H: Handler> Thread<'a, H> {
     fn hand_over(&mut self, Request { token, call, bytes }: Request) {
         let Some(Guest { arrival, .. }) = self.guests.get(&token).map(Box::as_ref) else { return };
         let (from, place, handler) = (arrival.from.clone(), arrival.place.clone(), self.node.handler.clone());
-        let (owed, limit) =
-            (Owed(self.inbox.clone(), token, call, Err(ResetCode::NoAnswer)), self.node.options.answer_within);
-        self.handlers.spawn(async move {
+        let seat = handler.shares_task(&bytes).then(|| self.room.take(bytes.len())).flatten();
+        let limit = self.node.options.answer_within;
+        let work = Box::pin(async move {
             let answer = tokio::time::timeout(limit, handler.handle(from, Channel::Client, bytes)).await;
-            owed.give(answer.map_err(|_| ResetCode::HandlerTooSlow));
             drop(place);
+            answer.map_err(|_| ResetCode::HandlerTooSlow)
         });
+        if seat.is_some() {
+            return self.unposted.push(((token, call, seat), work));
+        }
+        // What came before it goes first, as a rule: a step of a load that comes too early is sent again.
+        self.errands.post(&mut self.unposted);
+        let owed = Owed(self.inbox.clone(), token, call, None);
+        self.handlers.spawn(async move { owed.give(work.await) });
     }
 }
