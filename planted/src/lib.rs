@@ -63,6 +63,10 @@ pub enum Bug {
     EchoWithoutLooking,
     /// Leadership is handed to a voter that has all of the log, whether it lives or not.
     HandOverUnheard,
+    /// Heavy writers wait for nobody.
+    OutrunFollowers,
+    /// Heavy writers wait for a node that stands still.
+    HoldInVain,
     /// A change of several definitions takes half of them.
     HalfChange,
     /// What somebody was allowed to read once stays allowed.

@@ -238,6 +238,12 @@ impl Machine {
         self.options.lead_after = after;
     }
 
+    /// From its next start on its log has room for so many bytes, and a snapshot is due after a quarter of them.
+    pub fn set_log_bytes(&mut self, bytes: u64) {
+        (self.options.wal.max_live_bytes, self.options.wal.segment_bytes) = (bytes, bytes / 64);
+        (self.options.snapshot_log_bytes, self.options.replay_log_bytes) = (bytes / 4, bytes / 4);
+    }
+
     /// How many processes of the node have begun here.
     pub fn life(&self) -> u64 {
         self.lives

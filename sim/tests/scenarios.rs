@@ -47,6 +47,11 @@ fn leadership_is_handed_over_without_holding_a_write_up() {
 }
 
 #[test]
+fn a_heavy_writer_waits_for_a_voter_that_is_slow_and_not_for_one_that_stands_still() {
+    keeps_all(scenarios::slow_voter);
+}
+
+#[test]
 fn the_follower_with_the_longer_log_does_not_wait_for_the_other_to_fail() {
     keeps_all(scenarios::shorter_log);
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use stoa_env::BootTime;
+use stoa_env::{BootTime, planted};
 use stoa_protocol::{LogIndex, PartitionId};
 
 /// A mark is overdue after so long. The lag itself may be twice that, and the ages of reads come on top.
@@ -70,7 +70,7 @@ impl Lag {
             }
             self.marks.insert(partition, Mark { index, since, theirs, was_overdue });
         }
-        is_overdue && self.moved.is_some_and(|moved| now.since(moved) < still)
+        is_overdue && self.moved.is_some_and(|moved| now.since(moved) < still || planted!(HoldInVain))
     }
 }
 

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use stoa_env::{BootTime, Disk, Transport};
+use stoa_env::{BootTime, Disk, Transport, planted};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::message::{Caller, Empty, Kind, NodeStatus, encode_request};
 use stoa_protocol::{LogIndex, NodeId, PartitionId};
@@ -140,7 +140,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             .pace
             .count(bytes, self.options.hold_max, self.now())
             .min(limit.saturating_sub(LEFT_MIN.max(limit / 3)));
-        if wait.is_zero() {
+        if wait.is_zero() || planted!(OutrunFollowers) {
             return;
         }
         self.pace.heavy.notify_one();

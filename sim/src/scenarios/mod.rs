@@ -13,6 +13,7 @@ mod restarted_voter;
 mod resting_group;
 mod rot_in_the_middle;
 mod shorter_log;
+mod slow_voter;
 mod stage;
 
 use crate::judges::Broken;
@@ -27,6 +28,7 @@ pub use restarted_voter::play as restarted_voter;
 pub use resting_group::play as resting_group;
 pub use rot_in_the_middle::play as rot_in_the_middle;
 pub use shorter_log::play as shorter_log;
+pub use slow_voter::{HELD_IF_IT_HELPS, play as slow_voter};
 
 /// A scenario.
 pub struct Scenario {
@@ -39,7 +41,7 @@ pub struct Scenario {
 }
 
 /// All scenarios.
-pub const ALL: [Scenario; 10] = [
+pub const ALL: [Scenario; 11] = [
     Scenario {
         name: "restarted_voter",
         what: "lease reads at a leader whose only voter restarts and is asked for its vote at once",
@@ -89,5 +91,10 @@ pub const ALL: [Scenario; 10] = [
         name: "shorter_log",
         what: "the follower that campaigns first lacks an entry, and the other is elected without a wait",
         play: shorter_log,
+    },
+    Scenario {
+        name: "slow_voter",
+        what: "a heavy writer is held while a voter's device is slow, and not while that hangs",
+        play: slow_voter,
     },
 ];

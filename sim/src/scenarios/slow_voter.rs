@@ -1,0 +1,122 @@
+//! A writer goes as fast as it can while the device of one voter is well, slow, hangs, and is well again. The writer is held back while it is
+//! slow, and only then; small writes never are.
+
+use std::time::Duration;
+
+use stoa_client::WriteOptions;
+use stoa_protocol::key::encode_number;
+use stoa_protocol::{KeyType, PartitionId, RowBatch, RowBatchBuilder, Value};
+use stoa_raft::RaftTiming;
+
+use super::stage::{BY_READ_INDEX, Stage, play as play_on};
+use crate::judges::Broken;
+use crate::run::{FORM_LIMIT, connect};
+use crate::world::{SimClient, World, now};
+
+/// What this scenario judges.
+pub const HELD_IF_IT_HELPS: &str = "heavy writers wait where that helps, and nowhere else";
+
+const PICTURES: &str = "
+kind: feature_group
+project: shop
+name: picture
+version: 1
+entity: item
+features: [{name: bytes, type: Binary}]
+";
+
+const BATCH_BYTES: usize = 32 << 10;
+/// The share of its speed that tells a writer who is held from one who is not. It goes free for a moment whenever the voter has caught up.
+const HELD_SHARE: f64 = 0.5;
+/// For how long a rate is measured.
+const WATCHED: Duration = Duration::from_secs(1);
+/// In which the leader finds out that a voter lags, and the writer has used up what it had saved.
+const FOUND_SLOW: Duration = Duration::from_millis(1_500);
+/// In which it finds out that one stands still, and the last batch that was held has gone.
+const FOUND_STILL: Duration = Duration::from_millis(3_500);
+/// What each operation of the slow device takes.
+const SLOW: Duration = Duration::from_millis(150);
+/// What a write may take that is not held: some delays between zones, and syncs.
+const AT_ONCE: Duration = Duration::from_millis(60);
+/// And one that is held.
+const HELD_MAX: Duration = Duration::from_millis(1_100);
+
+/// Plays it.
+pub fn play(seed: u64) -> Vec<Broken> {
+    let with_room = |world: &mut World| world.machines.iter_mut().for_each(|of| of.set_log_bytes(256 << 20));
+    play_on(seed, RaftTiming::default(), with_room, async |stage| {
+        let cast = stage.cast(None).await?;
+        stage.write_at_last(cast.leader).await?;
+        let (writer, disk) =
+            (HeavyWriter::open(stage, cast.leader).await?, stage.world.machines[cast.voter].disk.clone());
+
+        let well = writer.rate(stage, WATCHED).await?;
+
+        disk.set_delay(SLOW);
+        writer.rate(stage, FOUND_SLOW).await?;
+        let slow = writer.rate(stage, WATCHED * 3).await? / well;
+        judge(stage, slow < HELD_SHARE, || format!("it writes {slow:.2} times as fast while a voter lags"));
+        let began = now();
+        stage.write(cast.leader).await?;
+        judge(stage, now() - began < AT_ONCE, || format!("a small write took {:?}", now() - began));
+
+        disk.set_hung(true);
+        writer.rate(stage, FOUND_STILL).await?;
+        let hung = writer.rate(stage, WATCHED).await? / well;
+        judge(stage, hung > HELD_SHARE, || format!("it writes {hung:.2} times as fast while a voter stands still"));
+
+        disk.heal();
+        let end = now() + FORM_LIMIT;
+        while let Some(why) = stage.world.unequal() {
+            if now() > end {
+                return Err(format!("the voter does not catch up: {why}"));
+            }
+            stage.world.pass(WATCHED / 4).await;
+        }
+        stage.read(cast.voter, BY_READ_INDEX, WATCHED).await;
+        Ok(())
+    })
+}
+
+fn judge(stage: &mut Stage, holds: bool, what: impl FnOnce() -> String) {
+    stage.world.broken.extend((!holds).then(|| Broken { judge: HELD_IF_IT_HELPS, what: what() }));
+}
+
+/// Writes one batch again and again.
+struct HeavyWriter {
+    client: SimClient,
+    partition: PartitionId,
+    batch: RowBatch,
+}
+
+impl HeavyWriter {
+    async fn open(stage: &mut Stage, place: usize) -> Result<Self, String> {
+        let node = stage.world.machines[place].node().ok_or("the leader does not run")?;
+        let partition = node.all_hosted().pop().ok_or("it has no replica")?.replica.partition();
+        let client = connect(&mut stage.world, place).await?;
+        let batch = async {
+            client.apply(stoa::definitions::parse_definitions("pictures", PICTURES)?, FORM_LIMIT).await?;
+            let group = client.group("shop/picture@1").await?;
+            let mut batch = RowBatchBuilder::new(group.definition(), &[0]);
+            let key = encode_number(KeyType::Int64, 1).ok_or("1 is no key")?;
+            batch.upsert(&key, 1, 0, &[Value::Binary(vec![7; BATCH_BYTES])]).map_err(|(_, why)| why.to_string())?;
+            Ok::<_, Box<dyn std::error::Error>>(batch.finish().ok_or("the batch is empty")?)
+        };
+        let batch = stage.world.pass_while(batch).await.map_err(|error| error.to_string())?;
+        Ok(Self { client, partition, batch })
+    }
+
+    /// Writes for so long, and says how many bytes a second were taken.
+    async fn rate(&self, stage: &mut Stage, lasts: Duration) -> Result<f64, String> {
+        let (began, mut bytes) = (now(), 0);
+        let options = WriteOptions { deadline: FORM_LIMIT, ..WriteOptions::default() };
+        while now() < began + lasts {
+            let sent = now();
+            let written = stage.world.pass_while(self.client.write(self.partition, &self.batch, &options)).await;
+            written.map_err(|error| format!("a batch was not taken: {error}"))?;
+            judge(stage, now() - sent < HELD_MAX, || format!("a batch took {:?}", now() - sent));
+            bytes += BATCH_BYTES;
+        }
+        Ok(bytes as f64 / (now() - began).as_secs_f64())
+    }
+}
