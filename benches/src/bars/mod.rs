@@ -186,9 +186,7 @@ impl BarsCommand {
             writes.notes.push(loaded.unwrap_or_else(|error| format!("The load from Parquet failed: {error:#}")));
             report.rows.push(writes);
         }
-        if let Some(big) = big.as_ref().filter(|_| self.wants(&["P7"])) {
-            report.rows.push(judge::p7(big));
-        }
+        report.rows.extend(big.as_ref().map(judge::p7));
         if let Some(depth) = &depth {
             report.rows.extend([judge::p3(depth, big.as_ref().map(|big| big.node_bytes_per_row)), judge::p9(depth)]);
         }
