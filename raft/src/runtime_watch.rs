@@ -194,6 +194,25 @@ mod tests {
         }
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_change_and_the_end_wake_all_that_wait() {
+        let (sender, receiver) = Watches::channel(0);
+        let wait = |mut receiver: Receiver<u8>| {
+            stoa_env::spawn("waits", async move { receiver.wait_until_ge(&1).await.is_ok() })
+        };
+        let (ends, ended) = Watches::channel(0);
+        let all = [&receiver, &receiver, &receiver, &ended, &ended].map(|receiver| wait(receiver.clone()));
+        let second = std::time::Duration::from_secs(1);
+        stoa_env::sleep(second).await;
+        sender.send(1).unwrap();
+        drop(ends);
+        let all = stoa_env::timeout(second, futures_util::future::join_all(all)).await.expect("one waits for ever");
+        assert_eq!(
+            all.into_iter().map(|end| end.unwrap().unwrap()).collect::<Vec<_>>(),
+            [true, true, true, false, false]
+        );
+    }
+
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn two_threads_that_wait_for_each_other_miss_no_change_nor_the_end() {
         let ((ask, mut asked), (answer, mut answered)) = (Watches::channel(0), Watches::channel(0));

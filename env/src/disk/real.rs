@@ -355,6 +355,26 @@ mod tests {
         assert_eq!(disk.read(Path::new("log"), 1 << 20).await.unwrap(), parts.concat());
     }
 
+    #[test]
+    fn a_write_goes_on_where_it_was_cut_or_interrupted_and_fails_once_nothing_is_taken() {
+        /// Takes up to three bytes at every other call.
+        struct Halting<'a>(&'a mut [u8], bool);
+        impl Write for Halting<'_> {
+            fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+                self.1 = !self.1;
+                if self.1 { Err(io::ErrorKind::Interrupted.into()) } else { self.0.write(&bytes[..bytes.len().min(3)]) }
+            }
+            fn flush(&mut self) -> io::Result<()> {
+                Ok(())
+            }
+        }
+        let (parts, mut room) = (["hello", "", " ", "world"].map(Bytes::from), [0; 11]);
+        write_parts(&mut Halting(&mut room, false), &parts).unwrap();
+        assert_eq!(&room, b"hello world");
+        let error = write_parts(&mut Halting(&mut room[1..], false), &parts).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::WriteZero);
+    }
+
     #[tokio::test]
     async fn a_map_that_cannot_be_read_says_so_and_ends_nobody() {
         let (dir, disk) = disk();

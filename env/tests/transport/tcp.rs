@@ -96,7 +96,10 @@ async fn requests_that_may_share_a_task_do_and_none_that_waits_or_panics_there_h
         handled(&node, 1).await;
         let shared = task_of("t&").await;
         assert!(matches!(ask(&anna, node.peer, "p&").await, Err(TransportError::Broken { .. })));
-        assert_eq!(task_of("t&").await, shared);
+        // More than the task has room for at once.
+        for _ in 0..600 {
+            assert_eq!(task_of("t&").await, shared);
+        }
         assert_ne!(task_of("t").await, shared);
         node.handler.released.notify_one();
     });

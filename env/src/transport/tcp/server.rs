@@ -174,6 +174,8 @@ impl<'a, H: Handler> Thread<'a, H> {
                 node.handler.during_stay(|answer_now| flow = self.stay(input, answer_now));
             }
         }
+        // Answers may have come together with the note to stop.
+        self.give_out();
         Ok(())
     }
 

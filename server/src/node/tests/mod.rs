@@ -3,6 +3,7 @@
 mod catalog;
 mod cluster;
 mod cuts;
+mod errands;
 mod expiry;
 mod forming;
 mod hosting;
