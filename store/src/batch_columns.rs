@@ -3,7 +3,14 @@
 use stoa_protocol::{BatchColumn, ColumnValues, FeatureType, RowBatch};
 
 use crate::lane_plan::{FeaturePlace, LanePlan};
+use crate::lanes::prefetch::{prefetch, prefetch_all};
 use crate::row::RowBuffer;
+
+/// Values of four bytes in a cache line.
+const LINE_ROWS: usize = 16;
+/// How many rows ahead values are asked for. The processor does not follow dozens of columns by itself, and a batch has left its caches
+/// by the time that it is committed.
+const AHEAD: usize = 2 * LINE_ROWS;
 
 /// The columns of a batch, without those of features that were dropped, in the order in which they lie in their lanes: a batch
 /// has them in that of the schema, in which neighbours may lie apart.
@@ -47,6 +54,7 @@ impl<'a> BatchColumns<'a> {
     }
 
     fn push_fours(&mut self, plan: &LanePlan, place: &FeaturePlace, values: &'a [[u8; 4]]) {
+        prefetch_all(&values[..values.len().min(AHEAD + LINE_ROWS)]);
         let at = plan.starts[place.lane] + place.offset;
         match self.fours.last_mut() {
             Some(run) if run.at + run.columns.len() * 4 == at => run.columns.push(values),
@@ -63,6 +71,9 @@ impl<'a> BatchColumns<'a> {
     #[inline]
     pub fn set_fours(&self, row: usize, version: &mut RowBuffer) {
         for Run { at, columns } in &self.fours {
+            // The columns take turns, so that each is asked for once a line.
+            let in_turn = columns.iter().skip(row % LINE_ROWS).step_by(LINE_ROWS);
+            in_turn.filter_map(|column| column.get(row + AHEAD)).for_each(prefetch);
             let values = version.bytes[*at..*at + columns.len() * 4].as_chunks_mut::<4>().0;
             values.iter_mut().zip(columns).for_each(|(value, column)| *value = column[row]);
         }

@@ -60,6 +60,50 @@ pub(crate) fn range_of(types: &[KeyType], partition_by: u16, key: &[u8]) -> usiz
     (partition_hash(prefix) >> RANGE_SHIFT) as usize % DIGEST_RANGES
 }
 
+/// Room for what is hashed of rows.
+#[derive(Default)]
+pub(crate) struct Scratch {
+    /// Of any row; nothing in it lasts.
+    pub any: Vec<u8>,
+    fours: Fours,
+}
+
+impl Scratch {
+    /// Bytes in the heap.
+    pub fn bytes(&self) -> usize {
+        self.any.capacity() + self.fours.bytes.capacity()
+    }
+}
+
+/// What is hashed of a row that has a value of four bytes of each feature. Places and lengths stay from one row to the next.
+#[derive(Default)]
+struct Fours {
+    bytes: Vec<u8>,
+    /// Where the values begin: behind room for the longest head so far.
+    values_at: usize,
+    features: usize,
+}
+
+impl Fours {
+    /// Puts the head, and behind it place, length and bytes of so many values, at the end of its bytes; says where the head begins.
+    fn put<'a>(&mut self, head: &[u8], spans: impl Iterator<Item = &'a [[u8; 4]]>, features: usize) -> usize {
+        let is_laid = head.len() <= self.values_at && features == self.features;
+        (self.values_at, self.features) = (self.values_at.max(head.len()), features);
+        self.bytes.resize(self.values_at + 10 * features, 0);
+        let start = self.values_at - head.len();
+        self.bytes[start..self.values_at].copy_from_slice(head);
+        let (pieces, mut first) = (self.bytes[self.values_at..].as_chunks_mut::<10>().0, 0);
+        if !is_laid {
+            pieces.iter_mut().enumerate().for_each(|(at, piece)| piece[..6].copy_from_slice(&value_head(at, 4)));
+        }
+        for values in spans {
+            pieces[first..].iter_mut().zip(values).for_each(|(piece, value)| piece[6..].copy_from_slice(value));
+            first += values.len();
+        }
+        start
+    }
+}
+
 /// The hash of a row: group, key, event time, sequence, then the stamp of a tombstone, or place, length and bytes of
 /// each value that is present, and when they were written if that is not one time; see docs/storage-snapshot.md.
 pub(crate) fn row_digest(
@@ -68,37 +112,25 @@ pub(crate) fn row_digest(
     row: &RowBuffer,
     plan: &LanePlan,
     arena: &Arena,
-    scratch: &mut Vec<u8>,
+    Scratch { any, fours }: &mut Scratch,
 ) -> u128 {
     let tombstone = row.tombstone(plan);
-    put_head(group, key, (row.event_time(), row.sequence()), tombstone, scratch);
+    put_head(group, key, (row.event_time(), row.sequence()), tombstone, any);
     if tombstone.is_some() {
-        return xxh3_128(scratch);
+        return xxh3_128(any);
     }
-    match plan.full.as_ref().and_then(|full| full.fours(row)) {
-        Some(spans) => put_fours(spans, plan.features.len(), scratch),
-        None => put_values(row, plan, arena, scratch),
-    }
-    if let Some(times) = row.times(plan) {
-        scratch.extend_from_slice(&value_head(TIMES, times.len()));
-        arena.read(times, scratch);
-    }
-    xxh3_128(scratch)
-}
-
-/// Appends a value of four bytes for each of so many features: room is made once, and nothing is asked of any.
-fn put_fours<'a>(spans: impl Iterator<Item = &'a [[u8; 4]]>, features: usize, scratch: &mut Vec<u8>) {
-    let start = scratch.len();
-    scratch.resize(start + 10 * features, 0);
-    let (pieces, mut first) = (scratch[start..].as_chunks_mut::<10>().0, 0);
-    for values in spans {
-        for (at, (piece, value)) in pieces[first..].iter_mut().zip(values).enumerate() {
-            // The upper half of the length is zero already.
-            piece[..4].copy_from_slice(&value_head(first + at, 4)[..4]);
-            piece[6..].copy_from_slice(value);
+    let (start, hashed) = match plan.full.as_ref().and_then(|full| full.fours(row)) {
+        Some(spans) => (fours.put(any, spans, plan.features.len()), &mut fours.bytes),
+        None => {
+            put_values(row, plan, arena, any);
+            (0, any)
         }
-        first += values.len();
+    };
+    if let Some(times) = row.times(plan) {
+        hashed.extend_from_slice(&value_head(TIMES, times.len()));
+        arena.read(times, hashed);
     }
+    xxh3_128(&hashed[start..])
 }
 
 /// Appends the values that a row has, and its written nulls.
@@ -224,4 +256,23 @@ pub(crate) fn state_digest(sessions: u128, definitions: u128, time_us: i64) -> u
     definitions.put(&mut bytes);
     time_us.put(&mut bytes);
     xxh3_128(&bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_of_one_row_of_fours_shows_in_the_next() {
+        let mut fours = Fours::default();
+        let shapes = [(33, 3), (33, 3), (35, 3), (43, 2), (34, 2), (34, 5), (34, 5), (34, 0), (34, 5)];
+        for (row, (head, features)) in (1..).zip(shapes) {
+            let values: Vec<[u8; 4]> = (0..features).map(|at| [row, at, 0xee, 0xff]).collect();
+            let mut wanted = vec![row; head];
+            values.iter().enumerate().for_each(|(at, value)| put_value(at, value, &mut wanted));
+            let start = fours.put(&wanted[..head], values.chunks(2), values.len());
+            assert_eq!(fours.bytes[start..], wanted, "row {row}");
+            put_times(&[0xdd; 30], &mut fours.bytes);
+        }
+    }
 }

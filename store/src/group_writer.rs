@@ -16,7 +16,7 @@ use crate::arena::{Arena, ArenaRef};
 use crate::changes::Changes;
 use crate::cold::{Cold, ColdRow, Thaw};
 use crate::dictionary::Dictionary;
-use crate::digest::{GroupDigest, definition_digest, range_of, row_digest};
+use crate::digest::{GroupDigest, Scratch, definition_digest, range_of, row_digest};
 use crate::eras::{Era, Eras};
 use crate::facts::Latest;
 use crate::group::Group;
@@ -62,7 +62,7 @@ pub(crate) struct GroupWriter {
     pub eras: Eras,
     old: RowBuffer,
     new: RowBuffer,
-    scratch: Vec<u8>,
+    scratch: Scratch,
     times: Vec<u8>,
     /// The memory as it was when it was accounted for last, and whether it may differ by now.
     accounted: MemoryReport,
@@ -93,7 +93,7 @@ impl GroupWriter {
             eras: Eras::default(),
             old: RowBuffer::default(),
             new: RowBuffer::default(),
-            scratch: Vec::new(),
+            scratch: Scratch::default(),
             times: Vec::new(),
             accounted: MemoryReport::default(),
             stale: true,
@@ -544,7 +544,7 @@ impl GroupWriter {
     pub fn recompute_digest(&self, space: &Space) -> GroupDigest {
         let arena = space.arena.shared();
         let (mut digest, mut version) = (GroupDigest::default(), RowBuffer::default());
-        let (mut key, mut scratch) = (Vec::new(), Vec::new());
+        let (mut key, mut scratch) = (Vec::new(), Scratch::default());
         let definition = &self.group.definition;
         for row in self.index.rows() {
             self.group.load(row, &mut version);
@@ -555,7 +555,7 @@ impl GroupWriter {
         }
         self.visit_cold(space, |row| {
             let range = range_of(&self.group.key_types, definition.entity.partition_by, row.key);
-            if let Ok((row, _)) = row.digest(definition.id, &self.group.plan, &mut scratch) {
+            if let Ok((row, _)) = row.digest(definition.id, &self.group.plan, &mut scratch.any) {
                 digest.add(range, row);
             }
         });
@@ -569,7 +569,8 @@ impl GroupWriter {
         let keys = used * self.group.plan.key.width as u64;
         let touched = u64::from(self.numbers.end()) * row_bytes;
         let slabs: usize = self.group.lanes.iter().map(|lane| lane.bytes(self.numbers.end())).sum();
-        let buffers = [&self.old.bytes, &self.new.bytes, &self.scratch, &self.times].map(|buffer| buffer.capacity());
+        let buffers =
+            [self.old.bytes.capacity(), self.new.bytes.capacity(), self.scratch.bytes(), self.times.capacity()];
         let cold = self.thaw.as_deref().map_or(0, Thaw::bytes);
         let made_of = cold
             + size_of::<Self>()

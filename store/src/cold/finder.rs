@@ -31,15 +31,20 @@ impl Finder {
     /// The lead of each hash, whose row is asked for; `None` if no run has the hash.
     pub fn leads<'a>(&mut self, cold: &'a Cold, hashes: &[u64]) -> Result<Vec<Option<Lead<'a>>>, RestoreError> {
         let mut leads = vec![None; hashes.len()];
-        let mut probes = Vec::with_capacity(hashes.len());
+        let (mut spots, mut probes) = (Vec::with_capacity(hashes.len()), Vec::with_capacity(hashes.len()));
         for run in &cold.runs {
             for (key, hash) in hashes.iter().enumerate().filter(|(key, _)| leads[*key].is_none()) {
                 for chunk in cold.chunks_of(run, *hash) {
-                    if let Some(near) = self.sieve(cold, chunk)?.near((hash >> 32) as u32) {
-                        let rows = cold.rows(chunk)?;
-                        rows.prefetch_entry(near);
-                        probes.push((key, rows, near));
+                    if let Some(spot) = self.sieve(cold, chunk)?.spot((hash >> 32) as u32) {
+                        spots.push((key, chunk, spot));
                     }
+                }
+            }
+            for (key, chunk, spot) in spots.drain(..) {
+                if let Some(near) = self.sieve(cold, chunk)?.near(spot) {
+                    let rows = cold.rows(chunk)?;
+                    rows.prefetch_entry(near);
+                    probes.push((key, rows, near));
                 }
             }
             for (key, rows, near) in probes.drain(..) {

@@ -1,6 +1,8 @@
 //! Which hashes a chunk has not, and near which row it has the others, from two bytes for each row.
 //!
-//! A key is looked for in every run, and most have it not. Their entries lie in memory that no cache holds; sieves fit one.
+//! A key is looked for in every run, and most have it not. Their entries take six times the room of a sieve.
+
+use crate::lanes::prefetch;
 
 /// Rows for each word, so eight bits for each: one of eight hashes that are not there passes.
 const WORD_ROWS: usize = 4;
@@ -23,6 +25,13 @@ struct Word {
     row: u32,
 }
 
+/// One bit of a sieve.
+#[derive(Clone, Copy)]
+pub(super) struct Spot {
+    word: usize,
+    bit: u32,
+}
+
 impl Sieve {
     /// Of so many rows, whose upper halves ascend.
     pub fn new(rows: usize, upper: impl Fn(usize) -> u32) -> Self {
@@ -38,11 +47,18 @@ impl Sieve {
         sieve
     }
 
-    /// A row at or just before the first that has this upper half; `None` only if none has.
+    /// Where it tells of an upper half, which is asked for and not looked at yet; `None` only if no row has that.
     #[inline]
-    pub fn near(&self, upper: u32) -> Option<usize> {
+    pub fn spot(&self, upper: u32) -> Option<Spot> {
         let offset = upper.checked_sub(self.first).filter(|offset| u64::from(*offset) < self.span)?;
         let (word, bit) = self.place(offset);
+        prefetch(&self.words[word]);
+        Some(Spot { word, bit })
+    }
+
+    /// A row at or just before the first that has the upper half of a spot; `None` only if none has.
+    #[inline]
+    pub fn near(&self, Spot { word, bit }: Spot) -> Option<usize> {
         let Word { bits, row } = self.words[word];
         (bits & bit != 0).then(|| (row + (bits & (bit - 1)).count_ones()) as usize)
     }
@@ -71,6 +87,10 @@ mod tests {
         Sieve::new(uppers.len(), |row| uppers[row])
     }
 
+    fn near(sieve: &Sieve, upper: u32) -> Option<usize> {
+        sieve.near(sieve.spot(upper)?)
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(7), ..ProptestConfig::default() })]
 
@@ -84,9 +104,9 @@ mod tests {
             uppers.sort_unstable();
             let sieve = sieve(&uppers);
             for (row, upper) in uppers.iter().enumerate() {
-                prop_assert!(sieve.near(*upper).is_some_and(|near| near <= row));
+                prop_assert!(near(&sieve, *upper).is_some_and(|near| near <= row));
             }
-            prop_assert!(sieve.near(other >> shift).is_none_or(|near| near < uppers.len()));
+            prop_assert!(near(&sieve, other >> shift).is_none_or(|near| near < uppers.len()));
         }
     }
 
@@ -96,8 +116,8 @@ mod tests {
         let mut uppers: Vec<u32> = (0..10_000).map(upper).collect();
         uppers.sort_unstable();
         let sieve = sieve(&uppers);
-        let passed = (10_000..20_000).filter(|key| sieve.near(upper(*key)).is_some()).count();
-        let away: usize = uppers.iter().enumerate().map(|(row, upper)| row - sieve.near(*upper).unwrap()).sum();
+        let passed = (10_000..20_000).filter(|key| near(&sieve, upper(*key)).is_some()).count();
+        let away: usize = uppers.iter().enumerate().map(|(row, upper)| row - near(&sieve, *upper).unwrap()).sum();
         assert!(passed < 1_300 && away < 3_000, "{passed} passed, {away} rows away");
         assert_eq!(sieve.bytes(), 20_000);
     }

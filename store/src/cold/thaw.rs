@@ -8,7 +8,7 @@ use stoa_protocol::{DecodeError, RowBatch};
 use super::finder::Finder;
 use super::{Cold, ColdRow, Cursor, ignores_damage};
 use crate::GroupDigest;
-use crate::digest::{range_of, row_digest};
+use crate::digest::{Scratch, range_of, row_digest};
 use crate::group::Group;
 use crate::group_writer::GroupWriter;
 use crate::index::index_hash;
@@ -34,7 +34,7 @@ pub(crate) struct Thaw {
     seen: Sums,
     expected: Sums,
     version: RowBuffer,
-    scratch: Vec<u8>,
+    scratch: Scratch,
 }
 
 /// What rows come to.
@@ -55,7 +55,7 @@ impl Thaw {
             tombstones: table.tombstones,
             variable_bytes: table.variable_bytes,
         };
-        let (version, scratch) = (RowBuffer::default(), Vec::new());
+        let (version, scratch) = (RowBuffer::default(), Scratch::default());
         let left = table.rows + table.tombstones;
         let (cursor, finder) = (Cursor::new(&cold, seed), Finder::new(&cold));
         Self { cursor, finder, cold, left, seen: Sums::default(), expected, version, scratch }
@@ -73,7 +73,7 @@ impl Thaw {
 
     /// Bytes in the heap, without the chunks themselves.
     pub fn bytes(&self) -> usize {
-        let buffers = self.version.bytes.capacity() + self.scratch.capacity();
+        let buffers = self.version.bytes.capacity() + self.scratch.bytes();
         size_of::<Self>() + buffers + self.cursor.bytes() + self.finder.bytes() + self.cold.bytes()
     }
 }
@@ -175,7 +175,7 @@ impl GroupWriter {
         let Thaw { version, scratch, .. } = thaw;
         let (digest, bytes) = match row.lay_out_full(plan, version) {
             true => (row_digest(definition.id, row.key, version, plan, space.arena.shared(), scratch), 0),
-            false => row.digest(definition.id, plan, scratch)?,
+            false => row.digest(definition.id, plan, &mut scratch.any)?,
         };
         if !self.is_in_memory(space, hash, row.key) {
             self.take_in(space, thaw, row, hash)?;
