@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use super::{FaultKind, Step};
 use crate::chance::Chance;
 use crate::machine::{Crash, Machine};
-use crate::world::World;
+use crate::world::{World, now};
 
 /// How often a process in a crash loop starts and dies.
 const LOOPS: u32 = 10;
@@ -43,7 +45,8 @@ pub fn zone_down(world: &mut World, _: FaultKind, chance: &Chance, lasts: Durati
 pub fn hold(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duration) -> Option<Vec<Step>> {
     let still = some_that_run(world, chance)?;
     still.iter().for_each(|at| world.machines[*at].hold());
-    let back = move |world: &mut World| still.iter().for_each(|at| world.machines[*at].go_on());
+    let since = now();
+    let back = move |world: &mut World| still.iter().for_each(|at| go_on(world, *at, since));
     Some(vec![Step::new(lasts, back)])
 }
 
@@ -93,10 +96,11 @@ pub fn suspend(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duration
         world.machines[*at].suspend();
         world.machines[*at].clock().stop();
     }
+    let since = now();
     let back = move |world: &mut World| {
         for at in &still {
             world.machines[*at].clock().go_on();
-            world.machines[*at].go_on();
+            go_on(world, *at, since);
         }
     };
     Some(vec![Step::new(lasts, back)])
@@ -106,8 +110,15 @@ pub fn suspend(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duration
 pub fn kernel_suspend(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duration) -> Option<Vec<Step>> {
     let still = some_that_run(world, chance)?;
     still.iter().for_each(|at| world.machines[*at].suspend());
-    let back = move |world: &mut World| still.iter().for_each(|at| world.machines[*at].go_on());
+    let since = now();
+    let back = move |world: &mut World| still.iter().for_each(|at| go_on(world, *at, since));
     Some(vec![Step::new(lasts, back)])
+}
+
+/// A machine that has stood still since a moment goes on.
+fn go_on(world: &mut World, at: usize, since: Instant) {
+    world.observer.stood_still(world.machines[at].id(), since);
+    world.machines[at].go_on();
 }
 
 /// Machines that stand still together: mostly one that runs, at times all of its zone, or all but it.
