@@ -276,7 +276,7 @@ impl<D: Disk> RaftSnapshotBuilder<StoaTypes> for SnapshotBuilder<D> {
                 self.builds.failed.store(0, Ordering::Relaxed);
                 shelve(&self.newest, handle.clone());
                 self.snapshots.tidy().await;
-                Ok(Snapshot { meta: handle.meta.clone(), snapshot: handle })
+                Ok(self.told(handle))
             }
             // An error would halt the group, and a full device or a failed sync need not come again: nothing was built, the
             // last one and the log stay, and whoever wants the log cut asks again. The next one is written to new files.
@@ -291,13 +291,20 @@ impl<D: Disk> RaftSnapshotBuilder<StoaTypes> for SnapshotBuilder<D> {
                 self.builds.pausing.store(false, Ordering::Relaxed);
                 let last = self.newest.lock().expect("nothing panics while it holds a handle").clone();
                 let handle = last.unwrap_or_else(|| self.snapshots.nothing());
-                Ok(Snapshot { meta: handle.meta.clone(), snapshot: handle })
+                Ok(self.told(handle))
             }
         }
     }
 }
 
 impl<D: Disk> SnapshotBuilder<D> {
+    /// What Raft hears of the newest snapshot; it looks at the meta alone. One that a leader has sent may be on disk and not installed yet: taken
+    /// for built, it would never be. It covers what this build would have.
+    fn told(&self, newest: SnapshotHandle<D>) -> Snapshot<CommittedLeader, u64, Member, SnapshotHandle<D>> {
+        let meta = std::cmp::min_by_key(&newest.meta, &self.meta, |meta| reach(meta.last_log_id.as_ref())).clone();
+        Snapshot { meta, snapshot: newest }
+    }
+
     async fn write(&self, parts: Parts) -> io::Result<SnapshotHandle<D>> {
         let mut writer = self.snapshots.create(self.meta.clone()).await?;
         match self.write_parts(parts, &mut writer).await {
@@ -338,5 +345,46 @@ impl<D: Disk> SnapshotBuilder<D> {
             }
         }
         Ok(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use stoa_env::{Bounds, RealDisk};
+    use stoa_protocol::PartitionId;
+
+    use super::*;
+    use crate::types::log_id;
+
+    #[tokio::test]
+    async fn a_build_tells_of_nothing_beyond_itself_though_a_newer_snapshot_was_received() {
+        let dir = tempfile::tempdir().unwrap();
+        let (disk, bounds) = (RealDisk::new(dir.path()).unwrap(), Bounds::default());
+        let (snapshots, _) = SnapshotStore::open(disk, Path::new("snapshots"), PartitionId(3), &bounds).await.unwrap();
+        let meta = |index| SnapshotMeta { last_log_id: Some(log_id(1, index)), ..SnapshotMeta::default() };
+        let newest = Arc::default();
+        let told = async |index, part: io::Result<SnapshotPart>| {
+            let parts: Parts = Box::new(std::iter::once(part));
+            let mut builder = SnapshotBuilder {
+                parts: Some(parts).into(),
+                base: None,
+                snapshots: snapshots.clone(),
+                newest: Arc::clone(&newest),
+                builds: Arc::default(),
+                verdicts: Arc::default(),
+                meta: meta(index),
+            };
+            builder.build_snapshot().await.unwrap().meta
+        };
+        let (chunk, failure) = (|| Ok(SnapshotPart::Chunk("state".into())), || Err(io::Error::other("no room")));
+        assert_eq!(told(10, chunk()).await, meta(10));
+        assert_eq!(told(20, failure()).await, meta(10), "nothing newer is on disk");
+        let mut received = snapshots.create(meta(128)).await.unwrap();
+        received.write("received".into()).await.unwrap();
+        received.finish().await.unwrap();
+        assert_eq!(told(78, chunk()).await, meta(78));
+        assert_eq!(told(79, failure()).await, meta(79));
     }
 }
