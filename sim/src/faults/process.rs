@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use super::{FaultKind, Step};
 use crate::chance::Chance;
 use crate::machine::{Crash, Machine};
-use crate::world::{World, now};
+use crate::world::World;
 
 /// How often a process in a crash loop starts and dies.
 const LOOPS: u32 = 10;
@@ -45,8 +43,7 @@ pub fn zone_down(world: &mut World, _: FaultKind, chance: &Chance, lasts: Durati
 pub fn hold(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duration) -> Option<Vec<Step>> {
     let still = some_that_run(world, chance)?;
     still.iter().for_each(|at| world.machines[*at].hold());
-    let since = now();
-    let back = move |world: &mut World| still.iter().for_each(|at| go_on(world, *at, since));
+    let back = move |world: &mut World| still.iter().for_each(|at| world.machines[*at].go_on());
     Some(vec![Step::new(lasts, back)])
 }
 
@@ -96,11 +93,10 @@ pub fn suspend(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duration
         world.machines[*at].suspend();
         world.machines[*at].clock().stop();
     }
-    let since = now();
     let back = move |world: &mut World| {
         for at in &still {
             world.machines[*at].clock().go_on();
-            go_on(world, *at, since);
+            world.machines[*at].go_on();
         }
     };
     Some(vec![Step::new(lasts, back)])
@@ -110,15 +106,8 @@ pub fn suspend(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duration
 pub fn kernel_suspend(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duration) -> Option<Vec<Step>> {
     let still = some_that_run(world, chance)?;
     still.iter().for_each(|at| world.machines[*at].suspend());
-    let since = now();
-    let back = move |world: &mut World| still.iter().for_each(|at| go_on(world, *at, since));
+    let back = move |world: &mut World| still.iter().for_each(|at| world.machines[*at].go_on());
     Some(vec![Step::new(lasts, back)])
-}
-
-/// A machine that has stood still since a moment goes on.
-fn go_on(world: &mut World, at: usize, since: Instant) {
-    world.observer.stood_still(world.machines[at].id(), since);
-    world.machines[at].go_on();
 }
 
 /// Machines that stand still together: mostly one that runs, at times all of its zone, or all but it.

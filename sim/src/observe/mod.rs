@@ -7,11 +7,9 @@
 pub mod by_row;
 pub mod disk_log;
 pub mod frames;
-mod lost;
 pub mod snapshots;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -82,8 +80,6 @@ struct Inner {
     judged: Judged,
     /// Nodes whose disk is an old image of itself.
     old: BTreeSet<u64>,
-    /// When the machine of a node has stood still.
-    still: BTreeMap<u64, Vec<Range<Instant>>>,
     known: Known,
 }
 
@@ -105,6 +101,10 @@ struct Eye {
     /// What was on its disk before this one, and when that was lost.
     lost: Option<(Instant, DiskLog)>,
 }
+
+/// Between the moment at which a quorum has an entry and the answer to the client a disk may be lost. Afterwards what was on
+/// it still counts for so long.
+const LOST_COUNTS: Duration = Duration::from_secs(1);
 
 struct Judges {
     trace: Trace,
@@ -227,7 +227,6 @@ impl Observer {
             judges: Judges::new(trace),
             judged: Judged::default(),
             old: BTreeSet::new(),
-            still: BTreeMap::new(),
             known: Known::default(),
         };
         Self { inner: Arc::new(Mutex::new(inner)) }
@@ -267,11 +266,6 @@ impl Observer {
         if let Some(eye) = inner.nodes.get_mut(&node) {
             eye.lost = Some((now(), eye.log.clone()));
         }
-    }
-
-    /// The machine of node `node` has stood still from a moment until now.
-    pub fn stood_still(&self, node: u64, since: Instant) {
-        self.lock().still.entry(node).or_default().push(since..now());
     }
 
     /// Node `node` answers a request now.
@@ -457,11 +451,10 @@ impl Inner {
 
     fn judge_acknowledged(&mut self, by: u64, group: u64, index: u64) {
         self.judged.acknowledged += 1;
-        let Self { nodes, judges, still, .. } = self;
-        let still = still.get(&by).map_or(&[][..], Vec::as_slice);
+        let Self { nodes, judges, .. } = self;
         let disks: BTreeMap<u64, &GroupLog> = nodes.iter().map(|(node, eye)| (*node, eye.log.group(group))).collect();
         let lost = nodes.iter().filter_map(|(node, eye)| {
-            let (_, log) = eye.lost.as_ref().filter(|(at, _)| lost::counts(*at, now(), still))?;
+            let (_, log) = eye.lost.as_ref().filter(|(at, _)| now() - *at < LOST_COUNTS)?;
             Some((*node, log.group(group)))
         });
         let mut before = disks.clone();
