@@ -27,8 +27,11 @@ async fn with_one_node_of_three_nothing_is_acknowledged_and_reads_go_on() -> any
     let admin = cluster.client(ZONES[0]).await?;
     define(&admin).await?;
     let written = position(&admin, &writer(&admin).await?.write_rows(&rows(ITEMS, 1)).await?)?;
-    // All have all: from now on any node can answer for itself.
+    // All have all, and a leader has told them so: from now on any node can answer for itself.
     equal_digests(&admin).await?;
+    for node in cluster.nodes() {
+        serves(&cluster, &admin, node).await?;
+    }
 
     // The one that is left leads a partition, and must notice that it does no more.
     let partition = partitions(&admin).pop_first().context("a cluster has a partition")?;
