@@ -20,6 +20,8 @@
 //!
 //! The first good answer of a section wins; later ones are dropped, so rows of one section are never mixed.
 
+mod rounds;
+
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
@@ -30,6 +32,8 @@ use stoa_protocol::limits::{DEADLINE_US_MAX, FRAME_BYTES_MAX, READ_SECTIONS_MAX}
 use stoa_protocol::row_block::SectionRows;
 use stoa_protocol::{ErrorBody, ErrorClass, ErrorCode, MapVersion, NodeId, PartitionId};
 
+use self::rounds::round_pause;
+pub use self::rounds::{ROUND_PAUSE, ROUND_PAUSE_MAX};
 use crate::budget::HedgeBudget;
 use crate::peers::{PeerFailure, Peers};
 use crate::retry::jittered;
@@ -41,17 +45,6 @@ use crate::turns::Turn;
 /// that the longest deadline gives: a read ends at its deadline and not before, since a partition without a leader, or
 /// one that has yet to learn a schema, comes back within most deadlines.
 pub const SECTION_ATTEMPTS_MAX: u8 = 200;
-
-/// The pause after all replicas of a section have failed once; doubled each time, up to [`ROUND_PAUSE_MAX`].
-pub const ROUND_PAUSE: Duration = Duration::from_millis(2);
-
-/// The longest pause between two rounds: a partition that is down costs each of its readers three requests a second, and up
-/// to nine more in its last one.
-pub const ROUND_PAUSE_MAX: Duration = Duration::from_secs(1);
-
-/// With less time than this before the deadline no pause is cut short: so little may be slept through, and short reads of a
-/// busy cluster must not make it busier.
-const LAST_ROUNDS: Duration = Duration::from_millis(32);
 
 const _: () = assert!(
     // Each round but the first ten, and a few before the deadline, lasts half of the longest pause at the least.
@@ -648,13 +641,7 @@ impl MultiGet {
                 }
                 let section = &mut self.sections[at];
                 section.failed.clear();
-                let pause = ROUND_PAUSE.saturating_mul(1 << section.rounds.min(16)).min(ROUND_PAUSE_MAX);
-                let pause = jittered(pause, world.random);
-                // One that would sleep through the deadline is cut short, while an answer may still come: a partition that
-                // has a leader again is asked once more.
-                let left = self.deadline.since(now);
-                let cut = left / 4 * 3 + jittered(left / 8, world.random);
-                let pause = if pause >= left && left >= LAST_ROUNDS { cut } else { pause };
+                let pause = round_pause(section.rounds, self.deadline.since(now), world.random);
                 section.rounds = section.rounds.saturating_add(1);
                 section.resume = Some(now.plus(pause));
             }
