@@ -11,8 +11,7 @@ use stoa_protocol::frame::FramedBody;
 use stoa_protocol::key::KeyBlock;
 use stoa_protocol::message::{Caller, decode_request};
 use stoa_protocol::read::{Projection, ReadBody, ReadLevel, ReadRequest};
-use stoa_protocol::versions::REPARTITION_VERSION;
-use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex, PartitionId};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex, PartitionId, PartitionSetId};
 use stoa_raft::root::RootState;
 use stoa_raft::{Replica, Scan};
 
@@ -148,20 +147,23 @@ pub(super) fn followed<'s>(state: &'s RootState, who: &Who, id: FeatureGroupId) 
 }
 
 fn check_partitions(state: &RootState, group: &FeatureGroup, request: &ChangesRequest) -> Result<(), ErrorBody> {
-    let set = state.map.set(group.set).filter(|set| set.incarnation == request.incarnation);
-    let mut left: BTreeSet<PartitionId> = set.iter().flat_map(|set| &set.partitions).map(|of| of.id).collect();
-    let repartitions = state.repartitions.iter().filter(|of| set.is_some_and(|set| set.id == of.set));
-    left.extend(repartitions.flat_map(|of| of.source_parts().chain(&of.targets)).map(|part| part.partition));
-    // This node may not have heard of a split yet; it has no replica then.
-    let is_new = |partition: &PartitionId| {
-        set.is_some() && partition.0 >= state.next_id && state.cluster_version >= REPARTITION_VERSION
-    };
-    left.extend(request.after.iter().map(|(partition, _)| *partition).filter(is_new));
-    if !request.after.is_empty() && request.after.iter().all(|(partition, _)| left.remove(partition)) {
+    if may_be_of_set(state, group.set, request) {
         return Ok(());
     }
     let message = format!("name some partitions of {}, each once, in their present incarnation", group.full_name());
     Err(ErrorBody::new(ErrorCode::BadRequest, message))
+}
+
+/// Whether a request names some partitions, each once, that a set has, had, or may have by a newer root state.
+pub(super) fn may_be_of_set(state: &RootState, set: PartitionSetId, request: &ChangesRequest) -> bool {
+    let set = state.map.set(set).filter(|set| set.incarnation == request.incarnation);
+    let mut left: BTreeSet<PartitionId> = set.iter().flat_map(|set| &set.partitions).map(|of| of.id).collect();
+    let repartitions = state.repartitions.iter().filter(|of| set.is_some_and(|set| set.id == of.set));
+    left.extend(repartitions.flat_map(|of| of.source_parts().chain(&of.targets)).map(|part| part.partition));
+    // This node may not have heard of a split yet, nor of the cluster version that allows one; it has no replica then.
+    let is_new = |partition: &PartitionId| set.is_some() && partition.0 >= state.next_id;
+    left.extend(request.after.iter().map(|(partition, _)| *partition).filter(is_new));
+    !request.after.is_empty() && request.after.iter().all(|(partition, _)| left.remove(partition))
 }
 
 /// Moves a request past the entries that were looked at; false if there is something to tell instead.

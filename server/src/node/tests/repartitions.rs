@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use stoa_protocol::change_stream::ChangesRequest;
 use stoa_protocol::key::KeyBlock;
 use stoa_protocol::read::{Projection, ReadLevel, ReadRequest, ReadSection};
 use stoa_protocol::repartition::RepartitionRequest;
@@ -14,6 +15,7 @@ use stoa_raft::root::repartitions::Repartitioning;
 
 use super::cluster::{Cluster, TestNode, until};
 use crate::node::NODE_CALL_LIMIT;
+use crate::node::changes::may_be_of_set;
 
 /// A cluster that can split, and its one partition.
 async fn cluster_of_one_partition() -> (Cluster, PartitionId) {
@@ -79,4 +81,21 @@ async fn a_node_that_missed_a_whole_split_erases_the_source_and_serves_the_targe
             tokio::task::yield_now().await;
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_whose_root_state_is_older_than_splits_rejects_no_follower_of_a_new_partition() {
+    let (cluster, known) = cluster_of_one_partition().await;
+    let mut old = (*cluster.node(1).state()).clone();
+    old.cluster_version = REPARTITION_VERSION - 1;
+    let set = &old.map.sets[0];
+    let takes = |partition| {
+        let after = vec![(partition, None)];
+        may_be_of_set(
+            &old,
+            set.id,
+            &ChangesRequest { group: FeatureGroupId(1), incarnation: set.incarnation, wait_ms: 0, after },
+        )
+    };
+    assert_eq!([known, PartitionId(old.next_id), stoa_protocol::ROOT_PARTITION].map(takes), [true, true, false]);
 }
