@@ -217,6 +217,15 @@ impl Stage {
         Err(format!("no write of client {client} is acknowledged within {FORM_LIMIT:?}"))
     }
 
+    /// Lets time pass, with reads by lease that keep the leader awake: one that rests has no lease.
+    pub(super) async fn keep_lease(&mut self, leader: usize, time: Duration) {
+        let end = now() + time;
+        while now() < end {
+            self.world.pass(self.world.plan.timing.heartbeat).await;
+            self.read(leader, BY_LEASE, Duration::from_secs(2)).await;
+        }
+    }
+
     /// Reads all keys; the judges look at what comes.
     pub(super) async fn read(&mut self, client: usize, level: ReadLevel, deadline: Duration) -> bool {
         let keys = self.keys();
