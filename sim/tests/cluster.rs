@@ -87,6 +87,18 @@ async fn groups_that_take_seconds_to_start_are_each_formed_by_one_election_of_th
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_node_that_joins_last_forms_its_groups_by_one_election_too() {
+    // Four nodes; the last one has its replicas before the others have vouched for it.
+    let start = stoa_sim::world::now();
+    let mut world = World::new(Plan::draw(2819), stoa_sim::trace::Trace::new(start, None).unwrap(), start);
+    world.machines.iter_mut().for_each(|machine| machine.start());
+    world.pass(Duration::from_secs(8)).await;
+    let hosted = world.machines[3].node().unwrap().all_hosted();
+    let led = hosted.iter().filter(|hosted| hosted.replica.leads());
+    assert_eq!(led.map(|hosted| hosted.replica.standing().term).collect::<Vec<_>>(), [1]);
+}
+
 /// A cluster that has formed, and the header of a read for it.
 async fn formed() -> (World, FrameHeader) {
     let start = stoa_sim::world::now();

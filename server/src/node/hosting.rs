@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use stoa_catalog::KnownView;
 use stoa_env::{BootTime, Disk, JoinSet, Transport, planted};
-use stoa_protocol::map::{NodeInfo, PartitionInfo, PartitionSet};
+use stoa_protocol::map::{NodeInfo, PartitionInfo, PartitionSet, ReplicaInfo};
 use stoa_protocol::message::{Caller, Kind, SpareRequest, encode_request};
 use stoa_protocol::{FeatureGroupId, MapVersion, NodeId, PartitionId, ROOT_PARTITION, ReplicaId};
 use stoa_raft::root::RootState;
@@ -75,6 +75,8 @@ pub(super) struct Looks {
     asking: bool,
     /// Groups that may still be formed in this look.
     forms_left: usize,
+    /// Those that are being formed. Each waits for a sync, which they share.
+    forming: JoinSet<()>,
     gone: Gone,
     /// What [`Looks::lane_orders`] said last, and of which root state.
     lane_orders: Option<(MapVersion, Arc<LaneOrders>)>,
@@ -155,6 +157,7 @@ pub(super) async fn host_placed<D: Disk, T: Transport>(node: &Arc<Node<D, T>>, l
             host_one(node, &state, set, partition, looks).await;
         }
     }
+    each(std::mem::take(&mut looks.forming), drop).await;
     looks.gone.erase(node, &state).await;
 }
 
@@ -422,7 +425,10 @@ async fn form_if_nobody_has<D: Disk, T: Transport>(
         return looks.forget_forming(partition.id);
     }
     let preferred = partition.replicas.first().map(|replica| replica.node) == Some(node.info.id);
-    if looks.forms_left > 0 && (preferred || node.now() > overdue) {
+    // A request for votes goes to no node that has yet to vouch for this one, and the group would wait for a second election.
+    let is_heard = |of: &&ReplicaInfo| of.node == node.info.id || node.env.vouched.by(of.node);
+    let has_quorum = partition.replicas.iter().filter(is_heard).count() > partition.replicas.len() / 2;
+    if looks.forms_left > 0 && (preferred && has_quorum || node.now() > overdue) {
         let has_voted = hosted.replica.is_formed().await;
         if has_voted {
             // For one that has formed the group, and sends the first entry unless it is lost.
@@ -448,8 +454,13 @@ async fn form_if_nobody_has<D: Disk, T: Transport>(
             node.partitions.write().unwrap_or_else(|e| e.into_inner()).remove(&partition.id);
             // The next look starts it again.
             node.keep_recovered(partition.id, hosted.replica.end_formed(&members).await);
-        } else if let Err(error) = hosted.replica.form(&members).await {
-            tracing::warn!(partition = partition.id.0, %error, "forming a group");
+        } else {
+            let replica = hosted.replica.clone();
+            looks.forming.spawn(async move {
+                if let Err(error) = replica.form(&members).await {
+                    tracing::warn!(partition = replica.partition().0, %error, "forming a group");
+                }
+            });
         }
     }
 }
