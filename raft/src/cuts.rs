@@ -80,7 +80,7 @@ impl<D: Disk> Replica<D> {
                 self.halted(fatal.to_string());
                 return;
             }
-            self.cutting.notify_one();
+            self.pauses.end_one();
         }
         if after > bounds.after_max
             && applied > covered

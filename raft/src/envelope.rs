@@ -7,14 +7,14 @@
 
 use bytes::Bytes;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteResponse,
 };
 use serde::{Deserialize, Serialize};
 use stoa_protocol::codec::{DecodeError, Reader, Wire};
 use stoa_protocol::limits::FRAME_BYTES_MAX;
 use stoa_protocol::{PartitionId, ReplicaId};
 
+use crate::messages::{Appended, Candidacy};
 use crate::snapshots::ChunkInfo;
 use crate::types::{Command, StoaTypes, Vote};
 
@@ -38,9 +38,9 @@ pub enum RaftCall {
     /// Log entries, or a heartbeat.
     Append(AppendEntriesRequest<StoaTypes>),
     /// Asks for a vote.
-    Vote(VoteRequest<StoaTypes>),
+    Vote(Candidacy),
     /// Asks whether a vote would be granted.
-    PreVote(VoteRequest<StoaTypes>),
+    PreVote(Candidacy),
     /// Hands leadership over.
     Transfer(TransferLeaderRequest<StoaTypes>),
     /// Begins a snapshot, or goes on with it after an interruption; a transfer of another is dropped.
@@ -76,7 +76,7 @@ pub enum RaftCall {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum RaftAnswer {
     /// To [`RaftCall::Append`].
-    Append(AppendEntriesResponse<StoaTypes>),
+    Append(Appended),
     /// To [`RaftCall::Vote`] and [`RaftCall::PreVote`].
     Vote(VoteResponse<StoaTypes>),
     /// To [`RaftCall::Transfer`].
@@ -97,7 +97,7 @@ pub enum RaftAnswer {
 impl RaftAnswer {
     /// Whether it says that a leader was followed: entries were appended, or a heartbeat was taken.
     pub fn is_followed(&self) -> bool {
-        matches!(self, Self::Append(AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)))
+        matches!(self, Self::Append(Appended::All | Appended::UpTo(_)))
     }
 }
 
@@ -148,6 +148,21 @@ pub fn open_message<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Result<T, Dec
 mod tests {
     use super::*;
     use crate::types::{Entry, log_id};
+
+    #[test]
+    fn votes_and_answers_to_appends_have_the_bytes_of_the_first_release() {
+        fn bytes(message: impl Serialize) -> Vec<u8> {
+            bincode::serde::encode_to_vec(message, config()).unwrap()
+        }
+        let (vote, last_log_id) = (Vote::new(5, 2), Some(log_id(4, 9)));
+        assert_eq!(
+            bytes(RaftCall::Vote(Candidacy { vote, last_log_id, is_successor: true })),
+            [1, 5, 1, 2, 0, 1, 4, 9, 1]
+        );
+        let answers = [Appended::All, Appended::UpTo(last_log_id), Appended::Conflict, Appended::HigherVote(vote)];
+        let wanted: [&[u8]; 4] = [&[0, 0], &[0, 1, 1, 4, 9], &[0, 2], &[0, 3, 5, 1, 2, 0]];
+        assert_eq!(answers.map(RaftAnswer::Append).map(bytes), wanted);
+    }
 
     #[test]
     fn calls_come_back_and_damage_is_an_error() {

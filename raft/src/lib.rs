@@ -20,10 +20,12 @@ mod log;
 #[cfg(test)]
 mod lone;
 mod machine;
+mod messages;
 mod network;
 mod options;
 mod partition;
 mod partition_time;
+mod pauses;
 mod peers;
 mod promise;
 mod quiet;

@@ -21,6 +21,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use stoa_env::{Gauge, planted};
 use stoa_protocol::{PartitionId, ReplicaId};
 
+use crate::replica::forgets_leases;
 use crate::seam::Ends;
 use crate::types::{
     Entry, LogId, StoaTypes, Vote, decode_entry, decode_log_id, decode_vote, encode_entry, encode_log_id, encode_vote,
@@ -364,7 +365,7 @@ impl RaftLogReader<StoaTypes> for GroupLog {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(self.lock().vote)
+        Ok(self.lock().vote.map(|vote| Vote { committed: vote.committed && !forgets_leases(), ..vote }))
     }
 }
 

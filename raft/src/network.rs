@@ -7,8 +7,7 @@
 //! - Heartbeats keep openraft's limit, but for the [slack](crate::couriers) of a crowded node. They go by a connection and by tasks of their own, and they keep the lease unless appends are answered in time:
 //!   a slow append delays no election and no lease.
 //! - An append has the heartbeat interval and the time that its bytes, and some of those before it, take at [`APPEND_RATE_MIN`]. A lost call of few
-//!   bytes on a calm link is still noticed within about a heartbeat; nothing waits on it but this follower's own replication, which
-//!   openraft cancels if leadership ends.
+//!   bytes on a calm link is still noticed within about a heartbeat; nothing waits on it but this follower's own replication.
 //! - Its bytes are at most a window, which begins small, doubles with each success and halves with each failure, down to
 //!   one entry. So a link that is slower than the rate moves one entry at a time, as long as that fits its limit: an
 //!   entry of 2 MiB needs 1 MiB/s.
@@ -23,21 +22,23 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
+use openraft::EntryPayload;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
-use openraft::{EntryPayload, Snapshot};
+use openraft::type_config::alias::SnapshotOf;
 use stoa_env::{Channel, Disk, Gauge, Transport, planted};
 use stoa_protocol::{NodeId, PartitionId, ReplicaId};
-use tokio::sync::Notify;
 
 use crate::couriers::{Couriers, Lane};
 use crate::envelope::{Envelope, RaftAnswer, RaftCall, open_envelope, open_message};
 use crate::log::REPLICATION_BYTES_MAX;
+use crate::messages::Appended;
+use crate::pauses::Pauses;
 use crate::peers::Peers;
 use crate::replica::ReplicaEnvironment;
 use crate::snapshots::SnapshotHandle;
@@ -101,8 +102,7 @@ pub struct GroupNetwork<T, D> {
     transfers: Arc<AtomicU64>,
     acknowledged: Arc<Acknowledged>,
     appended: Gauge,
-    /// To be notified when the log is to be cut: Raft lets no entries go that a link is busy with.
-    pub cutting: Arc<Notify>,
+    pub(crate) pauses: Pauses,
     disk: PhantomData<D>,
 }
 
@@ -121,7 +121,7 @@ impl<T: Transport, D: Disk> GroupNetwork<T, D> {
             transfers,
             acknowledged,
             appended,
-            cutting: Arc::default(),
+            pauses: Pauses::new(),
             disk: PhantomData,
         }
     }
@@ -179,7 +179,7 @@ pub struct ReplicaLink<T, D> {
     is_refused: bool,
     /// Appends in a row that got no answer.
     unanswered: u32,
-    cutting: Arc<Notify>,
+    pauses: Pauses,
     acknowledged: Arc<Acknowledged>,
     /// Counts the bytes of entries of each append.
     appended: Gauge,
@@ -228,7 +228,7 @@ impl<T: Transport, D: Disk> RaftNetworkFactory<StoaTypes> for GroupNetwork<T, D>
             is_slow: false,
             is_refused: false,
             unanswered: 0,
-            cutting: self.cutting.clone(),
+            pauses: self.pauses.clone(),
             vouched: self.vouched.clone(),
             envelope: Envelope { partition: self.partition, to: ReplicaId(target), from: self.from },
             node: member.node(),
@@ -326,38 +326,30 @@ impl<T: Transport, D: Disk> ReplicaLink<T, D> {
     /// Notes what the follower has acknowledged, and refuses an answer that takes it back.
     fn believe(
         &self,
-        answer: AppendEntriesResponse<StoaTypes>,
+        answer: Appended,
         term: u64,
         before: Option<LogId>,
         last: Option<LogId>,
-    ) -> Result<AppendEntriesResponse<StoaTypes>, NetworkError<StoaTypes>> {
+    ) -> Result<AppendResult<StoaTypes>, NetworkError<StoaTypes>> {
         let to = self.envelope.to;
-        let acknowledged = match &answer {
-            AppendEntriesResponse::Success => last.or(before),
-            AppendEntriesResponse::PartialSuccess(upto) => *upto,
-            AppendEntriesResponse::Conflict => {
-                let lacking = before.filter(|id| self.acknowledged.has(to, term, id.index));
-                return match lacking {
-                    None => Ok(answer),
-                    Some(id) => {
-                        let why = format!(
-                            "replica {to} on node {} lacks entry {} of partition {}, which it has acknowledged: its files \
-                             were cut or rolled back; replace this replica",
-                            self.node, id.index, self.envelope.partition
-                        );
-                        if self.acknowledged.is_news(to, term) {
-                            tracing::error!("{why}");
-                        }
-                        Err(lost(why))
-                    }
-                };
+        let result =
+            answer.result(before, last).ok_or_else(|| lost(format!("an answer that does not fit: {answer:?}")))?;
+        match &result {
+            Ok(Some(matched)) => self.acknowledged.note(to, term, matched.index),
+            Err(AppendError::Conflict { log_id, .. }) if self.acknowledged.has(to, term, log_id.index) => {
+                let why = format!(
+                    "replica {to} on node {} lacks entry {} of partition {}, which it has acknowledged: its files \
+                     were cut or rolled back; replace this replica",
+                    self.node, log_id.index, self.envelope.partition
+                );
+                if self.acknowledged.is_news(to, term) {
+                    tracing::error!("{why}");
+                }
+                return Err(lost(why));
             }
-            _ => None,
-        };
-        if let Some(id) = acknowledged {
-            self.acknowledged.note(to, term, id.index);
+            _ => {}
         }
-        Ok(answer)
+        Ok(result)
     }
 
     /// After a refusal no entries are sent until an append without any is taken: a node that starts has other work than to throw them away.
@@ -378,9 +370,8 @@ impl<T: Transport, D: Disk> ReplicaLink<T, D> {
         &mut self,
         mut rpc: AppendEntriesRequest<StoaTypes>,
         heartbeat: Duration,
-    ) -> Result<AppendEntriesResponse<StoaTypes>, NetworkError<StoaTypes>> {
+    ) -> Result<AppendResult<StoaTypes>, NetworkError<StoaTypes>> {
         let (fitting, bytes) = self.window.fitting(&rpc.entries);
-        let cut = fitting < rpc.entries.len();
         rpc.entries.truncate(fitting);
         self.appended.note_len(bytes);
         let last = rpc.entries.last().map(|entry| entry.log_id);
@@ -390,10 +381,7 @@ impl<T: Transport, D: Disk> ReplicaLink<T, D> {
         match sent {
             Ok(RaftAnswer::Append(answer)) => {
                 self.window.grow();
-                match self.believe(answer, term, before, last)? {
-                    AppendEntriesResponse::Success if cut => Ok(AppendEntriesResponse::PartialSuccess(last)),
-                    answer => Ok(answer),
-                }
+                self.believe(answer, term, before, last)
             }
             Ok(RaftAnswer::NoRoom(why)) => {
                 // The node is well and its log has no room: less at a time, and not at once again.
@@ -403,7 +391,7 @@ impl<T: Transport, D: Disk> ReplicaLink<T, D> {
             }
             Ok(other) => Err(lost(format!("an answer that does not fit: {other:?}"))),
             // What was lost counts as taken: a follower that has it not is one of the quorum.
-            Err(_) if planted!(AckOnOneReplica) => Ok(AppendEntriesResponse::Success),
+            Err(_) if planted!(AckOnOneReplica) => Ok(Ok(last)),
             Err(error) => {
                 self.window.shrink();
                 if self.is_refused {
@@ -411,7 +399,7 @@ impl<T: Transport, D: Disk> ReplicaLink<T, D> {
                 } else if self.unanswered > 1 {
                     tokio::select! {
                         biased;
-                        () = self.cutting.notified() => {}
+                        () = self.pauses.ended() => {}
                         _ = stoa_env::timeout(SILENT_PAUSE, self.peers.next_answer(self.node)) => {}
                     }
                 }
@@ -446,7 +434,7 @@ impl<T: Transport, D: Disk> RaftNetworkV2<StoaTypes> for ReplicaLink<T, D> {
         &mut self,
         rpc: AppendEntriesRequest<StoaTypes>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<StoaTypes>, RPCError<StoaTypes>> {
+    ) -> Result<AppendResult<StoaTypes>, RPCError<StoaTypes>> {
         if !rpc.entries.is_empty() {
             return Ok(self.append_some(rpc, option.hard_ttl()).await?);
         }
@@ -461,10 +449,7 @@ impl<T: Transport, D: Disk> RaftNetworkV2<StoaTypes> for ReplicaLink<T, D> {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<
-        's,
-        Result<BoxStream<'s, Result<StreamAppendResult<StoaTypes>, RPCError<StoaTypes>>>, RPCError<StoaTypes>>,
-    >
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<StoaTypes>, RPCError<StoaTypes>>>, RPCError<StoaTypes>>>
     where
         S: Stream<Item = AppendEntriesRequest<StoaTypes>> + Send + Unpin + 'static,
     {
@@ -488,7 +473,7 @@ impl<T: Transport, D: Disk> RaftNetworkV2<StoaTypes> for ReplicaLink<T, D> {
         rpc: VoteRequest<StoaTypes>,
         option: RPCOption,
     ) -> Result<VoteResponse<StoaTypes>, RPCError<StoaTypes>> {
-        match self.call(Channel::Liveness, RaftCall::Vote(rpc), option.hard_ttl()).await? {
+        match self.call(Channel::Liveness, RaftCall::Vote(rpc.into()), option.hard_ttl()).await? {
             RaftAnswer::Vote(answer) => Ok(answer),
             other => Err(lost(format!("an answer that does not fit: {other:?}")).into()),
         }
@@ -499,7 +484,7 @@ impl<T: Transport, D: Disk> RaftNetworkV2<StoaTypes> for ReplicaLink<T, D> {
         rpc: VoteRequest<StoaTypes>,
         option: RPCOption,
     ) -> Result<VoteResponse<StoaTypes>, RPCError<StoaTypes>> {
-        match self.call(Channel::Liveness, RaftCall::PreVote(rpc), option.hard_ttl()).await? {
+        match self.call(Channel::Liveness, RaftCall::PreVote(rpc.into()), option.hard_ttl()).await? {
             RaftAnswer::Vote(answer) => Ok(answer),
             other => Err(lost(format!("an answer that does not fit: {other:?}")).into()),
         }
@@ -519,12 +504,7 @@ impl<T: Transport, D: Disk> RaftNetworkV2<StoaTypes> for ReplicaLink<T, D> {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot<
-            openraft::type_config::alias::CommittedLeaderIdOf<StoaTypes>,
-            u64,
-            Member,
-            SnapshotHandle<D>,
-        >,
+        snapshot: SnapshotOf<StoaTypes, SnapshotHandle<D>>,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<StoaTypes>, StreamingError<StoaTypes>> {

@@ -65,7 +65,7 @@ impl RaftTiming {
     }
 
     /// How long after a start a replica neither votes nor campaigns: the lease that it may have granted before, by the
-    /// slowest allowed clock. openraft forgets that lease at a restart.
+    /// slowest allowed clock.
     pub fn silence_after_start(&self) -> Duration {
         self.lease() + self.lease() * self.clock_drift_ppm / 1_000_000
     }

@@ -1,10 +1,10 @@
 //! What an answer binds a replica to. Whoever counts on it must find it after any crash, so it is on the replica's disk
 //! before the answer leaves it.
 
-use openraft::raft::AppendEntriesResponse;
 use stoa_protocol::ReplicaId;
 
 use crate::envelope::{RaftAnswer, RaftCall};
+use crate::messages::Appended;
 use crate::standing::LogPlace;
 
 /// What a replica has promised to another.
@@ -30,12 +30,10 @@ impl Promise {
                 let candidate = ReplicaId(asked.vote.leader_id.voted_for);
                 Some(Self::Vote { term: asked.vote.leader_id.term, candidate })
             }
-            (RaftCall::Append(append), RaftAnswer::Append(AppendEntriesResponse::Success)) => {
+            (RaftCall::Append(append), RaftAnswer::Append(Appended::All)) => {
                 append.entries.last().map(|entry| Self::Entries(place(&entry.log_id)))
             }
-            (RaftCall::Append(_), RaftAnswer::Append(AppendEntriesResponse::PartialSuccess(Some(id)))) => {
-                Some(Self::Entries(place(id)))
-            }
+            (RaftCall::Append(_), RaftAnswer::Append(Appended::UpTo(Some(id)))) => Some(Self::Entries(place(id))),
             _ => None,
         }
     }
@@ -50,7 +48,7 @@ mod tests {
     #[test]
     fn granted_votes_and_taken_entries_bind_and_nothing_else_does() {
         let vote = Vote::new(3, 2);
-        let asked = VoteRequest::<StoaTypes>::new(vote, None);
+        let asked = crate::messages::Candidacy::from(VoteRequest::<StoaTypes>::new(vote, None));
         let granted = |granted| RaftAnswer::Vote(VoteResponse::new(vote, None, granted));
         let bound = Promise::Vote { term: 3, candidate: ReplicaId(2) };
         assert_eq!(Promise::of(&RaftCall::Vote(asked.clone()), &granted(true)), Some(bound));
@@ -68,12 +66,12 @@ mod tests {
             })
         };
         let taken = Promise::Entries(LogPlace { index: 6, term: 3 });
-        let success = RaftAnswer::Append(AppendEntriesResponse::Success);
+        let success = RaftAnswer::Append(Appended::All);
         assert_eq!(Promise::of(&append(&[5, 6]), &success), Some(taken));
         assert_eq!(Promise::of(&append(&[]), &success), None, "a heartbeat");
-        let partial = RaftAnswer::Append(AppendEntriesResponse::PartialSuccess(Some(log_id(3, 6))));
+        let partial = RaftAnswer::Append(Appended::UpTo(Some(log_id(3, 6))));
         assert_eq!(Promise::of(&append(&[6, 7]), &partial), Some(taken));
-        let refused = RaftAnswer::Append(AppendEntriesResponse::Conflict);
+        let refused = RaftAnswer::Append(Appended::Conflict);
         assert_eq!(Promise::of(&append(&[5]), &refused), None);
     }
 }

@@ -192,12 +192,18 @@ impl<D: Disk> Replica<D> {
         let (ticked, was_awake) = (rest.ticks(), rest.is_awake());
         let value = step(&mut rest, self.context.clock.boot());
         if rest.ticks() != ticked {
-            self.raft.runtime_config().tick(rest.ticks());
+            self.set_timers(&rest);
         }
         if rest.is_awake() && !was_awake {
             self.woken.notify_waiters();
         }
         value
+    }
+
+    /// Starts or stops both: that of a leader's heartbeats, and that of elections.
+    pub(crate) fn set_timers(&self, rest: &Rest) {
+        self.raft.runtime_config().tick(rest.ticks());
+        self.raft.runtime_config().elect(rest.ticks() && !self.is_silent());
     }
 
     fn wake_if_moved(&self, rest: &mut Rest, now: BootTime) {

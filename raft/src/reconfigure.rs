@@ -119,7 +119,7 @@ impl<D: Disk> Replica<D> {
             at: LogIndex(stored.log_id().as_ref().map_or(0, |id| id.index)),
             committed: stored.log_id() == metrics.committed_membership_config.log_id(),
             voters: membership.get_joint_config().iter().map(|c| c.iter().filter_map(|id| of(*id)).collect()).collect(),
-            learners: membership.learner_ids().filter_map(of).collect(),
+            learners: membership.non_write_voter_ids().filter_map(of).collect(),
         }
     }
 
@@ -157,7 +157,7 @@ impl<D: Disk> Replica<D> {
         let at = {
             let metrics = self.metrics();
             let stored = &metrics.membership_config;
-            let is_learner = stored.membership().learner_ids().any(|id| id == learner.0);
+            let is_learner = stored.membership().non_write_voter_ids().any(|id| id == learner.0);
             let votes = stored.membership().voter_ids().any(|id| id == self.id().0);
             if !is_learner || !votes || stored.log_id() != metrics.committed_membership_config.log_id() {
                 return Ok(());

@@ -1,7 +1,7 @@
 //! One replica of one group: openraft around our log, machine and network, with the traps of openraft closed.
 //!
 //! - For [`RaftTiming::silence_after_start`] after a start it neither votes nor campaigns: it may have granted a lease
-//!   before, and openraft forgets that. A replica that never wrote anything has granted nothing and need not wait.
+//!   before, which openraft renews without a margin for drift. A replica that never wrote anything has granted nothing and need not wait.
 //! - Messages for another replica id are refused: ids are never reused, so these are of another life.
 //! - Proposals, and appends of other replicas that carry commands, are refused for lack of log space before openraft sees
 //!   them; afterwards it could only halt. Heartbeats, votes and memberships always go through.
@@ -33,8 +33,10 @@ use crate::couriers::Couriers;
 use crate::envelope::{RaftAnswer, RaftCall};
 use crate::log::{GroupLog, LogSize};
 use crate::machine::Machine;
+use crate::messages::Appended;
 use crate::network::GroupNetwork;
 use crate::options::RaftTiming;
+use crate::pauses::Pauses;
 use crate::peers::Peers;
 use crate::rest::Rest;
 use crate::runtime::{NodeContext, NodeInstant, with_timing};
@@ -94,7 +96,7 @@ pub struct Replica<D: Disk> {
     pub(crate) incoming: Incoming<D>,
     /// Proposals pass it; it is closed while leadership is handed over, and while one waits to wake the group.
     pub(crate) door: tokio::sync::RwLock<()>,
-    pub(crate) cutting: Arc<Notify>,
+    pub(crate) pauses: Pauses,
     silent_until: BootTime,
     caught_up: AtomicBool,
     /// The last term in which this replica began to hand its leadership over; 0 for none.
@@ -139,11 +141,10 @@ impl<D: Disk> Replica<D> {
         let machine = StateMachine::open(machine, snapshots.clone(), newest, env.applying.clone()).await?;
         let (restored, builds) = (machine.restored(), machine.builds());
         let network = GroupNetwork::new(env, partition, id);
-        let cutting = network.cutting.clone();
+        let pauses = network.pauses.clone();
         let config = env.timing.openraft_config(partition).validate().map_err(std::io::Error::other)?;
         let now = env.context.clock.boot();
-        let silence =
-            if untouched || planted!(VoteAfterRestart) { Duration::ZERO } else { env.timing.silence_after_start() };
+        let silence = if untouched || forgets_leases() { Duration::ZERO } else { env.timing.silence_after_start() };
         let raft = env
             .context
             .run(with_timing(
@@ -166,7 +167,7 @@ impl<D: Disk> Replica<D> {
             woken: Notify::new(),
             incoming: Incoming::new(snapshots, &env.context.bounds),
             door: tokio::sync::RwLock::default(),
-            cutting,
+            pauses,
             silent_until: now.plus(silence),
             caught_up: AtomicBool::new(false),
             handed_over: AtomicU64::new(0),
@@ -176,10 +177,7 @@ impl<D: Disk> Replica<D> {
             trouble: OnceLock::new(),
             tasks: TaskGroup::new(),
         });
-        replica.tasks.spawn(
-            "campaign after silence",
-            campaign_after_silence(replica.raft.clone(), env.context.clone(), silence),
-        );
+        replica.tasks.spawn("campaign after silence", campaign_after_silence(Arc::downgrade(&replica)));
         replica.tasks.spawn("watch for a halt", watch_for_halt(Arc::downgrade(&replica)));
         replica.tasks.spawn("thaw the machine", thaw(Arc::downgrade(&replica), restored, env.thawing.clone()));
         Ok(replica)
@@ -511,7 +509,11 @@ impl<D: Disk> Replica<D> {
                 if let Err(error) = self.give_room(&mut request.entries) {
                     return Ok(RaftAnswer::NoRoom(error.to_string()));
                 }
-                RaftAnswer::Append(self.raft.append_entries(request).await.map_err(|e| e.to_string())?)
+                let last = request.last_log_id();
+                RaftAnswer::Append(Appended::of(
+                    self.raft.append_entries(request).await.map_err(|e| e.to_string())?,
+                    last,
+                ))
             }
             RaftCall::Vote(_) | RaftCall::PreVote(_) if silent => {
                 return Err(format!(
@@ -523,8 +525,12 @@ impl<D: Disk> Replica<D> {
             RaftCall::PreVote(_) if self.with_rest(|rest, now| rest.stands_by_leader(now)) => {
                 return Err("the group rests, and its leader lives".into());
             }
-            RaftCall::Vote(request) => RaftAnswer::Vote(self.raft.vote(request).await.map_err(|e| e.to_string())?),
-            RaftCall::PreVote(request) => {
+            RaftCall::Vote(candidacy) => {
+                let request = candidacy.request(self.metrics().vote);
+                RaftAnswer::Vote(self.raft.vote(request).await.map_err(|e| e.to_string())?)
+            }
+            RaftCall::PreVote(candidacy) => {
+                let request = candidacy.request(self.metrics().vote);
                 let theirs = request.last_log_id;
                 let answer: VoteResponse<StoaTypes> = self.raft.pre_vote(request).await.map_err(|e| e.to_string())?;
                 self.campaign_if_ahead(theirs, answer.last_log_id).await;
@@ -580,10 +586,16 @@ impl<D: Disk> Replica<D> {
         self.tasks.abort_all();
         self.incoming.close().await;
         self.trouble.get_or_init(|| "it has ended".into());
-        if let Err(error) = self.context.run(self.raft.shutdown()).await {
+        if let Err(error) = self.context.run(self.raft.try_shutdown()).await {
             tracing::warn!(partition = self.partition.0, %error, "a replica ended with an error");
         }
+        self.pauses.end_all();
     }
+}
+
+/// As if a start ended the lease that was granted before: neither the silence nor openraft keeps it.
+pub(crate) fn forgets_leases() -> bool {
+    planted!(VoteAfterRestart)
 }
 
 /// What a proposer is told that the log does not take.
@@ -597,21 +609,21 @@ fn log_refusal(partition: PartitionId, error: &WalError) -> ErrorBody {
     ErrorBody { retry_after_ms, ..ErrorBody::new(code, format!("partition {partition}: {error}")) }
 }
 
-async fn campaign_after_silence<D: Disk>(
-    raft: openraft::Raft<StoaTypes, StateMachine<D>>,
-    context: NodeContext,
-    silence: Duration,
-) {
-    let until = context.clock.boot().plus(silence);
+async fn campaign_after_silence<D: Disk>(replica: std::sync::Weak<Replica<D>>) {
     // A sleep ends early by a boot clock that is slower than the monotonic one.
-    while context.clock.boot() < until {
-        stoa_env::sleep(until.since(context.clock.boot())).await;
+    while let Some(strong) = replica.upgrade() {
+        let left = strong.silent_until.since(strong.context.clock.boot());
+        if left.is_zero() {
+            return strong.with_rest(|rest, _| strong.set_timers(rest));
+        }
+        drop(strong);
+        stoa_env::sleep(left).await;
     }
-    raft.runtime_config().elect(true);
 }
 
 async fn watch_for_halt<D: Disk>(replica: std::sync::Weak<Replica<D>>) {
-    let Some(mut metrics) = replica.upgrade().map(|replica| replica.raft.server_metrics()) else { return };
+    // It changes seldom, and closes with the core. Metrics change with each message of a leader.
+    let Some(mut votes) = replica.upgrade().map(|replica| replica.raft.watch_vote_progress()) else { return };
     loop {
         let Some(strong) = replica.upgrade() else { return };
         if let Some(why) = strong.ended() {
@@ -619,7 +631,7 @@ async fn watch_for_halt<D: Disk>(replica: std::sync::Weak<Replica<D>>) {
             return;
         }
         drop(strong);
-        if metrics.changed().await.is_err() {
+        if votes.changed().await.is_err() {
             // The core has gone: say why, if it did not go because we shut it down.
             if let Some(strong) = replica.upgrade() {
                 strong.halted(strong.ended().unwrap_or_else(|| "its Raft core has ended".into()));

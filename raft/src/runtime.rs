@@ -32,42 +32,34 @@ tokio::task_local! {
     static TICKS: Ticks;
 }
 
-/// How often a group's core looks at its timers, in the tasks that it spawns.
+/// The moments at which a group's timers may run out: a little more than half of a heartbeat apart.
 ///
-/// openraft has it look every 13/64 of a heartbeat: a thousand groups of three nodes with 100 ms make 150,000 looks a second, and
-/// each heartbeat is up to a look late. A little more than half of a heartbeat is as good for both. Groups look at the same
-/// moments, so that their heartbeats share a bundle; the voters of one group do not, or they would campaign together. openraft has no
-/// setting for it, so its loop is known by its name; under another name it would go on as openraft has it.
+/// Groups have the same moments, so that their heartbeats share a bundle; the voters of one group do not, or they would campaign together.
 #[derive(Debug, Clone, Copy, Default)]
 struct Ticks {
     every: Duration,
     /// By how much the moments are shifted.
     phase: Duration,
-    /// What openraft's limits on calls are prolonged by. Calls end by limits of our own, which may be as much longer.
+    /// What openraft's patience with calls is prolonged by, before it warns. Calls end by limits of our own, which may be as much longer.
     slack: Duration,
-    /// Whether this task is the loop.
-    is_loop: bool,
 }
 
 impl Ticks {
-    /// The time until the next look. A sleep may end a little before its moment, which does not count twice.
-    fn pause(self, now: NodeInstant) -> Duration {
-        let early = self.every / 4;
-        self.every + early - Duration::from_nanos((now + self.phase + early).0 % nanos(self.every).max(1))
+    /// The first of the moments that is not before `due`.
+    fn at_or_after(self, due: NodeInstant) -> NodeInstant {
+        let moment = (due + self.phase).0.checked_next_multiple_of(nanos(self.every));
+        moment.map_or(due, |moment| NodeInstant(moment) - self.phase)
     }
 }
 
-/// In the name of the loop's type.
-const TICK_LOOP: &str = "::tick_loop";
-
-/// Starts a group's core, which looks at its timers as this timing needs it.
+/// Starts a group's core, whose timers have the moments that this timing needs.
 pub(crate) fn with_timing<F: Future>(
     timing: crate::RaftTiming,
     replica: stoa_protocol::ReplicaId,
     start: F,
 ) -> impl Future<Output = F::Output> {
     let (every, slack) = (timing.heartbeat * 27 / 50, timing.crowd_slack());
-    TICKS.scope(Ticks { every, phase: every / 3 * (replica.0 % 3) as u32, slack, is_loop: false }, start)
+    TICKS.scope(Ticks { every, phase: every / 3 * (replica.0 % 3) as u32, slack }, start)
 }
 
 impl NodeContext {
@@ -104,6 +96,14 @@ impl instant::Instant for NodeInstant {
     fn now() -> Self {
         let boot = CONTEXT.with(|context| context.clock.boot());
         Self(INSTANT_BASE + boot.0)
+    }
+
+    fn checked_add(&self, by: Duration) -> Option<Self> {
+        self.0.checked_add(by.as_nanos().try_into().ok()?).map(Self)
+    }
+
+    fn checked_sub(&self, by: Duration) -> Option<Self> {
+        self.0.checked_sub(by.as_nanos().try_into().ok()?).map(Self)
     }
 }
 
@@ -194,9 +194,7 @@ impl AsyncRuntime for StoaRuntime {
         T::Output: OptionalSend + 'static,
     {
         let context = CONTEXT.with(NodeContext::clone);
-        let is_loop = std::any::type_name::<T>().contains(TICK_LOOP);
-        let ticks = TICKS.try_with(|ticks| Ticks { is_loop, ..*ticks });
-        let ticks = ticks.unwrap_or(Ticks { is_loop, ..Ticks::default() });
+        let ticks = TICKS.try_get().unwrap_or_default();
         // Else the task would have room for it twice: before it runs, and while it does.
         let future = Box::pin(future);
         NodeJoinHandle(stoa_env::task::spawn_unwatched(async move { context.run(TICKS.scope(ticks, future)).await }))
@@ -207,11 +205,7 @@ impl AsyncRuntime for StoaRuntime {
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        let now = <NodeInstant as instant::Instant>::now();
-        let ticks = TICKS.try_with(|ticks| ticks.is_loop.then_some(*ticks)).ok().flatten();
-        #[cfg(test)]
-        tests::TICKED.fetch_add(u64::from(ticks.is_some()), std::sync::atomic::Ordering::Relaxed);
-        stoa_env::sleep(ticks.map_or(deadline - now, |ticks| ticks.pause(now)))
+        stoa_env::sleep(deadline - <NodeInstant as instant::Instant>::now())
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
@@ -219,7 +213,10 @@ impl AsyncRuntime for StoaRuntime {
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Self::Instant, future: F) -> Self::Timeout<R, F> {
-        stoa_env::timeout(deadline - <NodeInstant as instant::Instant>::now(), future)
+        let moment = TICKS.try_get().unwrap_or_default().at_or_after(deadline);
+        #[cfg(test)]
+        tests::TICKED.fetch_add(u64::from(moment > deadline), std::sync::atomic::Ordering::Relaxed);
+        stoa_env::timeout(moment - <NodeInstant as instant::Instant>::now(), future)
     }
 
     fn is_panic(join_error: &Self::JoinError) -> bool {
@@ -256,18 +253,26 @@ mod tests {
         openraft_rt::testing::Suite::<StoaRuntime>::test_all();
     }
 
-    /// Looks of groups' cores at their timers.
+    #[test]
+    fn timers_run_out_at_shared_moments_and_never_early() {
+        let ticks = Ticks { every: Duration::from_nanos(54), phase: Duration::from_nanos(18), ..Ticks::default() };
+        assert_eq!([36, 37, 89, 90, 91].map(|due| ticks.at_or_after(NodeInstant(due)).0), [36, 90, 90, 90, 144]);
+        assert_eq!(Ticks::default().at_or_after(NodeInstant(37)).0, 37, "outside a group");
+    }
+
+    /// Timers of groups that were put off to one of their moments.
     pub(super) static TICKED: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
 
     #[tokio::test]
-    async fn the_loop_in_which_openraft_looks_at_its_timers_is_known() {
+    async fn the_way_in_which_openraft_waits_for_its_timers_is_known() {
         let (_dir, replica) = crate::lone::start().await;
+        replica.form(&[(replica.id(), stoa_protocol::NodeId(1))]).await.unwrap();
         let ticked = async {
             while TICKED.load(std::sync::atomic::Ordering::Relaxed) < 3 {
                 stoa_env::sleep(Duration::from_millis(10)).await;
             }
         };
-        stoa_env::timeout(Duration::from_secs(30), ticked).await.expect("the loop has another name by now");
+        stoa_env::timeout(Duration::from_secs(30), ticked).await.expect("it waits in another way by now");
         replica.shutdown().await;
     }
 

@@ -16,6 +16,10 @@ impl Mpsc for Boxes {
     type Receiver<T: OptionalSend> = End<mpsc::Receiver<Box<T>>>;
     type WeakSender<T: OptionalSend> = End<mpsc::WeakSender<Box<T>>>;
 
+    fn buffer_size_range() -> std::ops::RangeInclusive<usize> {
+        1..=tokio::sync::Semaphore::MAX_PERMITS
+    }
+
     fn channel<T: OptionalSend>(buffer: usize) -> (Self::Sender<T>, Self::Receiver<T>) {
         let (sender, receiver) = mpsc::channel(buffer);
         (End(sender), End(receiver))

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
+use openraft::type_config::alias::SnapshotOf;
 use openraft::{EntryPayload, Snapshot};
 use stoa_env::{Disk, planted};
 use stoa_protocol::LogIndex;
@@ -219,9 +220,7 @@ impl<D: Disk> RaftStateMachine<StoaTypes> for StateMachine<D> {
         Ok(())
     }
 
-    async fn get_current_snapshot(
-        &mut self,
-    ) -> Result<Option<Snapshot<CommittedLeader, u64, Member, SnapshotHandle<D>>>, io::Error> {
+    async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<StoaTypes, SnapshotHandle<D>>>, io::Error> {
         Ok(self.newest().map(|handle| Snapshot { meta: handle.meta.clone(), snapshot: handle }))
     }
 }
@@ -234,9 +233,6 @@ fn shelve<D>(newest: &Mutex<Option<SnapshotHandle<D>>>, snapshot: SnapshotHandle
         *newest = Some(snapshot);
     }
 }
-
-use crate::types::Member;
-type CommittedLeader = openraft::type_config::alias::CommittedLeaderIdOf<StoaTypes>;
 
 /// The pause after a snapshot that was given up; twice as long after each one more, so many times at the most.
 const GIVEN_UP_PAUSE: Duration = Duration::from_millis(250);
@@ -263,7 +259,7 @@ pub struct SnapshotBuilder<D> {
 impl<D: Disk> RaftSnapshotBuilder<StoaTypes> for SnapshotBuilder<D> {
     type SnapshotData = SnapshotHandle<D>;
 
-    async fn build_snapshot(&mut self) -> Result<Snapshot<CommittedLeader, u64, Member, SnapshotHandle<D>>, io::Error> {
+    async fn build_snapshot(&mut self) -> Result<SnapshotOf<StoaTypes, SnapshotHandle<D>>, io::Error> {
         let parts = self.parts.lock().expect("only this call locks it").take();
         let parts = parts.ok_or_else(|| io::Error::other("a snapshot is built once"))?;
         let through = LogIndex(self.meta.last_log_id.map_or(0, |id| id.index));
@@ -300,7 +296,7 @@ impl<D: Disk> RaftSnapshotBuilder<StoaTypes> for SnapshotBuilder<D> {
 impl<D: Disk> SnapshotBuilder<D> {
     /// What Raft hears of the newest snapshot; it looks at the meta alone. One that a leader has sent may be on disk and not installed yet: taken
     /// for built, it would never be. It covers what this build would have.
-    fn told(&self, newest: SnapshotHandle<D>) -> Snapshot<CommittedLeader, u64, Member, SnapshotHandle<D>> {
+    fn told(&self, newest: SnapshotHandle<D>) -> SnapshotOf<StoaTypes, SnapshotHandle<D>> {
         let meta = std::cmp::min_by_key(&newest.meta, &self.meta, |meta| reach(meta.last_log_id.as_ref())).clone();
         Snapshot { meta, snapshot: newest }
     }

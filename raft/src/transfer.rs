@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::Snapshot;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, SnapshotResponse};
 use stoa_env::{BootTime, Bounds, Disk, Gauge, Hold};
 use tokio::sync::{Mutex, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 
@@ -88,11 +88,11 @@ impl<D: Disk> Incoming<D> {
         let heartbeat =
             AppendEntriesRequest { vote: asked.vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
         match raft.append_entries(heartbeat).await.map_err(|e| e.to_string())? {
-            AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => {}
-            AppendEntriesResponse::HigherVote(vote) => {
+            Ok(_) => {}
+            Err(AppendError::HigherVote(vote)) => {
                 return Ok(RaftAnswer::SnapshotInstalled(SnapshotResponse { vote }));
             }
-            AppendEntriesResponse::Conflict => {
+            Err(AppendError::Conflict { .. }) => {
                 return Err("a log that begins at nothing conflicts with this one".into());
             }
         }

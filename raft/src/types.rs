@@ -105,11 +105,8 @@ impl<'de> Deserialize<'de> for Command {
             fn visit_bytes<E>(self, bytes: &[u8]) -> Result<Command, E> {
                 Ok(Command::new(Bytes::copy_from_slice(bytes)))
             }
-            fn visit_byte_buf<E>(self, bytes: Vec<u8>) -> Result<Command, E> {
-                Ok(Command::new(bytes.into()))
-            }
         }
-        deserializer.deserialize_byte_buf(Visitor)
+        deserializer.deserialize_bytes(Visitor)
     }
 }
 

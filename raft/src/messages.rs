@@ -1,0 +1,97 @@
+//! The messages whose bytes on the wire are not those of openraft's own types. Nodes of all releases read them, so their fields keep their order.
+
+use openraft::raft::{AppendError, AppendResult, VoteRequest};
+use serde::{Deserialize, Serialize};
+
+use crate::types::{LogId, StoaTypes, Vote};
+
+/// What became of an append.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Appended {
+    /// All of it is durable.
+    All,
+    /// The log is durable and equal to the leader's up to here.
+    UpTo(Option<LogId>),
+    /// The log lacks the entry that the append follows.
+    Conflict,
+    /// The sender leads no more.
+    HigherVote(Vote),
+}
+
+impl Appended {
+    /// What Raft has said to an append that ends at `last`.
+    pub(crate) fn of(result: AppendResult<StoaTypes>, last: Option<LogId>) -> Self {
+        match result {
+            Ok(matched) if matched == last => Self::All,
+            Ok(matched) => Self::UpTo(matched),
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
+        }
+    }
+
+    /// What it says of the append that follows `before` and ends at `last`; `None` if it cannot be an answer to that.
+    pub(crate) fn result(self, before: Option<LogId>, last: Option<LogId>) -> Option<AppendResult<StoaTypes>> {
+        match self {
+            Self::All => Some(Ok(last)),
+            Self::UpTo(matched) => (before..=last).contains(&matched).then_some(Ok(matched)),
+            Self::Conflict => Some(Err(AppendError::Conflict { log_id: before?, hint: None })),
+            Self::HigherVote(vote) => Some(Err(AppendError::HigherVote(vote))),
+        }
+    }
+}
+
+/// A request for a vote.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Candidacy {
+    /// The candidate and its term.
+    pub vote: Vote,
+    /// The end of its log.
+    pub last_log_id: Option<LogId>,
+    /// Whether the leader of the term before has handed over to it.
+    pub is_successor: bool,
+}
+
+impl From<VoteRequest<StoaTypes>> for Candidacy {
+    fn from(VoteRequest { vote, last_log_id, leadership_transfer_from }: VoteRequest<StoaTypes>) -> Self {
+        Self { vote, last_log_id, is_successor: leadership_transfer_from.is_some() }
+    }
+}
+
+impl Candidacy {
+    /// The request to a voter whose vote is `own`. A term has one leader, so a voter that follows the one of the term before knows who has handed
+    /// over. The lease of any other leader holds.
+    pub(crate) fn request(self, own: Vote) -> VoteRequest<StoaTypes> {
+        let follows_it = own.committed && self.vote.leader_id.term.checked_sub(1) == Some(own.leader_id.term);
+        let leadership_transfer_from = (self.is_successor && follows_it).then_some(own);
+        VoteRequest { vote: self.vote, last_log_id: self.last_log_id, leadership_transfer_from }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::log_id;
+
+    #[test]
+    fn an_answer_says_to_the_leader_what_the_follower_said_and_nothing_beyond_the_append() {
+        let (before, last) = (Some(log_id(1, 4)), Some(log_id(2, 7)));
+        let conflict = AppendError::Conflict { log_id: log_id(1, 4), hint: None };
+        for said in [Ok(last), Ok(before), Err(conflict), Err(AppendError::HigherVote(Vote::new(3, 2)))] {
+            assert_eq!(Appended::of(said.clone(), last).result(before, last), Some(said));
+        }
+        assert_eq!(Appended::UpTo(Some(log_id(2, 8))).result(before, last), None);
+        assert_eq!(Appended::Conflict.result(None, last), None);
+    }
+
+    #[test]
+    fn a_successor_ends_the_lease_of_the_leader_before_it_and_no_other() {
+        let ended = |is_successor, own| {
+            Candidacy { vote: Vote::new(5, 2), last_log_id: None, is_successor }.request(own).leadership_transfer_from
+        };
+        let leader = Vote::new_committed(4, 1);
+        assert_eq!((ended(true, leader), ended(false, leader)), (Some(leader), None));
+        for other in [Vote::new_committed(3, 1), Vote::new_committed(5, 3), Vote::new(4, 1)] {
+            assert_eq!(ended(true, other), None);
+        }
+    }
+}
