@@ -102,7 +102,11 @@ enum What {
     Report(report::ReportCommand),
 }
 
+#[global_allocator]
+static HEAP: stoa::cli::Heap = stoa::cli::Heap;
+
 fn main() -> ExitCode {
+    stoa::cli::begin_in_small_pages();
     let Bench { what } = Bench::parse();
     // As `stoa node` does; and a load that waits for its own code would blame the node.
     let _not_allowed = stoa::cli::keep_code_in_memory();

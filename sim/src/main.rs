@@ -83,6 +83,9 @@ enum What {
     Bugs(BugsOptions),
 }
 
+#[global_allocator]
+static HEAP: stoa::cli::Heap = stoa::cli::Heap;
+
 fn main() -> ExitCode {
     let result = match Sim::parse().what {
         What::Run { seed, trace, overrides } => one(seed, trace.as_deref(), &overrides),

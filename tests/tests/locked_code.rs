@@ -25,5 +25,6 @@ async fn a_node_locks_its_code_in_memory_and_not_the_heaps_of_its_threads() -> a
     // The heap of a thread ends at a multiple of 64 MiB, with what it has not used yet. The guard of the stack for signals is one page.
     let is_reserved = |mapping: &&str| mapping.contains("000000 ---p 00000000 00:00 ");
     anyhow::ensure!(!locked.iter().any(is_reserved), "{locked:#?}");
+    anyhow::ensure!(locked.iter().all(|mapping| mapping.contains(" /")), "files alone: {locked:#?}");
     Ok(())
 }

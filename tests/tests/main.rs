@@ -17,6 +17,7 @@ mod few_files;
 mod full_disk;
 mod full_memory;
 mod hanging_disk;
+mod heap_pages;
 mod http_port;
 mod keys_and_values;
 mod leader_killed;

@@ -15,7 +15,7 @@ pub struct MadeWith {
     pub target: String,
     /// What is the processor's that code asks for when it runs: checksums and copies choose by it.
     pub cpu: String,
-    /// The C library, whose allocator and copies are counted.
+    /// The C library, whose copies are counted.
     pub libc: String,
     /// Valgrind.
     pub valgrind: String,

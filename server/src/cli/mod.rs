@@ -38,7 +38,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use futures_util::future::LocalBoxFuture;
 
 use crate::dev::DevCommand;
-pub use crate::machine::keep_code_in_memory;
+pub use crate::machine::{Heap, begin_in_small_pages, keep_code_in_memory};
 pub use connect::Connect;
 pub use keys::parse_key;
 use log::Log;
@@ -61,6 +61,7 @@ pub fn main() -> ExitCode {
 
 /// As [`main`], for a program that was built from `commit`; empty if that is not known.
 pub fn main_of(commit: &str) -> ExitCode {
+    begin_in_small_pages();
     let release = env!("CARGO_PKG_VERSION");
     let version = if commit.is_empty() { release.to_owned() } else { format!("{release} ({commit})") };
     let cli = Cli::from_arg_matches(&Cli::command().version(&*version.leak()).get_matches())

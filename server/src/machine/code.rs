@@ -3,13 +3,12 @@
 //! A kernel that wants memory drops pages of code like those of any file, the least used first. Those are the ones that elect a leader or refuse
 //! a read: when a zone is lost, a node would first wait for its device.
 
-use rustix::mm::{MlockAllFlags, mlockall};
+use super::mapping::Mapping;
 
-/// Has the kernel keep each page of the program that has been used once. To be called before any thread starts: it holds for all that is
-/// mapped by now, and the heap of a thread could not be given back.
+/// Has the kernel keep each page of the program and its libraries that has been used once. To be called before any other file is mapped.
 ///
 /// # Errors
-/// If the process may not lock as much as it has mapped.
+/// If the process may not lock as much.
 pub fn keep_code_in_memory() -> std::io::Result<()> {
-    Ok(mlockall(MlockAllFlags::CURRENT | MlockAllFlags::ONFAULT)?)
+    Mapping::all()?.iter().filter(|mapping| mapping.is_file).try_for_each(Mapping::lock)
 }

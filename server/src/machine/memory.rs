@@ -30,6 +30,7 @@ pub(super) async fn watch<D: Disk, T: Transport>(node: Weak<Node<D, T>>, max: u6
             Ok(status) => strong.note_memory(of_process(&status, max)).await,
             Err(error) => return tracing::warn!(%error, "what memory this process has is not known, and has no limit"),
         }
+        super::heap::fit(strong.room().own, max);
         // Rows that are refused wake no group.
         let (is_tight, lull) = (strong.is_tight(), strong.lull(LOOK_EVERY));
         drop(strong);

@@ -7,12 +7,16 @@
 //! - [`names`]: where this node and its neighbours are.
 //! - [`memory`]: what the process has, and may have.
 //! - [`code`]: the program's pages stay in memory.
+//! - [`heap`]: the allocator, and the size of its pages.
+//! - [`mapping`]: what both ask of the kernel.
 //! - [`telemetry`]: the last hour, and spans.
 
 mod certificates;
 mod code;
 mod data_dir;
+mod heap;
 mod issuer;
+mod mapping;
 mod memory;
 mod names;
 mod telemetry;
@@ -32,6 +36,7 @@ use crate::node::{Fit, Node, NodeOptions, RepartitionOptions, World};
 use certificates::Certificates;
 pub use code::keep_code_in_memory;
 pub(crate) use data_dir::{DataDir, DataDirError};
+pub use heap::{Heap, begin_in_small_pages};
 
 /// How long an orderly end may take before the process ends anyhow; everything acknowledged is durable.
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(2);

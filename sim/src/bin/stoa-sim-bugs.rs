@@ -15,6 +15,9 @@ struct Bugs {
     options: BugsOptions,
 }
 
+#[global_allocator]
+static HEAP: stoa::cli::Heap = stoa::cli::Heap;
+
 fn main() -> ExitCode {
     match hunt(&Bugs::parse().options) {
         Ok(()) => ExitCode::SUCCESS,

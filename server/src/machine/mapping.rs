@@ -1,0 +1,75 @@
+//! The mappings of this process, and wishes to the kernel about their pages. No wish changes a byte or who may touch it, so none can do harm
+//! to whatever lies at an address; where nothing does, it fails.
+
+#![allow(unsafe_code)] // no library asks this for memory that it does not own
+
+use std::ops::Range;
+use std::{io, ptr};
+
+/// Since Linux 6.1; libc names it for glibc alone.
+const MADV_COLLAPSE: libc::c_int = 25;
+const HUGE_PAGE_BYTES: usize = 2 << 20;
+
+/// One that may be read.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Mapping {
+    pub addresses: Range<usize>,
+    pub is_file: bool,
+}
+
+impl Mapping {
+    pub fn all() -> io::Result<Vec<Self>> {
+        Ok(String::from_utf8_lossy(&std::fs::read("/proc/self/maps")?).lines().filter_map(Self::of_line).collect())
+    }
+
+    /// Its pages stay in memory once they have been used.
+    pub fn lock(&self) -> io::Result<()> {
+        let first = ptr::without_provenance(self.addresses.start);
+        // SAFETY: see the top of the file.
+        match unsafe { libc::mlock2(first, self.addresses.len(), libc::MLOCK_ONFAULT) } {
+            0 => Ok(()),
+            _ => Err(io::Error::last_os_error()),
+        }
+    }
+
+    /// It gets no huge pages from now on.
+    pub fn keep_pages_small(&self) {
+        advise(self.addresses.clone(), libc::MADV_NOHUGEPAGE);
+    }
+
+    /// It gets huge pages, if the system has any; what is in use is copied into such.
+    pub fn make_pages_huge(&self) {
+        advise(self.addresses.clone(), libc::MADV_HUGEPAGE);
+        // One by one: a call ends at the first that cannot be had.
+        for page in self.addresses.start.div_ceil(HUGE_PAGE_BYTES)..self.addresses.end / HUGE_PAGE_BYTES {
+            advise(page * HUGE_PAGE_BYTES..(page + 1) * HUGE_PAGE_BYTES, MADV_COLLAPSE);
+        }
+    }
+
+    fn of_line(line: &str) -> Option<Self> {
+        let mut fields = line.split_ascii_whitespace();
+        let ((start, end), rights, inode) = (fields.next()?.split_once('-')?, fields.next()?, fields.nth(2)?);
+        let addresses = usize::from_str_radix(start, 16).ok()?..usize::from_str_radix(end, 16).ok()?;
+        rights.starts_with('r').then_some(Self { addresses, is_file: inode != "0" })
+    }
+}
+
+fn advise(addresses: Range<usize>, about_size: libc::c_int) {
+    // SAFETY: see the top of the file; all three callers advise on the size of pages.
+    unsafe { libc::madvise(ptr::without_provenance_mut(addresses.start), addresses.len(), about_size) };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn code_lies_in_a_file_and_the_heap_in_none() {
+        let boxed = Box::new(0_u8);
+        let all = Mapping::all().unwrap();
+        let is_file = |at: usize| all.iter().find(|of| of.addresses.contains(&at)).map(|of| of.is_file);
+        assert_eq!(is_file((advise as *const ()).addr()), Some(true));
+        assert_eq!(is_file(ptr::from_ref(&*boxed).addr()), Some(false));
+        assert_eq!(Mapping::of_line("1000-2000 ---p 0 fe:00 7 /a gap of/libc.so"), None);
+    }
+}

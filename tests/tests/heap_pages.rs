@@ -1,0 +1,45 @@
+//! The heap of a node lies in small pages while the node is small, and in huge ones once it is large.
+
+use anyhow::{Context, ensure};
+use stoa::local_cluster::ZONES;
+use stoa_client::WriteRow;
+use stoa_protocol::Value;
+use stoa_tests::items::{FIRST_EVENT_US, define, position, writer};
+use stoa_tests::wait::until;
+
+use crate::PROGRAM;
+
+/// Writes of a megabyte each, which the log and the rows both keep: enough for a node to count as large.
+const WRITES: i64 = 160;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_asks_for_huge_pages_only_when_it_has_grown() -> anyhow::Result<()> {
+    if !std::path::Path::new("/sys/kernel/mm/transparent_hugepage").exists() {
+        return stoa_tests::skip("this kernel has no huge pages");
+    }
+    let mut cluster = stoa_tests::start("heap_pages", PROGRAM, 2).await?;
+    let (client, node) = (cluster.client(ZONES[0]).await?, cluster.process_id(1)?);
+    define(&client).await?;
+    ensure!(heap_has_flag(node, "nh")?, "an empty node may get huge pages");
+    let writer = writer(&client).await?;
+    for first in (0..WRITES).map(|write| write * 16).take_while(|_| matches!(heap_has_flag(node, "nh"), Ok(true))) {
+        let values = |item| Some(vec![Value::Int(1), Value::String(format!("{item:65000}"))]);
+        let row = |item: i64| WriteRow {
+            key: vec![item.into()],
+            event_time: FIRST_EVENT_US,
+            sequence: 0,
+            values: values(item),
+        };
+        position(&client, &writer.write_rows(&(first..first + 16).map(row).collect::<Vec<_>>()).await?)?;
+    }
+    until("huge pages", async || heap_has_flag(node, "hg")?.then_some(()).context("they are small")).await?;
+    cluster.stop().await;
+    Ok(())
+}
+
+/// The heap is the one mapping of a GiB.
+fn heap_has_flag(process: u32, flag: &str) -> anyhow::Result<bool> {
+    let maps = std::fs::read_to_string(format!("/proc/{process}/smaps"))?;
+    let mut lines = maps.lines().skip_while(|line| !line.split_ascii_whitespace().eq(["Size:", "1048576", "kB"]));
+    Ok(lines.find(|line| line.starts_with("VmFlags:")).context("there is no heap")?.split(' ').any(|has| has == flag))
+}
