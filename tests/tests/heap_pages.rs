@@ -1,23 +1,25 @@
 //! The heap of a node lies in small pages while the node is small, and in huge ones once it is large.
 
 use anyhow::{Context, ensure};
-use stoa::local_cluster::ZONES;
+use stoa::local_cluster::{LocalCluster, LocalClusterOptions, ZONES};
 use stoa_client::WriteRow;
 use stoa_protocol::Value;
 use stoa_tests::items::{FIRST_EVENT_US, define, position, writer};
-use stoa_tests::wait::until;
+use stoa_tests::wait::{LIMIT, until};
 
 use crate::PROGRAM;
 
-/// Writes of a megabyte each, which the log and the rows both keep: enough for a node to count as large.
-const WRITES: i64 = 160;
+/// Writes of a megabyte each, at the most: the rows alone make a node large before that.
+const WRITES: i64 = 320;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_asks_for_huge_pages_only_when_it_has_grown() -> anyhow::Result<()> {
     if !std::path::Path::new("/sys/kernel/mm/transparent_hugepage").exists() {
         return stoa_tests::skip("this kernel has no huge pages");
     }
-    let mut cluster = stoa_tests::start("heap_pages", PROGRAM, 2).await?;
+    let mut options = LocalClusterOptions { partitions: 2, ..LocalClusterOptions::new("heap_pages", PROGRAM) };
+    options.config += "memory: {max_mib: 2048}\n";
+    let mut cluster = LocalCluster::start(options, LIMIT).await?;
     let (client, node) = (cluster.client(ZONES[0]).await?, cluster.process_id(1)?);
     define(&client).await?;
     ensure!(heap_has_flag(node, "nh")?, "an empty node may get huge pages");
