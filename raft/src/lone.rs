@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa_env::{Bounds, Channel, OsEntropy, Peer, RealClock, RealDisk, Transport, TransportError};
+use stoa_env::{Bounds, Channel, Clock, OsEntropy, Peer, RealClock, RealDisk, Transport, TransportError};
 use stoa_protocol::{ClusterId, ROOT_PARTITION, ReplicaId};
 use tokio::sync::Semaphore;
 
@@ -24,11 +24,24 @@ impl Transport for Alone {
 
 /// The replica, and the directory that it needs.
 pub(crate) async fn start() -> (tempfile::TempDir, Arc<Replica<RealDisk>>) {
-    start_with(RecoveredGroup::default(), Arc::new(Semaphore::new(0))).await
+    start_by(Arc::new(RealClock)).await
+}
+
+/// The same by another clock.
+pub(crate) async fn start_by(clock: Arc<dyn Clock>) -> (tempfile::TempDir, Arc<Replica<RealDisk>>) {
+    open(clock, RecoveredGroup::default(), Arc::new(Semaphore::new(0))).await
 }
 
 /// The same with a log, and with turns to thaw.
 pub(crate) async fn start_with(
+    recovered: RecoveredGroup,
+    thawing: Arc<Semaphore>,
+) -> (tempfile::TempDir, Arc<Replica<RealDisk>>) {
+    open(Arc::new(RealClock), recovered, thawing).await
+}
+
+async fn open(
+    clock: Arc<dyn Clock>,
     mut recovered: RecoveredGroup,
     thawing: Arc<Semaphore>,
 ) -> (tempfile::TempDir, Arc<Replica<RealDisk>>) {
@@ -43,7 +56,7 @@ pub(crate) async fn start_with(
         wal,
         peers: Peers::new(Alone, ClusterId(1)),
         vouched: Vouched::default(),
-        context: NodeContext { clock: Arc::new(RealClock), entropy: Arc::new(OsEntropy), bounds: Bounds::default() },
+        context: NodeContext { clock, entropy: Arc::new(OsEntropy), bounds: Bounds::default() },
         timing: RaftTiming::default(),
         budget: NodeBudget::default(),
         couriers: crate::Couriers::default(),

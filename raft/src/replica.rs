@@ -266,8 +266,10 @@ impl<D: Disk> Replica<D> {
             }
             self.raft.client_write(command).await
         });
+        let end = self.context.clock.boot().plus(limit);
         match self.while_waking(waking, stoa_env::timeout(limit, written)).await {
-            Ok(Ok(response)) => Ok(response.data),
+            // Timers stand still while a machine is suspended, and what voters said before may hold no more.
+            Ok(Ok(response)) if self.context.clock.boot() <= end => Ok(response.data),
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))))
                 if forward.reason == ForwardReason::LeaseExpired =>
             {
@@ -289,7 +291,7 @@ impl<D: Disk> Replica<D> {
                 Err(ErrorBody::new(ErrorCode::OutcomeUnknown, format!("partition {}: {other}", self.partition)))
             }
             Ok(Err(RaftError::Fatal(fatal))) => Err(self.halted(fatal.to_string())),
-            Err(_elapsed) => Err(ErrorBody::new(
+            Ok(Ok(_)) | Err(stoa_env::Elapsed) => Err(ErrorBody::new(
                 ErrorCode::OutcomeUnknown,
                 format!("partition {}: the write was not committed within {limit:?}", self.partition),
             )),
@@ -643,6 +645,10 @@ async fn watch_for_halt<D: Disk>(replica: std::sync::Weak<Replica<D>>) {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+    use stoa_env::{Clock, RealClock};
+    use stoa_protocol::Wire;
+
     use super::*;
 
     #[tokio::test]
@@ -657,6 +663,34 @@ mod tests {
         stoa_env::timeout(Duration::from_secs(30), leads).await.unwrap();
         replica.shutdown().await;
         assert!(!replica.leads());
+    }
+
+    /// The machine's clock, and the nanoseconds for which that was suspended.
+    #[derive(Default)]
+    struct Suspended(AtomicU64);
+
+    impl Clock for Suspended {
+        fn boot(&self) -> BootTime {
+            BootTime(RealClock.boot().0 + self.0.load(Ordering::Relaxed))
+        }
+        fn wall(&self) -> stoa_env::WallTime {
+            RealClock.wall()
+        }
+    }
+
+    #[tokio::test]
+    async fn a_leader_that_was_suspended_beyond_the_limit_of_a_proposal_does_not_acknowledge_it() {
+        let (clock, limit) = (Arc::new(Suspended::default()), Duration::from_secs(30));
+        let (_dir, replica) = crate::lone::start_by(clock.clone()).await;
+        replica.form(&[(replica.id(), NodeId(1))]).await.unwrap();
+        assert!(replica.until(limit, || replica.leads()).await);
+        let propose = || replica.propose(crate::root::RootCommand::RaiseVersion(1).to_bytes().into(), limit);
+        let in_time = propose().await.unwrap();
+        let mut late = std::pin::pin!(propose());
+        assert!(late.as_mut().now_or_never().is_none());
+        replica.wait_applied(LogIndex(in_time.index.0 + 1), limit).await.unwrap();
+        clock.0.store(limit.as_nanos() as u64, Ordering::Relaxed);
+        assert_eq!(late.await.unwrap_err().code, ErrorCode::OutcomeUnknown);
     }
 
     #[test]
