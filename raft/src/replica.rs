@@ -293,7 +293,7 @@ impl<D: Disk> Replica<D> {
             Ok(Err(RaftError::Fatal(fatal))) => Err(self.halted(fatal.to_string())),
             Ok(Ok(_)) | Err(stoa_env::Elapsed) => Err(ErrorBody::new(
                 ErrorCode::OutcomeUnknown,
-                format!("partition {}: the write was not committed within {limit:?}", self.partition),
+                format!("partition {}: the write was not confirmed within {limit:?}", self.partition),
             )),
         }
     }
