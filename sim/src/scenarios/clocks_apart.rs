@@ -22,7 +22,7 @@ pub fn play(seed: u64) -> Vec<Broken> {
         stage.write_at_last(cast.leader).await?;
         stage.world.pass(Duration::from_millis(500)).await;
         stage.cut(cast.leader, cast.heir);
-        stage.keep_lease(cast.leader, timing.lease() * 2 + timing.election_max).await;
+        stage.keep_lease(cast.leader, timing.lease() * 2 + timing.election_max).await?;
         if !stage.leads(cast.leader) {
             return Err("the leader was deposed before the script came to it".into());
         }

@@ -218,12 +218,15 @@ impl Stage {
     }
 
     /// Lets time pass, with reads by lease that keep the leader awake: one that rests has no lease.
-    pub(super) async fn keep_lease(&mut self, leader: usize, time: Duration) {
+    pub(super) async fn keep_lease(&mut self, leader: usize, time: Duration) -> Result<(), String> {
         let end = now() + time;
         while now() < end {
             self.world.pass(self.world.plan.timing.heartbeat).await;
-            self.read(leader, BY_LEASE, Duration::from_secs(2)).await;
+            if !self.read(leader, BY_LEASE, Duration::from_secs(2)).await {
+                return Err("a leader that has a quorum answers no read by lease".into());
+            }
         }
+        Ok(())
     }
 
     /// Reads all keys; the judges look at what comes.
