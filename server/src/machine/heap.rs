@@ -10,7 +10,7 @@ use super::mapping::Mapping;
 /// The global allocator of such a program.
 pub use mimalloc::MiMalloc as Heap;
 
-/// From so many bytes on a process is large: twice what a node with a thousand empty partitions has.
+/// From so many bytes on a process is large: above what a thousand empty partitions may take, 100 KiB each.
 const LARGE_BYTES: u64 = 192 << 20;
 
 /// With a smaller budget the pages stay small: what is unused of huge ones would be missed.
@@ -40,7 +40,7 @@ pub(super) fn fit(own: u64, max: u64) {
         && (max == 0 || max >= BUDGET_BYTES_MIN)
         && let Some(beginning) = BEGINNING.lock().unwrap_or_else(PoisonError::into_inner).take()
     {
-        // To copy it takes a tenth of a second or so.
+        // It is copied, which no thread of the runtime should wait for.
         let _small_pages_do =
             std::thread::Builder::new().name("heap".into()).spawn(move || beginning.make_pages_huge());
     }
