@@ -65,8 +65,8 @@ impl Default for WriterOptions {
     }
 }
 
-/// Writes rows of one group. Calls may be made at the same time; batches of one partition then go in turn. With a session,
-/// use one writer at a time for it.
+/// Writes rows of one group. Calls may be made at the same time. Batches of one partition go in turn within a call, and with a session
+/// across calls too. Use one writer at a time for a session.
 pub struct GroupWriter<T: Transport> {
     group: Group<T>,
     features: Vec<u16>,

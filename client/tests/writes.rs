@@ -305,6 +305,20 @@ fn units(cluster: &Cluster, id: i64) -> i32 {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_open_batch_that_finds_no_leader_the_second_time_may_still_have_happened() {
+    let cluster = Cluster::new();
+    let writer = session_writer(&cluster.client().await.group("test/product@1").await.unwrap());
+    writer.write_rows(&[row(1, 1)]).await.unwrap();
+    set_all(&cluster, &Mood::Deaf);
+    writer.write_rows(&[row(1, 2)]).await.unwrap();
+    set_all(&cluster, &Mood::Refusing(ErrorCode::NoQuorum));
+    let results = writer.write_rows(&[row(1, 3)]).await.unwrap();
+    assert_eq!(units(&cluster, 1), 2);
+    let open: Vec<_> = results.iter().map(|of| of.result.as_ref().unwrap_err().may_have_happened()).collect();
+    assert_eq!(open, [true, false], "{results:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_number_of_a_batch_that_may_yet_arrive_costs_no_other_batch_its_rows() {
     let cluster = Cluster::new();
     let group = cluster.client().await.group("test/product@1").await.unwrap();

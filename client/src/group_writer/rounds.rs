@@ -37,6 +37,7 @@ impl<T: Transport> GroupWriter<T> {
                 .for_each(|job| pipeline.push(job.partition, job.batch.bytes().len(), job));
             let mut left = BTreeSet::new();
             while let Some((Job { partition, rows, batch, settled }, result)) = pipeline.next().await {
+                let settled = settled.map(|result| result.map_err(still_unknown));
                 results.extend(settled.map(|result| BatchResult { partition, rows: Vec::new(), result }));
                 let goes_on = match &result {
                     Err(WriteError::Skipped { .. }) => left.contains(&partition),
