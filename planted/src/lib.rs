@@ -125,6 +125,8 @@ pub enum Bug {
     RetiredStaysFresh,
     /// A change stream goes on to new partitions before it has read the old ones to their end.
     PassSourcesEarly,
+    /// A merge takes the rows of its first partition alone.
+    MergeOneHalf,
 }
 
 /// Whether the named bug is on. Without the feature `planted` it is the constant `false`.

@@ -245,6 +245,8 @@ pub const BUGS: &[PlantedBug] = &[
         needs "splits and merges", |plan| repartitioned(plan, &[])),
     line!(CopyLacksChanges, "store/src/snapshot/export.rs", LINEARIZABLE, "rows that changed while their partition was copied are left behind",
         needs "splits and merges", |plan| repartitioned(plan, &[])),
+    line!(MergeOneHalf, "server/src/node/repartition/copy.rs", LINEARIZABLE, "a merge takes the rows of its first partition alone",
+        needs "splits and merges", |plan| repartitioned(plan, &[])),
     line!(RetiredStaysFresh, "server/src/node/mod.rs", STALENESS, "a partition that was split or merged says that it is fresh",
         needs "splits and merges, a node with an old map", |plan| repartitioned(plan, &[CutPair, Loss])),
     line!(PassSourcesEarly, "client/src/changes.rs", CHANGES, "a change stream leaves partitions that were split or merged before their end",

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::future::{try_join, try_join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, TryStreamExt};
-use stoa_env::{Channel, Disk, Transport};
+use stoa_env::{Channel, Disk, Transport, planted};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::message::{Caller, Kind, encode_request};
 use stoa_protocol::repartition::{Part, Repartition, Stage, TransferRequest};
@@ -96,6 +96,7 @@ impl<D: Disk, T: Transport> Copier<'_, D, T> {
         let export = self.export().await?;
         let (finish, mut bytes, mut taught) = (export.finish(self.plan.sources.len() as u8), 0, Vec::new());
         let mut sent = FuturesUnordered::new();
+        let is_left_out = planted!(MergeOneHalf) && self.plan.sources[0].0.partition != self.source.replica.partition();
         for part in export {
             match part.map_err(|error| ErrorBody::new(ErrorCode::ReplicaOut, error.to_string()))? {
                 ExportPart::Group(group) if !self.taught.contains(&(group.id, group.schema_version)) => {
@@ -105,7 +106,7 @@ impl<D: Disk, T: Transport> Copier<'_, D, T> {
                     let lacking = targets.filter(|(_, whole)| **whole != ALL);
                     try_join_all(lacking.map(|(target, _)| self.send(target, command.clone()))).await?;
                 }
-                ExportPart::Rows(at, import) if self.whole[at] != ALL => {
+                ExportPart::Rows(at, import) if self.whole[at] != ALL && !is_left_out => {
                     bytes += import.rows.len();
                     sent.push(self.send(&self.plan.targets[at], self.entry(Transfer::Rows(import))));
                     if sent.len() == PIECES_AT_ONCE {
