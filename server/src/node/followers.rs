@@ -125,10 +125,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
     }
 
-    /// Whether a partition's log is held for somebody from before an index on.
-    pub(super) fn is_followed(&self, state: &RootState, partition: PartitionId, until: LogIndex) -> bool {
+    /// Whether a partition that has left is kept for somebody who needs its log from before an index on. It keeps all its rows too, so it goes
+    /// when room runs out.
+    pub(super) fn is_followed(&self, state: &RootState, hosted: &Hosted<D>, until: LogIndex) -> bool {
+        let partition = hosted.replica.partition();
         let needs = |follower| self.holds_of(state, follower).get(&partition).is_some_and(|(_, after)| *after < until);
-        state.followers.iter().any(needs)
+        state.followers.iter().any(needs) && self.held_bytes_max() > 0 && self.check_room_for_rows(hosted).is_ok()
     }
 
     fn holds_of(&self, state: &RootState, follower: &Follower) -> Holds<D> {

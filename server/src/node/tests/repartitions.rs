@@ -1,6 +1,7 @@
 //! What a split leaves on the nodes, and what they answer meanwhile.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use stoa_protocol::change_stream::ChangesRequest;
 use stoa_protocol::key::KeyBlock;
@@ -14,8 +15,9 @@ use stoa_raft::root::RootCommand;
 use stoa_raft::root::repartitions::Repartitioning;
 
 use super::cluster::{Cluster, TestNode, until};
-use crate::node::NODE_CALL_LIMIT;
+use super::schemas::{CATALOG, LIMIT, apply, client};
 use crate::node::changes::may_be_of_set;
+use crate::node::{NODE_CALL_LIMIT, ProcessMemory};
 
 /// A cluster that can split, and its one partition.
 async fn cluster_of_one_partition() -> (Cluster, PartitionId) {
@@ -98,4 +100,30 @@ async fn a_node_whose_root_state_is_older_than_splits_rejects_no_follower_of_a_n
         )
     };
     assert_eq!([known, PartitionId(old.next_id), stoa_protocol::ROOT_PARTITION].map(takes), [true, true, false]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_partition_is_kept_for_a_stalled_follower_until_one_of_its_nodes_is_full() {
+    let (cluster, source) = cluster_of_one_partition().await;
+    let client = client(&cluster).await;
+    apply(&client, CATALOG).await;
+    client.register_follower("shop/row@1", "stalled", 1 << 20, LIMIT).await.unwrap();
+    let nodes = [1, 2, 3].map(|node| cluster.node(node));
+    begin_split(&cluster, source).await;
+    until("the switch", || nodes[0].state().repartitions.iter().any(|of| of.has_switched())).await;
+    tokio::time::sleep(cluster.options(1).repartition.keep * 5).await;
+    let is_kept = || nodes[0].state().map.partition(source).is_some();
+    assert!(is_kept(), "the follower has not read it");
+
+    let full = nodes.iter().position(|node| !node.hosted(source).unwrap().replica.leads()).unwrap();
+    let erased = async {
+        while is_kept() {
+            for (at, node) in nodes.iter().enumerate() {
+                let own = if at == full { 2 << 30 } else { 1 << 20 };
+                node.note_memory(ProcessMemory { max: 1 << 30, own, mapped: 0 }).await;
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(LIMIT, erased).await.expect("its rows give way to new ones");
 }

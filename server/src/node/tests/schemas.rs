@@ -17,7 +17,7 @@ use super::cluster::{Cluster, MemoryTransport, addr, until};
 
 pub(super) const LIMIT: Duration = Duration::from_secs(30);
 
-const CATALOG: &str = "
+pub(super) const CATALOG: &str = "
 kind: project
 name: shop
 ---
