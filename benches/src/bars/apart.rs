@@ -77,6 +77,8 @@ pub struct Apart {
     pub rolling_stalls: Stalls,
     /// Its rate.
     pub rolling_rate: u32,
+    /// The longest time from SIGTERM to the exit of a node in them.
+    pub longest_end: Duration,
     /// Nanoseconds from the acknowledgement of a write until it was read in every zone; the longest that was waited, for one that
     /// was not. Or why it came to no end.
     pub visible: anyhow::Result<Histogram<u64>>,
@@ -166,7 +168,8 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Apart> {
         let rolling = rolling(fixture, spread, rolling_rate, plan.rolling_calls()).await;
         let rolling_stalls = watch.end();
         let mut timelines = vec![killed.timeline(), lower.timeline(), loss.timeline()];
-        let rolling = rolling.map(|(run, events)| {
+        let longest_end = rolling.as_ref().map_or(Duration::ZERO, |(_, _, longest)| *longest);
+        let rolling = rolling.map(|(run, events, _)| {
             let name = format!("Rolling restarts and losses of a zone, at {rolling_rate} requests/s");
             timelines.push(Timeline { name, events, slots: run.slots.clone() });
             run
@@ -180,6 +183,7 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Apart> {
             rolling,
             rolling_stalls,
             rolling_rate,
+            longest_end,
             visible,
             profile,
             timelines,
@@ -376,14 +380,15 @@ async fn on_echo(
     Ok((open_loop(calls, schedule, Pace::Exact).await, watch.end()))
 }
 
-/// All nodes are restarted, one after the other, each when the cluster is healthy; then a zone is killed and comes back.
+/// All nodes are restarted, one after the other, each when the cluster is healthy; then a zone is killed and comes back. Gives the reads,
+/// what happened when, and the longest time that a node took to end.
 async fn rolling(
     fixture: &mut Fixture,
     spread: Arc<Spread>,
     rate: u32,
     calls: u32,
-) -> anyhow::Result<(Summary, Vec<Event>)> {
-    let start = Instant::now();
+) -> anyhow::Result<(Summary, Vec<Event>, Duration)> {
+    let (start, mut longest_end) = (Instant::now(), Duration::ZERO);
     // The schedule has an end; the load is stopped when everything has happened.
     let (stop, stopped) = tokio::sync::watch::channel(false);
     let schedule = Schedule { rate, warm_up: Duration::ZERO, measured: ROLLING_LIMIT };
@@ -395,7 +400,9 @@ async fn rolling(
         loop {
             for node in fixture.cluster.nodes() {
                 note(format!("node {node} ends"));
+                let asked = Instant::now();
                 fixture.cluster.terminate(node, END_LIMIT).await?;
+                longest_end = longest_end.max(asked.elapsed());
                 fixture.start_node(node)?;
                 wait_until_healthy(fixture, HEALTH_LIMIT)
                     .await
@@ -420,5 +427,5 @@ async fn rolling(
         events
     };
     let (found, events) = tokio::join!(load, restarts);
-    Ok((found, events?))
+    Ok((found, events?, longest_end))
 }

@@ -412,6 +412,7 @@ pub fn p11(apart: &Apart) -> Row {
         apart.rolling_rate,
         apart.rolling_stalls.told(Duration::from_secs_f64(all as f64 / f64::from(apart.rolling_rate)))
     )];
+    row.notes.push(format!("A node ended at most {:.2} s after SIGTERM.", apart.longest_end.as_secs_f64()));
     row.notes.extend(run.first_failure.as_ref().map(|why| format!("The first that failed: {why}")));
     bounded(row, &apart.profile)
 }
