@@ -43,7 +43,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
             let mut scan = Scan::default();
             let partitions = request.after.iter().map(|asked| self.changes_of(group, *asked, &mut scan)).collect();
             let answer = ChangesAnswer { partitions };
-            if scan.is_spent() || self.now() >= end || !pass_over(&mut request, &answer) {
+            let is_news = !pass_over(&mut request, &answer) || request.after.iter().any(|of| is_at_end(&state, *of));
+            if is_news || scan.is_spent() || self.now() >= end {
                 return self.hand_out((from, &caller, &who), &state, group, &answer, body.len());
             }
             self.wait_for_entries(&request, end.since(self.now())).await;
@@ -60,9 +61,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             return PartitionChanges::Unavailable;
         };
         // A client that knows no splits must not take the silence of a source for that of its keys.
-        let state = self.state();
-        let left = state.repartition_from(partition).filter(|of| of.has_switched()).and_then(|of| of.source(partition));
-        if left.is_some_and(|(source, _)| after >= Some(source.index)) {
+        if is_at_end(&self.state(), (partition, after)) {
             return PartitionChanges::Unavailable;
         }
         let (applied, is_fresh) = (hosted.view.reader().applied(), self.is_fresh(&hosted));
@@ -164,6 +163,12 @@ pub(super) fn may_be_of_set(state: &RootState, set: PartitionSetId, request: &Ch
     let is_new = |partition: &PartitionId| set.is_some() && partition.0 >= state.next_id;
     left.extend(request.after.iter().map(|(partition, _)| *partition).filter(is_new));
     !request.after.is_empty() && request.after.iter().all(|(partition, _)| left.remove(partition))
+}
+
+/// Whether a partition was split or merged, and has no changes after an index.
+fn is_at_end(state: &RootState, (partition, after): (PartitionId, Option<LogIndex>)) -> bool {
+    let left = state.repartition_from(partition).filter(|of| of.has_switched()).and_then(|of| of.source(partition));
+    left.is_some_and(|(source, _)| after >= Some(source.index))
 }
 
 /// Moves a request past the entries that were looked at; false if there is something to tell instead.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use stoa_client::{After, Changes};
 use stoa_protocol::change_stream::ChangesRequest;
 use stoa_protocol::key::KeyBlock;
 use stoa_protocol::read::{Projection, ReadLevel, ReadRequest, ReadSection};
@@ -14,7 +15,7 @@ use stoa_raft::Life;
 use stoa_raft::root::RootCommand;
 use stoa_raft::root::repartitions::Repartitioning;
 
-use super::cluster::{Cluster, TestNode, until};
+use super::cluster::{Cluster, MemoryTransport, TestNode, until};
 use super::schemas::{CATALOG, LIMIT, apply, client};
 use crate::node::changes::may_be_of_set;
 use crate::node::{NODE_CALL_LIMIT, ProcessMemory};
@@ -102,15 +103,37 @@ async fn a_node_whose_root_state_is_older_than_splits_rejects_no_follower_of_a_n
     assert_eq!([known, PartitionId(old.next_id), stoa_protocol::ROOT_PARTITION].map(takes), [true, true, false]);
 }
 
+/// Splits a partition. Gives the stream of a registered follower, which stands before that.
+async fn split_before_a_follower(cluster: &Cluster, source: PartitionId) -> Changes<MemoryTransport> {
+    let client = client(cluster).await;
+    apply(&client, CATALOG).await;
+    client.register_follower("shop/row@1", "history", 1 << 20, LIMIT).await.unwrap();
+    let changes = client.changes("shop/row@1", After::Now).await.unwrap();
+    begin_split(cluster, source).await;
+    let has_switched = |node| cluster.node(node).state().repartitions.iter().any(|of| of.has_switched());
+    until("the switch", || (1..=3).all(has_switched)).await;
+    client.repartitions().await.unwrap();
+    changes
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_stream_of_a_group_that_is_not_written_passes_a_split_without_a_stall() {
+    let (cluster, source) = cluster_of_one_partition().await;
+    let mut changes = split_before_a_follower(&cluster, source).await;
+    let passed = async {
+        while changes.position().ranges.len() == 1 {
+            let next = changes.next(Duration::from_millis(10)).await;
+            assert!(!changes.stalled().contains(&source) && !matches!(next, Ok(Some(_))), "{next:?}");
+        }
+    };
+    tokio::time::timeout(LIMIT, passed).await.expect("it comes to the new partitions");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_partition_is_kept_for_a_stalled_follower_until_one_of_its_nodes_is_full() {
     let (cluster, source) = cluster_of_one_partition().await;
-    let client = client(&cluster).await;
-    apply(&client, CATALOG).await;
-    client.register_follower("shop/row@1", "stalled", 1 << 20, LIMIT).await.unwrap();
+    let _stalled = split_before_a_follower(&cluster, source).await;
     let nodes = [1, 2, 3].map(|node| cluster.node(node));
-    begin_split(&cluster, source).await;
-    until("the switch", || nodes[0].state().repartitions.iter().any(|of| of.has_switched())).await;
     tokio::time::sleep(cluster.options(1).repartition.keep * 5).await;
     let is_kept = || nodes[0].state().map.partition(source).is_some();
     assert!(is_kept(), "the follower has not read it");
