@@ -34,6 +34,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let _place = self.followers.take_place()?;
         let wait = Duration::from_millis(request.wait_ms.min(CHANGES_WAIT_MS_MAX).into());
         let end = self.now().plus(wait.min(limit / 2));
+        let asked = request.after.clone();
         loop {
             // At each look: a right may go while the request waits.
             let state = self.state();
@@ -41,8 +42,14 @@ impl<D: Disk, T: Transport> Node<D, T> {
             let group = followed(&state, &who, request.group)?;
             check_partitions(&state, group, &request)?;
             let mut scan = Scan::default();
-            let partitions = request.after.iter().map(|asked| self.changes_of(group, *asked, &mut scan)).collect();
-            let answer = ChangesAnswer { partitions };
+            let partitions = request.after.iter().zip(&asked).map(|(at, asked)| match at.1 {
+                // The request has passed the seal while it waited.
+                Some(through) if at != asked && is_at_end(&state, *at) => {
+                    PartitionChanges::Found(Stretch { through, batches: Vec::new() })
+                }
+                _ => self.changes_of(group, *at, &mut scan),
+            });
+            let answer = ChangesAnswer { partitions: partitions.collect() };
             let is_news = !pass_over(&mut request, &answer) || request.after.iter().any(|of| is_at_end(&state, *of));
             if is_news || scan.is_spent() || self.now() >= end {
                 return self.hand_out((from, &caller, &who), &state, group, &answer, body.len());
