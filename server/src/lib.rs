@@ -15,5 +15,6 @@ pub mod load;
 pub mod local_cluster;
 mod machine;
 pub mod node;
+pub mod port;
 pub mod survey;
 mod web;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -16,17 +16,14 @@ use stoa_protocol::ClusterId;
 use stoa_raft::wal::WalOptions;
 use tokio::process::{Child, ChildStdin, Command};
 
+use crate::port::Port;
+
 /// Three zones, which is what a cluster needs.
 pub const ZONES: [&str; 3] = ["a", "b", "c"];
 /// The root group begins with one node in each of so many zones.
 const ROOT_MEMBERS: usize = 3;
 /// Lines of each node's log that [`LocalCluster::last_words`] shows.
 const LAST_LINES: usize = 5;
-/// Ports of nodes lie below those that Linux hands out by itself (32,768 and up): while a node is down, no client's
-/// socket may take its port.
-const PORTS: std::ops::Range<u16> = 10_000..32_000;
-/// Ports tried for one node.
-const PORT_ATTEMPTS: usize = 100;
 
 /// What a cluster is made of.
 #[derive(Debug, Clone)]
@@ -101,6 +98,7 @@ struct Member {
     node: u64,
     zone: String,
     addr: SocketAddr,
+    _port: Port,
     config: PathBuf,
     log: PathBuf,
     process: Option<Child>,
@@ -419,35 +417,21 @@ pub(crate) fn lack_of_room(dir: &Path, nodes: usize) -> String {
 }
 
 fn members(dir: &Path, options: &LocalClusterOptions) -> anyhow::Result<Vec<Member>> {
-    // All sockets are held until all have a port, so that no port is given twice.
     let count = options.zones.len() * options.nodes_per_zone;
-    let sockets: Vec<UdpSocket> = (0..count).map(|_| free_port()).collect::<anyhow::Result<_>>()?;
-    let member = |(at, socket): (usize, &UdpSocket)| {
+    let member = |at: usize| {
+        let port = Port::free()?;
         let node = at as u64 + 1;
         let zone = &options.zones[at % options.zones.len()];
         Ok(Member {
             node,
             zone: zone.clone(),
-            addr: SocketAddr::new(options.place(zone).ip, socket.local_addr()?.port()),
+            addr: SocketAddr::new(options.place(zone).ip, port.number()),
+            _port: port,
             config: dir.join(format!("node-{node}.yaml")),
             log: dir.join(format!("node-{node}.log")),
             process: None,
             lifeline: None,
         })
     };
-    sockets.iter().enumerate().map(member).collect()
-}
-
-/// A socket on a port that no client's socket will take.
-pub(crate) fn free_port() -> anyhow::Result<UdpSocket> {
-    let mut last = None;
-    for _ in 0..PORT_ATTEMPTS {
-        let port = PORTS.start + (OsEntropy.next_u64() % PORTS.len() as u64) as u16;
-        match UdpSocket::bind(("127.0.0.1", port)) {
-            Ok(socket) => return Ok(socket),
-            Err(error) => last = Some(error),
-        }
-    }
-    let last = last.map_or_else(String::new, |error| format!("; the last said: {error}"));
-    bail!("none of {PORT_ATTEMPTS} ports in {PORTS:?} is free{last}")
+    (0..count).map(member).collect()
 }

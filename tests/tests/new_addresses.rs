@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use stoa::local_cluster::{LocalCluster, ZONES};
+use stoa::port::Port;
 use stoa_client::Client;
 use stoa_env::{Address, QuicTransport};
 use stoa_protocol::NodeId;
@@ -55,12 +56,8 @@ async fn nodes_that_come_back_under_other_addresses_are_found() -> anyhow::Resul
 
     // All of them have new addresses; the client is told of one by the name that it knows.
     stop(&mut cluster, &nodes).await?;
-    let mut after = Vec::new();
-    for (node, port) in nodes.iter().zip([before[0], before[2], before[1]]) {
-        let free = std::net::UdpSocket::bind("127.0.0.1:0")?;
-        let new = if *node == 1 { before[1] } else { free.local_addr()?.port() };
-        after.push((port, new));
-    }
+    let free = [Port::free()?, Port::free()?];
+    let after = [(before[0], before[1]), (before[2], free[0].number()), (before[1], free[1].number())];
     let moved = |text: &str| {
         let marked = after
             .iter()

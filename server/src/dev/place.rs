@@ -17,7 +17,8 @@ use stoa_env::{Entropy, OsEntropy};
 use stoa_protocol::ClusterId;
 
 use crate::config::Config;
-use crate::local_cluster::{ZONES, free_port};
+use crate::local_cluster::ZONES;
+use crate::port::Port;
 
 /// The directory, unless another is named.
 pub(crate) const DIR: &str = "stoa-data";
@@ -139,13 +140,14 @@ fn write(dir: &Path, files: &[(&str, &str)]) -> anyhow::Result<()> {
 
 /// The usual ports, or others if one of them is taken.
 fn addresses() -> anyhow::Result<Vec<SocketAddr>> {
-    // All sockets are held until all have a port, so that no port is given twice.
-    let usual = |at| UdpSocket::bind((Ipv4Addr::LOCALHOST, FIRST_PORT + at as u16));
-    let sockets = match (0..ZONES.len()).map(usual).collect::<std::io::Result<Vec<_>>>() {
-        Ok(sockets) => sockets,
-        Err(_taken) => ZONES.iter().map(|_| free_port()).collect::<anyhow::Result<_>>()?,
-    };
-    Ok(sockets.iter().map(UdpSocket::local_addr).collect::<std::io::Result<_>>()?)
+    let addr = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    let usual: Vec<_> = (FIRST_PORT..).take(ZONES.len()).map(addr).collect();
+    if usual.iter().all(|addr| UdpSocket::bind(addr).is_ok()) {
+        return Ok(usual);
+    }
+    // All are held until all are found, so that no port is given twice.
+    let ports: Vec<Port> = ZONES.iter().map(|_| Port::free()).collect::<anyhow::Result<_>>()?;
+    Ok(ports.iter().map(Port::number).map(addr).collect())
 }
 
 #[cfg(test)]
