@@ -7,6 +7,7 @@
 mod against;
 mod bars;
 mod catalog;
+mod changes;
 mod cluster;
 mod counted;
 mod cpu;
@@ -70,6 +71,8 @@ enum What {
     Start(start::StartBench),
     /// A cluster of local processes: rows loaded and read through the client, on a schedule or at its peak.
     Cluster(cluster::ClusterBench),
+    /// Reads beside writes, with and without a change stream from the same node.
+    Changes(changes::ChangesBench),
     /// Reads over HTTP beside the native client, Feast and an echo; native reads while the port is abused.
     Http(http::HttpBench),
     /// A bare axum that answers with so many bytes: part of `http`.
@@ -118,6 +121,7 @@ fn main() -> ExitCode {
         What::LoadOnce(once) => once.run(),
         What::Start(bench) => bench.run(),
         What::Cluster(bench) => bench.run(),
+        What::Changes(bench) => bench.run(),
         What::Http(bench) => bench.run(),
         What::HttpEcho(server) => server.run(),
         What::Python(bench) => bench.run(),

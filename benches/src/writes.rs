@@ -227,6 +227,7 @@ impl<T: Transport> Load<T> {
 pub struct PreparedWrites<T: Transport> {
     client: Client<T>,
     batches: Vec<(PartitionId, RowBatch)>,
+    on_lost_answer: OnLostAnswer,
 }
 
 impl<T: Transport> PreparedWrites<T> {
@@ -238,14 +239,19 @@ impl<T: Transport> PreparedWrites<T> {
             let ids = (from..from + batch.min(ids.len())).map(|at| ids[at % ids.len()]);
             (*partition, rows.batch(shape, ids, versions.fetch_add(1, Ordering::Relaxed) as i64))
         });
-        Self { client: client.clone(), batches: batches.collect() }
+        Self { client: client.clone(), batches: batches.collect(), on_lost_answer: OnLostAnswer::Resend }
+    }
+
+    /// A call whose answer is late sends no second copy, so each is one entry of a log.
+    pub fn without_resending(self) -> Self {
+        Self { on_lost_answer: OnLostAnswer::Report, ..self }
     }
 }
 
 impl<T: Transport> Service for PreparedWrites<T> {
     async fn call(&self, n: u64) -> Outcome {
         let (partition, batch) = &self.batches[n as usize % self.batches.len()];
-        let options = WriteOptions { deadline: DEADLINE, on_lost_answer: OnLostAnswer::Resend, step: None };
+        let options = WriteOptions { deadline: DEADLINE, on_lost_answer: self.on_lost_answer, step: None };
         match self.client.write(*partition, batch, &options).await {
             Ok(answer) if answer.applied as usize + answer.older.len() == batch.rows() => {
                 Outcome::Answered { checked: true }

@@ -1,0 +1,132 @@
+//! `stoa-bench changes`: what a change stream costs the reads of the node that it follows, under the same writes with and without it.
+
+use std::cell::Cell;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use clap::Args;
+use serde_json::{Value, json};
+use stoa::local_cluster::ZONES;
+use stoa_client::{After, Change, Changes, Hedging, ReadOptions};
+
+use crate::cpu;
+use crate::fixture::{BenchTransport, Fixture, FixtureOptions};
+use crate::load::{Pace, Schedule, Summary, median_and_spread, open_loop};
+use crate::machine::{self, Cores};
+use crate::measure::micros;
+use crate::process::{interruptible, say};
+use crate::scene::Scene;
+use crate::workload::{Keys, Reads, Workload};
+use crate::workloads::reason;
+use crate::writes::{PreparedWrites, versions};
+
+const ROWS: u64 = 200_000;
+const BATCH_ROWS: usize = 1_000;
+const FOLLOWER: &str = "bench";
+const HELD_BYTES: u64 = 256 << 20;
+const TURN: Duration = Duration::from_secs(2);
+/// A stream that has given nothing for so long after the last write has given all.
+const SILENCE: Duration = Duration::from_secs(1);
+
+/// Options of `stoa-bench changes`.
+#[derive(Debug, Args)]
+pub struct ChangesBench {
+    /// Reads of 100 rows a second.
+    #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    reads: u32,
+    /// Writes of 1,000 rows a second.
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    writes: u32,
+    /// How often both are measured, in turn.
+    #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u64).range(1..=100))]
+    repetitions: u64,
+}
+
+struct Turn {
+    reads: Summary,
+    writes: Summary,
+    node_cpu: Duration,
+}
+
+impl ChangesBench {
+    /// Measures, and prints the figures as JSON.
+    pub fn run(&self) -> anyhow::Result<ExitCode> {
+        let (cores, rows) = (Cores::of_this_process()?, (Workload::Vectors.shape(0), ROWS));
+        let measure = async |fixture: &mut Fixture, scene: &Scene| self.measure(fixture, scene).await;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let turns = runtime.block_on(interruptible(Scene::with(FixtureOptions::new(64), &cores, rows, measure)))?;
+        let longest = |side: usize| turns.iter().map(|pair| pair[side].writes.max).max().map(micros);
+        let found = json!({
+            "machine": machine::describe(&cores),
+            "p50_us": compare(&turns, |turn| micros(turn.reads.p50)),
+            "p99_us": compare(&turns, |turn| micros(turn.reads.p99)),
+            "longest_write_us": {"alone": longest(0), "followed": longest(1)},
+            "node_share_of_core": compare(&turns, |turn| turn.node_cpu.div_duration_f64(TURN)),
+        });
+        say(&format!("{found:#}"));
+        Ok(ExitCode::SUCCESS)
+    }
+
+    /// Pairs of turns: without a stream, and with one.
+    async fn measure(&self, fixture: &Fixture, scene: &Scene) -> anyhow::Result<Vec<[Turn; 2]>> {
+        let node = fixture.node_in(ZONES[0])?;
+        let (process, reader) = (fixture.cluster.process_id(node)?, fixture.client_of_node(node).await?);
+        let options = ReadOptions { deadline: TURN, hedging: Hedging::Off, ..ReadOptions::default() };
+        let reads = Arc::new(Reads::new(&reader, scene.shape, Keys::Uniform(ROWS), options).await?);
+        let (client, rows) = (&scene.clients[0], &scene.by_partition);
+        let writes =
+            Arc::new(PreparedWrites::new(client, rows, scene.shape, BATCH_ROWS, &versions()).without_resending());
+        let schedule = |rate| Schedule { rate, warm_up: Duration::ZERO, measured: TURN };
+        let is_writing = Cell::new(false);
+        let turn = async || {
+            is_writing.set(true);
+            let before = cpu::of_process(process)?;
+            let (reads, writes) = tokio::join!(
+                open_loop(reads.clone(), schedule(self.reads), Pace::Exact),
+                open_loop(writes.clone(), schedule(self.writes), Pace::Timer)
+            );
+            is_writing.set(false);
+            if let Some(why) = reason(&reads).or(reason(&writes)) {
+                bail!(why);
+            }
+            Ok(Turn { reads, writes, node_cpu: cpu::of_process(process)? - before })
+        };
+        let (group, mut turns) = (rows.group.full_name(), Vec::new());
+        for _ in 0..self.repetitions {
+            let alone = turn().await?;
+            client.register_follower(&group, FOLLOWER, HELD_BYTES, TURN).await?;
+            // Both turns begin after a rest.
+            tokio::time::sleep(SILENCE).await;
+            let changes = client.changes(&group, After::Now).await?;
+            let (followed, came) = tokio::try_join!(turn(), count_batches(changes, &is_writing))?;
+            let written = followed.writes.answered;
+            ensure!(came == written, "{written} batches were written, and the stream gave {came}");
+            client.remove_follower(&group, FOLLOWER, TURN).await?;
+            turns.push([alone, followed]);
+        }
+        Ok(turns)
+    }
+}
+
+async fn count_batches(mut changes: Changes<BenchTransport>, is_writing: &Cell<bool>) -> anyhow::Result<u64> {
+    let mut batches = 0;
+    loop {
+        let was_writing = is_writing.get();
+        match changes.next(SILENCE).await? {
+            Some(Change::Batch { .. }) => batches += 1,
+            Some(gap) => bail!("the stream has missed entries: {gap:?}"),
+            None if was_writing => {}
+            None => return Ok(batches),
+        }
+    }
+}
+
+/// The medians of a figure, and that of the ratios within each pair.
+fn compare(turns: &[[Turn; 2]], figure: impl Fn(&Turn) -> f64) -> Value {
+    let over = |of: &dyn Fn(&[Turn; 2]) -> f64| median_and_spread(&turns.iter().map(of).collect::<Vec<_>>());
+    let [alone, followed] = [0, 1].map(|side| over(&|pair| figure(&pair[side])).0);
+    let (ratio, spread) = over(&|[alone, followed]| figure(followed) / figure(alone));
+    json!({"alone": alone, "followed": followed, "ratio": ratio, "spread": spread})
+}
