@@ -42,13 +42,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
             let group = followed(&state, &who, request.group)?;
             check_partitions(&state, group, &request)?;
             let mut scan = Scan::default();
-            let partitions = request.after.iter().zip(&asked).map(|(at, asked)| match at.1 {
-                // The request has passed the seal while it waited.
-                Some(through) if at != asked && is_at_end(&state, *at) => {
-                    PartitionChanges::Found(Stretch { through, batches: Vec::new() })
-                }
-                _ => self.changes_of(group, *at, &mut scan),
-            });
+            let places = request.after.iter().zip(&asked);
+            let partitions = places.map(|(at, (_, asked))| self.changes_of(&state, group, *at, *asked, &mut scan));
             let answer = ChangesAnswer { partitions: partitions.collect() };
             let is_news = !pass_over(&mut request, &answer) || request.after.iter().any(|of| is_at_end(&state, *of));
             if is_news || scan.is_spent() || self.now() >= end {
@@ -58,19 +53,25 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
     }
 
-    fn changes_of(
+    /// What there is for a request that began after `asked`, and has passed the entries up to `after` while it waited.
+    pub(super) fn changes_of(
         &self,
+        state: &RootState,
         group: &FeatureGroup,
         (partition, after): (PartitionId, Option<LogIndex>),
+        asked: Option<LogIndex>,
         scan: &mut Scan,
     ) -> PartitionChanges {
+        if is_at_end(state, (partition, after)) {
+            return match after {
+                Some(through) if after != asked => PartitionChanges::Found(Stretch { through, batches: Vec::new() }),
+                // A client that knows no splits must not take the silence of a source for that of its keys.
+                _ => PartitionChanges::Unavailable,
+            };
+        }
         let Some(hosted) = self.hosted(partition).filter(|hosted| !hosted.replica.is_out()) else {
             return PartitionChanges::Unavailable;
         };
-        // A client that knows no splits must not take the silence of a source for that of its keys.
-        if is_at_end(&self.state(), (partition, after)) {
-            return PartitionChanges::Unavailable;
-        }
         let (applied, is_fresh) = (hosted.view.reader().applied(), self.is_fresh(&hosted));
         match after {
             // What was applied is right however old it is.

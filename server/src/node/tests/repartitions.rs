@@ -4,16 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use stoa_client::{After, Changes};
-use stoa_protocol::change_stream::ChangesRequest;
+use stoa_protocol::change_stream::{ChangesRequest, PartitionChanges};
 use stoa_protocol::key::KeyBlock;
 use stoa_protocol::read::{Projection, ReadLevel, ReadRequest, ReadSection};
 use stoa_protocol::repartition::RepartitionRequest;
 use stoa_protocol::row_block::parse_answer;
 use stoa_protocol::versions::REPARTITION_VERSION;
 use stoa_protocol::{ErrorCode, FeatureGroupId, LogIndex, PartitionId, ReplicaId};
-use stoa_raft::Life;
 use stoa_raft::root::RootCommand;
 use stoa_raft::root::repartitions::Repartitioning;
+use stoa_raft::{Life, Scan};
 
 use super::cluster::{Cluster, MemoryTransport, TestNode, until};
 use super::schemas::{CATALOG, LIMIT, apply, client};
@@ -112,8 +112,22 @@ async fn split_before_a_follower(cluster: &Cluster, source: PartitionId) -> Chan
     begin_split(cluster, source).await;
     let has_switched = |node| cluster.node(node).state().repartitions.iter().any(|of| of.has_switched());
     until("the switch", || (1..=3).all(has_switched)).await;
+    // This waits for the new map, which tells the client where the old log ends.
     client.repartitions().await.unwrap();
     changes
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_that_passed_the_seal_while_it_waited_is_told_so_and_one_that_begins_there_gets_nothing() {
+    let (cluster, source) = cluster_of_one_partition().await;
+    let changes = split_before_a_follower(&cluster, source).await;
+    let node = cluster.node(1);
+    let state = node.state();
+    let seal = state.repartition_from(source).unwrap().source(source).unwrap().0.index;
+    let look =
+        |asked| node.changes_of(&state, changes.definition(), (source, Some(seal)), Some(asked), &mut Scan::default());
+    assert!(matches!(look(LogIndex(seal.0 - 1)), PartitionChanges::Found(stretch) if stretch.through == seal));
+    assert!(matches!(look(seal), PartitionChanges::Unavailable));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
