@@ -27,6 +27,8 @@ const BATCH_ROWS: usize = 1_000;
 const FOLLOWER: &str = "bench";
 const HELD_BYTES: u64 = 256 << 20;
 const TURN: Duration = Duration::from_secs(2);
+/// For what is not timed.
+const LIMIT: Duration = Duration::from_secs(10);
 /// A stream that has given nothing for so long after the last write has given all.
 const SILENCE: Duration = Duration::from_secs(1);
 
@@ -96,21 +98,25 @@ impl ChangesBench {
         let (group, mut turns) = (rows.group.full_name(), Vec::new());
         for _ in 0..self.repetitions {
             let alone = turn().await?;
-            client.register_follower(&group, FOLLOWER, HELD_BYTES, TURN).await?;
+            client.register_follower(&group, FOLLOWER, HELD_BYTES, LIMIT).await?;
             // Both turns begin after a rest.
             tokio::time::sleep(SILENCE).await;
-            let changes = client.changes(&group, After::Now).await?;
-            let (followed, came) = tokio::try_join!(turn(), count_batches(changes, &is_writing))?;
+            let mut changes = client.changes(&group, After::Now).await?;
+            let (followed, mut came) = tokio::try_join!(turn(), count_batches(&mut changes, &is_writing))?;
             let written = followed.writes.answered;
+            // The node may lag behind the quorum.
+            while came < written && matches!(changes.next(LIMIT).await?, Some(Change::Batch { .. })) {
+                came += 1;
+            }
             ensure!(came == written, "{written} batches were written, and the stream gave {came}");
-            client.remove_follower(&group, FOLLOWER, TURN).await?;
+            client.remove_follower(&group, FOLLOWER, LIMIT).await?;
             turns.push([alone, followed]);
         }
         Ok(turns)
     }
 }
 
-async fn count_batches(mut changes: Changes<BenchTransport>, is_writing: &Cell<bool>) -> anyhow::Result<u64> {
+async fn count_batches(changes: &mut Changes<BenchTransport>, is_writing: &Cell<bool>) -> anyhow::Result<u64> {
     let mut batches = 0;
     loop {
         let was_writing = is_writing.get();
