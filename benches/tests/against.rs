@@ -24,7 +24,7 @@ async fn cluster() -> LocalCluster {
 }
 
 fn demo() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../demo")
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../examples/demo")
 }
 
 fn against(cluster: &LocalCluster, args: &[&str]) -> Output {

@@ -113,7 +113,7 @@ fn loads(dir: &Path) -> anyhow::Result<Vec<Case>> {
         std::fs::write(&path, bytes)?;
         Ok(path.display().to_string())
     };
-    let demo = |name: &str| repository("demo/data").join(name).display().to_string();
+    let demo = |name: &str| repository("examples/demo/data").join(name).display().to_string();
     let (households, profiles) = (demo("household_activity.parquet"), demo("household_profile.parquet"));
     let whole = std::fs::read(&households)?;
     let cut = file("cut.parquet", &whole[..whole.len() / 2])?;

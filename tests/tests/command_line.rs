@@ -34,7 +34,7 @@ async fn a_catalog_is_applied_files_are_loaded_and_features_read() -> anyhow::Re
 }
 
 async fn apply_twice(cluster: &LocalCluster) -> anyhow::Result<()> {
-    let catalog = repository("demo/shop.yaml");
+    let catalog = repository("examples/demo/shop.yaml");
     let apply = ["apply", "-f", text(&catalog)];
     let first = run(cluster, &apply).await?.succeeded()?;
     // How many were new is told of the last attempt alone, and a slow answer makes the client ask again.
@@ -46,7 +46,7 @@ async fn apply_twice(cluster: &LocalCluster) -> anyhow::Result<()> {
 
 /// Loads a file of the demo; the number of its rows.
 async fn load_parquet(cluster: &LocalCluster) -> anyhow::Result<u64> {
-    let file = repository("demo/data/household_activity.parquet");
+    let file = repository("examples/demo/data/household_activity.parquet");
     let loaded = run(cluster, &["load", HOUSEHOLDS, text(&file), "--json"]).await?.succeeded()?.json()?;
     let rows = loaded["rows_acknowledged"].as_u64().context("rows are counted")?;
     ensure!(rows > 1_000 && loaded["rows_read"] == rows && loaded["rows_bad"] == 0, "{loaded}");
@@ -94,7 +94,7 @@ async fn read_as_json(cluster: &LocalCluster) -> anyhow::Result<()> {
 async fn household_one(cluster: &LocalCluster) -> anyhow::Result<Vec<(String, Value)>> {
     let client = cluster.client(ZONES[0]).await?;
     let group = client.group(HOUSEHOLDS).await?;
-    let file = repository("demo/data/household_activity.parquet");
+    let file = repository("examples/demo/data/household_activity.parquet");
     let source = SourceFile::open(file, group.definition(), LoadOptions::new(items::FIRST_EVENT_US))?;
     let places = source.features();
     let mut key = Vec::new();

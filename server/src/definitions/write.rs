@@ -311,7 +311,7 @@ features:
 
     #[test]
     fn what_is_written_is_read_as_what_it_was() {
-        for (name, text) in [("all", ALL), ("demo", include_str!("../../../demo/shop.yaml"))] {
+        for (name, text) in [("all", ALL), ("demo", include_str!("../../../examples/demo/shop.yaml"))] {
             let definitions = parse_definitions(name, text).unwrap_or_else(|errors| panic!("{errors}"));
             let written = documents(&definitions).join("---\n");
             let again = parse_definitions(name, &written).unwrap_or_else(|errors| panic!("{errors}\n{written}"));

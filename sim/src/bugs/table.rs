@@ -198,13 +198,13 @@ pub const BUGS: &[PlantedBug] = &[
         "what became of the first batch of a call is not told", needs "nothing", |plan| short(plan, &[])),
     line!(RefuseEarlierSchema, "store/src/partition.rs", TAKEN,
         "a batch of an earlier schema version is refused, of a writer that was open when the group grew",
-    needs "catalog changes", |plan| {
+    needs "metadata/catalog changes", |plan| {
         short(plan, &[]);
         plan.work.definitions = true;
     }),
     line!(EarlierByPlace, "store/src/group_writer/apply.rs", INVENTED,
         "the bytes of a batch of an earlier schema are taken for those of the present type",
-    needs "catalog changes", |plan| {
+    needs "metadata/catalog changes", |plan| {
         short(plan, &[]);
         plan.work.definitions = true;
     }),
@@ -223,17 +223,17 @@ pub const BUGS: &[PlantedBug] = &[
     line!(ReuseNodeId, "server/src/node/hosting.rs", REPLICA_ID,
         "a node comes back with another data directory, and takes part as if it were the same",
         needs "a lost disk", |plan| short(plan, &[LostDisk])),
-    line!(GrowUnderOneVersion, "catalog/src/define.rs", CATALOG_GROWS, "a group that grows keeps its schema version",
-    needs "catalog changes", |plan| {
+    line!(GrowUnderOneVersion, "metadata/catalog/src/define.rs", CATALOG_GROWS, "a group that grows keeps its schema version",
+    needs "metadata/catalog changes", |plan| {
         short(plan, &[]);
         plan.work.definitions = true;
     }),
-    line!(ExchangeFeatures, "catalog/src/define.rs", CATALOG, "a group's features are exchanged for others under its name",
-    needs "catalog changes", |plan| {
+    line!(ExchangeFeatures, "metadata/catalog/src/define.rs", CATALOG, "a group's features are exchanged for others under its name",
+    needs "metadata/catalog changes", |plan| {
         short(plan, &[]);
         plan.work.definitions = true;
     }),
-    line!(HalfChange, "catalog/src/change.rs", HALF_CHANGE, "a change of several definitions takes half of them",
+    line!(HalfChange, "metadata/catalog/src/change.rs", HALF_CHANGE, "a change of several definitions takes half of them",
         needs "teams", teams),
     line!(KeepAllowed, "server/src/node/gate/passes.rs", RIGHTS, "what somebody was allowed to read once stays allowed",
         needs "teams", teams),
@@ -352,7 +352,7 @@ mod tests {
 
     use super::*;
 
-    const CRATES: [&str; 7] = ["protocol", "env", "store", "catalog", "raft", "client", "server"];
+    const CRATES: [&str; 7] = ["protocol", "env", "store", "metadata/catalog", "raft", "client", "server"];
 
     fn sources(dir: &Path, out: &mut Vec<PathBuf>) {
         for entry in std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {

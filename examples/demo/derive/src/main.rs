@@ -1,6 +1,6 @@
 //! Derives the demo's feature files from the public retail data: same input, same bytes.
 //!
-//! It knows the source's tables and nothing of Stoa; the demo's loader reads what it leaves in `demo/data`. Start
+//! It knows the source's tables and nothing of Stoa; the demo's loader reads what it leaves in `examples/demo/data`. Start
 //! reading at [`derive`]. The rules of all columns are in [`SOURCE.template.md`](./SOURCE.template.md), which becomes
 //! `SOURCE.md` beside the files.
 

@@ -329,7 +329,7 @@ fn values_of_a_parquet_file_that_do_not_fit_make_bad_rows() {
 fn a_flipped_bit_under_a_checksum_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let group = group(&[("id", KeyType::Int64)], &[("a", "Int64")], None);
-    let whole = include_bytes!("../../../tests/fixtures/page_checksums.parquet");
+    let whole = include_bytes!("../../../../tests/fixtures/page_checksums.parquet");
     let (rows, bad) = read(&write(&dir, "whole.parquet", whole), &group, 100).unwrap();
     assert_eq!((rows.len(), bad.len()), (4, 0));
     assert_eq!(rows[1].values, [Value::Int(0x1122_3344_5566_7788)]);

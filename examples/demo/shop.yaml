@@ -1,5 +1,5 @@
 # The catalog of the demo: what a shop knows about its households and products, and the one view that ranks products.
-# The files under demo/data fill the groups; demo/data/SOURCE.md has the exact rule of every column.
+# The files under examples/demo/data fill the groups; examples/demo/data/SOURCE.md has the exact rule of every column.
 
 kind: project
 name: shop
