@@ -6,15 +6,15 @@ mod api_key;
 pub mod certs;
 pub mod cli;
 pub mod config;
-pub mod definitions;
 pub mod demo;
 mod dev;
 mod http;
-mod import;
-pub mod load;
 pub mod local_cluster;
 mod machine;
 pub mod node;
 pub mod port;
 pub mod survey;
 mod web;
+
+pub use stoa_definitions as definitions;
+pub use stoa_load as load;

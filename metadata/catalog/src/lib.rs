@@ -25,6 +25,7 @@ mod search;
 #[cfg(test)]
 mod shop;
 mod views;
+mod write;
 
 pub use catalog::{Catalog, KnownGroup, KnownView};
 pub use change::Changed;
@@ -33,6 +34,7 @@ pub use define::{CATALOG_ITEMS_MAX, CATALOG_ITEMS_MAX_BEFORE_6, version_of};
 pub use pools::pools_named;
 pub use rights::{ADMINISTRATOR, Sight, Who};
 pub use search::SearchIndex;
+pub use write::write_definition;
 
 use std::collections::BTreeMap;
 

@@ -7,7 +7,7 @@ use anyhow::Context;
 use clap::{Args, ValueEnum};
 
 use super::{say, say_to};
-use crate::import::{feast, hopsworks};
+use stoa_definitions::import::{feast, hopsworks};
 
 const EXAMPLES: &str = "Examples:
   stoa import feast registry.json > definitions.yaml

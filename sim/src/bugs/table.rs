@@ -254,12 +254,12 @@ pub const BUGS: &[PlantedBug] = &[
         repartitioned(plan, &[]);
         plan.work.follower = true;
     }),
-    line!(DropLastBatch, "server/src/load/batcher.rs", LOADS, "a load ends without the last batch of the last partition",
+    line!(DropLastBatch, "connectors/load/src/batcher.rs", LOADS, "a load ends without the last batch of the last partition",
     needs "loads", |plan| {
         short(plan, &[]);
         plan.work.loads = true;
     }),
-    line!(SkipBatchOnResume, "server/src/load/steps.rs", LOST_ROW,
+    line!(SkipBatchOnResume, "connectors/load/src/steps.rs", LOST_ROW,
         "a load that goes on takes the first batch that its session lacks for written",
     needs "loads", |plan| {
         short(plan, &[]);
@@ -352,7 +352,8 @@ mod tests {
 
     use super::*;
 
-    const CRATES: [&str; 7] = ["protocol", "env", "store", "metadata/catalog", "raft", "client", "server"];
+    const CRATES: &[&str] =
+        &["protocol", "env", "store", "metadata/catalog", "raft", "client", "connectors/load", "server"];
 
     fn sources(dir: &Path, out: &mut Vec<PathBuf>) {
         for entry in std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {

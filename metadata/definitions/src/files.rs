@@ -70,7 +70,7 @@ fn run_python(file: &Path) -> anyhow::Result<String> {
 }
 
 /// Each behind those that it may refer to.
-pub(crate) fn in_order(mut definitions: Vec<Definition>) -> Vec<Definition> {
+pub fn in_order(mut definitions: Vec<Definition>) -> Vec<Definition> {
     definitions.sort_by_key(rank);
     definitions
 }

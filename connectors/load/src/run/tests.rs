@@ -10,7 +10,7 @@ use stoa_protocol::message::Kind;
 use support::{Cluster, Mood, product};
 
 use super::*;
-use crate::load::Silent;
+use crate::Silent;
 
 const ROWS: u64 = 100;
 

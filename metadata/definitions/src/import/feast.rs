@@ -13,6 +13,7 @@ const NO_ENTITY: &str = "__dummy";
 const WITHOUT_COUNTERPART: [&str; 6] =
     ["onDemandFeatureViews", "labelViews", "savedDatasets", "validationReferences", "permissions", "dataSources"];
 
+/// Converts Feast registry dumps into definitions.
 pub fn take(registries: &[Json], project: Option<&str>) -> Draft {
     let mut draft = Draft::default();
     for registry in registries {

@@ -261,7 +261,7 @@ fn bounds(rows: &RowColumns, bytes: &[usize]) -> Option<Vec<usize>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::load::{LoadRow, ROW_BYTES_MAX};
+    use crate::{LoadRow, ROW_BYTES_MAX};
     use stoa_protocol::PartitionSetId;
     use stoa_protocol::key::{KeyValue, encode_key};
     use stoa_protocol::limits::{BATCH_BYTES_MAX, GROUP_FEATURES_MAX, VALUE_BYTES_MAX};

@@ -9,6 +9,7 @@ use stoa_protocol::about::FullName;
 use super::draft::{Draft, Pick};
 use super::{fit, is_set, list, text};
 
+/// Converts Hopsworks exports into definitions.
 pub fn take(exports: &[Json], project: Option<&str>) -> Draft {
     let (mut export, mut draft) = (Export { project, ..Export::default() }, Draft::default());
     exports.iter().for_each(|json| export.gather(json));

@@ -8,7 +8,7 @@ use stoa_protocol::catalog::Definition;
 use stoa_protocol::limits::DESCRIPTION_BYTES_MAX;
 
 use super::{fit, is_set, list, text};
-use crate::definitions::{parse_definitions, write_definition};
+use crate::{parse_definitions, write_definition};
 
 /// Names and types.
 pub(super) type Keys = Vec<(String, String)>;

@@ -5,22 +5,24 @@
 //! All errors of a file are found at once, each with its document, line and field, what was wrong and what would be
 //! right. Start reading at [`parse_definitions`]; `node` is a YAML document with line numbers, `fields` takes a
 //! mapping apart and notes what is wrong, `kinds` knows the fields of each kind, `views` those of views, `about` those that people
-//! are told. `files` reads whole repositories, `write` makes text of definitions again, `changes` holds them against a catalog.
+//! are told. `files` reads whole repositories, `changes` holds them against a catalog.
 
 mod about;
 mod changes;
 mod error;
 mod fields;
 mod files;
+pub mod import;
 mod kinds;
 mod node;
 mod parse;
+#[cfg(test)]
+mod tests;
 mod views;
-mod write;
 
-pub(crate) use changes::{Change, Changes, Delete};
+pub use changes::{Change, Changes, Delete};
 pub use error::{DefinitionError, DefinitionErrors};
-pub(crate) use files::in_order;
+pub use files::in_order;
 pub use files::load_files;
 pub use parse::{DEFINITIONS_BYTES_MAX, DOCUMENTS_MAX, load_definitions, parse_definitions};
-pub use write::write_definition;
+pub use stoa_catalog::write_definition;

@@ -1,0 +1,152 @@
+//! The parser, the YAML writer and the JSON schema agree.
+
+use std::collections::BTreeMap;
+
+use stoa_protocol::about::DefinitionId;
+
+use stoa_protocol::about::About;
+use stoa_protocol::catalog::Definition;
+
+use crate::{parse_definitions, write_definition};
+
+const ALL: &str = r#"
+kind: project
+name: shop
+description: "Sells: 100 % of it # really"
+owner: team shop
+tags: [retail, "on"]
+access: {owners: [anna, "*"], readers: [ranker], writers: [], audit_reads: 0.01}
+quota: {rows_per_s: 5000, at_once: 20}
+pool: ranking
+---
+kind: entity
+name: product_store
+keys: [{name: product_id, type: Int64}, {name: store_id, type: String}]
+partition_by: [product_id]
+---
+kind: feature_group
+project: shop
+name: sales
+version: 2
+description: "Zwei\nZeilen \"und\" mehr é"
+owner: team-checkout@example.org
+sources: ["kafka:orders", "s3://bucket/a b"]
+freshness: 15m
+deprecated: {on: 2027-03-01, use: shop/sales@3}
+entity: product_store
+event_time: {column: "Event Time", unit: ms}
+ttl: 30d
+on_expired: serve_last
+late_horizon: 12h
+features:
+  - {name: units, type: Int32, default: 0, aliases: ["Units (sold)"], tags: [money], personal: true}
+  - {name: price, type: "Decimal128(2)", default: "19.99", owner: finance}
+  - {name: name, type: String, default: "", description: "no, it is: {fine}"}
+  - {name: seen, type: Timestamp, unit: s, default: "2026-11-30T17:05:00.5Z"}
+  - {name: day, type: Date, default: "2026-11-30"}
+  - {name: raw, type: Binary, default: "00ff"}
+  - {name: more, type: Json, default: '{"a": [1, "x"]}'}
+  - {name: ratio, type: Float32, default: 0.1}
+  - {name: flag, type: Bool, default: true}
+  - {name: words, type: "Array<String>", default: '["a", "b,c"]'}
+  - {name: taste, type: "FixedArray<Float32, 2>", storage: float16, default: [0.5, -1]}
+  - {name: colour, type: Int8, dropped: true}
+---
+kind: grant
+project: shop
+group: sales@2
+features: [units, price]
+to: crm
+---
+kind: grant
+project: shop
+group: sales@2
+features: [units]
+to: crm
+---
+kind: project
+name: "null"
+---
+kind: feature_view
+project: crm
+name: rank
+version: 1
+models: [ranker@3]
+entities: [product_store, {entity: user, as: buyer, keys: {user_id: buyer_id}}]
+features:
+  - {group: shop/sales@2, feature: units, of: buyer, as: sold}
+  - {group: shop/sales@2, feature: price}
+"#;
+
+/// The documents of definitions.
+fn documents(definitions: &[Definition]) -> Vec<String> {
+    let mut abouts: BTreeMap<DefinitionId, &About> = BTreeMap::new();
+    for definition in definitions {
+        if let Definition::About(about) = definition {
+            abouts.insert(DefinitionId::Of(about.subject.clone()), about);
+        }
+    }
+    let is_own = |definition: &&Definition| !matches!(definition, Definition::About(_));
+    let write = |definition: &Definition| write_definition(definition, abouts.get(&definition.id()).copied());
+    definitions.iter().filter(is_own).map(write).collect()
+}
+
+#[test]
+fn what_is_written_is_read_as_what_it_was() {
+    for (name, text) in [("all", ALL), ("demo", include_str!("../../../examples/demo/shop.yaml"))] {
+        let definitions = parse_definitions(name, text).unwrap_or_else(|errors| panic!("{errors}"));
+        let written = documents(&definitions).join("---\n");
+        let again = parse_definitions(name, &written).unwrap_or_else(|errors| panic!("{errors}\n{written}"));
+        assert_eq!(again, definitions, "{written}");
+    }
+}
+
+/// What the parser says that a document or one of its features may have.
+fn fields_of(document: &str) -> Vec<String> {
+    let errors = parse_definitions("x", document).unwrap_err().to_string();
+    let line = errors.lines().find(|line| line.contains("nothing_like_that: there is no such field"));
+    let fields = line.and_then(|line| line.split_once("the fields are ")).expect("an unknown field is told").1;
+    let mut fields: Vec<String> = fields.split(", ").map(ToOwned::to_owned).collect();
+    fields.sort();
+    fields
+}
+
+#[test]
+fn the_schema_for_editors_has_the_fields_that_are_read() {
+    let schema: serde_json::Value =
+        serde_json::from_str(include_str!("../../../examples/definitions.schema.json")).unwrap();
+    let kinds = schema["allOf"].as_array().unwrap();
+    let names = |object: &serde_json::Value| -> Vec<String> {
+        let mut names: Vec<String> = object["properties"].as_object().unwrap().keys().cloned().collect();
+        names.sort();
+        names
+    };
+    assert_eq!(kinds.len(), 5);
+    for kind in kinds.iter().map(|kind| &kind["then"]) {
+        let name = kind["properties"]["kind"]["const"].as_str().unwrap();
+        assert_eq!(names(kind), fields_of(&format!("kind: {name}\nnothing_like_that: 1\n")), "{name}");
+        if ["feature_group", "feature_view"].contains(&name) {
+            let feature = &kind["properties"]["features"]["items"];
+            let document = format!("kind: {name}\nfeatures: [{{nothing_like_that: 1}}]\n");
+            assert_eq!(names(feature), fields_of(&document), "a feature of {name}");
+        }
+    }
+}
+
+#[test]
+fn what_is_said_in_the_wrong_place_is_pointed_at() {
+    for (document, wanted) in [
+        ("kind: project\nname: a\nmodels: [m@1]\n", "x:3:1: document 1, models: there is no such field"),
+        (
+            "kind: project\nname: a\ntags: web\n",
+            "x:3:7: document 1, tags: the text \"web\" was given; a list of 1 to 32",
+        ),
+        (
+            "kind: project\nname: a\ndeprecated: {on: soon}\n",
+            "x:3:18: document 1, deprecated.on: the text \"soon\" was",
+        ),
+    ] {
+        let errors = parse_definitions("x", document).unwrap_err().to_string();
+        assert!(errors.starts_with(wanted), "{errors}");
+    }
+}
