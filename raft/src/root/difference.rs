@@ -1,98 +1,43 @@
-//! What a root state has that an earlier one has not: nodes that know the one are told the other by this. The catalog by its changes, all
-//! else whole, which is small.
-//!
-//! ```text
-//! u32 length and the state with an empty catalog; then changes of the catalog up to the end
-//! ```
+//! Runs [`stoa_cluster::difference`] without blocking the runtime on a large catalog.
 
-use std::collections::VecDeque;
-use std::sync::Arc;
+use stoa_cluster::RootState;
+pub use stoa_cluster::difference::History;
+use stoa_cluster::difference::{Patch, pieces};
+use stoa_protocol::codec::DecodeError;
 
-use stoa_catalog::{Catalog, Change};
-use stoa_protocol::codec::{DecodeError, Reader, Wire, put_bytes};
-use stoa_protocol::{ClusterId, MapVersion};
-
-use super::state::RootState;
-
-/// Bytes that are made between two chances for others to run.
-const PIECE_BYTES: usize = 64 << 10;
-
-/// Versions that are remembered, to tell what has changed since. They share what is equal in them.
-const REMEMBERED_MAX: usize = 64;
-
-/// The bytes that make `after` of `before`.
+/// The bytes that turn `before` into `after`.
 pub async fn difference(before: &RootState, after: &RootState) -> Vec<u8> {
-    let around = RootState { catalog: Catalog::default(), ..after.clone() };
-    let mut out = Vec::new();
-    put_bytes(&around.to_bytes(), &mut out);
-    let mut paused = out.len();
-    for change in after.catalog.changes_since(&before.catalog) {
-        change.put(&mut out);
-        if out.len() - paused > PIECE_BYTES {
-            paused = out.len();
-            tokio::task::yield_now().await;
-        }
+    let mut pieces = pieces(before, after);
+    let mut out = pieces.next().unwrap_or_default();
+    for piece in pieces {
+        out.extend(piece);
+        tokio::task::yield_now().await;
     }
     out
 }
 
-/// The state that these bytes make of `before`.
+/// The state that these bytes turn `before` into.
 ///
 /// # Errors
-/// If they mean nothing to this program.
+/// If this release cannot decode them.
 pub async fn apply_difference(before: &RootState, bytes: &[u8]) -> Result<RootState, DecodeError> {
-    let mut input = Reader::new(bytes);
-    let around: Vec<u8> = Wire::get(&mut input)?;
-    let mut state = RootState { catalog: before.catalog.clone(), ..RootState::from_bytes(&around)? };
-    let mut paused = input.position();
-    while input.left() > 0 {
-        state.catalog.take(Change::get(&mut input)?);
-        if input.position() - paused > PIECE_BYTES {
-            paused = input.position();
-            tokio::task::yield_now().await;
+    let mut patch = Patch::new(before, bytes)?;
+    loop {
+        match patch.step()? {
+            Some(state) => return Ok(state),
+            None => tokio::task::yield_now().await,
         }
-    }
-    Ok(state)
-}
-
-/// The last versions of a root state.
-#[derive(Debug)]
-pub struct History {
-    empty: Arc<RootState>,
-    states: VecDeque<Arc<RootState>>,
-}
-
-impl History {
-    /// That of a cluster that has not been formed.
-    pub fn new(cluster: ClusterId) -> Self {
-        Self { empty: Arc::new(RootState::new(cluster)), states: VecDeque::new() }
-    }
-
-    /// Remembers a state, newer than those before.
-    pub fn note(&mut self, state: &Arc<RootState>) {
-        if self.states.len() == REMEMBERED_MAX {
-            self.states.pop_front();
-        }
-        self.states.push_back(state.clone());
-    }
-
-    /// The state of a version, if it is remembered.
-    pub fn get(&self, version: MapVersion) -> Option<&Arc<RootState>> {
-        let known = self.states.binary_search_by_key(&version, |state| state.map.version);
-        known.ok().map(|at| &self.states[at])
-    }
-
-    /// The same, or the state that everybody knows: nothing.
-    pub fn get_or_empty(&self, version: MapVersion) -> &Arc<RootState> {
-        self.get(version).unwrap_or(&self.empty)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use stoa_protocol::NodeId;
+    use std::sync::Arc;
+
+    use stoa_cluster::difference::REMEMBERED_MAX;
     use stoa_protocol::catalog::{Definition, ProjectDefinition};
     use stoa_protocol::map::NodeInfo;
+    use stoa_protocol::{ClusterId, MapVersion, NodeId};
 
     use super::*;
     use crate::root::RootCommand;

@@ -1,34 +1,17 @@
-//! What the cluster knows of itself: nodes, zones, partition sets, replicas, the catalog, the cluster version. One Raft
-//! group, the root group, keeps it; nodes and clients work from copies, and from the last copy when the group is down.
-//!
-//! - [`state`]: the state and its bytes.
-//! - [`command`]: what may change it.
-//! - [`difference`]: what a state has that an earlier one has not, for those who copy it.
-//! - [`followers`]: for whom logs are held.
-//! - [`moves`]: replicas that give their place to others.
-//! - [`repartitions`]: partitions that split and merge.
-//! - `pools.rs`: nodes that are kept for some projects.
-//! - What teams agree on is in it and is not looked at here: `stoa_catalog` has the meaning of that.
-//! - [`RootMachine`]: the state under replication, with a watch for those who copy it.
+//! Replication of the cluster metadata ([`stoa_cluster`]): [`RootMachine`] is the state machine of the metadata group, and
+//! [`difference`] encodes changes for nodes that keep a copy.
 
-pub mod command;
 pub mod difference;
-pub mod followers;
-pub mod moves;
-mod pools;
-pub mod repartitions;
-pub mod state;
 
 use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use stoa_protocol::codec::{DecodeError, Wire};
-use stoa_protocol::{ClusterId, ErrorBody, ErrorCode, LogIndex};
+use stoa_protocol::{ClusterId, LogIndex};
 use tokio::sync::watch;
 
-pub use command::RootCommand;
-pub use state::RootState;
+pub use stoa_cluster::{RootCommand, RootState, command, followers, moves, repartitions, state};
 
 use crate::machine::{ApplyError, Machine, SnapshotChunk, SnapshotEnds, SnapshotPart};
 use crate::snapshots::CHUNK_BYTES_MAX;
@@ -117,8 +100,4 @@ impl Machine for RootMachine {
         self.publish();
         Ok(())
     }
-}
-
-pub(crate) fn refuse<T>(code: ErrorCode, message: impl Into<String>) -> Result<T, ErrorBody> {
-    Err(ErrorBody::new(code, message))
 }

@@ -213,7 +213,7 @@ pub const BUGS: &[PlantedBug] = &[
         short(plan, &[]);
         plan.nodes = 6;
     }),
-    line!(ReuseReplicaId, "raft/src/root/moves.rs", REPLICA_ID, "a new replica gets the number of one that is gone",
+    line!(ReuseReplicaId, "metadata/cluster/src/moves.rs", REPLICA_ID, "a new replica gets the number of one that is gone",
     needs "six nodes, moves", |plan| {
         short(plan, &[]);
         plan.nodes = 6;
@@ -352,8 +352,17 @@ mod tests {
 
     use super::*;
 
-    const CRATES: &[&str] =
-        &["protocol", "env", "store", "metadata/catalog", "raft", "client", "connectors/load", "server"];
+    const CRATES: &[&str] = &[
+        "protocol",
+        "env",
+        "store",
+        "metadata/catalog",
+        "metadata/cluster",
+        "raft",
+        "client",
+        "connectors/load",
+        "server",
+    ];
 
     fn sources(dir: &Path, out: &mut Vec<PathBuf>) {
         for entry in std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {

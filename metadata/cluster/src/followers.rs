@@ -27,7 +27,7 @@ impl RootState {
         self.followers.iter().filter(move |follower| follower.group == group)
     }
 
-    pub(super) fn register(&mut self, asked: &Register) -> Result<Vec<u8>, ErrorBody> {
+    pub(crate) fn register(&mut self, asked: &Register) -> Result<Vec<u8>, ErrorBody> {
         let RegisterRequest { group, name, hold_bytes } = &asked.request;
         check_name("the name of a follower", name)?;
         if let Some(bytes) = hold_bytes.filter(|bytes| !(1..=HOLD_BYTES_MAX).contains(bytes)) {
@@ -64,7 +64,7 @@ impl RootState {
     }
 
     /// Followers go with their groups.
-    pub(super) fn prune_followers(&mut self) {
+    pub(crate) fn prune_followers(&mut self) {
         self.followers.retain(|follower| self.catalog.group(follower.group).is_some());
     }
 }

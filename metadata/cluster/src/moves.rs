@@ -21,7 +21,7 @@
 
 use std::collections::BTreeSet;
 
-use stoa_env::planted;
+use stoa_planted::planted;
 use stoa_protocol::codec::Wire;
 use stoa_protocol::map::{PartitionInfo, ReplicaInfo};
 use stoa_protocol::message::{
@@ -77,7 +77,7 @@ impl RootState {
         replica.0 < self.next_id
     }
 
-    pub(super) fn replace_replica(&mut self, asked: &ReplaceReplica) -> Result<Vec<u8>, ErrorBody> {
+    pub(crate) fn replace_replica(&mut self, asked: &ReplaceReplica) -> Result<Vec<u8>, ErrorBody> {
         let ReplaceReplica { partition, replica, to } = *asked;
         if partition == ROOT_PARTITION {
             let message = "the root group's replicas lie on the nodes that the configuration names; one whose data is lost is \
@@ -140,7 +140,7 @@ impl RootState {
         Ok(self.answer(vec![moved], true))
     }
 
-    pub(super) fn replace_node(&mut self, asked: &ReplaceNode) -> Result<Vec<u8>, ErrorBody> {
+    pub(crate) fn replace_node(&mut self, asked: &ReplaceNode) -> Result<Vec<u8>, ErrorBody> {
         let node = asked.node;
         let Some(known) = self.map.node(node) else {
             return refuse(ErrorCode::NotFound, format!("there is no node {node}"));
@@ -222,7 +222,7 @@ impl RootState {
         Ok(())
     }
 
-    pub(super) fn abort_move(&mut self, asked: &AbortMove) -> Result<Vec<u8>, ErrorBody> {
+    pub(crate) fn abort_move(&mut self, asked: &AbortMove) -> Result<Vec<u8>, ErrorBody> {
         let AbortMove { partition, replica } = *asked;
         let Some(at) = self.moves.iter().position(|m| m.partition == partition && m.to.id == replica) else {
             let message = format!("no move to replica {replica} of partition {partition} is under way");
@@ -245,7 +245,7 @@ impl RootState {
         Ok(self.answer(vec![moved], true))
     }
 
-    pub(super) fn report_move(&mut self, report: &MoveReport) -> Result<(), ErrorBody> {
+    pub(crate) fn report_move(&mut self, report: &MoveReport) -> Result<(), ErrorBody> {
         let MoveReport { partition, replica, step } = *report;
         let Some(at) = self.moves.iter().position(|m| m.partition == partition && m.to.id == replica) else {
             if self.replicas_of(partition).is_some_and(|all| all.iter().any(|other| other.id == replica)) {
@@ -268,7 +268,7 @@ impl RootState {
     }
 
     /// A node whose data was lost has come back: the root group's replica on it is another one now.
-    pub(super) fn settle_root(&mut self) {
+    pub(crate) fn settle_root(&mut self) {
         if self.move_of(ROOT_PARTITION).is_some() {
             return;
         }
@@ -345,7 +345,7 @@ impl RootState {
     }
 
     /// The invariants of moves.
-    pub(super) fn check_moves(&self) {
+    pub(crate) fn check_moves(&self) {
         let mut moving = BTreeSet::new();
         for moved in &self.moves {
             let MoveInfo { partition, from, to, .. } = moved;

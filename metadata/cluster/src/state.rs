@@ -267,7 +267,7 @@ impl RootState {
         Ok(())
     }
 
-    pub(super) fn join(&mut self, join: &Join) -> Result<(), ErrorBody> {
+    pub(crate) fn join(&mut self, join: &Join) -> Result<(), ErrorBody> {
         let speaks = join.version_min..=join.version_max;
         if !speaks.contains(&self.cluster_version) {
             let message = format!(
@@ -374,7 +374,7 @@ impl RootState {
         self.create_set_in(SHARED_POOL, create)
     }
 
-    pub(super) fn create_set_in(&mut self, pool: &str, create: &CreateSet) -> Result<(), ErrorBody> {
+    pub(crate) fn create_set_in(&mut self, pool: &str, create: &CreateSet) -> Result<(), ErrorBody> {
         if let Err(error) = check_name("the name of a partition set", &create.name) {
             return refuse(ErrorCode::BadRequest, error.to_string());
         }
@@ -499,7 +499,7 @@ impl RootState {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use stoa_protocol::message::AbortMove;
 
     use super::*;

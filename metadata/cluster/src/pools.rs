@@ -20,16 +20,16 @@ impl RootState {
         self.pools.get(&node).map_or(SHARED_POOL, String::as_str)
     }
 
-    pub(super) fn nodes_of(&self, pool: &str) -> impl Iterator<Item = &NodeInfo> {
+    pub(crate) fn nodes_of(&self, pool: &str) -> impl Iterator<Item = &NodeInfo> {
         self.map.nodes.iter().filter(move |node| self.pool_of(node.id) == pool)
     }
 
     /// The zones in which a pool has nodes, sorted.
-    pub(super) fn zones_of(&self, pool: &str) -> Vec<String> {
+    pub(crate) fn zones_of(&self, pool: &str) -> Vec<String> {
         self.nodes_of(pool).map(|node| node.zone.clone()).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    pub(super) fn join_pool(&mut self, join: &Join, pool: &str) -> Result<(), ErrorBody> {
+    pub(crate) fn join_pool(&mut self, join: &Join, pool: &str) -> Result<(), ErrorBody> {
         check_name("the name of a pool", pool)?;
         self.join(join)?;
         let node = join.node.id;
@@ -56,7 +56,7 @@ impl RootState {
     }
 
     /// Gives partitions to the pools that definitions name, and that have none yet.
-    pub(super) fn place_pools(&mut self, definitions: &[Definition]) -> Result<(), ErrorBody> {
+    pub(crate) fn place_pools(&mut self, definitions: &[Definition]) -> Result<(), ErrorBody> {
         for pool in pools_named(definitions).into_values() {
             if pool != SHARED_POOL && !self.map.sets.iter().any(|set| set.name == pool) {
                 self.place_pool(pool)?;
@@ -97,9 +97,9 @@ mod tests {
     use stoa_protocol::{ClusterId, Wire};
 
     use super::*;
-    use crate::root::RootCommand;
-    use crate::root::command::Definitions;
-    use crate::root::state::tests::node;
+    use crate::RootCommand;
+    use crate::command::Definitions;
+    use crate::state::tests::node;
 
     fn join(id: u64, pool: &str) -> RootCommand {
         let node = node(id, ["c", "a", "b"][id as usize % 3]);

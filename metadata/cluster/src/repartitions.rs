@@ -56,7 +56,7 @@ impl RootState {
         id.0 < self.next_id && self.repartition(id).is_none()
     }
 
-    pub(super) fn take_repartition(&mut self, command: &Repartitioning) -> Result<Vec<u8>, ErrorBody> {
+    pub(crate) fn take_repartition(&mut self, command: &Repartitioning) -> Result<Vec<u8>, ErrorBody> {
         let Repartitioning { asked, ref answering } = *command;
         let issued = self.next_id;
         let (repartitions, changed) = match asked {
@@ -169,7 +169,7 @@ impl RootState {
         }
     }
 
-    pub(super) fn report_repartition(&mut self, report: &RepartitionReport) -> Result<(), ErrorBody> {
+    pub(crate) fn report_repartition(&mut self, report: &RepartitionReport) -> Result<(), ErrorBody> {
         let RepartitionReport { id, source, stage, ref indices } = *report;
         let found = self.repartitions.iter_mut().find(|of| of.id == id).and_then(|repartition| {
             Some((repartition.sources.iter().position(|(part, _)| part.partition == source)?, repartition))
@@ -230,12 +230,12 @@ impl RootState {
     }
 
     /// Of all sets.
-    pub(super) fn partition_count(&self) -> usize {
+    pub(crate) fn partition_count(&self) -> usize {
         self.map.sets.iter().map(|set| set.partitions.len()).sum()
     }
 
     /// The invariants of repartitions.
-    pub(super) fn check_repartitions(&self) {
+    pub(crate) fn check_repartitions(&self) {
         assert!(self.repartitions.is_sorted_by(|one, next| one.id < next.id));
         for aside in self.map.sets.iter().filter(|set| set.is_aside()) {
             let repartition = self.repartition(aside.id).expect("a set aside is that of a repartition");
@@ -276,9 +276,9 @@ mod tests {
     use stoa_protocol::versions::REPARTITION_VERSION;
 
     use super::*;
-    use crate::root::RootCommand;
-    use crate::root::command::{CreateSet, Join};
-    use crate::root::state::tests::node;
+    use crate::RootCommand;
+    use crate::command::{CreateSet, Join};
+    use crate::state::tests::node;
 
     fn cluster(partitions: u32) -> RootState {
         let mut state = RootState { cluster_version: REPARTITION_VERSION, ..RootState::new(ClusterId(1)) };

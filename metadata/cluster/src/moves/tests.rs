@@ -3,8 +3,8 @@ use stoa_protocol::ClusterId;
 use stoa_protocol::map::NodeInfo;
 
 use super::*;
-use crate::root::RootCommand;
-use crate::root::command::{CreateSet, FIRST_REPLICAS, Form, Join};
+use crate::RootCommand;
+use crate::command::{CreateSet, FIRST_REPLICAS, Form, Join};
 use stoa_protocol::versions::MOVES_VERSION;
 
 /// Nodes 1, 4 in zone a, 2, 5 in b, 3, 6 in c; the root group on 1, 2, 3; two partitions, on all of them in turn.

@@ -1,0 +1,21 @@
+//! Cluster metadata: nodes, zones, partition sets, replicas, the catalog and the cluster version, as a deterministic state
+//! machine. It has no I/O, clock or Raft; `stoa-raft` replicates it.
+//!
+//! Start at [`state`] and [`command`].
+
+pub mod command;
+pub mod difference;
+pub mod followers;
+pub mod moves;
+mod pools;
+pub mod repartitions;
+pub mod state;
+
+use stoa_protocol::{ErrorBody, ErrorCode};
+
+pub use command::RootCommand;
+pub use state::RootState;
+
+pub(crate) fn refuse<T>(code: ErrorCode, message: impl Into<String>) -> Result<T, ErrorBody> {
+    Err(ErrorBody::new(code, message))
+}
