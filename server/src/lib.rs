@@ -11,10 +11,10 @@ mod dev;
 mod http;
 pub mod local_cluster;
 mod machine;
-pub mod node;
 pub mod port;
 pub mod survey;
 mod web;
 
 pub use stoa_definitions as definitions;
 pub use stoa_load as load;
+pub use stoa_node as node;

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use stoa::node::{Node, NodeOptions, World};
 use stoa_env::task::spawn_unwatched;
 use stoa_env::{Bounds, Clock, PeerIdentity, Process};
+use stoa_node::{Node, NodeOptions, World};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;

@@ -84,7 +84,7 @@ enum What {
 }
 
 #[global_allocator]
-static HEAP: stoa::cli::Heap = stoa::cli::Heap;
+static HEAP: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let result = match Sim::parse().what {

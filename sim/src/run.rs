@@ -169,7 +169,7 @@ async fn phases(world: &mut World, shared: &Shared, outcome: &mut Outcome) -> Re
     for number in 0..world.plan.clients {
         clients.push(connect(world, number).await?);
     }
-    let definitions = stoa::definitions::parse_definitions("catalog", CATALOG).map_err(|e| e.to_string())?;
+    let definitions = stoa_definitions::parse_definitions("catalog", CATALOG).map_err(|e| e.to_string())?;
     clients[0].apply(definitions, FORM_LIMIT).await.map_err(|e| format!("the catalog was not taken: {e}"))?;
 
     let limit = now() + FORM_LIMIT;

@@ -7,10 +7,10 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use stoa::node::{NodeOptions, RootMember};
 use stoa_client::Client;
 use stoa_env::task::spawn_unwatched;
 use stoa_env::{Bounds, Clock, PeerIdentity};
+use stoa_node::{NodeOptions, RootMember};
 use stoa_protocol::message::Caller;
 use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_protocol::{ClusterId, NodeId, PartitionId, ROOT_PARTITION};
@@ -469,8 +469,8 @@ fn options(plan: &Plan, id: u64) -> NodeOptions {
         // Sooner than in the product, so that hand-overs meet the next fault.
         lead_after: Some(Duration::from_secs(4)),
         // Shorter than some calls are: they meet partitions that were erased.
-        repartition: stoa::node::RepartitionOptions { keep: Duration::from_secs(3), fit: None },
-        audit: stoa::node::audit::AuditOptions::default(),
+        repartition: stoa_node::RepartitionOptions { keep: Duration::from_secs(3), fit: None },
+        audit: stoa_node::audit::AuditOptions::default(),
     }
 }
 

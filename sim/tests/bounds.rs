@@ -10,7 +10,7 @@ use stoa_sim::plan::{Moves, Plan, Work};
 use stoa_sim::run::{Planted, run};
 use stoa_sim::world::World;
 
-const CRATES: [&str; 6] = ["protocol", "env", "store", "raft", "client", "server"];
+const CRATES: [&str; 8] = ["protocol", "env", "store", "raft", "client", "connectors/load", "node", "server"];
 /// The simulator has a network and disks of its own.
 const OUTSIDE: [&str; 2] = ["transport: ", "disk: "];
 /// What a name stands behind, where it is registered.

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa::node::{Node, NodeOptions, RootMember, World};
 use stoa_env::{BootTime, Channel, Clock, OsEntropy, Peer, Transport, TransportError, WallTime};
+use stoa_node::{Node, NodeOptions, RootMember, World};
 use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_protocol::{ClusterId, NodeId};
 use stoa_raft::RaftTiming;
@@ -61,8 +61,8 @@ fn options() -> NodeOptions {
         partition_bytes_max: 1 << 30,
         rebuild_after: None,
         lead_after: None,
-        repartition: stoa::node::RepartitionOptions::default(),
-        audit: stoa::node::audit::AuditOptions::default(),
+        repartition: stoa_node::RepartitionOptions::default(),
+        audit: stoa_node::audit::AuditOptions::default(),
     }
 }
 

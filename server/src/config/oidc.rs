@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
+use stoa_node::gate::IssuerOptions;
 use ureq::http::Uri;
 
 /// An issuer of tokens (OpenID Connect).
@@ -57,6 +58,12 @@ impl TryFrom<String> for KeySource {
                 "oidc.keys is {text:?}; give a file or an https:// URL, since whoever changes keys on their way has every right"
             )),
         }
+    }
+}
+
+impl From<OidcConfig> for IssuerOptions {
+    fn from(OidcConfig { issuer, audience, user_claim, groups_claim, .. }: OidcConfig) -> Self {
+        Self { issuer, audience, user_claim, groups_claim }
     }
 }
 

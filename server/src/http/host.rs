@@ -28,7 +28,8 @@ const CATCH_UP_LIMIT: Duration = Duration::from_secs(2);
 
 pub(super) trait Host: Send + Sync {
     fn info(&self) -> &NodeInfo;
-    fn states(&self) -> &watch::Sender<Arc<RootState>>;
+    fn state(&self) -> Arc<RootState>;
+    fn subscribe(&self) -> watch::Receiver<Arc<RootState>>;
     /// Who somebody is; a refusal is written down.
     fn who(&self, caller: &Caller) -> Result<Who, ErrorBody>;
     fn at_once(&self, request: &Bytes) -> Option<Bytes>;
@@ -40,24 +41,28 @@ pub(super) trait Host: Send + Sync {
 
 impl<T: Transport> Host for Node<RealDisk, T> {
     fn info(&self) -> &NodeInfo {
-        &self.info
+        Node::info(self)
     }
 
-    fn states(&self) -> &watch::Sender<Arc<RootState>> {
-        &self.state
+    fn state(&self) -> Arc<RootState> {
+        Node::state(self)
+    }
+
+    fn subscribe(&self) -> watch::Receiver<Arc<RootState>> {
+        Node::subscribe(self)
     }
 
     fn who(&self, caller: &Caller) -> Result<Who, ErrorBody> {
-        let who = self.gate.who(&PeerIdentity::Node(self.info.id.0), caller, &self.state().catalog);
+        let who = self.gate.who(&PeerIdentity::Node(Node::info(self).id.0), caller, &self.state().catalog);
         who.inspect_err(|error| self.audit_refusal("a caller by HTTP", "SignIn", &error.message))
     }
 
     fn at_once(&self, request: &Bytes) -> Option<Bytes> {
-        self.answer_now(&PeerIdentity::Node(self.info.id.0), request, Duration::ZERO)
+        self.answer_now(&PeerIdentity::Node(Node::info(self).id.0), request, Duration::ZERO)
     }
 
     fn answer(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Bytes> {
-        Box::pin(async move { self.handle_frame(&PeerIdentity::Node(self.info.id.0), request).await })
+        Box::pin(async move { self.handle_frame(&PeerIdentity::Node(Node::info(&self).id.0), request).await })
     }
 
     fn lack(&self) -> Option<String> {
@@ -127,15 +132,13 @@ impl Inside {
     }
 
     pub fn state(&self) -> Arc<RootState> {
-        self.host().states().borrow().clone()
+        self.host().state()
     }
 
     /// Waits for a moment until this node's copy of the catalog is so.
     pub async fn wait_until(&self, is_so: impl Fn(&RootState) -> bool) {
         let _behind =
-            tokio::time::timeout(CATCH_UP_LIMIT, self.host().states().subscribe().wait_for(|state| is_so(state)))
-                .await
-                .is_err();
+            tokio::time::timeout(CATCH_UP_LIMIT, self.host().subscribe().wait_for(|state| is_so(state))).await.is_err();
     }
 
     /// So that who has changed something sees that here.

@@ -16,7 +16,7 @@ struct Bugs {
 }
 
 #[global_allocator]
-static HEAP: stoa::cli::Heap = stoa::cli::Heap;
+static HEAP: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     match hunt(&Bugs::parse().options) {

@@ -148,7 +148,7 @@ pub const BUGS: &[PlantedBug] = &[
     PlantedBug {
         name: "TimeByOwnCalendar",
         what: "a replica tells the time of its partitions by its own calendar",
-        place: "server/src/node/reads.rs",
+        place: "node/src/read/reads.rs",
         judge: LIFETIMES,
         switch: Switch::LineIn(Bug::TimeByOwnCalendar, wrong_calendar),
         way: Way::Swarm { needs: "rows that expire, a calendar an hour ahead", shape: aging },
@@ -173,18 +173,18 @@ pub const BUGS: &[PlantedBug] = &[
     line!(LeaseFromReceiveTime, "raft/src/replica.rs", LINEARIZABLE,
         "a lease counts from when the acknowledgement came, not from when it was asked for",
         scenario scenarios::late_answers),
-    line!(StalenessByLocalClock, "server/src/node/rounds.rs", STALENESS,
+    line!(StalenessByLocalClock, "node/src/read/rounds.rs", STALENESS,
         "an age counts from when the leader's answer came, not from when it was asked",
         needs "messages that are late", |plan| short(plan, &[Spikes])),
     line!(EchoWithoutLooking, "raft/src/quiet.rs", STALENESS, "a replica that rests is told that nothing was written meanwhile",
         scenario scenarios::resting_group),
     line!(HandOverUnheard, "raft/src/succession.rs", scenarios::UNNOTICED, "leadership is handed to a voter that may be dead",
         scenario scenarios::handed_over),
-    line!(OutrunFollowers, "server/src/node/pace.rs", scenarios::HELD_IF_IT_HELPS, "heavy writers wait for nobody",
+    line!(OutrunFollowers, "node/src/write/pace.rs", scenarios::HELD_IF_IT_HELPS, "heavy writers wait for nobody",
         scenario scenarios::slow_voter),
-    line!(HoldInVain, "server/src/node/lag.rs", scenarios::HELD_IF_IT_HELPS, "heavy writers wait for a node that stands still",
+    line!(HoldInVain, "node/src/write/lag.rs", scenarios::HELD_IF_IT_HELPS, "heavy writers wait for a node that stands still",
         scenario scenarios::slow_voter),
-    line!(AwaitWithoutBound, "server/src/node/freshness.rs", BOUNDS,
+    line!(AwaitWithoutBound, "node/src/read/freshness.rs", BOUNDS,
         "a replica that lags remembers every answer of its leader that it has yet to apply",
         needs "slow devices", |plan| short(plan, &[SlowDisk])),
     line!(HedgeWithoutBudget, "client/src/budget.rs", BOUNDS, "hedges are sent that the budget does not have",
@@ -208,7 +208,7 @@ pub const BUGS: &[PlantedBug] = &[
         short(plan, &[]);
         plan.work.definitions = true;
     }),
-    line!(TwoReplicasInOneZone, "server/src/node/hosting.rs", ZONES, "a group is formed with two voters in one zone",
+    line!(TwoReplicasInOneZone, "node/src/replicas/hosting.rs", ZONES, "a group is formed with two voters in one zone",
     needs "six nodes", |plan| {
         short(plan, &[]);
         plan.nodes = 6;
@@ -220,7 +220,7 @@ pub const BUGS: &[PlantedBug] = &[
         plan.moves = Moves::Between;
         plan.chaos = Duration::from_secs(25);
     }),
-    line!(ReuseNodeId, "server/src/node/hosting.rs", REPLICA_ID,
+    line!(ReuseNodeId, "node/src/replicas/hosting.rs", REPLICA_ID,
         "a node comes back with another data directory, and takes part as if it were the same",
         needs "a lost disk", |plan| short(plan, &[LostDisk])),
     line!(GrowUnderOneVersion, "metadata/catalog/src/define.rs", CATALOG_GROWS, "a group that grows keeps its schema version",
@@ -235,19 +235,19 @@ pub const BUGS: &[PlantedBug] = &[
     }),
     line!(HalfChange, "metadata/catalog/src/change.rs", HALF_CHANGE, "a change of several definitions takes half of them",
         needs "teams", teams),
-    line!(KeepAllowed, "server/src/node/gate/passes.rs", RIGHTS, "what somebody was allowed to read once stays allowed",
+    line!(KeepAllowed, "node/src/auth/gate/passes.rs", RIGHTS, "what somebody was allowed to read once stays allowed",
         needs "teams", teams),
     line!(DeliverRepeated, "raft/src/verdicts.rs", CHANGES, "a batch that repeated a step of its session is told as a change",
         needs "a follower, lost answers", |plan| followed(plan, &[Loss, Hold, SlowDisk])),
-    line!(HoldNothing, "server/src/node/followers.rs", HELD, "no log is held for registered followers",
+    line!(HoldNothing, "node/src/changes/followers.rs", HELD, "no log is held for registered followers",
         needs "a follower", |plan| followed(plan, &[])),
     line!(WriteBehindSeal, "store/src/transfer.rs", LINEARIZABLE, "a partition that is sealed for a split or merge takes writes",
         needs "splits and merges", |plan| repartitioned(plan, &[])),
     line!(CopyLacksChanges, "store/src/snapshot/export.rs", LINEARIZABLE, "rows that changed while their partition was copied are left behind",
         needs "splits and merges", |plan| repartitioned(plan, &[])),
-    line!(MergeOneHalf, "server/src/node/repartition/copy.rs", LINEARIZABLE, "a merge takes the rows of its first partition alone",
+    line!(MergeOneHalf, "node/src/placement/repartition/copy.rs", LINEARIZABLE, "a merge takes the rows of its first partition alone",
         needs "splits and merges", |plan| repartitioned(plan, &[])),
-    line!(RetiredStaysFresh, "server/src/node/mod.rs", STALENESS, "a partition that was split or merged says that it is fresh",
+    line!(RetiredStaysFresh, "node/src/lib.rs", STALENESS, "a partition that was split or merged says that it is fresh",
         needs "splits and merges, a node with an old map", |plan| repartitioned(plan, &[CutPair, Loss])),
     line!(PassSourcesEarly, "client/src/changes.rs", CHANGES, "a change stream leaves partitions that were split or merged before their end",
         needs "splits and merges, a follower", |plan| {
@@ -265,10 +265,10 @@ pub const BUGS: &[PlantedBug] = &[
         short(plan, &[]);
         plan.work.loads = true;
     }),
-    line!(BelieveOldDisk, "server/src/node/witness.rs", OLD_DISK,
+    line!(BelieveOldDisk, "node/src/startup/witness.rs", OLD_DISK,
         "a data directory that is an old image of itself is believed",
         needs "old images of disks", |plan| short(plan, &[OldDisk])),
-    line!(ProposeUngated, "server/src/node/bootstrap.rs", VERSIONS,
+    line!(ProposeUngated, "node/src/startup/bootstrap.rs", VERSIONS,
         "a command is proposed before every node speaks its version",
         needs "six nodes, moves, an upgrade", |plan| {
         short(plan, &[Upgrade]);
@@ -361,6 +361,7 @@ mod tests {
         "raft",
         "client",
         "connectors/load",
+        "node",
         "server",
     ];
 

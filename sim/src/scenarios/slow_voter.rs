@@ -95,7 +95,7 @@ impl HeavyWriter {
         let partition = node.all_hosted().pop().ok_or("it has no replica")?.replica.partition();
         let client = connect(&mut stage.world, place).await?;
         let batch = async {
-            client.apply(stoa::definitions::parse_definitions("pictures", PICTURES)?, FORM_LIMIT).await?;
+            client.apply(stoa_definitions::parse_definitions("pictures", PICTURES)?, FORM_LIMIT).await?;
             let group = client.group("shop/picture@1").await?;
             let mut batch = RowBatchBuilder::new(group.definition(), &[0]);
             let key = encode_number(KeyType::Int64, 1).ok_or("1 is no key")?;

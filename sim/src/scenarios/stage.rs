@@ -98,8 +98,7 @@ impl Stage {
         for number in 0..self.world.machines.len() {
             let client = connect(&mut self.world, number).await?;
             if number == 0 {
-                let definitions =
-                    stoa::definitions::parse_definitions("catalog", CATALOG).map_err(|e| e.to_string())?;
+                let definitions = stoa_definitions::parse_definitions("catalog", CATALOG).map_err(|e| e.to_string())?;
                 client.apply(definitions, FORM_LIMIT).await.map_err(|e| format!("the catalog was not taken: {e}"))?;
             }
             self.workers.push(open(&mut self.world, number, &client, &self.shared).await?);

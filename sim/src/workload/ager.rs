@@ -139,7 +139,7 @@ impl Ager {
              type: Int64}}]\n---\nkind: feature_view\nproject: shop\nname: aging\nversion: 1\nentities: [item]\nfeatures:\n\
              - {{group: {GROUP}, feature: first}}\n- {{group: {GROUP}, feature: second}}\n"
         );
-        let definitions = stoa::definitions::parse_definitions("aging", &text).expect("definitions of our own");
+        let definitions = stoa_definitions::parse_definitions("aging", &text).expect("definitions of our own");
         self.client.apply(definitions, CALL_LIMIT).await.map_err(|error| error.to_string())?;
         let group = self.client.group(GROUP).await.map_err(|error| error.to_string())?;
         let view = self.client.view(GROUP).await.map_err(|error| error.to_string())?;

@@ -395,7 +395,7 @@ fn extra_group(version: u32, ty: &str) -> String {
 }
 
 fn parse(text: &str) -> Vec<Definition> {
-    stoa::definitions::parse_definitions("catalog", text).expect("definitions of our own are well formed")
+    stoa_definitions::parse_definitions("catalog", text).expect("definitions of our own are well formed")
 }
 
 /// The kind and the name of what a definition defines.

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use stoa::load::{
+use stoa_client::ReadLevel;
+use stoa_load::{
     Batcher, ColumnChunk, LaneFailure, Lanes, LoadIdentity, LoadReport, LoadRow, ReadyBatch, Silent, TextOptions,
     find_session,
 };
-use stoa_client::ReadLevel;
 use stoa_protocol::key::{encode_key, partition_hash};
 use stoa_protocol::{FeatureType, KeyType, KeyValue, PartitionId};
 

@@ -96,7 +96,7 @@ impl Teams {
              tags: [change_{number}]\nfeatures: [{{name: age, type: Int64}}]\n---\nkind: feature_view\nproject: {PROJECT}\n\
              name: {GROUP}\nversion: 1\nentities: [item]\nfeatures: [{{group: {PROJECT}/{GROUP}@1, feature: age}}]\n"
         );
-        let definitions = stoa::definitions::parse_definitions("teams", &text).expect("definitions of our own");
+        let definitions = stoa_definitions::parse_definitions("teams", &text).expect("definitions of our own");
         let id = DefinitionId::About(Subject::Project(PROJECT.into()));
         let said = definitions.iter().find(|definition| definition.id() == id).map(Definition::fingerprint);
         let seen = vec![Seen { id, fingerprint: self.stands }];

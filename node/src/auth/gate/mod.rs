@@ -1,0 +1,154 @@
+//! What stands between a request and its answer: who asks, whether that one may, and whether there is quota left.
+//!
+//! - `passes.rs`: reads are judged once for each caller, view and version of the catalog.
+//! - `quotas.rs`: what projects use; `readers.rs`: who reads what.
+//! - `tokens.rs`: what an issuer says of who somebody is.
+
+mod passes;
+mod quotas;
+mod readers;
+#[cfg(test)]
+mod tests;
+mod tokens;
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
+
+use ring::digest::{SHA256, digest};
+use stoa_catalog::{Catalog, Who};
+use stoa_env::{Clock, PeerIdentity};
+use stoa_protocol::access::{ApiKey, KEY_MARK, KEY_PREFIX_BYTES, TOKEN_MARK};
+use stoa_protocol::message::Caller;
+use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
+
+pub use passes::Admitted;
+use passes::Passes;
+use quotas::{Charged, Quotas};
+use readers::Readers;
+use tokens::BadToken;
+pub use tokens::{Issuer, IssuerOptions};
+
+/// The gate of one node.
+pub struct Gate {
+    node: NodeId,
+    clock: Arc<dyn Clock>,
+    passes: Passes,
+    /// Whose tokens are believed, or what those are told who bring one.
+    issuer: RwLock<Result<Issuer, ErrorBody>>,
+    /// How often that has changed.
+    issuers: AtomicU64,
+    /// Whether a token has come that none of the keys has signed.
+    lacks_key: AtomicBool,
+    pub(crate) quotas: Quotas,
+    pub(crate) readers: Readers,
+}
+
+/// Who asks, as it was proven.
+#[derive(Debug)]
+struct Proven {
+    who: Who,
+    /// When the proof ends, in microseconds since 1970-01-01T00:00:00Z.
+    until_us: Option<i64>,
+}
+
+fn forbidden<T>(message: String) -> Result<T, ErrorBody> {
+    Err(ErrorBody::new(ErrorCode::Forbidden, message))
+}
+
+impl Gate {
+    /// One that nobody has come through yet.
+    pub fn new(node: NodeId, clock: Arc<dyn Clock>) -> Self {
+        Self {
+            node,
+            clock,
+            passes: Passes::default(),
+            issuer: RwLock::new(forbidden(format!("node {node} takes no tokens: its configuration has no `oidc`"))),
+            issuers: AtomicU64::new(0),
+            lacks_key: AtomicBool::new(false),
+            quotas: Quotas::default(),
+            readers: Readers::default(),
+        }
+    }
+
+    /// Believes an issuer with these keys from now on; or says why its keys are not known, so that callers ask another node.
+    pub fn trust(&self, issuer: Result<Issuer, String>) {
+        let unknown = |why| {
+            ErrorBody::new(ErrorCode::NotReady, format!("node {} has no keys to check tokens with: {why}", self.node))
+        };
+        *self.issuer.write().unwrap_or_else(PoisonError::into_inner) = issuer.map_err(unknown);
+        self.issuers.fetch_add(1, Ordering::Release);
+    }
+
+    /// Whether the issuer may have a new key, by the tokens that have come since this was asked last.
+    pub fn take_lacks_key(&self) -> bool {
+        self.lacks_key.swap(false, Ordering::Relaxed)
+    }
+
+    /// Who asks: a caller speaks for itself, and nodes for anybody. A key or a token counts for what it stands for, whoever brings it.
+    pub fn who(&self, from: &PeerIdentity, caller: &Caller, catalog: &Catalog) -> Result<Who, ErrorBody> {
+        self.prove(from, caller, catalog).map(|proven| proven.who)
+    }
+
+    /// Takes a request for the project that it counts for, if that has a quota. `named` is the project that the caller names.
+    pub(crate) fn charge(
+        &self,
+        catalog: &Catalog,
+        who: &Who,
+        named: &str,
+        rows: usize,
+        bytes: usize,
+    ) -> Result<Option<Charged>, ErrorBody> {
+        let account = catalog.quota_of(who, named).map(|quota| self.quotas.account(quota));
+        account.map(|account| account.charge(rows, bytes, self.node, self.clock.boot())).transpose()
+    }
+
+    fn prove(&self, from: &PeerIdentity, caller: &Caller, catalog: &Catalog) -> Result<Proven, ErrorBody> {
+        let named = caller.principal.as_str();
+        if let Some(key) = named.strip_prefix(KEY_MARK) {
+            return self.holder(named, key, catalog);
+        }
+        if let Some(token) = named.strip_prefix(TOKEN_MARK) {
+            return self.bearer(token);
+        }
+        let who = match from {
+            PeerIdentity::Node(_) if named.is_empty() => Who::Node,
+            PeerIdentity::Node(_) => Who::Principal(named.to_owned()),
+            PeerIdentity::Client(principal) if named.is_empty() || named == principal => {
+                Who::Principal(principal.clone())
+            }
+            PeerIdentity::Client(principal) => {
+                return forbidden(format!("the certificate is {principal}'s, and the request names somebody else"));
+            }
+        };
+        Ok(Proven { who, until_us: None })
+    }
+
+    fn holder(&self, whole: &str, key: &str, catalog: &Catalog) -> Result<Proven, ErrorBody> {
+        let known = key.get(..KEY_PREFIX_BYTES).and_then(|prefix| catalog.key(prefix));
+        let hash = digest(&SHA256, whole.as_bytes());
+        // What is compared is no secret: who knows a hash does not know the key.
+        let Some(ApiKey { name, project, role, expires_us, .. }) = known.filter(|known| known.hash == hash.as_ref())
+        else {
+            return forbidden("there is no such key; it may have been ended".into());
+        };
+        if self.is_over(*expires_us) {
+            return forbidden(format!("key {name} of project {project} has expired"));
+        }
+        Ok(Proven {
+            who: Who::Key { name: name.clone(), project: project.clone(), role: *role },
+            until_us: *expires_us,
+        })
+    }
+
+    fn bearer(&self, token: &str) -> Result<Proven, ErrorBody> {
+        let issuer = self.issuer.read().unwrap_or_else(PoisonError::into_inner);
+        issuer.as_ref().map_err(Clone::clone)?.holder(token, self.clock.wall().0).or_else(|why| {
+            self.lacks_key.fetch_or(why == BadToken::Unsigned, Ordering::Relaxed);
+            forbidden(format!("the token is refused: {why}"))
+        })
+    }
+
+    fn is_over(&self, until_us: Option<i64>) -> bool {
+        until_us.is_some_and(|end| self.clock.wall().0 >= end)
+    }
+}

@@ -1,0 +1,223 @@
+//! A service asks for the same features in the same name, read after read. What was found out about that is kept as a pass, which is
+//! good for those very bytes from that very certificate, until the catalog or the issuer's keys change, or the proof ends.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+
+use serde_json::{Value, json};
+use stoa_catalog::{Catalog, Who};
+use stoa_env::{BootTime, PeerIdentity, planted};
+use stoa_protocol::read::{ReadBody, ReadRequest};
+use stoa_protocol::{ErrorBody, FeatureGroup, FeatureGroupId, FeatureView, MapVersion};
+use stoa_raft::root::RootState;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::quotas::{Account, Charged};
+use super::readers::{Meter, Reader};
+use super::{Gate, Proven};
+use crate::telemetry::metrics::{Answered, Metrics, ViewMetrics};
+
+/// Bytes of all passes: some ten thousand callers with a view each. Beyond, all are judged anew.
+const PASSES_BYTES_MAX: usize = 16 << 20;
+/// Bytes of one that is kept: the longest token with the widest view. A few larger ones must not take the place of all.
+const PASS_BYTES_MAX: usize = 128 << 10;
+
+/// The passes that were given, by a hash of what they are for, and their bytes.
+#[derive(Default)]
+pub(super) struct Passes(RwLock<(BTreeMap<u64, Arc<Pass>>, usize)>);
+
+impl Passes {
+    fn get(&self, hash: u64) -> Option<Arc<Pass>> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).0.get(&hash).cloned()
+    }
+
+    fn keep(&self, hash: u64, pass: Arc<Pass>) {
+        if pass.bytes > PASS_BYTES_MAX {
+            return;
+        }
+        let mut kept = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        if kept.1 + pass.bytes > PASSES_BYTES_MAX {
+            *kept = Default::default();
+        }
+        kept.1 += pass.bytes;
+        kept.1 -= kept.0.insert(hash, pass).map_or(0, |replaced| replaced.bytes);
+    }
+}
+
+#[derive(Debug)]
+struct Pass {
+    from: PeerIdentity,
+    claim: [Vec<u8>; 2],
+    version: MapVersion,
+    issuers: u64,
+    proven: Proven,
+    account: Option<Account>,
+    audited: Option<Audited>,
+    meter: Arc<Meter>,
+    view: String,
+    metrics: OnceLock<Arc<ViewMetrics>>,
+    /// About what it holds.
+    bytes: usize,
+}
+
+/// Which reads of a reader are written down: the first, and then one of so many.
+#[derive(Debug)]
+struct Audited {
+    every: u64,
+    record: Value,
+}
+
+impl Audited {
+    fn of(catalog: &Catalog, view: Option<&FeatureView>, groups: &BTreeSet<FeatureGroupId>) -> Option<Self> {
+        let share = |group: &FeatureGroup| catalog.access(&group.project).map_or(0, |access| access.audit_reads);
+        let groups = groups.iter().filter_map(|id| catalog.group(*id)).map(|known| &known.group);
+        let wanted = groups.filter(|group| share(group) > 0);
+        let every = u64::from(1_000_000 / wanted.clone().map(share).max()?).max(1);
+        let names: Vec<String> = wanted.map(FeatureGroup::full_name).collect();
+        let record = json!({"groups": names, "view": view.map(FeatureView::full_name)});
+        Some(Self { every, record })
+    }
+}
+
+/// A read that was let through, for as long as it is being answered.
+#[derive(Debug)]
+pub struct Admitted {
+    pass: Arc<Pass>,
+    charged: Option<Charged>,
+    at: BootTime,
+    /// How many reads under an audit its reader had before.
+    number: u64,
+}
+
+impl Admitted {
+    /// Who reads what, if this read is one that is written down.
+    pub fn record(&self) -> Option<(&Who, Value)> {
+        let Audited { every, record } = self.pass.audited.as_ref()?;
+        self.number.is_multiple_of(*every).then(|| (&self.pass.proven.who, record.clone()))
+    }
+
+    /// Counts it under its view, with the time from when it was let through.
+    pub fn count(&self, metrics: &Metrics, request: &ReadRequest, answered: Answered, until: BootTime) {
+        let view = self.pass.metrics.get_or_init(|| metrics.of_view(&self.pass.view));
+        metrics.read(view, request, answered, until.since(self.at));
+    }
+
+    /// The read was declined, and will come again in another form: this one counts for no quota.
+    pub fn refund(self, read: &ReadBody<'_>) {
+        self.charged.into_iter().for_each(|charged| charged.refund(read.request.keys.len(), read.bytes));
+    }
+
+    /// The answer has so many bytes.
+    pub fn answered(self, bytes: usize) {
+        if let Some(charged) = self.charged {
+            charged.answered(bytes, self.at);
+        }
+    }
+}
+
+impl Gate {
+    /// Lets a read through, and counts it.
+    ///
+    /// # Errors
+    /// If its caller may not read that, or has no quota left.
+    pub fn admit(&self, from: &PeerIdentity, read: &ReadBody<'_>, state: &RootState) -> Result<Admitted, ErrorBody> {
+        self.admit_by(self.pass(from, read, state)?, |account, at| {
+            account.charge(read.request.keys.len(), read.bytes, self.node, at)
+        })
+    }
+
+    /// The same for a change stream that gets so many rows.
+    pub(crate) fn admit_rows(
+        &self,
+        from: &PeerIdentity,
+        read: &ReadBody<'_>,
+        state: &RootState,
+        rows: usize,
+    ) -> Result<Admitted, ErrorBody> {
+        self.admit_by(self.pass(from, read, state)?, |account, at| {
+            self.quotas.of_streams(account).charge(rows, read.bytes, self.node, at)
+        })
+    }
+
+    #[inline]
+    fn admit_by(
+        &self,
+        pass: Arc<Pass>,
+        charge: impl FnOnce(&Account, BootTime) -> Result<Charged, ErrorBody>,
+    ) -> Result<Admitted, ErrorBody> {
+        let at = self.clock.boot();
+        let charged = pass.account.as_ref().map(|account| charge(account, at)).transpose()?;
+        pass.meter.count(at);
+        let number = pass.audited.as_ref().map_or(0, |_| pass.meter.count_audited());
+        Ok(Admitted { pass, charged, at, number })
+    }
+
+    /// Checks the rights to a read, and counts nothing.
+    pub(crate) fn may_read(
+        &self,
+        from: &PeerIdentity,
+        read: &ReadBody<'_>,
+        state: &RootState,
+    ) -> Result<(), ErrorBody> {
+        self.pass(from, read, state).map(drop)
+    }
+
+    fn pass(&self, from: &PeerIdentity, read: &ReadBody<'_>, state: &RootState) -> Result<Arc<Pass>, ErrorBody> {
+        let of_peer = match from {
+            PeerIdentity::Node(id) => *id,
+            PeerIdentity::Client(principal) => xxh3_64(principal.as_bytes()),
+        };
+        let hash = read.claim.iter().fold(of_peer, |seed, bytes| xxh3_64_with_seed(bytes, seed));
+        // The hash finds a pass and proves nothing: whoever asks chooses the bytes.
+        let is_good = |pass: &Arc<Pass>| {
+            (pass.version == state.map.version || planted!(KeepAllowed))
+                && pass.issuers == self.issuers.load(Ordering::Acquire)
+                && pass.from == *from
+                && pass.claim == read.claim
+                && !self.is_over(pass.proven.until_us)
+        };
+        if let Some(pass) = self.passes.get(hash).filter(is_good) {
+            return Ok(pass);
+        }
+        let pass = Arc::new(self.judge(from, read, state)?);
+        self.passes.keep(hash, pass.clone());
+        Ok(pass)
+    }
+
+    fn judge(&self, from: &PeerIdentity, read: &ReadBody<'_>, state: &RootState) -> Result<Pass, ErrorBody> {
+        let (catalog, asked) = (&state.catalog, &read.request.projections);
+        let issuers = self.issuers.load(Ordering::Acquire);
+        let proven = self.prove(from, &read.caller, catalog)?;
+        let who = &proven.who;
+        let (named, view) = read.caller.behalf();
+        // A view that was dropped, or is newer than this catalog, is as none: the features decide.
+        let view = view.and_then(|id| catalog.view(id)).map(|known| &known.view);
+        view.map_or(Ok(()), |view| catalog.may_read_by(who, view, asked))?;
+        for asked in asked {
+            let dropped =
+                || ErrorBody::new(stoa_protocol::ErrorCode::NotFound, format!("group {} was dropped", asked.group));
+            let may = catalog.may_read(who, asked.group, &asked.features);
+            may.map_err(|refusal| if state.was_dropped(asked.group) { dropped() } else { refusal })?;
+        }
+        let quota = view.map_or_else(|| catalog.quota_of(who, named), |view| catalog.quota_by_view(who, named, view));
+        let groups = asked.iter().map(|asked| asked.group).filter(|id| catalog.group(*id).is_some()).collect();
+        let audited = Audited::of(catalog, view, &groups);
+        let of_record = audited.as_ref().map_or(0, |audited| audited.record.to_string().len());
+        let reader =
+            Reader { who: who.to_string(), view: view.map(FeatureView::full_name).unwrap_or_default(), groups };
+        Ok(Pass {
+            bytes: reader.bytes() + read.claim[0].len() + read.claim[1].len() + of_record,
+            from: from.clone(),
+            claim: read.claim.map(<[u8]>::to_vec),
+            version: state.map.version,
+            issuers,
+            account: quota.map(|quota| self.quotas.account(quota)),
+            audited,
+            view: reader.view.clone(),
+            metrics: OnceLock::new(),
+            meter: self.readers.meter(reader),
+            proven,
+        })
+    }
+}

@@ -1,0 +1,196 @@
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use stoa_catalog::Around;
+use stoa_env::{BootTime, WallTime};
+use stoa_protocol::access::{KeysRequest, Role};
+use stoa_protocol::key::KeyBlock;
+use stoa_protocol::message::encode_request;
+use stoa_protocol::read::{Projection, ReadBody, ReadLevel, ReadRequest};
+use stoa_protocol::versions::CATALOG_VERSION;
+use stoa_protocol::{ClusterId, FeatureGroupId, PartitionSetId, ViewId};
+use stoa_raft::root::RootState;
+
+use super::*;
+use stoa_definitions::parse_definitions;
+
+const CATALOG: &str = "
+{kind: project, name: crm, access: {readers: [analyst], audit_reads: 0.25}}
+---
+{kind: project, name: shop, access: {readers: [ranker]}}
+---
+{kind: entity, name: customer, keys: [{name: id, type: Int64}]}
+---
+{kind: feature_group, project: crm, name: profile, version: 1, entity: customer, event_time: none,
+ features: [{name: age, type: Int32}, {name: size, type: Int32}, {name: income, type: Int32}]}
+---
+{kind: grant, project: crm, group: profile@1, features: [age, size], to: shop}
+---
+{kind: feature_view, project: shop, name: rank, version: 1, entities: [customer], features: [{group: crm/profile@1, feature: age}]}
+";
+const AGE: u16 = 0;
+const SIZE: u16 = 1;
+const INCOME: u16 = 2;
+
+/// A calendar that is set by hand, in seconds.
+#[derive(Default)]
+struct Calendar(AtomicI64);
+
+impl Clock for Calendar {
+    fn boot(&self) -> BootTime {
+        BootTime(0)
+    }
+    fn wall(&self) -> WallTime {
+        WallTime(self.0.load(Ordering::Relaxed) * 1_000_000)
+    }
+}
+
+struct Scene {
+    gate: Gate,
+    state: RootState,
+    calendar: Arc<Calendar>,
+}
+
+impl Scene {
+    fn new() -> Self {
+        let calendar = Arc::<Calendar>::default();
+        let mut scene =
+            Self { gate: Gate::new(NodeId(1), calendar.clone()), state: RootState::new(ClusterId(1)), calendar };
+        scene.define(CATALOG);
+        scene
+    }
+
+    fn define(&mut self, text: &str) {
+        let RootState { catalog, next_id, .. } = &mut self.state;
+        let mut around =
+            Around { cluster_version: CATALOG_VERSION, sets: [("shared", PartitionSetId(1))].into(), next_id };
+        catalog.define(&parse_definitions("catalog.yaml", text).unwrap(), &mut around).unwrap();
+        self.state.raise_version();
+    }
+
+    fn by_view(&self) -> Caller {
+        Caller::default().by_view(self.state.catalog.views().next().unwrap().view.id)
+    }
+
+    fn read(&self, from: &str, caller: &Caller, feature: u16) -> Result<Admitted, ErrorCode> {
+        self.read_of(self.state.catalog.groups().next().unwrap().group.id, from, caller, feature)
+    }
+
+    fn read_of(&self, group: FeatureGroupId, from: &str, caller: &Caller, feature: u16) -> Result<Admitted, ErrorCode> {
+        let projections = vec![Projection { group, schema_version: 1, features: vec![feature] }];
+        let request = ReadRequest { level: ReadLevel::default(), projections, keys: KeyBlock::new(), sections: vec![] };
+        let body = encode_request(caller, &request);
+        let from = PeerIdentity::Client(from.into());
+        self.gate.admit(&from, &ReadBody::decode(&body).unwrap(), &self.state).map_err(|error| error.code)
+    }
+}
+
+#[test]
+fn a_view_is_for_its_project_and_its_features_and_without_one_the_features_decide() {
+    let scene = Scene::new();
+    let (view, none, dropped) = (scene.by_view(), Caller::default(), Caller::default().by_view(ViewId(999)));
+    let table = [
+        ("ranker", &view, [true, false, false]),
+        ("ranker", &none, [true, true, false]),
+        ("ranker", &dropped, [true, true, false]),
+        ("analyst", &view, [false; 3]),
+        ("analyst", &none, [true; 3]),
+        ("stranger", &view, [false; 3]),
+        ("stranger", &dropped, [false; 3]),
+    ];
+    // The second time there are passes.
+    for (who, caller, wanted) in table.iter().chain(&table) {
+        assert_eq!([AGE, SIZE, INCOME].map(|at| scene.read(who, caller, at).is_ok()), *wanted, "{who}, {caller:?}");
+    }
+}
+
+#[test]
+fn a_group_that_is_to_come_is_worth_another_try_and_one_that_was_dropped_is_not() {
+    let mut scene = Scene::new();
+    let group = FeatureGroupId(scene.state.next_id);
+    for wanted in [ErrorCode::SchemaNotReady, ErrorCode::NotFound] {
+        assert_eq!(scene.read_of(group, "analyst", &Caller::default(), AGE).unwrap_err(), wanted);
+        scene.state.next_id += 1;
+    }
+}
+
+#[test]
+fn a_change_stream_that_is_over_the_quota_keeps_no_read_from_its_project() {
+    let mut scene = Scene::new();
+    scene.define("{kind: project, name: shop, access: {readers: [ranker]}, quota: {rows_per_s: 10}}");
+    let request =
+        ReadRequest { level: ReadLevel::default(), projections: vec![], keys: KeyBlock::new(), sections: vec![] };
+    let (from, body) = (PeerIdentity::Client("ranker".into()), encode_request(&scene.by_view(), &request));
+    let stream = || scene.gate.admit_rows(&from, &ReadBody::decode(&body).unwrap(), &scene.state, 4_000);
+    stream().unwrap();
+    assert_eq!(stream().unwrap_err().code, ErrorCode::QuotaExceeded);
+    scene.read("ranker", &scene.by_view(), AGE).unwrap();
+}
+
+#[test]
+fn a_pass_ends_with_the_right() {
+    let mut scene = Scene::new();
+    scene.read("ranker", &scene.by_view(), AGE).unwrap();
+    scene.define("{kind: project, name: shop, access: {readers: [other]}}");
+    assert_eq!(scene.read("ranker", &scene.by_view(), AGE).unwrap_err(), ErrorCode::Forbidden);
+}
+
+#[test]
+fn a_pass_ends_with_its_key() {
+    let mut scene = Scene::new();
+    let caller = Caller { principal: "stoa_aaaaaaaaaaaa_secret".into(), ..scene.by_view() };
+    let key = ApiKey {
+        prefix: "aaaaaaaaaaaa".into(),
+        name: "model".into(),
+        project: "shop".into(),
+        role: Role::Reader,
+        hash: digest(&SHA256, caller.principal.as_bytes()).as_ref().to_vec(),
+        expires_us: Some(5_000_000),
+    };
+    scene.state.catalog.change_keys(&KeysRequest::Add(key)).unwrap();
+    scene.read("stranger", &caller, AGE).unwrap();
+    scene.calendar.0.store(5, Ordering::Relaxed);
+    assert_eq!(scene.read("stranger", &caller, AGE).unwrap_err(), ErrorCode::Forbidden);
+}
+
+#[test]
+fn a_read_counts_for_the_project_of_its_view_whatever_the_caller_names() {
+    let mut scene = Scene::new();
+    scene.define("{kind: project, name: shop, access: {readers: ['*']}, quota: {at_once: 1}}");
+    let caller = Caller { project: format!("crm{}", scene.by_view().project), ..Caller::default() };
+    let first = scene.read("analyst", &caller, AGE).unwrap();
+    assert_eq!(scene.read("analyst", &caller, AGE).unwrap_err(), ErrorCode::QuotaExceeded);
+    first.answered(0);
+    scene.read("analyst", &caller, AGE).unwrap();
+}
+
+#[test]
+fn of_two_who_read_in_turn_each_is_written_down_at_the_share_that_the_project_asks_for() {
+    let mut scene = Scene::new();
+    let mut records = Vec::new();
+    for (who, caller) in [("ranker", scene.by_view()), ("analyst", Caller::default())].iter().cycle().take(16) {
+        scene.state.raise_version();
+        let admitted = scene.read(who, caller, AGE).unwrap();
+        records.extend(admitted.record().map(|(who, record)| format!("{who} {}", record["view"])));
+    }
+    assert_eq!(records, ["ranker \"shop/rank@1\"", "analyst null"].repeat(2));
+}
+
+#[test]
+fn a_pass_ends_with_its_token_and_with_the_key_that_has_signed_that() {
+    use tokens::tests::{issuer, token};
+    let mut scene = Scene::new();
+    scene.define("{kind: project, name: shop, access: {readers: ['group:ranking']}}");
+    let caller = Caller { principal: format!("{TOKEN_MARK}{}", token("ES256")), ..scene.by_view() };
+    let read_at = |second| {
+        scene.calendar.0.store(second, Ordering::Relaxed);
+        scene.read("stranger", &caller, AGE).map(drop)
+    };
+    assert_eq!(read_at(2_000), Err(ErrorCode::Forbidden), "no issuer is believed");
+    scene.gate.trust(Err("its server is down".into()));
+    assert_eq!(read_at(2_000), Err(ErrorCode::NotReady));
+    scene.gate.trust(Ok(issuer("keys")));
+    assert_eq!([2_000, 5_000_000_000, 2_000].map(read_at), [Ok(()), Err(ErrorCode::Forbidden), Ok(())]);
+    assert!(!scene.gate.take_lacks_key());
+    scene.gate.trust(Ok(issuer("next keys")));
+    assert_eq!((read_at(2_000), scene.gate.take_lacks_key()), (Err(ErrorCode::Forbidden), true));
+}

@@ -1,0 +1,236 @@
+//! Registered followers of changes, and the logs that this node holds for them.
+//!
+//! The root state says who they are, so every replica holds its log, whoever leads. What they have released they tell each node, which
+//! keeps it in memory alone: one that has not heard, or has started again, holds more than it has to and never less.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use stoa_catalog::Who;
+use stoa_env::{Bounds, Disk, Gauge, Taken, Transport, planted};
+use stoa_protocol::change_position::ChangePosition;
+use stoa_protocol::change_stream::{Follower, FollowersAnswer, HOLD_BYTES_MAX, RegisterRequest, ReleaseRequest};
+use stoa_protocol::codec::{Wire, check_name};
+use stoa_protocol::message::RoomAnswer;
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, LogIndex, PartitionId};
+use stoa_raft::root::followers::Register;
+use stoa_raft::root::{RootCommand, RootState};
+
+use crate::changes::{followed, known_group};
+use crate::{Hosted, Node};
+
+/// Requests for changes at once. Most of them wait, and must not take the places of reads and writes.
+const REQUESTS_MAX: u64 = 1_024;
+/// All followers together hold one part in so many of what the node's log may have, and of its memory.
+const HELD_SHARE: u64 = 8;
+
+/// What a node knows of those who follow changes.
+#[derive(Debug)]
+pub(crate) struct Followers {
+    requests: Gauge,
+    /// By the followers' numbers.
+    released: Mutex<BTreeMap<u64, Arc<ChangePosition>>>,
+    /// Whether there were any at the last look.
+    were_any: AtomicBool,
+    /// The newest follower when the node started, and the bytes of the log then: any of them may have been released.
+    at_start: (Option<u64>, u64),
+}
+
+/// Replicas, each with the index after which its log is held.
+type Holds<D> = BTreeMap<PartitionId, (Arc<Hosted<D>>, LogIndex)>;
+
+impl Followers {
+    pub(crate) fn new(bounds: &Bounds, state: &RootState, log_bytes: u64) -> Self {
+        let requests = bounds.node_gauge("requests for changes", REQUESTS_MAX);
+        Self {
+            requests,
+            released: Mutex::default(),
+            were_any: AtomicBool::new(false),
+            at_start: (state.followers.last().map(|of| of.id), log_bytes),
+        }
+    }
+
+    pub(crate) fn take_place(&self) -> Result<Taken<'_>, ErrorBody> {
+        let full =
+            || ErrorBody::new(ErrorCode::Overloaded, format!("this node has {REQUESTS_MAX} requests for changes"));
+        self.requests.take(1).ok_or_else(full)
+    }
+
+    fn released(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<ChangePosition>>> {
+        self.released.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    /// Has the root group register a follower or remove it.
+    pub(crate) async fn register(
+        &self,
+        (who, request): (Who, RegisterRequest),
+        limit: Duration,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let state = self.state();
+        let owns_project = may_manage(&state, &who, request.group)?;
+        check_name("the name of a follower", &request.name)?;
+        let group = known_group(&state, request.group)?.full_name();
+        let told = serde_json::json!({"group": group, "name": request.name, "hold_bytes": request.hold_bytes});
+        let number = self.audit(&who, "follower", told).await?;
+        let command = RootCommand::Register(Register { request, by: who.to_string(), owns_project });
+        let done = self.change_catalog(command, limit).await;
+        self.audit_outcome(&who, number, &done).await;
+        done
+    }
+
+    /// The followers of a group.
+    pub(crate) fn tell_followers(&self, (who, group): (Who, FeatureGroupId)) -> Result<Vec<u8>, ErrorBody> {
+        let state = self.state();
+        may_manage(&state, &who, group)?;
+        let followers = state.followers_of(group).cloned().collect();
+        Ok(FollowersAnswer { version: state.map.version, followers }.to_bytes())
+    }
+
+    /// Notes what a follower will not ask for again.
+    pub(crate) fn release(&self, (who, request): (Who, ReleaseRequest)) -> Result<Vec<u8>, ErrorBody> {
+        let (state, ReleaseRequest { name, position }) = (self.state(), request);
+        let owns_project = may_manage(&state, &who, position.group)?;
+        check_name("the name of a follower", &name)?;
+        let follower = state.followers_of(position.group).find(|known| known.name == name);
+        let Some((follower, start)) = follower.zip(start_of(&state, position.group)) else {
+            return Err(ErrorBody::new(ErrorCode::NotFound, format!("the group has no follower {name}")));
+        };
+        if !owns_project && follower.owner != who.to_string() {
+            return Err(ErrorBody::new(ErrorCode::Forbidden, format!("follower {name} belongs to {}", follower.owner)));
+        }
+        position.check_leads_to(&start, &state.repartitions)?;
+        self.followers.released().insert(follower.id, Arc::new(position));
+        Ok(Vec::new())
+    }
+
+    /// Tells replicas what to leave of their logs, before these are cut.
+    pub(crate) fn hold_logs(&self, hosted: &[Arc<Hosted<D>>]) {
+        let state = self.state();
+        let are_any = !state.followers.is_empty() && !planted!(HoldNothing);
+        if !self.followers.were_any.swap(are_any, Ordering::Relaxed) && !are_any {
+            return;
+        }
+        self.followers.released().retain(|id, _| state.followers.binary_search_by_key(id, |of| of.id).is_ok());
+        let mut holds = Holds::new();
+        for (partition, (hosted, after)) in state.followers.iter().flat_map(|of| self.holds_of(&state, of)) {
+            holds.entry(partition).and_modify(|(_, held)| *held = after.min(*held)).or_insert((hosted, after));
+        }
+        shorten(&mut holds, self.held_bytes_max());
+        for hosted in hosted {
+            hosted.replica.hold_log(holds.get(&hosted.replica.partition()).map(|(_, after)| *after));
+        }
+    }
+
+    /// Whether a partition that has left is kept for somebody who needs its log from before an index on. It keeps all its rows too, so it goes
+    /// when room runs out.
+    pub(crate) fn is_followed(&self, state: &RootState, hosted: &Hosted<D>, until: LogIndex) -> bool {
+        let partition = hosted.replica.partition();
+        let needs = |follower| self.holds_of(state, follower).get(&partition).is_some_and(|(_, after)| *after < until);
+        state.followers.iter().any(needs) && self.held_bytes_max() > 0 && self.check_room_for_rows(hosted).is_ok()
+    }
+
+    fn holds_of(&self, state: &RootState, follower: &Follower) -> Holds<D> {
+        let released = self.followers.released().get(&follower.id).cloned();
+        let (newest, log_bytes) = self.followers.at_start;
+        let forgotten = if released.is_none() && Some(follower.id) <= newest { log_bytes } else { 0 };
+        let from_start = || {
+            let mut start = start_of(state, follower.group)?;
+            start.rewind(&state.unended().cloned().collect::<Vec<_>>());
+            Some(Arc::new(start))
+        };
+        let ahead = released.or_else(from_start).map(|position| logs_ahead(&position, state)).unwrap_or_default();
+        let hold = |(partition, after): (PartitionId, LogIndex)| {
+            let hosted = self.hosted(partition)?;
+            // The rows that a target was filled with are no changes.
+            let reader = hosted.view.reader();
+            let filled = reader.opened().or_else(|| state.is_coming(partition).then(|| reader.applied()));
+            Some((partition, (hosted, after.max(filled.unwrap_or_default()))))
+        };
+        let mut holds = ahead.into_iter().filter_map(hold).collect();
+        shorten(&mut holds, follower.hold_bytes + forgotten);
+        holds
+    }
+
+    /// Writes go before followers: nothing is held where the log or its device runs out of room.
+    fn held_bytes_max(&self) -> u64 {
+        let (log, log_max) = (self.env.wal.stats(), self.options.wal.max_live_bytes);
+        if log.full || log.live_bytes > log_max / 4 * 3 {
+            return 0;
+        }
+        (log_max / HELD_SHARE).min(HOLD_BYTES_MAX).min(spare_memory(&self.room()))
+    }
+}
+
+/// Their share of the memory, and no more than half of what rows leave: held logs must not be why rows are refused.
+fn spare_memory(room: &RoomAnswer) -> u64 {
+    let left = room.max.saturating_sub(room.used.saturating_sub(room.log));
+    if room.max == 0 { u64::MAX } else { (room.max / HELD_SHARE).min(left / 2) }
+}
+
+/// Checks that somebody has a say in the followers of a group; whether in those of others, too.
+fn may_manage(state: &RootState, who: &Who, group: FeatureGroupId) -> Result<bool, ErrorBody> {
+    match state.catalog.may_define(who, &known_group(state, group)?.project) {
+        Ok(()) => Ok(true),
+        Err(_) => followed(state, who, group).map(|_| false),
+    }
+}
+
+fn start_of(state: &RootState, group: FeatureGroupId) -> Option<ChangePosition> {
+    let set = state.map.set(state.catalog.group(group)?.group.set)?;
+    Some(ChangePosition::start(state.map.cluster, group, set))
+}
+
+/// The logs that are read from a position on, each with the index after which: its own, and those that take their place.
+fn logs_ahead(position: &ChangePosition, state: &RootState) -> BTreeMap<PartitionId, LogIndex> {
+    let mut logs: BTreeMap<_, _> = position.ranges.iter().map(|range| (range.partition, range.index)).collect();
+    for repartition in &state.repartitions {
+        if repartition.source_parts().any(|source| logs.contains_key(&source.partition)) {
+            logs.extend(repartition.targets.iter().map(|target| (target.partition, target.index)));
+        }
+    }
+    logs
+}
+
+/// Lets the oldest entries of the longest logs go, until all together are within so many bytes.
+fn shorten<D: Disk>(holds: &mut Holds<D>, bytes_max: u64) {
+    let lengths = holds.values().map(|(hosted, after)| hosted.replica.log_bytes_after(*after)).collect();
+    if let Some(each_max) = level(lengths, bytes_max) {
+        holds.values_mut().for_each(|(hosted, after)| *after = hosted.replica.log_within(*after, each_max));
+    }
+}
+
+/// The greatest length at which to cut so that the sum is within `left`; `None` if it is without a cut.
+fn level(mut lengths: Vec<u64>, mut left: u64) -> Option<u64> {
+    lengths.sort_unstable();
+    for (at, length) in lengths.iter().enumerate() {
+        let share = left / (lengths.len() - at) as u64;
+        if *length > share {
+            return Some(share);
+        }
+        left -= length;
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn held_logs_give_way_to_rows() {
+        let spare = |used| spare_memory(&RoomAnswer { max: 800, used, log: 100, ..RoomAnswer::default() });
+        assert_eq!([200, 800, 950].map(spare), [100, 50, 0]);
+    }
+
+    #[test]
+    fn a_busy_partition_holds_what_quiet_ones_leave() {
+        assert_eq!(level(vec![90, 0, 10], 100), None);
+        assert_eq!(level(vec![91, 0, 10], 100), Some(90));
+        assert_eq!(level(vec![500, 60, 10], 100), Some(45));
+        assert_eq!(level(vec![0, 1], 0), Some(0));
+    }
+}

@@ -1,0 +1,197 @@
+//! Requests for the changes of a group. Any replica answers out of its log; a request that finds nothing waits for the next entry.
+
+pub(crate) mod followers;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use stoa_catalog::Who;
+use stoa_env::{Disk, PeerIdentity, Transport};
+use stoa_protocol::change_stream::{CHANGES_WAIT_MS_MAX, ChangesAnswer, ChangesRequest, PartitionChanges, Stretch};
+use stoa_protocol::codec::{Wire, put_list};
+use stoa_protocol::frame::FramedBody;
+use stoa_protocol::key::KeyBlock;
+use stoa_protocol::message::{Caller, decode_request};
+use stoa_protocol::read::{Projection, ReadBody, ReadLevel, ReadRequest};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex, PartitionId, PartitionSetId};
+use stoa_raft::root::RootState;
+use stoa_raft::{Replica, Scan};
+
+use crate::{Hosted, Node};
+
+/// Between an entry and the look at it: a busy log is looked at for many entries at once, and not for each.
+const GATHER: Duration = Duration::from_millis(5);
+/// A replica that has nothing to tell, and may lack what was written so long ago, sends the asker to another one.
+const AGE_MAX: Duration = Duration::from_secs(3);
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    /// Answers as soon as there is something to tell, or the request has waited for as long as it wants.
+    pub(crate) async fn answer_changes(
+        &self,
+        from: &PeerIdentity,
+        body: &[u8],
+        limit: Duration,
+    ) -> Result<FramedBody, ErrorBody> {
+        let (caller, mut request) = decode_request::<ChangesRequest>(body)?;
+        let _place = self.followers.take_place()?;
+        let wait = Duration::from_millis(request.wait_ms.min(CHANGES_WAIT_MS_MAX).into());
+        let end = self.now().plus(wait.min(limit / 2));
+        let asked = request.after.clone();
+        loop {
+            // At each look: a right may go while the request waits.
+            let state = self.state();
+            let who = self.gate.who(from, &caller, &state.catalog)?;
+            let group = followed(&state, &who, request.group)?;
+            check_partitions(&state, group, &request)?;
+            let mut scan = Scan::default();
+            let places = request.after.iter().zip(&asked);
+            let partitions = places.map(|(at, (_, asked))| self.changes_of(&state, group, *at, *asked, &mut scan));
+            let answer = ChangesAnswer { partitions: partitions.collect() };
+            let is_news = !pass_over(&mut request, &answer) || request.after.iter().any(|of| is_at_end(&state, *of));
+            if is_news || scan.is_spent() || self.now() >= end {
+                return self.hand_out((from, &caller, &who), &state, group, &answer, body.len());
+            }
+            self.wait_for_entries(&request, end.since(self.now())).await;
+        }
+    }
+
+    /// What there is for a request that began after `asked`, and has passed the entries up to `after` while it waited.
+    pub(crate) fn changes_of(
+        &self,
+        state: &RootState,
+        group: &FeatureGroup,
+        (partition, after): (PartitionId, Option<LogIndex>),
+        asked: Option<LogIndex>,
+        scan: &mut Scan,
+    ) -> PartitionChanges {
+        if is_at_end(state, (partition, after)) {
+            return match after {
+                Some(through) if after != asked => PartitionChanges::Found(Stretch { through, batches: Vec::new() }),
+                // A client that knows no splits must not take the silence of a source for that of its keys.
+                _ => PartitionChanges::Unavailable,
+            };
+        }
+        let Some(hosted) = self.hosted(partition).filter(|hosted| !hosted.replica.is_out()) else {
+            return PartitionChanges::Unavailable;
+        };
+        let (applied, is_fresh) = (hosted.view.reader().applied(), self.is_fresh(&hosted));
+        match after {
+            // What was applied is right however old it is.
+            Some(after) if is_fresh || after < applied => hosted.replica.changes(group, after, scan),
+            None if is_fresh => PartitionChanges::Found(Stretch { through: applied, batches: Vec::new() }),
+            _ => PartitionChanges::Unavailable,
+        }
+    }
+
+    /// Whether a replica keeps up with its group.
+    fn is_fresh(&self, hosted: &Hosted<D>) -> bool {
+        let (now, replica) = (self.now(), &hosted.replica);
+        let is_recent = |at| now.since(at) <= AGE_MAX;
+        let reader = hosted.view.reader();
+        let applied = reader.applied();
+        if hosted.view.expires() || reader.retired().is_some() {
+            // To ask the leader would have it log the time, and the group would never rest. One that is retired has no age.
+            let follows = || hosted.alone_for(now) <= AGE_MAX && !self.env.wal.stats().full;
+            let is_in_touch = if replica.leads() { replica.quorum_acked().is_some_and(is_recent) } else { follows() };
+            return replica.is_caught_up() && is_in_touch;
+        }
+        hosted.freshness.note_read(now);
+        hosted.reached(&reader, applied).is_some_and(is_recent)
+    }
+
+    async fn wait_for_entries(&self, request: &ChangesRequest, limit: Duration) {
+        let hosted: Vec<_> = request.after.iter().filter_map(|(id, after)| self.hosted(*id).zip(*after)).collect();
+        let replicas: Vec<_> = hosted.iter().map(|(hosted, after)| (&*hosted.replica, *after)).collect();
+        Replica::wait_for_changes(&replicas, limit).await;
+        stoa_env::sleep(GATHER).await;
+    }
+
+    /// Takes an answer through the gate as a read of all features of its rows. Only now, so that a request that waits has none of the
+    /// places that a quota gives its project's reads.
+    fn hand_out(
+        &self,
+        (from, caller, who): (&PeerIdentity, &Caller, &Who),
+        state: &RootState,
+        group: &FeatureGroup,
+        answer: &ChangesAnswer,
+        asked_bytes: usize,
+    ) -> Result<FramedBody, ErrorBody> {
+        let (rows, mut body) = (answer.partitions.iter().map(rows_of).sum(), FramedBody::with_capacity(0));
+        if rows == 0 {
+            self.gate.charge(&state.catalog, who, caller.behalf().0, 0, asked_bytes)?;
+            answer.put(body.out());
+            return Ok(body);
+        }
+        let projections = vec![Projection {
+            group: group.id,
+            schema_version: group.schema_version,
+            features: group.live_features().map(|(at, _)| at).collect(),
+        }];
+        let (of_caller, mut of_projections) = (caller.to_bytes(), Vec::new());
+        put_list(&projections, &mut of_projections);
+        let request =
+            ReadRequest { level: ReadLevel::default(), projections, keys: KeyBlock::new(), sections: Vec::new() };
+        let read =
+            ReadBody { caller: caller.clone(), request, claim: [&of_caller, &of_projections], bytes: asked_bytes };
+        let admitted = self.gate.admit_rows(from, &read, state, rows)?;
+        self.audit_read(&admitted, rows);
+        answer.put(body.out());
+        admitted.answered(body.len());
+        Ok(body)
+    }
+}
+
+/// A group of this node's catalog.
+pub(crate) fn known_group(state: &RootState, id: FeatureGroupId) -> Result<&FeatureGroup, ErrorBody> {
+    state.catalog.group(id).map(|known| &known.group).ok_or_else(|| match state.was_dropped(id) {
+        true => ErrorBody::new(ErrorCode::NotFound, format!("group {id} was dropped")),
+        false => ErrorBody::new(ErrorCode::SchemaNotReady, format!("this node knows no group {id} yet")),
+    })
+}
+
+/// The same, if somebody may follow it.
+pub(crate) fn followed<'s>(state: &'s RootState, who: &Who, id: FeatureGroupId) -> Result<&'s FeatureGroup, ErrorBody> {
+    let group = known_group(state, id)?;
+    state.catalog.may_follow(who, group).map(|()| group)
+}
+
+fn check_partitions(state: &RootState, group: &FeatureGroup, request: &ChangesRequest) -> Result<(), ErrorBody> {
+    if may_be_of_set(state, group.set, request) {
+        return Ok(());
+    }
+    let message = format!("name some partitions of {}, each once, in their present incarnation", group.full_name());
+    Err(ErrorBody::new(ErrorCode::BadRequest, message))
+}
+
+/// Whether a request names some partitions, each once, that a set has, had, or may have by a newer root state.
+pub(crate) fn may_be_of_set(state: &RootState, set: PartitionSetId, request: &ChangesRequest) -> bool {
+    let set = state.map.set(set).filter(|set| set.incarnation == request.incarnation);
+    let mut left: BTreeSet<PartitionId> = set.iter().flat_map(|set| &set.partitions).map(|of| of.id).collect();
+    let repartitions = state.repartitions.iter().filter(|of| set.is_some_and(|set| set.id == of.set));
+    left.extend(repartitions.flat_map(|of| of.source_parts().chain(&of.targets)).map(|part| part.partition));
+    // This node may not have heard of a split yet, nor of the cluster version that allows one; it has no replica then.
+    let is_new = |partition: &PartitionId| set.is_some() && partition.0 >= state.next_id;
+    left.extend(request.after.iter().map(|(partition, _)| *partition).filter(is_new));
+    !request.after.is_empty() && request.after.iter().all(|(partition, _)| left.remove(partition))
+}
+
+/// Whether a partition was split or merged, and has no changes after an index.
+fn is_at_end(state: &RootState, (partition, after): (PartitionId, Option<LogIndex>)) -> bool {
+    let left = state.repartition_from(partition).filter(|of| of.has_switched()).and_then(|of| of.source(partition));
+    left.is_some_and(|(source, _)| after >= Some(source.index))
+}
+
+/// Moves a request past the entries that were looked at; false if there is something to tell instead.
+fn pass_over(request: &mut ChangesRequest, answer: &ChangesAnswer) -> bool {
+    request.after.iter_mut().zip(&answer.partitions).all(|((_, after), found)| match found {
+        PartitionChanges::Found(stretch) => stretch.batches.is_empty() && after.replace(stretch.through).is_some(),
+        _ => false,
+    })
+}
+
+fn rows_of(changes: &PartitionChanges) -> usize {
+    match changes {
+        PartitionChanges::Found(stretch) => stretch.batches.iter().map(|batch| batch.rows.rows()).sum(),
+        _ => 0,
+    }
+}

@@ -1,0 +1,172 @@
+//! A node's copy of the root state. A node with a replica
+//! of the root group copies from that; every other one watches all nodes that have one, since any of them may be cut off
+//! and know nothing new.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use stoa_env::{Disk, JoinSet, Transport};
+use stoa_protocol::codec::Wire;
+use stoa_protocol::message::{Caller, FollowAnswer, FollowRequest, Kind, WatchRequest, encode_request};
+use stoa_protocol::{DecodeError, ErrorCode, NodeId};
+use stoa_raft::root::RootState;
+use stoa_raft::root::difference::apply_difference;
+use stoa_raft::{CallError, Peers};
+use tokio::sync::watch;
+
+use crate::{HELD_CALLS, LOOP_PAUSE, Node};
+
+/// How long the asker of a watch waits: the watch's own time, and as much for the way.
+const WATCH_CALL_LIMIT: Duration = Duration::from_secs(2);
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    /// Takes a newer root state: addresses first, then the copy on disk if the cluster has changed, then everybody who watches. Nothing
+    /// else changes the address of a node: what a root state says has been committed.
+    pub(crate) async fn take_state(&self, state: Arc<RootState>) {
+        if state.map.version <= self.map_version() {
+            return;
+        }
+        if let Some(why) = self.cannot_speak(&state) {
+            return self.fail(why);
+        }
+        state.map.nodes.iter().filter(|n| n.id != self.info.id).for_each(|n| self.env.peers.learn(n.id, n.addr));
+        if !state.has_same_cluster(&self.state()) {
+            self.write_state(&state).await;
+        }
+        self.state.send_if_modified(|known| {
+            let newer = state.map.version > known.map.version;
+            if newer {
+                self.told.history().note(&state);
+                *known = state;
+            }
+            newer
+        });
+    }
+}
+
+/// Copies what this node's replica of the root group applies.
+pub(crate) async fn copy<D: Disk, T: Transport>(node: Weak<Node<D, T>>, mut applied: watch::Receiver<Arc<RootState>>) {
+    loop {
+        let state = applied.borrow_and_update().clone();
+        let Some(strong) = node.upgrade() else { return };
+        strong.take_state(state).await;
+        drop(strong);
+        if applied.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// What a root node has that is newer, if it has; an error if that cannot be read.
+type Heard = Result<Option<RootState>, DecodeError>;
+
+/// The pause after a root state that cannot be read: it is of a newer version, which an upgrade of this node cures.
+const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
+
+/// Follows the root state at all nodes that host the root group, while this node has no replica of it that works. One
+/// watch is held at each; the first that brings something newer ends the others, which then ask anew.
+pub(crate) async fn follow<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+    let mut watches: JoinSet<(NodeId, Option<Heard>)> = JoinSet::new();
+    let mut asked: BTreeSet<NodeId> = BTreeSet::new();
+    loop {
+        let Some(strong) = node.upgrade() else { return };
+        if !strong.has_root() {
+            for to in strong.root_nodes().into_iter().filter(|id| *id != strong.info.id) {
+                if asked.insert(to) {
+                    watches.spawn(watch_one(strong.env.peers.clone(), to, strong.state()));
+                    strong.gauges.watches.note_len(watches.len());
+                }
+            }
+        }
+        let pause = strong.lull(LOOP_PAUSE);
+        drop(strong);
+        let ended = tokio::select! {
+            biased;
+            Some(ended) = watches.join_next(), if !watches.is_empty() => ended,
+            () = pause => continue,
+        };
+        let (from, answer) = ended.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
+        asked.remove(&from);
+        let Some(answer) = answer else { continue };
+        if let Some(strong) = node.upgrade() {
+            strong.note_heard();
+        }
+        match answer {
+            Ok(None) => continue,
+            Ok(Some(state)) => {
+                let Some(strong) = node.upgrade() else { return };
+                strong.take_state(Arc::new(state)).await;
+            }
+            Err(error) => {
+                // It would come again at once, as long as it is newer than what is here.
+                tracing::warn!(%error, from = from.0, "a root state that cannot be read");
+                stoa_env::sleep(UNREADABLE_PAUSE).await;
+            }
+        }
+        // Dropping the set ends what is in it, so that no task of it is ever seen to have been cancelled.
+        watches = JoinSet::new();
+        asked.clear();
+    }
+}
+
+/// What a root node has that is newer than `known`, if it has, after a while at the latest; `None` if it did not answer.
+async fn watch_one<T: Transport>(peers: Peers<T>, to: NodeId, known: Arc<RootState>) -> (NodeId, Option<Heard>) {
+    match fetch(&peers, to, &known).await {
+        Ok(newer) => (to, Some(newer)),
+        Err(error) => {
+            tracing::debug!(to = to.0, %error, "watching the root state");
+            stoa_env::sleep(LOOP_PAUSE).await;
+            (to, None)
+        }
+    }
+}
+
+/// Fetches what is newer, piece by piece.
+async fn fetch<T: Transport>(peers: &Peers<T>, to: NodeId, known: &RootState) -> Result<Heard, CallError> {
+    let version = known.map.version;
+    let bad = |error: DecodeError| CallError::BadAnswer { node: to, why: error.to_string() };
+    let (mut piece, mut piece_of, mut got) = (None, None, Vec::new());
+    loop {
+        let body = encode_request(&Caller::default(), &FollowRequest { known: version, piece });
+        let answer = match peers.call(to, HELD_CALLS, Kind::Follow, &body, WATCH_CALL_LIMIT).await {
+            // A program of before knows no such question.
+            Err(CallError::Refused(error)) if error.code == ErrorCode::BadRequest => {
+                let body = encode_request(&Caller::default(), &WatchRequest { known: version });
+                let whole = peers.call(to, HELD_CALLS, Kind::Watch, &body, WATCH_CALL_LIMIT).await?;
+                return Ok((!whole.is_empty()).then(|| RootState::from_bytes(&whole)).transpose());
+            }
+            answer => answer?,
+        };
+        if answer.is_empty() {
+            return Ok(Ok(None));
+        }
+        let FollowAnswer { from, to: newest, total, at, bytes } = FollowAnswer::from_bytes(&answer).map_err(bad)?;
+        // One that begins anew, or pieces of another difference than those that have come.
+        let of = (from, newest, total);
+        if at == 0 || piece_of != Some(of) {
+            got.clear();
+            piece_of = Some(of);
+            if at != 0 {
+                piece = None;
+                continue;
+            }
+        }
+        if at != got.len() as u64 || bytes.is_empty() {
+            return Err(bad(DecodeError::invalid("the next byte of a root state", at, got.len())));
+        }
+        got.extend_from_slice(&bytes);
+        if got.len() as u64 >= total {
+            let empty;
+            let before = match from == version {
+                true => known,
+                false => {
+                    empty = RootState::new(known.map.cluster);
+                    &empty
+                }
+            };
+            return Ok(apply_difference(before, &got).await.map(Some));
+        }
+        piece = Some((newest, got.len() as u64));
+    }
+}

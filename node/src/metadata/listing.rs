@@ -1,0 +1,76 @@
+//! The list of what the catalog has, from this node's copy of it.
+
+use stoa_catalog::{Catalog, KnownGroup, KnownView, Sight, Who};
+use stoa_protocol::FeatureGroup;
+use stoa_protocol::about::Subject;
+use stoa_protocol::catalog::{Entity, ProjectDefinition};
+use stoa_protocol::codec::Wire;
+use stoa_protocol::listing::{CatalogItem, ItemKind, LIST_BYTES_MAX, ListAnswer, ListRequest};
+use stoa_raft::root::RootState;
+
+/// Something of the catalog.
+enum Known<'a> {
+    Project(&'a ProjectDefinition),
+    Entity(&'a Entity),
+    Group(&'a FeatureGroup),
+    View(&'a KnownView),
+}
+
+/// The items behind the one that the asker has, as many as an answer takes.
+pub fn list(state: &RootState, request: &ListRequest, who: &Who) -> ListAnswer {
+    let catalog = &state.catalog;
+    let is_after = |kind, name: &String| request.after.as_ref().is_none_or(|(k, n)| (kind, name) > (*k, n));
+    let projects = catalog.projects().map(|project| (ItemKind::Project, project.name.clone(), Known::Project(project)));
+    let entities = catalog.entities().map(|entity| (ItemKind::Entity, entity.name.clone(), Known::Entity(entity)));
+    let groups =
+        catalog.groups().map(|KnownGroup { group, .. }| (ItemKind::Group, group.full_name(), Known::Group(group)));
+    let views = catalog.views().map(|known| (ItemKind::View, known.view.full_name(), Known::View(known)));
+    let all = projects.chain(entities).chain(groups).chain(views);
+    let mut rest: Vec<_> = all.filter(|(kind, name, _)| is_after(*kind, name)).collect();
+    rest.sort_unstable_by(|a, b| (a.0, &a.1).cmp(&(b.0, &b.1)));
+    let mut rest = rest.into_iter().filter_map(|(_, name, known)| item(catalog, who, name, &known)).peekable();
+    let (mut items, mut bytes) = (Vec::new(), 0);
+    while let Some(item) = rest.next_if(|_| bytes < LIST_BYTES_MAX) {
+        bytes += item.to_bytes().len();
+        items.push(item);
+    }
+    ListAnswer { items, more: rest.peek().is_some() }
+}
+
+/// What there is to say of it, if somebody may see it.
+fn item(catalog: &Catalog, who: &Who, name: String, known: &Known<'_>) -> Option<CatalogItem> {
+    let plain = |kind, name: String, description: &str| CatalogItem {
+        kind,
+        name,
+        keys: Vec::new(),
+        of: Vec::new(),
+        features: 0,
+        description: description.to_owned(),
+    };
+    Some(match known {
+        Known::Project(project) => {
+            let is_seen = catalog.sees(who, &Subject::Project(project.name.clone()));
+            return is_seen.then(|| plain(ItemKind::Project, name, &project.description));
+        }
+        Known::Entity(entity) => {
+            CatalogItem { keys: entity.keys.clone(), ..plain(ItemKind::Entity, name, &entity.description) }
+        }
+        Known::Group(group) => CatalogItem {
+            keys: group.entity.keys.clone(),
+            of: vec![group.entity.name.clone()],
+            features: match catalog.sight(who, group) {
+                Sight::All => group.live_features().count() as u32,
+                Sight::Some(some) => some.len() as u32,
+                Sight::Nothing => return None,
+            },
+            ..plain(ItemKind::Group, name, &group.description)
+        },
+        Known::View(KnownView { view, .. }) if catalog.sees_view(who, view) => CatalogItem {
+            keys: view.keys.clone(),
+            of: catalog.groups_of(view).map(FeatureGroup::full_name).collect(),
+            features: view.features.len() as u32,
+            ..plain(ItemKind::View, name, &view.description)
+        },
+        Known::View(_) => return None,
+    })
+}

@@ -1,0 +1,8 @@
+//! The node's copy of the cluster metadata, and catalog queries.
+
+pub(crate) mod follow;
+pub mod listing;
+pub(crate) mod questions;
+pub(crate) mod state_file;
+pub(crate) mod tell;
+pub(crate) mod versions;

@@ -1,0 +1,151 @@
+//! What people ask of the catalog, answered from this node's copy of it.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use stoa_catalog::{SearchIndex, Who};
+use stoa_env::{Disk, Transport};
+use stoa_protocol::about::DefinitionId;
+use stoa_protocol::access::{ApiKey, KeysRequest};
+use stoa_protocol::catalog::Definition;
+use stoa_protocol::change::{
+    ChangeAnswer, ChangeRequest, DEFINITIONS_ANSWER_BYTES_MAX, DefinitionsAnswer, DefinitionsRequest,
+};
+use stoa_protocol::codec::Wire;
+use stoa_protocol::limits::NAME_BYTES_MAX;
+use stoa_protocol::search::{SearchAnswer, SearchRequest};
+use stoa_protocol::{ErrorBody, ErrorCode};
+use stoa_raft::COMMAND_BYTES_MAX;
+use stoa_raft::root::{RootCommand, RootState};
+
+use crate::Node;
+use crate::write::writes::check_json_defaults;
+
+/// Definitions that are looked at between two chances for others to run.
+const LOOKED_AT_ONCE: u32 = 256;
+/// What an entry has beside a change.
+const ENTRY_OVERHEAD_BYTES: usize = 64;
+
+/// The words of the catalog, made at the first search.
+pub(crate) type Searched = Arc<Mutex<SearchIndex>>;
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    /// Definitions as they were given, as many as an answer takes. Who may see them is decided by the rights of now, however old they are.
+    pub(crate) async fn definitions(
+        &self,
+        asked: &DefinitionsRequest,
+        who: &Who,
+    ) -> Result<DefinitionsAnswer, ErrorBody> {
+        let now = self.state();
+        let (state, skip) = match asked.after {
+            None => (now.clone(), 0),
+            Some((version, skip)) => {
+                let known = self.told.history().get(version).cloned();
+                let forgotten = || {
+                    let message = format!("version {version} of the catalog is not remembered here; begin anew");
+                    ErrorBody::new(ErrorCode::NotReady, message)
+                };
+                (known.ok_or_else(forgotten)?, skip as usize)
+            }
+        };
+        let only: BTreeSet<&DefinitionId> = asked.only.iter().collect();
+        let all: Box<dyn Iterator<Item = Option<Definition>> + Send> = match only.is_empty() {
+            true => Box::new(state.catalog.definitions_from(skip).map(Some)),
+            false => Box::new(only.into_iter().skip(skip).map(|id| state.catalog.definition(id))),
+        };
+        let (mut definitions, mut bytes) = (Vec::new(), 0);
+        for (at, definition) in (skip as u32..).zip(all) {
+            if bytes >= DEFINITIONS_ANSWER_BYTES_MAX {
+                return Ok(DefinitionsAnswer { version: state.map.version, definitions, next: Some(at) });
+            }
+            if at % LOOKED_AT_ONCE == 0 {
+                tokio::task::yield_now().await;
+            }
+            if let Some(definition) = definition.filter(|definition| now.catalog.sees_definition(who, definition)) {
+                bytes += definition.to_bytes().len();
+                definitions.push(definition);
+            }
+        }
+        Ok(DefinitionsAnswer { version: state.map.version, definitions, next: None })
+    }
+
+    /// What a change would come to, if nobody else changed anything before.
+    pub(crate) async fn plan(&self, asked: ChangeRequest, limit: Duration) -> Result<ChangeAnswer, ErrorBody> {
+        check_json_defaults(&asked.definitions)?;
+        check_size(&asked)?;
+        let command = RootCommand::Change(asked);
+        self.wait_raised(&command, limit / 4 * 3).await;
+        let mut next = RootState::clone(&self.state());
+        apart(move || Ok(ChangeAnswer::from_bytes(&next.apply(&command)?)?)).await
+    }
+
+    /// Lists, adds or ends the keys of a project, for those who may change it.
+    pub(crate) async fn keys(&self, asked: KeysRequest, who: &Who, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
+        let project = match &asked {
+            KeysRequest::List(project) | KeysRequest::Add(ApiKey { project, .. }) => project,
+            KeysRequest::Remove(of) => &of.project,
+        };
+        self.state().catalog.may_define(who, project)?;
+        if let KeysRequest::Remove(of) = &asked
+            && of.name.len() > NAME_BYTES_MAX
+        {
+            return Err(ErrorBody::new(ErrorCode::BadRequest, "there is no key with a name as long as that"));
+        }
+        let told = match &asked {
+            KeysRequest::List(_) => None,
+            KeysRequest::Add(ApiKey { name, prefix, project, role, .. }) => Some(serde_json::json!({
+                "key": name, "prefix": prefix, "project": project, "role": role.to_string(),
+            })),
+            KeysRequest::Remove(of) => Some(serde_json::json!({"ended": of.name, "project": of.project})),
+        };
+        let Some(told) = told else { return self.change_catalog(RootCommand::Keys(asked), limit).await };
+        let number = self.audit(who, "key", told).await?;
+        let done = self.change_catalog(RootCommand::Keys(asked), limit).await;
+        self.audit_outcome(who, number, &done).await;
+        done
+    }
+
+    /// Searches, if there is time left when its turn comes.
+    pub(crate) async fn search(
+        &self,
+        asked: SearchRequest,
+        who: Who,
+        limit: Duration,
+    ) -> Result<SearchAnswer, ErrorBody> {
+        let (searched, state, clock) = (self.searched.clone(), self.state(), self.env.context.clock.clone());
+        let end = self.now().plus(limit);
+        apart(move || {
+            let mut index = searched.lock().unwrap_or_else(|e| e.into_inner());
+            if clock.boot() >= end {
+                return Err(ErrorBody::new(ErrorCode::DeadlineExceeded, "other searches took the time of this one"));
+            }
+            index.follow(&state.catalog);
+            index.search(&asked, &who)
+        })
+        .await
+    }
+}
+
+/// Refuses a change that no entry of the log holds, as long as it can be divided.
+pub(crate) fn check_size(asked: &ChangeRequest) -> Result<(), ErrorBody> {
+    let bytes = asked.to_bytes().len();
+    if bytes + ENTRY_OVERHEAD_BYTES <= COMMAND_BYTES_MAX {
+        return Ok(());
+    }
+    let message = format!(
+        "the change has {bytes} bytes, and one may have {}: apply some of the files first, those of projects and entities before \
+         others",
+        COMMAND_BYTES_MAX - ENTRY_OVERHEAD_BYTES
+    );
+    Err(ErrorBody::new(ErrorCode::TooLarge, message))
+}
+
+/// Works on a thread where nobody waits for reads: a large catalog takes its time.
+async fn apart<V: Send + 'static>(
+    work: impl FnOnce() -> Result<V, ErrorBody> + Send + 'static,
+) -> Result<V, ErrorBody> {
+    #[expect(clippy::disallowed_methods, reason = "no simulation asks this, and reads would wait for it")]
+    let done = tokio::task::spawn_blocking(work);
+    done.await.unwrap_or_else(|_| Err(ErrorBody::new(ErrorCode::NotReady, "the answer has ended with a panic")))
+}

@@ -1,0 +1,215 @@
+//! Where leaders are: even over the nodes, and away from one that is about to end, or whose device is full or hangs.
+//!
+//! Each partition has a home, which follows from the map alone. A node that is well asks for the partitions that are at home on it, and
+//! their leaders hand them over. So nothing is given to a node that cannot take it, and nodes need not agree on who is well.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use stoa_env::{BootTime, Disk, Transport};
+use stoa_protocol::message::{Caller, Kind, encode_request};
+use stoa_protocol::pulse::ClaimRequest;
+use stoa_protocol::{ClusterMap, MapVersion, NodeId, PartitionId};
+use stoa_raft::Replica;
+
+use crate::{HELD_CALLS, LOOP_PAUSE, NODE_CALL_LIMIT, Node};
+
+/// Between two looks at the device and the leaders.
+const LOOK_PAUSE: Duration = Duration::from_millis(500);
+/// Partitions that are asked of a node at a time; a third of a thousand take some seconds.
+const CLAIMS_MAX: usize = 32;
+/// How long entries may wait for a sync before the device is taken to hang.
+const SYNC_WAIT_MAX: Duration = Duration::from_secs(2);
+/// Between two attempts of a node that is not well: an election may come of one, and needs its time.
+const HAND_OVER_PAUSE: Duration = Duration::from_secs(3);
+/// Groups that are handed over at once: each is awake for a second afterwards.
+const HAND_OVERS_MAX: usize = 128;
+
+/// The node that should lead each partition: that of its first replica, unless another has two fewer to lead.
+fn homes(map: &ClusterMap) -> BTreeMap<PartitionId, NodeId> {
+    let partitions = map.partitions_in_use().filter(|of| !of.replicas.is_empty());
+    let nodes: Vec<Vec<NodeId>> = partitions.clone().map(|of| of.replicas.iter().map(|at| at.node).collect()).collect();
+    partitions.map(|of| of.id).zip(even_out(&nodes)).collect()
+}
+
+/// One node of each list. It ends, since each move lowers the sum of the squares of what nodes lead.
+fn even_out(choices: &[Vec<NodeId>]) -> Vec<NodeId> {
+    let mut homes: Vec<NodeId> = choices.iter().map(|nodes| nodes[0]).collect();
+    let mut led: BTreeMap<NodeId, usize> = choices.iter().flatten().map(|node| (*node, 0)).collect();
+    homes.iter().for_each(|home| *led.entry(*home).or_default() += 1);
+    let mut has_moved = true;
+    while std::mem::take(&mut has_moved) {
+        for (home, nodes) in homes.iter_mut().zip(choices) {
+            if let Some(&idlest) = nodes.iter().min_by_key(|node| led[node]).filter(|node| led[node] + 1 < led[home]) {
+                *led.entry(*home).or_default() -= 1;
+                *led.entry(idlest).or_default() += 1;
+                (*home, has_moved) = (idlest, true);
+            }
+        }
+    }
+    homes
+}
+
+/// What the loop remembers between two looks.
+#[derive(Default)]
+struct Looks {
+    /// The partitions that are at home here, by this map.
+    at_home: (MapVersion, Vec<PartitionId>),
+    /// Of those that another node leads: which, and since when.
+    followed: BTreeMap<PartitionId, (NodeId, BootTime)>,
+    /// The syncs and bytes of the log when something began to wait for it, and when that was.
+    waiting: Option<([u64; 2], BootTime)>,
+}
+
+impl Looks {
+    /// Why the node should lead nothing, if so.
+    fn trouble<D: Disk, T: Transport>(&mut self, node: &Node<D, T>) -> Option<&'static str> {
+        let (log, now) = (node.env.wal.stats(), node.now());
+        let done = [log.syncs, log.live_bytes];
+        let since = self.waiting.filter(|(then, _)| *then == done).map_or(now, |(_, since)| since);
+        self.waiting = (log.queue_bytes > 0).then_some((done, since));
+        let hangs = self.waiting.is_some() && now.since(since) >= SYNC_WAIT_MAX;
+        log.full.then_some("the device is full").or(hangs.then_some("the device hangs"))
+    }
+
+    /// What to ask of whom.
+    fn claims<D: Disk, T: Transport>(&mut self, node: &Node<D, T>) -> BTreeMap<NodeId, Vec<PartitionId>> {
+        let (state, now) = (node.state(), node.now());
+        if self.at_home.0 != state.map.version {
+            let here = homes(&state.map).into_iter().filter(|(_, home)| *home == node.info.id);
+            self.at_home = (state.map.version, here.map(|(partition, _)| partition).collect());
+        }
+        let (before, mut claims) = (std::mem::take(&mut self.followed), BTreeMap::<_, Vec<_>>::new());
+        let is_settled = |partition: &&PartitionId| {
+            state.move_of(**partition).is_none() && state.repartition_from(**partition).is_none()
+        };
+        for &partition in self.at_home.1.iter().filter(is_settled) {
+            let serves = node.hosted(partition).filter(|of| of.replica.is_caught_up() && !of.replica.is_out());
+            let Some(leader) = serves.and_then(|of| of.replica.leader()).filter(|at| *at != node.info.id) else {
+                continue;
+            };
+            let since = before.get(&partition).filter(|(was, _)| *was == leader).map_or(now, |(_, since)| *since);
+            if node.options.lead_after.is_some_and(|steady| now.since(since) >= steady)
+                && claims.entry(leader).or_default().len() < CLAIMS_MAX
+            {
+                claims.entry(leader).or_default().push(partition);
+            } else {
+                self.followed.insert(partition, (leader, since));
+            }
+        }
+        claims
+    }
+}
+
+/// Asks for what is at home here, or hands over all while the device is in trouble.
+pub(crate) async fn place<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+    let (mut looks, mut attempts) = (Looks::default(), 0);
+    loop {
+        let Some(strong) = node.upgrade() else { return };
+        if let Some(trouble) = looks.trouble(&strong) {
+            if attempts == 0 {
+                tracing::warn!("{trouble}: what this node leads is handed over");
+            }
+            looks.followed.clear();
+            strong.hand_over_once(attempts, &mut BTreeSet::new()).await;
+            attempts += 1;
+            drop(strong);
+            stoa_env::sleep(HAND_OVER_PAUSE).await;
+            continue;
+        }
+        attempts = 0;
+        for (leader, partitions) in looks.claims(&strong) {
+            let is_leaving = strong.is_leaving.lock().await;
+            if *is_leaving {
+                return;
+            }
+            let body = encode_request(&Caller::default(), &ClaimRequest { partitions });
+            if let Err(error) = strong.env.peers.call(leader, HELD_CALLS, Kind::Claim, &body, NODE_CALL_LIMIT).await {
+                tracing::debug!(leader = leader.0, %error, "asking for partitions to lead");
+            }
+        }
+        let pause = strong.lull(LOOK_PAUSE);
+        drop(strong);
+        pause.await;
+    }
+}
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    /// Hands partitions to the node that asks for them, as far as this one leads them.
+    pub(crate) async fn grant_claim(&self, to: NodeId, request: &ClaimRequest) {
+        let grant = async |partition: PartitionId| {
+            let replica = &self.hosted(partition)?.replica;
+            let (voter, _) = replica.voters().into_iter().find(|(_, node)| *node == to)?;
+            Some(replica.hand_over(voter).await)
+        };
+        join_all(request.partitions.iter().take(CLAIMS_MAX).copied().map(grant)).await;
+    }
+
+    /// Hands over what this node leads before it ends, within the limit, so that nobody has to wait for an election. It gives up when
+    /// nobody takes anything twice in a row.
+    pub async fn hand_over_all(&self, limit: Duration) {
+        let attempts = async {
+            *self.is_leaving.lock().await = true;
+            let (mut begun, mut in_vain) = (BTreeSet::new(), 0);
+            while !self.led().is_empty() && in_vain < 2 {
+                let before = begun.len();
+                self.hand_over_once(0, &mut begun).await;
+                in_vain = if begun.len() > before { 0 } else { in_vain + 1 };
+                stoa_env::sleep(LOOP_PAUSE).await;
+            }
+        };
+        let _the_rest_is_elected = stoa_env::timeout(limit, attempts).await;
+    }
+
+    fn led(&self) -> Vec<Arc<Replica<D>>> {
+        let hosted = self.all_hosted().into_iter().map(|hosted| hosted.replica.clone());
+        hosted.chain(self.root_replica()).filter(|replica| replica.leads()).collect()
+    }
+
+    /// Each attempt begins with another voter: one of them may be in no state to lead. A group that was `begun` in its term is left alone: a second
+    /// voter would campaign against the first.
+    async fn hand_over_once(&self, attempt: usize, begun: &mut BTreeSet<(PartitionId, u64)>) {
+        let to_any = async |replica: Arc<Replica<D>>| {
+            let (others, term) = (replica.successors(self.info.id), replica.standing().term);
+            for turn in attempt..attempt + others.len() {
+                let to = others[turn % others.len()];
+                if replica.hand_over(to).await {
+                    tracing::info!(partition = replica.partition().0, to = to.0, "leadership is handed over");
+                    return Some((replica.partition(), term));
+                }
+            }
+            None
+        };
+        let mut led = self.led();
+        led.retain(|replica| !begun.contains(&(replica.partition(), replica.standing().term)));
+        for some in led.chunks(HAND_OVERS_MAX) {
+            begun.extend(join_all(some.iter().cloned().map(to_any)).await.into_iter().flatten());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn led(choices: impl Fn(u64) -> [u64; 3], nodes: u64) -> Vec<usize> {
+        let choices: Vec<Vec<NodeId>> = (0..60).map(|partition| choices(partition).map(NodeId).to_vec()).collect();
+        let homes = even_out(&choices);
+        assert!(homes.iter().zip(&choices).all(|(home, nodes)| nodes.contains(home)));
+        (0..nodes).map(|node| homes.iter().filter(|home| home.0 == node).count()).collect()
+    }
+
+    #[test]
+    fn homes_are_even_whatever_comes_first_in_the_map() {
+        assert_eq!(led(|_| [0, 1, 2], 3), [20; 3]);
+        assert_eq!(led(|n| [0, 1, 2 + n % 2], 4), [15; 4]);
+    }
+
+    #[test]
+    fn a_map_that_is_even_keeps_its_first_replicas() {
+        let choices: Vec<Vec<NodeId>> = (0..64).map(|n| (n..n + 3).map(|at| NodeId(at % 3)).collect()).collect();
+        assert!(even_out(&choices).iter().zip(&choices).all(|(home, nodes)| *home == nodes[0]));
+    }
+}

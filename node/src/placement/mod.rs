@@ -1,0 +1,6 @@
+//! Replica moves, leader balancing, splits and merges.
+
+pub(crate) mod leaders;
+pub(crate) mod moves;
+pub(crate) mod rebuild;
+pub(crate) mod repartition;

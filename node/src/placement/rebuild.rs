@@ -1,0 +1,92 @@
+//! A replica that will not serve again by its own files is built anew from the others, without anybody's command.
+//!
+//! The node does what an operator would: it waits for a while, asks the partition's leader whether all others have everything, and has the
+//! root group plan the replacement, which goes on like every other one ([`crate::placement::moves`]). The root group's own replica goes with its
+//! whole node, and stays the operator's.
+
+use std::collections::BTreeMap;
+use std::sync::Weak;
+use std::time::Duration;
+
+use stoa_env::{BootTime, Disk, Transport};
+use stoa_protocol::map::PartitionInfo;
+use stoa_protocol::message::{Caller, Kind, PlacementRequest, ReplaceReplica, encode_request};
+use stoa_protocol::{PartitionId, ReplicaId};
+use stoa_raft::root::{RootCommand, RootState};
+
+use crate::Node;
+
+/// Between two looks, each of which has one partition asked at the most.
+const LOOK_PAUSE: Duration = Duration::from_secs(1);
+
+/// Between two replicas of one partition that are built anew here: what fails again so soon has a cause that stays, such as the device.
+const AGAIN_AFTER: Duration = Duration::from_secs(1_800);
+
+type Lost = (PartitionId, ReplicaId);
+
+/// Has replicas built anew that have been out for so long, and will be.
+pub(crate) async fn rebuild<D: Disk, T: Transport>(node: Weak<Node<D, T>>, after: Duration) {
+    let mut since: BTreeMap<Lost, BootTime> = BTreeMap::new();
+    let mut begun: BTreeMap<PartitionId, BootTime> = BTreeMap::new();
+    loop {
+        let Some(pause) = node.upgrade().map(|node| node.lull_of_scan(LOOK_PAUSE)) else { return };
+        pause.await;
+        let Some(strong) = node.upgrade() else { return };
+        let (state, now) = (strong.state(), strong.now());
+        let lost = strong.lost_replicas(&state);
+        since.retain(|which, _| lost.iter().any(|(_, lost)| lost == which));
+        begun.retain(|_, at| now.since(*at) < AGAIN_AFTER);
+        let mut due = lost.into_iter().filter(|(_, which)| {
+            now.since(*since.entry(*which).or_insert(now)) >= after && !begun.contains_key(&which.0)
+        });
+        let Some((partition, which)) = due.next() else { continue };
+        // The others wait for their next turn, whatever comes of this one.
+        due.for_each(drop);
+        since.insert(which, now);
+        if strong.replace_here(&state, partition, which.1).await {
+            begun.insert(which.0, now);
+        }
+    }
+}
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    /// Replicas that are placed here, and that no further attempt and no waiting will have serve.
+    fn lost_replicas<'a>(&self, state: &'a RootState) -> Vec<(&'a PartitionInfo, Lost)> {
+        let is_ours = state.map.node(self.info.id).is_some_and(|known| known.incarnation == self.info.incarnation);
+        let partitions = state.map.sets.iter().flat_map(|set| &set.partitions).filter(|_| is_ours);
+        let here = partitions.filter_map(|partition| {
+            let replica = partition.replicas.iter().find(|replica| replica.node == self.info.id)?;
+            let stays = state.move_of(partition.id).is_none();
+            (stays && self.is_lost(partition.id, replica.id)).then_some((partition, (partition.id, replica.id)))
+        });
+        here.collect()
+    }
+
+    fn is_lost(&self, partition: PartitionId, replica: ReplicaId) -> bool {
+        match self.hosted(partition) {
+            Some(hosted) => hosted.replica.id() == replica && hosted.replica.trouble().is_some(),
+            None => self.failure(partition).is_some_and(|failure| failure.is_for_good(replica)),
+        }
+    }
+
+    /// Has a replica here replaced by a new one in its place, if its group can do without it; whether that has begun.
+    async fn replace_here(&self, state: &RootState, partition: &PartitionInfo, replica: ReplicaId) -> bool {
+        let id = partition.id;
+        if !self.ask_to_spare(state, partition, replica).await {
+            tracing::debug!(partition = id.0, replica = replica.0, "a replica that is out cannot be spared yet");
+            return false;
+        }
+        let asked = ReplaceReplica { partition: id, replica, to: self.info.id };
+        let body = encode_request(&Caller::default(), &PlacementRequest::Replica(asked));
+        match self.ask_root(Kind::Placement, &body, &RootCommand::ReplaceReplica(asked)).await {
+            Ok(()) => {
+                tracing::warn!(partition = id.0, replica = replica.0, "a replica that is out is built anew");
+                true
+            }
+            Err(error) => {
+                tracing::debug!(partition = id.0, %error, "having a replica built anew");
+                false
+            }
+        }
+    }
+}

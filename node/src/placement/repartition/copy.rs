@@ -1,0 +1,201 @@
+//! The rows of a source go to its targets, through their logs.
+//!
+//! 1. Round by round, what has changed since the last round that each target has whole. The first one has all rows.
+//! 2. When a round was small, or there were many, the root group is told. Once all sources have told it, each is sealed.
+//! 3. A last round. The source retires, and the root group is told again. It switches.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{try_join, try_join_all};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{StreamExt, TryStreamExt};
+use stoa_env::{Channel, Disk, Transport, planted};
+use stoa_protocol::codec::Wire;
+use stoa_protocol::message::{Caller, Kind, encode_request};
+use stoa_protocol::repartition::{Part, Repartition, Stage, TransferRequest};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, LogIndex, NodeId, PartitionId, PartitionSetId};
+use stoa_raft::{COMMAND_BYTES_MAX, CallError, PartitionMachine};
+use stoa_store::{Command, Export, ExportPart, Finish, Round, Transfer};
+
+use crate::{Hosted, LOOP_PAUSE, NODE_CALL_LIMIT, Node};
+
+/// After a round of so few bytes the next one is short enough to hold writes up for.
+const SMALL_BYTES: usize = 1 << 20;
+/// Rounds after which the source is sealed, though it is written as fast as it is copied.
+const ROUNDS_MAX: u32 = 8;
+/// Pieces under way: 1 MiB. Their commits pace the copy.
+const PIECES_AT_ONCE: usize = 4;
+/// Attempts at one piece, with a pause after each: they outlast an election, since the first round is dear to begin again.
+const ATTEMPTS_MAX: usize = 60;
+/// Between two rounds of a source that waits for the other one of a merge.
+const WAIT: Duration = Duration::from_millis(200);
+/// What a target has whole of a source that is finished.
+const ALL: LogIndex = LogIndex(u64::MAX);
+
+struct Copier<'a, D: Disk, T: Transport> {
+    node: &'a Node<D, T>,
+    source: &'a Hosted<D>,
+    plan: Repartition,
+    /// For each target: as of which index it has all rows.
+    whole: Vec<LogIndex>,
+    /// Schemas that all targets have.
+    taught: BTreeSet<(FeatureGroupId, u32)>,
+    /// Who has answered for each target.
+    leaders: Mutex<BTreeMap<PartitionId, NodeId>>,
+}
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    /// Brings a source that this node leads to the switch, from wherever it is.
+    pub(super) async fn copy(&self, source: &Hosted<D>, id: PartitionSetId) -> Result<(), ErrorBody> {
+        let partition = source.replica.partition();
+        let plan = under_way(self, id)?;
+        self.propose_transfer(source, Transfer::Leave(id.0)).await?;
+        let mut copier =
+            Copier { node: self, source, plan, whole: Vec::new(), taught: BTreeSet::new(), leaders: Mutex::default() };
+        copier.whole = copier.tell_all(|_| Transfer::Mark(Round { source: partition, as_of: LogIndex(0) })).await?;
+        let mut states = self.state.subscribe();
+        for rounds in 1.. {
+            let (Finish { round, .. }, bytes) = copier.round().await?;
+            let asked = Round { as_of: LogIndex(0), ..round };
+            copier.whole =
+                copier.tell_all(|at| Transfer::Mark(if copier.whole[at] == ALL { asked } else { round })).await?;
+            let plan = under_way(self, id)?;
+            if plan.stage() == Stage::Copying && bytes > SMALL_BYTES && rounds < ROUNDS_MAX {
+                continue;
+            }
+            if plan.source(partition).is_some_and(|(_, stage)| *stage == Stage::Copying) {
+                self.report_stage(id, partition, Stage::Sealing, Vec::new()).await?;
+            }
+            let is_due = states.wait_for(|state| state.repartition(id).is_none_or(|of| of.stage() > Stage::Copying));
+            if stoa_env::timeout(WAIT, is_due).await.is_ok() {
+                break;
+            }
+        }
+        under_way(self, id)?;
+        let sealed = self.propose_transfer(source, Transfer::Seal(id.0)).await?;
+        let (finish, _) = copier.round().await?;
+        let finished = copier.tell_all(|_| Transfer::Finish(finish.clone()));
+        let (opened, _) = try_join(finished, self.propose_transfer(source, Transfer::Retire(id.0))).await?;
+        self.report_stage(id, partition, Stage::Switched, [vec![sealed], opened].concat()).await?;
+        tracing::info!(partition = partition.0, "the partition's rows are with those that take its place");
+        Ok(())
+    }
+}
+
+fn under_way<D: Disk, T: Transport>(node: &Node<D, T>, id: PartitionSetId) -> Result<Repartition, ErrorBody> {
+    let plan = node.state().repartition(id).filter(|of| !of.has_switched()).cloned();
+    plan.ok_or_else(|| ErrorBody::new(ErrorCode::NotFound, format!("split or merge {id} is over")))
+}
+
+impl<D: Disk, T: Transport> Copier<'_, D, T> {
+    /// Sends what the targets lack; gives what would end it here, and how many bytes that were.
+    async fn round(&mut self) -> Result<(Finish, usize), ErrorBody> {
+        let export = self.export().await?;
+        let (finish, mut bytes, mut taught) = (export.finish(self.plan.sources.len() as u8), 0, Vec::new());
+        let mut sent = FuturesUnordered::new();
+        let is_left_out = planted!(MergeOneHalf) && self.plan.sources[0].0.partition != self.source.replica.partition();
+        for part in export {
+            match part.map_err(|error| ErrorBody::new(ErrorCode::ReplicaOut, error.to_string()))? {
+                ExportPart::Group(group) if !self.taught.contains(&(group.id, group.schema_version)) => {
+                    taught.push((group.id, group.schema_version));
+                    let (command, targets) =
+                        (Command::Define(group).encode(), self.plan.targets.iter().zip(&self.whole));
+                    let lacking = targets.filter(|(_, whole)| **whole != ALL);
+                    try_join_all(lacking.map(|(target, _)| self.send(target, command.clone()))).await?;
+                }
+                ExportPart::Rows(at, import) if self.whole[at] != ALL && !is_left_out => {
+                    bytes += import.rows.len();
+                    sent.push(self.send(&self.plan.targets[at], self.entry(Transfer::Rows(import))));
+                    if sent.len() == PIECES_AT_ONCE {
+                        sent.next().await.transpose()?;
+                    }
+                }
+                _ => tokio::task::yield_now().await,
+            }
+        }
+        sent.try_collect::<Vec<_>>().await?;
+        self.taught.extend(taught);
+        Ok((finish, bytes))
+    }
+
+    async fn export(&self) -> Result<Export, ErrorBody> {
+        let (state, source) = (self.node.state(), self.source.replica.partition());
+        let after = self.whole.iter().copied().min().unwrap_or_default();
+        let targets = self.plan.targets.iter().map(Part::hashes).collect();
+        let export = move |machine: &PartitionMachine| {
+            machine.partition().export(source, after, targets, |group| !state.was_dropped(group))
+        };
+        self.source.replica.ask_machine(export).await
+    }
+
+    /// Sends each target a command, by its place; their answers.
+    async fn tell_all(&self, transfer: impl Fn(usize) -> Transfer) -> Result<Vec<LogIndex>, ErrorBody> {
+        let targets = self.plan.targets.iter().enumerate();
+        let sent: Vec<_> = targets.map(|(at, target)| self.send(target, self.entry(transfer(at)))).collect();
+        try_join_all(sent).await
+    }
+
+    /// With the time of the source: that of a target is never behind it.
+    fn entry(&self, transfer: Transfer) -> Bytes {
+        let stamp_us = self.node.stamp(self.source).us.max(self.source.view.reader().time_us());
+        Command::Transfer { stamp_us, transfer }.encode()
+    }
+
+    /// Each of these commands may come twice.
+    async fn send(&self, target: &Part, command: Bytes) -> Result<LogIndex, ErrorBody> {
+        if command.len() > COMMAND_BYTES_MAX {
+            let message =
+                format!("a row has {} bytes, and one that is copied may have {COMMAND_BYTES_MAX}", command.len());
+            return Err(ErrorBody::new(ErrorCode::TooLarge, message));
+        }
+        let request = TransferRequest { partition: target.partition, command: command.into() };
+        let (mut attempts, mut hint) = (0, None);
+        loop {
+            attempts += 1;
+            let to = hint.take().map_or_else(|| self.whom(target.partition, attempts), Ok)?;
+            let error = match self.call(to, &request).await {
+                Ok(answer) => {
+                    self.leaders.lock().unwrap_or_else(PoisonError::into_inner).insert(target.partition, to);
+                    return Ok(answer);
+                }
+                Err(error) => error,
+            };
+            self.leaders.lock().unwrap_or_else(PoisonError::into_inner).remove(&target.partition);
+            let is_final =
+                error.code == ErrorCode::MemoryFull || error.code.class() == stoa_protocol::ErrorClass::Reject;
+            if is_final || attempts == ATTEMPTS_MAX || !self.source.replica.leads() {
+                return Err(error);
+            }
+            hint = error.leader.filter(|leader| *leader != to);
+            if hint.is_none() {
+                stoa_env::sleep(LOOP_PAUSE).await;
+            }
+        }
+    }
+
+    /// The leader of a target as far as it is known here, or else its replicas in turn.
+    fn whom(&self, target: PartitionId, attempt: usize) -> Result<NodeId, ErrorBody> {
+        under_way(self.node, self.plan.id)?;
+        let known = self.leaders.lock().unwrap_or_else(PoisonError::into_inner).get(&target).copied();
+        let here = self.node.hosted(target).map(|hosted| hosted.replica.heard_leader().unwrap_or(self.node.info.id));
+        let state = self.node.state();
+        let in_turn = || state.map.partition(target).map(|of| of.replicas[(attempt - 1) % of.replicas.len()].node);
+        let to = here.filter(|_| !attempt.is_multiple_of(4)).or(known).or_else(in_turn);
+        to.ok_or_else(|| ErrorBody::new(ErrorCode::NotFound, format!("there is no partition {target}")))
+    }
+
+    async fn call(&self, to: NodeId, request: &TransferRequest) -> Result<LogIndex, ErrorBody> {
+        if to == self.node.info.id {
+            return self.node.take_transfer(request.clone(), NODE_CALL_LIMIT).await;
+        }
+        let body = encode_request(&Caller::default(), request);
+        match self.node.env.peers.call(to, Channel::Snapshot, Kind::Transfer, &body, NODE_CALL_LIMIT).await {
+            Ok(answer) => Ok(LogIndex::from_bytes(&answer)?),
+            Err(CallError::Refused(error)) => Err(error),
+            Err(error) => Err(ErrorBody::new(ErrorCode::NoQuorum, error.to_string())),
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! The leader of a target puts into its log what the leader of a source sends.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use stoa_env::{Disk, Transport};
+use stoa_protocol::codec::Wire;
+use stoa_protocol::repartition::TransferRequest;
+use stoa_protocol::{ErrorBody, ErrorCode, LogIndex};
+use stoa_store::{Command, Transfer};
+
+use crate::{Hosted, Node};
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    /// Answers what the log does.
+    pub(crate) async fn take_transfer(&self, request: TransferRequest, limit: Duration) -> Result<LogIndex, ErrorBody> {
+        let (partition, entry) = (request.partition, Bytes::from(request.command));
+        let hosted = self.hosted_leader(partition)?;
+        if !self.state().is_coming(partition) {
+            return Err(ErrorBody::new(ErrorCode::Conflict, format!("partition {partition} takes no rows of others")));
+        }
+        // One replica at least is to serve from the switch on.
+        if !hosted.replica.is_caught_up() {
+            return Err(ErrorBody::new(ErrorCode::NotReady, format!("partition {partition} is catching up")));
+        }
+        // A committed command that cannot be read halts every replica.
+        match Command::decode(&entry)? {
+            Command::Transfer { transfer: Transfer::Rows(_), .. } => self.check_room_for_rows(&hosted)?,
+            Command::Define(_) | Command::Transfer { transfer: Transfer::Mark(_) | Transfer::Finish(_), .. } => {}
+            _ => return Err(ErrorBody::new(ErrorCode::BadRequest, "this is no command for a target")),
+        }
+        propose(&hosted, entry, limit).await
+    }
+}
+
+/// The answer to a command of a split or merge; the index of a definition, which has none.
+pub(super) async fn propose<D: Disk>(hosted: &Hosted<D>, entry: Bytes, limit: Duration) -> Result<LogIndex, ErrorBody> {
+    let reply = hosted.replica.propose(entry, limit).await?;
+    let answer =
+        reply.outcome.ok_or_else(|| ErrorBody::new(ErrorCode::OutcomeUnknown, "the entry carried no command"))??;
+    Ok(if answer.is_empty() { reply.index } else { LogIndex::from_bytes(&answer)? })
+}

@@ -1,0 +1,248 @@
+//! Splits and merges, as the root state plans them ([`stoa_raft::root::repartitions`]). The leader of each source does its part, and any later
+//! leader goes on from what the logs and the root state say.
+//!
+//! - `copy.rs`: the rows of a source go to the targets.
+//! - `intake.rs`: the leader of a target takes them.
+//! - `fit.rs`: which partitions should split or merge.
+//! - `gone.rs`: replicas of partitions that have left the map are erased.
+
+mod copy;
+mod fit;
+mod gone;
+mod intake;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Weak;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use stoa_catalog::Who;
+use stoa_env::{BootTime, Disk, JoinSet, Transport};
+use stoa_protocol::codec::Wire;
+use stoa_protocol::limits::DEADLINE_US_MAX;
+use stoa_protocol::map::NodeInfo;
+use stoa_protocol::message::{Caller, Kind, encode_request};
+use stoa_protocol::repartition::{Repartition, RepartitionReport, RepartitionRequest, RepartitionsAnswer, Stage};
+use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, PartitionId, PartitionSetId};
+use stoa_raft::root::repartitions::Repartitioning;
+use stoa_raft::root::{RootCommand, RootState};
+use stoa_store::{Command, Transfer};
+
+pub use fit::Fit;
+pub(crate) use fit::fit;
+pub(crate) use gone::Gone;
+
+use crate::{Hosted, LOOP_PAUSE, NODE_CALL_LIMIT, Node};
+
+/// How long a source may refuse writes before its repartition is given up: less than a write waits by default, and time for two elections.
+const SEALED_MAX: Duration = Duration::from_secs(4);
+
+/// How long a source is kept for a registered follower that has not read its log to the end: it holds all its rows meanwhile.
+const FOLLOWED_MAX: Duration = Duration::from_secs(3_600);
+
+/// How long a copy may fail again and again before it is given up: its source sweeps nothing meanwhile.
+const FAILING_MAX: Duration = Duration::from_secs(300);
+
+/// How long a node may take to show that it runs.
+const PING_LIMIT: Duration = Duration::from_millis(200);
+
+/// Between two looks while nothing is under way.
+const IDLE_PAUSE: Duration = Duration::from_secs(1);
+
+/// How partitions split and merge.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RepartitionOptions {
+    /// How long a source answers after the switch: for longer than any write that has lost its answer asks for it.
+    pub keep: Duration,
+    /// Which sizes they should have; by command alone, unless given.
+    pub fit: Option<Fit>,
+}
+
+impl Default for RepartitionOptions {
+    fn default() -> Self {
+        Self { keep: Duration::from_micros(DEADLINE_US_MAX / 2 * 3), fit: None }
+    }
+}
+
+/// What the leader of a source has to do. Each is done by one task at a time, and begun again for as long as it is due.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Duty {
+    Copy,
+    GiveUp,
+    /// It was given up.
+    Stay,
+    End,
+}
+
+/// Since when this node has seen each repartition at its stage.
+type Seen = BTreeMap<PartitionSetId, (Stage, BootTime)>;
+
+/// Does the duties of all sources that this node leads.
+pub(crate) async fn drive<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+    let Some(mut states) = node.upgrade().map(|node| node.state.subscribe()) else { return };
+    let (mut tasks, mut busy, mut seen) = (JoinSet::new(), BTreeSet::new(), Seen::new());
+    loop {
+        let Some(strong) = node.upgrade() else { return };
+        while let Some(ended) = tasks.try_join_next() {
+            busy.remove(
+                &ended.unwrap_or_else(|error: tokio::task::JoinError| std::panic::resume_unwind(error.into_panic())),
+            );
+        }
+        let (state, now) = (states.borrow_and_update().clone(), strong.now());
+        let since = |of: &Repartition| seen.get(&of.id).copied().filter(|(stage, _)| *stage == of.stage());
+        seen = state.unended().map(|of| (of.id, since(of).unwrap_or((of.stage(), now)))).collect();
+        for hosted in strong.all_leading() {
+            for (id, duty) in strong.duties(&state, &seen, &hosted) {
+                let key = (hosted.replica.partition(), id, duty);
+                if busy.insert(key) {
+                    let (node, hosted) = (strong.clone(), hosted.clone());
+                    tasks.spawn(async move {
+                        node.carry_out(&hosted, id, duty).await;
+                        key
+                    });
+                }
+            }
+        }
+        let (is_idle, lull) = (seen.is_empty() && tasks.is_empty(), strong.lull_of_scan(IDLE_PAUSE));
+        let pause = strong.long_pause();
+        drop((strong, state));
+        tokio::select! {
+            biased;
+            _ = states.changed() => {}
+            () = lull, if is_idle => {}
+            () = stoa_env::sleep(pause), if !is_idle => {}
+        }
+    }
+}
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    /// Has the root group begin a split or merge, or give one up.
+    pub(crate) async fn repartition(
+        &self,
+        (who, asked): (Who, RepartitionRequest),
+        limit: Duration,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let number = self.audit(&who, "placement", serde_json::json!({"asked": format!("{asked:?}")})).await?;
+        let done = self.change_catalog(self.repartition_command(asked).await, limit).await;
+        self.audit_outcome(&who, number, &done).await;
+        done
+    }
+
+    /// Those that are remembered.
+    pub(crate) fn tell_repartitions(&self) -> Vec<u8> {
+        let state = self.state();
+        RepartitionsAnswer { version: state.map.version, repartitions: state.repartitions.clone() }.to_bytes()
+    }
+
+    /// Takes a report, if this node leads the root group.
+    pub(crate) async fn take_repartition_report(&self, report: RepartitionReport) -> Result<Vec<u8>, ErrorBody> {
+        self.propose_to_root(RootCommand::ReportRepartition(report), NODE_CALL_LIMIT).await.map(|_| Vec::new())
+    }
+
+    fn duties(&self, state: &RootState, seen: &Seen, hosted: &Hosted<D>) -> Vec<(PartitionSetId, Duty)> {
+        let partition = hosted.replica.partition();
+        let Some(repartition) = state.repartition_from(partition) else {
+            let given_up = hosted.view.reader().leaving().map(PartitionSetId).filter(|id| state.was_given_up(*id));
+            return given_up.into_iter().map(|id| (id, Duty::Stay)).collect();
+        };
+        let (source, own) = repartition.source(partition).expect("it was found by this source");
+        let waited = self.now().since(seen[&repartition.id].1);
+        let duties = match repartition.stage() {
+            Stage::Copying => vec![Duty::Copy],
+            Stage::Sealing => {
+                let is_late = waited > SEALED_MAX && hosted.view.reader().sealed().is_some();
+                (*own == Stage::Sealing)
+                    .then_some(Duty::Copy)
+                    .into_iter()
+                    .chain(is_late.then_some(Duty::GiveUp))
+                    .collect()
+            }
+            _ if *own == Stage::Ended || waited < self.options.repartition.keep => Vec::new(),
+            _ if waited < FOLLOWED_MAX && self.is_followed(state, hosted, source.index) => Vec::new(),
+            _ => vec![Duty::End],
+        };
+        duties.into_iter().map(|duty| (repartition.id, duty)).collect()
+    }
+
+    async fn carry_out(&self, hosted: &Hosted<D>, id: PartitionSetId, duty: Duty) {
+        let partition = hosted.replica.partition();
+        let done = match duty {
+            Duty::Copy => self.copy_or_give_up(hosted, id).await,
+            Duty::GiveUp => self.give_up(id, "its source has refused writes for too long").await,
+            Duty::Stay => self.propose_transfer(hosted, Transfer::Stay(id.0)).await.map(drop),
+            Duty::End => self.report_stage(id, partition, Stage::Ended, Vec::new()).await,
+        };
+        if let Err(error) = done {
+            tracing::debug!(partition = partition.0, ?duty, %error, "a step of a split or merge");
+        }
+    }
+
+    /// Tries for as long as this node leads the source.
+    async fn copy_or_give_up(&self, hosted: &Hosted<D>, id: PartitionSetId) -> Result<(), ErrorBody> {
+        let mut first_failure = None;
+        loop {
+            let Err(error) = self.copy(hosted, id).await else { return Ok(()) };
+            if !hosted.replica.leads() || self.state().repartition(id).is_none_or(Repartition::has_switched) {
+                return Err(error);
+            }
+            let is_hopeless = matches!(error.code, ErrorCode::MemoryFull | ErrorCode::TooLarge);
+            if is_hopeless || self.now().since(*first_failure.get_or_insert(self.now())) > FAILING_MAX {
+                return self.give_up(id, &error.message).await;
+            }
+            tracing::debug!(partition = hosted.replica.partition().0, %error, "copying rows");
+            stoa_env::sleep(LOOP_PAUSE).await;
+        }
+    }
+
+    async fn give_up(&self, id: PartitionSetId, why: &str) -> Result<(), ErrorBody> {
+        let asked = self.ask_repartition(RepartitionRequest::Abort(id)).await;
+        match &asked {
+            Ok(()) => tracing::warn!(number = id.0, why, "a split or merge is given up"),
+            Err(error) => {
+                tracing::warn!(number = id.0, why, %error, "a split or merge cannot be given up");
+                stoa_env::sleep(SEALED_MAX).await;
+            }
+        }
+        asked
+    }
+
+    async fn ask_repartition(&self, asked: RepartitionRequest) -> Result<(), ErrorBody> {
+        let command = self.repartition_command(asked).await;
+        self.ask_root(Kind::Repartition, &encode_request(&Caller::default(), &asked), &command).await
+    }
+
+    /// A split may place replicas on nodes that answer now: one that was shut down for good stays in the map, and has the fewest.
+    async fn repartition_command(&self, asked: RepartitionRequest) -> RootCommand {
+        let state = self.state();
+        let has_choice = matches!(asked, RepartitionRequest::Split(_)) && state.map.nodes.len() > state.zones().len();
+        let ping = |node: &NodeInfo| {
+            let (id, addr) = (node.id, node.addr);
+            async move { (id == self.info.id || self.env.peers.is_at(Some(id), addr, PING_LIMIT).await).then_some(id) }
+                .boxed()
+        };
+        let pings: Vec<_> = state.map.nodes.iter().filter(|_| has_choice).map(ping).collect();
+        RootCommand::Repartition(Repartitioning {
+            asked,
+            answering: join_all(pings).await.into_iter().flatten().collect(),
+        })
+    }
+
+    async fn report_stage(
+        &self,
+        id: PartitionSetId,
+        source: PartitionId,
+        stage: Stage,
+        indices: Vec<LogIndex>,
+    ) -> Result<(), ErrorBody> {
+        let report = RepartitionReport { id, source, stage, indices };
+        let body = encode_request(&Caller::default(), &report);
+        self.ask_root(Kind::ReportRepartition, &body, &RootCommand::ReportRepartition(report)).await
+    }
+
+    /// A command for the log of a source that this node leads.
+    async fn propose_transfer(&self, hosted: &Hosted<D>, transfer: Transfer) -> Result<LogIndex, ErrorBody> {
+        let command = Command::Transfer { stamp_us: self.stamp(hosted).us, transfer };
+        intake::propose(hosted, command.encode(), NODE_CALL_LIMIT).await
+    }
+}

@@ -1,0 +1,117 @@
+//! The node as its transport sees it. Reads that need no waiting, which are nearly all, are answered by the thread that has them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use stoa_env::{AnswerNow, Channel, Disk, Handler, Haste, PeerIdentity, Transport};
+use stoa_protocol::frame::{FramedBody, decode_frame, glance, readdress};
+use stoa_protocol::limits::READ_DEADLINE_US_DEFAULT;
+use stoa_protocol::message::Kind;
+use stoa_protocol::read::{DEADLINE_URGENT_MAX, ReadBody};
+use stoa_protocol::row_block::Form;
+use stoa_protocol::{ErrorBody, ErrorCode};
+
+use crate::Node;
+use crate::read::mixed::{Shelves, declined};
+
+/// When a read that was turned away may come again: one with the usual deadline does not, so overload does not feed itself.
+const RETRY_AFTER_MS: u32 = (READ_DEADLINE_US_DEFAULT / 1_000) as u32;
+
+/// Values of a read behind which others may wait: half a millisecond of work.
+const VALUES_MAX: usize = 128 << 10;
+
+impl<D: Disk, T: Transport> Handler for Node<D, T> {
+    async fn handle(self: Arc<Self>, from: Arc<PeerIdentity>, _channel: Channel, request: Bytes) -> Bytes {
+        self.handle_frame(&from, request).await
+    }
+
+    fn haste(&self, request: &[u8]) -> Option<Haste> {
+        let header = glance(request).filter(|header| header.kind == Kind::Read as u16)?;
+        let patience = Duration::from_micros(header.remaining_us);
+        Some(if patience <= DEADLINE_URGENT_MAX { Haste::Urgent(patience) } else { Haste::Patient })
+    }
+
+    fn shares_task(&self, request: &[u8]) -> bool {
+        glance(request).is_some_and(|header| header.kind == Kind::Write as u16)
+    }
+
+    fn answer_now(&self, from: &PeerIdentity, request: &Bytes, waited: Duration) -> Option<Bytes> {
+        self.with_shelves(|shelves| self.answer_with(shelves, from, request, waited))
+    }
+
+    fn during_stay(&self, stay: impl FnOnce(&mut AnswerNow<'_>)) {
+        self.with_shelves(|shelves| {
+            stay(&mut |from, request, waited| self.answer_with(shelves, from, request, waited))
+        });
+    }
+
+    fn refuse(&self, request: &[u8], refusal: &mut Vec<u8>) {
+        self.metrics.refused(ErrorCode::Overloaded);
+        let request_id = glance(request).map_or(0, |header| header.request_id);
+        if !refusal.is_empty() {
+            return readdress(refusal, request_id);
+        }
+        let error = ErrorBody::new(ErrorCode::Overloaded, "this node gets more reads than it can answer");
+        *refusal = self.error_frame(request_id, ErrorBody { retry_after_ms: RETRY_AFTER_MS, ..error }).into();
+    }
+}
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    fn answer_with(
+        &self,
+        shelves: &mut Shelves<'_, '_, D>,
+        from: &PeerIdentity,
+        request: &Bytes,
+        waited: Duration,
+    ) -> Option<Bytes> {
+        self.haste(request)?;
+        // What is wrong with a request is told on the long way.
+        let (header, body) = decode_frame(request).ok().filter(|(header, _)| header.cluster == self.options.cluster)?;
+        let answer = match waited > Duration::from_micros(header.remaining_us) {
+            true => {
+                Err(ErrorBody::new(ErrorCode::DeadlineExceeded, "the read's time passed while it waited for its turn"))
+            }
+            false => {
+                self.read_at_once(shelves, from, &ReadBody::decode(&body).ok().filter(is_small)?, Form::Short, waited)?
+            }
+        };
+        Some(self.answer_frame(from, &header, &body, answer))
+    }
+
+    /// `None`, and nothing is counted or charged, unless every section can be answered or refused now, or all are mixed.
+    pub(crate) fn read_at_once(
+        &self,
+        shelves: &mut Shelves<'_, '_, D>,
+        from: &PeerIdentity,
+        read: &ReadBody<'_>,
+        form: Form,
+        waited: Duration,
+    ) -> Option<Result<FramedBody, ErrorBody>> {
+        let request = &read.request;
+        let ready = if request.is_mixed() { None } else { Some(self.all_settled(shelves.table, request)?) };
+        Some(self.gate.admit(from, read, &self.state()).map(|admitted| {
+            let answer = match ready {
+                Some(ready) => Some(self.read_all(request, ready, form)),
+                None => self.read_mixed(shelves, request, form),
+            };
+            let Some((answer, answered)) = answer else {
+                self.metrics.declined.inc();
+                admitted.refund(read);
+                return declined(request, form);
+            };
+            self.audit_read(&admitted, request.keys.len());
+            admitted.count(&self.metrics, request, answered, self.now().plus(waited));
+            admitted.answered(answer.len());
+            answer
+        }))
+    }
+}
+
+fn is_small(ReadBody { request, .. }: &ReadBody<'_>) -> bool {
+    let values = request
+        .sections
+        .iter()
+        .map(|of| of.keys as usize * request.projections[usize::from(of.projection)].features.len().max(1));
+    values.sum::<usize>() <= VALUES_MAX
+}

@@ -1,0 +1,494 @@
+//! The node's replicas: started as the root state says, their groups formed; stopped and erased when they have been
+//! replaced.
+//!
+//! A replica may vote, and has voted: it is started by the data directory that it was placed on, and by no other, and
+//! never on files that are not its own. What the files are of stands beside them ([`Life`]). With R the replica that the
+//! root state places here, and M the one that the files are of:
+//!
+//! | found | done |
+//! |---|---|
+//! | nothing | R starts, empty: nobody has spoken here |
+//! | M = R | R goes on |
+//! | M < R, or R is begun | what M left is erased, once it is spared, and R starts, empty |
+//! | M > R, or R is gone | nothing: this copy of the root state is old |
+//! | no R, M known to the root state | M was replaced: it is stopped and erased, once it is spared |
+//!
+//! A replica that gives its place to one on its own node, or whose move has been redirected, is still a voter of its group,
+//! and what was acknowledged may lie on its disk and one other. So before it is stopped, and again when it is, the leader
+//! is asked whether the group can spare it ([`Replica::can_spare`]): all other voters have everything. The answer holds
+//! from the stop on, since nothing is acknowledged with its help any more. A node that starts anew meanwhile asks anew, and
+//! starts the voter once more if it is needed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use stoa_catalog::KnownView;
+use stoa_env::{BootTime, Disk, JoinSet, Transport, planted};
+use stoa_protocol::map::{NodeInfo, PartitionInfo, PartitionSet, ReplicaInfo};
+use stoa_protocol::message::{Caller, Kind, SpareRequest, encode_request};
+use stoa_protocol::{FeatureGroupId, MapVersion, NodeId, PartitionId, ROOT_PARTITION, ReplicaId};
+use stoa_raft::root::RootState;
+use stoa_raft::root::command::FIRST_REPLICAS;
+use stoa_raft::root::moves::NO_INCARNATION;
+use stoa_raft::{Life, PartitionMachine, Replica};
+use stoa_store::{LaneOrders, StoreOptions};
+
+use crate::placement::repartition::Gone;
+use crate::replicas::failures::Failure;
+use crate::replicas::upkeep::each;
+use crate::{HELD_CALLS, Hosted, Node};
+
+/// How long a voter that is not the preferred leader waits before it forms a group that nobody has formed.
+const FORM_PATIENCE: Duration = Duration::from_secs(3);
+/// And for each replica that has started with it: the preferred leaders have those to start and to form, too.
+const FORM_PATIENCE_EACH: Duration = Duration::from_millis(20);
+/// Groups that are formed in one look. Hundreds of elections at once would all be too late.
+const FORMS_MAX: usize = 64;
+
+/// How long a replica that is to be stopped waits for another one to lead, to which it may hand leadership over.
+const HANDOVER_LIMIT: Duration = Duration::from_secs(1);
+
+/// How long a leader may take to say whether its group can spare a voter, and the pause before it is asked again.
+const SPARE_LIMIT: Duration = Duration::from_millis(300);
+const SPARE_PAUSE: Duration = Duration::from_millis(500);
+
+/// Replicas that start side by side, unless the node has more threads: each waits for the device, and applies its log.
+const STARTS_AT_ONCE: usize = 4;
+/// And new ones, which only wait for syncs, and share them.
+const FIRST_STARTS_AT_ONCE: usize = 32;
+
+/// What the loop remembers between two looks.
+#[derive(Debug, Default)]
+pub(crate) struct Looks {
+    /// Replicas whose group may not have been formed, and when the preferred leader is overdue with that.
+    unformed: BTreeMap<PartitionId, BootTime>,
+    /// Those of them that have voted, and when the first entry is overdue.
+    voted: BTreeMap<PartitionId, BootTime>,
+    /// Replicas that are to be stopped, and since when they wait for another one to lead.
+    leaving: BTreeMap<PartitionId, BootTime>,
+    /// Voters that are to go, and when their groups were last asked to spare them.
+    asked: BTreeMap<PartitionId, BootTime>,
+    /// Voters that this process has stopped: it knows no more what their log has, and does not start them again.
+    stopped: BTreeSet<PartitionId>,
+    /// Whether a group has been asked in this look.
+    asking: bool,
+    /// Groups that may still be formed in this look.
+    forms_left: usize,
+    /// Those that are being formed. Each waits for a sync, which they share.
+    forming: JoinSet<()>,
+    gone: Gone,
+    /// What [`Looks::lane_orders`] said last, and of which root state.
+    lane_orders: Option<(MapVersion, Arc<LaneOrders>)>,
+}
+
+impl Looks {
+    /// In which order replicas that start now pack their columns into lanes: by the views of the catalog as this node knows it. A
+    /// replica keeps to that for as long as it runs, whatever views come, and another one of its partition may know others: it
+    /// costs lines of the cache and nothing else.
+    fn lane_orders(&mut self, state: &RootState) -> Arc<LaneOrders> {
+        let version = state.map.version;
+        let known = self.lane_orders.take().filter(|(of, _)| *of == version);
+        let (_, orders) = self.lane_orders.insert(known.unwrap_or_else(|| (version, Arc::new(orders_of(state)))));
+        orders.clone()
+    }
+
+    /// The replica has started that is placed here, one of so many.
+    fn note_start(&mut self, partition: &PartitionInfo, replica: ReplicaId, of: usize, now: BootTime) {
+        self.stopped.remove(&partition.id);
+        // Only the first replicas form a group. Where one of them has been replaced, the group has been formed, by them: to
+        // form it again, with others, would give the same place in the log another meaning.
+        if partition.replicas.iter().all(|other| other.id.0 <= FIRST_REPLICAS) && replica.0 <= FIRST_REPLICAS {
+            self.unformed.insert(partition.id, now.plus(FORM_PATIENCE + FORM_PATIENCE_EACH * of as u32));
+        }
+    }
+
+    fn forget_forming(&mut self, partition: PartitionId) {
+        self.unformed.remove(&partition);
+        self.voted.remove(&partition);
+    }
+}
+
+fn orders_of(state: &RootState) -> LaneOrders {
+    LaneOrders::by_views(state.catalog.views().flat_map(|KnownView { view, .. }| {
+        let mut groups: BTreeMap<FeatureGroupId, Vec<u16>> = BTreeMap::new();
+        view.features.iter().for_each(|feature| groups.entry(feature.group).or_default().push(feature.feature));
+        groups
+    }))
+}
+
+/// Keeps the replicas on this node as the root state says.
+pub(crate) async fn host_partitions<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+    let mut looks = Looks::default();
+    loop {
+        let Some(strong) = node.upgrade() else { return };
+        host_placed(&strong, &mut looks).await;
+        let pause = strong.lull_of_scan(strong.long_pause());
+        drop(strong);
+        pause.await;
+    }
+}
+
+/// One look at the map: starts what is placed here and has not been started, forms what nobody has formed, stops and
+/// erases what has been replaced.
+pub(crate) async fn host_placed<D: Disk, T: Transport>(node: &Arc<Node<D, T>>, looks: &mut Looks) {
+    let state = node.state();
+    let Some(known) = state.map.node(node.info.id) else { return };
+    if known.incarnation != node.info.incarnation && !planted!(ReuseNodeId) {
+        // Its data was given up: it joins anew, and then its replicas are built anew.
+        if known.incarnation == NO_INCARNATION {
+            return;
+        }
+        let why = format!(
+            "the cluster knows node {} with the data directory {:016x}, and this one is {:016x}",
+            known.id, known.incarnation, node.info.incarnation
+        );
+        return match node.all_hosted().is_empty() {
+            true => node.refuse_data(why),
+            false => node.fail(format!("{why}: another process has taken this number")),
+        };
+    }
+    node.accept_data();
+    looks.asking = false;
+    // Other nodes start their replicas at about the same time, and a vote that is asked for too early costs an election.
+    looks.forms_left = if start_plain(node, &state, looks).await { 0 } else { FORMS_MAX };
+    for set in &state.map.sets {
+        for partition in &set.partitions {
+            host_one(node, &state, set, partition, looks).await;
+        }
+    }
+    each(std::mem::take(&mut looks.forming), drop).await;
+    looks.gone.erase(node, &state).await;
+}
+
+/// Starts side by side those replicas that go on with their own files, as all do after a restart, and those that find none. Says whether
+/// there were any. All other cases are for [`host_one`].
+async fn start_plain<D: Disk, T: Transport>(node: &Arc<Node<D, T>>, state: &Arc<RootState>, looks: &mut Looks) -> bool {
+    let threads = tokio::runtime::Handle::current().metrics().num_workers();
+    let (mut starts, mut begun) = (JoinSet::new(), Vec::new());
+    for (incarnation, partition) in missing(node, state) {
+        let id = partition.id;
+        let Some(replica) = state.replica_on(partition, node.info.id) else { continue };
+        let at_once = match node.env.life_of(id).await {
+            Ok(None) => FIRST_STARTS_AT_ONCE,
+            Ok(Some(Life::Lives(found))) if found == replica => STARTS_AT_ONCE.max(threads),
+            _ => continue,
+        };
+        while starts.len() >= at_once {
+            if let Some(Err(error)) = starts.join_next().await
+                && let Ok(panic) = error.try_into_panic()
+            {
+                std::panic::resume_unwind(panic);
+            }
+        }
+        begun.push((partition, replica));
+        let (node, state, orders) = (node.clone(), state.clone(), looks.lane_orders(state));
+        starts.spawn(async move {
+            match start_one(&node, &state, incarnation, (id, replica), orders).await {
+                Ok(hosted) => node.add_hosted(hosted),
+                Err(error) => node.fail_replica(id, Failure::of_start(replica, &error, node.now())),
+            }
+        });
+    }
+    each(starts, |()| {}).await;
+    begun.retain(|(partition, _)| node.hosted(partition.id).is_some());
+    for (partition, replica) in &begun {
+        looks.note_start(partition, *replica, begun.len(), node.now());
+    }
+    !begun.is_empty()
+}
+
+/// The partitions of which no replica runs here, and none has failed or is damaged; each with the incarnation of its set.
+fn missing<'a, D: Disk, T: Transport>(node: &Node<D, T>, state: &'a RootState) -> Vec<(u32, &'a PartitionInfo)> {
+    let all = state.map.sets.iter().flat_map(|set| set.partitions.iter().map(|of| (set.incarnation, of)));
+    let is_missing = |id| node.hosted(id).is_none() && node.failure(id).is_none() && node.damaged(id, false).is_none();
+    all.filter(|(_, partition)| is_missing(partition.id)).collect()
+}
+
+async fn host_one<D: Disk, T: Transport>(
+    node: &Arc<Node<D, T>>,
+    state: &RootState,
+    set: &PartitionSet,
+    partition: &PartitionInfo,
+    looks: &mut Looks,
+) {
+    let placed = state.replica_on(partition, node.info.id);
+    if let Some(hosted) = node.hosted(partition.id) {
+        if placed == Some(hosted.replica.id()) {
+            return form_if_nobody_has(node, partition, &hosted, looks).await;
+        }
+        if !is_spared(node, state, partition, hosted.replica.id(), looks).await {
+            return;
+        }
+        if !stop_replaced(node, &hosted, looks).await {
+            // The next look asks at once whether it can be spared still: an election takes less than the pause.
+            looks.asked.remove(&partition.id);
+            return;
+        }
+        looks.asked.remove(&partition.id);
+    }
+    let done = match placed {
+        Some(replica) => start_placed(node, state, set, partition, replica, looks).await,
+        None => erase_replaced(node, state, partition, looks).await,
+    };
+    if let Err(error) = done {
+        let replica = placed.unwrap_or_default();
+        node.fail_replica(partition.id, Failure::of_start(replica, &error, node.env.context.clock.boot()));
+    }
+}
+
+/// Stops a replica that the root state does not place here any more; false if it should wait for another one to lead: the
+/// vote that it gives may be the one that counts.
+async fn stop_replaced<D: Disk, T: Transport>(
+    node: &Arc<Node<D, T>>,
+    hosted: &Arc<Hosted<D>>,
+    looks: &mut Looks,
+) -> bool {
+    let partition = hosted.replica.partition();
+    let now = node.env.context.clock.boot();
+    let since = *looks.leaving.entry(partition).or_insert(now);
+    let leads = hosted.replica.leads();
+    let follows = hosted.replica.leader().is_some_and(|leader| leader != node.info.id);
+    // One that is no member has no vote to give.
+    let waits = leads || !follows && hosted.replica.is_member();
+    if waits && now.since(since) < HANDOVER_LIMIT {
+        // Asked again each time: a voter that lags now may have caught up at the next look.
+        let voters = if leads { hosted.replica.voters() } else { Vec::new() };
+        for (voter, _) in voters {
+            if hosted.replica.transfer_leader(voter).await {
+                break;
+            }
+        }
+        return false;
+    }
+    tracing::info!(partition = partition.0, replica = hosted.replica.id().0, "a replica that was replaced is stopped");
+    looks.leaving.remove(&partition);
+    looks.forget_forming(partition);
+    looks.stopped.insert(partition);
+    node.partitions.write().unwrap_or_else(|e| e.into_inner()).remove(&partition);
+    // What it has written is to be erased, now or at the next attempt.
+    node.recovered.lock().unwrap_or_else(|e| e.into_inner()).entry(partition.0).or_default();
+    hosted.replica.shutdown().await;
+    true
+}
+
+/// Whether a replica's data may go: it is no voter of its group any more, or the group can do without it.
+async fn is_spared<D: Disk, T: Transport>(
+    node: &Arc<Node<D, T>>,
+    state: &RootState,
+    partition: &PartitionInfo,
+    replica: ReplicaId,
+    looks: &mut Looks,
+) -> bool {
+    if state.move_of(partition.id).is_none_or(|moved| moved.from.id != replica) {
+        return true;
+    }
+    let now = node.now();
+    // One group a look: the other partitions must not wait for nodes that do not answer.
+    if looks.asking || looks.asked.get(&partition.id).is_some_and(|asked| now.since(*asked) < SPARE_PAUSE) {
+        return false;
+    }
+    looks.asking = true;
+    looks.asked.insert(partition.id, now);
+    node.ask_to_spare(state, partition, replica).await
+}
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    fn add_hosted(&self, hosted: Hosted<D>) {
+        let partition = hosted.replica.partition();
+        self.forget_recovered(partition);
+        self.partitions.write().unwrap_or_else(|e| e.into_inner()).insert(partition, Arc::new(hosted));
+    }
+
+    /// Whether the leader of a group says that it can do without a voter: all others have everything.
+    pub(crate) async fn ask_to_spare(&self, state: &RootState, partition: &PartitionInfo, replica: ReplicaId) -> bool {
+        if let Some(hosted) = self.hosted(partition.id).filter(|hosted| hosted.replica.leads()) {
+            return hosted.replica.can_spare(replica, SPARE_LIMIT).await.is_ok();
+        }
+        let request = SpareRequest { partition: partition.id, replica };
+        let body: Arc<[u8]> = encode_request(&Caller::default(), &request).into();
+        let mut nodes: BTreeSet<NodeId> = partition.replicas.iter().map(|replica| replica.node).collect();
+        nodes.extend(state.move_of(partition.id).map(|moved| moved.to.node));
+        let mut asks = JoinSet::new();
+        for to in nodes.into_iter().filter(|to| *to != self.info.id) {
+            let (peers, body) = (self.env.peers.clone(), body.clone());
+            asks.spawn(async move { peers.call(to, HELD_CALLS, Kind::Spare, &body, SPARE_LIMIT).await });
+        }
+        // The leader alone answers with yes.
+        while let Some(answered) = asks.join_next().await {
+            match answered {
+                Ok(Ok(_)) => return true,
+                Ok(Err(error)) => {
+                    tracing::debug!(partition = partition.id.0, %error, "asking whether a replica can be spared");
+                }
+                Err(error) => tracing::error!(%error, "asking whether a replica can be spared"),
+            }
+        }
+        false
+    }
+}
+
+/// Erases what a replica left that the root state does not place here any more, if it left anything.
+async fn erase_replaced<D: Disk, T: Transport>(
+    node: &Arc<Node<D, T>>,
+    state: &RootState,
+    info: &PartitionInfo,
+    looks: &mut Looks,
+) -> std::io::Result<()> {
+    let partition = info.id;
+    let found = node.recovered.lock().unwrap_or_else(|e| e.into_inner()).contains_key(&partition.0);
+    let failed = node.failure(partition);
+    if (!found && failed.is_none())
+        || failed.as_ref().is_some_and(|failure| !failure.may_pass(ReplicaId(0), node.now()))
+    {
+        return Ok(());
+    }
+    match node.env.life_of(partition).await? {
+        // A replica that this copy of the root state has not heard of yet may be placed here.
+        Some(life) if !state.knows_replica(life.id()) => return Ok(()),
+        Some(Life::Lives(id)) if !is_spared(node, state, info, id, looks).await => return Ok(()),
+        Some(life) => {
+            node.env.end_life(partition, life.id()).await?;
+            node.forget_recovered(partition);
+        }
+        // Nobody has spoken here; what the log has may stay until somebody does.
+        None => {
+            node.recovered.lock().unwrap_or_else(|e| e.into_inner()).remove(&partition.0);
+            if let Some(failure) = failed {
+                node.fail_replica(partition, Failure::of_replica(ReplicaId(0), failure.why));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Starts the replica that the root state places here; the table above.
+async fn start_placed<D: Disk, T: Transport>(
+    node: &Arc<Node<D, T>>,
+    state: &RootState,
+    set: &PartitionSet,
+    partition: &PartitionInfo,
+    replica: ReplicaId,
+    looks: &mut Looks,
+) -> std::io::Result<()> {
+    let failed = node.failure(partition.id);
+    if failed.as_ref().is_some_and(|failure| !failure.may_pass(replica, node.now())) {
+        return Ok(());
+    }
+    let life = node.env.life_of(partition.id).await?;
+    match life {
+        Some(Life::Lives(found)) if found == replica => {}
+        Some(Life::Gone(found)) if found == replica => return Ok(()),
+        Some(life) if life.id() > replica => return Ok(()),
+        Some(Life::Lives(id)) if !is_spared(node, state, partition, id, looks).await => {
+            // It is a voter by its own files, and needed. One that has doubts about them waits until it is not.
+            let stopped = looks.stopped.contains(&partition.id);
+            let failed = failed.is_some_and(|failure| !failure.may_pass(id, node.now()));
+            if stopped || failed || node.damaged(partition.id, false).is_some() {
+                return Ok(());
+            }
+            let hosted =
+                match start_one(node, state, set.incarnation, (partition.id, id), looks.lane_orders(state)).await {
+                    Ok(hosted) => hosted,
+                    // It is this one that failed, and not the one that is to take its place.
+                    Err(error) => {
+                        node.fail_replica(partition.id, Failure::of_start(id, &error, node.now()));
+                        return Ok(());
+                    }
+                };
+            node.add_hosted(hosted);
+            return Ok(());
+        }
+        Some(_) => {
+            node.env.begin_life(partition.id, replica).await?;
+            node.forget_recovered(partition.id);
+        }
+        None => {}
+    }
+    // What was erased has no damage any more; all else that recovery has doubts about does not start.
+    if let Some(damage) = node.damaged(partition.id, life.is_some_and(|life| life != Life::Lives(replica))) {
+        return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, damage));
+    }
+    node.add_hosted(start_one(node, state, set.incarnation, (partition.id, replica), looks.lane_orders(state)).await?);
+    looks.note_start(partition, replica, 1, node.now());
+    Ok(())
+}
+
+async fn form_if_nobody_has<D: Disk, T: Transport>(
+    node: &Arc<Node<D, T>>,
+    partition: &PartitionInfo,
+    hosted: &Hosted<D>,
+    looks: &mut Looks,
+) {
+    let Some(overdue) = looks.unformed.get(&partition.id).copied() else { return };
+    if !hosted.replica.voters().is_empty() || partition.replicas.iter().any(|other| other.id.0 > FIRST_REPLICAS) {
+        return looks.forget_forming(partition.id);
+    }
+    let preferred = partition.replicas.first().map(|replica| replica.node) == Some(node.info.id);
+    // A request for votes goes to no node that has yet to vouch for this one, and the group would wait for a second election.
+    let is_heard = |of: &&ReplicaInfo| of.node == node.info.id || node.env.vouched.by(of.node);
+    let has_quorum = partition.replicas.iter().filter(is_heard).count() > partition.replicas.len() / 2;
+    if looks.forms_left > 0 && (preferred && has_quorum || node.now() > overdue) {
+        let has_voted = hosted.replica.is_formed().await;
+        if has_voted {
+            // For one that has formed the group, and sends the first entry unless it is lost.
+            let due = *looks.voted.entry(partition.id).or_insert_with(|| node.now().plus(FORM_PATIENCE));
+            if node.now() < due || hosted.replica.receives_snapshot() {
+                return;
+            }
+        }
+        looks.forms_left -= 1;
+        let mut members: Vec<_> = partition.replicas.iter().map(|replica| (replica.id, replica.node)).collect();
+        let mate = |other: &&NodeInfo| other.zone == node.info.zone && other.id != node.info.id;
+        if planted!(TwoReplicasInOneZone)
+            && let Some(mate) = node.state().map.nodes.iter().find(mate)
+        {
+            members[2].1 = mate.id;
+        }
+        if has_voted {
+            tracing::info!(
+                partition = partition.id.0,
+                "a replica has voted and got no entry; it forms its group itself"
+            );
+            looks.forget_forming(partition.id);
+            node.partitions.write().unwrap_or_else(|e| e.into_inner()).remove(&partition.id);
+            // The next look starts it again.
+            node.keep_recovered(partition.id, hosted.replica.end_formed(&members).await);
+        } else {
+            let replica = hosted.replica.clone();
+            looks.forming.spawn(async move {
+                if let Err(error) = replica.form(&members).await {
+                    tracing::warn!(partition = replica.partition().0, %error, "forming a group");
+                }
+            });
+        }
+    }
+}
+
+/// Starts a replica by what recovery found of it. That stays until the start has succeeded: a start that fails for a
+/// reason that passes must not make the next one begin empty.
+async fn start_one<D: Disk, T: Transport>(
+    node: &Arc<Node<D, T>>,
+    state: &RootState,
+    incarnation: u32,
+    (partition, replica): (PartitionId, ReplicaId),
+    lane_orders: Arc<LaneOrders>,
+) -> std::io::Result<Hosted<D>> {
+    assert_ne!(partition, ROOT_PARTITION, "the root group is no partition of a set");
+    let seed = state.index_seed(partition);
+    let options = StoreOptions {
+        index_seed: seed.ok_or_else(|| std::io::Error::other("its set has no seed"))?,
+        incarnation,
+        logical_bytes_max: Some(node.options.partition_bytes_max),
+        lane_orders,
+        ..StoreOptions::default()
+    };
+    let clock = node.env.context.clock.clone();
+    let (machine, view) = PartitionMachine::new(options, node.options.versions.1, clock);
+    let states = node.state.subscribe();
+    let machine = machine.in_cluster(move || states.borrow().cluster_version);
+    let mut recovered = node.recovered_of(partition);
+    let started = Replica::start(&node.env, partition, replica, machine, &mut recovered).await;
+    let replica = started.inspect_err(|_| node.keep_recovered(partition, recovered))?;
+    Ok(Hosted { was_coming: state.is_coming(partition), ..Hosted::new(replica, view, node.now(), &node.gauges) })
+}

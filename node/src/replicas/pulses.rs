@@ -1,0 +1,225 @@
+//! One message to each other node stands for the heartbeats of all groups that rest, and tells how fresh their replicas are.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use stoa_env::{BootTime, Channel, Disk, JoinSet, Transport};
+use stoa_protocol::codec::Wire;
+use stoa_protocol::message::{Caller, Kind, LogHeight, encode_request};
+use stoa_protocol::pulse::{Beat, Echo, PulseAnswer, PulseRequest};
+use stoa_protocol::repartition::Repartition;
+use stoa_protocol::versions::WRITES_VERSION;
+use stoa_protocol::{ErrorBody, ErrorCode, MapVersion, NodeId, ROOT_PARTITION};
+use stoa_raft::{CallError, Peers, Replica};
+
+use crate::{Hosted, Node};
+
+/// Elections that a node begins in one pulse: a bundle of votes. More would wait until they are too late.
+const ELECTIONS_MAX: usize = 256;
+/// With more replicas awake than this a node is crowded: groups rest at the first pulse that finds them idle, and calls get more time.
+const AWAKE_MAX: usize = 128;
+/// Replicas of one part of a pulse: about a millisecond, for which writes wait. The parts share the first third of the pulse, so that no beat is
+/// overdue when their number changes. Each costs a message and a wake-up: a node that nobody writes to sends all in one.
+const PART_REPLICAS: usize = 256;
+const PARTS_MAX: usize = 8;
+
+/// The replicas of a node, each at a place; the root group's is behind the others. It is kept from pulse to pulse: to count the references
+/// to a thousand replicas up and down costs a quarter of what the pulse does.
+struct Roll<D: Disk> {
+    hosted: Vec<Arc<Hosted<D>>>,
+    root: Option<Arc<Replica<D>>>,
+}
+
+impl<D: Disk> Roll<D> {
+    fn of<T: Transport>(node: &Node<D, T>, last: Option<Arc<Self>>) -> Arc<Self> {
+        let (root, all) = (node.root_replica(), node.partitions.read().unwrap_or_else(|e| e.into_inner()));
+        let is_same = |last: &Arc<Self>| {
+            last.root.as_ref().map(Arc::as_ptr) == root.as_ref().map(Arc::as_ptr)
+                && last.hosted.iter().map(Arc::as_ptr).eq(all.values().map(Arc::as_ptr))
+        };
+        last.filter(is_same).unwrap_or_else(|| Arc::new(Self { hosted: all.values().cloned().collect(), root }))
+    }
+
+    fn parts(&self) -> usize {
+        self.hosted.len().div_ceil(PART_REPLICAS).clamp(1, PARTS_MAX)
+    }
+
+    /// Those of one of so many parts, with their places. The root group's comes first, and so does its election.
+    fn part(&self, part: usize, parts: usize) -> impl Iterator<Item = (usize, &Replica<D>)> {
+        let root = self.root.as_deref().filter(|_| part == 0).map(|root| (self.hosted.len(), root));
+        let border = |part| self.hosted.len() * part / parts;
+        root.into_iter().chain((border(part)..border(part + 1)).map(|place| (place, &*self.hosted[place].replica)))
+    }
+
+    /// Takes the answer to the beat of the replica at a place.
+    fn take_echo(&self, place: usize, beat: &Beat, echo: Echo, asked: BootTime) {
+        let Some(hosted) = self.hosted.get(place) else {
+            return self.root.iter().for_each(|root| root.on_echo(beat, echo, asked));
+        };
+        hosted.replica.on_echo(beat, echo, asked);
+        // Where rows expire, readers go on asking the leader, which keeps the time going for them.
+        if echo == Echo::Same && !hosted.view.expires() {
+            hosted.freshness.note(asked, beat.index);
+            hosted.freshness.set_in_doubt(false);
+        }
+    }
+}
+
+/// What one pulse has found.
+#[derive(Debug, Default, Clone, Copy)]
+struct Tally {
+    /// Those that were due, begun or not.
+    elections: usize,
+    awake: usize,
+    /// Replicas that rest and serve.
+    resting: usize,
+    replicas: usize,
+}
+
+/// What is asked of each node, and the places of those that ask.
+type Requests = BTreeMap<NodeId, (Vec<usize>, PulseRequest)>;
+
+impl Tally {
+    /// Looks at the replicas of one of so many parts. `last` is of the pulse before.
+    async fn look<D: Disk>(&mut self, roll: &Roll<D>, (part, parts): (usize, usize), last: Self) -> Requests {
+        // While it is behind with its own turns, so is the other follower's node.
+        let is_behind = last.elections > ELECTIONS_MAX;
+        let mut requests = Requests::new();
+        for (place, replica) in roll.part(part, parts) {
+            let mut may_campaign = |rank| {
+                let is_turn = rank == 0 || !is_behind;
+                self.elections += usize::from(is_turn);
+                is_turn && self.elections <= ELECTIONS_MAX
+            };
+            replica.campaign_if_first(|| may_campaign(0)).await;
+            let beats = replica.beats(last.is_crowded(), may_campaign);
+            self.replicas += 1;
+            self.awake += usize::from(beats.is_none());
+            self.resting += usize::from(beats.is_some() && (place == roll.hosted.len() || replica.is_caught_up()));
+            for (to, beat) in beats.into_iter().flatten() {
+                let (places, request) = requests.entry(to).or_default();
+                places.push(place);
+                request.beats.push(beat);
+            }
+        }
+        requests
+    }
+
+    fn is_crowded(self) -> bool {
+        self.awake > AWAKE_MAX
+    }
+}
+
+/// Sends pulses. None waits for the one before: a node that is silent must not make this one seem so.
+pub(crate) async fn send<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+    let mut sent = JoinSet::new();
+    let (mut last_roll, mut last, mut seen) = (None, Tally::default(), None);
+    for number in 0_u64.. {
+        let Some(strong) = node.upgrade() else { return };
+        while let Some(ended) = sent.try_join_next() {
+            ended.unwrap_or_else(|error: tokio::task::JoinError| std::panic::resume_unwind(error.into_panic()));
+        }
+        let (clock, timing) = (strong.env.context.clock.clone(), strong.options.timing);
+        let (began, calendar) = (clock.boot(), clock.wall());
+        let (roll, mut tally) = (Roll::of(&strong, last_roll.take()), Tally::default());
+        strong.serving.renew(&roll.hosted);
+        let parts = if strong.lulls.is_calm() && seen == Some(strong.standing()) { 1 } else { roll.parts() };
+        drop(strong);
+        for part in 0..parts {
+            let pause = began.plus(timing.pulse() / 3 * part as u32 / parts as u32).since(clock.boot());
+            if !pause.is_zero() {
+                stoa_env::sleep(pause).await;
+            }
+            let Some(strong) = node.upgrade() else { return };
+            // Before any log is looked at: ages count from here.
+            let asked = strong.now();
+            let requests = tally.look(&roll, (part, parts), last).await;
+            for (to, (places, request)) in requests.into_iter().filter(|(to, _)| strong.is_vouched_by(*to)) {
+                sent.spawn(pulse(
+                    strong.env.peers.clone(),
+                    (to, timing.lease()),
+                    (roll.clone(), places),
+                    request,
+                    asked,
+                ));
+            }
+            let is_crowded = last.is_crowded() || tally.is_crowded();
+            strong.env.couriers.set_slack(if is_crowded { timing.crowd_slack() } else { Duration::ZERO });
+        }
+        let Some(calm) = node.upgrade().map(|node| node.end_pulse(number, tally, &mut seen)) else { return };
+        (last_roll, last) = (Some(roll), tally);
+        // Calm nodes pulse at the same moment, so each wakes once for its own and for those of the others, and finds its replicas in the cache.
+        let period = if calm { calendar.until_step(timing.pulse(), timing.pulse() / 16) } else { timing.pulse() };
+        stoa_env::sleep(began.plus(period).since(clock.boot()).max(timing.pulse() / 32)).await;
+    }
+}
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    /// Where the root state and the log stand.
+    fn standing(&self) -> (MapVersion, LogHeight) {
+        (self.map_version(), self.env.wal.height())
+    }
+
+    /// Says whether the node is calm. `seen` is its standing at the last pulse.
+    fn end_pulse(&self, number: u64, tally: Tally, seen: &mut Option<(MapVersion, LogHeight)>) -> bool {
+        let state = self.state();
+        if state.cluster_version >= WRITES_VERSION {
+            self.env.couriers.begin_bundles();
+        }
+        // A group may wake and rest again between two pulses.
+        let found = self.standing();
+        let calm = seen.replace(found) == Some(found)
+            && tally.resting == tally.replicas
+            && tally.replicas > 0
+            && state.moves.is_empty()
+            && state.unended().all(Repartition::has_switched);
+        self.lulls.note(number, calm, tally.resting as u32);
+        calm
+    }
+
+    /// Answers the pulse of another node.
+    pub(crate) fn answer_pulse(&self, from: NodeId, request: &PulseRequest) -> Result<PulseAnswer, ErrorBody> {
+        if !self.is_vouched_by(from) {
+            return Err(ErrorBody::new(
+                ErrorCode::NotReady,
+                format!("node {from} has not vouched for this data directory yet"),
+            ));
+        }
+        let (now, root) = (self.now(), self.root_replica());
+        let all = self.partitions.read().unwrap_or_else(|e| e.into_inner());
+        let echo = |beat: &Beat| {
+            if beat.partition == ROOT_PARTITION {
+                return Some(root.as_ref()?.echo(from, beat));
+            }
+            let hosted = all.get(&beat.partition)?;
+            let echo = hosted.replica.echo(from, beat);
+            if beat.leads && echo == Echo::Same {
+                hosted.followed.store(now.0, Ordering::Relaxed);
+            }
+            Some(echo)
+        };
+        Ok(PulseAnswer { echoes: request.beats.iter().map(|beat| echo(beat).unwrap_or(Echo::Absent)).collect() })
+    }
+}
+
+async fn pulse<D: Disk, T: Transport>(
+    peers: Peers<T>,
+    (to, limit): (NodeId, Duration),
+    (roll, places): (Arc<Roll<D>>, Vec<usize>),
+    request: PulseRequest,
+    asked: BootTime,
+) {
+    let body = encode_request(&Caller::default(), &request);
+    let answer = peers.call(to, Channel::Liveness, Kind::Pulse, &body, limit).await;
+    let echoes = match answer.map(|bytes| PulseAnswer::from_bytes(&bytes)) {
+        Ok(Ok(answer)) if answer.echoes.len() == places.len() => answer.echoes,
+        // It lives, and needs heartbeats: its program knows no pulses, or it has just started.
+        Ok(_) | Err(CallError::Refused(_)) => vec![Echo::Differs; places.len()],
+        Err(_) => return,
+    };
+    for ((place, beat), echo) in places.into_iter().zip(&request.beats).zip(echoes) {
+        roll.take_echo(place, beat, echo, asked);
+    }
+}

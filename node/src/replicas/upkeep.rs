@@ -1,0 +1,300 @@
+//! What replicas need while they live: the schema of their groups, a barrier before they serve, snapshots that let the log
+//! be cut, memory that goes back where no command comes. A task for each, since none of them may wait for what holds another
+//! one up; and within each, no partition waits for another: one whose quorum is gone must not keep the others from serving.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use stoa_env::{BootTime, Disk, JoinSet, Transport};
+use stoa_protocol::codec::Wire;
+use stoa_protocol::message::{BarrierAnswer, BarrierRequest, Caller, Kind, encode_request};
+use stoa_protocol::read::ConfirmBy;
+use stoa_protocol::versions::CATALOG_VERSION;
+use stoa_protocol::{ErrorBody, ErrorClass, FeatureGroup, LogIndex, MapVersion, NodeId, PartitionId};
+use stoa_raft::root::RootState;
+use stoa_raft::{Replica, partition_entry};
+use stoa_store::Command;
+
+use crate::{HELD_CALLS, Hosted, LOOP_PAUSE, NODE_CALL_LIMIT, Node};
+
+/// How long one replica may take to reach its barrier before the barrier is asked again.
+const CATCH_UP_STEP: Duration = Duration::from_millis(500);
+
+/// How long a replica that has reached its barrier waits to know the time of its partition. Where calendars contradict each other,
+/// or no leader can stamp the log, it serves by the time that the log has.
+const TIME_PATIENCE: Duration = Duration::from_secs(3);
+
+/// Partitions that this node leads learn what has become of the groups that they know, as soon as this node has heard of it. Each has
+/// its lesson by itself: one without a quorum keeps no other from learning.
+pub(crate) async fn teach_schemas<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+    let Some(mut catalog) = node.upgrade().map(|node| node.state.subscribe()) else { return };
+    let mut lessons: JoinSet<PartitionId> = JoinSet::new();
+    let mut in_lesson: BTreeSet<PartitionId> = BTreeSet::new();
+    // What was looked at: the catalog, and what the partition knew then. A first write may teach it a group as it was before.
+    let mut learnt: BTreeMap<PartitionId, (MapVersion, Arc<Vec<FeatureGroup>>)> = BTreeMap::new();
+    loop {
+        let Some(strong) = node.upgrade() else { return };
+        let state = catalog.borrow_and_update().clone();
+        for hosted in strong.hosted_where(|hosted| hosted.replica.leads() && !hosted.replica.is_out()) {
+            let partition = hosted.replica.partition();
+            let known = hosted.view.definitions();
+            let is_same = |(version, then): &(MapVersion, Arc<Vec<FeatureGroup>>)| {
+                *version == state.map.version && Arc::ptr_eq(then, &known)
+            };
+            if in_lesson.contains(&partition) || learnt.get(&partition).is_some_and(is_same) {
+                continue;
+            }
+            let outdated = outdated_groups(&state, partition, &known);
+            if outdated.is_empty() {
+                learnt.insert(partition, (state.map.version, known));
+            } else {
+                in_lesson.insert(partition);
+                lessons.spawn(teach_all(hosted, outdated, state.cluster_version));
+            }
+        }
+        let pause = strong.lull_of_scan(strong.long_pause());
+        drop(strong);
+        tokio::select! {
+            biased;
+            Some(ended) = lessons.join_next(), if !lessons.is_empty() => {
+                let partition = ended.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
+                in_lesson.remove(&partition);
+            }
+            Ok(()) = catalog.changed() => {}
+            () = pause => {}
+        }
+    }
+}
+
+async fn teach_all<D: Disk>(hosted: Arc<Hosted<D>>, groups: Vec<FeatureGroup>, cluster_version: u32) -> PartitionId {
+    let partition = hosted.replica.partition();
+    for group in &groups {
+        if let Err(error) = teach(&hosted, group, cluster_version, NODE_CALL_LIMIT).await {
+            match error.code.class() {
+                ErrorClass::Stop => tracing::error!(partition = partition.0, %error, "teaching a schema"),
+                _ => tracing::debug!(partition = partition.0, %error, "teaching a schema"),
+            }
+            break;
+        }
+    }
+    let known = hosted.view.definitions();
+    if !groups.iter().all(|group| is_known(&known, group)) {
+        // What failed would be tried again at once.
+        stoa_env::sleep(LOOP_PAUSE).await;
+    }
+    partition
+}
+
+/// Teaches a partition a group; done when its leader, this node, has applied it, or refused it in words of the log. A second time
+/// changes nothing.
+pub(crate) async fn teach<D: Disk>(
+    hosted: &Hosted<D>,
+    group: &FeatureGroup,
+    cluster_version: u32,
+    limit: Duration,
+) -> Result<(), ErrorBody> {
+    let Some(command) = lesson(group, cluster_version) else { return Ok(()) };
+    if let Some(Err(error)) = hosted.replica.propose(command, limit).await?.outcome {
+        tracing::error!(group = group.full_name(), %error, "a schema was refused");
+    }
+    Ok(())
+}
+
+/// The entry that teaches a group, unless it could not be read: committed, it would halt every replica.
+pub(crate) fn lesson(group: &FeatureGroup, cluster_version: u32) -> Option<Bytes> {
+    let command = partition_entry(Command::Define(group.clone()), cluster_version);
+    if let Err(error) = Command::decode(&command) {
+        tracing::error!(group = group.full_name(), %error, "a schema is not proposed");
+        return None;
+    }
+    Some(command)
+}
+
+/// The groups that a partition knows, as the catalog has them, where that is newer. Others it learns at their first write; but readers of
+/// programs of before expect it to know all.
+fn outdated_groups(state: &RootState, partition: PartitionId, known: &[FeatureGroup]) -> Vec<FeatureGroup> {
+    if state.cluster_version < CATALOG_VERSION {
+        let set = state.map.sets.iter().find(|set| set.partitions.iter().any(|p| p.id == partition)).map(|set| set.id);
+        let all = state.catalog.groups().map(|known| &known.group).filter(|group| Some(group.set) == set);
+        return all.filter(|group| !is_known(known, group)).cloned().collect();
+    }
+    let newer = |known: &FeatureGroup| {
+        let newest = state.catalog.group(known.id).map(|newest| &newest.group)?;
+        (newest.schema_version > known.schema_version).then(|| newest.clone())
+    };
+    known.iter().filter_map(newer).collect()
+}
+
+fn is_known(known: &[FeatureGroup], group: &FeatureGroup) -> bool {
+    known.iter().any(|known| known.id == group.id && known.schema_version >= group.schema_version)
+}
+
+/// Waits for all tasks of a set; a panic in one is one here.
+pub(crate) async fn each<V: Send + 'static>(mut tasks: JoinSet<V>, mut done: impl FnMut(V)) {
+    while let Some(ended) = tasks.join_next().await {
+        match ended {
+            Ok(value) => done(value),
+            Err(error) => {
+                if let Ok(panic) = error.try_into_panic() {
+                    std::panic::resume_unwind(panic);
+                }
+            }
+        }
+    }
+}
+
+/// How long what can wait leaves the processor to replicas of a node that has started and are not caught up.
+pub(crate) const THAW_WAITS_MAX: Duration = Duration::from_secs(30);
+
+/// The time after a start in which replicas catch up: whoever waits for their rows has more use for the processor and the device
+/// than what makes the next start short, or the rows nearer.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct FirstCatchUp {
+    until: Option<BootTime>,
+}
+
+impl FirstCatchUp {
+    /// Of a node that has just started.
+    pub(crate) fn of<D: Disk, T: Transport>(node: &Weak<Node<D, T>>) -> Self {
+        Self { until: node.upgrade().map(|node| node.now().plus(THAW_WAITS_MAX)) }
+    }
+
+    /// Whether all replicas that may have caught up for once, or had their time for it.
+    pub(crate) fn is_over<D: Disk, T: Transport>(&mut self, node: &Node<D, T>) -> bool {
+        self.until = self.until.filter(|until| node.is_catching_up() && node.now() < *until);
+        self.until.is_none()
+    }
+}
+
+/// Replicas that do not serve yet ask their leaders for a confirmed commit index, one message per node, and serve once
+/// they have applied it. When all do, rows are taken into memory.
+pub(crate) async fn catch_up<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+    let (mut first, mut thaws) = (FirstCatchUp::of(&node), false);
+    loop {
+        let Some(strong) = node.upgrade() else { return };
+        if !thaws && first.is_over(&strong) {
+            strong.env.thawing.add_permits(1);
+            thaws = true;
+        }
+        let mut asked = JoinSet::new();
+        for (leader, waiting) in strong.without_barrier() {
+            asked.spawn(strong.clone().ask_barriers(leader, waiting));
+        }
+        let pause = strong.lull_of_scan(strong.long_pause());
+        drop(strong);
+        each(asked, |()| {}).await;
+        pause.await;
+    }
+}
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    /// Whether a replica that the map gives to this node does not serve yet, and may come to.
+    fn is_catching_up(&self) -> bool {
+        let state = self.state();
+        let partitions = state.map.sets.iter().flat_map(|set| &set.partitions);
+        let mut ours = partitions.filter(|partition| partition.replicas.iter().any(|r| r.node == self.info.id));
+        ours.any(|partition| {
+            let hosted = self.hosted(partition.id);
+            // One that could not be started is nobody's reason to wait.
+            let may_come = self.failure(partition.id).is_none();
+            may_come && hosted.is_none_or(|hosted| !hosted.replica.is_caught_up() && hosted.replica.trouble().is_none())
+        })
+    }
+
+    /// Lets replicas serve that have reached their barriers, and gives those that have none, by their leaders.
+    fn without_barrier(&self) -> BTreeMap<NodeId, Vec<Arc<Hosted<D>>>> {
+        let mut waiting: BTreeMap<NodeId, Vec<Arc<Hosted<D>>>> = BTreeMap::new();
+        for hosted in self.hosted_where(|hosted| !hosted.replica.is_caught_up() && !hosted.replica.is_out()) {
+            let replica: &Replica<D> = &hosted.replica;
+            let barrier = hosted.barrier.lock().unwrap_or_else(|e| e.into_inner()).index;
+            if barrier.is_some_and(|index| hosted.view.reader().applied() >= index) {
+                if self.knows_time(&hosted) || !self.is_patient(&hosted) {
+                    replica.set_caught_up();
+                    continue;
+                }
+                // Another question has the leader stamp the log.
+                hosted.barrier.lock().unwrap_or_else(|e| e.into_inner()).index = None;
+            } else if barrier.is_some() {
+                continue;
+            }
+            if let Some(leader) = replica.leader() {
+                waiting.entry(leader).or_default().push(hosted);
+            }
+        }
+        waiting
+    }
+
+    /// Whether a replica that has reached its barrier waits for the time still.
+    fn is_patient(&self, hosted: &Hosted<D>) -> bool {
+        let mut barrier = hosted.barrier.lock().unwrap_or_else(|e| e.into_inner());
+        let now = self.now();
+        now.since(*barrier.timeless.get_or_insert(now)) < TIME_PATIENCE
+    }
+
+    async fn ask_barriers(self: Arc<Self>, leader: NodeId, waiting: Vec<Arc<Hosted<D>>>) {
+        let partitions: Vec<PartitionId> = waiting.iter().map(|hosted| hosted.replica.partition()).collect();
+        let request = BarrierRequest { by: ConfirmBy::ReadIndex, partitions };
+        let answer = match leader == self.info.id {
+            true => Some(self.barriers(&request, CATCH_UP_STEP).await),
+            false => {
+                let body = encode_request(&Caller::default(), &request);
+                let sent = self.env.peers.call(leader, HELD_CALLS, Kind::Barrier, &body, CATCH_UP_STEP).await;
+                sent.ok().and_then(|bytes| BarrierAnswer::from_bytes(&bytes).ok())
+            }
+        };
+        for (hosted, index) in waiting.iter().zip(answer.map(|a| a.committed).unwrap_or_default()) {
+            hosted.barrier.lock().unwrap_or_else(|e| e.into_inner()).index = index;
+        }
+    }
+
+    /// Confirmed commit indices of partitions that this node leads. All are asked at once; those that are not confirmed
+    /// within three quarters of the caller's time, stamps and all, are left out, so that the others reach it within its time.
+    pub(crate) async fn barriers(&self, request: &BarrierRequest, limit: Duration) -> BarrierAnswer {
+        let limit = limit / 4 * 3;
+        let end = self.now().plus(limit);
+        // Each once, and none that is not here: the request is foreign.
+        let wanted: BTreeMap<PartitionId, Arc<Hosted<D>>> =
+            request.partitions.iter().filter_map(|partition| Some((*partition, self.hosted(*partition)?))).collect();
+        let by = request.by;
+        let asked = wanted.into_iter().map(|(partition, hosted)| async move {
+            // First, so that whoever has applied the index knows the time.
+            self.stamp_if_due(&hosted, limit / 2).await;
+            Some((partition, hosted.replica.confirm(by, end.since(self.now())).await.ok()?))
+        });
+        let asked: FuturesUnordered<_> = asked.collect();
+        let confirmed: BTreeMap<PartitionId, LogIndex> = asked.filter_map(std::future::ready).collect().await;
+        let index = |partition| confirmed.get(partition).copied();
+        BarrierAnswer { committed: request.partitions.iter().map(index).collect() }
+    }
+}
+
+/// How long one replica may take for a part of its tidying before the others go on without it.
+const TIDY_LIMIT: Duration = Duration::from_secs(1);
+
+/// Partitions to which no command comes give memory back that has come out of use; where commands come, they do that.
+pub(crate) async fn tidy_up<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+    let mut seen: BTreeMap<PartitionId, LogIndex> = BTreeMap::new();
+    loop {
+        let Some(strong) = node.upgrade() else { return };
+        let mut tidied = JoinSet::new();
+        let mut now = BTreeMap::new();
+        for hosted in strong.all_hosted() {
+            let reader = hosted.view.reader();
+            let (partition, applied) = (hosted.replica.partition(), reader.applied());
+            if reader.is_untidy() && seen.get(&partition) == Some(&applied) {
+                tidied.spawn(async move { stoa_env::timeout(TIDY_LIMIT, hosted.replica.tidy()).await.is_ok() });
+            }
+            now.insert(partition, applied);
+        }
+        seen = now;
+        let pause = strong.long_pause();
+        let (is_tidy, lull) = (tidied.is_empty(), strong.lull_of_scan(pause));
+        drop(strong);
+        each(tidied, drop).await;
+        if is_tidy { lull.await } else { stoa_env::sleep(pause).await }
+    }
+}

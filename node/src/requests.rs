@@ -1,0 +1,728 @@
+//! Frames in, frames out: who may ask what, and which part of the node answers.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use stoa_catalog::Sight;
+use stoa_env::trace::{Span, SpanKind};
+use stoa_env::{Bounds, Disk, Gauge, PeerIdentity, Taken, Transport};
+use stoa_protocol::codec::{Reader, Wire};
+use stoa_protocol::frame::{FRAME_HEADER_BYTES, FrameError, FrameHeader, FramedBody, decode_frame, seal_frame};
+use stoa_protocol::limits::FRAME_BYTES_MAX;
+use stoa_protocol::message::{
+    ANSWER, ApplyRequest, Caller, Empty, KIND_ERROR, Kind, NewestSessionRequest, NodeStatus, VersionAnswer,
+    decode_request,
+};
+use stoa_protocol::operations::{Operation, Right, of};
+use stoa_protocol::read::{ReadBody, ReadLevel};
+use stoa_protocol::repartition::NewestSessionsRequest;
+use stoa_protocol::row_block::Form;
+use stoa_protocol::versions::FIRST_VERSION;
+use stoa_protocol::{ClusterId, ClusterMap, ErrorBody, ErrorCode, MapVersion, NodeId, ROOT_PARTITION};
+use stoa_raft::root::command::Definitions;
+use stoa_raft::root::{RootCommand, RootMachine, RootState};
+use stoa_raft::{NODE_BYTES_MAX, RaftAnswer, RaftCall, answer_bundle, open_envelope, open_message, seal};
+
+use crate::Node;
+use crate::auth::audit::differences;
+use crate::metadata::listing::list;
+use crate::metadata::questions::check_size;
+use crate::write::writes::check_json_defaults;
+
+/// Requests of clients that this node answers at once, over all connections. A read that waits for nothing takes some
+/// hundred microseconds, so that so many are there only if they wait: for other nodes, for a commit, for a device. Each
+/// holds some KiB beside its bytes. More are refused with `Overloaded`.
+const REQUESTS_MAX: u64 = 16_384;
+
+/// Their bytes. A connection may bring 256 requests of 8 MiB, and there may be thousands of connections; twice what
+/// proposals may hold is enough for every write that has a place among them and for as many bytes of reads.
+const REQUEST_BYTES_MAX: u64 = 2 * NODE_BYTES_MAX as u64;
+
+/// How long a caller that was refused should pause: some answers of those that wait.
+const OVERLOADED_PAUSE_MS: u32 = 5;
+/// Room for an error besides its message.
+const ERROR_FIELDS_BYTES: usize = 32;
+
+/// Requests of clients that wait until this node's copy of the catalog is as new as what they have heard of. A client may
+/// claim to have heard of anything; those that wait for what never comes must not take the places of reads and writes.
+const BEHIND_MAX: u64 = 1_024;
+
+/// What each may hold: it names a view or a group at the most.
+const CATALOG_REQUEST_BYTES_MAX: usize = 64 << 10;
+
+/// How long they wait. Copies of the catalog are milliseconds old; a version that has not come by then may not exist.
+pub(crate) const BEHIND_LIMIT: Duration = Duration::from_secs(2);
+/// How long a change of the catalog waits for the cluster to be raised to a version that all its nodes speak.
+const RAISE_LIMIT: Duration = Duration::from_secs(5);
+
+const _: () = assert!(FRAME_BYTES_MAX as u64 <= REQUEST_BYTES_MAX, "the largest request must fit");
+
+/// Counts the requests of clients that are being answered, and refuses those beyond the bounds.
+#[derive(Debug)]
+pub(crate) struct ClientRequests {
+    answered: (Gauge, Gauge),
+    behind: Gauge,
+}
+
+impl ClientRequests {
+    pub(crate) fn new(bounds: &Bounds) -> Self {
+        let gauge = |name, bound| bounds.node_gauge(name, bound);
+        Self {
+            answered: (
+                gauge("requests of clients", REQUESTS_MAX),
+                gauge("bytes of requests of clients", REQUEST_BYTES_MAX),
+            ),
+            behind: gauge("requests of clients that wait for the catalog", BEHIND_MAX),
+        }
+    }
+
+    /// A place for a request of so many bytes until what is returned is dropped.
+    fn take(&self, bytes: usize) -> Result<(Taken<'_>, Taken<'_>), ErrorBody> {
+        let (count, sum) = &self.answered;
+        let what = "requests of clients that it answers";
+        Ok((
+            count.take(1).ok_or_else(|| overloaded(&format!("{REQUESTS_MAX} {what}")))?,
+            sum.take(bytes as u64).ok_or_else(|| overloaded(&format!("{REQUEST_BYTES_MAX} bytes of {what}")))?,
+        ))
+    }
+
+    /// Whether none is being answered.
+    pub(crate) fn are_none(&self) -> bool {
+        self.answered.0.now() == 0
+    }
+
+    /// A place for one that waits for the catalog.
+    pub(crate) fn take_behind(&self) -> Result<Taken<'_>, ErrorBody> {
+        let full = || overloaded(&format!("{BEHIND_MAX} requests of clients that wait for its copy of the catalog"));
+        self.behind.take(1).ok_or_else(full)
+    }
+}
+
+fn overloaded(what: &str) -> ErrorBody {
+    let message = format!("this node has {what}, which is as much as it takes at once; pause and ask again");
+    ErrorBody { retry_after_ms: OVERLOADED_PAUSE_MS, ..ErrorBody::new(ErrorCode::Overloaded, message) }
+}
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    /// Answers one frame. Bytes that are no frame get no answer.
+    pub async fn handle_frame(self: &Arc<Self>, from: &PeerIdentity, request: Bytes) -> Bytes {
+        let (header, body) = match decode_frame(&request) {
+            Ok(parts) => parts,
+            Err(FrameError::NotAFrame | FrameError::Damaged(_)) => return Bytes::new(),
+            Err(error) => {
+                let code = match error {
+                    FrameError::Version { .. } => ErrorCode::WrongVersion,
+                    _ => ErrorCode::BadRequest,
+                };
+                return self.error_frame(0, ErrorBody::new(code, error.to_string()));
+            }
+        };
+        if header.kind == Kind::Traced as u16 {
+            return Box::pin(self.answer_traced(from, header, body)).await;
+        }
+        self.answer_frame(from, &header, &body, self.answer(from, &header, body.clone()).await)
+    }
+
+    /// The frame of an answer to the request of this header and body.
+    pub(crate) fn answer_frame(
+        &self,
+        from: &PeerIdentity,
+        header: &FrameHeader,
+        body: &[u8],
+        answer: Result<FramedBody, ErrorBody>,
+    ) -> Bytes {
+        match answer {
+            Ok(answer) if answer.len() + FRAME_HEADER_BYTES > FRAME_BYTES_MAX => {
+                let message =
+                    format!("the answer of {} bytes is over the limit of a frame; ask for less", answer.len());
+                self.error_frame(header.request_id, ErrorBody::new(ErrorCode::TooLarge, message))
+            }
+            Ok(answer) => self.frame(header.kind | ANSWER, header.request_id, answer),
+            Err(error) => {
+                let kind = Kind::from_number(header.kind);
+                // A node asks what clients ask for those who come by HTTP.
+                if matches!(from, PeerIdentity::Client(_)) || kind.is_some_and(|kind| kind.right() != Right::BeNode) {
+                    self.note_refusal(from, kind, body, &error);
+                }
+                self.error_frame(header.request_id, error)
+            }
+        }
+    }
+
+    /// Waits until no request of a client is open, `limit` at the most.
+    pub async fn finish_requests(&self, limit: Duration) {
+        let until = self.now().plus(limit);
+        while !self.requests.are_none() && self.now() < until {
+            stoa_env::sleep(Duration::from_millis(OVERLOADED_PAUSE_MS.into())).await;
+        }
+    }
+
+    fn note_refusal(&self, from: &PeerIdentity, kind: Option<Kind>, body: &[u8], error: &ErrorBody) {
+        self.metrics.refused(error.code);
+        if error.code == ErrorCode::Forbidden {
+            let caller = Caller::get(&mut Reader::new(body)).unwrap_or_default();
+            let who = match (self.gate.who(from, &caller, &self.state().catalog), from) {
+                (Ok(who), _) => who.to_string(),
+                (Err(_), PeerIdentity::Client(principal)) => principal.clone(),
+                (Err(_), PeerIdentity::Node(node)) => format!("a caller of node {node}"),
+            };
+            self.audit_refusal(&who, &kind.map_or_else(String::new, |kind| format!("{kind:?}")), &error.message);
+        }
+    }
+
+    pub(crate) fn error_frame(&self, request_id: u64, error: ErrorBody) -> Bytes {
+        let error = ErrorBody { map_version: self.map_version(), ..error };
+        let mut body = FramedBody::with_capacity(error.message.len() + ERROR_FIELDS_BYTES);
+        error.put(body.out());
+        self.frame(KIND_ERROR, request_id, body)
+    }
+
+    fn frame(&self, kind: u16, request_id: u64, body: FramedBody) -> Bytes {
+        let header = FrameHeader {
+            kind,
+            request_id,
+            cluster: self.options.cluster,
+            map_version: self.map_version(),
+            remaining_us: 0,
+        };
+        seal_frame(&header, body)
+    }
+
+    pub(crate) async fn answer(
+        self: &Arc<Self>,
+        from: &PeerIdentity,
+        header: &FrameHeader,
+        body: Bytes,
+    ) -> Result<FramedBody, ErrorBody> {
+        let Some(kind) = Kind::from_number(header.kind) else {
+            return Err(ErrorBody::new(ErrorCode::BadRequest, format!("there is no request of kind {}", header.kind)));
+        };
+        let first_contact = header.cluster == ClusterId(0) && matches!(kind, Kind::Map | Kind::Ping);
+        if header.cluster != self.options.cluster && !first_contact {
+            let message =
+                format!("the request is for cluster {}, and this is {}", header.cluster, self.options.cluster);
+            return Err(ErrorBody::new(ErrorCode::WrongCluster, message));
+        }
+        let limit = Duration::from_micros(header.remaining_us);
+        // Pings tell whether a node is there, and are answered at once; other nodes come by few connections, which bound
+        // what they can cost, and nobody is served without them. What they ask for callers of their HTTP ports counts.
+        let is_for_caller = matches!(kind.right(), Right::Find | Right::Read | Right::Write | Right::Define);
+        let counted = (is_for_caller || matches!(from, PeerIdentity::Client(_))) && kind != Kind::Ping;
+        let is_of_catalog = kind == Kind::Map || kind.right() == Right::Find;
+        if is_of_catalog && self.map_version() < header.map_version {
+            // Those that bring definitions are few, and people wait for them.
+            let may_be_large = matches!(kind, Kind::Plan | Kind::Definitions);
+            if body.len() > CATALOG_REQUEST_BYTES_MAX && !may_be_large {
+                let message = format!(
+                    "a request of {} bytes; one for the catalog has up to {CATALOG_REQUEST_BYTES_MAX}",
+                    body.len()
+                );
+                return Err(ErrorBody::new(ErrorCode::TooLarge, message));
+            }
+            let _place = counted.then(|| self.requests.take_behind()).transpose()?;
+            let _bytes = (counted && may_be_large).then(|| self.requests.take(body.len())).transpose()?;
+            // A refusal that comes within the caller's time is worth more than silence.
+            self.wait_version(header.map_version, (limit / 4 * 3).min(BEHIND_LIMIT)).await?;
+        }
+        let _place = counted.then(|| self.requests.take(body.len())).transpose()?;
+        match kind.right() {
+            Right::BeNode => {
+                let PeerIdentity::Node(id) = from else {
+                    return Err(ErrorBody::new(
+                        ErrorCode::Forbidden,
+                        format!("{kind:?} is for nodes of the cluster alone"),
+                    ));
+                };
+                Box::pin(self.answer_node(*id, kind, body, limit)).await.map(|body| body[..].into())
+            }
+            Right::Read if kind == Kind::Read => self.answer_read(from, &body, limit).await,
+            Right::Read if kind == Kind::Changes => Box::pin(self.answer_changes(from, &body, limit)).await,
+            Right::Write if kind == Kind::Write => self.answer_write(from, header, &body).await,
+            // Boxed: every write would have room for the largest of them.
+            _ => Box::pin(self.answer_client(from, header, kind, body)).await,
+        }
+    }
+
+    /// Waits until this node's copy of the catalog is as new as what the caller has heard of: what one node has accepted,
+    /// another must not deny.
+    pub(crate) async fn wait_version(&self, version: MapVersion, limit: Duration) -> Result<(), ErrorBody> {
+        let mut watch = self.state.subscribe();
+        let waited = stoa_env::timeout(limit, watch.wait_for(|state| state.map.version >= version)).await;
+        match waited {
+            Ok(Ok(_)) => Ok(()),
+            _ => {
+                let message = format!(
+                    "node {} has version {} of the catalog, and the caller has heard of {version}",
+                    self.info.id,
+                    self.map_version()
+                );
+                Err(ErrorBody::new(ErrorCode::NotReady, message))
+            }
+        }
+    }
+
+    async fn answer_node(&self, from: u64, kind: Kind, body: Bytes, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
+        macro_rules! asked {
+            ($kind:ident) => {
+                decode_request::<<of::$kind as Operation>::Request>(&body)?.1
+            };
+        }
+        match kind {
+            Kind::Raft => self.answer_raft(from, body).await,
+            Kind::Bundle => {
+                let one = |call| async move { self.answer_raft(from, call).await.unwrap_or_default() };
+                Ok(answer_bundle(&body, limit, one).await?)
+            }
+            Kind::Claim => {
+                self.grant_claim(NodeId(from), &asked!(Claim)).await;
+                Ok(Vec::new())
+            }
+            Kind::Pulse => self.answer_pulse(NodeId(from), &asked!(Pulse)).map(|answer| answer.to_bytes()),
+            Kind::Join | Kind::JoinPool => {
+                let (request, pool) = match kind {
+                    Kind::Join => (asked!(Join), None),
+                    _ => {
+                        let (request, pool) = asked!(JoinPool);
+                        (request, Some(pool))
+                    }
+                };
+                if request.node.id.0 != from {
+                    let message = format!("node {from} cannot join as node {}", request.node.id);
+                    return Err(ErrorBody::new(ErrorCode::Forbidden, message));
+                }
+                self.take_join(&request, pool, limit).await.map(|bytes| bytes.to_vec())
+            }
+            Kind::Watch => Ok(self.watch_state(asked!(Watch), limit).await.to_vec()),
+            Kind::Follow => Ok(self.tell_state(asked!(Follow), limit).await.to_vec()),
+            Kind::Barrier => {
+                let request = asked!(Barrier);
+                self.check_known(request.by)?;
+                Ok(self.barriers(&request, limit).await.to_bytes())
+            }
+            Kind::Move => self.take_report(&asked!(Move)).await.map(|bytes| bytes.to_vec()),
+            Kind::Transfer => self.take_transfer(asked!(Transfer), limit).await.map(|answer| answer.to_bytes()),
+            Kind::ReportRepartition => self.take_repartition_report(asked!(ReportRepartition)).await,
+            Kind::Witness => Ok(self.bear_witness(NodeId(from), &asked!(Witness)).to_bytes()),
+            Kind::Clock => {
+                let Empty = asked!(Clock);
+                Ok(self.tell_clock().to_bytes())
+            }
+            Kind::Spare => {
+                let request = asked!(Spare);
+                let Some(hosted) = self.hosted(request.partition) else {
+                    let message = format!("node {} has no replica of partition {}", self.info.id, request.partition);
+                    return Err(ErrorBody::new(ErrorCode::NotHere, message));
+                };
+                hosted.replica.can_spare(request.replica, limit).await.map(|()| Vec::new())
+            }
+            Kind::Hello => self.hello(&asked!(Hello)).map(|answer| answer.to_bytes()),
+            _ => Err(ErrorBody::new(ErrorCode::BadRequest, format!("{kind:?} is not a question of nodes"))),
+        }
+    }
+
+    async fn answer_raft(&self, from: u64, body: Bytes) -> Result<Vec<u8>, ErrorBody> {
+        let (envelope, message) = open_envelope(&body)?;
+        let call: RaftCall = open_message(&message)?;
+        let back = stoa_raft::Envelope { to: envelope.from, from: envelope.to, partition: envelope.partition };
+        let refused = |why: String| {
+            tracing::debug!(from, partition = envelope.partition.0, why, "a Raft message was refused");
+            Ok(seal(&back, &RaftAnswer::Refused(why)))
+        };
+        if !self.is_vouched_by(NodeId(from)) {
+            return refused(format!("node {from} has not vouched for the data directory of node {} yet", self.info.id));
+        }
+        // A message for another life of this replica must change nothing here.
+        let answer = if envelope.partition == ROOT_PARTITION {
+            match self.root_replica() {
+                Some(root) if root.id() == envelope.to => root.handle(call).await,
+                _ => return refused(format!("node {} has no root replica {}", self.info.id, envelope.to)),
+            }
+        } else {
+            match self.hosted(envelope.partition) {
+                Some(hosted) if hosted.replica.id() == envelope.to => {
+                    let answer = hosted.replica.handle(call).await;
+                    if answer.is_followed() {
+                        hosted.followed.store(self.env.context.clock.boot().0, Ordering::Relaxed);
+                    }
+                    answer
+                }
+                _ => return refused(format!("node {} has no replica {} of it", self.info.id, envelope.to)),
+            }
+        };
+        Ok(seal(&back, &answer))
+    }
+
+    async fn answer_read(
+        self: &Arc<Self>,
+        from: &PeerIdentity,
+        body: &[u8],
+        limit: Duration,
+    ) -> Result<FramedBody, ErrorBody> {
+        let (read, state) = (ReadBody::decode(body)?, self.state());
+        let _span = Span::begin(SpanKind::Internal, || "read replicas".into());
+        if let Some(answer) =
+            self.with_shelves(|shelves| self.read_at_once(shelves, from, &read, Form::Full, Duration::ZERO))
+        {
+            return answer;
+        }
+        let admitted = self.gate.admit(from, &read, &state)?;
+        self.audit_read(&admitted, read.request.keys.len());
+        if let ReadLevel::Linearizable { by } = read.request.level {
+            self.check_known(by)?;
+        }
+        let (answer, answered) = self.read(&read.request, limit).await;
+        admitted.count(&self.metrics, &read.request, answered, self.now());
+        admitted.answered(answer.len());
+        if self.map_version() != state.map.version {
+            // It may have waited for long, and a right that it began with may be gone.
+            self.gate.may_read(from, &read, &self.state())?;
+        }
+        Ok(answer)
+    }
+
+    async fn answer_client(
+        self: &Arc<Self>,
+        from: &PeerIdentity,
+        header: &FrameHeader,
+        kind: Kind,
+        body: Bytes,
+    ) -> Result<FramedBody, ErrorBody> {
+        let limit = Duration::from_micros(header.remaining_us);
+        let state = self.state();
+        let catalog = &state.catalog;
+        macro_rules! asked {
+            ($kind:ident) => {{
+                let (_, who, request) = asked!($kind, for);
+                (who, request)
+            }};
+            // With the project that the caller names.
+            ($kind:ident, for) => {{
+                let (caller, request) = decode_request::<<of::$kind as Operation>::Request>(&body)?;
+                let who = self.gate.who(from, &caller, catalog)?;
+                if kind.right() == Right::Operate {
+                    catalog.may_operate(&who)?;
+                }
+                (caller.project, who, request)
+            }};
+        }
+        let answer = match kind {
+            Kind::Ping => Ok(Vec::new()),
+            Kind::Map => {
+                let (_, Empty) = asked!(Map);
+                self.formed_map(&state).map(Wire::to_bytes)
+            }
+            Kind::View => {
+                let (who, request) = asked!(View);
+                catalog.open_view(&who, &request).map(|answer| answer.to_bytes())
+            }
+            Kind::Group => {
+                let (who, request) = asked!(Group);
+                catalog.open_group(&who, &request).map(|group| group.to_bytes())
+            }
+            Kind::List => {
+                let (who, request) = asked!(List);
+                Ok(list(&state, &request, &who).to_bytes())
+            }
+            Kind::Definitions => {
+                let (who, request) = asked!(Definitions);
+                self.definitions(&request, &who).await.map(|answer| answer.to_bytes())
+            }
+            Kind::Plan => {
+                let (who, request) = asked!(Plan);
+                catalog.may_change(&who, &request.definitions, &request.gone)?;
+                self.plan(request, limit).await.map(|answer| answer.to_bytes())
+            }
+            Kind::Search => {
+                let (who, request) = asked!(Search);
+                self.search(request, who, limit).await.map(|answer| answer.to_bytes())
+            }
+            Kind::Lineage => {
+                let (who, request) = asked!(Lineage);
+                catalog.lineage(&request, &who).map(|answer| answer.to_bytes())
+            }
+            Kind::Facts => {
+                let (who, request) = asked!(Facts);
+                self.facts(&request, &who, &state).await.map(|answer| answer.to_bytes())
+            }
+            Kind::Examples => {
+                let (who, request) = asked!(Examples);
+                self.examples(request.group, &who, &state).map(|keys| keys.to_bytes())
+            }
+            Kind::Register => Box::pin(self.register(asked!(Register), limit)).await,
+            Kind::Followers => self.tell_followers(asked!(Followers)),
+            Kind::Release => self.release(asked!(Release)),
+            Kind::Repartition => Box::pin(self.repartition(asked!(Repartition), limit)).await,
+            Kind::Repartitions => {
+                let (_, Empty) = asked!(Repartitions);
+                Ok(self.tell_repartitions())
+            }
+            Kind::Traffic => {
+                let (_, Empty) = asked!(Traffic);
+                Ok(self.metrics.traffic().to_bytes())
+            }
+            Kind::Keys => {
+                let (who, request) = asked!(Keys);
+                self.keys(request, &who, limit).await
+            }
+            Kind::Open => {
+                let (who, Empty) = asked!(Open);
+                Ok(self.tell_open(&who, &state).to_bytes())
+            }
+            Kind::Change => {
+                let (who, request) = asked!(Change);
+                catalog.may_change(&who, &request.definitions, &request.gone)?;
+                check_json_defaults(&request.definitions)?;
+                check_size(&request)?;
+                let changes = differences(catalog, &request.definitions, &request.gone);
+                let Some(changes) = changes else {
+                    return self.change_catalog(RootCommand::Change(request), limit).await.map(|body| body[..].into());
+                };
+                let number = self.audit(&who, "change", changes).await?;
+                let done = self.change_catalog(RootCommand::Change(request), limit).await;
+                self.audit_outcome(&who, number, &done).await;
+                done
+            }
+            Kind::Fates => {
+                let (project, who, request) = asked!(Fates, for);
+                catalog.may_read(&who, request.group, &[])?;
+                let _charged = self.gate.charge(catalog, &who, &project, request.keys.len(), body.len())?;
+                self.fates(&request, limit).await.map(|answer| answer.to_bytes())
+            }
+            // Numbers that writers have drawn themselves, and how far they have come: nothing of any row.
+            Kind::Session => {
+                let (_, request) = asked!(Session);
+                self.session(request, limit).await.map(|answer| answer.to_bytes())
+            }
+            Kind::NewestSession => {
+                let (_, NewestSessionRequest { partition, upper_half }) = asked!(NewestSession);
+                let request = NewestSessionsRequest { partition, upper_halves: vec![upper_half] };
+                self.newest_session(request, limit).await.map(|answer| answer.to_bytes())
+            }
+            Kind::NewestSessions => {
+                let (_, request) = asked!(NewestSessions);
+                self.newest_session(request, limit).await.map(|answer| answer.to_bytes())
+            }
+            Kind::Apply => {
+                let (who, request) = asked!(Apply);
+                catalog.may_change(&who, &request.definitions, &[])?;
+                let changes = differences(catalog, &request.definitions, &[]);
+                let Some(changes) = changes else {
+                    return self.define(request, limit).await.map(|body| body[..].into());
+                };
+                let number = self.audit(&who, "change", changes).await?;
+                let done = self.define(request, limit).await;
+                self.audit_outcome(&who, number, &done).await;
+                done
+            }
+            Kind::Drop => {
+                let (who, request) = asked!(Drop);
+                catalog.may_drop(&who, &request)?;
+                let gone = catalog.ids_of(&request);
+                let changes = differences(catalog, [], &gone);
+                let Some(changes) = changes else {
+                    return self.change_catalog(RootCommand::Drop(request), limit).await.map(|body| body[..].into());
+                };
+                let number = self.audit(&who, "change", changes).await?;
+                let done = self.change_catalog(RootCommand::Drop(request), limit).await;
+                self.audit_outcome(&who, number, &done).await;
+                done
+            }
+            Kind::Status => {
+                let (_, Empty) = asked!(Status);
+                Ok(self.status().to_bytes())
+            }
+            Kind::Memory => {
+                let (who, Empty) = asked!(Memory);
+                let mut memory = self.memory();
+                for group in &mut memory.groups {
+                    let known = catalog.group(group.group).map(|known| &known.group);
+                    if known.is_some_and(|known| catalog.sight(&who, known) == Sight::Nothing) {
+                        group.name = format!("group {}", group.group);
+                    }
+                }
+                Ok(memory.to_bytes())
+            }
+            Kind::Room => {
+                let (_, Empty) = asked!(Room);
+                Ok(self.room().to_bytes())
+            }
+            Kind::Version => {
+                let (_, Empty) = asked!(Version);
+                self.newest_version(limit).await.map(|answer| answer.to_bytes())
+            }
+            Kind::Placement => {
+                let (who, request) = asked!(Placement);
+                let asked = serde_json::json!({"asked": format!("{request:?}")});
+                let number = self.audit(&who, "placement", asked).await?;
+                let done = self.place(request, limit).await;
+                self.audit_outcome(&who, number, &done).await;
+                done.map(|bytes| bytes.to_vec())
+            }
+            Kind::Audit => {
+                let (_, request) = asked!(Audit);
+                self.tell_audit(&request).await.map(|answer| answer.to_bytes())
+            }
+            Kind::Digest => {
+                let (_, request) = asked!(Digest);
+                let hosted = self.hosted(request.partition).ok_or_else(|| {
+                    let message = format!("node {} has no replica of partition {}", self.info.id, request.partition);
+                    ErrorBody::new(ErrorCode::NotHere, message)
+                });
+                hosted.map(|hosted| hosted.view.digest().to_bytes())
+            }
+            _ => Err(ErrorBody::new(ErrorCode::Forbidden, format!("{kind:?} is for nodes of the cluster alone"))),
+        };
+        answer.map(|body| body[..].into())
+    }
+
+    /// The map, once there is one.
+    fn formed_map<'s>(&self, state: &'s RootState) -> Result<&'s ClusterMap, ErrorBody> {
+        if !state.map.sets.is_empty() {
+            return Ok(&state.map);
+        }
+        let mut message =
+            "the cluster has not been formed yet: its first members have not all met, or fewer nodes have \
+                           joined than bootstrap.nodes says"
+                .to_owned();
+        if let Some(trouble) = self.neighbours.trouble() {
+            message += &format!("; and {trouble}");
+        }
+        Err(ErrorBody { retry_after_ms: 100, ..ErrorBody::new(ErrorCode::NotFormed, message) })
+    }
+
+    /// Takes definitions into the catalog, and answers once this node's copy has them.
+    async fn define(&self, request: ApplyRequest, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
+        check_json_defaults(&request.definitions)?;
+        self.change_catalog(RootCommand::Define(Definitions { definitions: request.definitions }), limit).await
+    }
+
+    /// Waits until the cluster speaks of a command, if it may come to that soon.
+    pub(crate) async fn wait_raised(&self, command: &RootCommand, limit: Duration) {
+        // A cluster that has just formed, or whose last node has just been upgraded, is raised within a second or two.
+        // Before a node has joined, it counts as one that speaks the first version alone.
+        let joins = |state: &RootState, node| state.spoken_by(node).is_some_and(|(_, high)| high == FIRST_VERSION);
+        let is_final = |state: &RootState| {
+            state.version_ahead().is_none() && !state.map.nodes.iter().any(|node| joins(state, node.id))
+        };
+        let is_ready = |state: &RootState| state.check_version(command).is_ok() || is_final(state);
+        let mut state = self.state.subscribe();
+        let _ = stoa_env::timeout(limit.min(RAISE_LIMIT), state.wait_for(|state| is_ready(state))).await;
+    }
+
+    pub(crate) async fn change_catalog(&self, command: RootCommand, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
+        let end = self.now().plus(limit);
+        self.wait_raised(&command, limit).await;
+        let answer = self.propose_to_root(command, end.since(self.now())).await;
+        answer.map(|bytes| bytes.to_vec()).map_err(|error| self.hint_root(error))
+    }
+
+    /// The version of map and catalog that has all that was taken before this call, as a quorum of the root group confirms it.
+    /// Whoever has heard of it is told of nothing older ([`Node::wait_version`]).
+    async fn newest_version(&self, limit: Duration) -> Result<VersionAnswer, ErrorBody> {
+        let Some(root) = self.root_replica() else {
+            let message = format!("node {} has no replica of the root group", self.info.id);
+            return Err(self.hint_root(ErrorBody::new(ErrorCode::NotLeader, message)));
+        };
+        let index = root.barrier(limit).await.map_err(|error| self.hint_root(error))?;
+        root.wait_applied(index, limit).await?;
+        Ok(VersionAnswer { version: root.ask_machine(|machine: &RootMachine| machine.state().map.version).await? })
+    }
+
+    /// For how long a follower may be without a leader before that is worth a word: twice the time that an election takes.
+    fn alone_max(&self) -> Duration {
+        (self.options.timing.lease() + self.options.timing.election_max) * 2
+    }
+
+    /// What this node knows of itself.
+    pub fn status(&self) -> NodeStatus {
+        let state = self.state();
+        let mut replicas = Vec::new();
+        if let Some(root) = self.root_replica() {
+            root.set_caught_up();
+            replicas.push(root.status());
+        }
+        for hosted in self.all_hosted() {
+            let reader = hosted.view.reader();
+            let mut status = hosted.replica.status();
+            // Raft hears of it when all of a long row of entries is applied.
+            status.applied = status.applied.max(reader.applied().min(status.committed));
+            status.rows = reader.rows();
+            status.bytes = reader.memory().total;
+            let alone = hosted.alone_for(self.env.context.clock.boot());
+            let unheard = hosted.replica.quorum_acked().map(|at| self.env.context.clock.boot().since(at));
+            if let Some(unheard) = unheard.filter(|unheard| status.trouble.is_empty() && *unheard > self.alone_max()) {
+                status.trouble = format!(
+                    "leads, and has heard from no quorum for {} s; it takes no writes, and what it serves may be that old",
+                    unheard.as_secs()
+                );
+            }
+            if status.trouble.is_empty() && alone > self.alone_max() {
+                status.trouble = format!(
+                    "has heard from no leader for {} s; it serves reads, and what it serves may be that old",
+                    alone.as_secs()
+                );
+            }
+            replicas.push(status);
+        }
+        if let Some(doubt) = self.neighbours.trouble() {
+            // Whatever a replica says of itself, it is not of the cluster that its neighbours are of.
+            replicas.iter_mut().for_each(|replica| replica.trouble.clone_from(&doubt));
+        }
+        for (partition, failure) in self.failures.lock().unwrap_or_else(|e| e.into_inner()).iter() {
+            replicas.push(failed_status(*partition, failure.why.clone()));
+        }
+        if let Some(why) = self.refused.lock().unwrap_or_else(|e| e.into_inner()).clone() {
+            replicas.push(failed_status(ROOT_PARTITION, why));
+        }
+        NodeStatus {
+            node: self.info.clone(),
+            build: env!("CARGO_PKG_VERSION").into(),
+            map_version: state.map.version,
+            cluster_version: state.cluster_version,
+            replicas,
+            moves: state.moves.clone(),
+        }
+    }
+}
+
+fn failed_status(partition: stoa_protocol::PartitionId, trouble: String) -> stoa_protocol::message::ReplicaStatus {
+    let zero = stoa_protocol::LogIndex(0);
+    stoa_protocol::message::ReplicaStatus {
+        partition,
+        leader: None,
+        term: 0,
+        last: zero,
+        committed: zero,
+        applied: zero,
+        rows: 0,
+        bytes: 0,
+        trouble,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_of_clients_are_bounded_by_number_and_bytes() {
+        let bounds = Bounds::default();
+        let requests = ClientRequests::new(&bounds);
+        let large = requests.take(REQUEST_BYTES_MAX as usize).unwrap();
+        let refused = requests.take(1).unwrap_err();
+        assert_eq!((refused.code, refused.retry_after_ms), (ErrorCode::Overloaded, OVERLOADED_PAUSE_MS));
+        assert!(refused.message.contains("bytes"), "{refused}");
+        drop(large);
+        let all: Vec<_> = (0..REQUESTS_MAX).map(|_| requests.take(1).unwrap()).collect();
+        let refused = requests.take(0).unwrap_err();
+        assert!(refused.message.contains("16384 requests"), "{refused}");
+        let behind: Vec<_> = (0..BEHIND_MAX).map(|_| requests.take_behind().unwrap()).collect();
+        let refused = requests.take_behind().unwrap_err();
+        assert!(refused.message.contains("1024 requests of clients that wait"), "{refused}");
+        drop((all, behind));
+        requests.take(1).unwrap();
+        assert!(bounds.table().iter().all(|bounded| bounded.high == bounded.bound), "{:?}", bounds.table());
+    }
+}

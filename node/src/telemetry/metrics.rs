@@ -1,0 +1,242 @@
+//! What a node counts as it goes. No label comes from a request: views are those of the catalog, up to [`NAMED_MAX`].
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use prometheus::core::Collector;
+use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts, Registry};
+use stoa_protocol::ErrorCode;
+use stoa_protocol::read::{ReadLevel, ReadRequest, SectionResult};
+use stoa_protocol::traffic::{AGES_S, DURATIONS_S, INTERVALS_MAX, Interval, TrafficAnswer};
+
+/// Views, and groups, that have series of their own: up to 65 each. All further ones are [`OTHER`].
+pub(crate) const NAMED_MAX: usize = 200;
+/// No view or group is called so.
+pub(crate) const OTHER: &str = "other";
+const LEVELS: [&str; 3] = ["local", "bounded", "linearizable"];
+
+/// The counters and histograms of one node.
+pub struct Metrics {
+    pub(crate) registry: Registry,
+    durations: HistogramVec,
+    ages: HistogramVec,
+    keys: IntCounterVec,
+    refusals: IntCounterVec,
+    /// Those for overload, which come by the ten thousand and must cost little.
+    overloads: IntCounter,
+    pub(crate) declined: IntCounter,
+    pub(crate) held: IntCounter,
+    writes: Histogram,
+    rows_written: IntCounter,
+    pub(crate) syncs: Histogram,
+    views: Mutex<BTreeMap<String, Arc<ViewMetrics>>>,
+    /// The last hour, and the sums at its end.
+    past: Mutex<(VecDeque<Interval>, Interval)>,
+}
+
+/// Those of one view, so that a read looks up no label.
+#[derive(Debug)]
+pub struct ViewMetrics {
+    name: String,
+    durations: [OnceLock<Histogram>; LEVELS.len()],
+    ages: Histogram,
+    keys: IntCounter,
+}
+
+/// What is counted of an answer.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Answered {
+    /// The highest age that is known of a section.
+    pub age: Option<Duration>,
+    /// Why one failed.
+    pub failure: Option<ErrorCode>,
+}
+
+impl Answered {
+    pub(crate) fn note(&mut self, section: &SectionResult) {
+        match section {
+            SectionResult::Rows(head) | SectionResult::Mixed(head, _) => self.age = self.age.max(head.age),
+            SectionResult::Failed(error) => self.failure = Some(error.code),
+        }
+    }
+}
+
+/// Adds a metric whose name and labels stand in the code.
+pub fn register<M: Collector + Clone + 'static>(registry: &Registry, metric: prometheus::Result<M>) -> M {
+    let metric = metric.expect("its names are well formed");
+    registry.register(Box::new(metric.clone())).expect("no other has its name");
+    metric
+}
+
+impl Default for Metrics {
+    fn default() -> Self {
+        let registry = Registry::new();
+        let times = |name, help, ends: &[f64]| HistogramOpts::new(name, help).buckets(ends.into());
+        let histograms =
+            |name, help, ends, labels| register(&registry, HistogramVec::new(times(name, help, ends), labels));
+        let histogram = |name, help| register(&registry, Histogram::with_opts(times(name, help, &DURATIONS_S)));
+        let counters =
+            |name: &str, help: &str, label| register(&registry, IntCounterVec::new(Opts::new(name, help), &[label]));
+        let refusals =
+            counters("stoa_refusals_total", "Requests that were refused or failed, in whole or in part.", "code");
+        // A rate sees the first refusal only if there was a zero before it.
+        ErrorCode::ALL.iter().for_each(|code| drop(refusals.with_label_values(&[format!("{code:?}")])));
+        Self {
+            durations: histograms(
+                "stoa_read_duration_seconds",
+                "Time of reads at this node, with their wait.",
+                &DURATIONS_S,
+                &["view", "level"],
+            ),
+            ages: histograms(
+                "stoa_read_age_seconds",
+                "How far the oldest part of a read may be behind.",
+                &AGES_S,
+                &["view"],
+            ),
+            keys: counters("stoa_read_keys_total", "Keys that were read.", "view"),
+            writes: histogram("stoa_write_duration_seconds", "Time of batches at their leader."),
+            syncs: histogram("stoa_log_fsync_duration_seconds", "Time of the log's syncs."),
+            rows_written: register(
+                &registry,
+                IntCounter::new("stoa_written_rows_total", "Rows written through this leader."),
+            ),
+            declined: register(
+                &registry,
+                IntCounter::new("stoa_declined_reads_total", "Reads that were told to ask partition by partition."),
+            ),
+            held: register(
+                &registry,
+                IntCounter::new("stoa_held_writes_total", "Batches that waited for a node that lags."),
+            ),
+            views: Mutex::default(),
+            past: Mutex::default(),
+            overloads: refusals.with_label_values(&[format!("{:?}", ErrorCode::Overloaded)]),
+            refusals,
+            registry,
+        }
+    }
+}
+
+impl Metrics {
+    /// Those of a view, by its full name; empty for reads that name none.
+    pub(crate) fn of_view(&self, name: &str) -> Arc<ViewMetrics> {
+        let mut views = lock(&self.views);
+        let is_named = !name.is_empty() && (views.len() < NAMED_MAX || views.contains_key(name));
+        let name = if is_named { name } else { OTHER };
+        let new = || ViewMetrics {
+            name: name.into(),
+            durations: Default::default(),
+            ages: self.ages.with_label_values(&[name]),
+            keys: self.keys.with_label_values(&[name]),
+        };
+        views.entry(name.into()).or_insert_with(|| Arc::new(new())).clone()
+    }
+
+    /// Counts a read.
+    pub fn read(&self, view: &ViewMetrics, request: &ReadRequest, answered: Answered, took: Duration) {
+        let level = match request.level {
+            ReadLevel::Local { max_staleness, .. } => usize::from(max_staleness.is_some()),
+            ReadLevel::Linearizable { .. } => 2,
+        };
+        view.durations[level]
+            .get_or_init(|| self.durations.with_label_values(&[&view.name, LEVELS[level]]))
+            .observe(took.as_secs_f64());
+        view.keys.inc_by(request.keys.len() as u64);
+        answered.age.into_iter().for_each(|age| view.ages.observe(age.as_secs_f64()));
+        answered.failure.into_iter().for_each(|code| self.refused(code));
+    }
+
+    pub(crate) fn written(&self, rows: usize, took: Duration) {
+        self.writes.observe(took.as_secs_f64());
+        self.rows_written.inc_by(rows as u64);
+    }
+
+    pub(crate) fn refused(&self, code: ErrorCode) {
+        match code {
+            // That is how a client finds a leader.
+            ErrorCode::NotLeader => {}
+            ErrorCode::Overloaded => self.overloads.inc(),
+            _ => self.refusals.with_label_values(&[format!("{code:?}")]).inc(),
+        }
+    }
+
+    /// Ends an interval.
+    pub fn turn(&self, end_us: i64) {
+        let refusals =
+            self.refusals.collect()[0].get_metric().iter().map(|of| of.get_counter().get_value() as u64).sum();
+        let sums = Interval {
+            end_us,
+            durations: buckets(&self.durations),
+            ages: buckets(&self.ages),
+            rows_written: self.rows_written.get(),
+            refusals,
+        };
+        let (past, before) = &mut *lock(&self.past);
+        let mut interval = sums.clone();
+        interval.combine(&std::mem::replace(before, sums), u64::saturating_sub);
+        past.drain(..past.len().saturating_sub(INTERVALS_MAX - 1));
+        past.push_back(interval);
+    }
+
+    pub(crate) fn traffic(&self) -> TrafficAnswer {
+        TrafficAnswer { intervals: lock(&self.past).0.clone().into() }
+    }
+}
+
+fn lock<V>(mutex: &Mutex<V>) -> MutexGuard<'_, V> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The count of each bucket by itself, over all labels.
+fn buckets(all: &HistogramVec) -> Vec<u64> {
+    let mut sums = Vec::new();
+    for histogram in all.collect()[0].get_metric().iter().map(|of| of.get_histogram()) {
+        sums.resize(histogram.get_bucket().len() + 1, 0);
+        let so_far =
+            histogram.get_bucket().iter().map(|bucket| bucket.cumulative_count()).chain([histogram.get_sample_count()]);
+        let mut before = 0;
+        sums.iter_mut().zip(so_far).for_each(|(sum, count)| *sum += count - std::mem::replace(&mut before, count));
+    }
+    sums
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(metrics: &Metrics, view: &str, us: u64) {
+        let request = ReadRequest {
+            level: ReadLevel::default(),
+            projections: vec![],
+            keys: Default::default(),
+            sections: vec![],
+        };
+        metrics.read(&metrics.of_view(view), &request, Answered::default(), Duration::from_micros(us));
+    }
+
+    #[test]
+    fn views_beyond_the_limit_share_one_series_and_no_read_is_lost() {
+        let metrics = Metrics::default();
+        (0..10 * NAMED_MAX).for_each(|n| read(&metrics, &format!("shop/view@{n}"), 1));
+        assert_eq!(metrics.durations.collect()[0].get_metric().len(), NAMED_MAX + 1);
+        assert_eq!(buckets(&metrics.durations)[0], 10 * NAMED_MAX as u64);
+    }
+
+    #[test]
+    fn an_interval_has_what_happened_in_it_and_is_kept_for_an_hour() {
+        let metrics = Metrics::default();
+        for end in 0..=INTERVALS_MAX as i64 {
+            read(&metrics, "a/a@1", 70);
+            read(&metrics, "b/b@1", 9_000_000);
+            metrics.refused(ErrorCode::Overloaded);
+            metrics.turn(end);
+        }
+        let first = metrics.traffic().intervals.remove(0);
+        assert_eq!(
+            (first.end_us, first.refusals, &first.durations[..3], first.durations.last()),
+            (1, 1, &[0, 1, 0][..], Some(&1))
+        );
+    }
+}

@@ -1,0 +1,306 @@
+//! Reads in mixed sections say what reads by partitions say, or are declined.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use stoa_client::routes::Routes;
+use stoa_client::split::Split;
+use stoa_client::{Client, ReadOptions, Rows, View, WriteRow, WriterOptions};
+use stoa_env::{AnswerNow, Clock, Handler, OsEntropy, PeerIdentity, RealClock};
+use stoa_protocol::frame::{FrameHeader, decode_frame, encode_frame};
+use stoa_protocol::message::{Caller, Kind};
+use stoa_protocol::read::{ConfirmBy, OnStale, ReadBody, ReadLevel, RowStatus};
+use stoa_protocol::row_block::{Form, SectionRows, parse_answer};
+use stoa_protocol::{ClusterMap, ErrorBody, ErrorCode, Position, Value, Wire};
+
+use super::cluster::{CLUSTER, Cluster, MemoryTransport, addr, until};
+
+const CATALOG: &str = "
+kind: project
+name: shop
+---
+kind: entity
+name: shelf
+keys: [{name: item, type: Int32}, {name: store, type: String}]
+partition_by: [item]
+---
+kind: feature_group
+project: shop
+name: stock
+version: 1
+entity: shelf
+features: [{name: units, type: Int64}]
+---
+kind: feature_view
+project: shop
+name: stock
+version: 1
+entities: [shelf]
+features: [{group: shop/stock@1, feature: units}]
+";
+
+const PARTITIONS: usize = 8;
+
+struct Shop {
+    cluster: Cluster,
+    client: Client<MemoryTransport>,
+    view: View<MemoryTransport>,
+}
+
+fn rows(items: std::ops::Range<i64>) -> Rows {
+    let mut rows = Rows::new(&["item", "store"]);
+    items.for_each(|item| rows.push(&[item.into(), "köln".into()]).unwrap());
+    rows
+}
+
+fn caller() -> Caller {
+    Caller { project: "shop".into(), principal: String::new() }
+}
+
+impl Shop {
+    /// Without rows; the client is in the zone of node 1.
+    async fn open() -> Self {
+        let cluster = Cluster::formed(PARTITIONS as u32, 3).await;
+        let (zone, clock, entropy) = (cluster.node(1).info().zone.clone(), Arc::new(RealClock), Arc::new(OsEntropy));
+        let client = Client::with(cluster.transport(9), vec![addr(1)], &zone, caller(), clock, entropy).await.unwrap();
+        let definitions = stoa_definitions::parse_definitions("catalog", CATALOG).unwrap();
+        client.apply(definitions, Duration::from_secs(30)).await.unwrap();
+        let view = client.view("shop/stock@1").await.unwrap();
+        let node = cluster.node(1);
+        until("all serve", || node.serving.table().len() == PARTITIONS && node.state().catalog.groups().count() == 1)
+            .await;
+        Self { cluster, client, view }
+    }
+
+    /// Until node 1 has them.
+    async fn write(&self, items: std::ops::Range<i64>, units: i64) {
+        let row = |item: i64| WriteRow {
+            key: vec![item.into(), "köln".into()],
+            event_time: units,
+            sequence: 0,
+            values: Some(vec![Value::Int(item + units)]),
+        };
+        let options = WriterOptions { deadline: Duration::from_secs(30), ..WriterOptions::default() };
+        let writer = self.client.group("shop/stock@1").await.unwrap().writer(&["units"], options).unwrap();
+        for batch in writer.write_rows(&items.map(row).collect::<Vec<_>>()).await.unwrap() {
+            let (hosted, index) = (self.cluster.node(1).hosted(batch.partition).unwrap(), batch.result.unwrap().index);
+            until("node 1 has applied it", || hosted.view.reader().applied() >= index).await;
+        }
+    }
+
+    /// A read of one mixed section.
+    fn frame(&self, rows: &Rows, level: ReadLevel) -> Bytes {
+        let routes = Routes::new(ClusterMap::clone(&self.client.map()), "", 0);
+        self.frame_of(&Split::mixed(self.view.plan(), rows, &routes).unwrap(), level)
+    }
+
+    fn frame_of(&self, split: &Split, level: ReadLevel) -> Bytes {
+        let mut body = caller().to_bytes();
+        split.put_request(self.view.plan(), level, &Vec::from_iter(0..split.sections.len() as u32), &mut body);
+        let (kind, map_version) = (Kind::Read as u16, self.client.map().version);
+        encode_frame(&FrameHeader { kind, request_id: 1, cluster: CLUSTER, map_version, remaining_us: 1 << 20 }, &body)
+    }
+
+    /// What node 1 answers in one turn.
+    fn turn(&self, frames: &[Bytes]) -> Vec<Result<SectionRows, ErrorBody>> {
+        let mut answers = Vec::new();
+        self.cluster
+            .node(1)
+            .during_stay(|answer| answers.extend(frames.iter().map(|frame| ask(answer, frame).remove(0))));
+        answers
+    }
+
+    /// One stay of node 1 that lasts as long as `reads` does, while the cluster goes on.
+    fn stay(&self, reads: impl AsyncFnOnce(&mut AnswerNow<'_>)) {
+        let runtime = tokio::runtime::Handle::current();
+        tokio::task::block_in_place(|| self.cluster.node(1).during_stay(|answer| runtime.block_on(reads(answer))));
+    }
+}
+
+fn ask(answer: &mut AnswerNow<'_>, frame: &Bytes) -> Vec<Result<SectionRows, ErrorBody>> {
+    let answer = answer(&PeerIdentity::Node(9), frame, Duration::ZERO).expect("it is answered at once");
+    parse_answer(decode_frame(&answer).unwrap().1).unwrap()
+}
+
+fn units(rows: &SectionRows) -> Vec<Option<i64>> {
+    (0..rows.rows()).map(|row| rows.value(0, row).map(|bytes| i64::from_le_bytes(bytes.try_into().unwrap()))).collect()
+}
+
+#[tokio::test]
+async fn reads_of_a_turn_find_their_rows_in_partitions_that_all_some_or_none_have_learnt_the_group() {
+    let shop = Shop::open().await;
+    let asked = [0..1, 0..100, 50..53, 0..100];
+    let frames = asked.clone().map(|items| shop.frame(&rows(items), ReadLevel::default()));
+    for (written, more) in [(0, 0), (2, 1_000), (70, 2_000)] {
+        shop.write(0..written, more).await;
+        let applied = |partition| shop.cluster.node(1).hosted(partition).unwrap().view.reader().applied();
+        let all = shop.client.map().sets[0].partitions.clone().into_iter();
+        let before: BTreeMap<_, _> = all.map(|partition| (partition.id, applied(partition.id))).collect();
+        for (items, answer) in asked.clone().into_iter().zip(shop.turn(&frames)) {
+            let answer = answer.unwrap();
+            let wanted: Vec<_> = items.clone().map(|item| (item < written).then_some(item + more)).collect();
+            assert_eq!(units(&answer), wanted, "{items:?} of {written}");
+            let apart = Split::new(shop.view.plan(), &rows(items), &shop.client.map(), None).unwrap();
+            let mut told: Vec<_> = answer.reaches().map(|reach| reach.partition()).collect();
+            told.sort_unstable();
+            assert!(told.into_iter().eq(apart.sections.iter().map(|section| section.partition)), "each one once");
+            for reach in answer.reaches() {
+                let (least, most) = (before[&reach.partition()].max(answer.head.applied), applied(reach.partition()));
+                assert!((least..=most).contains(&reach.applied()), "{reach:?}, not {least} to {most}");
+                assert!(answer.head.age.is_none_or(|oldest| reach.age().is_some_and(|age| age <= oldest)));
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn each_partition_has_its_own_age_and_that_of_a_node_that_is_cut_off_grows() {
+    let shop = Shop::open().await;
+    shop.write(0..100, 0).await;
+    let frames = [shop.frame(&rows(0..100), ReadLevel::default())];
+    let ages = || -> Vec<_> { shop.turn(&frames).remove(0).unwrap().reaches().map(|reach| reach.age()).collect() };
+    until("all know their ages", || ages().iter().all(Option::is_some)).await;
+    let node = shop.cluster.node(1);
+    [2, 3].into_iter().for_each(|other| shop.cluster.net.cut(1, other));
+    let cut = node.now();
+    until("time has passed", || node.now().since(cut) > Duration::from_secs(1)).await;
+    let fresh = node.all_hosted().remove(3);
+    fresh.freshness.note(node.now(), fresh.view.reader().applied());
+    let answer = shop.turn(&frames).remove(0).unwrap();
+    let young = answer.reaches().filter(|reach| reach.age() < Some(Duration::from_secs(1)));
+    assert!(young.map(|reach| reach.partition()).eq([fresh.replica.partition()]), "{answer:?}");
+    assert!(answer.head.age > Some(Duration::from_secs(1)));
+}
+
+#[tokio::test]
+async fn a_client_gets_the_same_rows_and_position_from_mixed_sections_and_by_partitions() {
+    let shop = Shop::open().await;
+    shop.write(0..70, 1).await;
+    let read = async |at_least| {
+        let options = ReadOptions {
+            deadline: Duration::from_secs(30),
+            at_least,
+            hedging: stoa_client::Hedging::Off,
+            ..ReadOptions::default()
+        };
+        let answer = shop.view.get(&rows(0..100), &options).await.unwrap();
+        assert_eq!(answer.stats().requests, 1, "nothing is declined");
+        let column = answer.column("units").unwrap();
+        ((0..100).map(|row| (column.status(row), column.i64(row))).collect::<Vec<_>>(), answer.position())
+    };
+    let (before, mixed, after) =
+        (read(Some(Position::new())).await, read(None).await, read(Some(Position::new())).await);
+    assert_eq!((&mixed.0, mixed.1.parts().len()), (&before.0, PARTITIONS));
+    for part in mixed.1.parts() {
+        assert!((before.1.index_of(part.partition)..=after.1.index_of(part.partition)).contains(&part.index));
+    }
+}
+
+#[tokio::test]
+async fn what_would_have_to_wait_or_fail_is_declined_and_other_reads_of_its_turn_are_answered() {
+    let shop = Shop::open().await;
+    shop.write(0..100, 0).await;
+    let (all, one) = (rows(0..100), rows(0..1));
+    let young = ReadLevel::Local { max_staleness: Some(Duration::ZERO), on_stale: OnStale::Serve };
+    let strong = ReadLevel::Linearizable { by: ConfirmBy::ReadIndex };
+    let codes = |frames: &[Bytes]| -> Vec<_> {
+        shop.turn(frames)
+            .into_iter()
+            .map(|answer| answer.map(|rows| units(&rows)[0]).map_err(|error| error.code))
+            .collect()
+    };
+    let (answered, declined) = (Ok(Some(0)), Err(ErrorCode::NotHere));
+    let frames = [young, strong, ReadLevel::default()].map(|level| shop.frame(&all, level));
+    assert_eq!(codes(&frames), [declined, declined, answered]);
+
+    let own = Split::new(shop.view.plan(), &one, &shop.client.map(), None).unwrap().sections[0].partition;
+    let other = shop.cluster.node(1).all_hosted().into_iter().find(|hosted| hosted.replica.partition() != own).unwrap();
+    other.replica.shutdown().await;
+    let frames = [&one, &all, &one, &all].map(|rows| shop.frame(rows, ReadLevel::default()));
+    assert_eq!(codes(&frames), [answered, declined, answered, declined]);
+    let options = ReadOptions { deadline: Duration::from_secs(30), ..ReadOptions::default() };
+    assert!(shop.view.get(&all, &options).await.unwrap().is_complete(), "another node has that partition");
+}
+
+#[tokio::test]
+async fn rights_and_quotas_hold_for_mixed_sections_and_what_is_declined_costs_no_quota() {
+    let shop = Shop::open().await;
+    let closed = "{kind: project, name: shop, access: {readers: [ranker]}, quota: {rows_per_s: 1}}";
+    let definitions = stoa_definitions::parse_definitions("closed", closed).unwrap();
+    shop.client.apply(definitions, Duration::from_secs(30)).await.unwrap();
+    let node = shop.cluster.node(1);
+    until("node 1 knows the quota", || node.state().catalog.quotas().count() == 1).await;
+    let read = |who: &str, level| {
+        let (from, body) =
+            (PeerIdentity::Client(who.into()), decode_frame(&shop.frame(&rows(0..100), level)).unwrap().1);
+        let read = ReadBody::decode(&body).unwrap();
+        let answer = node.with_shelves(|shelves| node.read_at_once(shelves, &from, &read, Form::Short, Duration::ZERO));
+        answer.unwrap().map(|_| node.metrics.declined.get()).map_err(|error| error.code)
+    };
+    let strong = ReadLevel::Linearizable { by: ConfirmBy::ReadIndex };
+    for level in [ReadLevel::default(), strong] {
+        assert_eq!(read("stranger", level), Err(ErrorCode::Forbidden));
+    }
+    assert_eq!([read("ranker", strong), read("ranker", strong)], [Ok(1), Ok(2)]);
+    assert_eq!(read("ranker", ReadLevel::default()), Ok(2), "it is answered, and takes the quota of 100 s");
+    assert_eq!(read("ranker", ReadLevel::default()), Err(ErrorCode::QuotaExceeded));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_finds_what_was_written_since_its_stay_began_and_is_not_declined_for_an_age_of_then() {
+    let shop = Shop::open().await;
+    let any_age = shop.frame(&rows(0..4_000), ReadLevel::default());
+    let young = ReadLevel::Local { max_staleness: Some(Duration::from_secs(2)), on_stale: OnStale::Refuse };
+    shop.stay(async |answer| {
+        // Partitions learn the group, and their indices grow.
+        for (written, more) in [(0, 0), (2, 10_000), (70, 20_000), (4_000, 30_000)] {
+            shop.write(0..written, more).await;
+            let wanted: Vec<_> = (0..4_000).map(|item| (item < written).then_some(item + more)).collect();
+            assert_eq!(units(&ask(answer, &any_age).remove(0).unwrap()), wanted, "{written} rows");
+        }
+        let (node, frames) = (shop.cluster.node(1), [shop.frame(&rows(0..100), young)]);
+        let stocked = node.now();
+        until("the shelf is too old", || node.now().since(stocked) > Duration::from_secs(2)).await;
+        node.all_hosted().iter().for_each(|hosted| hosted.freshness.note(node.now(), hosted.view.reader().applied()));
+        assert!(ask(answer, &frames[0])[0].is_ok());
+        assert!(ask(answer, &any_age)[0].is_ok());
+        node.all_hosted()[3].view.reader().supersede();
+        assert!(ask(answer, &any_age)[0].is_err(), "the shelf has rows whose place others have taken");
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rows_expire_during_a_stay() {
+    let shop = Shop::open().await;
+    let brief = CATALOG.replace("entity: shelf\n", "entity: shelf\nttl: 4s\non_expired: expire\n");
+    let definitions = stoa_definitions::parse_definitions("brief", &brief).unwrap();
+    shop.client.apply(definitions, Duration::from_secs(30)).await.unwrap();
+    let node = shop.cluster.node(1);
+    shop.write(0..100, 0).await;
+    until("all expire", || node.all_hosted().iter().all(|hosted| hosted.view.expires())).await;
+    shop.write(0..100, RealClock.wall().0).await;
+    let frame = shop.frame(&rows(0..100), ReadLevel::default());
+    shop.stay(async |answer| {
+        let mut count = |status| {
+            let rows = ask(answer, &frame).remove(0).unwrap();
+            (0..100).filter(|row| rows.status(*row) == status).count()
+        };
+        assert_eq!(count(RowStatus::Found) + count(RowStatus::Expired), 100);
+        until("all have expired", || count(RowStatus::Expired) == 100).await;
+    });
+}
+
+#[tokio::test]
+async fn the_thread_for_reads_says_itself_that_a_replica_does_not_serve() {
+    let shop = Shop::open().await;
+    shop.write(0..100, 0).await;
+    shop.cluster.node(1).all_hosted()[3].replica.shutdown().await;
+    let split = Split::new(shop.view.plan(), &rows(0..100), &shop.client.map(), None).unwrap();
+    shop.cluster.node(1).during_stay(|answer| {
+        let sections = ask(answer, &shop.frame_of(&split, ReadLevel::default()));
+        let failed = sections.iter().enumerate().filter_map(|(at, section)| Some((at, section.as_ref().err()?.code)));
+        assert_eq!((sections.len(), failed.collect()), (PARTITIONS, vec![(3, ErrorCode::Halted)]));
+    });
+}

@@ -1,0 +1,79 @@
+//! Views and groups are opened as the newest catalog has them, whoever defined them and whichever node is asked.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use stoa_client::{Client, WriteError};
+use stoa_env::{OsEntropy, RealClock};
+use stoa_protocol::message::Caller;
+use stoa_protocol::{ErrorCode, ROOT_PARTITION};
+
+use super::cluster::{Cluster, MemoryTransport, addr, until};
+
+const LIMIT: Duration = Duration::from_secs(30);
+
+/// No node has this number: nothing is cut off from who asks with it.
+const OUTSIDE: u64 = 9;
+
+const CATALOG: &str = "
+kind: project
+name: shop
+---
+kind: entity
+name: item
+keys: [{name: id, type: Int64}]
+---
+kind: feature_group
+project: shop
+name: row
+version: 1
+entity: item
+features: [{name: number, type: Int64}]
+";
+
+/// A process of its own, which knows of the cluster what one node tells it.
+async fn process(cluster: &Cluster, seed: u64) -> Client<MemoryTransport> {
+    let caller = Caller { project: "shop".into(), principal: String::new() };
+    let zone = cluster.node(seed).info().zone.clone();
+    let (clock, entropy) = (Arc::new(RealClock), Arc::new(OsEntropy));
+    Client::with(cluster.transport(OUTSIDE), vec![addr(seed)], &zone, caller, clock, entropy).await.unwrap()
+}
+
+async fn apply(client: &Client<MemoryTransport>, text: &str) {
+    let definitions = stoa_definitions::parse_definitions("catalog", text).unwrap();
+    client.apply(definitions, LIMIT).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_process_opens_what_another_one_has_defined_though_its_own_node_has_not_heard_of_it() {
+    let cluster = Cluster::formed(2, 3).await;
+    let behind = (1..=3).find(|node| cluster.node(*node).root_replica().is_some_and(|root| !root.leads())).unwrap();
+    let others: Vec<u64> = (1..=3).filter(|node| *node != behind).collect();
+    others.iter().for_each(|other| cluster.net.cut(behind, *other));
+    apply(&process(&cluster, others[0]).await, CATALOG).await;
+    assert!(cluster.node(behind).state().catalog.groups().next().is_none(), "the node that is cut off has heard of it");
+
+    let next = process(&cluster, behind).await;
+    assert_eq!(next.group("shop/row@1").await.unwrap().definition().schema_version, 1);
+    // A group that stands and has grown is no error to anybody: it must be the newest all the same.
+    apply(
+        &process(&cluster, others[0]).await,
+        &CATALOG.replace("number, type: Int64}", "number, type: Int64}, {name: more, type: Int8}"),
+    )
+    .await;
+    let next = process(&cluster, behind).await;
+    assert_eq!(next.group("shop/row@1").await.unwrap().definition().schema_version, 2);
+    let Err(WriteError::Group { error, .. }) = next.group("shop/row@2").await else { panic!("there is no such group") };
+    assert_eq!(error.code, ErrorCode::NotFound);
+}
+
+#[tokio::test]
+async fn while_the_root_group_is_down_what_the_nodes_know_is_opened() {
+    let cluster = Cluster::formed(2, 3).await;
+    apply(&process(&cluster, 1).await, CATALOG).await;
+    until("all nodes have heard", || (1..=3).all(|node| cluster.node(node).state().catalog.groups().next().is_some()))
+        .await;
+    cluster.net.silence(ROOT_PARTITION);
+    let next = process(&cluster, 2).await;
+    assert_eq!(next.group("shop/row@1").await.unwrap().definition().schema_version, 1);
+}

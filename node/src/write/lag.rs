@@ -1,0 +1,128 @@
+//! Whether another node lags so that it helps to hold writers back. A state machine without a clock; [`pace`](crate::write::pace) asks it.
+//!
+//! For each partition it marks what the leader has applied, and marks anew when the other node has come so far. That node lags while a mark
+//! is overdue. Writers are not held for one that stands still, as with a device that hangs, nor for ever for one that is too slow.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use stoa_env::{BootTime, planted};
+use stoa_protocol::{LogIndex, PartitionId};
+
+/// A mark is overdue after so long. The lag itself may be twice that, and the ages of reads come on top.
+const DUE: Duration = Duration::from_millis(150);
+/// A node stands still that has come no nearer to any overdue mark for so long.
+const STILL: Duration = Duration::from_secs(2);
+/// Or for so long, if it has replicas yet to start: a start shows nothing until it has applied its log.
+const STILL_STARTING: Duration = Duration::from_secs(10);
+/// After so long a mark counts no more.
+const GIVEN_UP: Duration = Duration::from_secs(30);
+
+/// What has been applied of a partition, by its leader and by the other node.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Place {
+    pub partition: PartitionId,
+    pub ours: LogIndex,
+    pub theirs: LogIndex,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Mark {
+    index: LogIndex,
+    since: BootTime,
+    /// Where the other node was at the last look.
+    theirs: LogIndex,
+    was_overdue: bool,
+}
+
+/// What is known of one node.
+#[derive(Debug, Default)]
+pub(crate) struct Lag {
+    marks: BTreeMap<PartitionId, Mark>,
+    /// When it last came nearer to an overdue mark.
+    moved: Option<BootTime>,
+    was_silent: bool,
+}
+
+impl Lag {
+    /// It gave no answer. To give one again counts as coming nearer: it may have started anew, and have no replica to show yet.
+    pub fn note_silence(&mut self) {
+        self.was_silent = true;
+    }
+
+    /// Takes the answer to a question that was asked at `now`, and says whether writers should wait.
+    pub fn note(&mut self, places: impl Iterator<Item = Place>, now: BootTime) -> bool {
+        let (before, mut is_overdue, mut still) = (std::mem::take(&mut self.marks), false, STILL);
+        if std::mem::take(&mut self.was_silent) {
+            self.moved = Some(now);
+        }
+        for Place { partition, ours, theirs } in places {
+            let old = before.get(&partition);
+            if old.is_some_and(|mark| mark.was_overdue && theirs > mark.theirs) {
+                self.moved = Some(now);
+            }
+            let open = old.filter(|mark| theirs < mark.index);
+            let (index, since) = open.map_or((ours, now), |mark| (mark.index, mark.since));
+            let was_overdue = (DUE..GIVEN_UP).contains(&now.since(since));
+            is_overdue |= was_overdue;
+            if was_overdue && theirs == LogIndex(0) {
+                still = STILL_STARTING;
+            }
+            self.marks.insert(partition, Mark { index, since, theirs, was_overdue });
+        }
+        is_overdue && self.moved.is_some_and(|moved| now.since(moved) < still || planted!(HoldInVain))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The tenths of a second in which writers wait, while the leader applies ten entries in each and the other node is where `theirs` says.
+    fn held(tenths: u64, theirs: impl Fn(u64) -> u64) -> Vec<u64> {
+        let mut lag = Lag::default();
+        let mut look = |at: &u64| {
+            let (partition, ours, theirs) = (PartitionId(2), LogIndex(1_000 + at * 10), LogIndex(theirs(*at)));
+            lag.note([Place { partition, ours, theirs }].into_iter(), BootTime(at * 100_000_000))
+        };
+        (0..tenths).filter(&mut look).collect()
+    }
+
+    #[test]
+    fn one_that_keeps_up_holds_nobody_and_one_that_catches_up_does_until_it_has() {
+        assert_eq!(held(50, |at| 990 + at * 10), [0; 0]);
+        assert_eq!(held(50, |at| (at * 200).min(1_000 + at * 10)), [3, 4]);
+    }
+
+    #[test]
+    fn one_that_stands_still_holds_nobody_for_long() {
+        assert_eq!(held(400, |_| 7), [0; 0]);
+        assert_eq!(held(400, |at| at.min(5)), (3..25).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn a_replica_that_has_halted_holds_nobody_though_the_others_of_its_node_go_on() {
+        let mut lag = Lag::default();
+        for at in 1..50 {
+            let place = |id, theirs| Place { partition: PartitionId(id), ours: LogIndex(at), theirs: LogIndex(theirs) };
+            assert!(!lag.note([place(2, 0), place(3, at)].into_iter(), BootTime(at * 300_000_000)));
+        }
+    }
+
+    #[test]
+    fn one_that_is_back_is_waited_for_before_its_replicas_have_started() {
+        let mut lag = Lag::default();
+        let place = Place { partition: PartitionId(2), ours: LogIndex(9), theirs: LogIndex(0) };
+        lag.note([place].into_iter(), BootTime(0));
+        lag.note_silence();
+        assert_eq!(
+            [3, 12, 13].map(|at| lag.note([place].into_iter(), BootTime(at * 1_000_000_000))),
+            [true, true, false]
+        );
+    }
+
+    #[test]
+    fn one_that_is_too_slow_is_given_up() {
+        assert_eq!(held(900, |at| at), (3..300).collect::<Vec<_>>());
+    }
+}

@@ -1,0 +1,328 @@
+//! Row batches: checked here, by the leader, before they are proposed, because apply cannot fail on what a user sent.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use stoa_catalog::Who;
+use stoa_env::trace::{Span, SpanKind};
+use stoa_env::{BootTime, Disk, PeerIdentity, Transport};
+use stoa_protocol::catalog::Definition;
+use stoa_protocol::codec::Wire;
+use stoa_protocol::frame::{FrameHeader, FramedBody};
+use stoa_protocol::key::{key_prefix, partition_hash};
+use stoa_protocol::message::{
+    NewestSessionAnswer, SessionAnswer, SessionRequest, SessionStep, WriteAnswer, WriteRequest,
+};
+use stoa_protocol::repartition::{NewestSessionsRequest, Repartition};
+use stoa_protocol::{
+    ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, FeatureType, MapVersion, PartitionId, RowBatch,
+};
+use stoa_raft::root::RootState;
+use stoa_raft::{PartitionMachine, partition_entry};
+use stoa_store::Command;
+
+use crate::replicas::upkeep::{lesson, teach};
+use crate::requests::BEHIND_LIMIT;
+use crate::{Hosted, Node};
+
+/// How long a write waits here for an election, so that its writer need not ask again and again. Not longer: it may be this node that is
+/// cut off.
+const ELECTION_WAIT_MAX: Duration = Duration::from_millis(200);
+/// Or so many pauses of a loop, up to a lease: hundreds of elections take longer, and so many questions would slow them.
+const ELECTION_WAIT_PAUSES: u32 = 3;
+
+/// Beginnings of sessions in one question: more than a set has had layouts that are remembered.
+const UPPER_HALVES_MAX: usize = 4_096;
+
+/// How long it waits here for the end of a split or merge, likewise.
+const SEAL_WAIT_MAX: Duration = Duration::from_millis(200);
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    pub(crate) async fn answer_write(
+        &self,
+        from: &PeerIdentity,
+        header: &FrameHeader,
+        body: &Bytes,
+    ) -> Result<FramedBody, ErrorBody> {
+        let (caller, request) = WriteRequest::of_body(body)?;
+        let who = self.gate.who(from, &caller, &self.state().catalog)?;
+        let limit = Duration::from_micros(header.remaining_us);
+        Ok(self.write(request, &who, &caller.project, header.map_version, limit).await?.to_bytes()[..].into())
+    }
+
+    /// Checks a batch, proposes it, and waits until it is durable on a quorum and applied here. `heard` is the newest version of
+    /// the catalog that the caller has heard of, and `project` the one that the caller names.
+    pub(crate) async fn write(
+        &self,
+        request: WriteRequest<impl Into<Bytes>>,
+        who: &Who,
+        project: &str,
+        heard: MapVersion,
+        limit: Duration,
+    ) -> Result<WriteAnswer, ErrorBody> {
+        let came = self.now();
+        let end = came.plus(limit);
+        if let Some(hosted) = self.hosted(request.partition).filter(|hosted| !hosted.replica.leads()) {
+            let of_many = (self.long_pause() * ELECTION_WAIT_PAUSES).min(self.options.timing.lease());
+            hosted.replica.wait_for_leader(ELECTION_WAIT_MAX.max(of_many).min(limit / 2)).await;
+        }
+        let hosted = self.hosted_leader(request.partition)?;
+        let batch = RowBatch::parse(request.batch.into())?;
+        self.refuse_dropped(batch.group())?;
+        if self.state().catalog.may_write(who, batch.group()).is_ok() {
+            self.keep_pace(&hosted, batch.bytes().len(), end.since(self.now())).await;
+        }
+        let has_left = self.check_seal(&hosted, request.step, end.since(self.now())).await?;
+        let definitions = hosted.view.definitions();
+        let (first, lesson) = self.first_lesson(&hosted, &definitions, &batch, who).unzip();
+        let group = match fitting(&definitions, &batch).or(first.as_ref()) {
+            Some(group) => group,
+            None => &Box::pin(self.learn(&hosted, &batch, who, heard, end)).await?,
+        };
+        // By now this node knows whose the group is.
+        self.state().catalog.may_write(who, batch.group())?;
+        let _charged = self.gate.charge(&self.state().catalog, who, project, batch.rows(), batch.bytes().len())?;
+        let limit = end.since(self.now());
+        // The leader's stamp: everything that depends on time is decided here, once, for all replicas.
+        let stamp = self.first_stamp(&hosted, limit).await;
+        batch.check(group, stamp.events_until_us)?;
+        check_json(&batch, group)?;
+        if !has_left {
+            self.check_range(request.partition, &batch, group)?;
+            if first.is_none() {
+                hosted.view.reader().admits(&batch)?;
+            }
+            self.check_room(&hosted, &batch)?;
+        }
+        let mut span = Span::begin(SpanKind::Internal, || "replicate and apply".into());
+        span.iter_mut().for_each(|span| span.attributes.push(("stoa.partition", request.partition.to_string())));
+        let rows = batch.rows();
+        let command = Command::Write { stamp_us: stamp.us, step: request.step, batch };
+        let entry = partition_entry(command, self.state().cluster_version);
+        match hosted.replica.propose_behind(lesson, entry, limit).await?.outcome {
+            Some(Ok(bytes)) => {
+                self.metrics.written(rows, self.now().since(came));
+                Ok(WriteAnswer::from_bytes(&bytes)?)
+            }
+            // The lesson did not get into the log.
+            Some(Err(error)) if first.is_some() && error.code == ErrorCode::SchemaMismatch => {
+                Err(schema_not_ready(error.message))
+            }
+            Some(Err(error)) => Err(error),
+            None => Err(ErrorBody::new(ErrorCode::OutcomeUnknown, "the entry carried no command")),
+        }
+    }
+
+    /// Holds a write while its partition is sealed and may yet take writes again. Says whether the partition has left its set: a step of a
+    /// session then goes to the log, which tells whether it was applied before the seal.
+    async fn check_seal(
+        &self,
+        hosted: &Hosted<D>,
+        step: Option<SessionStep>,
+        limit: Duration,
+    ) -> Result<bool, ErrorBody> {
+        if hosted.view.reader().sealed().is_none() {
+            return Ok(false);
+        }
+        let (partition, mut states) = (hosted.replica.partition(), self.state.subscribe());
+        let has_left =
+            |state: &Arc<RootState>| state.repartition_from(partition).is_some_and(Repartition::has_switched);
+        if stoa_env::timeout(SEAL_WAIT_MAX.min(limit / 2), states.wait_for(has_left)).await.is_err() {
+            let paused = ErrorBody::new(ErrorCode::NotReady, format!("partition {partition} is being split or merged"));
+            return Err(ErrorBody { leader: Some(self.info.id), ..paused });
+        }
+        step.map_or_else(|| hosted.check_whole(), |_| Ok(())).map(|()| true)
+    }
+
+    /// Partitions go on knowing a group that has left the catalog, and nobody would read what is written to it.
+    fn refuse_dropped(&self, group: FeatureGroupId) -> Result<(), ErrorBody> {
+        if !self.state().was_dropped(group) {
+            return Ok(());
+        }
+        let message = format!("group {group} was dropped; if there is a new one of its name, open that");
+        Err(ErrorBody::new(ErrorCode::NotFound, message))
+    }
+
+    /// The group of a batch and the entry that teaches it, if they may go into the log together: the partition knows nothing of the group, and
+    /// has room for all the rows. All other cases are for [`learn`](Self::learn).
+    fn first_lesson(
+        &self,
+        hosted: &Hosted<D>,
+        known: &[FeatureGroup],
+        batch: &RowBatch,
+        who: &Who,
+    ) -> Option<(FeatureGroup, Bytes)> {
+        if known.iter().any(|group| group.id == batch.group()) {
+            return None;
+        }
+        let (state, reader) = (self.state(), hosted.view.reader());
+        let group = &state.catalog.group(batch.group())?.group;
+        let is_plain = group.schema_version >= batch.schema_version()
+            && reader.sealed().is_none()
+            && reader.has_room_for_new(group, batch)
+            && self.may_teach(who, group, hosted.replica.partition()).is_ok();
+        is_plain.then(|| Some((group.clone(), lesson(group, state.cluster_version)?)))?
+    }
+
+    /// Teaches a partition that this node leads the schema of a batch: rows may come before the catalog's way has brought it.
+    async fn learn(
+        &self,
+        hosted: &Hosted<D>,
+        batch: &RowBatch,
+        who: &Who,
+        heard: MapVersion,
+        end: BootTime,
+    ) -> Result<FeatureGroup, ErrorBody> {
+        let in_catalog = || {
+            let state = self.state();
+            let group = state.catalog.group(batch.group()).map(|known| &known.group);
+            group.filter(|group| group.schema_version >= batch.schema_version()).cloned()
+        };
+        if in_catalog().is_none() {
+            // Who writes rows of a group has heard of a catalog that has it, and this node may be behind.
+            let _place = self.requests.take_behind()?;
+            self.wait_version(heard, end.since(self.now()).min(BEHIND_LIMIT)).await?;
+        }
+        let why = match in_catalog() {
+            // Nothing of the batch has been proposed, so that no failure here leaves open what became of it.
+            Some(group) => {
+                self.may_teach(who, &group, hosted.replica.partition())?;
+                let taught = teach(hosted, &group, self.state().cluster_version, end.since(self.now())).await;
+                taught.err().map(|error| error.message)
+            }
+            None => Some("nor does this node's copy of the catalog".to_owned()),
+        };
+        fitting(&hosted.view.definitions(), batch).cloned().ok_or_else(|| {
+            let (partition, group, version) = (hosted.replica.partition(), batch.group(), batch.schema_version());
+            let why = why.unwrap_or_else(|| "it has refused it".to_owned());
+            let message = format!("partition {partition} does not know schema {version} of group {group} yet: {why}");
+            schema_not_ready(message)
+        })
+    }
+
+    /// A partition keeps what it has learnt, so it learns from writers alone, and no group of another pool.
+    fn may_teach(&self, who: &Who, group: &FeatureGroup, partition: PartitionId) -> Result<(), ErrorBody> {
+        let state = self.state();
+        state.catalog.may_write(who, group.id)?;
+        let is_in_set = state.map.set(group.set).is_some_and(|set| set.partitions.iter().any(|of| of.id == partition));
+        match is_in_set || state.repartition_from(partition).is_some_and(|of| of.set == group.set) {
+            true => Ok(()),
+            false => Err(ErrorBody::new(
+                ErrorCode::NotHere,
+                format!("partition {partition} has no rows of {}", group.full_name()),
+            )),
+        }
+    }
+
+    /// How far a writer session has come, confirmed by a quorum: a leader that has been deposed must not answer.
+    pub(crate) async fn session(&self, request: SessionRequest, limit: Duration) -> Result<SessionAnswer, ErrorBody> {
+        let hosted = self.hosted_leader(request.partition)?;
+        let index = hosted.replica.barrier(limit).await?;
+        hosted.replica.wait_applied(index, limit).await?;
+        hosted.replica.ask_machine(move |machine: &PartitionMachine| machine.session(request.session)).await
+    }
+
+    /// The writer session that was used last of some whose numbers begin alike, confirmed by a quorum.
+    pub(crate) async fn newest_session(
+        &self,
+        request: NewestSessionsRequest,
+        limit: Duration,
+    ) -> Result<NewestSessionAnswer, ErrorBody> {
+        if request.upper_halves.len() > UPPER_HALVES_MAX {
+            return Err(ErrorBody::new(
+                ErrorCode::TooLarge,
+                format!("up to {UPPER_HALVES_MAX} kinds of sessions are looked for"),
+            ));
+        }
+        let hosted = self.hosted_leader(request.partition)?;
+        let time_us = self.first_stamp(&hosted, limit).await.us;
+        let index = hosted.replica.barrier(limit).await?;
+        hosted.replica.wait_applied(index, limit).await?;
+        let session = hosted
+            .replica
+            .ask_machine(move |machine: &PartitionMachine| {
+                let newest = request.upper_halves.iter().filter_map(|half| machine.newest_session(*half));
+                newest.max_by_key(|session| *session as u64 as i64)
+            })
+            .await?;
+        Ok(NewestSessionAnswer { session, time_us })
+    }
+
+    pub(crate) fn hosted_leader(&self, partition: PartitionId) -> Result<Arc<Hosted<D>>, ErrorBody> {
+        let Some(hosted) = self.hosted(partition) else {
+            let (code, message) = match self.failure(partition) {
+                Some(failure) => (ErrorCode::ReplicaOut, format!("partition {partition}: {}", failure.why)),
+                None => (ErrorCode::NotHere, format!("node {} has no replica of partition {partition}", self.info.id)),
+            };
+            return Err(ErrorBody::new(code, message));
+        };
+        if !hosted.replica.leads() {
+            let message = format!("node {} does not lead partition {partition}", self.info.id);
+            return Err(ErrorBody {
+                leader: hosted.replica.heard_leader(),
+                ..ErrorBody::new(ErrorCode::NotLeader, message)
+            });
+        }
+        Ok(hosted)
+    }
+
+    /// Every key must lie in the partition's range: a caller with an old map is told so.
+    fn check_range(&self, partition: PartitionId, batch: &RowBatch, group: &FeatureGroup) -> Result<(), ErrorBody> {
+        let state = self.state();
+        let Some(set) = state.map.set(group.set) else {
+            return Err(ErrorBody::new(ErrorCode::NotHere, format!("partition set {} is not in the map", group.set)));
+        };
+        let types = group.entity.key_types();
+        for row in 0..batch.rows() {
+            let prefix = key_prefix(&types, batch.key(row), usize::from(group.entity.partition_by));
+            let prefix = prefix.map_err(|e| ErrorBody::new(ErrorCode::BadKey, format!("row {row}: {e}")))?;
+            let owner = set.partition_of(partition_hash(prefix)).map(|p| p.id);
+            if owner != Some(partition) {
+                let message = format!("row {row} of the batch belongs to partition {owner:?}, not {partition}");
+                return Err(ErrorBody::new(ErrorCode::NotHere, message));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn schema_not_ready(message: String) -> ErrorBody {
+    ErrorBody { retry_after_ms: 20, ..ErrorBody::new(ErrorCode::SchemaNotReady, message) }
+}
+
+/// A group as a partition knows it, if that is enough for a batch.
+fn fitting<'a>(known: &'a [FeatureGroup], batch: &RowBatch) -> Option<&'a FeatureGroup> {
+    known.iter().find(|group| group.id == batch.group() && group.schema_version >= batch.schema_version())
+}
+
+/// As of values, of the defaults of Json features.
+pub(crate) fn check_json_defaults(definitions: &[Definition]) -> Result<(), ErrorBody> {
+    let groups = definitions.iter().filter_map(|definition| match definition {
+        Definition::Group(group) => Some(group),
+        _ => None,
+    });
+    for feature in groups.flat_map(|group| &group.features).filter(|feature| feature.ty == FeatureType::Json) {
+        let parsed = feature.default.as_ref().map(|bytes| serde_json::from_slice::<serde::de::IgnoredAny>(bytes));
+        if let Some(Err(error)) = parsed {
+            let message = format!("the default of feature {}: not JSON: {error}", feature.name);
+            return Err(ErrorBody::new(ErrorCode::BadRequest, message));
+        }
+    }
+    Ok(())
+}
+
+/// Values of Json features must be JSON: the store keeps them as text and never looks again.
+fn check_json(batch: &RowBatch, group: &FeatureGroup) -> Result<(), ErrorBody> {
+    for (at, column) in batch.columns().iter().enumerate().filter(|(_, column)| column.ty == FeatureType::Json) {
+        for row in 0..batch.rows() {
+            let Some(bytes) = batch.value(at, row) else { continue };
+            if let Err(error) = serde_json::from_slice::<serde::de::IgnoredAny>(bytes) {
+                let name = &group.features[usize::from(column.feature)].name;
+                let message = format!("row {row}, feature {name}: not JSON: {error}");
+                return Err(ErrorBody::new(ErrorCode::BadValue, message));
+            }
+        }
+    }
+    Ok(())
+}
