@@ -1,13 +1,14 @@
-//! The node and the command line of Stoa: it wires the other crates together, and owns sockets, files and clocks.
+//! Runs a [`node`] on a real machine: configuration, certificates, the HTTP API, the console and local clusters. It owns
+//! sockets, files and clocks. Subcommands are in `stoa-cli`.
 //!
-//! Start reading at [`node`] (what a process of the cluster is), then [`cli`] (what a person types).
+//! Start at [`config`], then `machine`.
 
-mod api_key;
+pub mod api_key;
 pub mod certs;
 pub mod cli;
 pub mod config;
 pub mod demo;
-mod dev;
+pub mod dev;
 mod http;
 pub mod local_cluster;
 mod machine;

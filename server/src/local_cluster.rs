@@ -402,7 +402,7 @@ impl LocalCluster {
 }
 
 /// What there is to say of the device of `dir`: a node takes no writes without its reserve, and so forms nothing.
-pub(crate) fn lack_of_room(dir: &Path, nodes: usize) -> String {
+pub fn lack_of_room(dir: &Path, nodes: usize) -> String {
     let free = rustix::fs::statvfs(dir).map_or(u64::MAX, |found| found.f_bavail * found.f_frsize);
     let reserve = WalOptions::default().reserve_bytes * nodes as u64;
     match free < reserve {

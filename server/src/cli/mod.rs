@@ -1,43 +1,16 @@
-//! The command line: one subcommand a file.
+//! Command-line building blocks shared by `stoa-cli`, the benchmarks and the tests: connection options, key parsing, logging
+//! and running a node.
 
-mod apply;
-mod audit;
-mod certificate;
-mod completions;
 mod connect;
-mod delete;
-mod describe;
-mod drop;
-mod export;
-mod facts;
-mod files;
-mod get;
-mod import;
-mod key;
-mod keys;
-mod lineage;
-mod list;
-mod load;
+pub mod keys;
 mod log;
-mod memory;
 mod node;
-mod partition;
-mod plan;
-mod quotas;
-mod replica;
-mod search;
-mod status;
-mod values;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use futures_util::future::LocalBoxFuture;
-
-use crate::dev::DevCommand;
 pub use crate::machine::{Heap, begin_in_small_pages, keep_code_in_memory};
 pub use connect::Connect;
 pub use keys::parse_key;
@@ -48,32 +21,7 @@ pub use node::NodeCommand;
 const LAST_WORDS_LIMIT: Duration = Duration::from_secs(2);
 
 /// What the log holds unless `STOA_LOG` says otherwise.
-const LOG_FILTER: &str = "warn,stoa=info,openraft=error";
-
-/// The same for three nodes in one terminal, whose lines would bury what a person has to read.
-const DEV_LOG_FILTER: &str = "error,openraft=off";
-
-/// The `stoa` program: reads the command line and runs what it says. The whole of it, so that a program of another
-/// package (the one that the end-to-end tests start) is the same program.
-pub fn main() -> ExitCode {
-    main_of("")
-}
-
-/// As [`main`], for a program that was built from `commit`; empty if that is not known.
-pub fn main_of(commit: &str) -> ExitCode {
-    begin_in_small_pages();
-    let release = env!("CARGO_PKG_VERSION");
-    let version = if commit.is_empty() { release.to_owned() } else { format!("{release} ({commit})") };
-    let cli = Cli::from_arg_matches(&Cli::command().version(&*version.leak()).get_matches())
-        .unwrap_or_else(|error| error.exit());
-    let kept = matches!(cli.command, Command::Node(_)).then(keep_code_in_memory);
-    logged_above(cli.log_filter(), || {
-        if let Some(Err(error)) = kept {
-            tracing::info!(%error, "the program's code is not locked in memory: allow the process to lock 256 MiB");
-        }
-        cli.run()
-    })
-}
+pub const LOG_FILTER: &str = "warn,stoa=info,openraft=error";
 
 /// Runs a command, whose number is the exit status, with a log on standard error (filtered by `STOA_LOG`) that never waits for
 /// its reader.
@@ -81,7 +29,8 @@ pub fn logged(command: impl FnOnce() -> anyhow::Result<u8>) -> ExitCode {
     logged_above(LOG_FILTER, command)
 }
 
-fn logged_above(filter: &str, command: impl FnOnce() -> anyhow::Result<u8>) -> ExitCode {
+/// Like [`logged`], with another default filter.
+pub fn logged_above(filter: &str, command: impl FnOnce() -> anyhow::Result<u8>) -> ExitCode {
     let filter = tracing_subscriber::EnvFilter::try_from_env("STOA_LOG")
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new(filter));
     let log = Log::start();
@@ -106,138 +55,4 @@ fn logged_above(filter: &str, command: impl FnOnce() -> anyhow::Result<u8>) -> E
     };
     log.flush(LAST_WORDS_LIMIT);
     code
-}
-
-/// Stoa, a distributed in-memory columnar feature store.
-#[derive(Debug, Parser)]
-#[command(name = "stoa", version, about, max_term_width = 100)]
-pub struct Cli {
-    #[command(subcommand)]
-    command: Command,
-}
-
-#[derive(Debug, Subcommand)]
-enum Command {
-    /// Run a cluster of three nodes on this machine, to try Stoa and to build against it.
-    Dev(DevCommand),
-    /// Run a node of a cluster.
-    Node(NodeCommand),
-    /// Take projects, entities, groups, grants and views from YAML files into the catalog.
-    Apply(apply::ApplyCommand),
-    /// Show what `apply` would change.
-    Plan(plan::PlanCommand),
-    /// Write what the catalog has as YAML files.
-    Export(export::ExportCommand),
-    /// Turn the definitions of Hopsworks or Feast into YAML for `plan` and `apply`.
-    Import(import::ImportCommand),
-    /// Load a Parquet or CSV file into a feature group.
-    Load(load::LoadCommand),
-    /// Read a feature view.
-    Get(get::GetCommand),
-    /// Delete rows of a feature group by their keys.
-    Delete(delete::DeleteCommand),
-    /// Take a view, a feature group or a grant out of the catalog.
-    Drop(drop::DropCommand),
-    /// Make, list and delete keys that stand for a role in a project.
-    #[command(subcommand)]
-    Key(key::KeyCommand),
-    /// Show and check who changed what.
-    #[command(subcommand)]
-    Audit(audit::AuditCommand),
-    /// Make the certificate of another client of a local cluster.
-    Certificate(certificate::CertificateCommand),
-    /// Find features, groups, views, entities and projects by words.
-    Search(search::SearchCommand),
-    /// Follow features from their sources to the models that read them.
-    Lineage(lineage::LineageCommand),
-    /// List projects, entities, feature groups and views.
-    List(list::ListCommand),
-    /// Show a group or view: its features, its rows and how fresh they are, who reads it.
-    Describe(describe::DescribeCommand),
-    /// Show nodes, zones, partitions, leaders and lag.
-    Status(status::StatusCommand),
-    /// Replace replicas that are damaged or lost, one by one or all of a node.
-    #[command(subcommand)]
-    Replica(replica::ReplicaCommand),
-    /// List, split and merge partitions.
-    #[command(subcommand)]
-    Partition(partition::PartitionCommand),
-    /// Print what a shell needs to complete this command line.
-    Completions(completions::CompletionsCommand),
-    /// Show what Stoa is for: three zones, real features, a ranking workload, and the loss of a zone.
-    Demo(crate::demo::DemoCommand),
-}
-
-impl Cli {
-    fn log_filter(&self) -> &'static str {
-        if matches!(self.command, Command::Dev(_)) { DEV_LOG_FILTER } else { LOG_FILTER }
-    }
-
-    /// Runs the command; the number is the exit status.
-    pub fn run(self) -> anyhow::Result<u8> {
-        match self.command {
-            Command::Dev(command) => tokio::runtime::Runtime::new()?.block_on(command.run()),
-            Command::Node(command) => command.run(),
-            Command::Apply(command) => finish(Box::pin(command.run())),
-            Command::Audit(command) => finish(Box::pin(command.run())),
-            Command::Key(command) => finish(Box::pin(command.run())),
-            Command::Certificate(command) => command.run(),
-            Command::Plan(command) => finish(Box::pin(command.run())),
-            Command::Export(command) => finish(Box::pin(command.run())),
-            Command::Import(command) => command.run(),
-            Command::Search(command) => finish(Box::pin(command.run())),
-            Command::Lineage(command) => finish(Box::pin(command.run())),
-            Command::Load(command) => finish(Box::pin(command.run())),
-            Command::Get(command) => finish(Box::pin(command.run())),
-            Command::Delete(command) => finish(Box::pin(command.run())),
-            Command::Drop(command) => finish(Box::pin(command.run())),
-            Command::List(command) => finish(Box::pin(command.run())),
-            Command::Describe(command) => finish(Box::pin(command.run())),
-            Command::Status(command) => finish(Box::pin(command.run())),
-            Command::Replica(command) => finish(Box::pin(command.run())),
-            Command::Partition(command) => finish(Box::pin(command.run())),
-            Command::Completions(command) => command.run(),
-            Command::Demo(command) => finish(Box::pin(command.run())),
-        }
-    }
-}
-
-fn finish(command: LocalBoxFuture<'_, anyhow::Result<u8>>) -> anyhow::Result<u8> {
-    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?.block_on(command)
-}
-
-/// Prints a result. Nobody reading on (`stoa get … | head -1`) is no fault; output that cannot be written is one.
-pub(crate) fn say(text: &str) -> anyhow::Result<()> {
-    say_to(&mut std::io::stdout().lock(), text)
-}
-
-fn say_to(out: &mut impl std::io::Write, text: &str) -> anyhow::Result<()> {
-    match writeln!(out, "{text}").and_then(|()| out.flush()) {
-        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
-            Err(anyhow::Error::new(error).context("writing to standard output"))
-        }
-        _ => Ok(()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    struct Refuses(std::io::ErrorKind);
-
-    impl std::io::Write for Refuses {
-        fn write(&mut self, _bytes: &[u8]) -> std::io::Result<usize> {
-            Err(self.0.into())
-        }
-        fn flush(&mut self) -> std::io::Result<()> {
-            Ok(())
-        }
-    }
-
-    #[test]
-    fn a_reader_that_has_seen_enough_is_no_fault_and_a_full_disk_is() {
-        assert!(say_to(&mut Refuses(std::io::ErrorKind::BrokenPipe), "text").is_ok());
-        assert!(say_to(&mut Refuses(std::io::ErrorKind::StorageFull), "text").is_err());
-    }
 }

@@ -10,9 +10,7 @@ use stoa_env::{Clock, QuicTransport, RealClock, Transport};
 use stoa_protocol::key::{decode_key, encode_key};
 use stoa_protocol::{FeatureGroup, KeyType, KeyValue, Value};
 
-use super::report::Report;
 use super::shop::{GROUPS, VIEW, VIEW_KEYS};
-use super::writers::Acknowledged;
 use crate::load::{LoadOptions, SourceFile};
 
 /// The place of the group that is written during the run, the products' activity, among [`GROUPS`].
@@ -57,6 +55,14 @@ pub struct Truth {
     households: Vec<i64>,
     products: Vec<i64>,
     stores: Vec<(i64, Vec<i64>)>,
+}
+
+/// A row that was acknowledged: its key, and an event time that no read may fall behind.
+pub struct Acknowledged {
+    /// The canonical key.
+    pub key: Vec<u8>,
+    /// Microseconds since 1970-01-01T00:00:00Z.
+    pub event_time: i64,
 }
 
 impl Truth {
@@ -137,12 +143,12 @@ impl Truth {
 
     /// Reads the rows that were written during the run from every zone, and counts those that are missing, or older than
     /// what was acknowledged.
-    pub(super) async fn compare_acknowledged(
+    pub async fn compare_acknowledged(
         &self,
         clients: &[Client<QuicTransport>],
         acknowledged: &[Acknowledged],
-        report: &mut Report,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<(u64, u64)> {
+        let (mut checked, mut wrong) = (0, 0);
         let written = &self.groups[WRITTEN];
         for client in clients {
             let view = client.view(VIEW).await?;
@@ -159,11 +165,11 @@ impl Truth {
                 let behind = |(at, row): &(usize, &Acknowledged)| {
                     answer.event_time(*at, group).is_none_or(|event_time| event_time < row.event_time)
                 };
-                report.values_checked += rows_written.len() as u64;
-                report.values_wrong += rows_written.iter().enumerate().filter(behind).count() as u64;
+                checked += rows_written.len() as u64;
+                wrong += rows_written.iter().enumerate().filter(behind).count() as u64;
             }
         }
-        Ok(())
+        Ok((checked, wrong))
     }
 
     fn key(&self, group: usize, request: &Request, product: i64) -> anyhow::Result<Vec<u8>> {

@@ -21,7 +21,7 @@ use crate::local_cluster::ZONES;
 use crate::port::Port;
 
 /// The directory, unless another is named.
-pub(crate) const DIR: &str = "stoa-data";
+pub const DIR: &str = "stoa-data";
 
 const MARK: &str = "made-by-stoa-dev";
 
@@ -36,7 +36,7 @@ const EXAMPLE: [(&str, &str); 2] =
 
 /// The cluster of one directory.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub struct Place {
     /// The directory.
     pub dir: PathBuf,
     /// Its nodes.

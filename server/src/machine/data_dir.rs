@@ -17,13 +17,14 @@ const HOLDER_BYTES_MAX: u64 = 32;
 
 /// A data directory that is this process' own until this is dropped.
 #[derive(Debug)]
-pub(crate) struct DataDir {
+pub struct DataDir {
     locked: File,
 }
 
 /// Why a data directory cannot be had.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum DataDirError {
+#[allow(missing_docs, reason = "the messages describe the fields")]
+pub enum DataDirError {
     /// It cannot be made, or not written to.
     #[error("the data directory {}: {source}", path.display())]
     Io { path: PathBuf, source: std::io::Error },
@@ -38,7 +39,7 @@ pub(crate) enum DataDirError {
 
 impl DataDir {
     /// Takes `dir`, which is made if it is missing.
-    pub(crate) fn take(dir: &Path) -> Result<Self, DataDirError> {
+    pub fn take(dir: &Path) -> Result<Self, DataDirError> {
         let io = |source| DataDirError::Io { path: dir.to_owned(), source };
         std::fs::create_dir_all(dir).map_err(io)?;
         let path = dir.join(FILE);
@@ -61,7 +62,7 @@ impl DataDir {
     }
 
     /// Says whose it is. A node does so once it has started: one that is refused changes nothing here.
-    pub(crate) fn sign(&self) {
+    pub fn sign(&self) {
         let mut file = &self.locked;
         // A disk that is full must not keep a node from its start: the number is for people.
         let _not_told = file.set_len(0).and_then(|()| write!(file, "{}", std::process::id()));

@@ -35,7 +35,7 @@ use crate::node::audit::AuditOptions;
 use crate::node::{Fit, Node, NodeOptions, RepartitionOptions, World};
 use certificates::Certificates;
 pub use code::keep_code_in_memory;
-pub(crate) use data_dir::{DataDir, DataDirError};
+pub use data_dir::{DataDir, DataDirError};
 pub use heap::{Heap, begin_in_small_pages};
 
 /// How long an orderly end may take before the process ends anyhow; everything acknowledged is durable.

@@ -38,7 +38,7 @@ enum Line {
 static HEAP: stoa::cli::Heap = stoa::cli::Heap;
 
 fn main() -> ExitCode {
-    let Some(file) = std::env::var_os("STOA_TEST_CLOCK").map(PathBuf::from) else { return stoa::cli::main() };
+    let Some(file) = std::env::var_os("STOA_TEST_CLOCK").map(PathBuf::from) else { return stoa_cli::main() };
     stoa::cli::begin_in_small_pages();
     let Line::Node(node) = Line::parse();
     let clock = Arc::new(WrongCalendar(AtomicI64::new(0)));

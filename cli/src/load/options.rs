@@ -5,7 +5,7 @@ use stoa_files::csv::Delimiter;
 use stoa_files::{DateOrder, DecimalSign};
 use stoa_protocol::Unit;
 
-use crate::load::{ColumnMap, TextOptions};
+use stoa_load::{ColumnMap, TextOptions};
 
 /// What the user says of the files. Nothing is needed where they tell it themselves.
 #[derive(Debug, Args)]

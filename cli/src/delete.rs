@@ -10,8 +10,8 @@ use stoa_protocol::fate::KeyFate;
 use stoa_protocol::text::timestamp;
 use stoa_protocol::{KeyType, KeyValue};
 
-use super::keys::{KEYS_HELP, parse_key, parse_keys};
 use super::{Connect, say, values};
+use stoa::cli::keys::{KEYS_HELP, parse_key, parse_keys};
 
 /// How long the whole of one question or deletion may take.
 const DELETE_DEADLINE: Duration = Duration::from_secs(10);

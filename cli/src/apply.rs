@@ -10,7 +10,7 @@ use stoa_protocol::versions::CATALOG_VERSION;
 
 use super::files::Files;
 use super::{Connect, say};
-use crate::definitions::{Changes, Delete};
+use stoa_definitions::{Changes, Delete};
 
 /// An election, and a machine that has much else to do, end earlier.
 const APPLY_DEADLINE: Duration = Duration::from_secs(30);

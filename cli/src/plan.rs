@@ -4,7 +4,7 @@ use clap::Args;
 
 use super::files::Files;
 use super::{Connect, say};
-use crate::definitions::Changes;
+use stoa_definitions::Changes;
 
 /// The exit status of `--check` if something would change.
 const WOULD_CHANGE: u8 = 3;

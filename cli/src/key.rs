@@ -103,9 +103,9 @@ impl CreateCommand {
     async fn adopt(self) -> anyhow::Result<u8> {
         let (project, mut line) = (project_of(&self.connect)?, String::new());
         std::io::stdin().read_line(&mut line).context("reading the key from standard input, as UTF-8")?;
-        let whole = crate::api_key::of_hopsworks(line.trim_start_matches('\u{feff}').trim())
+        let whole = stoa::api_key::of_hopsworks(line.trim_start_matches('\u{feff}').trim())
             .context("standard input has no key of Hopsworks, which is 16 letters, a dot and a secret")?;
-        let key = crate::api_key::record(&whole, project, self.name, self.role.into(), self.days);
+        let key = stoa::api_key::record(&whole, project, self.name, self.role.into(), self.days);
         let done = format!("adopted under the prefix {}", key.prefix);
         self.connect.client().await?.keys(&KeysRequest::Add(key)).await?;
         say(&done)?;
@@ -114,7 +114,7 @@ impl CreateCommand {
 
     async fn run(self) -> anyhow::Result<u8> {
         let project = project_of(&self.connect)?;
-        let (whole, key) = crate::api_key::make(project, self.name, self.role.into(), self.days);
+        let (whole, key) = stoa::api_key::make(project, self.name, self.role.into(), self.days);
         self.connect.client().await?.keys(&KeysRequest::Add(key)).await?;
         say(&whole)?;
         Ok(0)

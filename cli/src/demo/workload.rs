@@ -12,8 +12,8 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use super::report::{PhaseReport, Report};
-use super::shop::VIEW;
-use super::truth::Truth;
+use stoa::demo::shop::VIEW;
+use stoa::demo::truth::Truth;
 
 /// Candidate products of a request.
 const CANDIDATES: usize = 100;

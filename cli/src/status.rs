@@ -14,7 +14,7 @@ use stoa_protocol::message::RoomAnswer;
 use stoa_protocol::{ClusterMap, NodeId};
 
 use super::{Connect, memory, quotas, say};
-use crate::survey::{Nodes, ask, by_partition, lacks, moves, serves};
+use stoa::survey::{Nodes, ask, by_partition, lacks, moves, serves};
 
 const STATUS_DEADLINE: Duration = Duration::from_secs(2);
 /// Between two looks at a cluster that is waited for.

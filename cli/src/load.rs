@@ -18,7 +18,7 @@ use self::options::ReadingArgs;
 use self::preview::Previewed;
 use self::report::Ended;
 use super::{Connect, say};
-use crate::load::{self, LoadFailure, LoadReport, LoadRequest, OnBad, OpenLoad, Progress, UnknownColumns};
+use stoa_load::{self as load, LoadFailure, LoadReport, LoadRequest, OnBad, OpenLoad, Progress, UnknownColumns};
 
 /// The exit status when bad rows were left out and the user wants to be told so.
 const ROWS_LEFT_OUT: u8 = 3;

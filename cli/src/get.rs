@@ -12,8 +12,8 @@ use stoa_protocol::KeyValue;
 use stoa_protocol::fate::KeyFate;
 use stoa_protocol::text::timestamp;
 
-use super::keys::{KEYS_HELP, parse_keys};
 use super::{Connect, say, values};
+use stoa::cli::keys::{KEYS_HELP, parse_keys};
 
 /// How long the reason of a (NotFound) may take to be found.
 const REASON_LIMIT: Duration = Duration::from_millis(500);

@@ -12,8 +12,8 @@ use stoa_protocol::text::{self, timestamp};
 use stoa_protocol::{FeatureGroup, KeyValue, Value};
 
 use super::report::{self, Ended};
-use crate::cli::values;
-use crate::load::{LoadError, LoadFailure, LoadRow, OnBad, Preview};
+use crate::values;
+use stoa_load::{LoadError, LoadFailure, LoadRow, OnBad, Preview};
 
 /// Letters of a value that are shown to people.
 const LETTERS_MAX: usize = 60;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 use stoa_protocol::Value as Stamp;
 
-use crate::load::{LoadFailure, LoadReport};
+use stoa_load::{LoadFailure, LoadReport};
 
 /// The end of one file's load.
 pub(super) struct Ended {

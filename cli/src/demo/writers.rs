@@ -13,7 +13,7 @@ use stoa_protocol::{FeatureGroup, PartitionId, RowBatchBuilder, Value};
 use tokio::task::JoinHandle;
 
 use super::report::Report;
-use super::truth::Truth;
+use stoa::demo::truth::{Acknowledged, Truth};
 
 /// Rows that each stream writes again and again.
 const ROWS: usize = 10;
@@ -32,13 +32,6 @@ struct Written {
     event_time: i64,
 }
 
-/// A row that was acknowledged: its key, and an event time that no read may fall behind.
-pub struct Acknowledged {
-    /// The canonical key.
-    pub key: Vec<u8>,
-    /// Microseconds since 1970-01-01T00:00:00Z.
-    pub event_time: i64,
-}
 /// A row's key and values.
 type KeyAndValues = (Vec<u8>, Vec<Value>);
 

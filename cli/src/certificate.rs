@@ -6,8 +6,8 @@ use clap::Args;
 use stoa_env::{Clock, RealClock};
 
 use super::say;
-use crate::certs::ensure_local;
-use crate::dev;
+use stoa::certs::ensure_local;
+use stoa::dev;
 
 /// Makes the certificate of a client, signed by the authority of a local cluster: what the projects of a catalog call a principal. One that
 /// is there is left as it is.

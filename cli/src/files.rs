@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use stoa_protocol::catalog::Definition;
 
-use crate::definitions::{Delete, load_files};
+use stoa_definitions::{Delete, load_files};
 
 /// Which files, and whether what is in none of them goes.
 #[derive(Debug, Args)]

@@ -12,7 +12,7 @@ use stoa_protocol::repartition::{Part, Repartition, Stage};
 use stoa_protocol::{PartitionId, PartitionSetId};
 
 use super::{Connect, say};
-use crate::survey;
+use stoa::survey;
 
 const DEADLINE: Duration = Duration::from_secs(10);
 /// Between two looks at a split or merge.

@@ -9,7 +9,7 @@ use stoa_protocol::about::{About, DefinitionId, Subject};
 use stoa_protocol::catalog::Definition;
 
 use super::{Connect, say};
-use crate::definitions::write_definition;
+use stoa_definitions::write_definition;
 
 /// Writes what the catalog has as files that `stoa apply` takes, for a start in Git: a directory for each project, a file for each group
 /// and view, and one for each entity.

@@ -10,7 +10,7 @@ use serde_json::Value;
 use stoa_protocol::access::{AuditChain, AuditRequest};
 
 use super::{Connect, say};
-use crate::node::audit::check_line;
+use stoa_node::audit::check_line;
 
 const DEADLINE: Duration = Duration::from_secs(10);
 

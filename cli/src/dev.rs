@@ -1,0 +1,171 @@
+//! `stoa dev`: a cluster of three nodes in three zones, in this process, for a person who tries or builds something.
+//!
+//! The nodes are those of `stoa node`, with sockets, certificates and files of their own. They share one process, so that one
+//! Ctrl-C ends all; what a lost zone does is shown by `stoa demo`.
+
+use std::io;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use clap::Args;
+use futures_util::future::{join_all, select_all, try_join_all};
+use stoa_client::Client;
+use stoa_env::{Clock, RealClock};
+
+use crate::say;
+use stoa::config::{Config, HttpConfig};
+use stoa::dev::{DIR, DataDir, DataDirError, DevNode, Place};
+use stoa::local_cluster::lack_of_room;
+
+/// How long the cluster may take until it answers.
+const FORM_LIMIT: Duration = Duration::from_secs(60);
+/// How often it is asked whether it does.
+const ASK_EVERY: Duration = Duration::from_millis(20);
+const HTTP_PORT: u16 = 8080;
+
+/// Runs a cluster on this machine until Ctrl-C; its data stays for the next time.
+#[derive(Debug, Args)]
+pub struct DevCommand {
+    /// Where the cluster keeps its data; commands that run beside that directory find it by themselves.
+    #[arg(long, default_value = DIR)]
+    dir: PathBuf,
+    /// Throw away what the cluster holds, and begin anew.
+    #[arg(long)]
+    fresh: bool,
+    /// The port of the console and the REST interface, on loopback; unless given 8080, or a free one if that is taken.
+    #[arg(long, value_name = "PORT")]
+    http: Option<u16>,
+    /// Ask for a key at that port. Else every user of this machine may do anything there with projects that state no access.
+    #[arg(long)]
+    no_guests: bool,
+}
+
+impl DevCommand {
+    /// Runs the cluster.
+    pub async fn run(self) -> anyhow::Result<u8> {
+        let mine = DataDir::take(&self.dir).map_err(|error| match error {
+            DataDirError::InUse { holder, .. } => anyhow::anyhow!(
+                "a cluster runs in {} already (process {holder}); use it from another terminal, or end it there with Ctrl-C",
+                self.dir.display()
+            ),
+            other => other.into(),
+        })?;
+        mine.sign();
+        if self.fresh {
+            Place::clear(&self.dir)?;
+        }
+        let found = Place::open(&self.dir)?;
+        let is_new = found.is_none();
+        let place = found.map_or_else(|| Place::create(&self.dir), Ok)?;
+        let starts = place
+            .nodes
+            .iter()
+            .map(|config| async { self.start(config).await.with_context(|| format!("starting node {}", config.node)) });
+        let nodes = try_join_all(starts).await?;
+        let ended = tokio::select! {
+            biased;
+            ended = run(&place, &nodes, is_new) => ended,
+            signal = told_to_end() => signal,
+        };
+        join_all(nodes.into_iter().map(DevNode::stop)).await;
+        ended.map(|()| 0)
+    }
+
+    /// The first node has a port for guests, unless somebody has given it one in its configuration.
+    async fn start(&self, config: &Config) -> anyhow::Result<DevNode> {
+        let on = |port| async move {
+            let listen = (Ipv4Addr::LOCALHOST, port).into();
+            let http = HttpConfig {
+                listen,
+                tls: None,
+                guests: !self.no_guests,
+                open_metrics: None,
+                drain_s: 0,
+                login: None,
+                rondb: false,
+            };
+            let config =
+                Config { http: config.http.clone().or((config.node.0 == 1).then_some(http)), ..config.clone() };
+            DevNode::start(&config).await
+        };
+        match on(self.http.unwrap_or(HTTP_PORT)).await {
+            Err(error)
+                if self.http.is_none()
+                    && error
+                        .downcast_ref::<io::Error>()
+                        .is_some_and(|error| error.kind() == io::ErrorKind::AddrInUse) =>
+            {
+                on(0).await
+            }
+            started => started,
+        }
+    }
+}
+
+/// Waits for the cluster, says so, and watches its nodes; comes back only if something is wrong.
+async fn run(place: &Place, nodes: &[DevNode], is_new: bool) -> anyhow::Result<()> {
+    let fatal = async { select_all(nodes.iter().map(DevNode::wait_fatal)).await.0 };
+    let ready = async {
+        wait_until_it_answers(place).await?;
+        say(&next_steps(place, nodes[0].url(), is_new))?;
+        std::future::pending::<anyhow::Result<()>>().await
+    };
+    tokio::select! {
+        biased;
+        why = fatal => bail!(why),
+        failed = ready => failed,
+    }
+}
+
+async fn told_to_end() -> anyhow::Result<()> {
+    let mut term = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
+    tokio::select! {
+        biased;
+        _ = term.recv() => {}
+        ended = tokio::signal::ctrl_c() => ended?,
+    }
+    Ok(())
+}
+
+async fn wait_until_it_answers(place: &Place) -> anyhow::Result<()> {
+    let credentials = stoa_client::credentials(place.certs(), "admin")?;
+    let start = RealClock.boot();
+    loop {
+        let Err(error) = Client::connect(place.seeds(), place.zone(), "", credentials.clone()).await else {
+            return Ok(());
+        };
+        if RealClock.boot().since(start) > FORM_LIMIT {
+            let room = lack_of_room(&place.dir, place.nodes.len());
+            return Err(error).with_context(|| format!("the cluster did not answer within {FORM_LIMIT:?}{room}"));
+        }
+        tokio::time::sleep(ASK_EVERY).await;
+    }
+}
+
+/// What a person would type next, as it can be typed.
+fn next_steps(place: &Place, url: Option<String>, is_new: bool) -> String {
+    let (dir, seeds) = (place.dir.display(), place.seeds());
+    let addrs: Vec<String> = seeds.iter().map(ToString::to_string).collect();
+    let mut text = format!("Three nodes in three zones run here ({}); their data is in {dir}.\n", addrs.join(", "));
+    text.extend(url.map(|url| format!("The console is at {url} and the REST interface at {url}/docs\n")));
+    let other = if place.dir == Path::new(DIR) { String::new() } else { other_place(place) };
+    if is_new {
+        text += &format!(
+            "\nIn another terminal, in this directory:\n\n{other}  \
+             stoa apply -f {dir}/example/shop.yaml\n  \
+             stoa load shop/products@1 {dir}/example/products.csv\n  \
+             stoa get shop/rank@1 product_id=1,2,3\n"
+        );
+    } else {
+        text += &format!("\nIn another terminal, in this directory:\n\n{other}  stoa list\n  stoa status\n");
+    }
+    text + "\nCtrl-C ends the cluster and keeps its data; `stoa dev --fresh` begins anew."
+}
+
+/// Commands do not look for a cluster in any directory but the usual one.
+fn other_place(place: &Place) -> String {
+    let seeds: Vec<String> = place.seeds().iter().map(ToString::to_string).collect();
+    format!("  export STOA_CERTS={} STOA_SEEDS={}\n", place.certs().display(), seeds.join(","))
+}

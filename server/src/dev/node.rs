@@ -1,0 +1,37 @@
+//! A node that runs inside the calling process.
+
+use std::sync::Arc;
+
+use futures_util::future::LocalBoxFuture;
+use stoa_env::{QuicTransport, RealClock};
+
+use crate::config::Config;
+use crate::machine::RealNode;
+
+/// A running node. Its futures are boxed so that the generic node is compiled here and not again in each calling crate.
+pub struct DevNode(RealNode<QuicTransport>);
+
+impl DevNode {
+    /// Starts the node.
+    #[inline(never)]
+    pub fn start(config: &Config) -> LocalBoxFuture<'_, anyhow::Result<Self>> {
+        Box::pin(async { RealNode::start(config, Arc::new(RealClock), |_, transport| Ok(transport)).await.map(Self) })
+    }
+
+    /// The URL of its HTTP port, if it has one.
+    pub fn url(&self) -> Option<String> {
+        self.0.url()
+    }
+
+    /// Waits for a fatal error and returns its description.
+    #[inline(never)]
+    pub fn wait_fatal(&self) -> LocalBoxFuture<'_, String> {
+        Box::pin(self.0.wait_fatal())
+    }
+
+    /// Shuts the node down.
+    #[inline(never)]
+    pub fn stop(self) -> LocalBoxFuture<'static, ()> {
+        Box::pin(self.0.stop())
+    }
+}
