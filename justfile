@@ -1,47 +1,47 @@
-# The one interface for whoever works here. Each recipe is plain commands, which the README shows too.
+# Development tasks. Each recipe consists of plain commands that you can also run directly.
 
 # Lists the recipes.
 default:
     @just --list
 
-# What must hold of the text of the code.
+# Checks formatting and lints.
 check:
     cargo fmt --all --check
     cargo clippy --workspace --all-targets -- -D warnings
 
-# Puts right what tools can put right.
+# Applies automatic formatting and lint fixes.
 fix:
     cargo fmt --all
     cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 
-# All tests.
+# Runs all tests.
 test:
     cargo test --workspace
 
-# One run of the whole cluster under a seed.
+# Simulates the whole cluster with the given seed.
 sim SEED:
     cargo run --release -p stoa-sim -- run {{SEED}}
 
-# What one partition in memory costs.
+# Benchmarks one in-memory partition.
 bench:
     cargo run --release -p stoa-bench -- store
 
-# All figures beside their bars, with Redis in the same run. 25 minutes.
+# Compares all benchmarks with their performance targets, and with Redis in the same run. Takes 25 minutes.
 bars:
     cargo run --release -p stoa-bench -- bars --json bars.json
 
-# What the hot parts cost in instructions, beside the committed baseline. Needs valgrind.
+# Compares instruction counts of hot paths with the committed baseline. Needs valgrind.
 count:
     cargo run --release -p stoa-bench -- micro count
 
-# The main job.
+# Runs the demo.
 demo:
     cargo run --release -- demo
 
-# What must hold before a change lands.
+# Runs the checks required before merging.
 ci:
     .ci/run
 
-# What takes longer than that: full optimisation, more seeds, every planted bug.
+# Runs the slower checks: full optimisation, more seeds, every injected bug.
 full:
     .ci/full

@@ -1,6 +1,6 @@
-# Copy to .github/workflows/ of a repository whose directory `definitions` holds what `stoa export definitions` has written. It needs the
-# addresses of nodes in the variable STOA_SEEDS, and certificates in the secrets STOA_CA, STOA_CERT and STOA_KEY. `runs-on` is a runner
-# that reaches the cluster and has the program.
+# Copy to .github/workflows/ in a repository whose `definitions` directory was created by `stoa export definitions`.
+# Put the node addresses in the variable STOA_SEEDS, and certificates in the secrets STOA_CA, STOA_CERT and STOA_KEY.
+# `runs-on` must select a runner that can reach the cluster and has the `stoa` binary.
 name: definitions
 
 on:
@@ -10,12 +10,12 @@ on:
     branches: [main]
     paths: [definitions/**]
 
-# A pull request does not wait for another one, and none takes the place of what is to be applied.
+# One concurrency group per ref, so pull requests neither block each other nor cancel a pending apply.
 concurrency: definitions-${{ github.ref }}
 
 defaults:
   run:
-    shell: bash   # ends a step if any command of a pipe fails
+    shell: bash   # fails the step if any command in a pipeline fails
 
 jobs:
   definitions:

@@ -1,5 +1,5 @@
 # promtool test rules alerts.test.yml
-# Each alert fires for the node `ill` once it has waited, and not for `well`, which is within the bound.
+# Each alert fires for the node `ill` after its `for` duration, and not for `well`, which is within the threshold.
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 tests:
@@ -14,8 +14,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: stoa, instance: ill}
             exp_annotations:
-              summary: ill does not answer.
-              description: Bring the node back, or replace it with `stoa replica replace`, before a second one goes.
+              summary: ill is not responding.
+              description: Restore the node, or replace it with `stoa replica replace`, before a second node fails.
 
   - interval: 1m
     input_series:
@@ -28,8 +28,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: stoa, instance: ill}
             exp_annotations:
-              summary: ill does not serve its share.
-              description: Ask its /readyz why, and stop no other node until it does.
+              summary: ill is not ready.
+              description: Check its /readyz for the reason. Do not stop another node until it is ready.
 
   - interval: 1m
     input_series:
@@ -44,8 +44,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: stoa, instance: ill}
             exp_annotations:
-              summary: Replicas of ill hear no leader.
-              description: Bring the other nodes or the network back, and replace nothing.
+              summary: Replicas on ill have no contact with a leader.
+              description: Restore the other nodes or the network. Do not replace any replicas.
 
   - interval: 1m
     input_series:
@@ -58,8 +58,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: stoa, instance: ill}
             exp_annotations:
-              summary: Replicas of ill are out, behind or cut off.
-              description: Read the cause in `stoa status`, and replace those that stay damaged.
+              summary: Replicas on ill have failed, are catching up, or cannot reach their peers.
+              description: Check `stoa status` for the cause, and replace replicas that do not recover.
 
   - interval: 1m
     input_series:
@@ -86,8 +86,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: stoa, instance: ill}
             exp_annotations:
-              summary: ill applies writes more slowly than they come.
-              description: Slow the loads down with a quota, or give the node more cores.
+              summary: ill applies writes more slowly than they arrive.
+              description: Throttle bulk loads with a quota, or give the node more cores.
 
   - interval: 1m
     input_series:
@@ -101,7 +101,7 @@ tests:
           - exp_labels: {severity: warning, job: stoa}
             exp_annotations:
               summary: Replicas have been moving for an hour.
-              description: See in `stoa status` what they wait for, and bring that back or run `stoa replica abort`.
+              description: Check `stoa status` for what the moves are waiting on. Restore it or run `stoa replica abort`.
 
   - interval: 1m
     input_series:
@@ -115,8 +115,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: stoa, instance: ill, code: NoQuorum}
             exp_annotations:
-              summary: Requests fail at ill with NoQuorum.
-              description: Look for lost nodes in `stoa status`, then for slow disks and deadlines that are too short.
+              summary: Requests are failing on ill with NoQuorum.
+              description: Check `stoa status` for failed nodes, then look for slow disks and deadlines that are too short.
 
   - interval: 1m
     input_series:
@@ -129,8 +129,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: stoa, instance: ill, code: LogFailed}
             exp_annotations:
-              summary: ill answers with LogFailed.
-              description: Read the cause in the node's log, check its disk, and restart it.
+              summary: ill is returning LogFailed.
+              description: Find the cause in the node's log, check its disk, and restart it.
 
   - interval: 1m
     input_series:
@@ -143,8 +143,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: stoa, instance: ill, code: Overloaded}
             exp_annotations:
-              summary: ill turns requests away.
-              description: Give the busiest project a quota, or the node more cores.
+              summary: ill is overloaded and rejecting requests.
+              description: Set a quota on the busiest project, or give the node more cores.
 
   - interval: 1m
     input_series:
@@ -160,8 +160,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: stoa, instance: ill}
             exp_annotations:
-              summary: More than 1 % of API requests fail at ill.
-              description: Find the route on the dashboard, and the cause in the `detail` of its answers.
+              summary: More than 1% of API requests are failing on ill.
+              description: Find the route on the dashboard, and the cause in the `detail` field of its responses.
 
   - interval: 1m
     input_series:
@@ -178,7 +178,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: stoa, instance: ill}
             exp_annotations:
-              summary: More than 1 % of local reads take over 10 ms at ill.
+              summary: More than 1% of local reads take over 10 ms on ill.
               description: Find the view on the dashboard, and check that the node has free cores and CAP_SYS_NICE.
 
   - interval: 1m
@@ -198,7 +198,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: stoa, instance: ill}
             exp_annotations:
-              summary: More than 10 % of reads at ill may be over 5 s behind.
+              summary: More than 10% of reads on ill may be stale by over 5 s.
               description: Check the network between this node and the other zones.
 
   - interval: 1m
@@ -216,8 +216,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: stoa, instance: ill}
             exp_annotations:
-              summary: More than 1 % of the log's syncs take over 50 ms at ill.
-              description: Take other work off the device of `data_dir`, or use a faster one.
+              summary: More than 1% of write-ahead log fsyncs take over 50 ms on ill.
+              description: Move other workloads off the disk that holds `data_dir`, or use a faster disk.
 
   - interval: 1m
     input_series:
@@ -232,8 +232,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: stoa, instance: ill}
             exp_annotations:
-              summary: ill refuses writes, as its log or device is full.
-              description: Make room under `data_dir`, or raise `log.live_mib_max`.
+              summary: ill is rejecting writes because its write-ahead log or disk is full.
+              description: Free disk space under `data_dir`, or raise `log.live_mib_max`.
 
   - interval: 1m
     input_series:
@@ -248,8 +248,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: stoa, instance: ill}
             exp_annotations:
-              summary: ill uses over 85 % of its memory.
-              description: See in `stoa status --memory` which group grows, and plan for more memory.
+              summary: ill uses over 85% of its memory.
+              description: Check `stoa status --memory` for the feature group that is growing, and plan for more memory.
 
   - interval: 1m
     input_series:
@@ -262,8 +262,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: stoa, instance: ill, code: MemoryFull}
             exp_annotations:
-              summary: ill refuses writes, as a node's memory is full.
-              description: Give the node that `stoa status` shows as full more memory, or `stoa drop` a group that nobody needs.
+              summary: ill is rejecting writes because a node's memory is full.
+              description: Add memory to the node that `stoa status` shows as full, or `stoa drop` an unused feature group.
 
   - interval: 1m
     input_series:
@@ -276,8 +276,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: stoa, instance: ill}
             exp_annotations:
-              summary: The certificate of ill, or its authority, ends within 14 days.
-              description: Put new files in the place of the old ones, which needs no restart.
+              summary: The node or CA certificate on ill expires within 14 days.
+              description: Replace the certificate files. No restart is needed.
 
   - interval: 1m
     alert_rule_test:
@@ -287,5 +287,5 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: stoa}
             exp_annotations:
-              summary: Prometheus knows no node of Stoa.
-              description: List the nodes in a scrape job that is called stoa.
+              summary: Prometheus has no Stoa targets.
+              description: List the nodes in a scrape job named stoa.

@@ -6,14 +6,14 @@ global:
 rule_files: [alerts.yml]
 
 scrape_configs:
-  # The alerts know the nodes by this name.
+  # The alert rules select nodes by this job name.
   - job_name: stoa
     scheme: https
     tls_config:
       ca_file: ca.pem
-      # The name that every node's certificate has.
+      # Every node certificate includes this name.
       server_name: node.stoa.internal
-    # The key of any project will do: take one that has no groups.
+    # An API key of any project works. Use a project that has no feature groups.
     authorization: {credentials_file: stoa.key}
     static_configs:
       - targets: ["10.0.1.1:8443", "10.0.2.1:8443", "10.0.3.1:8443"]

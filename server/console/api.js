@@ -19,11 +19,11 @@ export async function send(path, init = {}) {
   const headers = { "Stoa-Deadline-Ms": String(DEADLINE_MS), ...init.headers };
   const signal = AbortSignal.timeout(DEADLINE_MS + 5000);
   const answer = await fetch(`/v1/${path}`, { ...init, headers, signal }).catch(() => {
-    throw new Problem(0, "Check the network, or open the console at another node.");
+    throw new Problem(0, "Check the network, or open the console on another node.");
   });
   if (answer.ok) return answer;
   const told = await answer.json().catch(() => ({}));
-  throw new Problem(answer.status, told.detail ?? `The answer has the status ${answer.status}.`);
+  throw new Problem(answer.status, told.detail ?? `The request failed with status ${answer.status}.`);
 }
 
 /** Integers that JavaScript would round arrive as strings, which the node also takes back.

@@ -30,7 +30,7 @@ export function definitionActions(kind, described, feature) {
   return h(
     "div",
     "row",
-    action("Describe", () => describe(which, described, feature)),
+    action("Edit details", () => describe(which, described, feature)),
     kind === "group" && !feature && action("Add a feature", () => addFeature(which)),
     kind === "group" && action("Grant", () => grant(described, feature)),
     view,
@@ -47,7 +47,7 @@ function describe(which, described, feature) {
   const fields = [
     area("Description", "description", description, 3),
     field("Owner", "owner", { value: owner }),
-    field("Tags", "tags", { value: before.tags }, "Divided by commas"),
+    field("Tags", "tags", { value: before.tags }, "Comma-separated"),
   ];
   return form(fields, "Review", async (values) => {
     // Untouched fields are not written: a feature's owner may be that of its group, and must go on following it.
@@ -79,8 +79,8 @@ function addFeature(which) {
 /** @param {Which} which */
 function deprecate(which) {
   const fields = [
-    field("Ends on", "on", { type: "date", required: true }, "The date ends nothing by itself."),
-    field("Use instead", "use", { placeholder: "project/name@2" }),
+    field("Removal date", "on", { type: "date", required: true }, "Nothing is removed automatically."),
+    field("Replacement", "use", { placeholder: "project/name@2" }),
   ];
   return form(fields, "Review", async ({ on, use }) =>
     review(withFields(await exported(which), { deprecated: { on, use: use || undefined } })),
@@ -99,7 +99,7 @@ function grant(described, feature) {
     });
     return [h("label", "row", box, name), h("code", "", type)];
   });
-  const fields = [field("To project", "to", NAME, "A grant to an open project is one to everybody."), features];
+  const fields = [field("To project", "to", NAME, "A grant to an open project gives everyone access."), features];
   return form(fields, "Review", ({ to }) => review(written({ kind: "grant", project, group, features: [...chosen], to })));
 }
 
@@ -107,8 +107,8 @@ function grant(described, feature) {
 async function drop({ kind, name }) {
   const warning =
     kind === "group"
-      ? "This takes away the group and all its rows. It cannot be undone."
-      : "This takes away the view. The rows of its groups stay.";
+      ? "This deletes the feature group and all its rows. It cannot be undone."
+      : "This deletes the view. The rows of its feature groups are kept.";
   return removal({
     name,
     warning,

@@ -66,7 +66,7 @@ export class Chart {
         );
       }),
     );
-    const nothing = svg("text", { x: (this.#width + LEFT) / 2, y: 46, "text-anchor": "middle" }, "Nothing measured in this time");
+    const nothing = svg("text", { x: (this.#width + LEFT) / 2, y: 46, "text-anchor": "middle" }, "No data in this time range");
     fill(this.#plot, this.#axes(), lines.length ? lines : nothing, this.#cursor);
     this.#pick(this.#picked);
   }

@@ -8,6 +8,7 @@ import { live, renew } from "./loading.js";
 import { badge, choice, heading, note, prose, section, table } from "./parts.js";
 
 const [CLUSTER_EVERY_MS, TRAFFIC_EVERY_MS] = [3000, 10_000];
+const HEALTH = { serves: "healthy", troubled: "unhealthy", down: "down" };
 
 export function clusterPage() {
   const [title, zones, moves, partitions] = [h("span", "", "Cluster"), h("div", "zones"), h("div"), h("div")];
@@ -22,19 +23,19 @@ export function clusterPage() {
     /** @type {Cluster} */
     const cluster = await ask("cluster");
     last = cluster;
-    fill(title, `Cluster ${cluster.name}, as node ${cluster.asked} sees it`);
+    fill(title, `Cluster ${cluster.name}, as seen by node ${cluster.asked}`);
     renew(words, findings(cluster));
     renew(
       zones,
       [...new Set(cluster.nodes.map((node) => node.zone))].sort().map((name) => zone(name, cluster)),
     );
     const rows = cluster.moves.map((move) => [move.partition, `node ${move.from}`, `node ${move.to}`, move.stage]);
-    renew(moves, rows.length > 0 && section("What is moving", table(["Partition", "From", "To", "Stage"], rows)));
+    renew(moves, rows.length > 0 && section("Replica moves", table(["Partition", "From", "To", "Stage"], rows)));
     showPartitions();
   }
-  const legend = note("Each tile is a replica of a partition; filled ones lead. C holds the catalog.");
+  const legend = note("Each tile is a partition replica. Filled tiles are leaders. C is the metadata group (catalog).");
   return [
-    heading(title, "How things stand"),
+    heading(title, "Cluster status"),
     live(CLUSTER_EVERY_MS, update),
     words,
     moves,
@@ -50,17 +51,17 @@ function findings({ findings, nodes, moves }) {
       h(
         "div",
         `notice ${one.critical ? "down" : "troubled"}`,
-        h("strong", "", prose(one.what), " ", one.critical && badge("requests fail", "down")),
+        h("strong", "", prose(one.what), " ", one.critical && badge("requests failing", "down")),
         h("p", "", prose(one.advice)),
       ),
     );
   const serving = nodes.filter((node) => node.health === "serves").length;
-  const moving = moves.length ? `${count(moves.length, "replica")} on the move.` : "Nothing is moving.";
+  const moving = moves.length ? `${count(moves.length, "replica move")} in progress.` : "No replica moves in progress.";
   return h(
     "div",
     "notice serves",
-    h("strong", "", "All is well"),
-    h("p", "", `${serving} of ${count(nodes.length, "node")} serve. ${moving}`),
+    h("strong", "", "Cluster is healthy"),
+    h("p", "", `${serving} of ${count(nodes.length, "node")} serving. ${moving}`),
   );
 }
 
@@ -79,7 +80,7 @@ function nodeCard(node, partitions) {
   const tiles = partitions.map(({ partition, leader, replicas }, at) => {
     const replica = replicas.find((one) => one.node === node.node);
     if (!replica) return null;
-    const title = `Partition ${partition}: ${replica.trouble ?? replica.health}, ${count(replica.rows, "row")}`;
+    const title = `Partition ${partition}: ${replica.trouble ?? HEALTH[replica.health]}, ${count(replica.rows, "row")}`;
     return h("span", { class: `tile ${replica.health} ${leader === node.node ? "leads" : ""}`, title }, at ? partition : "C");
   });
   const [used, limit] = [node.memory_used_bytes, node.memory_limit_bytes];
@@ -89,7 +90,7 @@ function nodeCard(node, partitions) {
     h(
       "div",
       "",
-      h("div", "row apart", h("strong", "", `Node ${node.node}`), badge(node.health, node.health)),
+      h("div", "row apart", h("strong", "", `Node ${node.node}`), badge(HEALTH[node.health], node.health)),
       h("small", "muted", [node.address, node.pool, node.version].filter(Boolean).join(" · ")),
     ),
     h("div", "tiles", tiles),
@@ -117,7 +118,7 @@ function partitionTable({ partitions }) {
     leader == null ? badge("none", "down") : `node ${leader}`,
     whole(replicas.find((one) => one.node === leader)?.rows ?? null),
     replicas.map((one) => [
-      badge(`node ${one.node}: ${one.trouble ?? one.health}${one.lag ? `, ${whole(one.lag)} behind` : ""}`, one.health),
+      badge(`node ${one.node}: ${one.trouble ?? HEALTH[one.health]}${one.lag ? `, ${whole(one.lag)} behind` : ""}`, one.health),
       " ",
     ]),
   ]);
@@ -127,10 +128,10 @@ function partitionTable({ partitions }) {
 function traffic() {
   const charts = [
     new Chart("Latency", "ms", { latency_p50_ms: "median", latency_p99_ms: "p99" }),
-    new Chart("Requests", "a second", { reads_per_s: "reads" }),
-    new Chart("Errors", "a second", { errors_per_s: "refused or failed" }),
-    new Chart("Freshness", "ms that reads may be behind", { age_p50_ms: "median", age_p99_ms: "p99" }),
-    new Chart("Writes", "a second", { rows_written_per_s: "rows" }),
+    new Chart("Requests", "per second", { reads_per_s: "reads" }),
+    new Chart("Errors", "per second", { errors_per_s: "rejected or failed" }),
+    new Chart("Read staleness", "ms, upper bound", { age_p50_ms: "median", age_p99_ms: "p99" }),
+    new Chart("Writes", "per second", { rows_written_per_s: "rows" }),
   ];
   const missing = note();
   /** @type {Traffic} */
@@ -139,10 +140,10 @@ function traffic() {
   const draw = () => charts.forEach((chart) => chart.show(last, minutes));
   async function update() {
     last = await ask("cluster/traffic");
-    fill(missing, last.nodes_missing.length > 0 && `Without the part of node ${last.nodes_missing.join(", ")}.`);
+    fill(missing, last.nodes_missing.length > 0 && `Missing data from node ${last.nodes_missing.join(", ")}.`);
     draw();
   }
-  const range = choice("Time shown", { 5: "5 min", 15: "15 min", 60: "Last hour" }, "60", (chosen) => {
+  const range = choice("Time range", { 5: "5 min", 15: "15 min", 60: "Last hour" }, "60", (chosen) => {
     minutes = Number(chosen);
     draw();
   });

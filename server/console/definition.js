@@ -18,11 +18,11 @@ export async function definitionPage(kind, name, featureName = "") {
   /** @type {Description} */
   const described = await ask(path);
   const feature = described.features.find((one) => one.name === featureName);
-  if (featureName && !feature) throw new Problem(404, `${name} has no feature ${featureName} that you may see.`);
+  if (featureName && !feature) throw new Problem(404, `Feature ${featureName} of ${name} not found or not visible.`);
   const [project, own] = name.split("/");
   const place = feature
     ? ["Feature of ", link("group", name)]
-    : [kind === "group" ? "Group in " : "View in ", link("project", project)];
+    : [kind === "group" ? "Feature group in " : "Feature view in ", link("project", project)];
   const lineage = () => ask(`${path}/lineage?${query({ feature: featureName })}`);
   return [
     h(
@@ -33,7 +33,7 @@ export async function definitionPage(kind, name, featureName = "") {
       summary(described, feature),
       definitionActions(kind, described, feature),
     ),
-    section("Live facts", liveFacts(kind, path, featureName)),
+    section("Statistics", liveFacts(kind, path, featureName)),
     section(
       "Lineage",
       later(async () => lineagePicture(await lineage())),
@@ -48,10 +48,10 @@ function summary(described, feature) {
   const { owner, tags } = feature ?? described;
   const terms = {
     Type: feature && h("code", "", feature.type),
-    Owner: owner ? filterLink("owner", owner) : "nobody named",
+    Owner: owner ? filterLink("owner", owner) : "not set",
     Entity: described.entity && link("entity", described.entity),
     Keys: h("code", "", described.keys.map((key) => key.name).join(", ")),
-    "Rows live": described.ttl_us && span(described.ttl_us),
+    TTL: described.ttl_us && span(described.ttl_us),
     Tags: tags.length > 0 && tags.map((tag) => [filterLink("tag", tag, badge(tag)), " "]),
     Privacy: feature?.personal && badge("personal", "troubled"),
   };
@@ -67,9 +67,9 @@ function liveFacts(kind, path, feature) {
     const readers = facts.readers.map((one) => [one.who, one.view || "–", short(one.reads_per_s), `${span(one.idle_us)} ago`]);
     renew(
       place,
-      pairs({ ...(kind === "group" && rowFacts(facts, feature)), "Reads a second": short(facts.reads_per_s) }, "card figures"),
-      !facts.complete && note("Not all nodes have answered, so these figures may be too low."),
-      readers.length > 0 && table(["Read by", "View", "Reads a second", "Last read"], readers),
+      pairs({ ...(kind === "group" && rowFacts(facts, feature)), "Reads per second": short(facts.reads_per_s) }, "card figures"),
+      !facts.complete && note("Some nodes did not respond, so these figures may be too low."),
+      readers.length > 0 && table(["Read by", "View", "Reads per second", "Last read"], readers),
     );
   }
   return [live(FACTS_EVERY_MS, update), place];
@@ -77,19 +77,19 @@ function liveFacts(kind, path, feature) {
 
 /** @param {Facts} facts @param {string} feature */
 function rowFacts(facts, feature) {
-  const verdict = facts.fresh != null && (facts.fresh ? badge("kept", "serves") : badge("late", "troubled"));
+  const verdict = facts.fresh != null && (facts.fresh ? badge("met", "serves") : badge("missed", "troubled"));
   return {
     Rows: whole(facts.rows),
     "Newest event": ago(facts.newest_event_us),
     "Last write": ago(facts.last_write_us),
-    "Promised freshness": facts.freshness_us && [span(facts.freshness_us), " ", verdict],
-    "Nulls in a sample": Object.hasOwn(facts.null_shares, feature) && `${short(facts.null_shares[feature] * 100)} %`,
+    "Freshness target": facts.freshness_us && [span(facts.freshness_us), " ", verdict],
+    "Null rate (sampled)": Object.hasOwn(facts.null_shares, feature) && `${short(facts.null_shares[feature] * 100)} %`,
   };
 }
 
 /** @param {Kind} kind @param {Feature[]} all */
 function features(kind, all) {
-  return longTable(["Name", "Type", kind === "view" ? "Group" : "Owner", "Description"], all, (one) => [
+  return longTable(["Name", "Type", kind === "view" ? "Feature group" : "Owner", "Description"], all, (one) => [
     [link("feature", `${one.group}.${one.feature}`, one.name), " ", one.personal && badge("personal", "troubled")],
     h("code", "", one.type),
     kind === "view" ? link("group", one.group) : one.owner || "–",

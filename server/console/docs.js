@@ -25,7 +25,7 @@ export async function docsPage() {
     heading(
       h("a", { href: "/openapi.json" }, "openapi.json"),
       "Try the API",
-      "Requests go to this cluster with your rights. What they change is changed for real.",
+      "Requests run against this cluster with your permissions and can modify live data.",
     ),
     topics.map((topic) =>
       section(
@@ -62,7 +62,7 @@ function operation(route) {
       "div",
       "stack",
       body?.schema?.$ref && members(body.schema),
-      table(["Status", "Meaning", "Schema"], answers),
+      table(["Status", "Description", "Schema"], answers),
     );
     return [note(prose(route.description)), h("div", "halves", trial(route), reference)];
   });
@@ -76,7 +76,7 @@ function trial(route) {
   const fields = [
     route.parameters?.map(parameterField),
     media.length > 1 && select("Accept", "$accept", media),
-    field("Key or token", "$key", { type: "password" }, "For this one request, in place of your session."),
+    field("API key or token", "$key", { type: "password" }, "Overrides your session for this request only."),
   ];
   const text = body && area("Body", "$body", typeof example === "string" ? example : JSON.stringify(example, null, 2), 10);
   const element = form([h("div", "fields", fields), text], "Send", async (values) => {
@@ -126,7 +126,7 @@ async function shown(answer, ms) {
   );
   if (!body.size) return head;
   if (body.size > SHOWN_BYTES_MAX || !/json|text/.test(body.type))
-    return [head, h("a", { href: URL.createObjectURL(body), download: "answer" }, "Save the answer")];
+    return [head, h("a", { href: URL.createObjectURL(body), download: "answer" }, "Download response")];
   return [head, code(body.type.includes("json") ? indented(await body.text()) : await body.text())];
 }
 
@@ -158,7 +158,7 @@ function members(schema) {
     [h("code", "", name), note(h("small", "", typeName(one), required?.includes(name) && ", required"))],
     prose(one.description),
   ]);
-  return table(["Member", "Meaning"], rows);
+  return table(["Field", "Description"], rows);
 }
 
 /** @param {Schema} given @returns {unknown} */

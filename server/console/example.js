@@ -12,7 +12,7 @@ export async function example(kind, described, feature) {
   const path = `${kind}s/${described.name}`;
   const readable = (feature ? [feature] : described.features).filter((one) => one.may_read);
   if (!readable.length)
-    return section("Example read", empty("You may not read these values", "The project's owners can give you the right."));
+    return section("Example read", empty("No permission to read these values", "Ask a project owner for access."));
   const { row, remark } = await firstKeys(path);
   let [keys, language] = [row, "curl"];
 
@@ -50,8 +50,8 @@ export async function example(kind, described, feature) {
 /** @param {string} path @returns {Promise<{row: Row, remark: string}>} */
 function firstKeys(path) {
   return ask(`${path}/examples`).then(
-    ({ rows }) => ({ row: rows[0] ?? {}, remark: rows.length ? "" : "No rows were found to take keys from. Enter your own." }),
-    (error) => ({ row: {}, remark: `Enter keys of your own, since none can be suggested: ${error.message}` }),
+    ({ rows }) => ({ row: rows[0] ?? {}, remark: rows.length ? "" : "No sample rows found. Enter an entity key." }),
+    (error) => ({ row: {}, remark: `Enter an entity key. Could not load sample keys: ${error.message}` }),
   );
 }
 
@@ -89,7 +89,7 @@ async function rustCode(kind, described, keys, feature) {
   /** @type {Lineage} */
   const { below } = await ask(`groups/${described.name}/lineage?${query({ feature: feature?.name ?? "" })}`);
   const name = below.find(({ to }) => to.startsWith("view "))?.to.split(" ")[1];
-  if (!name) return empty("No view has this yet", "The client for Rust reads views. Make one, and its code stands here.");
+  if (!name) return empty("Not used by any view", "The Rust client reads feature views. Create one to see sample code.");
   const [view, { row }] = await Promise.all([ask(`views/${name}`), firstKeys(`views/${name}`)]);
   return code(rust(view, typed(view.keys, { ...row, ...keys }), node));
 }

@@ -7,7 +7,7 @@ import { forgetResults, freshness } from "./freshness.js";
 import { failure, skeleton } from "./loading.js";
 import { badge, button, choice, empty, heading, link, pairs } from "./parts.js";
 
-const KINDS = { "": "All", feature: "Features", group: "Groups", view: "Views", project: "Projects" };
+const KINDS = { "": "All", feature: "Features", group: "Feature groups", view: "Views", project: "Projects" };
 const FILTER = /\b(project|owner|tag|entity|type):(?:"([^"]*)"|(\S+))/g;
 const FIRST = 30;
 /** The most that the node gives. */
@@ -26,7 +26,7 @@ export function findPage(parameters) {
     id: "search",
     type: "search",
     "aria-label": "Search the catalog",
-    placeholder: "Words, or owner: tag: type: project:",
+    placeholder: "Keywords, or owner: tag: type: project:",
     autocomplete: "off",
     value: parameters.get("q") ?? "",
     input: changed,
@@ -47,7 +47,7 @@ export function findPage(parameters) {
       const finds = await ask(`search?${query({ ...terms(input.value), kind, limit: String(limit) })}`);
       if (mine !== searches) return;
       const isCut = finds.total > finds.found.length;
-      fill(total, isCut && `The best ${whole(finds.found.length)} of `, count(finds.total, "result"));
+      fill(total, isCut && `Top ${whole(finds.found.length)} of `, count(finds.total, "result"));
       fill(
         list,
         finds.total ? results(finds.found) : nothing(input.value + kind),
@@ -112,8 +112,11 @@ function terms(text) {
 
 /** @param {string} asked */
 function nothing(asked) {
-  if (asked) return empty("Nothing found", "Try fewer words. Closed projects show only what you may see.");
-  return empty("Nothing here yet", "Define a first group under Change or with `stoa apply`, or sign in to see closed projects.");
+  if (asked) return empty("No results", "Try fewer keywords. Results from restricted projects depend on your permissions.");
+  return empty(
+    "Nothing here yet",
+    "Define a feature group in the Projects tab or with `stoa apply`, or sign in to see restricted projects.",
+  );
 }
 
 /** @param {KeyboardEvent} event @param {HTMLElement[]} stops */

@@ -4,7 +4,7 @@ import { fill, h } from "./dom.js";
 import { failure } from "./loading.js";
 import { button } from "./parts.js";
 
-export const NAME = { required: true, pattern: "[a-z][a-z0-9_]{0,63}", title: "a-z, 0-9 and _, a letter first" };
+export const NAME = { required: true, pattern: "[a-z][a-z0-9_]{0,63}", title: "a-z, 0-9 and _, starting with a letter" };
 
 /** @type {(label: Child, control: HTMLElement, hint?: Child) => HTMLElement} */
 export const labelled = (label, control, hint) =>

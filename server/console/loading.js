@@ -6,11 +6,11 @@ import { button, prose } from "./parts.js";
 
 /** @type {Record<number, string>} */
 const TITLES = {
-  0: "The node does not answer",
+  0: "The node is not responding",
   401: "You are not signed in",
-  403: "You do not have the right",
-  404: "Not there, or not for you to see",
-  412: "Somebody was quicker",
+  403: "Permission denied",
+  404: "Not found, or not visible to you",
+  412: "Conflicting change",
 };
 
 /** Draws the page anew, after the catalog or the session has changed. @param {string} hash */
@@ -26,7 +26,7 @@ export function failure(error, retry) {
   return h(
     "div",
     { class: "notice down", role: "alert" },
-    h("strong", "", TITLES[status] ?? "That did not work"),
+    h("strong", "", TITLES[status] ?? "Something went wrong"),
     h("p", "", prose(error instanceof Error ? error.message : String(error))),
     retry && mayPass && button("Try again", retry),
     retry && status === 401 && button("Sign in", () => refresh()),

@@ -42,7 +42,7 @@ function picker(chosen) {
     const { found } = await ask(`search?${query({ q: search.value, kind: "feature", limit: "8" })}`);
     return [
       [...chosen.values(), ...found.filter(({ name }) => !chosen.has(name))].map(offer),
-      !found.length && note("Nothing found."),
+      !found.length && note("No results."),
     ];
   }
   fill(list, later(offers));

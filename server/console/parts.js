@@ -64,8 +64,8 @@ export function longTable(head, items, row) {
   });
   function draw() {
     const fitting = items.filter(({ name }) => name.includes(filter.value.trim().toLowerCase()));
-    fill(place, fitting.length ? table(head, fitting.slice(0, shown).map(row)) : note("No name fits."));
-    fill(more, `Show more of ${whole(fitting.length)}`);
+    fill(place, fitting.length ? table(head, fitting.slice(0, shown).map(row)) : note("No matching names."));
+    fill(more, `Show more (${whole(fitting.length)} total)`);
     more.hidden = fitting.length <= shown;
   }
   draw();

@@ -13,15 +13,15 @@ export function changePage() {
   const projects = Object.entries(session.roles).map(([name, role]) => ({ name, role }));
   const list = projects.length
     ? longTable(["Project", "Your role"], projects, ({ name, role }) => [link("project", name), badge(role, "accent")])
-    : empty("No project yet", "You have a role in none.");
+    : empty("No projects", "You do not have a role in any project.");
   const writer = mayDefine()
     ? form(area("YAML", "yaml", template(), 18), "Review", ({ yaml }) => review(yaml))
-    : empty("You own no project", "Owners change definitions. Ask one, or sign in with an owner's key.");
+    : empty("Owner role required", "To change definitions, ask a project owner or sign in with an owner API key.");
   return [
     heading(
       "Definitions",
-      "Change the catalog",
-      "You see each change as YAML, and what it would do, before anything is applied.",
+      "Projects",
+      "Review the YAML and the diff of each change before you apply it.",
     ),
     h(
       "div",
@@ -29,10 +29,10 @@ export function changePage() {
       section(
         "Your projects",
         list,
-        note("Keys and grants are on a project's page. Groups, views and features are changed on theirs."),
+        note("Open a project to manage its API keys and grants. Open a feature group, view or feature to edit it."),
         ownedProjects().length > 0 && action("New view", () => newView([])),
       ),
-      section("Write definitions", writer),
+      section("Edit definitions", writer),
     ),
   ];
 }
@@ -43,13 +43,13 @@ export async function projectPage(name) {
   const isOwner = session.roles[name] === "owner";
   return [
     heading("Project", name),
-    section("Groups and views", contents("project", name)),
+    section("Feature groups and views", contents("project", name)),
     section(
       "Definition",
       later(() => exported(which).then(code)),
       isOwner && action("Edit YAML", () => editor(which)),
     ),
-    isOwner && [section("Keys", keys(name)), section("Grants", grants(name))],
+    isOwner && [section("API keys", keys(name)), section("Grants", grants(name))],
   ];
 }
 
@@ -58,7 +58,7 @@ export async function entityPage(name) {
   return [
     heading("Entity", name),
     section("Definition", code(await exported({ kind: "entity", name }))),
-    section("Groups and views", contents("entity", name)),
+    section("Feature groups and views", contents("entity", name)),
   ];
 }
 
@@ -71,7 +71,7 @@ function contents(filter, name) {
     const found = finds.flatMap(({ found }) => found);
     return found.length
       ? [results(found), filterLink(filter, name, `Search all of ${name}`)]
-      : empty("None to show", "There are none that you may see.");
+      : empty("Nothing to show", "No feature groups or views are visible to you.");
   });
 }
 
@@ -87,33 +87,33 @@ function keys(project) {
       h("code", "", key.prefix),
       key.role,
       key.expires?.slice(0, 10) ?? "never",
-      action("End key", () => end(key), "danger"),
+      action("Revoke key", () => end(key), "danger"),
     ]);
-    return rows.length ? table(["Name", "Prefix", "Role", "Expires", "Action"], rows) : note("This project has no keys.");
+    return rows.length ? table(["Name", "Prefix", "Role", "Expires", "Action"], rows) : note("This project has no API keys.");
   }
   /** @param {ApiKey} key */
   function end(key) {
-    return form(note(`Whoever uses ${key.name} (${key.prefix}) is refused from now on.`), "End for good", async () => {
+    return form(note(`Requests that use ${key.name} (${key.prefix}) will be rejected.`), "Revoke permanently", async () => {
       await send(`${path}/${encodeURIComponent(key.prefix)}`, { method: "DELETE" });
       refresh();
     });
   }
   function make() {
     const fields = [
-      note("Keys are secrets, so no YAML has them."),
+      note("API keys are secrets and never appear in YAML definitions."),
       field("Name", "name", NAME),
       select("Role", "role", ["reader", "writer", "owner"]),
-      field("Days", "days", { type: "number", min: 1, value: 90 }, "Empty for a key without end"),
+      field("Expires in (days)", "days", { type: "number", min: 1, value: 90 }, "Leave empty for no expiry"),
     ];
-    const content = form(fields, "Make key", async ({ name, role, days }) => {
+    const content = form(fields, "Create key", async ({ name, role, days }) => {
       const { secret } = await post(path, { name, role, days: days ? Number(days) : null });
       fill(place, later(list));
-      fill(content, note("Copy it now: it is shown this once."), code(secret));
+      fill(content, note("Copy the API key now. It will not be shown again."), code(secret));
       content.querySelector("button")?.focus();
     });
     return content;
   }
-  return [place, action("New key", make)];
+  return [place, action("New API key", make)];
 }
 
 /** Grants are known from the export of the whole project, which may be large: it waits until it is wanted.
@@ -131,16 +131,16 @@ function grants(project) {
       name: to,
       yaml,
       path: `groups/${project}/${group}/grants/${to}`,
-      warning: `${to} can no longer read these features.`,
+      warning: `${to} will no longer be able to read these features.`,
     };
-    return [link("group", `${project}/${group}`), to, features, action("Take back", () => removal(what), "danger")];
+    return [link("group", `${project}/${group}`), to, features, action("Drop grant", () => removal(what), "danger")];
   }
   async function list() {
     const all = (await exported({ project })).split(/^---\n/m).filter((yaml) => yaml.startsWith("kind: grant"));
     const rows = [...Map.groupBy(all, (yaml) => `${said(yaml, "group")} ${said(yaml, "to")}`).values()].map(row);
     return rows.length
-      ? table(["Group", "To", "Features", "Action"], rows)
-      : note("Nothing is granted. A group's page has the form.");
+      ? table(["Feature group", "To", "Features", "Action"], rows)
+      : note("No grants. Create one from a feature group's page.");
   }
   return [button("Show grants", () => fill(place, later(list))), place];
 }

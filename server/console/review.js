@@ -12,16 +12,16 @@ export async function review(yaml, next) {
   const answer = await send("definitions/plan", { method: "POST", body: yaml });
   /** @type {Plan} */
   const plan = await answer.json();
-  if (!plan.changes.length) return empty("Nothing would change", "The catalog says this already.");
+  if (!plan.changes.length) return empty("No changes", "The catalog already matches these definitions.");
   async function apply() {
     await send("definitions/apply", { method: "POST", body: yaml, headers: { "If-Match": answer.headers.get("ETag") ?? "" } });
     toast(`Applied ${count(plan.changes.length, "change")}`);
     refresh(next);
   }
   return [
-    h("h3", "", "The YAML that does it"),
+    h("h3", "", "YAML to apply"),
     code(yaml),
-    h("h3", "", "What would change"),
+    h("h3", "", "Planned changes"),
     difference(plan.text),
     form(null, "Apply", apply),
   ];
@@ -35,7 +35,7 @@ export function editor(which) {
       const reviewed = await review(yaml);
       // The plan's tag guards the time from now on; this guards the time that the typing took.
       if ((await exported(which)) !== before)
-        throw new Problem(412, "This was changed while you edited it. Copy your text and open it again.");
+        throw new Problem(412, "The definition changed while you edited it. Copy your text and reopen the editor.");
       return reviewed;
     });
   });
@@ -45,7 +45,7 @@ export function editor(which) {
 export function removal({ name, yaml, path, warning, next }) {
   /** @param {Record<string, string>} values */
   async function drop({ typed }) {
-    if (typed.trim() !== name) throw new Error(`That is not ${name}. Nothing was dropped.`);
+    if (typed.trim() !== name) throw new Error(`The name does not match ${name}. Nothing was dropped.`);
     await send(path, { method: "DELETE" });
     toast("Dropped");
     refresh(next);
@@ -53,7 +53,7 @@ export function removal({ name, yaml, path, warning, next }) {
   return [
     note(warning),
     difference(yaml.trimEnd().replace(/^/gm, "- ")),
-    form(field(`Type ${name} to confirm`, "typed", { required: true }), "Drop for good", drop),
+    form(field(`Type ${name} to confirm`, "typed", { required: true }), "Drop permanently", drop),
   ];
 }
 

@@ -14,14 +14,14 @@ export function signInPage() {
     await send("session", { method: "POST", headers });
     refresh(location.hash === "#/sign-in" ? "#/" : location.hash);
   }
-  const hint = prose("A project's owner makes keys here, or with `stoa key create`. This page does not keep yours.");
+  const hint = prose("Project owners create API keys in the console or with `stoa key create`. This page does not store yours.");
   return h(
     "div",
     "card padded stack gate",
     heading("Welcome", "Sign in to Stoa"),
     session.has_login && h("a", { class: "button primary", href: "/login" }, "Use your organization's account"),
-    form(labelled("Key or token", secret, hint), "Sign in", signIn),
-    session.who && h("a", { href: "/#/" }, `Go on as ${session.who}`),
+    form(labelled("API key or token", secret, hint), "Sign in", signIn),
+    session.who && h("a", { href: "/#/" }, `Continue as ${session.who}`),
   );
 }
 

@@ -96,7 +96,7 @@ def region(page: Page, name: str) -> Locator:
 
 def sign_in(page: Page, key: str) -> None:
     page.goto("/#/sign-in")
-    enter(page, {"Key or token": key})
+    enter(page, {"API key or token": key})
     press(page, "Sign in")
     expect(page.get_by_role("button", name="Sign out")).to_be_visible()
 
@@ -127,7 +127,7 @@ def test_a_feature_is_found_and_read_by_keyboard(page: Page) -> None:
     page.keyboard.press("ArrowDown")
     page.keyboard.press("Enter")
     expect(region(page, "Lineage").get_by_role("link", name="shop/rank@1")).to_be_visible()
-    expect(region(page, "Live facts")).to_contain_text("Rows3")
+    expect(region(page, "Statistics")).to_contain_text("Rows3")
     expect(region(page, "Example read")).to_contain_text(re.compile(r"units_28d\d+present"))
     enter(page, {"product_id": "-99"})
     page.keyboard.press("Enter")
@@ -138,16 +138,16 @@ def test_a_feature_is_found_and_read_by_keyboard(page: Page) -> None:
 
 def test_visitors_are_refused_what_they_may_not_see(page: Page, cluster: Cluster) -> None:
     page.goto("/#/?q=email")
-    expect(page.get_by_text("Nothing found")).to_be_visible()
+    expect(page.get_by_text("No results")).to_be_visible()
     page.goto("/#/group/crm/people@1")
-    expect(page.get_by_role("alert")).to_contain_text(re.compile("not for you|not have the right"))
+    expect(page.get_by_role("alert")).to_contain_text(re.compile("not visible to you|Permission denied"))
     key = cluster.key("crm", "reader")
     sign_in(page, key)
     assert key not in page.content() + page.url
     assert page.evaluate("[document.cookie, localStorage.length, sessionStorage.length]") == ["", 0, 0]
     page.goto("/#/feature/crm/people@1.email")
-    expect(page.get_by_text("You may not read these values")).to_be_visible()
-    assert page.get_by_role("button", name="Describe").count() == 0
+    expect(page.get_by_text("No permission to read these values")).to_be_visible()
+    assert page.get_by_role("button", name="Edit details").count() == 0
     press(page, "Sign out")
     expect(page.get_by_role("heading", name="This page cannot be shown")).to_be_visible()
 
@@ -158,8 +158,8 @@ def test_odd_text_and_large_integers_survive_page_forms_and_code(page: Page, clu
     key = cluster.key("crm", "owner")
     sign_in(page, key)
     page.goto("/#/feature/crm/people@1.points")
-    change(page, "Describe", {"Tags": "c, no"}, "tags: [c")
-    change(page, "Describe", {"Tags": ""}, "tags: [c")
+    change(page, "Edit details", {"Tags": "c, no"}, "tags: [c")
+    change(page, "Edit details", {"Tags": ""}, "tags: [c")
     expect(page.locator(".lead")).to_have_text(MARKUP)
     assert page.locator(".value").inner_text() == str(LARGE)
     for language, program in (("curl", "sh"), ("Python", sys.executable)):
@@ -175,19 +175,19 @@ def test_an_owner_changes_the_catalog_by_forms(page: Page, cluster: Cluster) -> 
     expect(page.locator("h1")).to_have_text("weight")
     change(page, "Grant", {"To project": "crm"}, "grant")
     change(page, "New view", {"Name": "parcels"}, "shop/parcels@1")
-    change(page, "Deprecate", {"Ends on": "2040-01-01"}, "2040-01-01")
+    change(page, "Deprecate", {"Removal date": "2040-01-01"}, "2040-01-01")
     assert "2040" in cluster.ask("GET", "/v1/views/shop/parcels@1").json()["deprecated"]
     press(page, "Drop")
     enter(page, {"Type": "shop/parcels@1"})
-    press(page, "Drop for good", "Show grants", "Take back")
+    press(page, "Drop permanently", "Show grants", "Drop grant")
     enter(page, {"Type": "crm"})
-    press(page, "Drop for good", "New key")
+    press(page, "Drop permanently", "New API key")
     assert not re.search("parcels|kind: grant", cluster.ask("GET", "/v1/definitions?project=shop").text)
     enter(page, {"Name": "ranker"})
-    press(page, "Make key")
+    press(page, "Create key")
     key = page.locator("dialog pre").inner_text()
     until("the key", lambda: cluster.ask("GET", "/v1/session", key).ok)
-    press(page, "Close", "End key", "End for good")
+    press(page, "Close", "Revoke key", "Revoke permanently")
     until("its end", lambda: not cluster.ask("GET", "/v1/session", key).ok)
 
 
@@ -232,7 +232,7 @@ def test_pages_fit_and_axe_finds_no_serious_fault(page: Page, theme: str, width:
         assert not [(one["id"], one["nodes"][0]["html"]) for one in found if one["impact"] in ("serious", "critical")]
         assert page.evaluate("document.documentElement.scrollWidth") <= width, page.url
 
-    titles = {"docs": "Try", "#/": "Find", "#/sign-in": "Sign", "#/cluster": "How", "#/change": "Change"}
+    titles = {"docs": "Try", "#/": "Find", "#/sign-in": "Sign", "#/cluster": "Cluster", "#/change": "Projects"}
     for address, title in {**titles, "#/view/shop/rank@1": "rank"}.items():
         page.goto(f"/{address}")
         expect(page.locator("h1")).to_contain_text(title)
@@ -244,7 +244,7 @@ def test_pages_fit_and_axe_finds_no_serious_fault(page: Page, theme: str, width:
 def test_a_killed_node_is_shown_as_down_and_comes_back(page: Page, cluster: Cluster) -> None:
     page.goto("/#/cluster")
     health = page.get_by_role("article", name="Node 3").locator(".badge")
-    expect(health).to_have_text("serves")
+    expect(health).to_have_text("healthy")
     chart = page.get_by_role("slider", name="Requests")
     expect(chart).to_have_attribute("aria-valuetext", re.compile(r"reads \d"))
     chart.press("Home")
@@ -253,4 +253,4 @@ def test_a_killed_node_is_shown_as_down_and_comes_back(page: Page, cluster: Clus
     expect(health).to_have_text("down")
     expect(page.get_by_role("main").get_by_role("status")).to_contain_text(re.compile("[Nn]ode 3"))
     cluster.start(3)
-    expect(health).to_have_text("serves")
+    expect(health).to_have_text("healthy")

@@ -1,6 +1,7 @@
-# A node's configuration: copy it to /etc/stoa/node.yaml, and change what is yours. The page "Running a cluster" has all fields.
-# `cluster` and `root` are the same on all nodes.
-cluster: {name: shop, id: "00000000000000000000000000000017"}   # the id: 32 hexadecimal digits of your choice
+# Sample node configuration. Copy it to /etc/stoa/node.yaml and edit it for your cluster.
+# See the "Configuration reference" (docs/reference/configuration.md) for all settings.
+# `cluster` and `root` must be the same on all nodes.
+cluster: {name: shop, id: "00000000000000000000000000000017"}   # id: 32 hexadecimal digits of your choice
 node: 1
 zone: a
 listen: 10.0.1.1:7001
