@@ -52,7 +52,7 @@ pub enum CertsError {
         source: std::io::Error,
     },
     /// An existing file is of no use. It is never replaced: that is the operator's decision.
-    #[error("{}: {reason}; repair it, or remove it together with its pair and run this again", path.display())]
+    #[error("{}: {reason}; fix the file, or remove both the certificate and its key and try again", path.display())]
     Broken {
         /// The file.
         path: PathBuf,
@@ -64,15 +64,15 @@ pub enum CertsError {
     Credentials(#[from] CredentialsError),
     /// The principal cannot be part of a file's name.
     #[error(
-        "{principal:?} cannot be a principal: it needs 1 to {PRINCIPAL_BYTES_MAX} of a-z, A-Z, 0-9, '-', '_' and '.', \
-         and no '.' in front"
+        "invalid principal {principal:?}: must be 1 to {PRINCIPAL_BYTES_MAX} characters from a-z, A-Z, 0-9, '-', '_' \
+         and '.', and must not start with '.'"
     )]
     BadPrincipal {
         /// The name as given.
         principal: String,
     },
     /// Another process has held the lock for too long.
-    #[error("{}: another process has been making certificates for {waited:?}; end it and run this again", path.display())]
+    #[error("{}: another process has been generating certificates for {waited:?}; stop it and try again", path.display())]
     Locked {
         /// The lock's file.
         path: PathBuf,
@@ -80,7 +80,7 @@ pub enum CertsError {
         waited: Duration,
     },
     /// Making keys or signatures failed.
-    #[error("the certificate could not be made ({0})")]
+    #[error("failed to generate the certificate ({0})")]
     Signing(#[from] rcgen::Error),
 }
 
@@ -275,16 +275,17 @@ impl Directory<'_> {
     /// Signs a trial certificate, which shows all that can be wrong with a CA and its key.
     fn check_ca(&self, ca: &Issued, cert_path: &Path, key_path: &Path) -> Result<(), CertsError> {
         let broken = |path: &Path, reason: String| CertsError::Broken { path: path.to_owned(), reason };
-        let key =
-            KeyPair::from_pem(&ca.key_pem).map_err(|error| broken(key_path, format!("no private key ({error})")))?;
+        let key = KeyPair::from_pem(&ca.key_pem)
+            .map_err(|error| broken(key_path, format!("invalid private key ({error})")))?;
         Issuer::from_ca_cert_pem(&ca.cert_pem, key)
-            .map_err(|error| broken(cert_path, format!("no certificate ({error})")))?;
+            .map_err(|error| broken(cert_path, format!("invalid certificate ({error})")))?;
         let trial = issue_client(ca, "trial", self.now)?;
         match Credentials::from_pem(&ca.cert_pem, &trial.cert_pem, &trial.key_pem, self.now) {
             Ok(_) => Ok(()),
-            Err(CredentialsError::NotSignedByCa { .. }) => {
-                Err(broken(key_path, "the key does not belong to ca.pem beside it, or that is no CA's".to_owned()))
-            }
+            Err(CredentialsError::NotSignedByCa { .. }) => Err(broken(
+                key_path,
+                "the key does not belong to ca.pem in the same directory, or ca.pem is not a CA certificate".to_owned(),
+            )),
             Err(error) => Err(broken(cert_path, error.to_string())),
         }
     }
@@ -301,7 +302,7 @@ impl Directory<'_> {
         }
         let loaded = Credentials::from_pem_files(&self.dir.join("ca.pem"), &files.cert, &files.key, self.now)?;
         if *loaded.identity() != subject.identity() {
-            let reason = format!("names {:?}, not {:?}", loaded.identity(), subject.identity());
+            let reason = format!("issued to {:?}, expected {:?}", loaded.identity(), subject.identity());
             return Err(CertsError::Broken { path: files.cert, reason });
         }
         Ok(files)
@@ -309,7 +310,7 @@ impl Directory<'_> {
 
     fn signing(&self, ca: &LocalCa) -> Result<Issued, CertsError> {
         let Some(key_pem) = ca.key_pem.clone() else {
-            let reason = "is missing, and a certificate has to be issued; put it beside ca.pem".to_owned();
+            let reason = "is missing but required to issue a certificate; put it next to ca.pem".to_owned();
             return Err(CertsError::Broken { path: self.dir.join("ca.key"), reason });
         };
         Ok(Issued { cert_pem: ca.cert_pem.clone(), key_pem })
@@ -320,7 +321,7 @@ impl Directory<'_> {
         if let Some(pem) = existing {
             return KeyPair::from_pem(pem).map_err(|error| CertsError::Broken {
                 path: path.to_owned(),
-                reason: format!("holds no private key ({error})"),
+                reason: format!("invalid private key ({error})"),
             });
         }
         let key = KeyPair::generate()?;
@@ -344,7 +345,7 @@ impl Directory<'_> {
             .map_err(io(&temporary, "created"))?;
         file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(io(&temporary, "written"))?;
         renameat_with(CWD, &temporary, CWD, &path, RenameFlags::NOREPLACE)
-            .map_err(|errno| io(&path, "put in place")(errno.into()))?;
+            .map_err(|errno| io(&path, "moved into place")(errno.into()))?;
         File::open(self.dir).and_then(|dir| dir.sync_all()).map_err(io(self.dir, "synced"))
     }
 }
@@ -501,7 +502,7 @@ mod tests {
         assert!(fault().contains("does not match"), "{}", fault());
         copy(other.path(), "client-anna.pem", "node-1.pem");
         copy(other.path(), "client-anna.key", "node-1.key");
-        assert!(fault().contains("names Client"), "{}", fault());
+        assert!(fault().contains("issued to Client"), "{}", fault());
     }
 
     #[test]

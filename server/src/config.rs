@@ -211,7 +211,8 @@ impl RaftConfig {
         (heartbeat_ms <= round_ms).then(|| {
             format!(
                 "raft.heartbeat_ms is {heartbeat_ms}; a heartbeat that waits for a sync may take {round_ms} ms (2 x \
-                 raft.zone_delay_ms_max {zone_delay_ms_max} + 2 x raft.fsync_ms_max {fsync_ms_max}): give more, or declare less"
+                 raft.zone_delay_ms_max {zone_delay_ms_max} + 2 x raft.fsync_ms_max {fsync_ms_max}): increase the \
+                 heartbeat interval or lower these limits"
             )
         })
     }
@@ -342,28 +343,34 @@ pub enum ConfigProblem {
     #[error(transparent)]
     Name(#[from] DecodeError),
     /// Guests would come from other machines.
-    #[error("http.guests lets anybody in, and http.listen is {listen}, which is not on loopback; give out keys")]
+    #[error(
+        "http.guests allows unauthenticated access, but http.listen is {listen}, which is not a loopback address; \
+         use API keys instead"
+    )]
     Guests {
         /// The port's address.
         listen: SocketAddr,
     },
     /// There is nowhere to sign in.
-    #[error("http.login needs the issuer that people sign in at; add `oidc`")]
+    #[error("http.login requires an OpenID Connect issuer; add `oidc`")]
     Login,
     /// The cluster id is not 32 hexadecimal digits.
-    #[error("cluster.id is {given:?}; give 32 hexadecimal digits")]
+    #[error("cluster.id is {given:?}; expected 32 hexadecimal digits")]
     ClusterId {
         /// The text given.
         given: String,
     },
     /// A node number is 0.
-    #[error("{field} is 0; nodes are numbered from 1")]
+    #[error("{field} is 0; node IDs start at 1")]
     NodeZero {
         /// Which field.
         field: &'static str,
     },
     /// Others cannot reach the address.
-    #[error("{field} is {addr}, which others cannot reach; give `advertise` an address of this node and a port")]
+    #[error(
+        "{field} is {addr}, which other nodes cannot reach; set `advertise` to a reachable address and port of this \
+         node"
+    )]
     NotReachable {
         /// Which field.
         field: &'static str,
@@ -371,19 +378,19 @@ pub enum ConfigProblem {
         addr: Address,
     },
     /// The certificates are named twice or not wholly.
-    #[error("tls has {given}; give either `dir` (and `create`) or all of `ca`, `cert` and `key`")]
+    #[error("tls has {given}; set either `dir` (and `create`) or all of `ca`, `cert` and `key`")]
     Tls {
         /// The fields given.
         given: String,
     },
     /// The root group does not begin with three members.
-    #[error("root has {given} nodes; it begins with exactly {ROOT_MEMBERS}, in three zones")]
+    #[error("root has {given} nodes; expected exactly {ROOT_MEMBERS} initial members, in three zones")]
     RootCount {
         /// How many there are.
         given: usize,
     },
     /// Two members of the root group share what must be their own.
-    #[error("root has node {first} and node {second} both with {what}; each must have its own")]
+    #[error("node {first} and node {second} under root both have {what}; it must be unique")]
     RootShared {
         /// One member.
         first: NodeId,
@@ -393,7 +400,7 @@ pub enum ConfigProblem {
         what: String,
     },
     /// This node is described differently here and under `root`.
-    #[error("this node {node} has {field} {here}, and {there} under root; they must agree")]
+    #[error("this node {node} has {field} {here}, but {there} under root; they must match")]
     RootDisagrees {
         /// This node.
         node: NodeId,
@@ -406,14 +413,15 @@ pub enum ConfigProblem {
     },
     /// A first member is kept for some projects.
     #[error(
-        "pool is {pool}, and this node is under root; those three serve all projects, so give a pool nodes of its own"
+        "pool is {pool}, but this node is listed under root; the three initial members serve all projects, so use \
+         other nodes for a dedicated pool"
     )]
     RootInPool {
         /// The pool.
         pool: String,
     },
     /// A number is out of its range.
-    #[error("{field} is {given}; it may be {low} to {high}")]
+    #[error("{field} is {given}; expected {low} to {high}")]
     Range {
         /// Which field.
         field: &'static str,
@@ -426,8 +434,8 @@ pub enum ConfigProblem {
     },
     /// A lost heartbeat would start an election.
     #[error(
-        "raft.heartbeat_ms is {heartbeat_ms} and raft.election_ms_min {election_ms_min}; three heartbeats must fit in \
-         the shortest election timeout"
+        "raft.heartbeat_ms is {heartbeat_ms} and raft.election_ms_min is {election_ms_min}; three heartbeats must fit \
+         in the shortest election timeout"
     )]
     HeartbeatSlow {
         /// Time between heartbeats.
@@ -437,7 +445,7 @@ pub enum ConfigProblem {
     },
     /// Heartbeats would pile up.
     #[error(
-        "raft.heartbeat_ms is {heartbeat_ms}, and one round takes up to {round_ms} ms (2 x raft.zone_delay_ms_max \
+        "raft.heartbeat_ms is {heartbeat_ms}, but a round trip takes up to {round_ms} ms (2 x raft.zone_delay_ms_max \
          {zone_delay_ms_max} + raft.fsync_ms_max {fsync_ms_max}); a heartbeat must be answered before the next one"
     )]
     HeartbeatFast {
@@ -452,8 +460,8 @@ pub enum ConfigProblem {
     },
     /// Candidates would split their votes.
     #[error(
-        "raft.election_ms_min is {election_ms_min} and raft.election_ms_max {election_ms_max}; they must lie at least \
-         {spread_ms} ms apart: {ELECTION_SPREAD_MS_MIN} ms, and 4 x raft.zone_delay_ms_max"
+        "raft.election_ms_min is {election_ms_min} and raft.election_ms_max is {election_ms_max}; they must be at \
+         least {spread_ms} ms apart (the larger of {ELECTION_SPREAD_MS_MIN} ms and 4 x raft.zone_delay_ms_max)"
     )]
     ElectionNarrow {
         /// Shortest election timeout.
@@ -468,7 +476,7 @@ pub enum ConfigProblem {
     Timing(#[from] TimingError),
     /// The log could not free a segment before it is full.
     #[error(
-        "log.segment_mib is {segment_mib} and log.live_mib_max {live_mib_max}; the live log must hold at least two \
+        "log.segment_mib is {segment_mib} and log.live_mib_max is {live_mib_max}; the live log must hold at least two \
          segments"
     )]
     LogSmall {
@@ -552,14 +560,14 @@ impl Config {
             return Err(ConfigProblem::RootCount { given: self.root.len() });
         }
         for (at, member) in self.root.iter().enumerate() {
-            check_name("the zone of a root member", &member.zone)?;
+            check_name("a zone under root", &member.zone)?;
             if member.node.0 == 0 {
                 return Err(ConfigProblem::NodeZero { field: "a node under root" });
             }
             check_reachable("an address under root", &member.addr)?;
             for other in &self.root[..at] {
                 let what = if member.node == other.node {
-                    format!("the number {}", member.node)
+                    format!("the ID {}", member.node)
                 } else if member.zone == other.zone {
                     format!("the zone {}", member.zone)
                 } else if member.addr == other.addr {
@@ -684,7 +692,7 @@ impl TryFrom<String> for Listen {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        let wrong = |_| format!("{text:?} is no address; give IP:PORT, such as 10.0.0.1:7001");
+        let wrong = |_| format!("invalid address {text:?}; expected IP:PORT, such as 10.0.0.1:7001");
         text.parse().map(Self).map_err(wrong)
     }
 }

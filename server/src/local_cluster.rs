@@ -173,7 +173,7 @@ impl LocalCluster {
         for at in 0..self.members.len() {
             let Some(process) = &mut self.members[at].process else { continue };
             if let Some(status) = process.try_wait()? {
-                bail!("node {} ended with {status}\n{}", self.members[at].node, self.last_words());
+                bail!("node {} exited with {status}\n{}", self.members[at].node, self.last_words());
             }
         }
         Ok(())
@@ -201,7 +201,7 @@ impl LocalCluster {
         let log = std::fs::File::options().create(true).append(true).open(&member.log)?;
         // Standard input is a pipe that nobody writes to: it ends with this process.
         let mut line = self.options.place(&member.zone).launch;
-        line.push(self.options.program.to_str().context("the program's path is UTF-8")?.to_owned());
+        line.push(self.options.program.to_str().context("the path of the binary is not valid UTF-8")?.to_owned());
         let mut process = Command::new(&line[0])
             .args(&line[1..])
             .args(["node", "--end-with-stdin", "--config"])
@@ -286,7 +286,7 @@ impl LocalCluster {
         let line = log.lines().rfind(|line| line.contains("the HTTP port is open"));
         Ok(line
             .and_then(|line| line.split_once("://"))
-            .with_context(|| format!("node {node} has opened no HTTP port"))?
+            .with_context(|| format!("node {node} has not opened an HTTP port"))?
             .1
             .parse()?)
     }
@@ -339,11 +339,11 @@ impl LocalCluster {
     /// The number of a node's process.
     pub fn process_id(&self, node: u64) -> anyhow::Result<u32> {
         let id = self.members[self.at(node)?].process.as_ref().and_then(Child::id);
-        id.with_context(|| format!("node {node} does not run"))
+        id.with_context(|| format!("node {node} is not running"))
     }
 
     fn signal(&self, node: u64, signal: Signal) -> anyhow::Result<()> {
-        let id = Pid::from_raw(self.process_id(node)? as i32).context("a process number is positive")?;
+        let id = Pid::from_raw(self.process_id(node)? as i32).context("invalid process ID")?;
         Ok(kill_process(id, signal)?)
     }
 
@@ -357,9 +357,9 @@ impl LocalCluster {
     /// Waits until a node has ended by itself.
     pub async fn ended(&mut self, node: u64, limit: Duration) -> anyhow::Result<ExitStatus> {
         let at = self.at(node)?;
-        let Some(process) = &mut self.members[at].process else { bail!("node {node} does not run") };
+        let Some(process) = &mut self.members[at].process else { bail!("node {node} is not running") };
         let status = tokio::time::timeout(limit, process.wait()).await;
-        let status = status.with_context(|| format!("node {node} did not end within {limit:?}"))??;
+        let status = status.with_context(|| format!("node {node} did not exit within {limit:?}"))??;
         self.members[at].process = None;
         Ok(status)
     }
@@ -407,7 +407,8 @@ pub fn lack_of_room(dir: &Path, nodes: usize) -> String {
     let reserve = WalOptions::default().reserve_bytes * nodes as u64;
     match free < reserve {
         true => format!(
-            ": the device of {} has {} MiB free, and {nodes} nodes hold back {} MiB; make room, or use another device",
+            ": the disk that holds {} has {} MiB free, but {nodes} nodes reserve {} MiB; free up space or use another \
+             disk",
             dir.display(),
             free >> 20,
             reserve >> 20

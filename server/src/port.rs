@@ -28,7 +28,7 @@ impl Port {
     pub fn free() -> anyhow::Result<Self> {
         let any = || Self::claim(PORTS.start + (OsEntropy.next_u64() % PORTS.len() as u64) as u16);
         let found = (1..ATTEMPTS).find_map(|_| any().ok()).map_or_else(any, Ok);
-        found.with_context(|| format!("none of {ATTEMPTS} ports in {PORTS:?} is free; the last said"))
+        found.with_context(|| format!("none of {ATTEMPTS} ports in {PORTS:?} is free; last error"))
     }
 
     /// Its number.

@@ -77,7 +77,7 @@ impl TryFrom<String> for WebUrl {
     fn try_from(text: String) -> Result<Self, String> {
         match text.parse::<Uri>().is_ok_and(|url| matches!(url.scheme_str(), Some("http" | "https"))) {
             true => Ok(Self(text.trim_end_matches('/').to_owned())),
-            false => Err(format!("{text:?} is no URL; give one that begins with http:// or https://")),
+            false => Err(format!("invalid URL {text:?}; it must start with http:// or https://")),
         }
     }
 }

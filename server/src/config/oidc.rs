@@ -49,13 +49,15 @@ impl TryFrom<String> for KeySource {
         if !text.contains("://") {
             return Ok(Self::File(text.into()));
         }
-        let url: Uri = text.parse().map_err(|error| format!("oidc.keys is {text:?}, which is no URL: {error}"))?;
+        let url: Uri =
+            text.parse().map_err(|error| format!("oidc.keys is {text:?}, which is not a valid URL: {error}"))?;
         let source = Self::Url(url.clone());
         match url.scheme_str() {
             Some("https") => Ok(source),
             Some("http") if source.is_local() => Ok(source),
             _ => Err(format!(
-                "oidc.keys is {text:?}; give a file or an https:// URL, since whoever changes keys on their way has every right"
+                "oidc.keys is {text:?}; use a file or an https:// URL, because anyone who can alter the keys in \
+                 transit gains full access"
             )),
         }
     }

@@ -80,9 +80,8 @@ impl Front {
             .merge(if door.http.rondb { rondb::routes() } else { Router::new() })
             .merge(console::routes());
         let wrong =
-            async || Problem::malformed("this address takes other methods").with(StatusCode::METHOD_NOT_ALLOWED);
-        let none =
-            async || Problem::new(ErrorCode::NotFound, "there is nothing at this address; /docs tells what there is");
+            async || Problem::malformed("method not allowed for this path").with(StatusCode::METHOD_NOT_ALLOWED);
+        let none = async || Problem::new(ErrorCode::NotFound, "path not found; see /docs for the available endpoints");
         Self {
             answer_bytes: Arc::new(Semaphore::new(ANSWERS_BYTES_MAX)),
             router: router.method_not_allowed_fallback(wrong).fallback(none).with_state(door.clone()),
@@ -158,8 +157,9 @@ impl Front {
         let (parts, body) = answer.into_parts();
         let bytes = axum::body::to_bytes(body, usize::MAX).await.expect("answers are whole in memory");
         let room = self.answer_bytes.clone().try_acquire_many_owned(bytes.len().min(ANSWERS_BYTES_MAX) as u32);
-        let room = room
-            .map_err(|_| Problem::new(ErrorCode::Overloaded, "this node holds as many bytes of answers as it may"))?;
+        let room = room.map_err(|_| {
+            Problem::new(ErrorCode::Overloaded, "this node has reached its memory limit for buffered responses")
+        })?;
         Ok(Response::from_parts(parts, Bytes::from_owner(Counted { bytes, _room: room }).into()))
     }
 
@@ -179,7 +179,10 @@ fn set(headers: &mut HeaderMap, name: HeaderName, value: &'static str) {
 }
 
 fn late() -> Problem {
-    Problem::new(ErrorCode::DeadlineExceeded, "the deadline has passed; what was to be changed may have been")
+    Problem::new(
+        ErrorCode::DeadlineExceeded,
+        "deadline exceeded; any requested change may or may not have been applied",
+    )
 }
 
 fn deadline(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
@@ -187,7 +190,7 @@ fn deadline(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
     let most = DEADLINE_US_MAX / 1_000;
     match given.to_str().ok().and_then(|text| text.parse().ok()).filter(|ms| (1..=most).contains(ms)) {
         Some(ms) => Ok(Some(Duration::from_millis(ms))),
-        None => Err(Problem::malformed(format!("Stoa-Deadline-Ms is a whole number from 1 to {most}"))),
+        None => Err(Problem::malformed(format!("Stoa-Deadline-Ms must be an integer from 1 to {most}"))),
     }
 }
 
@@ -202,11 +205,7 @@ fn check_site(headers: &HeaderMap) -> Result<(), Problem> {
             .is_some_and(|(_, host)| Some(host) == text(headers, header::HOST)),
         (None, None) => true,
     };
-    if is_own {
-        Ok(())
-    } else {
-        Err(Problem::new(ErrorCode::Forbidden, "the pages of other sites may not send requests here"))
-    }
+    if is_own { Ok(()) } else { Err(Problem::new(ErrorCode::Forbidden, "cross-site requests are not allowed")) }
 }
 
 async fn pack(answer: Response) -> Response {

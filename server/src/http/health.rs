@@ -32,14 +32,14 @@ pub(super) fn routes() -> Router<Arc<Door>> {
 async fn live(State(door): State<Arc<Door>>) -> Result<&'static str, Problem> {
     match door.inside.get() {
         Some(inside) if !inside.stirs(STIR_LIMIT).await => {
-            Err(Problem::new(ErrorCode::Halted, "the node's threads hang"))
+            Err(Problem::new(ErrorCode::Halted, "the node's threads are unresponsive"))
         }
         _ => Ok(WELL),
     }
 }
 
 pub(super) fn ready(door: &Door) -> Result<&'static str, Problem> {
-    let lack = if door.is_draining() { Some("it is about to end".into()) } else { door.inside()?.host().lack() };
+    let lack = if door.is_draining() { Some("it is shutting down".into()) } else { door.inside()?.host().lack() };
     lack.map_or(Ok(WELL), |why| Err(Problem::new(ErrorCode::NotReady, format!("the node is not ready: {why}"))))
 }
 
@@ -74,16 +74,19 @@ impl Default for HttpMetrics {
     fn default() -> Self {
         let registry = Registry::new();
         let now = |name: &str, help: &str| register(&registry, IntGauge::new(name, help));
-        let requests = Opts::new("stoa_http_requests_total", "Requests over HTTP.");
-        let durations = HistogramOpts::new("stoa_http_request_duration_seconds", "From their headers to their answer.");
+        let requests = Opts::new("stoa_http_requests_total", "Number of HTTP requests.");
+        let durations = HistogramOpts::new(
+            "stoa_http_request_duration_seconds",
+            "HTTP request latency, from receipt of the headers to the response.",
+        );
         Self {
             requests: register(&registry, IntCounterVec::new(requests, &["route", "status"])),
             durations: register(&registry, HistogramVec::new(durations.buckets(DURATIONS_S.into()), &["route"])),
-            ready: now("stoa_ready", "1 while the node serves its share."),
-            connections: now("stoa_http_connections", "Open connections of the HTTP port."),
+            ready: now("stoa_ready", "1 if the node is ready to serve requests, otherwise 0."),
+            connections: now("stoa_http_connections", "Number of open HTTP connections."),
             certificate_end: now(
                 "stoa_certificate_expiry_timestamp_seconds",
-                "When the node's certificate or its authority ends.",
+                "Expiry time of the node's certificate or its CA certificate, whichever is earlier.",
             ),
             registry,
         }

@@ -45,21 +45,22 @@ impl FromRequest<Arc<Door>> for Sent {
             None | Some("identity") => false,
             Some("gzip") => true,
             Some(_) => {
-                return Err(Problem::malformed("a body is packed by gzip, or not at all")
+                return Err(Problem::malformed("unsupported Content-Encoding; use gzip or no compression")
                     .with(StatusCode::UNSUPPORTED_MEDIA_TYPE));
             }
         };
         let room = door.body_bytes.clone().try_acquire_many_owned(0).expect("it is never closed");
         let mut sent = Self { bytes: Vec::new(), room };
         let slow = |_| {
-            Problem::malformed(format!("the body did not come within {BODY_LIMIT:?}")).with(StatusCode::REQUEST_TIMEOUT)
+            Problem::malformed(format!("the request body was not received within {BODY_LIMIT:?}"))
+                .with(StatusCode::REQUEST_TIMEOUT)
         };
         tokio::time::timeout(BODY_LIMIT, sent.receive(request.into_body())).await.map_err(slow)??;
         if is_packed {
             let (packed, mut plain) = (std::mem::take(&mut sent.bytes), Vec::new());
             let read =
                 flate2::read::MultiGzDecoder::new(&packed[..]).take(BODY_BYTES_MAX as u64 + 1).read_to_end(&mut plain);
-            read.map_err(|error| Problem::malformed(format!("unpacking the body: {error}")))?;
+            read.map_err(|error| Problem::malformed(format!("failed to decompress the request body: {error}")))?;
             sent.add(&plain)?;
         }
         Ok(sent)
@@ -69,7 +70,7 @@ impl FromRequest<Arc<Door>> for Sent {
 impl Sent {
     pub fn text(&self) -> Result<&str, Problem> {
         let text = std::str::from_utf8(&self.bytes)
-            .map_err(|error| Problem::malformed(format!("send the body as UTF-8: {error}")))?;
+            .map_err(|error| Problem::malformed(format!("the request body is not valid UTF-8: {error}")))?;
         Ok(text.trim_start_matches('\u{feff}'))
     }
 
@@ -83,9 +84,9 @@ impl Sent {
         let text = self.text()?;
         // serde would take a list for the fields in their order.
         if !text.trim_start().starts_with('{') {
-            return Err(Problem::malformed("the body is no JSON object"));
+            return Err(Problem::malformed("the request body is not a JSON object"));
         }
-        serde_json::from_str(text).map_err(|error| Problem::malformed(format!("the JSON of the body: {error}")))
+        serde_json::from_str(text).map_err(|error| Problem::malformed(format!("invalid JSON request body: {error}")))
     }
 
     async fn receive(&mut self, mut body: Body) -> Result<(), Problem> {
@@ -101,11 +102,9 @@ impl Sent {
     fn add(&mut self, more: &[u8]) -> Result<(), Problem> {
         check_size((self.bytes.len() + more.len()) as u64)?;
         let room = self.room.semaphore().clone().try_acquire_many_owned(more.len() as u32);
-        self.room.merge(
-            room.map_err(|_| {
-                Problem::new(ErrorCode::Overloaded, "this node holds as many bytes of requests as it may")
-            })?,
-        );
+        self.room.merge(room.map_err(|_| {
+            Problem::new(ErrorCode::Overloaded, "this node has reached its memory limit for buffered requests")
+        })?);
         self.bytes.extend_from_slice(more);
         Ok(())
     }
@@ -118,7 +117,10 @@ pub(super) fn check_items(json: &str) -> Result<(), Problem> {
         true => Ok(()),
         false => Err(Problem::new(
             ErrorCode::TooLarge,
-            format!("more than {ITEMS_MAX} commas and brackets in a request, or in a row to write; send less at once"),
+            format!(
+                "the request, or a row to write, has more than {ITEMS_MAX} commas and brackets; send less data at a \
+                 time"
+            ),
         )),
     }
 }
@@ -128,7 +130,7 @@ fn check_size(bytes: u64) -> Result<(), Problem> {
         true => Ok(()),
         false => Err(Problem::new(
             ErrorCode::TooLarge,
-            format!("a body has up to {BODY_BYTES_MAX} bytes; send several requests"),
+            format!("the request body exceeds {BODY_BYTES_MAX} bytes; split it into multiple requests"),
         )),
     }
 }
@@ -191,6 +193,10 @@ pub(super) fn seal(value: &impl Wire) -> String {
 
 pub(super) fn unseal<V: Wire>(name: &str, text: Option<&str>) -> Result<Option<V>, Problem> {
     let value = |text| BASE64_URL_SAFE_NO_PAD.decode(text).ok().and_then(|bytes| V::from_bytes(&bytes).ok());
-    text.map(|text| value(text).ok_or_else(|| Problem::unfit(format!("{name} is not as an answer gave it"))))
-        .transpose()
+    text.map(|text| {
+        value(text).ok_or_else(|| {
+            Problem::unfit(format!("{name} is invalid; pass the value from an earlier response unchanged"))
+        })
+    })
+    .transpose()
 }

@@ -35,7 +35,7 @@ const BACKLOG: u32 = 4_096;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long the rest of a refused request is thrown away: a reset would take the refusal from who sends first and reads then.
 const LINGER: Duration = Duration::from_secs(2);
-const NO_TLS: &str = "HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\nThis port speaks TLS: use https://\n";
+const NO_TLS: &str = "HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\nThis port requires TLS: use https://\n";
 
 /// As many as leave the node its own files and connections, once the process has taken all files that it may.
 pub(super) fn connections_max() -> usize {

@@ -65,9 +65,11 @@ struct Back {
 
 async fn end(State(door): State<Arc<Door>>, With(back): With<Back>, headers: HeaderMap) -> Result<Response, Problem> {
     let secret = cookie(&headers, COOKIE).filter(|secret| challenge_of(secret) == back.state).map(str::to_owned);
-    let secret = secret
-        .ok_or_else(|| Problem::unknown_caller("this sign-in was not begun here, or too long ago; begin at /login"))?;
-    let code = back.code.ok_or_else(|| Problem::unknown_caller(format!("the issuer refuses: {}", back.error)))?;
+    let secret = secret.ok_or_else(|| {
+        Problem::unknown_caller("this sign-in has expired or was not started here; start again at /login")
+    })?;
+    let code =
+        back.code.ok_or_else(|| Problem::unknown_caller(format!("the issuer rejected the sign-in: {}", back.error)))?;
     let token = at_issuer(&door, move |oidc, login| trade(oidc, login, &code, &secret)).await?;
     let session = door.sign_in(format!("{TOKEN_MARK}{token}"), &headers).await?;
     let used = door.set_cookie(&format!("{COOKIE}=; Path=/login"), Duration::ZERO, &headers);
@@ -99,7 +101,7 @@ fn trade(oidc: &OidcConfig, login: &LoginConfig, code: &str, verifier: &str) -> 
 fn endpoint(oidc: &OidcConfig, name: &str) -> anyhow::Result<Uri> {
     let guarded = |text: String| {
         let url: Uri = text.parse()?;
-        ensure!(url.scheme_str() == Some("https") || crate::web::is_local(&url), "{url} is no https:// address");
+        ensure!(url.scheme_str() == Some("https") || crate::web::is_local(&url), "{url} is not an https:// URL");
         Ok(url)
     };
     let url = guarded(format!("{}/.well-known/openid-configuration", oidc.issuer.trim_end_matches('/')))?;
@@ -108,20 +110,25 @@ fn endpoint(oidc: &OidcConfig, name: &str) -> anyhow::Result<Uri> {
 
 fn field(body: &mut ureq::Body, name: &str) -> anyhow::Result<String> {
     let json: serde_json::Value = serde_json::from_slice(&body.read_to_vec()?)?;
-    json[name].as_str().map(str::to_owned).with_context(|| format!("its answer has no {name}"))
+    json[name].as_str().map(str::to_owned).with_context(|| format!("the response is missing {name}"))
 }
 
 async fn at_issuer(
     door: &Door,
     ask: impl FnOnce(&OidcConfig, &LoginConfig) -> anyhow::Result<String> + Send + 'static,
 ) -> Result<String, Problem> {
-    let none = || Problem::new(ErrorCode::NotFound, "this node has no `http.login`; sign in with a key or a token");
+    let none = || {
+        Problem::new(
+            ErrorCode::NotFound,
+            "`http.login` is not configured on this node; sign in with an API key or a token",
+        )
+    };
     let (oidc, login) = door.config.oidc.clone().zip(door.http.login.clone()).ok_or_else(none)?;
     let turn = door.logins.clone().acquire_owned().await;
     let answer = crate::machine::apart("login", move || (ask(&oidc, &login), turn).0)
         .await
         .unwrap_or_else(|error| Err(error.into()));
-    answer.map_err(|error| Problem::new(ErrorCode::NotReady, format!("asking the issuer: {error:#}")))
+    answer.map_err(|error| Problem::new(ErrorCode::NotReady, format!("request to the issuer failed: {error:#}")))
 }
 
 fn challenge_of(secret: &str) -> String {

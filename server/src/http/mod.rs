@@ -95,7 +95,8 @@ impl Port {
         let handle = runtime.handle().clone();
         let mut port = Self { door: door.clone(), addr: http.listen, runtime: Some(runtime) };
         let _inside = handle.enter();
-        let listener = listen::bind(http.listen).with_context(|| format!("http.listen: opening {}", http.listen))?;
+        let listener =
+            listen::bind(http.listen).with_context(|| format!("http.listen: cannot listen on {}", http.listen))?;
         port.addr = listener.local_addr()?;
         stoa_env::spawn("listen for HTTP", listen::listen(listener, door));
         tracing::info!("the HTTP port is open at {}", port.url());

@@ -15,18 +15,18 @@ use super::Door;
 use super::problem::{PROBLEM_JSON, Told};
 
 const PROBLEMS: [(&str, &str); 12] = [
-    ("400", "The request is not of the described form"),
-    ("401", "The caller is not known"),
-    ("403", "The caller has not the right"),
-    ("404", "There is no such thing"),
-    ("408", "The body came too slowly"),
-    ("409", "It contradicts the catalog"),
-    ("413", "More than a limit allows"),
-    ("415", "The body is packed in an unknown way"),
-    ("422", "The form is right, and names, keys or values do not fit"),
-    ("429", "The project's quota is used up"),
-    ("503", "Not now, or not at this node"),
-    ("504", "The deadline has passed"),
+    ("400", "Malformed request"),
+    ("401", "Not authenticated"),
+    ("403", "Permission denied"),
+    ("404", "Not found"),
+    ("408", "Timed out receiving the request body"),
+    ("409", "The request conflicts with the catalog"),
+    ("413", "A size limit was exceeded"),
+    ("415", "Unsupported content encoding"),
+    ("422", "The request is well-formed but has invalid names, keys or values"),
+    ("429", "Project quota exceeded"),
+    ("503", "Unavailable; retry later or on another node"),
+    ("504", "Deadline exceeded"),
 ];
 
 pub(super) fn routes(api: &OpenApi) -> Router<Arc<Door>> {
@@ -40,16 +40,16 @@ fn describe(api: &OpenApi) -> Value {
     let mut all = json!(api);
     all["info"] = json!({
         "title": "Stoa", "version": env!("CARGO_PKG_VERSION"), "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
-        "description": "Read and write features, and find and change their definitions. Any node answers.",
+        "description": "Read and write features, and search and manage their definitions. Any node can serve a request.",
     });
     all["security"] = json!([{"bearer": []}]);
     let bearer =
-        json!({"type": "http", "scheme": "bearer", "description": "A key of a project, or an OpenID Connect token."});
+        json!({"type": "http", "scheme": "bearer", "description": "A project API key or an OpenID Connect token."});
     all["components"]["securitySchemes"]["bearer"] = bearer;
     all["components"]["schemas"]["Problem"] = json!(Told::schema());
     let deadline = json!({
         "name": "Stoa-Deadline-Ms", "in": "header", "schema": {"type": "integer", "minimum": 1, "maximum": DEADLINE_US_MAX / 1_000},
-        "description": "How long the caller waits. Unless given: 1 s for reads, 10 s for writes, 30 s for all else.",
+        "description": "Request timeout. Default: 1 s for reads, 10 s for writes, 30 s otherwise.",
     });
     let content = json!({PROBLEM_JSON: {"schema": {"$ref": "#/components/schemas/Problem"}}});
     for operation in members(&mut all["paths"]).flat_map(members) {

@@ -15,21 +15,22 @@ pub(super) struct Problem {
     pub error: ErrorBody,
 }
 
-/// What went wrong (RFC 9457).
+/// Problem details (RFC 9457).
 #[derive(Serialize, ToSchema)]
 #[schema(as = Problem)]
 pub(super) struct Told {
-    /// `urn:stoa:error:` and the code.
+    /// `urn:stoa:error:` followed by the error code.
     r#type: String,
     title: &'static str,
     status: u16,
-    /// What was wrong, where, and what would be right.
+    /// A description of the error and how to fix it.
     detail: String,
     /// The name of Stoa's error code, such as `NotFound`.
     code: String,
-    /// Its number. One from 3000 to 3999 stays wrong; for all others a later attempt, or another node, may do.
+    /// The numeric error code. Codes 3000 to 3999 are permanent; for all others, a retry later or on another node may
+    /// succeed.
     number: u16,
-    /// How long to wait before that; 0 if the node cannot say.
+    /// How long to wait before retrying, or 0 if unknown.
     retry_after_ms: u32,
 }
 

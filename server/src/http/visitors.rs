@@ -106,7 +106,10 @@ impl FromRequestParts<Arc<Door>> for Asker {
             .or_else(|| call.principal.as_deref().filter(|name| !name.is_empty()).map(str::to_owned))
             .or_else(|| (door.http.guests && names_this_machine(&parts.headers)).then(|| GUEST.to_owned()))
             .ok_or_else(|| {
-                Problem::unknown_caller("say who asks, by `Authorization: Bearer KEY`; `stoa key create` makes a key")
+                Problem::unknown_caller(
+                    "authentication required: send `Authorization: Bearer KEY`; create an API key with `stoa key \
+                     create`",
+                )
             })?;
         let visitor = door.visitors.find(door.inside()?, principal).await?;
         door.connections.prove(&call.connection);
@@ -125,7 +128,7 @@ pub(super) fn bearer(headers: &HeaderMap) -> Result<Option<String>, Problem> {
         Some(key) if key.starts_with(KEY_MARK) => Ok(Some(key.to_owned())),
         Some(token) if token.contains('.') => Ok(Some(format!("{TOKEN_MARK}{token}"))),
         _ => Err(Problem::unknown_caller(format!(
-            "Authorization is `Bearer` and then a key, which begins with {KEY_MARK}, or a token"
+            "Authorization must be `Bearer` followed by an API key (starting with {KEY_MARK}) or a token"
         ))),
     }
 }

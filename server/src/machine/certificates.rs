@@ -50,7 +50,7 @@ impl Files {
         Ok(match &config.tls {
             TlsConfig::Dir { dir, create: true } => {
                 let local = ensure_local(dir, Some(config.node.0), &LOCAL_PRINCIPALS, RealClock.wall())?;
-                let files = local.node.context("a node's certificate was asked for")?;
+                let files = local.node.context("no node certificate was issued")?;
                 Self { ca: local.ca, cert: files.cert, key: files.key }
             }
             TlsConfig::Dir { dir, create: false } => {
@@ -75,7 +75,8 @@ impl Files {
             Credentials::from_pem_files(&self.ca, &self.cert, &self.key, RealClock.wall()).context("tls")?;
         anyhow::ensure!(
             *credentials.identity() == PeerIdentity::Node(node.0),
-            "tls: {} is the certificate of {}, and the config says node {node}; give this node its own",
+            "tls: {} is the certificate of {}, but this node is configured as node {node}; use this node's own \
+             certificate",
             self.cert.display(),
             match credentials.identity() {
                 PeerIdentity::Node(other) => format!("node {other}"),
@@ -118,7 +119,7 @@ impl Certificates {
             {
                 warned = Some(now);
                 let (cert, days) = (self.files.cert.display(), left_us / 86_400_000_000);
-                tracing::warn!(%cert, days, "the certificate of this node or of its authority ends soon; put a new one in its place");
+                tracing::warn!(%cert, days, "the node certificate or its CA certificate expires soon; replace it");
             }
             tokio::time::sleep(LOOK_EVERY).await;
             let contents = self.files.clone().contents_apart().await;
@@ -147,7 +148,7 @@ impl Certificates {
             Err(error) if self.refused != contents => {
                 self.refused = contents;
                 let why = format!("{error:#}");
-                tracing::warn!(why, "the new certificates cannot be used; the node keeps those that it has");
+                tracing::warn!(why, "the new certificates cannot be used; keeping the current ones");
                 false
             }
             Err(_) => false,
@@ -182,9 +183,12 @@ mod tests {
         assert!(Certificates::of(&config(dir.path(), "{dir: certs, create: true}")).is_ok());
         ensure_local(&dir.path().join("certs"), Some(2), &[], RealClock.wall()).unwrap();
         let others = fault("{ca: certs/ca.pem, cert: certs/node-2.pem, key: certs/node-2.key}");
-        assert!(others.contains("node-2.pem is the certificate of node 2, and the config says node 1"), "{others}");
+        assert!(
+            others.contains("node-2.pem is the certificate of node 2, but this node is configured as node 1"),
+            "{others}"
+        );
         let clients = fault("{ca: certs/ca.pem, cert: certs/client-app.pem, key: certs/client-app.key}");
-        assert!(clients.contains("of client app, and the config says node 1"), "{clients}");
+        assert!(clients.contains("of client app, but this node is configured as node 1"), "{clients}");
     }
     #[tokio::test]
     async fn certificates_that_are_replaced_are_used_and_those_that_are_no_good_are_not() {

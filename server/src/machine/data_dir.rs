@@ -30,8 +30,8 @@ pub enum DataDirError {
     Io { path: PathBuf, source: std::io::Error },
     /// Another process has it.
     #[error(
-        "the data directory {} is in use by process {holder}; two nodes would destroy each other's log there: end that process, \
-         or give this node a directory of its own",
+        "the data directory {} is in use by process {holder}; sharing it would corrupt the write-ahead log. Stop that \
+         process or use a different directory",
         path.display()
     )]
     InUse { path: PathBuf, holder: String },
@@ -54,7 +54,7 @@ impl DataDir {
                 return Err(DataDirError::InUse { path: dir.to_owned(), holder });
             }
             Err(errno @ (Errno::NOSYS | Errno::OPNOTSUPP | Errno::NOLCK)) => {
-                tracing::warn!(dir = %dir.display(), %errno, "this file system has no locks; no second node may use the directory");
+                tracing::warn!(dir = %dir.display(), %errno, "file locks are unsupported; no other node may use this directory");
             }
             Err(errno) => return Err(io(errno.into())),
         }

@@ -36,7 +36,7 @@ pub(super) fn watch<T: Transport>(
         }
     };
     let kept = copy.as_deref().and_then(|copy| read(copy).ok()).unwrap_or_default();
-    let issuer = Issuer::new(config.clone(), &kept).map_err(|_| "it has just started".to_owned());
+    let issuer = Issuer::new(config.clone(), &kept).map_err(|_| "the node has just started".to_owned());
     let known = issuer.is_ok().then_some(kept);
     node.gate.trust(issuer);
     follow(Arc::downgrade(node), config, copy, known)
@@ -57,14 +57,14 @@ async fn follow<T: Transport>(
         match found {
             Ok((_, bytes)) if known.as_ref() == Some(&bytes) => {}
             Ok((issuer, bytes)) => {
-                tracing::info!(keys = issuer.keys(), "tokens are checked by the keys that their issuer has now");
+                tracing::info!(keys = issuer.keys(), "loaded the OIDC issuer's current signing keys");
                 strong.gate.trust(Ok(issuer));
                 known = Some(bytes);
             }
             Err(error) => {
                 let why = format!("{error:#}");
                 if !failed_before {
-                    tracing::warn!(why, "oidc.keys cannot be had; those that are known stay");
+                    tracing::warn!(why, "failed to fetch oidc.keys; keeping the cached keys");
                 }
                 if known.is_none() {
                     strong.gate.trust(Err(why));
@@ -86,18 +86,18 @@ fn load(config: OidcConfig, copy: Option<&Path>) -> anyhow::Result<(Issuer, Vec<
     let bytes = match &config.keys {
         KeySource::File(path) => read(path)?,
         KeySource::Url(url) => {
-            fetch(&config, url).with_context(|| format!("asking {}", url.host().unwrap_or_default()))?
+            fetch(&config, url).with_context(|| format!("fetching {}", url.host().unwrap_or_default()))?
         }
     };
     let issuer =
-        Issuer::new(config, &bytes).context("oidc.keys is no JSON Web Key Set; an issuer names its own as jwks_uri")?;
+        Issuer::new(config, &bytes).context("oidc.keys is not a JSON Web Key Set; use the issuer's jwks_uri")?;
     if let Some(copy) = copy.filter(|copy| read(copy).ok().as_ref() != Some(&bytes)) {
         // In place: half a copy is as none, and better than one with keys that were withdrawn.
         let written =
             std::fs::File::create(copy).and_then(|mut file| file.write_all(&bytes).and_then(|()| file.sync_all()));
         let named = || copy.parent().map_or(Ok(()), |dir| std::fs::File::open(dir)?.sync_all());
         if let Err(error) = written.and_then(|()| named()) {
-            tracing::warn!(%error, "the issuer's keys could not be kept for the next start");
+            tracing::warn!(%error, "failed to cache the issuer's keys for the next start");
         }
     }
     Ok((issuer, bytes))
@@ -113,6 +113,10 @@ fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
 fn fetch(config: &OidcConfig, url: &Uri) -> anyhow::Result<Vec<u8>> {
     // Keys come from where the operator has said, and from nowhere that a server points to.
     let mut answer = crate::web::agent(url, config.ca.as_deref()).context("oidc.ca")?.get(url).call()?;
-    anyhow::ensure!(answer.status().is_success(), "it answers {}; give the URL where the keys are", answer.status());
+    anyhow::ensure!(
+        answer.status().is_success(),
+        "the server returned {}; use the direct URL of the key set",
+        answer.status()
+    );
     Ok(answer.body_mut().with_config().limit(KEY_SET_BYTES_MAX).read_to_vec()?)
 }

@@ -28,7 +28,9 @@ pub(super) async fn watch<D: Disk, T: Transport>(node: Weak<Node<D, T>>, max: u6
         let Some(strong) = node.upgrade() else { return };
         match std::fs::read_to_string("/proc/self/status") {
             Ok(status) => strong.note_memory(of_process(&status, max)).await,
-            Err(error) => return tracing::warn!(%error, "what memory this process has is not known, and has no limit"),
+            Err(error) => {
+                return tracing::warn!(%error, "cannot determine memory usage; no memory limit is enforced");
+            }
         }
         super::heap::fit(strong.room().own, max);
         // Rows that are refused wake no group.

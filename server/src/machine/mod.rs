@@ -131,7 +131,7 @@ impl<T: Transport> RealNode<T> {
     pub async fn stop(self) {
         drop(self.port);
         if tokio::time::timeout(SHUTDOWN_LIMIT, self.node.shutdown()).await.is_err() {
-            tracing::warn!("the node did not end in order within {SHUTDOWN_LIMIT:?}");
+            tracing::warn!("the node did not shut down gracefully within {SHUTDOWN_LIMIT:?}");
         }
         self.transport.close().await;
     }

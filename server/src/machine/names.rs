@@ -30,11 +30,11 @@ pub(super) async fn own(config: &Config) -> anyhow::Result<SocketAddr> {
             Ok(found) => return Ok(found),
             Err(error) if RealClock.boot().since(start) > NAME_LIMIT => {
                 return Err(error).with_context(|| {
-                    format!("looking up {}, where others are to reach this node (advertise)", config.advertise)
+                    format!("resolving {}, this node's advertised address (advertise)", config.advertise)
                 });
             }
             Err(error) if !is_told => {
-                tracing::warn!(name = %config.advertise, %error, "this node's own name is not known yet");
+                tracing::warn!(name = %config.advertise, %error, "cannot resolve this node's host name yet");
                 is_told = true;
             }
             Err(_) => {}
@@ -48,7 +48,10 @@ fn reachable(found: &[SocketAddr], config: &Config) -> io::Result<SocketAddr> {
     let is_local = config.listen.ip().is_loopback() || config.advertise.socket().is_some();
     let others: Vec<SocketAddr> = found.iter().copied().filter(|addr| is_local || !addr.ip().is_loopback()).collect();
     if others.is_empty() {
-        let why = format!("it stands for {} here, where no other machine finds it; see /etc/hosts", found[0].ip());
+        let why = format!(
+            "the name resolves to {} on this host, which other machines cannot reach; check /etc/hosts",
+            found[0].ip()
+        );
         return Err(io::Error::new(io::ErrorKind::AddrNotAvailable, why));
     }
     Ok(best(&others, config))
@@ -58,7 +61,7 @@ fn reachable(found: &[SocketAddr], config: &Config) -> io::Result<SocketAddr> {
 pub(super) async fn members(config: &Config) -> Vec<RootMember> {
     let members = config.root.iter().map(|member| async {
         let found = member.addr.look_up().await.inspect_err(|error| {
-            tracing::warn!(node = member.node.0, name = %member.addr, %error, "the name of a node is not known yet");
+            tracing::warn!(node = member.node.0, name = %member.addr, %error, "cannot resolve a node's host name yet");
         });
         let addr = found.ok().map(|found| best(&found, config));
         RootMember { node: member.node, zone: member.zone.clone(), addr }

@@ -48,7 +48,7 @@ pub(super) fn export(traces: &TracesConfig, of: &Config) -> anyhow::Result<SpanS
             let body = json!({"resourceSpans": [{"resource": {"attributes": resource}, "scopeSpans": [scope]}]});
             let sent = agent.post(&url).content_type("application/json").send(body.to_string());
             if let (false, Err(error)) = (std::mem::replace(&mut has_failed, sent.is_err()), sent) {
-                tracing::warn!(%error, "traces.endpoint takes no spans; they are dropped until it does");
+                tracing::warn!(%error, "cannot export spans to traces.endpoint; dropping them until it recovers");
             }
         }
     })?;

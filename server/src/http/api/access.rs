@@ -23,7 +23,7 @@ use crate::http::visitors::{Asker, bearer};
 /// For a node to read some of its records.
 const AUDIT_LIMIT: Duration = Duration::from_secs(10);
 
-/// Each may do what those before it may.
+/// Each role includes the permissions of the roles before it.
 #[derive(Serialize, Deserialize, ToSchema, Clone, Copy)]
 #[serde(rename_all = "snake_case")]
 enum Role {
@@ -44,17 +44,17 @@ impl From<access::Role> for Role {
 
 #[derive(Serialize, ToSchema)]
 pub struct Session {
-    /// Null if the caller is not known.
+    /// Null if the caller is not authenticated.
     who: Option<String>,
     /// The caller's role in each project.
     roles: BTreeMap<String, Role>,
-    /// Whether the request has the cookie of a session.
+    /// Whether the request has a session cookie.
     signed_in: bool,
-    /// Whether `/login` leads to an issuer.
+    /// Whether single sign-on is available at `/login`.
     has_login: bool,
 }
 
-/// Who am I
+/// Get the current session
 #[utoipa::path(get, path = "/v1/session", tag = "access", security((), ("bearer" = [])), responses((status = 200, description = "The caller", body = Session)))]
 pub(super) async fn get_session(
     State(door): State<Arc<Door>>,
@@ -81,16 +81,16 @@ pub(super) async fn get_session(
 
 /// Sign in
 ///
-/// Trades the key or token of `Authorization` for a cookie that scripts cannot read. It is good at this node, for 12 hours.
+/// Exchanges the API key or token in `Authorization` for an HttpOnly session cookie, valid on this node for 12 hours.
 #[utoipa::path(post, path = "/v1/session", tag = "access", responses((status = 204, description = "Signed in")))]
 pub(super) async fn sign_in(State(door): State<Arc<Door>>, headers: HeaderMap) -> Result<Response, Problem> {
     let principal =
-        bearer(&headers)?.ok_or_else(|| Problem::unknown_caller("sign in by `Authorization: Bearer KEY`"))?;
+        bearer(&headers)?.ok_or_else(|| Problem::unknown_caller("sign in with `Authorization: Bearer KEY`"))?;
     Ok((StatusCode::NO_CONTENT, [(header::SET_COOKIE, door.sign_in(principal, &headers).await?)]).into_response())
 }
 
 /// Sign out
-#[utoipa::path(delete, path = "/v1/session", tag = "access", security(()), responses((status = 204, description = "There is no session any more")))]
+#[utoipa::path(delete, path = "/v1/session", tag = "access", security(()), responses((status = 204, description = "Signed out")))]
 pub(super) async fn sign_out(State(door): State<Arc<Door>>, headers: HeaderMap) -> Response {
     (StatusCode::NO_CONTENT, [(header::SET_COOKIE, door.sign_out(&headers))]).into_response()
 }
@@ -98,11 +98,11 @@ pub(super) async fn sign_out(State(door): State<Arc<Door>>, headers: HeaderMap) 
 #[derive(Serialize, ToSchema)]
 pub struct ApiKey {
     name: String,
-    /// The letters by which it is known; they are no secret.
+    /// The prefix that identifies the API key. It is not secret.
     prefix: String,
     role: Role,
     expires: Option<String>,
-    /// The key itself: told once, when it is made.
+    /// The full API key. Returned only once, on creation.
     secret: Option<String>,
 }
 
@@ -130,23 +130,23 @@ pub struct KeyRequest {
     #[schema(pattern = "^[a-z][a-z0-9_]*$", max_length = 64)]
     name: String,
     role: Role,
-    /// For how long it is good; for ever unless given.
+    /// Validity period in days. Default: no expiry.
     #[serde(default, deserialize_with = "given::integer")]
     #[schema(value_type = Option<u16>, minimum = 1, maximum = 65535)]
     days: Option<NonZeroU16>,
 }
 
-/// List the keys of a project
+/// List a project's API keys
 #[utoipa::path(get, path = "/v1/projects/{project}/keys", tag = "access", params(("project" = String, Path, example = "shop")),
-    responses((status = 200, description = "Its keys", body = ApiKeys)))]
+    responses((status = 200, description = "The project's API keys", body = ApiKeys)))]
 pub(super) async fn list_keys(asker: Asker, At(project): At<String>) -> Answer<ApiKeys> {
     let keys = asker.client.keys(&KeysRequest::List(project)).await?.keys;
     Ok(Json(ApiKeys { keys: keys.into_iter().map(ApiKey::from).collect() }))
 }
 
-/// Make a key
+/// Create an API key
 #[utoipa::path(post, path = "/v1/projects/{project}/keys", tag = "access", params(("project" = String, Path, example = "shop")),
-    request_body = KeyRequest, responses((status = 201, description = "The key, with its secret", body = ApiKey)))]
+    request_body = KeyRequest, responses((status = 201, description = "The API key, including its secret", body = ApiKey)))]
 pub(super) async fn create_key(asker: Asker, At(project): At<String>, sent: Sent) -> Result<Response, Problem> {
     let KeyRequest { name, role, days } = sent.json()?;
     let role = match role {
@@ -161,17 +161,17 @@ pub(super) async fn create_key(asker: Asker, At(project): At<String>, sent: Sent
     Ok((StatusCode::CREATED, Json(ApiKey { secret: Some(secret), ..key.into() })).into_response())
 }
 
-/// End keys
+/// Revoke API keys
 #[utoipa::path(delete, path = "/v1/projects/{project}/keys/{key}", tag = "access",
-    params(("project" = String, Path, example = "shop"), ("key" = String, Path, description = "The prefix of one, or the name of several.")),
-    responses((status = 204, description = "Ended")))]
+    params(("project" = String, Path, example = "shop"), ("key" = String, Path, description = "The prefix of one API key, or a name shared by several.")),
+    responses((status = 204, description = "Revoked")))]
 pub(super) async fn delete_key(asker: Asker, At((project, name)): At<(String, String)>) -> Result<StatusCode, Problem> {
     let gone = asker
         .client
         .keys(&KeysRequest::Remove(KeyName { project, name: crate::api_key::without_secret(name) }))
         .await?
         .keys;
-    let first = gone.first().ok_or_else(|| Problem::new(ErrorCode::NotFound, "the project has no such key"))?;
+    let first = gone.first().ok_or_else(|| Problem::new(ErrorCode::NotFound, "API key not found in this project"))?;
     asker.inside().wait_until(|state| state.catalog.key(&first.prefix).is_none()).await;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -180,11 +180,11 @@ pub(super) async fn delete_key(asker: Asker, At((project, name)): At<(String, St
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct Trail {
-    /// Whose records; those of the node that is asked unless given.
+    /// The node whose audit log to read. Default: the node that receives the request.
     node: Option<u64>,
-    /// Reads and refusals, in the place of changes.
+    /// Return reads and denied requests instead of changes.
     reads: Option<bool>,
-    /// The `next` of the page before.
+    /// The `next` value of the previous page.
     cursor: Option<u64>,
 }
 
@@ -193,12 +193,12 @@ pub struct Records {
     #[schema(value_type = Vec<BTreeMap<String, Value>>)]
     records: Vec<serde_json::Value>,
     next: u64,
-    /// Whether there are more by now.
+    /// Whether more records are available.
     more: bool,
 }
 
-/// Who did what at a node
-#[utoipa::path(get, path = "/v1/audit", tag = "access", params(Trail), responses((status = 200, description = "A page", body = Records)))]
+/// Read a node's audit log
+#[utoipa::path(get, path = "/v1/audit", tag = "access", params(Trail), responses((status = 200, description = "A page of audit records", body = Records)))]
 pub(super) async fn get_audit(asker: Asker, With(trail): With<Trail>) -> Answer<Records> {
     let node = trail.node.map_or(asker.inside().host().info().id, NodeId);
     let chain = if trail.reads == Some(true) { AuditChain::Reads } else { AuditChain::Changes };

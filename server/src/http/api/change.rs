@@ -30,19 +30,19 @@ const DEADLINE_DEFAULT: Duration = Duration::from_secs(20);
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct Which {
-    /// Those of this project alone.
+    /// Export only this project's definitions.
     project: Option<String>,
-    /// With `name`: one definition.
+    /// Use with `name` to export a single definition.
     #[param(inline)]
     kind: Option<Kind>,
-    /// Such as `shop` or `shop/rank@1`.
+    /// The definition's name, such as `shop` or `shop/rank@1`.
     name: Option<String>,
 }
 
 /// Export definitions
 #[utoipa::path(get, path = "/v1/definitions", tag = "changes", params(Which), responses(
     (status = 200, description = "YAML documents", content_type = "text/plain", body = String, headers(("ETag" = String))),
-    (status = 304, description = "As `If-None-Match` has it")))]
+    (status = 304, description = "Not modified (`If-None-Match` matches)")))]
 pub(super) async fn get_definitions(asker: Asker, With(which): With<Which>) -> Result<Response, Problem> {
     let subject = match (which.kind, which.name) {
         (None, None) => None,
@@ -50,7 +50,7 @@ pub(super) async fn get_definitions(asker: Asker, With(which): With<Which>) -> R
         (Some(Kind::Entity), Some(name)) => Some(Subject::Entity(name)),
         (Some(Kind::Group), Some(name)) => Some(Subject::Group(FullName::parse("the name", &name)?)),
         (Some(Kind::View), Some(name)) => Some(Subject::View(FullName::parse("the name", &name)?)),
-        _ => return Err(Problem::unfit("give both kind and name, of a project, entity, group or view; or neither")),
+        _ => return Err(Problem::unfit("specify both kind (project, entity, group or view) and name, or neither")),
     };
     let only: Vec<_> =
         subject.iter().flat_map(|of| [DefinitionId::Of(of.clone()), DefinitionId::About(of.clone())]).collect();
@@ -59,7 +59,7 @@ pub(super) async fn get_definitions(asker: Asker, With(which): With<Which>) -> R
     if documents.is_empty() && wants_some {
         return Err(Problem::new(
             ErrorCode::NotFound,
-            format!("there is no such definition that {} may see", asker.who),
+            format!("definition not found, or not visible to {}", asker.who),
         ));
     }
     Ok(([(header::ETAG, tag_of(&documents))], documents.join("---\n")).into_response())
@@ -92,18 +92,18 @@ fn tag_of(documents: impl IntoIterator<Item: AsRef<str>>) -> String {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct Deleting {
-    /// Take away the groups, grants and views that the body has not, of the projects that it defines.
+    /// In the projects that the body defines, delete the feature groups, grants and views that it omits.
     delete: Option<bool>,
-    /// The same, even if a project loses all of several groups.
+    /// Like `delete`, even if a project with several feature groups would lose all of them.
     delete_all: Option<bool>,
 }
 
 #[derive(Serialize, ToSchema)]
 pub struct Plan {
     changes: Vec<Change>,
-    /// Definitions that stay as they are.
+    /// Number of unchanged definitions.
     unchanged: usize,
-    /// The differences line by line, as `stoa plan` prints them.
+    /// The line-by-line diff, as printed by `stoa plan`.
     text: String,
 }
 
@@ -113,10 +113,10 @@ impl From<&Changes> for Plan {
     }
 }
 
-/// Show what definitions would change
+/// Preview definition changes
 #[utoipa::path(post, path = "/v1/definitions/plan", tag = "changes", params(Deleting),
     request_body(content = String, content_type = "text/plain", description = "YAML documents", example = "kind: project\nname: shop\n"),
-    responses((status = 200, description = "Nothing has changed", body = Plan, headers(("ETag" = String, description = "For `If-Match`")))))]
+    responses((status = 200, description = "The planned changes; nothing was applied", body = Plan, headers(("ETag" = String, description = "The value to send in `If-Match`")))))]
 pub(super) async fn plan(asker: Asker, With(deleting): With<Deleting>, sent: Sent) -> Result<Response, Problem> {
     let changes = changes(&asker, deleting, sent).await?;
     if !changes.is_empty() {
@@ -127,12 +127,12 @@ pub(super) async fn plan(asker: Asker, With(deleting): With<Deleting>, sent: Sen
 
 /// Apply definitions
 ///
-/// All of them, or none.
+/// All definitions are applied atomically.
 #[utoipa::path(post, path = "/v1/definitions/apply", tag = "changes",
     params(Deleting, ("If-Match" = Option<String>, Header, nullable = false, description = "The `ETag` of a plan or export of the same documents.")),
     request_body(content = String, content_type = "text/plain", description = "YAML documents", example = "kind: project\nname: shop\n"),
-    responses((status = 200, description = "What has changed", body = Plan),
-        (status = 412, description = "Somebody has changed them since", body = Told, content_type = "application/problem+json")))]
+    responses((status = 200, description = "The applied changes", body = Plan),
+        (status = 412, description = "The definitions have changed since the `ETag` was issued", body = Told, content_type = "application/problem+json")))]
 pub(super) async fn apply(
     asker: Asker,
     With(deleting): With<Deleting>,
@@ -143,7 +143,7 @@ pub(super) async fn apply(
     if headers.get(header::IF_MATCH).is_some_and(|seen| !has_tag(seen, &tag_of(changes.before()))) {
         let problem = Problem::new(
             ErrorCode::Conflict,
-            "these definitions are not as If-Match has seen them; look at them again",
+            "the definitions have changed since the ETag in If-Match was issued; review them again",
         );
         return Err(problem.with(StatusCode::PRECONDITION_FAILED));
     }
@@ -179,17 +179,17 @@ pub(super) async fn drop_view(asker: Asker, headers: HeaderMap, At(named): At<Na
     drop(&asker, &headers, Droppable::View(named.full()?.to_string())).await
 }
 
-/// Drop a group with its rows
+/// Drop a feature group and its rows
 ///
-/// Refused while views read it or projects are granted it.
+/// Fails while a view reads the feature group or a project has a grant on it.
 #[utoipa::path(delete, path = "/v1/groups/{project}/{name}", tag = "changes", params(Named), responses((status = 204, description = "Dropped")))]
 pub(super) async fn drop_group(asker: Asker, headers: HeaderMap, At(named): At<Named>) -> Result<StatusCode, Problem> {
     drop(&asker, &headers, Droppable::Group(named.full()?.to_string())).await
 }
 
-/// Take back what a project was granted of a group
+/// Revoke a project's grant on a feature group
 #[utoipa::path(delete, path = "/v1/groups/{project}/{name}/grants/{to}", tag = "changes",
-    params(Named, ("to" = String, Path, description = "The other project.")), responses((status = 204, description = "It has no grant any more")))]
+    params(Named, ("to" = String, Path, description = "The project that holds the grant.")), responses((status = 204, description = "Revoked")))]
 pub(super) async fn drop_grant(
     asker: Asker,
     headers: HeaderMap,
@@ -200,7 +200,9 @@ pub(super) async fn drop_grant(
 
 async fn drop(asker: &Asker, headers: &HeaderMap, what: Droppable) -> Result<StatusCode, Problem> {
     if headers.contains_key(header::IF_MATCH) {
-        return Err(Problem::malformed("a drop takes no If-Match; /v1/definitions/apply?delete=true does"));
+        return Err(Problem::malformed(
+            "If-Match is not supported for a drop; use /v1/definitions/apply?delete=true instead",
+        ));
     }
     let done = asker.client.drop(&what, asker.call.left(DEADLINE_DEFAULT)?).await?;
     asker.inside().catch_up(done.version).await;

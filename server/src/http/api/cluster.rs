@@ -27,13 +27,13 @@ const MEMORY_HIGH: f64 = 0.85;
 #[derive(Serialize, ToSchema)]
 pub struct Cluster {
     name: String,
-    /// The node that was asked.
+    /// The node that handled the request.
     asked: u64,
     nodes: Vec<Node>,
-    /// The first one is the root group, which holds the catalog.
+    /// The first entry is the metadata group, which stores the catalog.
     partitions: Vec<Partition>,
     moves: Vec<Move>,
-    /// What is wrong, the worst first.
+    /// Detected problems, most severe first.
     findings: Vec<Finding>,
 }
 
@@ -50,10 +50,10 @@ struct Node {
     node: u64,
     zone: String,
     pool: String,
-    /// For the native client.
+    /// The address for native clients.
     address: String,
     health: Health,
-    /// Why it does not serve.
+    /// Why the node is not serving requests.
     trouble: Option<String>,
     version: Option<String>,
     rows: Option<u64>,
@@ -64,7 +64,7 @@ struct Node {
 #[derive(Serialize, ToSchema)]
 struct Partition {
     partition: u64,
-    /// The node that leads it.
+    /// The leader's node ID.
     leader: Option<u64>,
     replicas: Vec<Replica>,
 }
@@ -74,12 +74,12 @@ struct Replica {
     node: u64,
     health: Health,
     trouble: Option<String>,
-    /// Committed entries that it has not applied.
+    /// Number of committed entries not yet applied.
     lag: Option<u64>,
     rows: Option<u64>,
 }
 
-/// A replica on its way from one node to another.
+/// A replica being moved between nodes.
 #[derive(Serialize, ToSchema)]
 struct Move {
     partition: u64,
@@ -90,15 +90,15 @@ struct Move {
 
 #[derive(Serialize, ToSchema)]
 struct Finding {
-    /// Whether requests fail for it now.
+    /// Whether the problem is currently causing requests to fail.
     critical: bool,
     what: String,
-    /// What to do; commands stand between backticks.
+    /// Recommended action. Commands are enclosed in backticks.
     advice: String,
 }
 
-/// Zones, nodes and partitions
-#[utoipa::path(get, path = "/v1/cluster", tag = "cluster", responses((status = 200, description = "As it is now", body = Cluster)))]
+/// Get zones, nodes and partitions
+#[utoipa::path(get, path = "/v1/cluster", tag = "cluster", responses((status = 200, description = "The current cluster status", body = Cluster)))]
 pub(super) async fn get_cluster(door: State<Arc<Door>>, asker: Asker) -> Answer<Cluster> {
     let (state, client) = (asker.inside().state(), &asker.client);
     let map = &state.map;
@@ -146,10 +146,10 @@ fn node(map: &ClusterMap, told: &Nodes, info: &NodeInfo, pool: &str, room: Optio
             let first = replicas.iter().find(|replica| !replica.trouble.is_empty());
             (
                 Health::Troubled,
-                Some(lacks + &first.map(|replica| format!(" (the first: {})", replica.trouble)).unwrap_or_default()),
+                Some(lacks + &first.map(|replica| format!(" (first: {})", replica.trouble)).unwrap_or_default()),
             )
         }
-        Err(_) => (Health::Down, Some(format!("no answer within {} s", NODE_LIMIT.as_secs()))),
+        Err(_) => (Health::Down, Some(format!("no response within {} s", NODE_LIMIT.as_secs()))),
     };
     Node {
         node: info.id.0,
@@ -186,17 +186,16 @@ fn partition(id: PartitionId, placed: &[ReplicaInfo], told: &[(NodeId, ReplicaSt
 
 fn without_leader(partitions: &[Partition]) -> impl Iterator<Item = Finding> {
     let mut lost: BTreeSet<u64> = partitions.iter().filter(|of| of.leader.is_none()).map(|of| of.partition).collect();
-    let of_root =
-        lost.remove(&ROOT_PARTITION.0).then(|| "The catalog has no leader, and cannot be changed.".to_owned());
+    let of_root = lost.remove(&ROOT_PARTITION.0).then(|| "The catalog has no leader and cannot be changed.".to_owned());
     let of_rows = (!lost.is_empty()).then(|| {
         format!(
-            "No leader for {} of {} partitions: writes to them wait, and reads may be old.",
+            "No leader for {} of {} partitions: writes to them are blocked, and reads may be stale.",
             lost.len(),
             partitions.len() - 1
         )
     });
     let advice =
-        "An election takes about two seconds. If this lasts, bring nodes back until two zones reach each other.";
+        "An election takes about two seconds. If this persists, restore nodes until two zones can reach each other.";
     of_rows.into_iter().chain(of_root).map(move |what| Finding { critical: true, what, advice: advice.into() })
 }
 
@@ -205,16 +204,24 @@ fn finding(of: &Node) -> Option<Finding> {
     let full = of.memory_used_bytes.zip(of.memory_limit_bytes).map_or(0.0, |(used, limit)| used as f64 / limit as f64);
     let (what, advice) = match (of.health, &of.trouble) {
         (Health::Down, _) => (
-            format!("Node {node} in zone {zone} does not answer."),
-            format!("Start it again, and restart no node of another zone meanwhile. If its data is lost: `stoa replica replace --node {node}`."),
+            format!("Node {node} in zone {zone} is not responding."),
+            format!(
+                "Restart it, and do not restart nodes in other zones until it is back. If its data is lost, run \
+                 `stoa replica replace --node {node}`."
+            ),
         ),
         _ if full >= MEMORY_HIGH => (
-            format!("Node {node} uses {:.0} % of its memory; writes are refused when it is full.", full * 100.0),
-            "See what takes it with `stoa status --memory`. Delete rows, or give the node more.".into(),
+            format!(
+                "Node {node} is using {:.0} % of its memory; writes are rejected when memory is full.",
+                full * 100.0
+            ),
+            "Check usage with `stoa status --memory`. Delete rows, or give the node more memory.".into(),
         ),
         (_, Some(trouble)) => (
             format!("Node {node} in zone {zone}: {trouble}."),
-            "After a start this passes by itself. If it lasts, read the node's log, and check its disk and its way to the other zones.".into(),
+            "This is normal shortly after startup. If it persists, check the node's log, its disk and its \
+             connectivity to the other zones."
+                .into(),
         ),
         (_, None) => return None,
     };
@@ -224,30 +231,30 @@ fn finding(of: &Node) -> Option<Finding> {
 #[derive(Serialize, ToSchema)]
 pub struct Traffic {
     interval_s: f64,
-    /// The oldest first. Each node has its own part, since its start.
+    /// Oldest first. Each node contributes data since its last start.
     points: Vec<Point>,
-    /// Nodes whose parts are left out.
+    /// Nodes whose data is missing.
     nodes_missing: Vec<u64>,
 }
 
-/// One interval. Times are those at the nodes, estimated from histograms; null without reads.
+/// One interval. Durations are measured on the nodes and estimated from histograms; null if there were no reads.
 #[derive(Serialize, ToSchema)]
 struct Point {
     /// Microseconds since 1970-01-01T00:00:00Z.
     end_us: i64,
     reads_per_s: f64,
     rows_written_per_s: f64,
-    /// Requests that nodes refused or failed; a client may have got its answer from another.
+    /// Rejected or failed requests per second. The client may have succeeded on another node.
     errors_per_s: f64,
     latency_p50_ms: Option<f64>,
     latency_p99_ms: Option<f64>,
-    /// How far reads may have been behind.
+    /// Median staleness bound of reads.
     age_p50_ms: Option<f64>,
     age_p99_ms: Option<f64>,
 }
 
-/// Requests, latency, errors and freshness
-#[utoipa::path(get, path = "/v1/cluster/traffic", tag = "cluster", responses((status = 200, description = "The last hour", body = Traffic)))]
+/// Get request rates, latency, errors and staleness
+#[utoipa::path(get, path = "/v1/cluster/traffic", tag = "cluster", responses((status = 200, description = "Metrics for the last hour", body = Traffic)))]
 pub(super) async fn get_traffic(asker: Asker) -> Answer<Traffic> {
     let nodes = ids(&asker.client.map());
     let answers = join_all(nodes.clone().map(|node| asker.client.traffic(node, NODE_LIMIT))).await;

@@ -14,7 +14,7 @@ use super::named::Named;
 use crate::http::input::At;
 use crate::http::visitors::Asker;
 
-/// A group or a view. What is not said of it is empty.
+/// A feature group or view. Unset fields are empty.
 #[derive(Serialize, ToSchema, Default)]
 pub struct Description {
     name: String,
@@ -23,13 +23,13 @@ pub struct Description {
     features: Vec<Feature>,
     owner: String,
     tags: Vec<String>,
-    /// That it goes out of use, in words.
+    /// The deprecation notice.
     deprecated: String,
-    /// Of a group.
+    /// The feature group's entity.
     entity: Option<String>,
-    /// The column of a group's event time.
+    /// The feature group's event time column.
     event_time: Option<String>,
-    /// How long a group's rows live.
+    /// The TTL of the feature group's rows.
     ttl_us: Option<i64>,
     /// Whether the caller may write its rows.
     may_write: bool,
@@ -55,7 +55,7 @@ struct Feature {
     r#type: String,
     description: String,
     group: String,
-    /// Its name in that group.
+    /// The feature's name in its feature group.
     feature: String,
     owner: String,
     tags: Vec<String>,
@@ -64,9 +64,9 @@ struct Feature {
     may_read: bool,
 }
 
-/// Describe a group
+/// Describe a feature group
 #[utoipa::path(get, path = "/v1/groups/{project}/{name}", tag = "catalog", params(Named),
-    responses((status = 200, description = "The group", body = Description)))]
+    responses((status = 200, description = "The feature group", body = Description)))]
 pub(super) async fn get_group(asker: Asker, At(named): At<Named>) -> Answer<Description> {
     let (group, state) = (asker.group(&named).await?, asker.inside().state());
     let (seen, sight) = (Seen::new(&state.catalog, &asker.who, &group), state.catalog.sight(&asker.who, &group));

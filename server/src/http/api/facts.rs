@@ -16,23 +16,23 @@ use crate::http::input::At;
 use crate::http::problem::Problem;
 use crate::http::visitors::Asker;
 
-/// Times are microseconds since 1970-01-01T00:00:00Z. A view has readers alone.
+/// Statistics. Timestamps are microseconds since 1970-01-01T00:00:00Z. For a view, only readers are reported.
 #[derive(Serialize, ToSchema)]
 pub struct Facts {
-    /// Whether every node and partition has answered.
+    /// Whether all nodes and partitions responded.
     complete: bool,
     rows: Option<u64>,
-    /// Null if that was before the snapshots that the nodes started from.
+    /// Null if the last write predates the snapshots that the nodes started from.
     last_write_us: Option<i64>,
     newest_event_us: Option<i64>,
-    /// How old the newest event may be, by its owner's promise.
+    /// The freshness target set by the owner: the maximum age of the newest event.
     freshness_us: Option<i64>,
-    /// Whether that is kept.
+    /// Whether the freshness target is met.
     fresh: Option<bool>,
-    /// From 0 to 1, in a sample; of the features that the caller may read.
+    /// Sampled fraction of nulls (0 to 1) for each feature that the caller may read.
     null_shares: BTreeMap<String, f64>,
     reads_per_s: f64,
-    /// The busiest first; told to owners.
+    /// Most active first. Visible only to owners.
     readers: Vec<Reader>,
 }
 
@@ -41,7 +41,7 @@ struct Reader {
     who: String,
     view: String,
     reads_per_s: f64,
-    /// Since the last read.
+    /// Time since the last read.
     idle_us: u64,
 }
 
@@ -72,9 +72,9 @@ impl From<stoa_client::Facts> for Facts {
     }
 }
 
-/// The rows of a group, and who reads them
+/// Get a feature group's row and reader statistics
 #[utoipa::path(get, path = "/v1/groups/{project}/{name}/facts", tag = "catalog", params(Named),
-    responses((status = 200, description = "What the nodes know now", body = Facts)))]
+    responses((status = 200, description = "Current statistics", body = Facts)))]
 pub(super) async fn group_facts(asker: Asker, At(named): At<Named>) -> Answer<Facts> {
     let group = asker.group(&named).await?;
     let facts = asker.client.group_facts(&group).await?;
@@ -84,27 +84,27 @@ pub(super) async fn group_facts(asker: Asker, At(named): At<Named>) -> Answer<Fa
     Ok(Json(Facts { rows: Some(facts.rows.rows), null_shares: shares.collect(), ..facts.into() }))
 }
 
-/// Who reads by a view
+/// Get a view's reader statistics
 #[utoipa::path(get, path = "/v1/views/{project}/{name}/facts", tag = "catalog", params(Named),
-    responses((status = 200, description = "What the nodes know now", body = Facts)))]
+    responses((status = 200, description = "Current statistics", body = Facts)))]
 pub(super) async fn view_facts(asker: Asker, At(named): At<Named>) -> Answer<Facts> {
     asker.view(&named).await?;
     Ok(Json(asker.client.view_facts(named.full()?).await?.into()))
 }
 
-/// The body of a read.
+/// Sample keys, usable as the body of a read request.
 #[derive(Serialize, ToSchema)]
 pub struct Examples {
-    /// Up to five.
+    /// Up to five keys.
     #[schema(value_type = Vec<BTreeMap<String, Value>>)]
     rows: Vec<Keys>,
 }
 
-/// Keys that have rows in a group
+/// Get sample keys of a feature group
 ///
-/// For those of its project who may read all of its features.
+/// The caller must belong to the feature group's project and have permission to read all of its features.
 #[utoipa::path(get, path = "/v1/groups/{project}/{name}/examples", tag = "rows", params(Named),
-    responses((status = 200, description = "Some keys", body = Examples)))]
+    responses((status = 200, description = "Sample keys", body = Examples)))]
 pub(super) async fn group_examples(asker: Asker, At(named): At<Named>) -> Answer<Examples> {
     let group = asker.group(&named).await?;
     let row = |key: &Vec<KeyValue>| {
@@ -113,11 +113,12 @@ pub(super) async fn group_examples(asker: Asker, At(named): At<Named>) -> Answer
     Ok(Json(Examples { rows: asker.client.examples(&group).await?.iter().map(row).collect() }))
 }
 
-/// Keys that have rows in a view
+/// Get sample keys of a view
 ///
-/// From those of its groups whose keys the caller may see; none unless these have every key column.
+/// Keys come from the view's feature groups whose keys the caller may see. The result is empty unless those feature
+/// groups cover every key column.
 #[utoipa::path(get, path = "/v1/views/{project}/{name}/examples", tag = "rows", params(Named),
-    responses((status = 200, description = "Some keys", body = Examples)))]
+    responses((status = 200, description = "Sample keys", body = Examples)))]
 pub(super) async fn view_examples(asker: Asker, At(named): At<Named>) -> Answer<Examples> {
     let found = asker.view(&named).await?;
     let view = asker.client.view_of(&found)?;

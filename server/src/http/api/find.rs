@@ -40,9 +40,9 @@ const KINDS: [(Kind, FoundKind); 5] = [
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct Page {
-    /// The `next` of the page before.
+    /// The `next` value of the previous page.
     cursor: Option<String>,
-    /// 100 unless given.
+    /// Page size. Default: 100.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<u32>,
 }
@@ -59,7 +59,7 @@ struct Item {
     kind: Kind,
     name: String,
     keys: Vec<Key>,
-    /// The entity of a group; the groups of a view.
+    /// A feature group's entity, or a view's feature groups.
     of: Vec<String>,
     features: u32,
     description: String,
@@ -67,9 +67,9 @@ struct Item {
 
 /// List the catalog
 ///
-/// Projects, entities, groups and views that the caller may see, in this order and by name.
+/// Returns the projects, entities, feature groups and views visible to the caller, in that order and sorted by name.
 #[utoipa::path(get, path = "/v1/catalog", tag = "catalog", params(Page),
-    responses((status = 200, description = "A page", body = Items, headers(("ETag" = String))), (status = 304, description = "As `If-None-Match` has it")))]
+    responses((status = 200, description = "A page of catalog entries", body = Items, headers(("ETag" = String))), (status = 304, description = "Not modified (`If-None-Match` matches)")))]
 pub(super) async fn list_catalog(asker: Asker, With(page): With<Page>) -> Result<Response, Problem> {
     let (limit, after) = (limit_of(page.limit)? as usize, unseal("the cursor", page.cursor.as_deref())?);
     let mut found = crate::node::listing::list(&asker.inside().state(), &ListRequest { after }, &asker.who);
@@ -92,14 +92,14 @@ pub(super) async fn list_catalog(asker: Asker, With(page): With<Page>) -> Result
 
 fn limit_of(given: Option<u32>) -> Result<u32, Problem> {
     let limit = Some(given.unwrap_or(PAGE_DEFAULT)).filter(|limit| (1..=FOUND_MAX).contains(limit));
-    limit.ok_or_else(|| Problem::malformed(format!("limit is from 1 to {FOUND_MAX}")))
+    limit.ok_or_else(|| Problem::malformed(format!("limit must be between 1 and {FOUND_MAX}")))
 }
 
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct Sought {
-    /// Words in any order, their beginnings, or misspelt by a letter or two.
+    /// Search terms, in any order. Prefixes and typos of one or two letters also match.
     q: Option<String>,
     #[param(inline)]
     kind: Option<Kind>,
@@ -107,40 +107,40 @@ pub struct Sought {
     owner: Option<String>,
     tag: Option<String>,
     entity: Option<String>,
-    /// Of features, such as `Float32`.
+    /// Filter by feature type, such as `Float32`.
     r#type: Option<String>,
-    /// 100 unless given.
+    /// Maximum number of results. Default: 100.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<u32>,
 }
 
 #[derive(Serialize, ToSchema)]
 pub struct Finds {
-    /// The best first.
+    /// Best match first.
     found: Vec<Found>,
-    /// How many there are.
+    /// Total number of matches.
     total: u32,
 }
 
-/// What is not said of it is empty.
+/// A search result. Unset fields are empty.
 #[derive(Serialize, ToSchema)]
 struct Found {
     kind: Kind,
-    /// `project/name@version` of groups and views, with `.feature` behind it of features.
+    /// `project/name@version` for feature groups and views, followed by `.feature` for features.
     name: String,
     r#type: String,
     description: String,
     owner: String,
     tags: Vec<String>,
     entity: String,
-    /// Views that read it.
+    /// Number of views that read it.
     readers: u32,
-    /// That it goes out of use, in words.
+    /// The deprecation notice.
     deprecated: String,
 }
 
 /// Search the catalog
-#[utoipa::path(get, path = "/v1/search", tag = "catalog", params(Sought), responses((status = 200, description = "What was found", body = Finds)))]
+#[utoipa::path(get, path = "/v1/search", tag = "catalog", params(Sought), responses((status = 200, description = "Search results", body = Finds)))]
 pub(super) async fn search(asker: Asker, With(sought): With<Sought>) -> Answer<Finds> {
     let Sought { q, kind, project, owner, tag, entity, r#type, limit } = sought;
     let kind = KINDS.iter().find(|(ours, _)| Some(*ours) == kind).map(|(_, theirs)| *theirs);
@@ -166,18 +166,18 @@ pub(super) async fn search(asker: Asker, With(sought): With<Sought>) -> Answer<F
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct OfFeature {
-    /// Of this feature alone.
+    /// Return only this feature's lineage.
     feature: Option<String>,
 }
 
-/// Each name begins with `source`, `group`, `feature`, `view` or `model`, and a blank.
+/// Each name starts with `source`, `group`, `feature`, `view` or `model`, followed by a space.
 #[derive(Serialize, ToSchema)]
 pub struct Lineage {
-    /// What was asked for.
+    /// The requested object.
     name: String,
-    /// Links that lead to it.
+    /// Upstream links.
     above: Vec<Link>,
-    /// Links that lead away from it.
+    /// Downstream links.
     below: Vec<Link>,
 }
 
@@ -187,16 +187,16 @@ struct Link {
     to: String,
 }
 
-/// What a group is made of, and what reads it
+/// Get a feature group's lineage
 #[utoipa::path(get, path = "/v1/groups/{project}/{name}/lineage", tag = "catalog", params(Named, OfFeature),
-    responses((status = 200, description = "The links", body = Lineage)))]
+    responses((status = 200, description = "Lineage links", body = Lineage)))]
 pub(super) async fn group_lineage(asker: Asker, At(named): At<Named>, With(of): With<OfFeature>) -> Answer<Lineage> {
     lineage(&asker, Subject::Group(named.full()?), of).await
 }
 
-/// What a view is made of, and what reads it
+/// Get a view's lineage
 #[utoipa::path(get, path = "/v1/views/{project}/{name}/lineage", tag = "catalog", params(Named, OfFeature),
-    responses((status = 200, description = "The links", body = Lineage)))]
+    responses((status = 200, description = "Lineage links", body = Lineage)))]
 pub(super) async fn view_lineage(asker: Asker, At(named): At<Named>, With(of): With<OfFeature>) -> Answer<Lineage> {
     lineage(&asker, Subject::View(named.full()?), of).await
 }

@@ -18,7 +18,7 @@ pub type Keys = BTreeMap<String, Json>;
 
 /// From here on a float is not the only whole number that it may have been.
 const WHOLE_FLOAT_MAX: f64 = (1_u64 << 53) as f64;
-const TIME_AS_TEXT: &str = "give a date or time as text, such as \"2026-12-24\" or \"2026-12-24T17:05:00Z\"";
+const TIME_AS_TEXT: &str = "specify a date or time as a string, such as \"2026-12-24\" or \"2026-12-24T17:05:00Z\"";
 
 /// The rows that are given by columns or one by one, with their values in the order of `columns`.
 pub(super) fn rows(
@@ -45,7 +45,8 @@ pub(super) fn rows(
             {
                 let (name, other) = (&column.name, other.len());
                 return Err(Problem::unfit(format!(
-                    "key column {name} has {other} values, and another has {count}: give one for all, or one for each"
+                    "key column {name} has {other} values, but another has {count}; specify one value for all rows or \
+                     one per row"
                 )));
             }
             (0..count).try_for_each(|at| push(&given, at))?;
@@ -55,7 +56,7 @@ pub(super) fn rows(
         }
         _ => {
             return Err(Problem::unfit(format!(
-                "give either `keys` or `rows`, such as {{\"keys\": {{{:?}: […]}}}}",
+                "specify either `keys` or `rows`, such as {{\"keys\": {{{:?}: […]}}}}",
                 columns[0].name
             )));
         }
@@ -84,11 +85,11 @@ pub fn key(row: usize, column: &KeyColumn, json: &Json) -> Result<KeyValue, Rows
     let value = match (column.ty, json) {
         (T::Int8 | T::Int16 | T::Int32 | T::Int64, Json::Number(number)) => {
             let exact = number.as_i64().or_else(|| whole(number.as_f64()?));
-            exact.map(KeyValue::Int).ok_or_else(|| format!("{number} is no exact whole number of 64 bits"))
+            exact.map(KeyValue::Int).ok_or_else(|| format!("{number} is not an exact 64-bit integer"))
         }
         // Before it is copied for each row. A byte may be two digits.
         (_, Json::String(text)) if text.len() > 2 * KEY_COLUMN_BYTES_MAX => {
-            Err(format!("it is longer than {KEY_COLUMN_BYTES_MAX} bytes"))
+            Err(format!("the key is longer than {KEY_COLUMN_BYTES_MAX} bytes"))
         }
         (T::Date | T::Timestamp, Json::Number(_)) => Err(TIME_AS_TEXT.into()),
         (T::Timestamp, Json::String(text)) if text.parse::<i64>().is_ok() => Err(TIME_AS_TEXT.into()),
@@ -120,11 +121,11 @@ fn parse(ty: FeatureType, unit: Option<Unit>, json: &str) -> Result<Value, Strin
     let items = |of| {
         let all: Vec<&RawValue> = serde_json::from_str(text).map_err(|_| wrong())?;
         let all: Vec<Value> = all.iter().map(|item| parse(of, unit, item.get())).collect::<Result<_, _>>()?;
-        if all.contains(&Value::Null) { Err("an item of an array cannot be null".to_owned()) } else { Ok(all) }
+        if all.contains(&Value::Null) { Err("an array element cannot be null".to_owned()) } else { Ok(all) }
     };
     match ty {
         _ if json == "null" => Ok(Value::Null),
-        T::String | T::Binary if quoted.is_none() => Err(format!("{}; give it in quotes", wrong())),
+        T::String | T::Binary if quoted.is_none() => Err(format!("{}; put it in quotes", wrong())),
         T::String => Ok(Value::String(text.into())),
         T::Json => serde_json::from_str::<&RawValue>(text).map(|_| Value::String(text.into())).map_err(|_| wrong()),
         T::Binary if text.is_empty() => Ok(Value::Binary(Vec::new())),
@@ -138,7 +139,7 @@ fn parse(ty: FeatureType, unit: Option<Unit>, json: &str) -> Result<Value, Strin
         }
         T::Date | T::Timestamp if text.parse::<f64>().is_ok() => {
             let unit =
-                unit.ok_or_else(|| format!("{TIME_AS_TEXT}, or name the unit of its numbers in the definition"))?;
+                unit.ok_or_else(|| format!("{TIME_AS_TEXT}, or set the column's time unit in the definition"))?;
             match (ty, text.parse().ok().and_then(|number| unit.to_us(number)).ok_or_else(wrong)?) {
                 (T::Timestamp, us) => Ok(Value::Timestamp(us)),
                 (_, us) => (us % DAY_US == 0).then_some(Value::Date((us / DAY_US) as i32)).ok_or_else(wrong),

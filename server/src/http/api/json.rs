@@ -6,7 +6,7 @@ use stoa_client::{Column, ValueStatus, ViewAnswer};
 use stoa_protocol::{FeatureType, Value, text};
 use utoipa::ToSchema;
 
-/// Whether an answer in JSON has `rows`, which is the default, or `columns`.
+/// The layout of a JSON response: `rows` (default) or `columns`.
 #[derive(Deserialize, ToSchema, Default, Clone, Copy, PartialEq)]
 #[serde(rename_all = "snake_case")]
 pub enum Layout {
@@ -15,10 +15,11 @@ pub enum Layout {
     Columns,
 }
 
-/// The rows in the order in which they were asked for. Decimals, dates, times, JSON, hexadecimal binaries, `NaN` and `inf` are texts.
+/// The rows, in request order. Decimals, dates, timestamps, JSON, binary values (hexadecimal), `NaN` and `inf` are
+/// encoded as strings.
 #[derive(Serialize, ToSchema)]
 pub struct ReadAnswer<'a> {
-    /// Whether no value is `unavailable`.
+    /// True if no value is `unavailable`.
     complete: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -26,13 +27,13 @@ pub struct ReadAnswer<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     columns: Option<Vec<AnswerColumn<'a>>>,
-    /// The groups that were read.
+    /// The feature groups that were read.
     groups: Vec<AnswerGroup<'a>>,
 }
 
 #[derive(Serialize, ToSchema)]
 struct AnswerRow<'a> {
-    /// By the names of the features.
+    /// Values by feature name.
     #[schema(value_type = BTreeMap<String, Value>)]
     values: Line<'a, Cell>,
     #[schema(value_type = BTreeMap<String, Status>)]
@@ -43,7 +44,7 @@ struct AnswerRow<'a> {
 struct AnswerColumn<'a> {
     name: &'a str,
     r#type: String,
-    /// Its place in `groups`.
+    /// Index into `groups`.
     group: usize,
     #[schema(value_type = Vec<Value>)]
     values: Line<'a, Cell>,
@@ -54,13 +55,13 @@ struct AnswerColumn<'a> {
 #[derive(Serialize, ToSchema)]
 struct AnswerGroup<'a> {
     name: &'a str,
-    /// For each row, microseconds since 1970-01-01T00:00:00Z; null where there is none.
+    /// Each row's event time in microseconds since 1970-01-01T00:00:00Z, or null if it has none.
     event_time_us: Vec<Option<i64>>,
-    /// For each row, how far it may be behind; null where that is not known.
+    /// Each row's staleness bound, or null if unknown.
     age_us: Vec<Option<i64>>,
 }
 
-/// What became of a value. One that is `expired` or `stale` may be there all the same.
+/// The status of a value. An `expired` or `stale` value may still be included.
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 enum Status {

@@ -23,10 +23,10 @@ const OPEN_MAX: usize = 64;
 #[derive(Deserialize, IntoParams, PartialEq, Eq, PartialOrd, Ord)]
 #[into_params(parameter_in = Path)]
 pub struct Named {
-    /// Its project.
+    /// The project name.
     #[param(pattern = "^[a-z][a-z0-9_]*$", example = "shop")]
     pub project: String,
-    /// Its name and version, such as `rank@1`.
+    /// The name and version, such as `rank@1`.
     #[param(pattern = "^[a-z][a-z0-9_]*@[0-9]+$")]
     pub name: String,
 }
@@ -65,7 +65,7 @@ impl Asker {
         }
         self.client.view(&named.full()?.to_string()).await?;
         self.inside().wait_until(|state| state.catalog.open_view(&self.who, &request).is_ok()).await;
-        look().map_err(|_| Problem::new(ErrorCode::NotReady, "this node has not heard of that view yet"))
+        look().map_err(|_| Problem::new(ErrorCode::NotReady, "the view has not propagated to this node yet"))
     }
 
     pub async fn open_view(&self, named: Named) -> Result<Arc<Open>, Problem> {

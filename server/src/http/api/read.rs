@@ -27,30 +27,31 @@ pub const VALUES_MAX: usize = 2 << 20;
 /// Bytes of its texts and lists. A row that is asked for many times comes from a node once, and goes out each time.
 const VARIABLE_BYTES_MAX: usize = 32 << 20;
 
-/// Which rows to read, by `keys` or by `rows`: up to 4,096.
+/// The rows to read (up to 4,096), specified by `keys` or `rows`.
 #[derive(Deserialize, ToSchema, Default)]
 #[serde(deny_unknown_fields)]
 #[schema(examples(json!({"keys": {"product_id": [1, 2, 3]}})))]
 pub struct ReadRequest {
-    /// For each key column a list with a value for each row, or one value for all rows.
+    /// For each key column, a list with one value per row, or a single value for all rows.
     #[schema(value_type = Option<BTreeMap<String, Value>>)]
     keys: Option<Keys>,
-    /// For each row an object with its key columns.
+    /// One object of key columns per row.
     #[schema(value_type = Option<Vec<BTreeMap<String, Value>>>)]
     rows: Option<Vec<Keys>>,
     #[serde(default)]
     layout: Layout,
-    /// Whether the answer must have everything that was acknowledged before the request. Else the nearest replica answers.
+    /// Whether the response must reflect all writes acknowledged before the request. Otherwise the nearest replica
+    /// serves the read.
     #[serde(default)]
     linearizable: bool,
-    /// Values that may be further behind than this have the status `stale`.
+    /// Values that may lag by more than this have the status `stale`.
     #[serde(default, deserialize_with = "given::integer")]
     #[schema(maximum = 4294967295_u32, format = Int64)]
     max_staleness_ms: Option<u32>,
-    /// Whether other replicas are asked then, and the status is `unavailable` if none is new enough.
+    /// Try other replicas instead of returning stale values. The status is `unavailable` if none is fresh enough.
     #[serde(default)]
     refuse_stale: bool,
-    /// The `position` of a write that the answer must have.
+    /// The `position` of a write that the response must reflect.
     at_least: Option<String>,
 }
 
@@ -70,7 +71,8 @@ impl<S: Sync> FromRequestParts<S> for Wanted {
 
 /// Read rows of a view
 ///
-/// What is missing at the deadline has the status `unavailable`. With `Accept: application/vnd.apache.arrow.stream` the answer is Arrow.
+/// Values not received by the deadline have the status `unavailable`. Send `Accept:
+/// application/vnd.apache.arrow.stream` for an Arrow response.
 #[utoipa::path(post, path = "/v1/views/{project}/{name}/read", tag = "rows", params(Named), request_body = ReadRequest,
     responses((status = 200, description = "The values", content((ReadAnswer = "application/json"), ("application/vnd.apache.arrow.stream")))))]
 pub(super) async fn read_view(
@@ -85,7 +87,8 @@ pub(super) async fn read_view(
 
 /// Read one row of a view
 ///
-/// Its key columns are the parameters, as in `?product_id=1`. Proxies log addresses: keys of people belong into a body.
+/// Pass the key columns as query parameters, as in `?product_id=1`. Proxies log URLs, so send keys that identify people
+/// in a request body instead.
 #[utoipa::path(get, path = "/v1/views/{project}/{name}/row", tag = "rows",
     params(Named, ("keys" = BTreeMap<String, String>, Query, style = Form, explode, description = "A value for each key column.")),
     responses((status = 200, description = "The values", body = ReadAnswer)))]
@@ -97,15 +100,15 @@ pub(super) async fn read_row(
     let (open, mut keys) = (asker.open_view(named).await?, Keys::new());
     for (column, value) in given {
         if keys.insert(column.clone(), value.into()).is_some() {
-            return Err(Problem::unfit(format!("{column} is given twice; several rows are read by POST to …/read")));
+            return Err(Problem::unfit(format!("{column} is specified twice; to read multiple rows, POST to …/read")));
         }
     }
     read(&asker, &open, ReadRequest { keys: Some(keys), ..Default::default() }, Wanted::Json).await
 }
 
-/// Read rows of a group
+/// Read rows of a feature group
 ///
-/// With all features that the caller may read: to look at them. Models read views, whose columns never change.
+/// Returns all features that the caller may read, for inspection. Models should read views, whose columns never change.
 #[utoipa::path(post, path = "/v1/groups/{project}/{name}/read", tag = "rows", params(Named), request_body = ReadRequest,
     responses((status = 200, description = "The values", content((ReadAnswer = "application/json"), ("application/vnd.apache.arrow.stream")))))]
 pub(super) async fn read_group(
@@ -136,7 +139,7 @@ async fn read(asker: &Asker, open: &Open, asked: ReadRequest, wanted: Wanted) ->
     let variable = answer.columns().filter(|column| column.ty().width() == stoa_protocol::Width::Variable);
     let bytes =
         variable.flat_map(|column| (0..rows.len()).filter_map(move |row| column.value(row))).map(<[u8]>::len).sum();
-    check_size("bytes of texts and lists", bytes, VARIABLE_BYTES_MAX)?;
+    check_size("bytes of strings and lists", bytes, VARIABLE_BYTES_MAX)?;
     Ok(match wanted {
         Wanted::Json => Json(ReadAnswer::new(plan, &answer, asked.layout)).into_response(),
         Wanted::Arrow => {
@@ -160,7 +163,7 @@ pub fn check_size(what: &str, count: usize, max: usize) -> Result<(), Problem> {
         true => Ok(()),
         false => Err(Problem::new(
             ErrorCode::TooLarge,
-            format!("the answer would have {count} {what}, and may have {max}; ask for fewer rows"),
+            format!("the response would contain {count} {what}, exceeding the limit of {max}; request fewer rows"),
         )),
     }
 }

@@ -31,13 +31,14 @@ type Row<'a> = BTreeMap<String, &'a RawValue>;
 #[serde(deny_unknown_fields)]
 #[schema(examples(json!({"rows": [{"product_id": 4, "title": "Wool scarf", "price": "24.90"}]})))]
 pub struct WriteRequest<'a> {
-    /// Up to 16,384 objects with the same members: the key columns, the group's event time if it has one, and any of its features.
+    /// Up to 16,384 objects with the same fields: the key columns, the feature group's event time column if it has one,
+    /// and any of its features.
     #[serde(borrow)]
     #[schema(value_type = Vec<BTreeMap<String, Value>>)]
     rows: Vec<&'a RawValue>,
 }
 
-/// Which rows to delete, by `keys` or by `rows` as in a read.
+/// The rows to delete, specified by `keys` or `rows` as in a read.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(examples(json!({"keys": {"product_id": [4]}})))]
@@ -46,27 +47,27 @@ pub struct DeleteRequest<'a> {
     keys: Option<Keys>,
     #[schema(value_type = Option<Vec<BTreeMap<String, Value>>>)]
     rows: Option<Vec<Keys>>,
-    /// The event time of the delete, such as `2026-12-24T17:05:00Z`; now unless given. Newer values stay.
+    /// The event time of the delete, such as `2026-12-24T17:05:00Z`. Default: now. Newer values are kept.
     #[serde(borrow)]
     #[schema(value_type = Option<String>)]
     at: Option<&'a RawValue>,
 }
 
-/// All rows are durable in two zones or more.
+/// All rows are durable in at least two zones.
 #[derive(Serialize, ToSchema)]
 pub struct Written {
-    /// Rows that took effect.
+    /// Number of rows applied.
     applied: u32,
-    /// The places of those that did not, since a newer event is there.
+    /// Indexes of the rows that were ignored because a newer event exists.
     older: Vec<u32>,
-    /// For `at_least` of a read that must see them.
+    /// Pass as `at_least` in a read that must reflect this write.
     position: String,
 }
 
 /// Write rows
 ///
-/// The newest event time wins. Features that the rows do not name stay as they are. If a row does not fit, none is written. After an
-/// error of the cluster some may be: send them all again.
+/// The newest event time wins. Omitted features are unchanged. If any row is invalid, no rows are written. After a
+/// cluster error, some rows may have been written; resend all of them.
 #[utoipa::path(post, path = "/v1/groups/{project}/{name}/write", tag = "rows", params(Named), request_body = WriteRequest,
     responses((status = 200, description = "Written", body = Written)))]
 pub(super) async fn write_rows(asker: Asker, At(named): At<Named>, sent: Sent) -> Answer<Written> {
@@ -74,13 +75,13 @@ pub(super) async fn write_rows(asker: Asker, At(named): At<Named>, sent: Sent) -
     if asked.rows.len() > BATCH_ROWS_MAX {
         return Err(Problem::new(
             ErrorCode::TooLarge,
-            format!("{} rows, and a request has up to {BATCH_ROWS_MAX}", asked.rows.len()),
+            format!("the request has {} rows; the limit is {BATCH_ROWS_MAX}", asked.rows.len()),
         ));
     }
     asked.rows.iter().try_for_each(|row| check_items(row.get()))?;
     let parse = |at: usize| {
         serde_json::from_str::<Row>(asked.rows[at].get())
-            .map_err(|_| Problem::malformed(format!("row {at} is no object")))
+            .map_err(|_| Problem::malformed(format!("row {at} is not an object")))
     };
     let first = if asked.rows.is_empty() { Row::new() } else { parse(0)? };
     let (features, now_us) = (features_of(&group, &first)?, RealClock.wall().0);
@@ -92,7 +93,8 @@ pub(super) async fn write_rows(asker: Asker, At(named): At<Named>, sent: Sent) -
                 row.keys().chain(first.keys()).find(|name| row.contains_key(*name) != first.contains_key(*name))
         {
             return Err(Problem::unfit(format!(
-                "one of rows 0 and {at} has {name}, and the other has not; give null for no value, or send them apart"
+                "only one of rows 0 and {at} has {name}; use null for a missing value, or send the rows in separate \
+                 requests"
             )));
         }
         rows.push(row_of(&group, &features, (at, &row), now_us)?);
@@ -127,7 +129,7 @@ fn features_of<'a>(group: &'a FeatureGroup, row: &'a Row) -> Result<Vec<(&'a str
         } else if !others().any(|other| other == name) {
             let known: Vec<&str> = others().map(String::as_str).chain(places.into_keys()).collect();
             return Err(Problem::unfit(format!(
-                "{} has no column {name}; it has {}",
+                "{} has no column {name}; its columns are {}",
                 group.full_name(),
                 known.join(", ")
             )));
@@ -144,7 +146,7 @@ fn row_of(
 ) -> Result<WriteRow, Problem> {
     let needed = |name: &str| {
         row.get(name)
-            .ok_or_else(|| Problem::unfit(format!("row {at} has no {name}, which {} needs", group.full_name())))
+            .ok_or_else(|| Problem::unfit(format!("row {at} is missing {name}, which {} requires", group.full_name())))
     };
     let key = |column: &KeyColumn| {
         Ok(given::key(at, column, &serde_json::from_str(needed(&column.name)?.get()).map_err(Problem::unfit)?)?)
@@ -164,7 +166,7 @@ fn event_time(group: &FeatureGroup, row: usize, name: &str, json: &RawValue) -> 
         Value::Timestamp(us) if us <= RealClock.wall().0 + EVENT_FUTURE_US_MAX => Ok(us),
         Value::Timestamp(_) => Err(Problem::new(
             ErrorCode::EventInFuture,
-            format!("row {row}, {name}: {json} lies in the future; a time without an offset is UTC"),
+            format!("row {row}, {name}: {json} is in the future; a time without an offset is UTC"),
         )),
         _ => Err(Problem::new(ErrorCode::BadValue, format!("row {row}, {name}: an event time cannot be null"))),
     }

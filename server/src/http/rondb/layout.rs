@@ -45,18 +45,19 @@ impl<'a> Layout<'a> {
             slots.map(|(at, of)| Slot { name: &of.name, ty: Some(of.ty), source: Source::Column(at) }).collect();
         let keys = plan.keys.iter().map(|key| vec![key.name.as_str()]).collect();
         let (mut layout, mut places) = (Self { plan, slots, group_ids: Vec::new(), keys }, BTreeMap::new());
-        let wrong = |place, why| Reason::Layout.of(format!("the tags of view {}: place {place} {why}", plan.name));
+        let wrong =
+            |place, why| Reason::Layout.of(format!("invalid tags on view {}: position {place} {why}", plan.name));
         for (left, right) in tags(catalog, &Subject::View(view)) {
             match left.parse::<usize>() {
-                Ok(place) if places.insert(place, right).is_some() => return Err(wrong(place, "is given twice")),
+                Ok(place) if places.insert(place, right).is_some() => return Err(wrong(place, "is used twice")),
                 Ok(_) => {}
                 Err(_) => layout.add_name(left, right),
             }
         }
         for (place, name) in places {
-            let key = layout.key_named(name).ok_or_else(|| wrong(place, "names no key"))?;
+            let key = layout.key_named(name).ok_or_else(|| wrong(place, "does not refer to a key"))?;
             if place > layout.slots.len() {
-                return Err(wrong(place, "is beyond the vector's end"));
+                return Err(wrong(place, "is past the end of the vector"));
             }
             let ty = plan.keys.get(key).and_then(|key| FeatureType::parse(&key.ty.to_string()).ok());
             layout.slots.insert(place, Slot { name, ty, source: Source::Key(key) });
@@ -76,7 +77,7 @@ impl<'a> Layout<'a> {
     pub fn keys_of<'e>(&self, entry: &'e Keys) -> Result<Vec<Option<&'e Json>>, Refusal> {
         let right = || {
             format!(
-                "those of {} are {}",
+                "the serving keys of {} are {}",
                 self.plan.name,
                 self.keys.iter().map(|names| names[0]).collect::<Vec<_>>().join(", ")
             )
@@ -85,7 +86,7 @@ impl<'a> Layout<'a> {
             return Err(Reason::NoKey.of(format!("the entry has no keys; {}", right())));
         }
         if let Some(name) = entry.keys().find(|name| self.key_named(name).is_none()) {
-            return Err(Reason::Key.of(format!("{name:.64} is no serving key; {}", right())));
+            return Err(Reason::Key.of(format!("{name:.64} is not a serving key; {}", right())));
         }
         let given = |names: &Vec<&str>| names.iter().find_map(|name| entry.get(*name)).filter(|json| !json.is_null());
         Ok(self.keys.iter().map(given).collect())
@@ -109,7 +110,7 @@ fn group_id(catalog: &Catalog, group: &FeatureGroup) -> Result<u64, Refusal> {
     let subject = Subject::Group(name);
     let said = tags(catalog, &subject).find(|(left, _)| *left == "id");
     said.map_or(Ok(group.id.0), |(_, id)| id.parse())
-        .map_err(|_| Reason::Layout.of(format!("the tag rondb:id of {subject} is no number")))
+        .map_err(|_| Reason::Layout.of(format!("the tag rondb:id of {subject} is not a number")))
 }
 
 /// Both sides of each `rondb:LEFT=RIGHT`.

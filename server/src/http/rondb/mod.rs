@@ -73,7 +73,9 @@ impl FromRequest<Arc<Door>> for Asked {
         }
         let has_key = parts.headers.contains_key(header::AUTHORIZATION);
         let asker = Asker::from_request_parts(&mut parts, door).await.map_err(|problem| match problem.error.code {
-            ErrorCode::Forbidden if !has_key => Refusal::Form("give X-API-KEY; `stoa key create` makes a key".into()),
+            ErrorCode::Forbidden if !has_key => {
+                Refusal::Form("missing X-API-KEY; create an API key with `stoa key create`".into())
+            }
             _ => problem.into(),
         })?;
         Ok(Self { asker, sent: Sent::from_request(Request::from_parts(parts, body), door).await? })
@@ -92,7 +94,7 @@ impl Asked {
         match answer.failure() {
             _ if answer.is_complete() => Ok(answer),
             Some(error) => Err(Problem::from(error.clone()).into()),
-            None => Err(Reason::Read.of(format!("some rows of {} did not come in time", open.view.plan().name))),
+            None => Err(Reason::Read.of(format!("timed out reading some rows of {}", open.view.plan().name))),
         }
     }
 }
@@ -101,7 +103,9 @@ fn as_bearer(key: &str) -> Result<HeaderValue, Refusal> {
     let ours = || (key.starts_with(KEY_MARK) && !key.contains('.')).then(|| key.to_owned());
     match crate::api_key::of_hopsworks(key).or_else(ours) {
         Some(key) => Ok(format!("Bearer {key}").try_into().expect("it came in a header")),
-        None => Err(Refusal::Form("X-API-KEY is no key; give one of `stoa key create` or `stoa key adopt`".into())),
+        None => Err(Refusal::Form(
+            "X-API-KEY is not a valid API key; use one from `stoa key create` or `stoa key adopt`".into(),
+        )),
     }
 }
 
@@ -140,7 +144,7 @@ impl Write for Bounded {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         if self.0.len() + bytes.len() > ANSWER_BYTES_MAX {
             return Err(std::io::Error::other(format!(
-                "an answer has up to {ANSWER_BYTES_MAX} bytes; ask for fewer rows"
+                "the response exceeds {ANSWER_BYTES_MAX} bytes; request fewer rows"
             )));
         }
         self.0.write(bytes)

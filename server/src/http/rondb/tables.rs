@@ -76,7 +76,10 @@ impl Operation {
     fn table(&self) -> Result<(&str, &str), Refusal> {
         match self.relative_url.trim_matches('/').splitn(3, '/').collect::<Vec<_>>()[..] {
             [database, table, "pk-read"] if self.method == "POST" => Ok((database, table)),
-            _ => Err(Reason::Input.of("an operation has the method POST and the relative-url DATABASE/TABLE/pk-read")),
+            _ => {
+                Err(Reason::Input
+                    .of("an operation must have the method POST and the relative-url DATABASE/TABLE/pk-read"))
+            }
         }
     }
 }
@@ -112,8 +115,9 @@ struct Table {
 impl Table {
     async fn open(asker: &Asker, database: &str, table: &str) -> Result<Self, Refusal> {
         let parts = table.rsplit_once('_').filter(|(_, version)| version.parse::<u32>().is_ok());
-        let (name, version) =
-            parts.ok_or_else(|| Reason::NoGroup.of(format!("{table:.64} is not GROUP_VERSION, as products_1 is")))?;
+        let (name, version) = parts.ok_or_else(|| {
+            Reason::NoGroup.of(format!("invalid table name {table:.64}; expected GROUP_VERSION, such as products_1"))
+        })?;
         let named = Named { project: database.into(), name: format!("{name}@{version}") };
         let unopened = |problem| Reason::NoGroup.unopened(asker, &named, problem);
         let group = asker.group(&named).await.map_err(unopened)?;
@@ -124,10 +128,14 @@ impl Table {
     fn add<'a>(&mut self, read: &'a KeyRead) -> Result<Wanted<'a>, Refusal> {
         let (plan, row, id) = (self.open.view.plan(), self.rows.len(), read.operation_id.as_deref());
         if id.is_some_and(|id| id.len() > OPERATION_ID_BYTES_MAX) {
-            return Err(Reason::Input.of(format!("operationId has up to {OPERATION_ID_BYTES_MAX} bytes")));
+            return Err(Reason::Input.of(format!("operationId must not exceed {OPERATION_ID_BYTES_MAX} bytes")));
         }
         let wrong = || {
-            Reason::Key.of(format!("the filters of {} are {}, each once", plan.name, self.rows.columns().join(", ")))
+            Reason::Key.of(format!(
+                "the filters of {} must be {}, each exactly once",
+                plan.name,
+                self.rows.columns().join(", ")
+            ))
         };
         if read.filters.len() != plan.keys.len() {
             return Err(wrong());
@@ -141,7 +149,7 @@ impl Table {
             read.read_columns.iter().flatten().map(|column| self.place(column)).collect::<Result<_, _>>()?;
         columns.sort_unstable();
         if let Some(twice) = columns.windows(2).find(|pair| pair[0] == pair[1]) {
-            return Err(Reason::Input.of(format!("readColumns has {} twice", plan.columns[twice[0]].name)));
+            return Err(Reason::Input.of(format!("readColumns lists {} twice", plan.columns[twice[0]].name)));
         }
         self.rows.push(&keys).map_err(Problem::from)?;
         Ok(Wanted { id, row, columns })
@@ -150,15 +158,15 @@ impl Table {
     fn place(&self, wanted: &ReadColumn) -> Result<usize, Refusal> {
         let (plan, name) = (self.open.view.plan(), &wanted.column);
         if wanted.data_return_type.as_ref().is_some_and(|ty| ty != "default") {
-            return Err(Reason::Input.of("the only dataReturnType is `default`"));
+            return Err(Reason::Input.of("the only supported dataReturnType is `default`"));
         }
         plan.columns.iter().position(|column| column.name == *name).ok_or_else(|| {
             if self.rows.columns().contains(name) {
-                Reason::Input.of(format!("{name} is a filter, and cannot be in readColumns too"))
+                Reason::Input.of(format!("{name} is a filter and cannot also be in readColumns"))
             } else if self.group.live_features().any(|(_, feature)| feature.name == *name) {
                 Reason::NotShared.of(format!("not authorized to access {name} of {}", plan.name))
             } else {
-                Reason::NoFeature.of(format!("{} has no column {name:.64} that you may see", plan.name))
+                Reason::NoFeature.of(format!("{} has no column {name:.64} that is visible to you", plan.name))
             }
         })
     }

@@ -16,13 +16,13 @@ pub(super) fn key(row: usize, column: &KeyColumn, json: &Json) -> Result<KeyValu
     let wrong = |why: &dyn std::fmt::Display| format!("key column {} ({}): {why}", column.name, column.ty);
     let value = match (column.ty, json, json.as_i64()) {
         (KeyType::Binary, Json::String(text), _) => {
-            KeyValue::Binary(BASE64_STANDARD.decode(text).map_err(|_| wrong(&"give it as base64"))?)
+            KeyValue::Binary(BASE64_STANDARD.decode(text).map_err(|_| wrong(&"expected base64"))?)
         }
         (KeyType::Bool, _, Some(bit @ (0 | 1))) => KeyValue::Bool(bit == 1),
         // The Python client sends a datetime so.
-        (KeyType::Timestamp, _, Some(ms)) => {
-            KeyValue::Timestamp(ms.checked_mul(1_000).ok_or_else(|| wrong(&"a number counts milliseconds"))?)
-        }
+        (KeyType::Timestamp, _, Some(ms)) => KeyValue::Timestamp(
+            ms.checked_mul(1_000).ok_or_else(|| wrong(&"out of range; numbers are interpreted as milliseconds"))?,
+        ),
         _ => given::key(row, column, json).map_err(|error| error.to_string())?,
     };
     encode_key(&[column.ty], std::slice::from_ref(&value), &mut Vec::new()).map_err(|error| wrong(&error))?;

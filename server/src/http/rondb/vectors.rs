@@ -46,7 +46,7 @@ pub(super) async fn many(asked: Asked) -> Result<Response, Refusal> {
         return Err(Reason::NoKey.of("entries is empty"));
     }
     if ![0, count].contains(&passed.len()) {
-        return Err(Reason::Passed.of(format!("passedFeatures has {} items; give none or {count}", passed.len())));
+        return Err(Reason::Passed.of(format!("passedFeatures has {} items; expected none or {count}", passed.len())));
     }
     check_size("rows", count, READ_ROWS_MAX)?;
     check_values([(open.view.plan(), count)])?;
@@ -153,7 +153,7 @@ fn check_passed(layout: &Layout<'_>, name: &str, json: &RawValue) -> Result<(), 
     match layout.slots.iter().find(|slot| slot.name == name).map(|slot| slot.ty) {
         None => Err(Reason::NoFeature.of(format!("view {} has no feature {name:.64}", layout.plan.name))),
         Some(Some(ty)) if !values::is_of_kind(ty, json) => {
-            Err(Reason::PassedType.of(format!("{name}: {:.60} is no {}", json.get(), values::type_name(ty))))
+            Err(Reason::PassedType.of(format!("{name}: {:.60} is not a valid {}", json.get(), values::type_name(ty))))
         }
         Some(_) => Ok(()),
     }
