@@ -150,10 +150,10 @@ pub enum NodeError {
     #[error(transparent)]
     Identity(#[from] IdentityError),
     /// The log cannot be opened.
-    #[error("the log cannot be opened: {0}")]
+    #[error("cannot open the write-ahead log: {0}")]
     Wal(#[from] stoa_raft::wal::WalError),
     /// Timing that contradicts itself.
-    #[error("the timing of replication does not hold together: {0}")]
+    #[error("inconsistent replication timing settings: {0}")]
     Timing(#[from] stoa_raft::TimingError),
     /// A file of the data directory cannot be read or written.
     #[error("{doing}: {source}")]
@@ -165,8 +165,8 @@ pub enum NodeError {
     },
     /// The log is gone, and the identity is not.
     #[error(
-        "this data directory is that of node {node}, and its log is gone: what it promised is forgotten, so it must not \
-         come back as itself; bring the log back, or empty the directory and give the node a new number"
+        "node {node} cannot start: its write-ahead log is missing. Restore the current log, or empty the data \
+         directory, start the node and run `stoa replica replace --node {node}`"
     )]
     LogGone {
         /// The node.
@@ -174,21 +174,25 @@ pub enum NodeError {
     },
     /// The identity is gone, and the log is not.
     #[error(
-        "the identity is gone: this data directory has a log with what a node promised, and no file that says which node \
-         that was; bring the file `identity` back, or empty the directory and give the node a new number"
+        "the node cannot start: its data directory has a write-ahead log, but the identity file is missing. Restore \
+         the file `identity`, or empty the data directory, start the node and run `stoa replica replace --node ID`"
     )]
     IdentityGone,
     /// At an earlier start the data directory was found to be an old image of itself.
-    #[error("{why} (this was found at an earlier start; the file old-image says so, and goes with what it is about)")]
+    #[error(
+        "{why} (detected at an earlier startup and recorded in the file old-image; remove that file only together \
+         with the outdated data)"
+    )]
     FoundOld {
         /// What was found.
         why: String,
     },
     /// The data directory is an old image of itself.
     #[error(
-        "this data directory of node {node} is an old copy of itself: its log reached {found} when it was opened, and node \
-         {by} has seen it reach {seen}; what it has promised since is forgotten, so it must not come back as itself; bring \
-         the newest copy back, or empty the directory and have the node built anew in it: stoa replica replace --node {node}"
+        "the data directory of node {node} is an outdated copy: its log ended at {found} when opened, but node {by} \
+         has seen it reach {seen}. The node cannot rejoin because it has lost votes or writes that it acknowledged. \
+         Restore the latest copy, or empty the data directory, start the node and run `stoa replica replace --node \
+         {node}`"
     )]
     OldDisk {
         /// The node.
@@ -208,8 +212,8 @@ pub enum NodeError {
     },
     /// No other root node is of the same cluster as this one, as far as they answer.
     #[error(
-        "no other root node that answers is of the same cluster as this one: {each}; all nodes must have certificates of one authority \
-         (tls) and one cluster id (cluster.id)"
+        "no other reachable metadata group member belongs to the same cluster as this node: {each}; all nodes must \
+         have certificates from the same CA (tls) and the same cluster ID (cluster.id)"
     )]
     Strangers {
         /// What each of them said.
@@ -262,7 +266,12 @@ impl<D: Disk> Hosted<D> {
 
     /// Refuses what needs all that was acknowledged: once it is retired, that may lie in other partitions.
     pub(crate) fn check_whole(&self) -> Result<(), ErrorBody> {
-        let message = || format!("partition {} is split or merged: its keys go to others", self.replica.partition());
+        let message = || {
+            format!(
+                "partition {} has been split or merged: its keys now belong to other partitions",
+                self.replica.partition()
+            )
+        };
         self.view.reader().retired().map_or(Ok(()), |_| Err(ErrorBody::new(ErrorCode::Sealed, message())))
     }
 
@@ -578,7 +587,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 return why;
             }
             if watch.changed().await.is_err() {
-                return "the node has ended".into();
+                return "the node has stopped".into();
             }
         }
     }
@@ -593,7 +602,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             root.shutdown().await;
         }
         if let Err(error) = self.env.wal.close().await {
-            tracing::warn!(%error, "the log did not end cleanly");
+            tracing::warn!(%error, "the write-ahead log did not close cleanly");
         }
     }
 
@@ -615,7 +624,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.fatal.send_if_modified(|fatal| {
             let first = fatal.is_none();
             if first {
-                tracing::error!(why, "the node cannot go on");
+                tracing::error!(why, "fatal error; the node cannot continue");
                 *fatal = Some(why);
             }
             first
@@ -657,7 +666,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// tried again.
     async fn start_root(self: &Arc<Self>) {
         let Err(failure) = self.try_root().await else { return };
-        tracing::error!("this node's replica of the root group is out; the node serves its partitions without it");
+        tracing::error!("this node's metadata group replica has failed; the node continues to serve its partitions");
         if failure.may_pass_later() {
             self.spawn_vital("start the root replica again", failures::start_root_again(Arc::downgrade(self)));
         }

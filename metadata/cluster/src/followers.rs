@@ -29,14 +29,17 @@ impl RootState {
 
     pub(crate) fn register(&mut self, asked: &Register) -> Result<Vec<u8>, ErrorBody> {
         let RegisterRequest { group, name, hold_bytes } = &asked.request;
-        check_name("the name of a follower", name)?;
+        check_name("the consumer name", name)?;
         if let Some(bytes) = hold_bytes.filter(|bytes| !(1..=HOLD_BYTES_MAX).contains(bytes)) {
-            return refuse(ErrorCode::BadRequest, format!("a follower holds 1 to {HOLD_BYTES_MAX} bytes, not {bytes}"));
+            return refuse(
+                ErrorCode::BadRequest,
+                format!("a consumer's retention limit must be between 1 and {HOLD_BYTES_MAX} bytes, not {bytes}"),
+            );
         }
         let place = self.followers.iter().position(|known| known.group == *group && known.name == *name);
         let known = place.map(|at| &self.followers[at]);
         if let Some(known) = known.filter(|known| known.owner != asked.by && !asked.owns_project) {
-            return refuse(ErrorCode::Forbidden, format!("follower {name} belongs to {}", known.owner));
+            return refuse(ErrorCode::Forbidden, format!("consumer {name} belongs to {}", known.owner));
         }
         let changes = known.map(|known| known.hold_bytes) != *hold_bytes;
         match (place, *hold_bytes) {
@@ -52,10 +55,13 @@ impl RootState {
     fn add_follower(&mut self, asked: &Register, hold_bytes: u64) -> Result<(), ErrorBody> {
         let RegisterRequest { group, name, .. } = asked.request.clone();
         if self.catalog.group(group).is_none() {
-            return refuse(ErrorCode::NotFound, format!("there is no group {group}"));
+            return refuse(ErrorCode::NotFound, format!("feature group {group} does not exist"));
         }
         if self.followers.len() >= FOLLOWERS_MAX || self.followers_of(group).count() >= GROUP_FOLLOWERS_MAX {
-            let message = format!("a group has up to {GROUP_FOLLOWERS_MAX} followers, and a cluster {FOLLOWERS_MAX}");
+            let message = format!(
+                "too many consumers: the limit is {GROUP_FOLLOWERS_MAX} per feature group and {FOLLOWERS_MAX} per \
+                 cluster"
+            );
             return refuse(ErrorCode::TooLarge, message);
         }
         let id = self.issue_id();

@@ -80,8 +80,8 @@ impl RootState {
     pub(crate) fn replace_replica(&mut self, asked: &ReplaceReplica) -> Result<Vec<u8>, ErrorBody> {
         let ReplaceReplica { partition, replica, to } = *asked;
         if partition == ROOT_PARTITION {
-            let message = "the root group's replicas lie on the nodes that the configuration names; one whose data is lost is \
-                           built anew with its whole node (replace the node)";
+            let message = "metadata group replicas are fixed to the nodes listed in the configuration; to rebuild \
+                 one that has lost its data, replace the node";
             return refuse(ErrorCode::BadRequest, message);
         }
         let Some(info) = self.map.partition(partition) else {
@@ -97,8 +97,8 @@ impl RootState {
         };
         if here != there {
             let message = format!(
-                "replica {replica} of partition {partition} lies in zone {here}, and node {to} in zone {there}: a partition \
-                 has one voter in each of three zones"
+                "replica {replica} of partition {partition} is in zone {here}, but node {to} is in zone {there}: a \
+                 partition must have one voter in each of three zones"
             );
             return refuse(ErrorCode::WrongZone, message);
         }
@@ -106,7 +106,7 @@ impl RootState {
         if here != there {
             return refuse(
                 ErrorCode::Conflict,
-                format!("partition {partition} is of pool {here}, and node {to} of pool {there}"),
+                format!("partition {partition} is in pool {here}, but node {to} is in pool {there}"),
             );
         }
         if let Some(at) = self.moves.iter().position(|moved| moved.partition == partition) {
@@ -129,7 +129,8 @@ impl RootState {
         let waits = moved.stage == MoveStage::Adding && self.is_retired(moved.partition, from.id);
         if moved.from != from || !waits {
             let message = format!(
-                "replica {} of partition {} on node {} is being replaced by one on node {}; one at a time",
+                "replica {} of partition {} on node {} is being replaced by one on node {}; a partition's replicas \
+                 can only be replaced one at a time",
                 moved.from.id, moved.partition, moved.from.node, moved.to.node
             );
             return refuse(ErrorCode::MoveUnderWay, message);
@@ -150,7 +151,7 @@ impl RootState {
         }
         if known.incarnation != asked.incarnation {
             let message = format!(
-                "node {node} has the data directory {:016x} by now, not {:016x}",
+                "node {node} now has data directory {:016x}, not {:016x}",
                 known.incarnation, asked.incarnation
             );
             return refuse(ErrorCode::Conflict, message);
@@ -201,8 +202,8 @@ impl RootState {
                 && votes.any(|replica| replica.node == node)
             {
                 let message = format!(
-                    "partition {partition} has lost its replica on node {home} and is not whole again: giving up node {node} \
-                     too could lose what was acknowledged"
+                    "partition {partition} has lost its replica on node {home} and has not recovered yet: replacing \
+                     node {node} as well could lose acknowledged writes"
                 );
                 return refuse(ErrorCode::MoveUnderWay, message);
             }
@@ -213,8 +214,8 @@ impl RootState {
             && let Some(other) = root().find(|r| r.node != node && incarnation(r) != r.id.0)
         {
             let message = format!(
-                "the root group has lost its replica on node {} and is not whole again: giving up node {node} too could \
-                 lose what the cluster knows of itself",
+                "the metadata group has lost its replica on node {} and has not recovered yet: replacing node {node} \
+                 as well could lose cluster metadata",
                 other.node
             );
             return refuse(ErrorCode::MoveUnderWay, message);
@@ -225,17 +226,21 @@ impl RootState {
     pub(crate) fn abort_move(&mut self, asked: &AbortMove) -> Result<Vec<u8>, ErrorBody> {
         let AbortMove { partition, replica } = *asked;
         let Some(at) = self.moves.iter().position(|m| m.partition == partition && m.to.id == replica) else {
-            let message = format!("no move to replica {replica} of partition {partition} is under way");
+            let message = format!("no move to replica {replica} of partition {partition} is in progress");
             return refuse(ErrorCode::NotFound, message);
         };
         let moved = self.moves[at];
         if moved.stage != MoveStage::Adding || partition == ROOT_PARTITION {
-            let message = format!("the voters of partition {partition} change already; the move goes on by itself");
+            let message = format!(
+                "cannot abort: the membership change of partition {partition} has already started; the move will \
+                 complete automatically"
+            );
             return refuse(ErrorCode::Conflict, message);
         }
         if self.is_retired(partition, moved.from.id) {
             let message = format!(
-                "the data of replica {} on node {} is given up already; have it built on another node of its zone instead",
+                "the data of replica {} on node {} is already marked for deletion; rebuild the replica on another \
+                 node in the same zone instead",
                 moved.from.id, moved.from.node
             );
             return refuse(ErrorCode::Conflict, message);
@@ -251,7 +256,7 @@ impl RootState {
             if self.replicas_of(partition).is_some_and(|all| all.iter().any(|other| other.id == replica)) {
                 return Ok(());
             }
-            let message = format!("no move to replica {replica} of partition {partition} is under way");
+            let message = format!("no move to replica {replica} of partition {partition} is in progress");
             return refuse(ErrorCode::NotFound, message);
         };
         match (self.moves[at].stage, step) {
@@ -259,8 +264,10 @@ impl RootState {
             (MoveStage::Switching, MoveStep::CaughtUp) => {}
             (MoveStage::Switching, MoveStep::Switched) => self.finish(at),
             (MoveStage::Adding, MoveStep::Switched) => {
-                let message =
-                    format!("the voters of partition {partition} were to stay as they are until it is known here");
+                let message = format!(
+                    "the voters of partition {partition} must not change until the new replica is recorded as \
+                         caught up"
+                );
                 return refuse(ErrorCode::Conflict, message);
             }
         }

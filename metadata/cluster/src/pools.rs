@@ -44,7 +44,7 @@ impl RootState {
         {
             let known = self.pool_of(node);
             let message = format!(
-                "node {node} has replicas of pool {known}, and says it is of pool {pool}; give it `pool: {known}`"
+                "node {node} has replicas in pool {known} but is configured for pool {pool}; set `pool: {known}`"
             );
             return refuse(ErrorCode::Conflict, message);
         }
@@ -79,7 +79,8 @@ impl RootState {
         // Clients keep what they know of so many.
         if self.partition_count() + partitions > SET_PARTITIONS_MAX {
             let message = format!(
-                "pool {pool} would get {partitions} partitions, and all pools together have up to {SET_PARTITIONS_MAX}"
+                "pool {pool} would get {partitions} partitions, but the limit for all pools combined is \
+                 {SET_PARTITIONS_MAX}"
             );
             return refuse(ErrorCode::TooLarge, message);
         }

@@ -85,13 +85,18 @@ impl RootState {
             return refuse(ErrorCode::NotFound, format!("there is no partition {first} in use"));
         };
         let Some(sources) = set.partitions.get(at..at + count) else {
-            let message = format!("partition {first} is the last of its set: name the first of two neighbours");
+            let message = format!(
+                "partition {first} is the last in its partition set; specify the first of two adjacent partitions"
+            );
             return refuse(ErrorCode::BadRequest, message);
         };
         let (first_hash, last_hash) = (sources[0].first_hash, set.last_hash(at + count - 1));
         let hashes = match count {
             1 if first_hash == last_hash => {
-                return refuse(ErrorCode::BadRequest, format!("partition {first} has one hash"));
+                return refuse(
+                    ErrorCode::BadRequest,
+                    format!("partition {first} covers only one hash and cannot be split"),
+                );
             }
             1 => vec![first_hash, first_hash.midpoint(last_hash) + 1],
             _ => vec![first_hash],
@@ -123,19 +128,21 @@ impl RootState {
 
     /// One at a time in a set, so that a target has a higher number than all partitions in it.
     fn check_repartition(&self, set: &PartitionSet, sources: &[PartitionInfo]) -> Result<(), ErrorBody> {
-        let busy = |why: String| refuse(ErrorCode::MoveUnderWay, format!("{why}; ask again later"));
+        let busy = |why: String| refuse(ErrorCode::MoveUnderWay, format!("{why}; try again later"));
         let unended: Vec<_> = self.unended().filter(|of| of.set == set.id).collect();
         if let Some(other) = unended.iter().find(|of| !of.has_switched()) {
             return busy(format!("partition {} is being split or merged", other.sources[0].0.partition));
         }
         if unended.len() >= UNENDED_MAX {
-            return busy(format!("the partitions of the last {UNENDED_MAX} splits and merges are still kept"));
+            return busy(format!(
+                "the source partitions of the last {UNENDED_MAX} splits and merges are still retained"
+            ));
         }
         if let Some(moved) = sources.iter().find_map(|of| self.move_of(of.id)) {
             return busy(format!("a replica of partition {} is being replaced", moved.partition));
         }
         if self.partition_count() + 2 > SET_PARTITIONS_MAX {
-            return refuse(ErrorCode::TooLarge, format!("a cluster has up to {SET_PARTITIONS_MAX} partitions"));
+            return refuse(ErrorCode::TooLarge, format!("a cluster can have at most {SET_PARTITIONS_MAX} partitions"));
         }
         Ok(())
     }
@@ -160,7 +167,7 @@ impl RootState {
         match self.repartition(id).map(Repartition::has_switched) {
             None if self.was_given_up(id) => Ok(false),
             None => refuse(ErrorCode::NotFound, format!("there is no split or merge {id}")),
-            Some(true) => refuse(ErrorCode::Conflict, format!("split or merge {id} is done already")),
+            Some(true) => refuse(ErrorCode::Conflict, format!("split or merge {id} has already completed")),
             Some(false) => {
                 self.remove_aside(id);
                 self.repartitions.retain(|of| of.id != id);
@@ -175,7 +182,7 @@ impl RootState {
             Some((repartition.sources.iter().position(|(part, _)| part.partition == source)?, repartition))
         });
         let Some((at, repartition)) = found else {
-            return refuse(ErrorCode::NotFound, format!("partition {source} is no source of split or merge {id}"));
+            return refuse(ErrorCode::NotFound, format!("partition {source} is not a source of split or merge {id}"));
         };
         if stage <= repartition.sources[at].1 {
             return Ok(());

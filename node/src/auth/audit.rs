@@ -216,7 +216,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     pub(crate) async fn audit(&self, who: &Who, what: &str, more: Value) -> Result<u64, ErrorBody> {
         let record = self.record(who, what, more);
         self.write_audit(AuditChain::Changes, vec![record], true).await.map_err(|error| {
-            let message = format!("what is to be done cannot be written down (audit): {error}");
+            let message = format!("cannot record the operation in the audit log: {error}");
             ErrorBody::new(ErrorCode::DiskFull, message)
         })
     }
@@ -227,7 +227,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let what = if error.code == ErrorCode::OutcomeUnknown { "may be done" } else { "not done" };
         let record = self.record(who, what, json!({"of": number, "why": error.message}));
         if let Err(error) = self.write_audit(AuditChain::Changes, vec![record], false).await {
-            tracing::error!(%error, "that a change was not made could not be written down (audit)");
+            tracing::error!(%error, "cannot record a failed change in the audit log");
         }
     }
 
@@ -293,14 +293,15 @@ impl<D: Disk, T: Transport> Node<D, T> {
             return;
         }
         if let Err(error) = self.write_audit(AuditChain::Reads, all, false).await {
-            tracing::error!(%error, "reads and refusals could not be written down (audit)");
+            tracing::error!(%error, "cannot record reads and denied requests in the audit log");
         }
     }
 
     /// Records from a number on, as many as an answer takes.
     pub(crate) async fn tell_audit(&self, asked: &AuditRequest) -> Result<AuditAnswer, ErrorBody> {
         self.write_waiting().await;
-        let failed = |error: std::io::Error| ErrorBody::new(ErrorCode::NotReady, format!("reading the audit: {error}"));
+        let failed =
+            |error: std::io::Error| ErrorBody::new(ErrorCode::NotReady, format!("cannot read the audit log: {error}"));
         self.write_audit(asked.chain, Vec::new(), false).await.map_err(failed)?;
         let parts = {
             let trail = self.audit.trails[asked.chain as usize].lock().await;

@@ -53,8 +53,12 @@ impl Followers {
     }
 
     pub(crate) fn take_place(&self) -> Result<Taken<'_>, ErrorBody> {
-        let full =
-            || ErrorBody::new(ErrorCode::Overloaded, format!("this node has {REQUESTS_MAX} requests for changes"));
+        let full = || {
+            ErrorBody::new(
+                ErrorCode::Overloaded,
+                format!("this node has reached its limit of {REQUESTS_MAX} concurrent change stream requests"),
+            )
+        };
         self.requests.take(1).ok_or_else(full)
     }
 
@@ -72,7 +76,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     ) -> Result<Vec<u8>, ErrorBody> {
         let state = self.state();
         let owns_project = may_manage(&state, &who, request.group)?;
-        check_name("the name of a follower", &request.name)?;
+        check_name("the consumer name", &request.name)?;
         let group = known_group(&state, request.group)?.full_name();
         let told = serde_json::json!({"group": group, "name": request.name, "hold_bytes": request.hold_bytes});
         let number = self.audit(&who, "follower", told).await?;
@@ -94,13 +98,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
     pub(crate) fn release(&self, (who, request): (Who, ReleaseRequest)) -> Result<Vec<u8>, ErrorBody> {
         let (state, ReleaseRequest { name, position }) = (self.state(), request);
         let owns_project = may_manage(&state, &who, position.group)?;
-        check_name("the name of a follower", &name)?;
+        check_name("the consumer name", &name)?;
         let follower = state.followers_of(position.group).find(|known| known.name == name);
         let Some((follower, start)) = follower.zip(start_of(&state, position.group)) else {
-            return Err(ErrorBody::new(ErrorCode::NotFound, format!("the group has no follower {name}")));
+            return Err(ErrorBody::new(ErrorCode::NotFound, format!("the feature group has no consumer {name}")));
         };
         if !owns_project && follower.owner != who.to_string() {
-            return Err(ErrorBody::new(ErrorCode::Forbidden, format!("follower {name} belongs to {}", follower.owner)));
+            return Err(ErrorBody::new(ErrorCode::Forbidden, format!("consumer {name} belongs to {}", follower.owner)));
         }
         position.check_leads_to(&start, &state.repartitions)?;
         self.followers.released().insert(follower.id, Arc::new(position));

@@ -144,8 +144,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
 /// A group of this node's catalog.
 pub(crate) fn known_group(state: &RootState, id: FeatureGroupId) -> Result<&FeatureGroup, ErrorBody> {
     state.catalog.group(id).map(|known| &known.group).ok_or_else(|| match state.was_dropped(id) {
-        true => ErrorBody::new(ErrorCode::NotFound, format!("group {id} was dropped")),
-        false => ErrorBody::new(ErrorCode::SchemaNotReady, format!("this node knows no group {id} yet")),
+        true => ErrorBody::new(ErrorCode::NotFound, format!("feature group {id} was dropped")),
+        false => ErrorBody::new(ErrorCode::SchemaNotReady, format!("feature group {id} is not known to this node yet")),
     })
 }
 
@@ -159,7 +159,10 @@ fn check_partitions(state: &RootState, group: &FeatureGroup, request: &ChangesRe
     if may_be_of_set(state, group.set, request) {
         return Ok(());
     }
-    let message = format!("name some partitions of {}, each once, in their present incarnation", group.full_name());
+    let message = format!(
+        "specify one or more partitions of {}, without duplicates and with their current incarnation",
+        group.full_name()
+    );
     Err(ErrorBody::new(ErrorCode::BadRequest, message))
 }
 

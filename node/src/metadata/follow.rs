@@ -100,7 +100,7 @@ pub(crate) async fn follow<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
             }
             Err(error) => {
                 // It would come again at once, as long as it is newer than what is here.
-                tracing::warn!(%error, from = from.0, "a root state that cannot be read");
+                tracing::warn!(%error, from = from.0, "cannot decode the received cluster metadata");
                 stoa_env::sleep(UNREADABLE_PAUSE).await;
             }
         }
@@ -115,7 +115,7 @@ async fn watch_one<T: Transport>(peers: Peers<T>, to: NodeId, known: Arc<RootSta
     match fetch(&peers, to, &known).await {
         Ok(newer) => (to, Some(newer)),
         Err(error) => {
-            tracing::debug!(to = to.0, %error, "watching the root state");
+            tracing::debug!(to = to.0, %error, "cluster metadata watch failed");
             stoa_env::sleep(LOOP_PAUSE).await;
             (to, None)
         }
@@ -153,7 +153,7 @@ async fn fetch<T: Transport>(peers: &Peers<T>, to: NodeId, known: &RootState) ->
             }
         }
         if at != got.len() as u64 || bytes.is_empty() {
-            return Err(bad(DecodeError::invalid("the next byte of a root state", at, got.len())));
+            return Err(bad(DecodeError::invalid("the offset of a cluster metadata chunk", at, got.len())));
         }
         got.extend_from_slice(&bytes);
         if got.len() as u64 >= total {

@@ -43,7 +43,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
             Some((version, skip)) => {
                 let known = self.told.history().get(version).cloned();
                 let forgotten = || {
-                    let message = format!("version {version} of the catalog is not remembered here; begin anew");
+                    let message = format!(
+                        "catalog version {version} is not available on this node; start again from the beginning"
+                    );
                     ErrorBody::new(ErrorCode::NotReady, message)
                 };
                 (known.ok_or_else(forgotten)?, skip as usize)
@@ -90,7 +92,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if let KeysRequest::Remove(of) = &asked
             && of.name.len() > NAME_BYTES_MAX
         {
-            return Err(ErrorBody::new(ErrorCode::BadRequest, "there is no key with a name as long as that"));
+            return Err(ErrorBody::new(ErrorCode::BadRequest, "the API key name is too long"));
         }
         let told = match &asked {
             KeysRequest::List(_) => None,
@@ -118,7 +120,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
         apart(move || {
             let mut index = searched.lock().unwrap_or_else(|e| e.into_inner());
             if clock.boot() >= end {
-                return Err(ErrorBody::new(ErrorCode::DeadlineExceeded, "other searches took the time of this one"));
+                return Err(ErrorBody::new(
+                    ErrorCode::DeadlineExceeded,
+                    "the deadline expired while waiting for other searches",
+                ));
             }
             index.follow(&state.catalog);
             index.search(&asked, &who)
@@ -134,8 +139,8 @@ pub(crate) fn check_size(asked: &ChangeRequest) -> Result<(), ErrorBody> {
         return Ok(());
     }
     let message = format!(
-        "the change has {bytes} bytes, and one may have {}: apply some of the files first, those of projects and entities before \
-         others",
+        "the change is {bytes} bytes, but the limit is {}: apply the files in smaller batches, starting with projects \
+         and entities",
         COMMAND_BYTES_MAX - ENTRY_OVERHEAD_BYTES
     );
     Err(ErrorBody::new(ErrorCode::TooLarge, message))
@@ -147,5 +152,5 @@ async fn apart<V: Send + 'static>(
 ) -> Result<V, ErrorBody> {
     #[expect(clippy::disallowed_methods, reason = "no simulation asks this, and reads would wait for it")]
     let done = tokio::task::spawn_blocking(work);
-    done.await.unwrap_or_else(|_| Err(ErrorBody::new(ErrorCode::NotReady, "the answer has ended with a panic")))
+    done.await.unwrap_or_else(|_| Err(ErrorBody::new(ErrorCode::NotReady, "the request handler panicked")))
 }

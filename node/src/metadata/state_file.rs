@@ -100,7 +100,7 @@ pub(crate) async fn load_state<D: Disk>(disk: &D, cluster: ClusterId) -> Result<
         }
     };
     Ok(state.await.filter(|state| state.map.cluster == cluster).unwrap_or_else(|| {
-        tracing::warn!("the copy of the root state is damaged and is fetched again");
+        tracing::warn!("the local copy of the cluster metadata is corrupt and will be fetched again");
         RootState::new(cluster)
     }))
 }
@@ -148,7 +148,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             Ok(()) => true,
             Err(error) => {
                 // The copy is a convenience for the next start; the node goes on with what it has in memory.
-                tracing::warn!(%error, "the copy of the root state could not be written");
+                tracing::warn!(%error, "cannot write the local copy of the cluster metadata");
                 false
             }
         }

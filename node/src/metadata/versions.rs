@@ -22,8 +22,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let formed = !state.map.root.is_empty();
         (formed && !(low..=high).contains(&state.cluster_version)).then(|| {
             format!(
-                "the cluster is at version {}, and this node speaks {low} to {high}: start it with a program that speaks the \
-                 cluster's version, or raise cluster.version_max if that is what holds it back",
+                "the cluster is at version {}, but this node supports versions {low} to {high}: run a release that \
+                 supports the cluster version, or raise cluster.version_max if that is the limit",
                 state.cluster_version
             )
         })
@@ -37,8 +37,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
             return Ok(());
         }
         let message = format!(
-            "confirmation by heartbeat is of cluster version {HEARTBEAT_VERSION}, and node {} speaks up to {speaks}; ask for \
-             it by read index",
+            "confirmation by heartbeat requires cluster version {HEARTBEAT_VERSION}, but node {} only supports up to \
+             {speaks}; use confirmation by read index",
             self.info.id
         );
         Err(ErrorBody::new(ErrorCode::BadRequest, message))
@@ -53,8 +53,8 @@ pub(crate) async fn raise<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
             strong.state().version_ahead().filter(|_| strong.root_replica().is_some_and(|r| r.leads()))
         {
             match strong.propose_to_root(RootCommand::RaiseVersion(version), NODE_CALL_LIMIT).await {
-                Ok(_) => tracing::info!(version, "every node speaks it: the cluster is raised to this version"),
-                Err(error) => tracing::debug!(version, %error, "raising the cluster's version"),
+                Ok(_) => tracing::info!(version, "raised the cluster version; all nodes support it"),
+                Err(error) => tracing::debug!(version, %error, "cannot raise the cluster version"),
             }
         }
         let pause = strong.lull(LOOP_PAUSE);

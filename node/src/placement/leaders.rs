@@ -71,7 +71,7 @@ impl Looks {
         let since = self.waiting.filter(|(then, _)| *then == done).map_or(now, |(_, since)| since);
         self.waiting = (log.queue_bytes > 0).then_some((done, since));
         let hangs = self.waiting.is_some() && now.since(since) >= SYNC_WAIT_MAX;
-        log.full.then_some("the device is full").or(hangs.then_some("the device hangs"))
+        log.full.then_some("the disk is full").or(hangs.then_some("the disk is unresponsive"))
     }
 
     /// What to ask of whom.
@@ -110,7 +110,7 @@ pub(crate) async fn place<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
         let Some(strong) = node.upgrade() else { return };
         if let Some(trouble) = looks.trouble(&strong) {
             if attempts == 0 {
-                tracing::warn!("{trouble}: what this node leads is handed over");
+                tracing::warn!("{trouble}: moving all leaders off this node");
             }
             looks.followed.clear();
             strong.hand_over_once(attempts, &mut BTreeSet::new()).await;
@@ -127,7 +127,7 @@ pub(crate) async fn place<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
             }
             let body = encode_request(&Caller::default(), &ClaimRequest { partitions });
             if let Err(error) = strong.env.peers.call(leader, HELD_CALLS, Kind::Claim, &body, NODE_CALL_LIMIT).await {
-                tracing::debug!(leader = leader.0, %error, "asking for partitions to lead");
+                tracing::debug!(leader = leader.0, %error, "leadership transfer request failed");
             }
         }
         let pause = strong.lull(LOOK_PAUSE);
@@ -176,7 +176,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             for turn in attempt..attempt + others.len() {
                 let to = others[turn % others.len()];
                 if replica.hand_over(to).await {
-                    tracing::info!(partition = replica.partition().0, to = to.0, "leadership is handed over");
+                    tracing::info!(partition = replica.partition().0, to = to.0, "transferring leadership");
                     return Some((replica.partition(), term));
                 }
             }

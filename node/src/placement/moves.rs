@@ -51,7 +51,7 @@ fn unknown_learners<D: Disk>(replica: &Replica<D>, state: &RootState) -> Vec<Rep
 
 async fn remove_learner<D: Disk>(replica: &Replica<D>, learner: ReplicaId) {
     if let Err(error) = replica.remove_learner(learner, NODE_CALL_LIMIT).await {
-        tracing::debug!(partition = replica.partition().0, learner = learner.0, %error, "removing a learner");
+        tracing::debug!(partition = replica.partition().0, learner = learner.0, %error, "cannot remove a learner");
     }
 }
 
@@ -73,7 +73,7 @@ async fn tidy_root<D: Disk>(root: &Replica<D>) {
     }
     .await;
     if let Err(error) = tidied {
-        tracing::debug!(%error, "removing learners of the root group");
+        tracing::debug!(%error, "cannot remove learners from the metadata group");
     }
 }
 
@@ -96,7 +96,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             other => other.map(drop),
         };
         if let Err(error) = told {
-            tracing::debug!(partition = partition.0, %error, "driving a move");
+            tracing::debug!(partition = partition.0, %error, "cannot advance a replica move");
         }
     }
 
@@ -109,7 +109,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Has the root group take a command, here if this node leads it, else by a request to its nodes.
     pub(crate) async fn ask_root(&self, kind: Kind, body: &[u8], command: &RootCommand) -> Result<(), ErrorBody> {
         let mut ask = self.root_nodes();
-        let mut last = ErrorBody::new(ErrorCode::NoQuorum, "no node of the root group is known");
+        let mut last = ErrorBody::new(ErrorCode::NoQuorum, "no metadata group member is known");
         let mut at = 0;
         while at < ask.len() && at < ROOT_ATTEMPTS {
             let to = ask[at];

@@ -73,18 +73,18 @@ impl<D: Disk, T: Transport> Node<D, T> {
     async fn replace_here(&self, state: &RootState, partition: &PartitionInfo, replica: ReplicaId) -> bool {
         let id = partition.id;
         if !self.ask_to_spare(state, partition, replica).await {
-            tracing::debug!(partition = id.0, replica = replica.0, "a replica that is out cannot be spared yet");
+            tracing::debug!(partition = id.0, replica = replica.0, "a failed replica cannot be safely discarded yet");
             return false;
         }
         let asked = ReplaceReplica { partition: id, replica, to: self.info.id };
         let body = encode_request(&Caller::default(), &PlacementRequest::Replica(asked));
         match self.ask_root(Kind::Placement, &body, &RootCommand::ReplaceReplica(asked)).await {
             Ok(()) => {
-                tracing::warn!(partition = id.0, replica = replica.0, "a replica that is out is built anew");
+                tracing::warn!(partition = id.0, replica = replica.0, "rebuilding a failed replica");
                 true
             }
             Err(error) => {
-                tracing::debug!(partition = id.0, %error, "having a replica built anew");
+                tracing::debug!(partition = id.0, %error, "replica rebuild request failed");
                 false
             }
         }

@@ -52,7 +52,7 @@ impl<D: Disk, T: Transport> Handler for Node<D, T> {
         if !refusal.is_empty() {
             return readdress(refusal, request_id);
         }
-        let error = ErrorBody::new(ErrorCode::Overloaded, "this node gets more reads than it can answer");
+        let error = ErrorBody::new(ErrorCode::Overloaded, "this node is receiving more reads than it can serve");
         *refusal = self.error_frame(request_id, ErrorBody { retry_after_ms: RETRY_AFTER_MS, ..error }).into();
     }
 }
@@ -69,9 +69,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         // What is wrong with a request is told on the long way.
         let (header, body) = decode_frame(request).ok().filter(|(header, _)| header.cluster == self.options.cluster)?;
         let answer = match waited > Duration::from_micros(header.remaining_us) {
-            true => {
-                Err(ErrorBody::new(ErrorCode::DeadlineExceeded, "the read's time passed while it waited for its turn"))
-            }
+            true => Err(ErrorBody::new(ErrorCode::DeadlineExceeded, "the deadline expired while the read was queued")),
             false => {
                 self.read_at_once(shelves, from, &ReadBody::decode(&body).ok().filter(is_small)?, Form::Short, waited)?
             }

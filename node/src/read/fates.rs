@@ -14,7 +14,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// What became of keys, with all that was acknowledged before: a quorum confirms that this node leads.
     pub(crate) async fn fates(&self, request: &FatesRequest, limit: Duration) -> Result<FatesAnswer, ErrorBody> {
         if request.keys.len() > READ_ROWS_MAX {
-            let message = format!("{} keys are over the limit of {READ_ROWS_MAX} a question", request.keys.len());
+            let message = format!("{} keys exceed the limit of {READ_ROWS_MAX} per request", request.keys.len());
             return Err(ErrorBody::new(ErrorCode::TooLarge, message));
         }
         let hosted = self.hosted_leader(request.partition)?;

@@ -160,7 +160,7 @@ fn keys_of<'r>(request: &'r ReadRequest, section: &ReadSection) -> (&'r Projecti
 
 /// The answer that has a client ask partition by partition.
 pub(crate) fn declined(request: &ReadRequest, form: Form) -> FramedBody {
-    let failed = SectionResult::Failed(ErrorBody::new(ErrorCode::NotHere, "ask partition by partition"));
+    let failed = SectionResult::Failed(ErrorBody::new(ErrorCode::NotHere, "retry with one sub-request per partition"));
     AnswerWriter::default().finish_as(form, &vec![failed; request.sections.len()])
 }
 

@@ -251,9 +251,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if !now.is_broken || bound.on_stale == OnStale::Serve {
             return Ok(now);
         }
-        let age = now.age.map_or_else(|| "for as long as nobody knows".into(), |age| format!("by up to {age:?}"));
+        let age = now.age.map_or_else(|| "by an unknown amount".into(), |age| format!("by up to {age:?}"));
         let allowed = bound.max_staleness.unwrap_or_default();
-        let message = format!("the replica on node {} is behind {age}, and {allowed:?} is allowed", self.info.id);
+        let message =
+            format!("the replica on node {} is behind {age}; the maximum staleness is {allowed:?}", self.info.id);
         Err(ErrorBody::new(ErrorCode::Stale, message))
     }
 
@@ -284,7 +285,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
     ) -> Result<Ready<'static>, ErrorBody> {
         let hosted = self.serving(section)?;
         let Some(index) = confirmed.get(&section.partition).copied() else {
-            let message = format!("partition {}: no leader could confirm that it leads in time", section.partition);
+            let message =
+                format!("partition {}: leadership could not be confirmed before the deadline", section.partition);
             return Err(ErrorBody { leader: hosted.replica.leader(), ..ErrorBody::new(ErrorCode::NoQuorum, message) });
         };
         let index = index.max(section.at_least);

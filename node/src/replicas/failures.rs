@@ -104,7 +104,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     pub(crate) fn fail_replica(&self, partition: PartitionId, failure: Failure) {
         let again = failure.retry.is_some();
-        tracing::error!(partition = partition.0, why = failure.why, again, "a replica does not start");
+        tracing::error!(partition = partition.0, why = failure.why, again, "a replica failed to start");
         self.failures.lock().unwrap_or_else(|e| e.into_inner()).insert(partition, failure);
     }
 
@@ -114,8 +114,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if refused.is_none() {
             let id = self.info.id;
             let why = format!(
-                "{why}: its data is gone, so nothing of what it had is started; bring its data directory back, or have it \
-                 built anew in this one: stoa replica replace --node {id}"
+                "{why}: this node's data is missing, so none of its replicas were started. Restore its data \
+                 directory, or rebuild the replicas in this one with `stoa replica replace --node {id}`"
             );
             tracing::error!(why, "this node is not part of the cluster");
             *refused = Some(why);

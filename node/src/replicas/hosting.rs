@@ -140,12 +140,12 @@ pub(crate) async fn host_placed<D: Disk, T: Transport>(node: &Arc<Node<D, T>>, l
             return;
         }
         let why = format!(
-            "the cluster knows node {} with the data directory {:016x}, and this one is {:016x}",
+            "node {} is registered with data directory {:016x}, but this one is {:016x}",
             known.id, known.incarnation, node.info.incarnation
         );
         return match node.all_hosted().is_empty() {
             true => node.refuse_data(why),
-            false => node.fail(format!("{why}: another process has taken this number")),
+            false => node.fail(format!("{why}: another process has taken this node ID")),
         };
     }
     node.accept_data();
@@ -261,7 +261,7 @@ async fn stop_replaced<D: Disk, T: Transport>(
         }
         return false;
     }
-    tracing::info!(partition = partition.0, replica = hosted.replica.id().0, "a replica that was replaced is stopped");
+    tracing::info!(partition = partition.0, replica = hosted.replica.id().0, "stopped a replica that was replaced");
     looks.leaving.remove(&partition);
     looks.forget_forming(partition);
     looks.stopped.insert(partition);
@@ -319,9 +319,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
             match answered {
                 Ok(Ok(_)) => return true,
                 Ok(Err(error)) => {
-                    tracing::debug!(partition = partition.id.0, %error, "asking whether a replica can be spared");
+                    tracing::debug!(partition = partition.id.0, %error, "cannot check if a replica can be discarded");
                 }
-                Err(error) => tracing::error!(%error, "asking whether a replica can be spared"),
+                Err(error) => tracing::error!(%error, "cannot check if a replica can be discarded"),
             }
         }
         false
@@ -448,7 +448,7 @@ async fn form_if_nobody_has<D: Disk, T: Transport>(
         if has_voted {
             tracing::info!(
                 partition = partition.id.0,
-                "a replica has voted and got no entry; it forms its group itself"
+                "a replica has voted but received no log entries; it will initialize its Raft group itself"
             );
             looks.forget_forming(partition.id);
             node.partitions.write().unwrap_or_else(|e| e.into_inner()).remove(&partition.id);
@@ -458,7 +458,7 @@ async fn form_if_nobody_has<D: Disk, T: Transport>(
             let replica = hosted.replica.clone();
             looks.forming.spawn(async move {
                 if let Err(error) = replica.form(&members).await {
-                    tracing::warn!(partition = replica.partition().0, %error, "forming a group");
+                    tracing::warn!(partition = replica.partition().0, %error, "cannot initialize a Raft group");
                 }
             });
         }
@@ -477,7 +477,7 @@ async fn start_one<D: Disk, T: Transport>(
     assert_ne!(partition, ROOT_PARTITION, "the root group is no partition of a set");
     let seed = state.index_seed(partition);
     let options = StoreOptions {
-        index_seed: seed.ok_or_else(|| std::io::Error::other("its set has no seed"))?,
+        index_seed: seed.ok_or_else(|| std::io::Error::other("its partition set has no seed"))?,
         incarnation,
         logical_bytes_max: Some(node.options.partition_bytes_max),
         lane_orders,

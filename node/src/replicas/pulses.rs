@@ -184,7 +184,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if !self.is_vouched_by(from) {
             return Err(ErrorBody::new(
                 ErrorCode::NotReady,
-                format!("node {from} has not vouched for this data directory yet"),
+                format!("node {from} has not yet confirmed that this data directory is up to date"),
             ));
         }
         let (now, root) = (self.now(), self.root_replica());

@@ -109,7 +109,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             stepped = Some(next);
             let pass = passes.get_mut(&next).expect("it was found among them");
             if let Err(error) = self.sweep_on(&led[&next], pass).await {
-                tracing::debug!(partition = next.0, %error, "a sweep");
+                tracing::debug!(partition = next.0, %error, "expiry sweep failed");
                 (pass.due, pass.at) = (self.now().plus(PASS_EVERY_MIN), None);
                 break;
             }
@@ -156,11 +156,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             let due = self.now().plus(every);
             if pass.removed > 0 {
                 let partition = hosted.replica.partition().0;
-                tracing::info!(
-                    partition,
-                    removed = pass.removed,
-                    "rows and tombstones that have had their time are gone"
-                );
+                tracing::info!(partition, removed = pass.removed, "removed expired rows and tombstones");
             }
             (pass.due, pass.at, pass.removed) = (due, None, 0);
             return Ok(());
@@ -197,7 +193,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let entry = partition_entry(Command::Define(group.ended()), self.state().cluster_version);
         hosted.replica.propose(entry, NODE_CALL_LIMIT).await?.outcome.transpose()?;
         let partition = hosted.replica.partition().0;
-        tracing::info!(partition, group = group.full_name(), "the group was dropped, and its rows go");
+        tracing::info!(partition, group = group.full_name(), "removing the rows of a dropped feature group");
         Ok(())
     }
 
@@ -240,7 +236,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         let command = Command::Stamp { stamp_us: stamp.us }.encode();
         if let Err(error) = hosted.replica.propose(command, end.since(self.now())).await {
-            tracing::debug!(partition = hosted.replica.partition().0, %error, "a stamp");
+            tracing::debug!(partition = hosted.replica.partition().0, %error, "cannot advance partition time");
         }
     }
 }

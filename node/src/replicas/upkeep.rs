@@ -75,8 +75,8 @@ async fn teach_all<D: Disk>(hosted: Arc<Hosted<D>>, groups: Vec<FeatureGroup>, c
     for group in &groups {
         if let Err(error) = teach(&hosted, group, cluster_version, NODE_CALL_LIMIT).await {
             match error.code.class() {
-                ErrorClass::Stop => tracing::error!(partition = partition.0, %error, "teaching a schema"),
-                _ => tracing::debug!(partition = partition.0, %error, "teaching a schema"),
+                ErrorClass::Stop => tracing::error!(partition = partition.0, %error, "cannot propagate a schema"),
+                _ => tracing::debug!(partition = partition.0, %error, "cannot propagate a schema"),
             }
             break;
         }
@@ -99,7 +99,7 @@ pub(crate) async fn teach<D: Disk>(
 ) -> Result<(), ErrorBody> {
     let Some(command) = lesson(group, cluster_version) else { return Ok(()) };
     if let Some(Err(error)) = hosted.replica.propose(command, limit).await?.outcome {
-        tracing::error!(group = group.full_name(), %error, "a schema was refused");
+        tracing::error!(group = group.full_name(), %error, "a schema was rejected");
     }
     Ok(())
 }
@@ -108,7 +108,7 @@ pub(crate) async fn teach<D: Disk>(
 pub(crate) fn lesson(group: &FeatureGroup, cluster_version: u32) -> Option<Bytes> {
     let command = partition_entry(Command::Define(group.clone()), cluster_version);
     if let Err(error) = Command::decode(&command) {
-        tracing::error!(group = group.full_name(), %error, "a schema is not proposed");
+        tracing::error!(group = group.full_name(), %error, "cannot propose a schema");
         return None;
     }
     Some(command)

@@ -39,7 +39,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Puts a command to the root group: here if this node leads it, else at the node that does.
     pub(crate) async fn propose_to_root(&self, command: RootCommand, limit: Duration) -> Result<Bytes, ErrorBody> {
         let Some(root) = self.root_replica() else {
-            return Err(ErrorBody::new(ErrorCode::NotLeader, "this node has no replica of the root group"));
+            return Err(ErrorBody::new(ErrorCode::NotLeader, "this node has no metadata group replica"));
         };
         if self.state().check_version(&command).is_err() && !planted!(ProposeUngated) {
             // This node's copy may be old, or not the leader's: what the group has committed decides.
@@ -80,7 +80,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if formed.is_empty() {
             let Some(root) = self.root_replica() else {
                 let message =
-                    format!("node {} has no replica of the root group, and no copy of its state", self.info.id);
+                    format!("node {} has no metadata group replica and no copy of the cluster metadata", self.info.id);
                 return Err(ErrorBody::new(ErrorCode::NotReady, message));
             };
             // Formed, but not written down yet.
@@ -117,7 +117,7 @@ pub(crate) async fn form<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
 }
 
 async fn form_step<D: Disk, T: Transport>(node: &Arc<Node<D, T>>) -> Result<(), String> {
-    let root = node.root_replica().ok_or("no root replica here")?;
+    let root = node.root_replica().ok_or("this node has no metadata group replica")?;
     let first = node.options.root.iter().map(|m| m.node).min() == Some(node.info.id);
     let state = node.state();
     if state.map.root.is_empty() {
@@ -150,7 +150,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let replicas: Vec<ReplicaInfo> =
             infos.iter().map(|info| ReplicaInfo { id: ReplicaId(info.incarnation), node: info.id }).collect();
         if !replicas.iter().all(|replica| voters.contains(&(replica.id, replica.node))) {
-            return Err("a member is not the one that the group was formed of".into());
+            return Err("a metadata group member differs from the initial member".into());
         }
         let form = RootCommand::Form(Form { replicas, nodes: infos });
         self.propose_to_root(form, NODE_CALL_LIMIT).await.map(drop).map_err(|e| e.to_string())
@@ -170,7 +170,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let mut infos = vec![self.info.clone()];
         let mut missing = None;
         for member in &others {
-            match answers.remove(&member.node).ok_or("a greeting that was not sent")? {
+            match answers.remove(&member.node).ok_or("no handshake was sent to a member")? {
                 Ok(answer) => {
                     self.check_greeting(member, &answer)?;
                     self.neighbours.know(member.node);
@@ -194,18 +194,19 @@ impl<D: Disk, T: Transport> Node<D, T> {
             let members = members.join(", ");
             if answer.formed.iter().any(|replica| replica.node == me) {
                 // It forms nothing, follows the others, and waits to be taken with this data directory.
-                let why = format!("node {} knows a cluster that was formed without this data directory", member.node);
+                let why =
+                    format!("node {} belongs to a cluster that was formed without this data directory", member.node);
                 self.refuse_data(why.clone());
                 return Err(why);
             }
             format!(
-                "node {} knows a cluster whose root group is on nodes {members}, and node {me} is not among them; name \
-                 those under `root`, and this node will join",
+                "node {} belongs to a cluster whose metadata group is on nodes {members}, and node {me} is not among \
+                 them; list those nodes under `root` to join that cluster",
                 member.node
             )
         } else if answer.node.zone != member.zone || answer.node.id != member.node {
             format!(
-                "{} says it is node {} in zone {}, and the config here says node {} in zone {}",
+                "{} identifies as node {} in zone {}, but the local configuration expects node {} in zone {}",
                 self.env.peers.addr(member.node).map_or_else(|| "a node".to_owned(), |addr| addr.to_string()),
                 answer.node.id,
                 answer.node.zone,
@@ -234,7 +235,8 @@ pub(crate) async fn join<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
         let is_early = pool != SHARED_POOL && !has_pools(&state);
         if is_early && !std::mem::replace(&mut has_waited, true) {
             tracing::info!(
-                "a node joins its pool once the shared nodes have formed a cluster of version {CATALOG_VERSION}"
+                "this node will join its pool once the nodes of the shared pool have formed a cluster at version \
+                 {CATALOG_VERSION}"
             );
         }
         let known = state.map.node(id) == Some(&strong.info)
@@ -287,10 +289,10 @@ async fn join_step<D: Disk, T: Transport>(node: &Arc<Node<D, T>>) {
             Err(error) => match error.code {
                 ErrorCode::WrongIdentity => return node.refuse_data(error.message),
                 ErrorCode::WrongVersion | ErrorCode::Conflict => {
-                    return node.fail(format!("the cluster refuses this node: {}", error.message));
+                    return node.fail(format!("the cluster rejected this node: {}", error.message));
                 }
                 ErrorCode::NotLeader => ask.extend(error.leader),
-                _ => tracing::debug!(to = to.0, %error, "joining"),
+                _ => tracing::debug!(to = to.0, %error, "join request failed"),
             },
         }
     }
@@ -306,8 +308,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
         limit: Duration,
     ) -> Result<Bytes, ErrorBody> {
         if request.cluster != self.options.cluster {
-            let message =
-                format!("node {} is of cluster {}, not {}", request.node.id, request.cluster, self.options.cluster);
+            let message = format!(
+                "node {} belongs to cluster {}, not {}",
+                request.node.id, request.cluster, self.options.cluster
+            );
             return Err(ErrorBody::new(ErrorCode::WrongCluster, message));
         }
         let join = stoa_raft::root::command::Join {
@@ -323,7 +327,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             && answer.node.incarnation == known.incarnation
         {
             let message = format!(
-                "node {} runs at {} with the data directory that the cluster knows, {:016x}; this one is {:016x}",
+                "node {} is already running at {} with its registered data directory {:016x}; this one is {:016x}",
                 known.id, known.addr, known.incarnation, request.node.incarnation
             );
             return Err(ErrorBody::new(ErrorCode::WrongIdentity, message));

@@ -36,10 +36,10 @@ impl Damage {
         });
         let damage = Self { groups: groups.collect(), unknown: unknown(disk, recovered).await? };
         for (partition, why) in &damage.groups {
-            tracing::error!(partition = partition.0, why, "damage in the log");
+            tracing::error!(partition = partition.0, why, "the write-ahead log is damaged");
         }
         if let Some(why) = &damage.unknown {
-            tracing::error!(why, "damage in the log; what the log does not know does not start");
+            tracing::error!(why, "the write-ahead log is damaged; replicas that do not appear in it will not start");
         }
         Ok(damage)
     }

@@ -33,7 +33,8 @@ pub struct Identity {
 pub enum IdentityError {
     /// It is of another cluster.
     #[error(
-        "the data directory is of cluster {found}, and the config says {wanted}: point data_dir at another directory"
+        "the data directory belongs to cluster {found}, but the configuration specifies {wanted}: point data_dir at \
+         another directory"
     )]
     OtherCluster {
         /// The directory's.
@@ -42,7 +43,10 @@ pub enum IdentityError {
         wanted: ClusterId,
     },
     /// It is of another node.
-    #[error("the data directory is that of node {found}, and the config says node {wanted}: point data_dir at its own")]
+    #[error(
+        "the data directory belongs to node {found}, but the configuration specifies node {wanted}: point data_dir at \
+         this node's directory"
+    )]
     OtherNode {
         /// The directory's.
         found: NodeId,
@@ -51,7 +55,8 @@ pub enum IdentityError {
     },
     /// It is of another zone.
     #[error(
-        "the data directory was made in zone {found}, and the config says {wanted}: a node does not change its zone"
+        "the data directory was created in zone {found}, but the configuration specifies {wanted}: a node cannot \
+         change zones"
     )]
     OtherZone {
         /// The directory's.
@@ -60,10 +65,10 @@ pub enum IdentityError {
         wanted: String,
     },
     /// The file is damaged.
-    #[error("the file {FILE} of the data directory is damaged: {0}")]
+    #[error("the file {FILE} in the data directory is damaged: {0}")]
     Damaged(String),
     /// The file cannot be read or written.
-    #[error("the file {FILE} of the data directory: {0}")]
+    #[error("cannot access the file {FILE} in the data directory: {0}")]
     Io(#[from] std::io::Error),
 }
 
@@ -116,7 +121,7 @@ impl Identity {
         let split = bytes.len().checked_sub(4).ok_or("it is too short")?;
         let (body, crc) = bytes.split_at(split);
         if crc32fast::hash(body).to_le_bytes() != crc {
-            return Err("its checksum does not fit".into());
+            return Err("checksum mismatch".into());
         }
         let parse = || {
             let mut input = Reader::new(body);
@@ -128,7 +133,7 @@ impl Identity {
         };
         match parse() {
             Ok((true, identity)) => Ok(identity),
-            Ok((false, _)) => Err("it does not begin as an identity does".into()),
+            Ok((false, _)) => Err("invalid file header".into()),
             Err(error) => Err(error.to_string()),
         }
     }

@@ -59,7 +59,7 @@ pub(crate) async fn check<T: Transport>(peers: &Peers<T>, root: &[RootMember], m
             Err(error) => strangers.extend(stranger(&error)),
         }
     }
-    strangers.iter().for_each(|why| tracing::error!(why, "a neighbour is not of this cluster"));
+    strangers.iter().for_each(|why| tracing::error!(why, "a peer does not belong to this cluster"));
     match strangers.len() {
         0 | 1 => Ok(()),
         _ => Err(NodeError::Strangers { each: strangers.join("; ") }),

@@ -56,11 +56,11 @@ impl Neighbours {
 
     /// A call to a neighbour failed: if that means that it is not of this cluster, it is noted, and said once.
     pub(crate) fn failed(&self, node: NodeId, error: &CallError, now: BootTime) {
-        let Some(why) = stranger(error) else { return tracing::debug!(to = node.0, %error, "no answer") };
+        let Some(why) = stranger(error) else { return tracing::debug!(to = node.0, %error, "no response") };
         let mut known = self.lock();
         known.since.get_or_insert(now);
         if known.strangers.insert(node, why).is_none() {
-            tracing::error!(to = node.0, %error, "a node that should be of this cluster is not, or this one is not");
+            tracing::error!(to = node.0, %error, "cluster identity mismatch between this node and a peer");
         }
     }
 

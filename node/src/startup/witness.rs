@@ -121,7 +121,7 @@ impl Witness {
             Err(source) => return Err(NodeError::Io { doing: format!("reading the file {FILE}"), source }),
         };
         let seen = decode(&bytes).unwrap_or_else(|| {
-            tracing::warn!("the file {FILE} is damaged; how far other logs had reached is forgotten");
+            tracing::warn!("the file {FILE} is damaged; the recorded log positions of other nodes are lost");
             BTreeMap::new()
         });
         Ok(Self::new(seen, bounds))
@@ -271,7 +271,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let old = self.witness.lock().old.clone();
         if let Some(why) = old {
             if let Err(error) = write_whole(&self.env.disk, OLD_FILE, why.clone().into_bytes()).await {
-                tracing::error!(%error, "that this data directory is old could not be written into it");
+                tracing::error!(%error, "cannot mark the data directory as outdated");
             }
             self.fail(why);
         }
@@ -284,8 +284,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
             Ok(Ok(answer)) => answer.seen,
             // One of an earlier version has seen nothing, and vouches for all, as it did before.
             Err(CallError::Refused(error)) if error.code == ErrorCode::BadRequest => LogHeight::default(),
-            Ok(Err(error)) => return tracing::debug!(by = by.0, %error, "a witness"),
-            Err(error) => return tracing::debug!(by = by.0, %error, "a witness"),
+            Ok(Err(error)) => return tracing::debug!(by = by.0, %error, "disk rollback check with a peer failed"),
+            Err(error) => return tracing::debug!(by = by.0, %error, "disk rollback check with a peer failed"),
         };
         if seen > told && !planted!(BelieveOldDisk) {
             let error = NodeError::OldDisk { node: self.info.id, by, seen, found: self.env.wal.found_height() };
@@ -298,7 +298,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         self.witness.lock().told.insert(by, told);
         if self.env.vouched.add(by) {
-            tracing::debug!(by = by.0, "another node vouches for this data directory");
+            tracing::debug!(by = by.0, "a peer confirmed that this data directory is up to date");
         }
     }
 
@@ -313,7 +313,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         };
         if let Err(error) = write_whole(&self.env.disk, FILE, bytes).await {
             // A device that is full or fails ends the log, or has its writes refused; this is written once it can be.
-            tracing::warn!(%error, "how far other logs reach could not be written");
+            tracing::warn!(%error, "cannot save the log positions of other nodes");
             self.witness.lock().changed = true;
         }
     }

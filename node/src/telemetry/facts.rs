@@ -53,7 +53,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 let readers = shown(readers, catalog, who, &view.project);
                 Ok(FactsAnswer { about, partitions: Vec::new(), rows: RowFacts::default(), readers })
             }
-            other => Err(ErrorBody::new(ErrorCode::BadRequest, format!("{other} has no facts; groups and views have"))),
+            other => Err(ErrorBody::new(
+                ErrorCode::BadRequest,
+                format!("{other} has no statistics; only feature groups and views do"),
+            )),
         }
     }
 
@@ -65,7 +68,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         else {
             return Err(ErrorBody::new(
                 ErrorCode::Forbidden,
-                format!("keys of a group are shown within its project, where {who} has no role"),
+                format!("listing a feature group's keys requires a role in its project, where {who} has no role"),
             ));
         };
         catalog.may_read(who, id, &group.live_features().map(|(at, _)| at).collect::<Vec<_>>())?;

@@ -78,37 +78,53 @@ impl Default for Metrics {
         let histogram = |name, help| register(&registry, Histogram::with_opts(times(name, help, &DURATIONS_S)));
         let counters =
             |name: &str, help: &str, label| register(&registry, IntCounterVec::new(Opts::new(name, help), &[label]));
-        let refusals =
-            counters("stoa_refusals_total", "Requests that were refused or failed, in whole or in part.", "code");
+        let refusals = counters(
+            "stoa_refusals_total",
+            "Number of requests that were rejected or failed, in whole or in part, by error code. `NotLeader` is \
+                 not counted.",
+            "code",
+        );
         // A rate sees the first refusal only if there was a zero before it.
         ErrorCode::ALL.iter().for_each(|code| drop(refusals.with_label_values(&[format!("{code:?}")])));
         Self {
             durations: histograms(
                 "stoa_read_duration_seconds",
-                "Time of reads at this node, with their wait.",
+                "Read latency on this node, including time spent waiting. The level is `local`, `bounded` (local with \
+                 a staleness bound) or `linearizable`. Each attempt counts on every node that it reaches.",
                 &DURATIONS_S,
                 &["view", "level"],
             ),
             ages: histograms(
                 "stoa_read_age_seconds",
-                "How far the oldest part of a read may be behind.",
+                "Upper bound on the staleness of the oldest part of a read, when known. The first read after an idle \
+                 period may report a high value.",
                 &AGES_S,
                 &["view"],
             ),
-            keys: counters("stoa_read_keys_total", "Keys that were read.", "view"),
-            writes: histogram("stoa_write_duration_seconds", "Time of batches at their leader."),
-            syncs: histogram("stoa_log_fsync_duration_seconds", "Time of the log's syncs."),
+            keys: counters("stoa_read_keys_total", "Number of entity keys read on this node.", "view"),
+            writes: histogram(
+                "stoa_write_duration_seconds",
+                "Latency of write batches, measured on the partition leader.",
+            ),
+            syncs: histogram("stoa_log_fsync_duration_seconds", "Latency of write-ahead log fsync calls."),
             rows_written: register(
                 &registry,
-                IntCounter::new("stoa_written_rows_total", "Rows written through this leader."),
+                IntCounter::new("stoa_written_rows_total", "Number of rows written to partitions led by this node."),
             ),
             declined: register(
                 &registry,
-                IntCounter::new("stoa_declined_reads_total", "Reads that were told to ask partition by partition."),
+                IntCounter::new(
+                    "stoa_declined_reads_total",
+                    "Number of reads that had to fall back to more expensive per-partition sub-requests. Each client \
+                     retries the multi-partition form once per second for each view.",
+                ),
             ),
             held: register(
                 &registry,
-                IntCounter::new("stoa_held_writes_total", "Batches that waited for a node that lags."),
+                IntCounter::new(
+                    "stoa_held_writes_total",
+                    "Number of write batches throttled because of a lagging node.",
+                ),
             ),
             views: Mutex::default(),
             past: Mutex::default(),

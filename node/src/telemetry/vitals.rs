@@ -38,7 +38,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let serves =
             |id| self.hosted(id).is_some_and(|hosted| hosted.replica.is_caught_up() && !hosted.replica.is_out());
         let missing = share.clone().filter(|partition| !serves(partition.id)).count();
-        (missing > 0).then(|| format!("{missing} of its {} replicas do not serve", share.count()))
+        (missing > 0).then(|| format!("{missing} of its {} replicas are not serving", share.count()))
     }
 
     /// All metrics.
@@ -47,58 +47,96 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.of_replicas(&gauges);
         self.of_memory(&gauges);
         let (log, bounds) = (self.env.wal.stats(), self.bounds());
-        gauges.one("stoa_log_bytes", "Bytes of the log's files.", log.live_bytes);
-        gauges.one("stoa_log_queued_bytes", "Bytes that wait for the log's device.", log.queue_bytes);
-        gauges.one("stoa_log_full", "1 while writes are refused for a full device.", log.full.into());
+        gauges.one("stoa_log_bytes", "Size of the write-ahead log files in bytes.", log.live_bytes);
+        gauges.one("stoa_log_queued_bytes", "Bytes queued for writing to the write-ahead log disk.", log.queue_bytes);
+        gauges.one(
+            "stoa_log_full",
+            "1 while writes are rejected because the write-ahead log disk is full, otherwise 0.",
+            log.full.into(),
+        );
         gauges.by(
             "queue",
             "stoa_queue_held",
-            "What a queue of the whole node holds now; 0 where only its peak is kept.",
+            "Current depth of each node-wide queue; 0 for queues that track only their peak.",
             self.env.context.bounds.held(),
         );
         gauges.by(
             "queue",
             "stoa_queue_peak",
-            "The most that a queue has held.",
+            "Peak depth of each queue since the node started.",
             bounds.iter().map(|of| (of.name, of.high)),
         );
-        gauges.by("queue", "stoa_queue_limit", "What a queue may hold.", bounds.iter().map(|of| (of.name, of.bound)));
+        gauges.by(
+            "queue",
+            "stoa_queue_limit",
+            "Maximum allowed depth of each queue.",
+            bounds.iter().map(|of| (of.name, of.bound)),
+        );
         [self.metrics.registry.gather(), gauges.0.gather()].concat()
     }
 
     fn of_replicas(&self, gauges: &Gauges) {
         let (status, hosted) = (self.status(), self.all_hosted());
-        let info = Opts::new("stoa_node_info", "Who this node is.")
+        let info = Opts::new("stoa_node_info", "Always 1. The labels give the node's ID, zone and release version.")
             .const_label("node", self.info.id.to_string())
             .const_label("zone", &self.info.zone);
         register(&gauges.0, Gauge::with_opts(info.const_label("version", &status.build))).set(1.0);
         let all = || status.replicas.iter();
         let led_by = |leader| all().filter(|replica| replica.leader == leader).count() as u64;
-        gauges.one("stoa_replicas", "Replicas on this node.", all().len() as u64);
+        gauges.one("stoa_replicas", "Number of replicas on this node.", all().len() as u64);
         gauges.one(
             "stoa_replicas_troubled",
-            "Those that are out, catch up, or are cut off.",
+            "Number of replicas on this node that have failed, are catching up, or cannot reach their peers.",
             all().filter(|of| !of.trouble.is_empty()).count() as u64,
         );
-        gauges.one("stoa_replicas_leading", "Those that lead.", led_by(Some(self.info.id)));
-        gauges.one("stoa_replicas_leaderless", "Those that know no leader.", led_by(None));
-        gauges.one("stoa_moves", "Replicas of the cluster that are being moved.", status.moves.len() as u64);
+        gauges.one(
+            "stoa_replicas_leading",
+            "Number of replicas on this node that are leaders.",
+            led_by(Some(self.info.id)),
+        );
+        gauges.one(
+            "stoa_replicas_leaderless",
+            "Number of replicas on this node that have no known leader.",
+            led_by(None),
+        );
+        gauges.one(
+            "stoa_moves",
+            "Number of replica moves in progress in the whole cluster.",
+            status.moves.len() as u64,
+        );
         let lacked = hosted.iter().map(|of| of.replica.followers_lack()).max().unwrap_or(0);
-        gauges.one("stoa_replication_lag_entries", "The most entries that a follower of this node lacks.", lacked);
+        gauges.one(
+            "stoa_replication_lag_entries",
+            "Largest number of log entries by which a follower lags behind a leader on this node. Reported by the \
+             leader; `stoa status` identifies the follower.",
+            lacked,
+        );
         let unapplied = all().map(|of| of.committed.0.saturating_sub(of.applied.0)).max().unwrap_or(0);
-        gauges.one("stoa_apply_lag_entries", "The most committed entries that a replica has yet to apply.", unapplied);
+        gauges.one(
+            "stoa_apply_lag_entries",
+            "Largest number of committed log entries that a replica on this node has not yet applied.",
+            unapplied,
+        );
         let alone = hosted.iter().map(|of| of.alone_for(self.now())).max().unwrap_or_default();
         gauges.one(
             "stoa_leader_silence_seconds",
-            "The longest that a replica has not heard its leader.",
+            "Longest time since a replica on this node last heard from its leader.",
             alone.as_secs(),
         );
     }
 
     fn of_memory(&self, gauges: &Gauges) {
         let (room, mut groups) = (self.room(), self.memory().groups);
-        gauges.one("stoa_memory_used_bytes", "Memory that counts against the limit.", room.used);
-        gauges.one("stoa_memory_limit_bytes", "Memory beyond which writes are refused.", room.max);
+        gauges.one(
+            "stoa_memory_used_bytes",
+            "Memory in use on this node that counts toward the memory limit.",
+            room.used,
+        );
+        gauges.one(
+            "stoa_memory_limit_bytes",
+            "Memory limit of this node. Writes are rejected while usage exceeds it.",
+            room.max,
+        );
         groups.sort_by_key(|group| Reverse(group.used.total));
         let named = || {
             groups.iter().enumerate().map(|(at, group)| (if at < NAMED_MAX { &group.name } else { OTHER }, &group.used))
@@ -106,13 +144,15 @@ impl<D: Disk, T: Transport> Node<D, T> {
         gauges.by(
             "group",
             "stoa_group_memory_bytes",
-            "Memory of a group on this node.",
+            "Memory used by each feature group in this node's replicas. Feature groups beyond the 200 largest are \
+             summed as `other`.",
             named().map(|(name, used)| (name, used.total)),
         );
         gauges.by(
             "group",
             "stoa_group_rows",
-            "Rows of a group on this node.",
+            "Number of rows of each feature group in this node's replicas. Feature groups beyond the 200 largest are \
+             summed as `other`.",
             named().map(|(name, used)| (name, used.rows)),
         );
     }

@@ -129,14 +129,14 @@ async fn a_node_whose_neighbours_are_strangers_touches_no_file() {
     cluster.net.estrange(3);
     let before = files(&cluster.dir(3));
     let Err(error) = cluster.try_start(3).await else { panic!("it started") };
-    assert!(error.to_string().contains("one authority (tls)"), "{error}");
+    assert!(error.to_string().contains("the same CA (tls)"), "{error}");
     assert_eq!(files(&cluster.dir(3)), before);
     // Another cluster's id is as strange.
     let options = crate::NodeOptions { cluster: ClusterId(0x99), ..cluster.options(4) };
     let Err(error) = cluster.start_with(options).await else { panic!("it started") };
     let error = error.to_string();
     assert!(
-        error.contains("is of cluster 00000000000000000000000000000017, not 0000") && error.contains("cluster.id"),
+        error.contains("belongs to cluster 00000000000000000000000000000017, not 0000") && error.contains("cluster.id"),
         "{error}"
     );
     assert_eq!(files(&cluster.dir(4)), []);

@@ -58,7 +58,7 @@ async fn a_node_without_its_data_starts_none_of_the_replicas_that_it_had() {
 /// Why the cluster does not take the node, if so.
 pub(super) fn refusal(node: &TestNode) -> String {
     let troubles = node.status().replicas.into_iter().map(|replica| replica.trouble);
-    troubles.filter(|trouble| trouble.contains("its data is gone")).collect()
+    troubles.filter(|trouble| trouble.contains("data is missing")).collect()
 }
 
 #[tokio::test]
@@ -227,7 +227,7 @@ async fn a_log_without_segments_is_gone_whatever_else_lies_beside_it() {
     segments(&dir).iter().for_each(|path| std::fs::remove_file(path).unwrap());
     std::fs::write(dir.join("wal/reserve"), [0; 16]).unwrap();
     let Err(error) = cluster.try_start(4).await else { panic!("it started") };
-    assert!(error.to_string().contains("its log is gone"), "{error}");
+    assert!(error.to_string().contains("its write-ahead log is missing"), "{error}");
 }
 
 #[tokio::test]
@@ -240,7 +240,7 @@ async fn a_log_without_its_identity_is_nobodys() {
     cluster.stop(4).await;
     std::fs::remove_file(cluster.dir(4).join("identity")).unwrap();
     let Err(error) = cluster.try_start(4).await else { panic!("it started") };
-    assert!(error.to_string().contains("identity is gone"), "{error}");
+    assert!(error.to_string().contains("identity file is missing"), "{error}");
     assert!(!cluster.dir(4).join("identity").exists());
 }
 

@@ -65,11 +65,11 @@ async fn a_cluster_is_raised_once_every_node_speaks_the_next_version_and_not_low
     cluster.stop(2).await;
     let Err(error) = start(&mut cluster, 2, FIRST_VERSION).await else { panic!("a program of long ago starts") };
     let error = error.to_string();
-    assert!(error.contains("the cluster is at version 2, and this node speaks 1 to 1"), "{error}");
+    assert!(error.contains("the cluster is at version 2, but this node supports versions 1 to 1"), "{error}");
     // One that has no copy of the state hears it from the others.
     let other = start(&mut cluster, 4, FIRST_VERSION).await.unwrap();
     let why = end_of(&other).await;
-    assert!(why.contains("version 2") && why.contains("speaks"), "{why}");
+    assert!(why.contains("version 2") && why.contains("supports"), "{why}");
 }
 
 #[tokio::test]
@@ -136,7 +136,7 @@ async fn a_node_whose_data_is_gone_speaks_for_itself_so_that_it_can_be_replaced(
     let leader = cluster.root_leader().await;
     let refused = leader.take_join(&stray, None, NODE_CALL_LIMIT).await.unwrap_err();
     assert_eq!(refused.code, ErrorCode::WrongIdentity);
-    assert!(refused.message.contains("node 2 runs at"), "{}", refused.message);
+    assert!(refused.message.contains("node 2 is already running at"), "{}", refused.message);
     assert_eq!(leader.state().spoken_by(NodeId(2)), Some((FIRST_VERSION, FIRST_VERSION)));
     drop(leader);
     cluster.wipe(2).await;

@@ -118,7 +118,7 @@ pub(crate) async fn watch_followers<D: Disk, T: Transport>(node: Weak<Node<D, T>
             told.retain(|_, when| now.since(*when) < TELL_PAUSE);
             for node in &lagging {
                 told.entry(*node).or_insert_with(|| {
-                    tracing::info!(node = node.0, "heavy writers wait for a node that lags");
+                    tracing::info!(node = node.0, "throttling heavy writers because a node is lagging");
                     now
                 });
             }

@@ -119,9 +119,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
                     true => tracing::warn!(
                         used_mib,
                         max_mib,
-                        "the memory is full: rows are refused, reads and deletes go on"
+                        "memory limit reached: rejecting upserts; reads and deletes continue"
                     ),
-                    false => tracing::info!(used_mib, max_mib, "there is room for rows again"),
+                    false => tracing::info!(used_mib, max_mib, "memory is available again; accepting upserts"),
                 }
             }
         }
@@ -177,8 +177,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         };
         let Some((node, room)) = full else { return Ok(()) };
         let message = format!(
-            "node {node} uses {} MiB of memory, and may use {} (memory.max_mib): give it more, or drop a group that nobody needs; reads and \
-             deletes go on",
+            "node {node} uses {} MiB of memory and its limit is {} MiB (memory.max_mib): raise the limit or drop an \
+             unused feature group; reads and deletes continue",
             room.used >> 20,
             room.max >> 20
         );

@@ -140,7 +140,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if !self.state().was_dropped(group) {
             return Ok(());
         }
-        let message = format!("group {group} was dropped; if there is a new one of its name, open that");
+        let message =
+            format!("feature group {group} was dropped; if it has been recreated under the same name, reopen it");
         Err(ErrorBody::new(ErrorCode::NotFound, message))
     }
 
@@ -191,12 +192,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 let taught = teach(hosted, &group, self.state().cluster_version, end.since(self.now())).await;
                 taught.err().map(|error| error.message)
             }
-            None => Some("nor does this node's copy of the catalog".to_owned()),
+            None => Some("it is also missing from this node's copy of the catalog".to_owned()),
         };
         fitting(&hosted.view.definitions(), batch).cloned().ok_or_else(|| {
             let (partition, group, version) = (hosted.replica.partition(), batch.group(), batch.schema_version());
-            let why = why.unwrap_or_else(|| "it has refused it".to_owned());
-            let message = format!("partition {partition} does not know schema {version} of group {group} yet: {why}");
+            let why = why.unwrap_or_else(|| "the partition rejected it".to_owned());
+            let message =
+                format!("partition {partition} does not have schema {version} of feature group {group} yet: {why}");
             schema_not_ready(message)
         })
     }
@@ -232,7 +234,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if request.upper_halves.len() > UPPER_HALVES_MAX {
             return Err(ErrorBody::new(
                 ErrorCode::TooLarge,
-                format!("up to {UPPER_HALVES_MAX} kinds of sessions are looked for"),
+                format!("a request can look up at most {UPPER_HALVES_MAX} session ID prefixes"),
             ));
         }
         let hosted = self.hosted_leader(request.partition)?;
@@ -258,7 +260,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             return Err(ErrorBody::new(code, message));
         };
         if !hosted.replica.leads() {
-            let message = format!("node {} does not lead partition {partition}", self.info.id);
+            let message = format!("node {} is not the leader of partition {partition}", self.info.id);
             return Err(ErrorBody {
                 leader: hosted.replica.heard_leader(),
                 ..ErrorBody::new(ErrorCode::NotLeader, message)
@@ -271,7 +273,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
     fn check_range(&self, partition: PartitionId, batch: &RowBatch, group: &FeatureGroup) -> Result<(), ErrorBody> {
         let state = self.state();
         let Some(set) = state.map.set(group.set) else {
-            return Err(ErrorBody::new(ErrorCode::NotHere, format!("partition set {} is not in the map", group.set)));
+            return Err(ErrorBody::new(
+                ErrorCode::NotHere,
+                format!("partition set {} is not in the partition map", group.set),
+            ));
         };
         let types = group.entity.key_types();
         for row in 0..batch.rows() {

@@ -62,7 +62,7 @@ impl Gate {
             node,
             clock,
             passes: Passes::default(),
-            issuer: RwLock::new(forbidden(format!("node {node} takes no tokens: its configuration has no `oidc`"))),
+            issuer: RwLock::new(forbidden(format!("node {node} does not accept tokens: `oidc` is not configured"))),
             issuers: AtomicU64::new(0),
             lacks_key: AtomicBool::new(false),
             quotas: Quotas::default(),
@@ -73,7 +73,10 @@ impl Gate {
     /// Believes an issuer with these keys from now on; or says why its keys are not known, so that callers ask another node.
     pub fn trust(&self, issuer: Result<Issuer, String>) {
         let unknown = |why| {
-            ErrorBody::new(ErrorCode::NotReady, format!("node {} has no keys to check tokens with: {why}", self.node))
+            ErrorBody::new(
+                ErrorCode::NotReady,
+                format!("node {} has no signing keys to verify tokens: {why}", self.node),
+            )
         };
         *self.issuer.write().unwrap_or_else(PoisonError::into_inner) = issuer.map_err(unknown);
         self.issuers.fetch_add(1, Ordering::Release);
@@ -117,7 +120,9 @@ impl Gate {
                 Who::Principal(principal.clone())
             }
             PeerIdentity::Client(principal) => {
-                return forbidden(format!("the certificate is {principal}'s, and the request names somebody else"));
+                return forbidden(format!(
+                    "the certificate belongs to {principal}, but the request names a different principal"
+                ));
             }
         };
         Ok(Proven { who, until_us: None })
@@ -129,10 +134,10 @@ impl Gate {
         // What is compared is no secret: who knows a hash does not know the key.
         let Some(ApiKey { name, project, role, expires_us, .. }) = known.filter(|known| known.hash == hash.as_ref())
         else {
-            return forbidden("there is no such key; it may have been ended".into());
+            return forbidden("unknown API key; it may have been revoked".into());
         };
         if self.is_over(*expires_us) {
-            return forbidden(format!("key {name} of project {project} has expired"));
+            return forbidden(format!("API key {name} of project {project} has expired"));
         }
         Ok(Proven {
             who: Who::Key { name: name.clone(), project: project.clone(), role: *role },
@@ -144,7 +149,7 @@ impl Gate {
         let issuer = self.issuer.read().unwrap_or_else(PoisonError::into_inner);
         issuer.as_ref().map_err(Clone::clone)?.holder(token, self.clock.wall().0).or_else(|why| {
             self.lacks_key.fetch_or(why == BadToken::Unsigned, Ordering::Relaxed);
-            forbidden(format!("the token is refused: {why}"))
+            forbidden(format!("invalid token: {why}"))
         })
     }
 

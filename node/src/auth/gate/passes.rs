@@ -195,8 +195,9 @@ impl Gate {
         let view = view.and_then(|id| catalog.view(id)).map(|known| &known.view);
         view.map_or(Ok(()), |view| catalog.may_read_by(who, view, asked))?;
         for asked in asked {
-            let dropped =
-                || ErrorBody::new(stoa_protocol::ErrorCode::NotFound, format!("group {} was dropped", asked.group));
+            let dropped = || {
+                ErrorBody::new(stoa_protocol::ErrorCode::NotFound, format!("feature group {} was dropped", asked.group))
+            };
             let may = catalog.may_read(who, asked.group, &asked.features);
             may.map_err(|refusal| if state.was_dropped(asked.group) { dropped() } else { refusal })?;
         }

@@ -126,14 +126,14 @@ impl Used {
         }
         if quota.at_once > 0 && self.at_once >= quota.at_once {
             self.refused += 1;
-            return Err((format!("{} requests at once", quota.at_once), BUSY_PAUSE / quota.at_once));
+            return Err((format!("{} concurrent requests", quota.at_once), BUSY_PAUSE / quota.at_once));
         }
         for (unit, name) in UNITS {
             let ahead = self.paid[unit as usize].since(now);
             let rate = per_second(quota, unit);
             if rate > 0 && ahead >= BURST {
                 self.refused += 1;
-                return Err((format!("{rate} {name} a second"), ahead - BURST));
+                return Err((format!("{rate} {name} per second"), ahead - BURST));
             }
         }
         self.at_once += 1;
@@ -216,7 +216,7 @@ impl Account {
             Ok(()) => Ok(Charged { used: used.clone(), quota: *quota }),
             Err((what, pause)) => {
                 let pause = lock(used).line_up(pause, now);
-                let message = format!("project {project} has used up its quota of {what} on node {node}");
+                let message = format!("project {project} has exceeded its quota of {what} on node {node}");
                 let retry_after_ms = u32::try_from(pause.as_millis()).unwrap_or(u32::MAX).max(1);
                 Err(ErrorBody { retry_after_ms, ..ErrorBody::new(ErrorCode::QuotaExceeded, message) })
             }
@@ -271,7 +271,7 @@ mod tests {
             Ok::<Charged, (String, Duration)>(Charged { used: used.clone(), quota })
         };
         let (one, _two) = (take().unwrap(), take().unwrap());
-        assert_eq!(take().unwrap_err(), ("2 requests at once".to_owned(), BUSY_PAUSE / 2));
+        assert_eq!(take().unwrap_err(), ("2 concurrent requests".to_owned(), BUSY_PAUSE / 2));
         drop(one);
         take().unwrap().answered(50, at(10));
         lock(&used).turn(at(5_000));

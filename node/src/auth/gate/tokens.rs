@@ -39,19 +39,19 @@ pub struct Issuer {
 /// Why a token is not taken.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum BadToken {
-    #[error("no key of the issuer has signed it")]
+    #[error("the signature does not match any of the issuer's keys")]
     Unsigned,
-    #[error("it is not of the issuer {0}")]
+    #[error("the issuer is not {0}")]
     Issuer(String),
-    #[error("it is not for the audience {0}")]
+    #[error("the audience does not include {0}")]
     Audience(String),
     #[error("it has expired")]
     Expired,
-    #[error("it is not good yet")]
+    #[error("it is not valid yet")]
     Early,
-    #[error("its claim {0} is missing, or not of the usual form")]
+    #[error("claim {0} is missing or malformed")]
     Claim(String),
-    #[error("it is no signed JSON Web Token of up to {TOKEN_BYTES_MAX} bytes")]
+    #[error("expected a signed JSON Web Token of at most {TOKEN_BYTES_MAX} bytes")]
     Form,
 }
 

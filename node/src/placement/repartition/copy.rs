@@ -80,14 +80,14 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let finished = copier.tell_all(|_| Transfer::Finish(finish.clone()));
         let (opened, _) = try_join(finished, self.propose_transfer(source, Transfer::Retire(id.0))).await?;
         self.report_stage(id, partition, Stage::Switched, [vec![sealed], opened].concat()).await?;
-        tracing::info!(partition = partition.0, "the partition's rows are with those that take its place");
+        tracing::info!(partition = partition.0, "copied the partition's rows to the partitions that replace it");
         Ok(())
     }
 }
 
 fn under_way<D: Disk, T: Transport>(node: &Node<D, T>, id: PartitionSetId) -> Result<Repartition, ErrorBody> {
     let plan = node.state().repartition(id).filter(|of| !of.has_switched()).cloned();
-    plan.ok_or_else(|| ErrorBody::new(ErrorCode::NotFound, format!("split or merge {id} is over")))
+    plan.ok_or_else(|| ErrorBody::new(ErrorCode::NotFound, format!("split or merge {id} is no longer in progress")))
 }
 
 impl<D: Disk, T: Transport> Copier<'_, D, T> {
@@ -148,7 +148,7 @@ impl<D: Disk, T: Transport> Copier<'_, D, T> {
     async fn send(&self, target: &Part, command: Bytes) -> Result<LogIndex, ErrorBody> {
         if command.len() > COMMAND_BYTES_MAX {
             let message =
-                format!("a row has {} bytes, and one that is copied may have {COMMAND_BYTES_MAX}", command.len());
+                format!("a row of {} bytes is too large to copy; the limit is {COMMAND_BYTES_MAX}", command.len());
             return Err(ErrorBody::new(ErrorCode::TooLarge, message));
         }
         let request = TransferRequest { partition: target.partition, command: command.into() };

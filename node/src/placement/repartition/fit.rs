@@ -47,10 +47,10 @@ pub(crate) async fn fit<D: Disk, T: Transport>(node: Weak<Node<D, T>>, fit: Fit)
         {
             match strong.ask_repartition(asked).await {
                 Ok(()) => {
-                    tracing::info!(?asked, "a partition does not fit its rows");
+                    tracing::info!(?asked, "requested a split or merge because of partition size");
                     begun.insert(partition, now);
                 }
-                Err(error) => tracing::debug!(?asked, %error, "asking for a split or merge"),
+                Err(error) => tracing::debug!(?asked, %error, "split or merge request failed"),
             }
         }
         let pause = strong.lull_of_scan(LOOK_PAUSE);

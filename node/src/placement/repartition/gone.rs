@@ -32,9 +32,9 @@ impl Gone {
         match self.try_erase(node, state).await {
             Ok(()) => self.done = state.map.version,
             Err(error) if self.warned.replace(state.map.version) != Some(state.map.version) => {
-                tracing::warn!(%error, "a partition that has left the map cannot be erased; it is tried again");
+                tracing::warn!(%error, "cannot delete a partition that was removed from the partition map; will retry");
             }
-            Err(error) => tracing::debug!(%error, "erasing a partition that has left the map"),
+            Err(error) => tracing::debug!(%error, "cannot delete a partition that was removed from the partition map"),
         }
     }
 
@@ -56,7 +56,7 @@ impl Gone {
             node.env.end_group(partition).await?;
             node.forget_recovered(partition);
             on_disk.remove(&partition);
-            tracing::info!(partition = partition.0, "a partition that has left the map is erased");
+            tracing::info!(partition = partition.0, "deleted a partition that was removed from the partition map");
         }
         Ok(())
     }

@@ -17,7 +17,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let (partition, entry) = (request.partition, Bytes::from(request.command));
         let hosted = self.hosted_leader(partition)?;
         if !self.state().is_coming(partition) {
-            return Err(ErrorBody::new(ErrorCode::Conflict, format!("partition {partition} takes no rows of others")));
+            return Err(ErrorBody::new(
+                ErrorCode::Conflict,
+                format!("partition {partition} is not accepting rows from other partitions"),
+            ));
         }
         // One replica at least is to serve from the switch on.
         if !hosted.replica.is_caught_up() {
@@ -27,7 +30,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
         match Command::decode(&entry)? {
             Command::Transfer { transfer: Transfer::Rows(_), .. } => self.check_room_for_rows(&hosted)?,
             Command::Define(_) | Command::Transfer { transfer: Transfer::Mark(_) | Transfer::Finish(_), .. } => {}
-            _ => return Err(ErrorBody::new(ErrorCode::BadRequest, "this is no command for a target")),
+            _ => {
+                return Err(ErrorBody::new(ErrorCode::BadRequest, "invalid command for the target of a split or merge"));
+            }
         }
         propose(&hosted, entry, limit).await
     }

@@ -169,12 +169,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let partition = hosted.replica.partition();
         let done = match duty {
             Duty::Copy => self.copy_or_give_up(hosted, id).await,
-            Duty::GiveUp => self.give_up(id, "its source has refused writes for too long").await,
+            Duty::GiveUp => self.give_up(id, "the source partition has rejected writes for too long").await,
             Duty::Stay => self.propose_transfer(hosted, Transfer::Stay(id.0)).await.map(drop),
             Duty::End => self.report_stage(id, partition, Stage::Ended, Vec::new()).await,
         };
         if let Err(error) = done {
-            tracing::debug!(partition = partition.0, ?duty, %error, "a step of a split or merge");
+            tracing::debug!(partition = partition.0, ?duty, %error, "a split or merge step failed");
         }
     }
 
@@ -190,7 +190,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             if is_hopeless || self.now().since(*first_failure.get_or_insert(self.now())) > FAILING_MAX {
                 return self.give_up(id, &error.message).await;
             }
-            tracing::debug!(partition = hosted.replica.partition().0, %error, "copying rows");
+            tracing::debug!(partition = hosted.replica.partition().0, %error, "cannot copy rows");
             stoa_env::sleep(LOOP_PAUSE).await;
         }
     }
@@ -198,9 +198,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
     async fn give_up(&self, id: PartitionSetId, why: &str) -> Result<(), ErrorBody> {
         let asked = self.ask_repartition(RepartitionRequest::Abort(id)).await;
         match &asked {
-            Ok(()) => tracing::warn!(number = id.0, why, "a split or merge is given up"),
+            Ok(()) => tracing::warn!(number = id.0, why, "aborted a split or merge"),
             Err(error) => {
-                tracing::warn!(number = id.0, why, %error, "a split or merge cannot be given up");
+                tracing::warn!(number = id.0, why, %error, "cannot abort a split or merge");
                 stoa_env::sleep(SEALED_MAX).await;
             }
         }
