@@ -176,7 +176,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             for turn in attempt..attempt + others.len() {
                 let to = others[turn % others.len()];
                 if replica.hand_over(to).await {
-                    tracing::info!(partition = replica.partition().0, to = to.0, "transferring leadership");
+                    tracing::info!(partition = replica.partition().0, to = to.0, "leadership transfer started");
                     return Some((replica.partition(), term));
                 }
             }
