@@ -39,7 +39,7 @@ pin_project! {
 
 /// The time limit has passed, and the future has not ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the time limit has passed")]
+#[error("timed out")]
 pub struct Elapsed;
 
 /// Sleeps for this long. The grain is a millisecond; it may take longer, and ends early only by as much as the clocks that one

@@ -75,7 +75,10 @@ impl GroupBudget {
     pub(crate) async fn wake(&self, limit: Duration) -> Result<Waking, ErrorBody> {
         let place = stoa_env::timeout(limit, self.node.waking.clone().acquire_owned()).await;
         place.ok().and_then(Result::ok).ok_or_else(|| {
-            let message = format!("partition {} rests, and many others wake before it; send it again", self.partition);
+            let message = format!(
+                "partition {} is quiescent and many other partitions are waiting to wake; retry the request",
+                self.partition
+            );
             ErrorBody { retry_after_ms: PAUSE_MS, ..ErrorBody::new(ErrorCode::Overloaded, message) }
         })
     }
@@ -85,7 +88,7 @@ impl GroupBudget {
         let partition = self.partition;
         if bytes > COMMAND_BYTES_MAX {
             let message =
-                format!("partition {partition}: a command of {bytes} bytes; {COMMAND_BYTES_MAX} are the limit");
+                format!("partition {partition}: a command of {bytes} bytes exceeds the limit of {COMMAND_BYTES_MAX}");
             return Err(ErrorBody::new(ErrorCode::TooLarge, message));
         }
         let bounds = [
@@ -97,9 +100,8 @@ impl GroupBudget {
         for ((semaphore, wanted, most, what, whose), gauge) in bounds.into_iter().zip(&self.gauges) {
             let Ok(permit) = semaphore.clone().try_acquire_many_owned(wanted as u32) else {
                 let whose = whose.map_or("this node".to_owned(), |partition| format!("partition {partition}"));
-                let message = format!(
-                    "{most} {what} of {whose} are about as many as may wait for their commit; pause and send it again"
-                );
+                let message =
+                    format!("{whose} has reached its limit of {most} {what} waiting to commit; back off and retry");
                 return Err(ErrorBody { retry_after_ms: PAUSE_MS, ..ErrorBody::new(ErrorCode::Overloaded, message) });
             };
             permits.push((gauge.hold(wanted as u64), permit));

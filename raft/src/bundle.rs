@@ -28,10 +28,14 @@ pub fn open_bundle(bundle: &Bytes) -> Result<Vec<Bytes>, DecodeError> {
     let (mut input, mut parts) = (Reader::new(bundle), Vec::new());
     while input.left() > 0 {
         if parts.len() == BUNDLE_CALLS_MAX {
-            return Err(DecodeError::invalid("the parts of a bundle", "more", format!("up to {BUNDLE_CALLS_MAX}")));
+            return Err(DecodeError::invalid(
+                "the number of messages in a batch",
+                "too large",
+                format!("up to {BUNDLE_CALLS_MAX}"),
+            ));
         }
-        let bytes = input.count(1, "a part of a bundle")?;
-        parts.push(bundle.slice_ref(input.take(bytes, "a part of a bundle")?));
+        let bytes = input.count(1, "a batched message")?;
+        parts.push(bundle.slice_ref(input.take(bytes, "a batched message")?));
     }
     Ok(parts)
 }

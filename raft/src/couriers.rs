@@ -132,7 +132,9 @@ impl Couriers {
         let _open = (bytes > 0).then(|| OpenAppend::new(&self.0.appends));
         let (answer, answered) = oneshot::channel();
         self.mailbox(peers, lane).post(Letter { envelope, call, bytes, answer });
-        answered.await.map_err(|_| CallError::BadAnswer { node: lane.node, why: "it lacks a part".into() })?
+        answered
+            .await
+            .map_err(|_| CallError::BadAnswer { node: lane.node, why: "the response batch is incomplete".into() })?
     }
 
     fn mailbox<T: Transport>(&self, peers: &Peers<T>, lane: Lane) -> Arc<Mailbox> {

@@ -136,7 +136,7 @@ pub fn open_envelope(bytes: &Bytes) -> Result<(Envelope, Bytes), DecodeError> {
 
 /// The message in an envelope.
 pub fn open_message<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Result<T, DecodeError> {
-    let bad = |why: String| DecodeError::invalid("a Raft message", why, "one of this version");
+    let bad = |why: String| DecodeError::invalid("a Raft message", why, "a message in this version's format");
     let (message, read) = bincode::serde::decode_from_slice(bytes, config()).map_err(|error| bad(error.to_string()))?;
     if read != bytes.len() {
         return Err(DecodeError::Trailing { left: bytes.len() - read });

@@ -25,7 +25,7 @@ impl<D: Disk> Replica<D> {
     pub async fn end_formed(&self, members: &[(ReplicaId, NodeId)]) -> RecoveredGroup {
         self.shutdown().await;
         if let Err(error) = self.log.begin_with(first_entry(members)).await {
-            tracing::warn!(partition = self.partition().0, %error, "writing the first entry of a group");
+            tracing::warn!(partition = self.partition().0, %error, "failed to write the first entry of a Raft group");
         }
         self.log.recovered()
     }

@@ -62,8 +62,8 @@ impl fmt::Display for Life {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Lives(id) => write!(f, "replica {id}"),
-            Self::Begins(id) => write!(f, "replica {id}, which has not begun"),
-            Self::Gone(id) => write!(f, "replica {id}, which is gone"),
+            Self::Begins(id) => write!(f, "replica {id} (not yet initialized)"),
+            Self::Gone(id) => write!(f, "replica {id} (removed)"),
         }
     }
 }

@@ -100,7 +100,7 @@ impl GroupLog {
             state.vote = Some(decode_vote(&bytes).map_err(|e| bad("the vote", &e))?);
         }
         if let Some(bytes) = recovered.committed {
-            state.committed = Some(decode_log_id(&bytes).map_err(|e| bad("the committed id", &e))?);
+            state.committed = Some(decode_log_id(&bytes).map_err(|e| bad("the committed log ID", &e))?);
         }
         if let Some((_, bytes)) = recovered.purged {
             state.purged = Some(decode_log_id(&bytes).map_err(|e| bad("the purge point", &e))?);

@@ -53,7 +53,7 @@ impl std::fmt::Display for ApplyError {
         match self {
             Self::Refused(error) => error.fmt(f),
             Self::Damaged(what) => f.write_str(what),
-            Self::Unreadable(error) => write!(f, "the command cannot be read: {error}"),
+            Self::Unreadable(error) => write!(f, "cannot decode the command: {error}"),
         }
     }
 }

@@ -256,7 +256,10 @@ impl<T: Transport, D: Disk> ReplicaLink<T, D> {
         if !self.vouched.by(self.node) {
             // Raft would ask again at once.
             stoa_env::sleep(VOUCHED_PAUSE.min(limit)).await;
-            return Err(lost(format!("node {} has not vouched for this data directory yet", self.node)));
+            return Err(lost(format!(
+                "node {} has not yet checked this data directory for a disk rollback",
+                self.node
+            )));
         }
         let bytes = match &call {
             RaftCall::Append(append) => append.entries.iter().map(entry_bytes).sum(),
@@ -266,14 +269,14 @@ impl<T: Transport, D: Disk> ReplicaLink<T, D> {
         let answer = self.couriers.call(&self.peers, lane, (self.envelope, call), bytes).await.map_err(lost)?;
         self.is_slow = answer.is_empty();
         if self.is_slow {
-            return Err(lost("the answer was not ready in time"));
+            return Err(lost("the response was not ready in time"));
         }
         let (envelope, message) = open_envelope(&answer).map_err(lost)?;
         // An answer of another incarnation, or for another one of us, must never count toward a quorum.
         if (envelope.partition, envelope.from, envelope.to)
             != (self.envelope.partition, self.envelope.to, self.envelope.from)
         {
-            return Err(lost(format!("the answer is from {envelope:?}")));
+            return Err(lost(format!("response from an unexpected sender: {envelope:?}")));
         }
         let answer = open_message(&message).map_err(lost)?;
         self.is_refused = matches!(answer, RaftAnswer::Refused(_));
@@ -295,7 +298,7 @@ impl<T: Transport, D: Disk> ReplicaLink<T, D> {
         let mut next = match self.call_again(&begin).await? {
             RaftAnswer::SnapshotGoOn { next } => next as usize,
             RaftAnswer::SnapshotInstalled(answer) => return Ok(answer),
-            other => return Err(lost(format!("an answer that does not fit: {other:?}"))),
+            other => return Err(lost(format!("unexpected response: {other:?}"))),
         };
         while next < handle.chunks.len() {
             let chunk = Command::new(handle.read_chunk(next).await.map_err(lost)?);
@@ -305,7 +308,7 @@ impl<T: Transport, D: Disk> ReplicaLink<T, D> {
         }
         match self.call(Channel::Snapshot, RaftCall::SnapshotEnd { transfer, vote }, SNAPSHOT_INSTALL_LIMIT).await? {
             RaftAnswer::SnapshotInstalled(answer) => Ok(answer),
-            other => Err(lost(format!("an answer that does not fit: {other:?}"))),
+            other => Err(lost(format!("unexpected response: {other:?}"))),
         }
     }
 
@@ -315,7 +318,7 @@ impl<T: Transport, D: Disk> ReplicaLink<T, D> {
         for _ in 1..CHUNK_ATTEMPTS {
             match self.call(Channel::Snapshot, call.clone(), transfer_limit(call)).await {
                 Ok(answer) => return Ok(answer),
-                Err(error) => tracing::debug!(node = self.node.0, %error, "a part of a snapshot is sent again"),
+                Err(error) => tracing::debug!(node = self.node.0, %error, "resending part of a snapshot"),
             }
             stoa_env::sleep(pause).await;
             pause = (pause * 2).min(CHUNK_PAUSE_MAX);
@@ -332,14 +335,13 @@ impl<T: Transport, D: Disk> ReplicaLink<T, D> {
         last: Option<LogId>,
     ) -> Result<AppendResult<StoaTypes>, NetworkError<StoaTypes>> {
         let to = self.envelope.to;
-        let result =
-            answer.result(before, last).ok_or_else(|| lost(format!("an answer that does not fit: {answer:?}")))?;
+        let result = answer.result(before, last).ok_or_else(|| lost(format!("unexpected response: {answer:?}")))?;
         match &result {
             Ok(Some(matched)) => self.acknowledged.note(to, term, matched.index),
             Err(AppendError::Conflict { log_id, .. }) if self.acknowledged.has(to, term, log_id.index) => {
                 let why = format!(
-                    "replica {to} on node {} lacks entry {} of partition {}, which it has acknowledged: its files \
-                     were cut or rolled back; replace this replica",
+                    "replica {to} on node {} is missing entry {} of partition {}, which it has acknowledged: its \
+                     files were truncated or rolled back; replace this replica",
                     self.node, log_id.index, self.envelope.partition
                 );
                 if self.acknowledged.is_news(to, term) {
@@ -389,7 +391,7 @@ impl<T: Transport, D: Disk> ReplicaLink<T, D> {
                 stoa_env::sleep(NO_ROOM_PAUSE).await;
                 Err(lost(why))
             }
-            Ok(other) => Err(lost(format!("an answer that does not fit: {other:?}"))),
+            Ok(other) => Err(lost(format!("unexpected response: {other:?}"))),
             // What was lost counts as taken: a follower that has it not is one of the quorum.
             Err(_) if planted!(AckOnOneReplica) => Ok(Ok(last)),
             Err(error) => {
@@ -441,7 +443,7 @@ impl<T: Transport, D: Disk> RaftNetworkV2<StoaTypes> for ReplicaLink<T, D> {
         let (term, before) = (rpc.vote.leader_id.term, rpc.prev_log_id);
         match self.call(Channel::Liveness, RaftCall::Append(rpc), option.hard_ttl()).await? {
             RaftAnswer::Append(answer) => Ok(self.believe(answer, term, before, before)?),
-            other => Err(lost(format!("an answer that does not fit: {other:?}")).into()),
+            other => Err(lost(format!("unexpected response: {other:?}")).into()),
         }
     }
 
@@ -475,7 +477,7 @@ impl<T: Transport, D: Disk> RaftNetworkV2<StoaTypes> for ReplicaLink<T, D> {
     ) -> Result<VoteResponse<StoaTypes>, RPCError<StoaTypes>> {
         match self.call(Channel::Liveness, RaftCall::Vote(rpc.into()), option.hard_ttl()).await? {
             RaftAnswer::Vote(answer) => Ok(answer),
-            other => Err(lost(format!("an answer that does not fit: {other:?}")).into()),
+            other => Err(lost(format!("unexpected response: {other:?}")).into()),
         }
     }
 
@@ -486,7 +488,7 @@ impl<T: Transport, D: Disk> RaftNetworkV2<StoaTypes> for ReplicaLink<T, D> {
     ) -> Result<VoteResponse<StoaTypes>, RPCError<StoaTypes>> {
         match self.call(Channel::Liveness, RaftCall::PreVote(rpc.into()), option.hard_ttl()).await? {
             RaftAnswer::Vote(answer) => Ok(answer),
-            other => Err(lost(format!("an answer that does not fit: {other:?}")).into()),
+            other => Err(lost(format!("unexpected response: {other:?}")).into()),
         }
     }
 
@@ -497,7 +499,7 @@ impl<T: Transport, D: Disk> RaftNetworkV2<StoaTypes> for ReplicaLink<T, D> {
     ) -> Result<TransferLeaderResponse<StoaTypes>, RPCError<StoaTypes>> {
         match self.call(Channel::Liveness, RaftCall::Transfer(rpc), option.hard_ttl()).await? {
             RaftAnswer::Transfer(answer) => Ok(answer),
-            other => Err(lost(format!("an answer that does not fit: {other:?}")).into()),
+            other => Err(lost(format!("unexpected response: {other:?}")).into()),
         }
     }
 

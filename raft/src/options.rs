@@ -98,27 +98,28 @@ impl RaftTiming {
         let round_trip = self.zone_delay_max * 2 + self.fsync_max;
         if self.heartbeat.is_zero() || self.election_min < self.heartbeat * 3 {
             return fail(format!(
-                "the shortest election wait ({:?}) must be at least 3 heartbeats ({:?} each), and a heartbeat above zero",
+                "the minimum election timeout ({:?}) must be at least 3 heartbeats ({:?} each), and the heartbeat \
+                 interval must be above zero",
                 self.election_min, self.heartbeat
             ));
         }
         if self.election_min < self.heartbeat + round_trip {
             return fail(format!(
-                "the shortest election wait ({:?}) must be at least a heartbeat ({:?}) and a round trip between zones with \
-                 its fdatasync ({round_trip:?})",
+                "the minimum election timeout ({:?}) must be at least a heartbeat ({:?}) plus a round trip between \
+                 zones including fdatasync ({round_trip:?})",
                 self.election_min, self.heartbeat
             ));
         }
         if self.election_max < self.election_min + self.zone_delay_max * 4 || self.election_max == self.election_min {
             return fail(format!(
-                "the longest election wait ({:?}) must be above the shortest ({:?}) by at least two round trips between \
-                 zones ({:?} one way)",
+                "the maximum election timeout ({:?}) must exceed the minimum ({:?}) by at least two round trips \
+                 between zones ({:?} one way)",
                 self.election_max, self.election_min, self.zone_delay_max
             ));
         }
         if self.clock_drift_ppm > 100_000 {
             return fail(format!(
-                "a clock drift of {} ppm is more than the 100000 (a tenth) that leases can carry",
+                "a clock drift of {} ppm exceeds the 100000 ppm (10%) that leases tolerate",
                 self.clock_drift_ppm
             ));
         }

@@ -243,7 +243,7 @@ impl Machine for PartitionMachine {
 fn damage(files: &[PathBuf], error: &RestoreError) -> io::Error {
     let file = error.chunk().and_then(|chunk| files.get(chunk as usize));
     let place = file.map_or_else(String::new, |file| format!(" ({})", file.display()));
-    io::Error::new(io::ErrorKind::InvalidData, format!("the snapshot of this replica: {error}{place}"))
+    io::Error::new(io::ErrorKind::InvalidData, format!("cannot load this replica's snapshot: {error}{place}"))
 }
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ pub enum CallError {
     #[error(transparent)]
     Refused(#[from] ErrorBody),
     /// The answer makes no sense.
-    #[error("node {node} gave an answer that is none: {why}")]
+    #[error("invalid response from node {node}: {why}")]
     BadAnswer {
         /// Who answered.
         node: NodeId,
@@ -196,7 +196,7 @@ impl<T: Transport> Peers<T> {
         let bad = |why: String| CallError::BadAnswer { node, why };
         let (header, body) = decode_frame(&answer).map_err(|e| bad(e.to_string()))?;
         if header.cluster != self.cluster {
-            let message = format!("node {node} at {addr} is of cluster {}, not {}", header.cluster, self.cluster);
+            let message = format!("node {node} at {addr} belongs to cluster {}, not {}", header.cluster, self.cluster);
             return Err(ErrorBody::new(ErrorCode::WrongCluster, message).into());
         }
         if header.request_id != request_id && !planted!(CountStaleAcks) {
@@ -206,7 +206,7 @@ impl<T: Transport> Peers<T> {
             return Err(ErrorBody::from_bytes(&body).map_err(|e| bad(e.to_string()))?.into());
         }
         if header.kind != kind as u16 | ANSWER {
-            return Err(bad(format!("it is of kind {}", header.kind)));
+            return Err(bad(format!("unexpected message kind {}", header.kind)));
         }
         Ok(body)
     }

@@ -121,7 +121,10 @@ impl<D: Disk> Replica<D> {
         let (lease, began) = (self.timing.lease(), self.context.clock.boot());
         let left = || limit.saturating_sub(self.context.clock.boot().since(began));
         if self.door.try_read().is_err() && stoa_env::timeout(limit, self.door.read()).await.is_err() {
-            let message = format!("partition {}: its leader hands leadership over, or waits to wake", self.partition());
+            let message = format!(
+                "partition {}: the leader is transferring leadership or waiting to wake from quiescence",
+                self.partition()
+            );
             return Err(ErrorBody::new(ErrorCode::NoQuorum, message));
         }
         let waking = self.wait_to_wake(left() * 3 / 4).await?;
@@ -134,8 +137,10 @@ impl<D: Disk> Replica<D> {
         // One that has just been elected gets its lease with the answers to its first entry.
         let is_acked = || self.metrics().last_quorum_acked.is_some() || !self.leads();
         if !is_acked() && !self.until((left() / 2).min(lease), is_acked).await {
-            let message =
-                format!("partition {}: this node was elected, and no majority has answered it yet", self.partition());
+            let message = format!(
+                "partition {}: this node was elected leader but has not heard from a quorum yet",
+                self.partition()
+            );
             return Err(ErrorBody::new(ErrorCode::NoQuorum, message));
         }
         Ok((left(), waking))

@@ -183,7 +183,7 @@ impl<D: Disk> Replica<D> {
                 let metrics = self.metrics();
                 let leads = metrics.current_leader == Some(self.id().0);
                 let Some(matched) = metrics.replication.as_ref().filter(|_| leads) else {
-                    let message = format!("this node does not lead partition {}", self.partition());
+                    let message = format!("this node is not the leader of partition {}", self.partition());
                     return Err(ErrorBody::new(ErrorCode::NotLeader, message));
                 };
                 lacking(metrics.membership_config.membership(), matched, end, replica.0)
@@ -191,7 +191,8 @@ impl<D: Disk> Replica<D> {
             let Some((id, has)) = lacks else { return Ok(()) };
             if self.context.clock.boot() >= until {
                 let message = format!(
-                    "partition {}: replica {id} has the log up to {has:?} of {end:?}, so replica {replica} is needed",
+                    "partition {}: replica {id} has only replicated the log up to {has:?} of {end:?}, so replica \
+                     {replica} is still needed",
                     self.partition()
                 );
                 return Err(ErrorBody::new(ErrorCode::Conflict, message));
@@ -224,20 +225,21 @@ impl<D: Disk> Replica<D> {
         self.check_trouble()?;
         let (limit, _) = self.rouse(limit).await?;
         let derived_from = Precondition::LastMembershipLogId { last_membership_log_id: at };
-        tracing::info!(partition = self.partition().0, %change, "the members of a group change");
+        tracing::info!(partition = self.partition().0, %change, "changing Raft group membership");
         let changed = self.context.run(self.raft.change_membership_if(change, false, [derived_from]));
         let partition = self.partition();
         match stoa_env::timeout(limit, changed).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
-                Err(ErrorBody::new(ErrorCode::NotLeader, format!("this node does not lead partition {partition}")))
-            }
+            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => Err(ErrorBody::new(
+                ErrorCode::NotLeader,
+                format!("this node is not the leader of partition {partition}"),
+            )),
             Ok(Err(RaftError::APIError(other))) => {
                 Err(ErrorBody::new(ErrorCode::OutcomeUnknown, format!("partition {partition}: {other}")))
             }
             Ok(Err(RaftError::Fatal(fatal))) => Err(self.halted(fatal.to_string())),
             Err(_elapsed) => {
-                let message = format!("partition {partition}: its members did not change within {limit:?}");
+                let message = format!("partition {partition}: the membership change did not complete within {limit:?}");
                 Err(ErrorBody::new(ErrorCode::NoQuorum, message))
             }
         }

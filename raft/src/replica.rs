@@ -153,7 +153,7 @@ impl<D: Disk> Replica<D> {
                 openraft::Raft::new(id.0, Arc::new(config), network, log.clone(), machine),
             ))
             .await
-            .map_err(|error| std::io::Error::other(format!("starting partition {partition}: {error}")))?;
+            .map_err(|error| std::io::Error::other(format!("cannot start partition {partition}: {error}")))?;
         let replica = Arc::new(Self {
             partition,
             id,
@@ -274,14 +274,14 @@ impl<D: Disk> Replica<D> {
                 if forward.reason == ForwardReason::LeaseExpired =>
             {
                 let message = format!(
-                    "partition {}: this node led it, and has heard from no majority for {:?}",
+                    "partition {}: this node was the leader but has not heard from a quorum for {:?}",
                     self.partition,
                     self.timing.lease()
                 );
                 Err(ErrorBody::new(ErrorCode::NoQuorum, message))
             }
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => {
-                let message = format!("this node does not lead partition {}", self.partition);
+                let message = format!("this node is not the leader of partition {}", self.partition);
                 Err(ErrorBody {
                     leader: forward.leader_node.map(|member| member.node()),
                     ..ErrorBody::new(ErrorCode::NotLeader, message)
@@ -350,12 +350,12 @@ impl<D: Disk> Replica<D> {
             // Whoever takes over need not wait for the lease. It is looked at after the verdict: had the handover begun
             // before, this would see it; what begins now cannot have made another leader before the verdict.
             Ok(Ok(_)) if by == ConfirmBy::Lease && self.hands_over(self.metrics().current_term) => {
-                let message = format!("partition {}: its leader hands leadership over", self.partition);
+                let message = format!("partition {}: a leadership transfer is in progress", self.partition);
                 Err(ErrorBody::new(ErrorCode::NoQuorum, message))
             }
             Ok(Ok(linearizer)) => Ok(LogIndex(linearizer.read_log_id().index())),
             Ok(Err(RaftError::APIError(openraft::errors::LinearizableReadError::ForwardToLeader(forward)))) => {
-                let message = format!("this node does not lead partition {}", self.partition);
+                let message = format!("this node is not the leader of partition {}", self.partition);
                 Err(ErrorBody {
                     leader: forward.leader_node.map(|member| member.node()),
                     ..ErrorBody::new(ErrorCode::NotLeader, message)
@@ -525,7 +525,7 @@ impl<D: Disk> Replica<D> {
                 ));
             }
             RaftCall::PreVote(_) if self.with_rest(|rest, now| rest.stands_by_leader(now)) => {
-                return Err("the group rests, and its leader lives".into());
+                return Err("the Raft group is quiescent and its leader is alive".into());
             }
             RaftCall::Vote(candidacy) => {
                 let request = candidacy.request(self.metrics().vote);
@@ -539,10 +539,10 @@ impl<D: Disk> Replica<D> {
                 RaftAnswer::Vote(answer)
             }
             RaftCall::Transfer(_) if silent => {
-                return Err(format!("replica {} has just started and takes no leadership yet", self.id));
+                return Err(format!("replica {} has just started and cannot accept leadership yet", self.id));
             }
             RaftCall::Transfer(_) if self.wal.stats().full => {
-                return Err(format!("the device of replica {} is full; it takes no leadership", self.id));
+                return Err(format!("replica {} cannot accept leadership: its disk is full", self.id));
             }
             RaftCall::Transfer(request) => {
                 RaftAnswer::Transfer(self.raft.handle_transfer_leader(request).await.map_err(|e| e.to_string())?)
@@ -587,9 +587,9 @@ impl<D: Disk> Replica<D> {
     pub async fn shutdown(&self) {
         self.tasks.abort_all();
         self.incoming.close().await;
-        self.trouble.get_or_init(|| "it has ended".into());
+        self.trouble.get_or_init(|| "the replica has shut down".into());
         if let Err(error) = self.context.run(self.raft.try_shutdown()).await {
-            tracing::warn!(partition = self.partition.0, %error, "a replica ended with an error");
+            tracing::warn!(partition = self.partition.0, %error, "a replica shut down with an error");
         }
         self.pauses.end_all();
     }
@@ -636,7 +636,7 @@ async fn watch_for_halt<D: Disk>(replica: std::sync::Weak<Replica<D>>) {
         if votes.changed().await.is_err() {
             // The core has gone: say why, if it did not go because we shut it down.
             if let Some(strong) = replica.upgrade() {
-                strong.halted(strong.ended().unwrap_or_else(|| "its Raft core has ended".into()));
+                strong.halted(strong.ended().unwrap_or_else(|| "its Raft core has stopped".into()));
             }
             return;
         }

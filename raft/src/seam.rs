@@ -73,37 +73,41 @@ pub(crate) fn judge(ends: &Ends, covered: Option<LogId>) -> Result<Seam, String>
         return match (ends.last, covered, ends.committed) {
             (None, None, None) => Ok(Seam::Holds),
             (last, covered, committed) => Err(format!(
-                "it has a log up to {last:?}, committed up to {committed:?}, and a snapshot up to {covered:?}, and no vote"
+                "it has a log up to {last:?} (committed up to {committed:?}) and a snapshot up to {covered:?}, but no \
+                 vote"
             )),
         };
     };
     let term = vote.leader_id.term;
     for id in [ends.purged, ends.last, ends.committed, covered].into_iter().flatten() {
         if id.leader_id.term > term {
-            return Err(format!("its vote is of term {term}, and something of it is at {id}: newer votes are lost"));
+            return Err(format!("its vote is for term {term}, but it has data at {id}: newer votes were lost"));
         }
     }
     if reach(ends.purged.as_ref()) > reach(covered.as_ref()) {
-        return Err(format!("its log begins after {:?}, and the snapshot ends at {covered:?}", ends.purged));
+        return Err(format!("its log begins after {:?}, but the snapshot ends at {covered:?}", ends.purged));
     }
     let after_purged = ends.purged.map_or(0, |purged| purged.index + 1);
     if let Some(first) = ends.first.filter(|first| first.index != after_purged) {
-        return Err(format!("its log begins at {first}, where {after_purged} must come next"));
+        return Err(format!("its log begins at {first} instead of {after_purged}"));
     }
     let index = |id: Option<LogId>| id.map(|id| id.index);
     if index(ends.committed) > index(ends.last) && index(ends.committed) > index(covered) {
-        return Err(format!("{:?} was committed, and its log ends at {:?}", ends.committed, ends.last));
+        return Err(format!("{:?} was committed, but its log ends at {:?}", ends.committed, ends.last));
     }
     if ends.at_snapshot.is_some() && ends.at_snapshot != covered {
         // Only a tail that never was committed may go.
         if index(ends.committed) > index(covered) {
             let (committed, at) = (ends.committed, ends.at_snapshot);
-            return Err(format!("{committed:?} was committed after {at:?}, where the snapshot ends at {covered:?}"));
+            return Err(format!("{committed:?} was committed after {at:?}, but the snapshot ends at {covered:?}"));
         }
         return Ok(Seam::Restart);
     }
     if ends.at_committed.is_some() && ends.at_committed != ends.committed {
-        return Err(format!("{:?} was committed, and its log has {:?} there", ends.committed, ends.at_committed));
+        return Err(format!(
+            "{:?} was committed, but its log has {:?} at that index",
+            ends.committed, ends.at_committed
+        ));
     }
     Ok(Seam::Holds)
 }
@@ -130,14 +134,17 @@ pub(crate) async fn check_seam<D: Disk>(
         // Its files are to be empty; that they are is checked below.
         Some(Life::Begins(other)) if other == id => false,
         None => false,
-        Some(life) => return Err(refused(&format!("these are the files of {life}, and this is replica {id}"))),
+        Some(life) => return Err(refused(&format!("the files belong to {life}, but this is replica {id}"))),
     };
     if begun && ends.vote.is_none() {
-        return Err(refused(&"the replica has been here before, and the log knows nothing of it"));
+        return Err(refused(&"the replica previously ran on this node, but the write-ahead log has no record of it"));
     }
     if judge(&ends, covered).map_err(|why| refused(&why))? == Seam::Restart {
         let covered = covered.expect("a log is emptied where it contradicts a snapshot");
-        tracing::warn!(partition = partition.0, %covered, "the log is emptied: a snapshot was installed over its tail");
+        tracing::warn!(
+            partition = partition.0, %covered,
+            "clearing the log: an installed snapshot supersedes its tail"
+        );
         log.restart_after(covered).await?;
     }
     if ends.vote.is_none() {
@@ -208,13 +215,13 @@ mod tests {
         let cases = [
             (log(None), None, "begins after"),
             (log(None), Some((1, 3)), "begins after"),
-            (ends(1, Some((1, 4)), &tail, None), Some((1, 4)), "newer votes are lost"),
-            (ends(2, None, &[], None), Some((3, 9)), "newer votes are lost"),
-            (ends(2, None, &[], Some((3, 9))), None, "newer votes are lost"),
+            (ends(1, Some((1, 4)), &tail, None), Some((1, 4)), "newer votes were lost"),
+            (ends(2, None, &[], None), Some((3, 9)), "newer votes were lost"),
+            (ends(2, None, &[], Some((3, 9))), None, "newer votes were lost"),
             (log(Some((2, 8))), Some((1, 4)), "was committed"),
             (log(Some((1, 6))), Some((1, 4)), "was committed"),
-            (ends(2, Some((1, 4)), &tail[1..], None), Some((1, 4)), "must come next"),
-            (ends(2, None, &tail, None), Some((1, 4)), "must come next"),
+            (ends(2, Some((1, 4)), &tail[1..], None), Some((1, 4)), "instead of"),
+            (ends(2, None, &tail, None), Some((1, 4)), "instead of"),
         ];
         for (ends, covered, wanted) in cases {
             let refused = verdict(ends.clone(), covered, None);

@@ -262,7 +262,7 @@ impl<D: Disk> SnapshotStore<D> {
         let split = bytes.len().checked_sub(4).ok_or_else(|| bad(&"it is too short"))?;
         let (body, crc) = bytes.split_at(split);
         if crc32fast::hash(body).to_le_bytes() != crc {
-            return Err(bad(&"its checksum does not fit"));
+            return Err(bad(&"checksum mismatch"));
         }
         let parse = || {
             let mut input = Reader::new(body);
@@ -281,7 +281,7 @@ impl<D: Disk> SnapshotStore<D> {
         };
         let (ours, meta, chunks) = parse().map_err(|e| bad(&e))?;
         if !ours {
-            return Err(bad(&format!("it is not one of partition {}", self.partition)));
+            return Err(bad(&format!("it does not belong to partition {}", self.partition)));
         }
         Ok(self.handle(dir.to_owned(), meta, chunks))
     }
@@ -307,8 +307,8 @@ impl<D: Disk> SnapshotStore<D> {
         }
         if !shelf.has_room() {
             let message = format!(
-                "{} snapshots of partition {} that were replaced are still read or cannot be removed; another one is taken when \
-                 one is gone",
+                "{} superseded snapshots of partition {} are still being read or cannot be removed; new snapshots are \
+                 deferred until one is removed",
                 shelf.leaving.len(),
                 self.partition
             );
@@ -369,7 +369,7 @@ impl<D> Shelf<D> {
 
     fn check_open(&self) -> io::Result<()> {
         match self.closed {
-            true => Err(io::Error::other("the replica has ended")),
+            true => Err(io::Error::other("the replica has shut down")),
             false => Ok(()),
         }
     }
@@ -469,7 +469,7 @@ impl<D: Disk> SnapshotHandle<D> {
         }
         match begins == self.chunks.len() {
             true => Ok(files),
-            false => Err(io::Error::new(io::ErrorKind::InvalidData, "the last chunk of a snapshot is not its end")),
+            false => Err(io::Error::new(io::ErrorKind::InvalidData, "the last chunk of the snapshot is not a trailer")),
         }
     }
 
@@ -478,7 +478,7 @@ impl<D: Disk> SnapshotHandle<D> {
         let map = Arc::new(self.disk.map(&path).await?);
         let bytes = Bytes::from_owner(Mapped { map: map.clone(), _room: room });
         if bytes.len() != self.chunks[number].bytes as usize {
-            let message = format!("the snapshot chunk {} is damaged: its length is another", path.display());
+            let message = format!("the snapshot chunk {} is damaged: length mismatch", path.display());
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
         Ok(ChunkSource::mapped(bytes, move || map.fetch()))
@@ -515,7 +515,7 @@ impl<D: Disk> SnapshotWriter<D> {
     /// memory, before it is needed.
     pub async fn keep(&mut self, of: &SnapshotHandle<D>, files: Range<usize>) -> io::Result<()> {
         if self.chunks.len() + files.len() > CHUNKS_MAX {
-            return Err(io::Error::other(format!("a snapshot of over {CHUNKS_MAX} chunk files")));
+            return Err(io::Error::other(format!("the snapshot exceeds the limit of {CHUNKS_MAX} chunk files")));
         }
         self.rotten = of.rotten.clone();
         // A file keeps its turn while its place changes and the snapshot grows.

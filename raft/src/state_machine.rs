@@ -192,7 +192,7 @@ impl<D: Disk> RaftStateMachine<StoaTypes> for StateMachine<D> {
         let ends = match &base {
             // What cannot be read is not kept, nor anything of what was found damaged.
             Some(handle) if !handle.is_rotten() => handle.ends().await.unwrap_or_else(|error| {
-                tracing::warn!(%error, "the last snapshot cannot be read; the next one keeps nothing of it");
+                tracing::warn!(%error, "cannot read the previous snapshot; the next one will be a full snapshot");
                 None
             }),
             _ => None,
@@ -261,7 +261,7 @@ impl<D: Disk> RaftSnapshotBuilder<StoaTypes> for SnapshotBuilder<D> {
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<StoaTypes, SnapshotHandle<D>>, io::Error> {
         let parts = self.parts.lock().expect("only this call locks it").take();
-        let parts = parts.ok_or_else(|| io::Error::other("a snapshot is built once"))?;
+        let parts = parts.ok_or_else(|| io::Error::other("a snapshot can only be built once"))?;
         let through = LogIndex(self.meta.last_log_id.map_or(0, |id| id.index));
         self.verdicts.save(self.snapshots.disk(), self.snapshots.dir(), through).await;
         let written = self.write(parts).await;
@@ -279,7 +279,7 @@ impl<D: Disk> RaftSnapshotBuilder<StoaTypes> for SnapshotBuilder<D> {
             Err(error) => {
                 let failed = self.builds.failed.fetch_add(1, Ordering::Relaxed).min(GIVEN_UP_DOUBLINGS);
                 let pause = GIVEN_UP_PAUSE * (1 << failed);
-                tracing::warn!(%error, ?pause, "a snapshot was given up");
+                tracing::warn!(%error, ?pause, "snapshot aborted");
                 self.snapshots.tidy().await;
                 // Raft takes one at a time, so none is tried meanwhile.
                 self.builds.pausing.store(true, Ordering::Relaxed);
@@ -317,7 +317,7 @@ impl<D: Disk> SnapshotBuilder<D> {
     async fn write_parts(&self, parts: Parts, writer: &mut SnapshotWriter<D>) -> io::Result<u64> {
         let files = self.base.as_ref().map_or(Ok(Vec::new()), |base| base.files())?;
         let files_of = |place: u32| {
-            files.get(place as usize).ok_or_else(|| io::Error::other(format!("there is no chunk {place} to keep")))
+            files.get(place as usize).ok_or_else(|| io::Error::other(format!("there is no chunk {place} to reuse")))
         };
         let (mut parts, mut bytes) = (parts.peekable(), 0);
         while let Some(part) = parts.next() {
@@ -327,7 +327,10 @@ impl<D: Disk> SnapshotBuilder<D> {
                     writer.write(chunk).await?;
                 }
                 SnapshotPart::Kept(first) => {
-                    let base = self.base.as_ref().ok_or_else(|| io::Error::other("a chunk is kept of no snapshot"))?;
+                    let base = self
+                        .base
+                        .as_ref()
+                        .ok_or_else(|| io::Error::other("cannot reuse a chunk without a previous snapshot"))?;
                     let mut last = first;
                     while parts
                         .next_if(|part| matches!(part, Ok(SnapshotPart::Kept(next)) if *next == last + 1))

@@ -42,7 +42,7 @@ impl<D: Disk> Replica<D> {
         if self.hands_over(term) && self.quorum_acked().is_some_and(is_old) {
             return Err(ErrorBody::new(
                 ErrorCode::NotLeader,
-                format!("this node has handed partition {} over", self.partition()),
+                format!("this node has transferred leadership of partition {}", self.partition()),
             ));
         }
         Ok(())

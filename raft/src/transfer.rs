@@ -56,7 +56,7 @@ impl Calls {
     }
 
     fn enter(&self) -> Result<Call, String> {
-        let refused = |_| format!("{CALLS_MAX} calls of snapshot transfers are here already; send it again");
+        let refused = |_| format!("{CALLS_MAX} snapshot transfer requests are already in progress; retry the request");
         let permit = self.places.clone().try_acquire_owned().map_err(refused)?;
         Ok(Call((self.gauge.hold(1), permit)))
     }
@@ -93,7 +93,7 @@ impl<D: Disk> Incoming<D> {
                 return Ok(RaftAnswer::SnapshotInstalled(SnapshotResponse { vote }));
             }
             Err(AppendError::Conflict { .. }) => {
-                return Err("a log that begins at nothing conflicts with this one".into());
+                return Err("unexpected log conflict for an append with no previous entry".into());
             }
         }
         let mut slot = self.slot.lock().await;
@@ -123,7 +123,8 @@ impl<D: Disk> Incoming<D> {
     ) -> Result<RaftAnswer, String> {
         let _call = self.calls.enter()?;
         let mut slot = self.slot.lock().await;
-        let incoming = slot.as_mut().filter(|i| i.number == transfer).ok_or("no such transfer is under way")?;
+        let incoming =
+            slot.as_mut().filter(|i| i.number == transfer).ok_or("no such snapshot transfer is in progress")?;
         incoming.touched = now;
         let written = incoming.writer.chunks().len();
         if number as usize + 1 == written {
@@ -131,7 +132,7 @@ impl<D: Disk> Incoming<D> {
         }
         let info = *incoming.chunks.get(written).ok_or("more chunks than were announced")?;
         if number as usize != written || bytes.len() != info.bytes as usize || crc32fast::hash(&bytes) != info.crc {
-            return Err(format!("chunk {number} is not the one that is missing, {written}, or it is damaged"));
+            return Err(format!("chunk {number} is damaged or out of order (expected chunk {written})"));
         }
         if let Err(error) = incoming.writer.write_file(bytes, info.continued).await {
             // The file may be there in part, or fill the device: the transfer begins anew.
@@ -152,14 +153,14 @@ impl<D: Disk> Incoming<D> {
         let _call = self.calls.enter()?;
         let slot = self.slot.clone().lock_owned().await;
         if !slot.as_ref().is_some_and(|i| i.number == transfer && i.writer.chunks() == i.chunks) {
-            return Err("no such transfer is under way, or chunks are missing".into());
+            return Err("no such snapshot transfer is in progress, or chunks are missing".into());
         }
         let (raft, context) = (raft.clone(), context.clone());
         let installing =
             stoa_env::spawn("install a snapshot", async move { context.run(install_whole(raft, slot, vote)).await });
         match installing.await {
             Ok(Some(answer)) => answer,
-            _ => Err("the install ended with a panic".into()),
+            _ => Err("snapshot installation panicked".into()),
         }
     }
 
@@ -180,7 +181,7 @@ impl<D: Disk> Incoming<D> {
         if slot.as_ref().is_some_and(|transfer| now.since(transfer.touched) > IDLE_MAX)
             && let Err(why) = drop_transfer(&mut slot).await
         {
-            tracing::warn!(why, "a snapshot that did not come whole could not be removed");
+            tracing::warn!(why, "failed to remove a partially received snapshot");
         }
     }
 }
@@ -213,7 +214,7 @@ mod tests {
         let bounds = Bounds::default();
         let calls = Calls::new(&bounds);
         let mut here: Vec<_> = (0..CALLS_MAX).map(|_| calls.enter().unwrap()).collect();
-        assert!(calls.enter().is_err_and(|why| why.contains("send it again")));
+        assert!(calls.enter().is_err_and(|why| why.contains("retry the request")));
         here.pop();
         let _again = calls.enter().unwrap();
         assert_eq!(bounds.table()[0].high, CALLS_MAX as u64);

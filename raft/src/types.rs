@@ -134,7 +134,7 @@ impl Serialize for Reply {
 
 impl<'de> Deserialize<'de> for Reply {
     fn deserialize<D: Deserializer<'de>>(_: D) -> Result<Self, D::Error> {
-        Err(serde::de::Error::custom("replies do not travel between nodes"))
+        Err(serde::de::Error::custom("replies cannot be sent between nodes"))
     }
 }
 
@@ -294,7 +294,7 @@ fn get_membership(input: &mut Reader<'_>) -> Result<Membership, DecodeError> {
         members.insert(u64::get(input)?, Member { node: u64::get(input)? });
     }
     Membership::new(configs, members)
-        .map_err(|error| DecodeError::invalid("a membership", error, "voters that are all members"))
+        .map_err(|error| DecodeError::invalid("a membership", error, "every voter to be a member"))
 }
 
 /// The bytes of a snapshot's meta data: where it ends, and the membership there.

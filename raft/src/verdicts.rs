@@ -86,7 +86,10 @@ impl Verdicts {
     pub(crate) async fn save<D: Disk>(&self, disk: &D, dir: &Path, through: LogIndex) {
         let Some(bytes) = self.encode(through) else { return };
         if let Err(error) = replace(disk, dir, bytes).await {
-            tracing::warn!(%error, "after a restart this replica will not tell the changes behind its snapshot");
+            tracing::warn!(
+                %error,
+                "cannot save apply results; after a restart this replica cannot stream changes older than its snapshot"
+            );
         }
     }
 
@@ -96,7 +99,10 @@ impl Verdicts {
             Ok(Some(saved)) => self.lock().take(saved),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             _ => {
-                tracing::warn!(?dir, "verdicts cannot be read; changes behind the snapshot are left to other replicas")
+                tracing::warn!(
+                    ?dir,
+                    "cannot read apply results; other replicas must stream changes older than the snapshot"
+                )
             }
         }
     }

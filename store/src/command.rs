@@ -153,7 +153,7 @@ impl Command {
             _ => 0,
         };
         if flags & !known != 0 {
-            return Err(DecodeError::invalid("a command's flags", flags, format!("some of {known:#b}")));
+            return Err(DecodeError::invalid("a command's flags field", flags, format!("a subset of {known:#b}")));
         }
         let command = Self::decode_kind(kind, flags, input, bytes)?;
         Ok(if flags & FLAG_VALUES != 0 { command } else { command.by_row() })
@@ -172,7 +172,7 @@ impl Command {
                 let step = SessionStep::get(&mut input)?;
                 let nothing = SessionStep { session: 0, sequence: 0 };
                 if flags & FLAG_STEP == 0 && step != nothing {
-                    return Err(DecodeError::invalid("a step that is not there", "not zero", "zero"));
+                    return Err(DecodeError::invalid("an unused batch sequence number", "not zero", "zero"));
                 }
                 let batch = RowBatch::parse(bytes.slice(WRITE_HEADER_BYTES..))?;
                 Ok(Self::Write { stamp_us, step: (flags & FLAG_STEP != 0).then_some(step), batch })
@@ -185,7 +185,7 @@ impl Command {
                 let sweep = Sweep::get(&mut input)?;
                 if !(1..=SWEEP_ROWS_MAX).contains(&sweep.rows_max) {
                     let allowed = format!("1 to {SWEEP_ROWS_MAX}");
-                    return Err(DecodeError::invalid("the rows of a sweep", sweep.rows_max, allowed));
+                    return Err(DecodeError::invalid("the row count of a sweep", sweep.rows_max, allowed));
                 }
                 input.finish().map(|()| Self::Sweep(sweep))
             }

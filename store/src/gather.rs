@@ -365,7 +365,7 @@ impl<'g> Run<'g, '_> {
                 Err(error) => Err(error),
             };
             if let Err(error) = looked {
-                let message = format!("the snapshot that this replica was started from: {error}");
+                let message = format!("cannot read the snapshot that this replica started from: {error}");
                 heap.failed.push((self.number(probe.of), ErrorBody::new(ErrorCode::ReplicaOut, message)));
             }
         }
@@ -526,7 +526,7 @@ pub(crate) fn check_answer_bytes(bytes: usize) -> Result<(), ErrorBody> {
     if bytes <= FRAME_BYTES_MAX {
         return Ok(());
     }
-    let message = format!("the answer has over {FRAME_BYTES_MAX} bytes: ask for fewer keys or features at a time");
+    let message = format!("the response exceeds {FRAME_BYTES_MAX} bytes: request fewer keys or features at a time");
     Err(ErrorBody::new(ErrorCode::TooLarge, message))
 }
 

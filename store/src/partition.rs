@@ -322,7 +322,7 @@ impl Partition {
             return refused(ErrorCode::BadRequest, error.to_string());
         }
         if group.id == STATE_DIGEST_ID {
-            return refused(ErrorCode::BadRequest, "a feature group's number is 1 and up".into());
+            return refused(ErrorCode::BadRequest, "a feature group ID must be at least 1".into());
         }
         let Some(writer) = self.groups.get(&group.id) else {
             self.add_group(group.clone());
@@ -334,7 +334,7 @@ impl Partition {
         }
         if let Err(why) = group.follows(known) {
             let name = known.full_name();
-            return refused(ErrorCode::Conflict, format!("{name} stands at schema {}: {why}", known.schema_version));
+            return refused(ErrorCode::Conflict, format!("{name} is at schema {}: {why}", known.schema_version));
         }
         let writer = self.groups.get_mut(&group.id).expect("it was there above");
         let (old_bytes, before) = (writer.group.replaced_bytes(), writer.definition_digest());
@@ -361,7 +361,7 @@ impl Partition {
             return Outcome::Refused(error);
         }
         let Some(writer) = self.groups.get_mut(&batch.group()) else {
-            let message = format!("the partition knows no feature group {}", batch.group());
+            let message = format!("the partition has no feature group {}", batch.group());
             return Outcome::Refused(ErrorBody::new(ErrorCode::SchemaMismatch, message));
         };
         if let Err(error) = fits(batch, &writer.group.definition, &writer.group.key_types) {
@@ -403,16 +403,16 @@ impl Partition {
             StepVerdict::Gap(last) => (
                 ErrorCode::SessionGap,
                 format!(
-                    "batch {sequence} of writer session {session:032x}: the last one applied was {last} (0: none, or \
-                     forgotten), so the next one is {}",
+                    "batch {sequence} of writer session {session:032x} is out of sequence: the last one applied was \
+                     {last} (0: none, or the session was evicted), so the next must be {}",
                     last.saturating_add(1)
                 ),
             ),
             StepVerdict::Other => (
                 ErrorCode::SessionConflict,
                 format!(
-                    "batch {sequence} of writer session {session:032x} was applied with other rows: two writers use one \
-                     session, or a number was given twice; write these rows in a session of their own"
+                    "batch {sequence} of writer session {session:032x} was already applied with different rows: two \
+                     writers share a session, or a sequence number was reused; write these rows in a new session"
                 ),
             ),
         };
@@ -483,7 +483,7 @@ fn fits(batch: &RowBatch, group: &FeatureGroup, keys: &[stoa_protocol::KeyType])
     if batch.schema_version() > group.schema_version || (batch.schema_version() < group.schema_version && !earlier_fits)
     {
         return mismatch(format!(
-            "the batch is of schema {}, and {} is at schema {}",
+            "the batch uses schema {}, but {} is at schema {}",
             batch.schema_version(),
             group.full_name(),
             group.schema_version
@@ -495,7 +495,7 @@ fn fits(batch: &RowBatch, group: &FeatureGroup, keys: &[stoa_protocol::KeyType])
             Some(feature) => {
                 let (name, schema) = (&feature.name, batch.schema_version());
                 let ty = feature.type_at(schema);
-                return mismatch(format!("feature {name} is {ty} in schema {schema}, and the batch has {}", column.ty));
+                return mismatch(format!("feature {name} is {ty} in schema {schema}, but the batch has {}", column.ty));
             }
             None => return mismatch(format!("{} has no feature {}", group.full_name(), column.feature)),
         }

@@ -223,7 +223,7 @@ pub fn read_sections(
             return results;
         }
     }
-    let changed = ErrorBody::new(ErrorCode::NotReady, "the schema changed while it was read");
+    let changed = ErrorBody::new(ErrorCode::NotReady, "the schema changed during the read");
     vec![Err(changed); sources.len()]
 }
 
@@ -369,7 +369,7 @@ impl SectionSource<'_> {
         let applied = self.reader.applied();
         let applied = if planted!(IgnorePosition) { applied.max(self.at_least) } else { applied };
         if self.at_least > applied {
-            let message = format!("index {} was asked for, and {applied} is applied", self.at_least);
+            let message = format!("index {} was requested, but the applied index is {applied}", self.at_least);
             return Err(ErrorBody::new(ErrorCode::NotCaughtUp, message));
         }
         Ok(applied)
@@ -384,7 +384,8 @@ impl SectionSource<'_> {
     ) -> Result<&'g Listed, ErrorBody> {
         let groups = self.reader.shared.groups.load(guard);
         let Some(group) = groups.listed(&projection.group) else {
-            let message = format!("the partition has not learnt feature group {} yet", projection.group);
+            let message =
+                format!("the partition has not received the schema of feature group {} yet", projection.group);
             return Err(ErrorBody::new(ErrorCode::SchemaNotReady, message));
         };
         // A schema of a group is the same in all partitions.
@@ -397,7 +398,7 @@ impl SectionSource<'_> {
                 fitting.insert(group)
             }
         };
-        let bad = |(at, error)| ErrorBody::new(ErrorCode::BadKey, format!("key {at} of the section: {error}"));
+        let bad = |(at, error)| ErrorBody::new(ErrorCode::BadKey, format!("key {at} of the sub-request: {error}"));
         self.keys.check(&alike.group.key_types).map_err(bad)?;
         Ok(group)
     }
@@ -407,7 +408,7 @@ pub(crate) fn check_projection(projection: &Projection, group: &Group) -> Result
     let definition = &group.definition;
     if projection.schema_version > definition.schema_version {
         let message = format!(
-            "schema {} of {} was asked for, and the partition has learnt {}",
+            "schema {} of {} was requested, but the partition is at schema {}",
             projection.schema_version,
             definition.full_name(),
             definition.schema_version
@@ -423,8 +424,7 @@ pub(crate) fn check_projection(projection: &Projection, group: &Group) -> Result
     let any_dropped = !group.plan.dropped.is_empty();
     if let Some(feature) = any_dropped.then(|| projection.features.iter().find(dropped)).flatten() {
         let (name, schema) = (&definition.features[usize::from(*feature)].name, definition.schema_version);
-        let message =
-            format!("{name} was dropped: {} has none since schema {schema} or before", definition.full_name());
+        let message = format!("{name} was dropped from {} in schema {schema} or earlier", definition.full_name());
         return Err(ErrorBody::new(ErrorCode::NotFound, message));
     }
     Ok(())
@@ -471,7 +471,7 @@ pub(crate) fn admits(shared: &Shared, batch: &RowBatch) -> Result<(), ErrorBody>
     }
     let guard = shared.epochs.pin(0);
     let Some(group) = shared.groups.load(&guard).get(&batch.group()) else {
-        let message = format!("the partition has not learnt feature group {} yet", batch.group());
+        let message = format!("the partition has not received the schema of feature group {} yet", batch.group());
         return Err(ErrorBody::new(ErrorCode::SchemaNotReady, message));
     };
     let row_bytes = row_logical_bytes(&group.definition);
@@ -502,7 +502,7 @@ pub(crate) fn admits(shared: &Shared, batch: &RowBatch) -> Result<(), ErrorBody>
     }
     let message = format!(
         "the partition holds {used} of {limit} logical bytes and the batch may add {growth}: delete rows, raise the \
-         limit or add partitions; reads go on"
+         limit or add partitions; reads are not affected"
     );
     Err(ErrorBody::new(ErrorCode::TooLarge, message))
 }

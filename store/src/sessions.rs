@@ -159,9 +159,13 @@ impl Wire for Sessions {
     }
 
     fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let count = input.count(40, "writer sessions")?;
+        let count = input.count(40, "the writer session count")?;
         if count > WRITER_SESSIONS_MAX {
-            return Err(DecodeError::invalid("writer sessions", count, format!("up to {WRITER_SESSIONS_MAX}")));
+            return Err(DecodeError::invalid(
+                "the writer session count",
+                count,
+                format!("up to {WRITER_SESSIONS_MAX}"),
+            ));
         }
         let mut sessions = Self::default();
         let mut indices = BTreeSet::new();
@@ -170,7 +174,11 @@ impl Wire for Sessions {
             let (index, content) = (LogIndex::get(input)?, u64::get(input)?);
             let after_last = sessions.last.last().is_none_or(|(last, _)| *last < step.session);
             if !after_last || !(indices.insert(index) || index.0 == 0) {
-                return Err(DecodeError::invalid("a writer session", step.session, "ascending, with its own index"));
+                return Err(DecodeError::invalid(
+                    "a writer session",
+                    step.session,
+                    "ascending session IDs with unique indexes",
+                ));
             }
             sessions.record(step, index, content);
         }

@@ -274,7 +274,7 @@ pub(crate) fn visit_times(
     while input.left() > 0 {
         let event = Some((i64::get(&mut input)?, u64::get(&mut input)?));
         if event <= last {
-            return Err(DecodeError::invalid("the events of a row's values", "not ascending", "ascending"));
+            return Err(DecodeError::invalid("the event order of a row's values", "not ascending", "ascending"));
         }
         last = event;
         visit_runs(&mut input, features, |run| visit(event, run))?;

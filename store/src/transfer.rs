@@ -143,7 +143,7 @@ impl Transfers {
     }
 
     fn check_leaving(&self, id: u64) -> Result<(), ErrorBody> {
-        let over = || ErrorBody::new(ErrorCode::Conflict, format!("the partition is no source of repartition {id}"));
+        let over = || ErrorBody::new(ErrorCode::Conflict, format!("the partition is not a source of repartition {id}"));
         (self.leaving == Some(id)).then_some(()).ok_or_else(over)
     }
 
@@ -169,7 +169,7 @@ impl Transfers {
         }
         let fits = |of: &&mut Intake| of.source == source && !of.is_finished && of.newest <= as_of;
         let Some(intake) = self.intakes.iter_mut().find(fits) else {
-            let message = format!("the partition takes no rows of partition {source} as of entry {as_of} any more");
+            let message = format!("the partition no longer accepts rows from partition {source} as of entry {as_of}");
             return Err(ErrorBody::new(ErrorCode::Conflict, message));
         };
         intake.newest = as_of;
@@ -178,7 +178,7 @@ impl Transfers {
 
     /// The refusal of a write, if it is sealed.
     pub fn refusal(&self) -> Option<ErrorBody> {
-        let message = "the partition is being split or merged, and takes no writes any more";
+        let message = "the partition is being split or merged and no longer accepts writes";
         self.sealed.filter(|_| !planted!(WriteBehindSeal)).map(|_| ErrorBody::new(ErrorCode::Sealed, message))
     }
 }

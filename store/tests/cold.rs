@@ -338,7 +338,7 @@ fn rows_that_are_not_those_of_the_table_are_found_once_all_are_in_memory() {
     let forged = [&chunks[..chunks.len() - 1], &[Bytes::from(table)]].concat();
     let (mut restored, _) = restore(&forged);
     let error = restored.thaw(usize::MAX).unwrap_err();
-    assert!(matches!(&error, RestoreError::Digest { what } if what == "the rows of group 1"), "{error}");
+    assert!(matches!(&error, RestoreError::Digest { what } if what == "the rows of feature group 1"), "{error}");
 }
 
 #[test]

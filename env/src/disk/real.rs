@@ -111,7 +111,7 @@ impl RealDisk {
         if inside {
             return Ok(self.root.join(path));
         }
-        let text = format!("the path {} leaves the data root; it must be relative and without `..`", path.display());
+        let text = format!("path {} is outside the data root; it must be relative and without `..`", path.display());
         Err(io::Error::new(io::ErrorKind::InvalidInput, text))
     }
 }
@@ -121,7 +121,7 @@ fn next_job(jobs: &Mutex<mpsc::Receiver<Job>>) -> Option<Job> {
 }
 
 fn thread_ended() -> io::Error {
-    io::Error::other("the disk thread ended before it answered")
+    io::Error::other("the disk I/O thread exited before completing the operation")
 }
 
 impl Disk for RealDisk {
@@ -190,7 +190,7 @@ fn read_whole(path: &Path, limit: usize) -> io::Result<Bytes> {
     let mut file = fs::File::open(path)?;
     let len = file.metadata()?.len();
     let too_long = |len: u64| {
-        let text = format!("{} holds {len} bytes, more than the {limit} allowed", path.display());
+        let text = format!("{} is {len} bytes, more than the {limit} allowed", path.display());
         io::Error::new(io::ErrorKind::InvalidData, text)
     };
     if len > limit as u64 {
@@ -310,7 +310,7 @@ impl DiskMap for RealMap {
         match map.advise(memmap2::Advice::PopulateRead) {
             // Linux of before 5.14 does not know this advice, and has no other way to ask.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
-            Err(error) => Err(io::Error::other(format!("the device does not give what is mapped ({error})"))),
+            Err(error) => Err(io::Error::other(format!("cannot read the memory-mapped file from disk ({error})"))),
             Ok(()) => Ok(()),
         }
     }
@@ -384,7 +384,7 @@ mod tests {
         // To the kernel, what lies behind a file's end is as unreadable as a bad block.
         fs::File::options().write(true).open(dir.path().join("file")).unwrap().set_len(1 << 19).unwrap();
         let error = map.fetch().unwrap_err().to_string();
-        assert!(error.starts_with("the device does not give what is mapped"), "{error}");
+        assert!(error.starts_with("cannot read the memory-mapped file from disk"), "{error}");
     }
 
     #[tokio::test]

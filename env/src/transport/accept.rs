@@ -136,12 +136,12 @@ impl<H: Handler> Acceptor<H> {
         let connection = match tokio::time::timeout(self.options.handshake_within, connecting).await {
             Ok(Ok(connection)) => connection,
             Ok(Err(error)) => return self.complain(addr, &error.to_string()),
-            Err(_) => return self.complain(addr, "it took too long"),
+            Err(_) => return self.complain(addr, "timed out"),
         };
         drop(handshake);
         let Some((from, channel)) = proven(&connection) else {
             // TLS has let it through, so our own two checks disagree.
-            tracing::error!(from = %addr, "a connection without identity or channel passed the handshake");
+            tracing::error!(from = %addr, "a connection completed the handshake without an identity or channel");
             return connection.close(CloseCode::NotAllowed.code(), b"no identity or channel");
         };
         let client_place = match (&from, channel) {
@@ -149,13 +149,13 @@ impl<H: Handler> Acceptor<H> {
             (PeerIdentity::Client(principal), Channel::Client) => {
                 let Some(place) = self.enter_client() else {
                     tracing::warn!(from = %addr, principal, "closed a client's connection: too many are open");
-                    return connection.close(CloseCode::Busy.code(), b"too many connections of clients");
+                    return connection.close(CloseCode::Busy.code(), b"too many client connections");
                 };
                 Some(place)
             }
             (PeerIdentity::Client(principal), channel) => {
-                tracing::warn!(from = %addr, principal, ?channel, "a client tried a channel between nodes");
-                return connection.close(CloseCode::NotAllowed.code(), b"the channel is for nodes alone");
+                tracing::warn!(from = %addr, principal, ?channel, "a client tried to open an inter-node channel");
+                return connection.close(CloseCode::NotAllowed.code(), b"the channel is restricted to nodes");
             }
         };
         let place = Place { _connection: connection_place, _client: client_place };
@@ -208,7 +208,7 @@ impl<H: Handler> Acceptor<H> {
                         counted.note_len(requests.len());
                     }
                     Err(error) => {
-                        tracing::debug!(from = ?line.from, ?channel, %error, "an inbound connection ended");
+                        tracing::debug!(from = ?line.from, ?channel, %error, "inbound connection closed");
                         break;
                     }
                 },
@@ -230,7 +230,7 @@ impl<H: Handler> Acceptor<H> {
             Ok(Err(WholeError::Read(_))) => return, // the caller or its connection is gone
             Ok(Err(WholeError::TooLarge(_))) => return reply.refuse(&mut recv, ResetCode::RequestTooLarge),
             Ok(Err(WholeError::TooMany)) => {
-                tracing::warn!(from = ?line.from, "refused a request: too many bytes of requests are being read");
+                tracing::warn!(from = ?line.from, "rejected a request: the receive buffer limit was reached");
                 return reply.refuse(&mut recv, ResetCode::RequestsTooMany);
             }
             Err(_) => return reply.refuse(&mut recv, ResetCode::RequestTooSlow),
@@ -238,19 +238,22 @@ impl<H: Handler> Acceptor<H> {
         drop(recv);
         let handling = self.handler.clone().handle(line.from.clone(), line.channel, request);
         let Ok(answer) = tokio::time::timeout(self.options.answer_within, handling).await else {
-            tracing::error!(from = ?line.from, channel = ?line.channel, "a handler took too long and was dropped");
+            tracing::error!(from = ?line.from, channel = ?line.channel, "request handler timed out and was cancelled");
             return reply.reset(ResetCode::HandlerTooSlow);
         };
         if answer.is_empty() {
             return reply.reset(ResetCode::NoAnswer);
         }
         if answer.len() > limit {
-            tracing::error!(bytes = answer.len(), limit, channel = ?line.channel, "an answer is too large");
+            tracing::error!(bytes = answer.len(), limit, channel = ?line.channel, "response is too large");
             return reply.reset(ResetCode::AnswerTooLarge(answer.len()));
         }
         let bytes = u32::try_from(answer.len()).expect("a frame is 16 MiB at the most");
         let Some(_bytes) = line.answer_bytes.try_take(bytes) else {
-            tracing::warn!(from = ?line.from, channel = ?line.channel, "dropped an answer: the peer reads too slowly");
+            tracing::warn!(
+                from = ?line.from, channel = ?line.channel,
+                "dropped a response: the peer is reading too slowly"
+            );
             return reply.reset(ResetCode::ReaderTooSlow);
         };
         // What nodes tell each other is bounded by their connections, which are few, and must not wait for clients, on the
@@ -258,7 +261,10 @@ impl<H: Handler> Acceptor<H> {
         let _bytes_of_all = match line.is_clients() {
             true => match self.counted.client_answers.take(u64::from(bytes)) {
                 None => {
-                    tracing::warn!(from = ?line.from, "dropped an answer: clients read too slowly, all together");
+                    tracing::warn!(
+                        from = ?line.from,
+                        "dropped a response: the limit on unread responses across all clients was reached"
+                    );
                     return reply.reset(ResetCode::ReaderTooSlow);
                 }
                 taken => taken,
@@ -266,7 +272,10 @@ impl<H: Handler> Acceptor<H> {
             false => None,
         };
         if tokio::time::timeout(self.options.reply_within, reply.send(answer)).await.is_err() {
-            tracing::warn!(from = ?line.from, channel = ?line.channel, "dropped an answer: nobody took it in time");
+            tracing::warn!(
+                from = ?line.from, channel = ?line.channel,
+                "dropped a response: the peer did not read it in time"
+            );
             reply.reset(ResetCode::ReaderTooSlow);
         }
     }

@@ -45,7 +45,7 @@ impl Address {
             Self::Named { host, port } => (host.as_str(), *port),
         };
         let found = crate::timeout(LOOK_UP_MAX, tokio::net::lookup_host((host, port))).await;
-        let silent = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {LOOK_UP_MAX:?}"));
+        let silent = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no response within {LOOK_UP_MAX:?}"));
         let found: Vec<_> = found.map_err(silent)??.collect();
         if found.is_empty() {
             return Err(io::Error::new(io::ErrorKind::NotFound, format!("{host} has no address")));
@@ -71,7 +71,7 @@ impl fmt::Display for Address {
 
 /// A text that is no address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no address; give IP:PORT or NAME:PORT, such as 10.0.0.1:7001 or stoa-1.example.com:7001")]
+#[error("{0:?} is not a valid address; use IP:PORT or NAME:PORT, such as 10.0.0.1:7001 or stoa-1.example.com:7001")]
 pub struct NoAddress(String);
 
 impl FromStr for Address {

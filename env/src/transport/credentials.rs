@@ -57,7 +57,7 @@ pub enum CredentialsError {
         expected: &'static str,
     },
     /// The private key belongs to another certificate.
-    #[error("{key}: this private key does not match the certificate in {cert}; take the key issued with it")]
+    #[error("{key}: this private key does not match the certificate in {cert}; use the key issued with it")]
     KeyMismatch {
         /// File of the key.
         key: String,
@@ -65,7 +65,7 @@ pub enum CredentialsError {
         cert: String,
     },
     /// The certificate's time is over.
-    #[error("{file}: the certificate expired {ago:?} ago by this machine's calendar; issue a new one")]
+    #[error("{file}: the certificate expired {ago:?} ago according to the system clock; issue a new one")]
     Expired {
         /// File of the certificate.
         file: String,
@@ -73,7 +73,7 @@ pub enum CredentialsError {
         ago: Duration,
     },
     /// The certificate's time has not begun.
-    #[error("{file}: the certificate becomes valid only in {ahead:?} by this machine's calendar; check the calendar")]
+    #[error("{file}: the certificate is not valid for another {ahead:?}; check the system clock")]
     NotYetValid {
         /// File of the certificate.
         file: String,
@@ -90,8 +90,8 @@ pub enum CredentialsError {
     },
     /// The certificate is sound, but names neither a node nor a client of Stoa, or may not be used as one.
     #[error(
-        "{file}: {reason}; a node's certificate names node-<id>.stoa.internal and node.stoa.internal, \
-         a client's names client.stoa.internal and has its principal as common name"
+        "{file}: {reason}; a node certificate must name node-<id>.stoa.internal and node.stoa.internal; a client \
+         certificate must name client.stoa.internal and have its principal as the common name"
     )]
     NotAnIdentity {
         /// File of the certificate.
@@ -178,7 +178,7 @@ impl Credentials {
                 rustls::CertificateError::InvalidPurpose | rustls::CertificateError::InvalidPurposeContext { .. },
             ) => CredentialsError::NotAnIdentity {
                 file: cert.name.to_owned(),
-                reason: "its extended key usage forbids the use as what it names".to_owned(),
+                reason: "its extended key usage does not permit the role (node or client) that it names".to_owned(),
             },
             _ => CredentialsError::NotSignedByCa { cert: cert.name.to_owned(), ca: ca.name.to_owned() },
         })?;
@@ -198,7 +198,9 @@ const A_KEY: &str = "-----BEGIN PRIVATE KEY-----";
 /// The identity that a certificate proves once its signature is verified. The error says why it proves none.
 pub(super) fn identity_of(leaf: &CertificateDer<'_>) -> Result<PeerIdentity, String> {
     let (_, certificate) = X509Certificate::from_der(leaf).map_err(|_| "it is not an X.509 certificate".to_owned())?;
-    let names = certificate.subject_alternative_name().map_err(|_| "it repeats its alternative names".to_owned())?;
+    let names = certificate
+        .subject_alternative_name()
+        .map_err(|_| "it has more than one subject alternative name extension".to_owned())?;
     let names: Vec<&str> = names
         .iter()
         .flat_map(|names| &names.value.general_names)
@@ -209,9 +211,9 @@ pub(super) fn identity_of(leaf: &CertificateDer<'_>) -> Result<PeerIdentity, Str
     match (names.contains(&CLIENT_NAME), is_node, nodes.as_slice()) {
         (false, true, [id]) => Ok(PeerIdentity::Node(*id)),
         (true, false, []) => principal_of(&certificate).map(PeerIdentity::Client),
-        (true, ..) => Err("it names a client and a node at once".to_owned()),
+        (true, ..) => Err("it names both a client and a node".to_owned()),
         (false, _, [_, _, ..]) => Err("it names several nodes".to_owned()),
-        (false, true, []) => Err("it names no particular node".to_owned()),
+        (false, true, []) => Err("it does not name a specific node".to_owned()),
         (false, false, [id]) => Err(format!("it names node {id} without {ANY_NODE_NAME}")),
         (false, false, []) => Err(format!("it names neither a node nor a client, only {names:?}")),
     }
@@ -228,7 +230,7 @@ fn principal_of(certificate: &X509Certificate<'_>) -> Result<String, String> {
     let (Some(name), None) = (names.next(), names.next()) else {
         return Err("it needs exactly one common name, the principal".to_owned());
     };
-    let principal = name.as_str().map_err(|_| "its common name is not text".to_owned())?;
+    let principal = name.as_str().map_err(|_| "its common name is not a valid string".to_owned())?;
     if principal.is_empty() || principal.len() > PRINCIPAL_BYTES_MAX || principal.chars().any(char::is_control) {
         return Err(format!("its common name must be 1 to {PRINCIPAL_BYTES_MAX} bytes without control characters"));
     }
@@ -248,12 +250,12 @@ fn certificates(source: Source<'_>) -> Result<Vec<CertificateDer<'static>>, Cred
         |reason: String| CredentialsError::NotPem { file: source.name.to_owned(), reason, expected: A_CERTIFICATE };
     let all = CertificateDer::pem_slice_iter(source.pem)
         .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| not_pem(format!("is damaged ({error})")))?;
+        .map_err(|error| not_pem(format!("is malformed ({error})")))?;
     if all.is_empty() {
-        return Err(not_pem("holds no certificate".to_owned()));
+        return Err(not_pem("contains no certificate".to_owned()));
     }
     for one in &all {
-        X509Certificate::from_der(one).map_err(|error| not_pem(format!("holds no X.509 certificate ({error})")))?;
+        X509Certificate::from_der(one).map_err(|error| not_pem(format!("contains no X.509 certificate ({error})")))?;
     }
     Ok(all)
 }
@@ -261,7 +263,7 @@ fn certificates(source: Source<'_>) -> Result<Vec<CertificateDer<'static>>, Cred
 fn private_key(source: Source<'_>) -> Result<PrivateKeyDer<'static>, CredentialsError> {
     PrivateKeyDer::from_pem_slice(source.pem).map_err(|error| CredentialsError::NotPem {
         file: source.name.to_owned(),
-        reason: format!("holds no private key ({error})"),
+        reason: format!("contains no private key ({error})"),
         expected: A_KEY,
     })
 }
@@ -279,7 +281,7 @@ fn check_key(
         }
         Err(error) => Err(CredentialsError::NotPem {
             file: key.name.to_owned(),
-            reason: format!("holds a private key of no use ({error})"),
+            reason: format!("contains an unusable private key ({error})"),
             expected: A_KEY,
         }),
     }

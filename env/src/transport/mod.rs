@@ -78,7 +78,7 @@ pub enum TransportError {
         reason: String,
     },
     /// The peer's certificate is not of this cluster, or names another node: asking again is pointless.
-    #[error("{addr} is not who it should be: {reason}")]
+    #[error("TLS authentication with {addr} failed: {reason}")]
     Untrusted {
         /// Where the peer listens.
         addr: SocketAddr,
@@ -86,7 +86,7 @@ pub enum TransportError {
         reason: String,
     },
     /// The connection broke after the request was sent.
-    #[error("the connection to {addr} broke: {reason}")]
+    #[error("the connection to {addr} was lost: {reason}")]
     Broken {
         /// Where the peer listens.
         addr: SocketAddr,
@@ -94,7 +94,7 @@ pub enum TransportError {
         reason: String,
     },
     /// The peer lives and has no room for the request: nobody has begun to work on it.
-    #[error("{addr} has no room for the request: {reason}")]
+    #[error("{addr} is too busy to accept the request: {reason}")]
     NoRoom {
         /// Where the peer listens.
         addr: SocketAddr,
@@ -102,7 +102,7 @@ pub enum TransportError {
         reason: String,
     },
     /// The peer lives, has worked on the request, and has dropped its answer, as answers are not read fast enough.
-    #[error("{addr} dropped its answer: {reason}")]
+    #[error("{addr} dropped its response: {reason}")]
     AnswerDropped {
         /// Where the peer listens.
         addr: SocketAddr,
@@ -110,7 +110,7 @@ pub enum TransportError {
         reason: String,
     },
     /// No answer came within the call's time limit.
-    #[error("no answer from {addr} within {limit:?}")]
+    #[error("no response from {addr} within {limit:?}")]
     TimedOut {
         /// Where the peer listens.
         addr: SocketAddr,

@@ -48,10 +48,12 @@ pub(super) enum Stage {
 impl Stage {
     pub fn timed_out(self, addr: SocketAddr, limit: Duration) -> TransportError {
         match self {
-            Self::Connecting => TransportError::NotSent { addr, reason: format!("not connected within {limit:?}") },
+            Self::Connecting => {
+                TransportError::NotSent { addr, reason: format!("connection timed out after {limit:?}") }
+            }
             Self::Opening => TransportError::NotSent {
                 addr,
-                reason: format!("no place for another call on the connection within {limit:?}"),
+                reason: format!("too many concurrent requests on the connection; timed out after {limit:?}"),
             },
             Self::Sent => TransportError::TimedOut { addr, limit },
         }
@@ -71,17 +73,20 @@ pub(super) fn refusal(addr: SocketAddr, error: &ConnectionError) -> Option<Trans
         }
         ConnectionError::ConnectionClosed(ConnectionClose { error_code, reason, .. }) => {
             if *error_code == TransportErrorCode::CONNECTION_REFUSED {
-                let reason = "it takes no more connections".to_owned();
+                let reason = "the peer has reached its connection limit".to_owned();
                 return Some(TransportError::NotSent { addr, reason });
             }
             let text = foreign(reason);
             alert(addr, *error_code, text.strip_prefix(GENERAL).unwrap_or(&text).to_owned(), Refuser::Peer)
         }
         ConnectionError::ApplicationClosed(close) if CloseCode::NotAllowed.is(close) => {
-            Some(TransportError::Untrusted { addr, reason: format!("it refused us: {}", foreign(&close.reason)) })
+            Some(TransportError::Untrusted {
+                addr,
+                reason: format!("the peer refused the connection: {}", foreign(&close.reason)),
+            })
         }
         ConnectionError::ApplicationClosed(close) if CloseCode::Busy.is(close) => {
-            Some(TransportError::NotSent { addr, reason: format!("it is busy: {}", foreign(&close.reason)) })
+            Some(TransportError::NotSent { addr, reason: format!("the peer is busy: {}", foreign(&close.reason)) })
         }
         _ => None,
     }
@@ -130,7 +135,7 @@ fn alert(addr: SocketAddr, code: TransportErrorCode, text: String, refuser: Refu
     let alert = u64::from(code).checked_sub(0x100).filter(|alert| *alert < 0x100)?;
     match alert {
         NO_APPLICATION_PROTOCOL => {
-            let reason = "it does not speak the protocol stoa/1 of this channel".to_owned();
+            let reason = "the peer does not support protocol stoa/1 on this channel".to_owned();
             Some(TransportError::NotSent { addr, reason })
         }
         INTERNAL_ERROR => Some(TransportError::NotSent { addr, reason: format!("TLS failed: {text}") }),
@@ -138,7 +143,7 @@ fn alert(addr: SocketAddr, code: TransportErrorCode, text: String, refuser: Refu
             let text = if text.is_empty() { format!("TLS alert {alert}") } else { text };
             let reason = match refuser {
                 Refuser::Us => text,
-                Refuser::Peer => format!("it refused our certificate: {text}"),
+                Refuser::Peer => format!("the peer refused our certificate: {text}"),
             };
             Some(TransportError::Untrusted { addr, reason })
         }
@@ -147,12 +152,12 @@ fn alert(addr: SocketAddr, code: TransportErrorCode, text: String, refuser: Refu
 
 fn words(error: &ConnectionError) -> String {
     match error {
-        ConnectionError::TimedOut => "the peer was silent for too long".to_owned(),
-        ConnectionError::Reset => "the peer has restarted and knows the connection no more".to_owned(),
-        ConnectionError::LocallyClosed => "the connection was given up on this side".to_owned(),
-        ConnectionError::ApplicationClosed(close) => format!("the peer closed it: {}", foreign(&close.reason)),
+        ConnectionError::TimedOut => "the peer stopped responding".to_owned(),
+        ConnectionError::Reset => "the peer restarted and reset the connection".to_owned(),
+        ConnectionError::LocallyClosed => "the connection was closed locally".to_owned(),
+        ConnectionError::ApplicationClosed(close) => format!("closed by the peer: {}", foreign(&close.reason)),
         ConnectionError::ConnectionClosed(close) => {
-            format!("the peer aborted it: {} {}", close.error_code, foreign(&close.reason))
+            format!("aborted by the peer: {} {}", close.error_code, foreign(&close.reason))
         }
         other => other.to_string(),
     }

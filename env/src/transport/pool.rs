@@ -102,7 +102,7 @@ impl Pool {
             if let Link::Up { connection, .. } = link
                 && key.addr == addr
             {
-                connection.close(CloseCode::Forgotten.code(), b"the peer was given up");
+                connection.close(CloseCode::Forgotten.code(), b"the peer was removed from the connection pool");
             }
             key.addr != addr
         });
@@ -166,10 +166,9 @@ impl Pool {
         match tokio::time::timeout(within, connecting).await {
             Ok(Ok(connection)) => Ok(connection),
             Ok(Err(error)) => Err(not_connected(key.addr, &error)),
-            Err(_) => Err(TransportError::NotSent {
-                addr: key.addr,
-                reason: format!("no answer to the handshake within {within:?}"),
-            }),
+            Err(_) => {
+                Err(TransportError::NotSent { addr: key.addr, reason: format!("handshake timed out after {within:?}") })
+            }
         }
     }
 
@@ -180,9 +179,9 @@ impl Pool {
         let current = matches!(links.by_key.get(&key), Some(Link::Connecting { attempt: a, .. }) if *a == attempt);
         if !current {
             if let Ok(connection) = &outcome {
-                connection.close(CloseCode::Forgotten.code(), b"the peer was given up");
+                connection.close(CloseCode::Forgotten.code(), b"the peer was removed from the connection pool");
             }
-            let reason = "the peer was given up while it was dialled".to_owned();
+            let reason = "the peer was removed from the connection pool while connecting".to_owned();
             return Err(TransportError::NotSent { addr: key.addr, reason });
         }
         let link = match &outcome {
@@ -213,7 +212,7 @@ impl Pool {
                 return;
             };
             if let Some(Link::Up { connection, .. }) = links.by_key.remove(&oldest) {
-                connection.close(CloseCode::Forgotten.code(), b"not used for long");
+                connection.close(CloseCode::Forgotten.code(), b"idle timeout");
             }
         }
     }

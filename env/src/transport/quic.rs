@@ -124,7 +124,7 @@ impl Quic {
     }
 
     fn end(&self) {
-        self.endpoint.close(CloseCode::Shutdown.code(), b"the process shuts down");
+        self.endpoint.close(CloseCode::Shutdown.code(), b"the process is shutting down");
         self.tasks.abort_all();
     }
 }

@@ -24,13 +24,13 @@ pub enum BindError {
         addr: SocketAddr,
     },
     /// The process may not bind there (ports below 1024).
-    #[error("{addr} may not be bound by this process; choose a port of 1024 or above")]
+    #[error("permission denied to bind {addr}; choose a port of 1024 or above")]
     Denied {
         /// The address that was asked for.
         addr: SocketAddr,
     },
     /// The credentials are a client's; only a node accepts connections.
-    #[error("{addr}: the credentials are those of client {principal:?}; a node listens with a node's certificate")]
+    #[error("{addr}: the credentials belong to client {principal:?}; listening requires a node certificate")]
     NotANode {
         /// The address that was asked for.
         addr: SocketAddr,
@@ -38,7 +38,7 @@ pub enum BindError {
         principal: String,
     },
     /// The system refused for another reason.
-    #[error("{addr}: no socket ({source})")]
+    #[error("{addr}: cannot open a socket ({source})")]
     System {
         /// The address that was asked for.
         addr: SocketAddr,
@@ -61,7 +61,10 @@ pub(super) fn bind_both(addr: SocketAddr, buffer_bytes: usize) -> Result<(UdpSoc
             Ok(listener) => return Ok((socket, Some(listener))),
             Err(_) if left > 0 => left -= 1,
             Err(error) => {
-                tracing::warn!(%addr, %error, "the port cannot be had for TCP: clients use QUIC, which costs more");
+                tracing::warn!(
+                    %addr, %error,
+                    "cannot bind the TCP port; clients fall back to QUIC, which is less efficient"
+                );
                 return Ok((socket, None));
             }
         }
@@ -120,7 +123,7 @@ fn enlarge_buffers(socket: &OwnedFd, bytes: usize) {
             asked = bytes,
             receive,
             send,
-            "the socket's buffers are smaller than asked for; raise net.core.rmem_max and net.core.wmem_max"
+            "socket buffers are smaller than requested; raise net.core.rmem_max and net.core.wmem_max"
         );
     }
 }

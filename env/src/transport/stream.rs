@@ -68,14 +68,14 @@ impl ResetCode {
     /// The reason in words.
     pub(super) fn reason(self) -> String {
         match self {
-            Self::Cancelled => "the stream was given up".to_owned(),
-            Self::NoAnswer => "the peer closed the stream without an answer".to_owned(),
-            Self::RequestTooLarge => "the request is larger than the peer takes".to_owned(),
-            Self::AnswerTooLarge(bytes) => format!("the peer's answer of {bytes} bytes is too large"),
-            Self::RequestTooSlow => "the request did not arrive whole in the peer's time limit".to_owned(),
-            Self::ReaderTooSlow => "answers were not read fast enough, so the peer dropped this one".to_owned(),
-            Self::HandlerTooSlow => "the peer gave up its own work on the answer".to_owned(),
-            Self::RequestsTooMany => "the peer reads as many bytes of requests as it may; send it again".to_owned(),
+            Self::Cancelled => "the stream was cancelled".to_owned(),
+            Self::NoAnswer => "the peer closed the stream without a response".to_owned(),
+            Self::RequestTooLarge => "the request exceeds the peer's size limit".to_owned(),
+            Self::AnswerTooLarge(bytes) => format!("the peer's response of {bytes} bytes is too large"),
+            Self::RequestTooSlow => "the peer timed out waiting for the complete request".to_owned(),
+            Self::ReaderTooSlow => "responses were not read fast enough, so the peer dropped this one".to_owned(),
+            Self::HandlerTooSlow => "the peer timed out processing the request".to_owned(),
+            Self::RequestsTooMany => "the peer's receive buffer is full; retry the request".to_owned(),
             Self::Unknown(code) => format!("the peer reset the stream with the unknown code {code}"),
         }
     }

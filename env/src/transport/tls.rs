@@ -77,7 +77,7 @@ impl Trust {
         let provider = Arc::new(provider());
         let mut roots = RootCertStore::empty();
         for authority in authorities {
-            roots.add(authority).map_err(|error| format!("is no certificate of a CA ({error})"))?;
+            roots.add(authority).map_err(|error| format!("is not a CA certificate ({error})"))?;
         }
         let roots = Arc::new(roots);
         let servers = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone())
@@ -245,12 +245,12 @@ impl ServerCertVerifier for NodeVerifier {
                 Ok(ServerCertVerified::assertion())
             }
             Ok(PeerIdentity::Node(id)) => {
-                Err(Error::General(format!("the certificate is that of node {id}, not of {}", server_name.to_str())))
+                Err(Error::General(format!("the certificate belongs to node {id}, not {}", server_name.to_str())))
             }
             Ok(PeerIdentity::Client(principal)) => {
-                Err(Error::General(format!("the certificate is that of client {principal:?}, not of a node")))
+                Err(Error::General(format!("the certificate belongs to client {principal:?}, not a node")))
             }
-            Err(reason) => Err(Error::General(format!("the certificate proves no identity: {reason}"))),
+            Err(reason) => Err(Error::General(format!("the certificate has no valid identity: {reason}"))),
         }
     }
 
@@ -260,7 +260,7 @@ impl ServerCertVerifier for NodeVerifier {
         _cert: &CertificateDer<'_>,
         _dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General("TLS 1.2 is not spoken here".to_owned()))
+        Err(Error::General("TLS 1.2 is not supported".to_owned()))
     }
 
     fn verify_tls13_signature(
@@ -301,7 +301,7 @@ impl ClientCertVerifier for DialerVerifier {
     ) -> Result<ClientCertVerified, Error> {
         self.trust.clients.verify_client_cert(end_entity, intermediates, now).map_err(readable)?;
         identity_of(end_entity)
-            .map_err(|reason| Error::General(format!("the certificate proves no identity: {reason}")))?;
+            .map_err(|reason| Error::General(format!("the certificate has no valid identity: {reason}")))?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -311,7 +311,7 @@ impl ClientCertVerifier for DialerVerifier {
         _cert: &CertificateDer<'_>,
         _dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General("TLS 1.2 is not spoken here".to_owned()))
+        Err(Error::General("TLS 1.2 is not supported".to_owned()))
     }
 
     fn verify_tls13_signature(
@@ -341,13 +341,13 @@ fn readable(error: Error) -> Error {
         C::Expired | C::ExpiredContext { .. } => "the certificate has expired".to_owned(),
         C::NotValidYet | C::NotValidYetContext { .. } => "the certificate is not valid yet".to_owned(),
         C::InvalidPurpose | C::InvalidPurposeContext { .. } => {
-            "the certificate may not be used in this role (a client's for a node, or the other way round)".to_owned()
+            "the certificate may not be used in this role (a client certificate for a node, or vice versa)".to_owned()
         }
         C::NotValidForNameContext { expected, presented } => {
             let presented = presented.join(", ").replace("DnsName(\"", "").replace("\")", "");
             format!("the certificate names {presented}, not {}", expected.to_str())
         }
-        other => format!("the certificate is refused: {other}"),
+        other => format!("the certificate was rejected: {other}"),
     })
 }
 

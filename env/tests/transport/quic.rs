@@ -120,7 +120,7 @@ async fn a_foreign_ca_is_refused_on_both_sides() {
     let both = format!("{}{}", ours.pem, theirs.pem);
     let trusting = Credentials::from_pem(&both, &cert, &key, RealClock.wall()).unwrap();
     let outcome = ask(&client(trusting), node.peer, "e").await;
-    assert_untrusted(outcome, "it refused our certificate: the certificate is not signed by this cluster's CA");
+    assert_untrusted(outcome, "the peer refused our certificate: the certificate is not signed by this cluster's CA");
     assert_eq!(node.handler.handled.load(Ordering::SeqCst), 0);
 }
 
@@ -174,7 +174,7 @@ async fn a_client_may_not_use_the_channels_between_nodes() {
     for channel in [Channel::Liveness, Channel::Append, Channel::Snapshot] {
         assert_untrusted(
             anna.call(node.peer, channel, "e".into(), PATIENCE).await,
-            "it refused us: the channel is for nodes alone",
+            "the peer refused the connection: the channel is restricted to nodes",
         );
     }
     assert_eq!(node.handler.handled.load(Ordering::SeqCst), 0);
@@ -193,8 +193,8 @@ fn bad_credentials_name_the_file_and_the_fault() {
     let (_, other_key) = ca.issue(&Leaf::node(1));
     assert!(fault(load(&ca.pem, &cert, &other_key)).starts_with("the key: this private key does not match"));
     assert!(fault(load(&other.pem, &cert, &key)).contains("not signed by the CA in the CA"));
-    assert!(fault(load(&ca.pem, "hello", &key)).starts_with("the certificate: holds no certificate"));
-    assert!(fault(load(&ca.pem, &cert, &cert)).starts_with("the key: holds no private key"));
+    assert!(fault(load(&ca.pem, "hello", &key)).starts_with("the certificate: contains no certificate"));
+    assert!(fault(load(&ca.pem, &cert, &cert)).starts_with("the key: contains no private key"));
     assert!(fault(load(&ca.pem, &cert[..cert.len() / 2], &key)).starts_with("the certificate: "));
 
     let (ten_days, year) = (WallTime(now.0 + 10 * 86_400_000_000), WallTime(now.0 - 365 * 86_400_000_000));
@@ -225,7 +225,7 @@ async fn an_expired_certificate_is_refused_in_the_handshake() {
     let stale = Credentials::from_pem(&ca.pem, &cert, &key, when_valid).unwrap();
     assert_untrusted(
         ask(&client(stale), node.peer, "e").await,
-        "it refused our certificate: the certificate has expired",
+        "the peer refused our certificate: the certificate has expired",
     );
 }
 
@@ -450,7 +450,7 @@ async fn requests_that_one_client_sends_slowly_are_bounded_with_those_of_all_oth
     let large = vec![b'e'; 100_000];
     let outcome = ask(&anna, node.peer, large.clone()).await;
     assert!(
-        matches!(&outcome, Err(TransportError::NoRoom { reason, .. }) if reason.contains("as many bytes")),
+        matches!(&outcome, Err(TransportError::NoRoom { reason, .. }) if reason.contains("receive buffer is full")),
         "{outcome:?}"
     );
     let peers = client(ca.node(2));
@@ -499,14 +499,14 @@ async fn connections_beyond_the_limit_are_refused_as_not_sent() {
     assert_eq!(ask(&anna, node_1.peer, "e").await.unwrap(), "e");
     let outcome = ask(&bert, node_1.peer, "e").await;
     assert!(
-        matches!(&outcome, Err(TransportError::NotSent { reason, .. }) if reason.contains("clients")),
+        matches!(&outcome, Err(TransportError::NotSent { reason, .. }) if reason.contains("client connections")),
         "{outcome:?}"
     );
     // A node still gets the place that clients may not take, once the refused connection is gone.
     eventually("a node is let in", async || ask(&node_2.transport, node_1.peer, "e").await.ok()).await;
     let outcome = ask(&node_3.transport, node_1.peer, "e").await;
     assert!(
-        matches!(&outcome, Err(TransportError::NotSent { reason, .. }) if reason.contains("no more")),
+        matches!(&outcome, Err(TransportError::NotSent { reason, .. }) if reason.contains("connection limit")),
         "{outcome:?}"
     );
     let table = bounds.table();

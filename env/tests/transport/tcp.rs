@@ -119,7 +119,7 @@ async fn both_ends_check_certificates_and_renewed_ones_count() {
     let (cert, key) = theirs.issue(&Leaf::client("anna"));
     let trusting =
         Credentials::from_pem(&format!("{}{}", ours.pem, theirs.pem), &cert, &key, RealClock.wall()).unwrap();
-    assert_untrusted(asked(trusting, node.peer).await, "it refused our certificate");
+    assert_untrusted(asked(trusting, node.peer).await, "the peer refused our certificate");
     assert_eq!(node.handler.handled.load(Ordering::SeqCst), 0);
     node.transport.renew(theirs.node(1));
     assert_eq!(asked(theirs.client("anna"), node.peer).await.unwrap(), "e");
@@ -187,7 +187,10 @@ async fn where_udp_gets_no_answer_tcp_carries_the_calls_until_it_falls_silent_to
     }
     // The relay keeps its sockets, and is not run any more.
     let outcome = ask(&anna, peer, "q").await;
-    assert!(matches!(&outcome, Err(TransportError::Broken { reason, .. }) if reason.contains("silent")), "{outcome:?}");
+    assert!(
+        matches!(&outcome, Err(TransportError::Broken { reason, .. }) if reason.contains("stopped responding")),
+        "{outcome:?}"
+    );
 }
 
 #[tokio::test]

@@ -89,11 +89,15 @@ impl Machine for RootMachine {
 
     fn restore(&mut self, chunks: Vec<SnapshotChunk>) -> io::Result<()> {
         let all = chunks.iter().map(|chunk| chunk.source.bytes()).collect::<Vec<_>>().concat();
-        let bad =
-            |why: String| std::io::Error::new(std::io::ErrorKind::InvalidData, format!("the root snapshot: {why}"));
+        let bad = |why: String| {
+            std::io::Error::new(
+                std::io::ErrorKind::InvalidData,
+                format!("cannot load the cluster metadata snapshot: {why}"),
+            )
+        };
         let state = RootState::from_bytes(&all).map_err(|error| bad(error.to_string()))?;
         if state.map.cluster != self.state.map.cluster {
-            return Err(bad(format!("it is of cluster {}, not {}", state.map.cluster, self.state.map.cluster)));
+            return Err(bad(format!("it belongs to cluster {}, not {}", state.map.cluster, self.state.map.cluster)));
         }
         self.understands(state.cluster_version).map_err(|error| bad(error.to_string()))?;
         self.state = state;

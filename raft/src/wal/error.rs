@@ -10,7 +10,7 @@ use super::WalIdentity;
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum WalError {
     /// Retry: the queue holds as many bytes as it may.
-    #[error("the log's queue holds {queued} of at most {limit} bytes; propose again when it has drained")]
+    #[error("the write-ahead log queue is full ({queued} of {limit} bytes); retry when it has drained")]
     Busy {
         /// Bytes waiting.
         queued: u64,
@@ -18,14 +18,15 @@ pub enum WalError {
         limit: u64,
     },
     /// Retry: the device is full, only the reserve is left, and that is kept for votes.
-    #[error("the log's device is full; entries are refused until {wanted} bytes can be reserved again")]
+    #[error("the write-ahead log disk is full; entries are rejected until {wanted} bytes can be reserved again")]
     Full {
         /// The size of the reserve that must be writable before entries are taken again.
         wanted: u64,
     },
     /// Retry: the log's files hold as many bytes as they may; groups must take snapshots and purge.
     #[error(
-        "the log's segments hold {live} of at most {limit} bytes; snapshot and purge the groups that pin the oldest"
+        "write-ahead log segments use {live} of at most {limit} bytes; snapshot and compact the Raft groups that pin \
+         the oldest segments"
     )]
     Overgrown {
         /// Bytes in segment files.
@@ -34,7 +35,7 @@ pub enum WalError {
         limit: u64,
     },
     /// Reject: the call is larger than the log takes.
-    #[error("{what} has {bytes} bytes, more than the {limit} the log takes")]
+    #[error("{what} of {bytes} bytes exceeds the write-ahead log limit of {limit}")]
     TooLarge {
         /// What was too large.
         what: &'static str,
@@ -44,7 +45,7 @@ pub enum WalError {
         limit: u64,
     },
     /// Reject: the log holds as many groups as it may.
-    #[error("group {group} would be one more than the {limit} groups the log takes; forget one first")]
+    #[error("cannot add Raft group {group}: the write-ahead log is limited to {limit} groups; remove one first")]
     TooManyGroups {
         /// The group.
         group: u64,
@@ -52,7 +53,7 @@ pub enum WalError {
         limit: u64,
     },
     /// Reject: the entries do not follow the group's last one.
-    #[error("group {group} appends entry {got} where {expected} must come next; truncate or purge first")]
+    #[error("Raft group {group} cannot append entry {got}: expected entry {expected}; truncate or purge first")]
     Gap {
         /// The group.
         group: u64,
@@ -62,19 +63,22 @@ pub enum WalError {
         got: u64,
     },
     /// Reject: the group's part of the log is damaged; it must be forgotten, and rebuilt from its peers.
-    #[error("group {group} is suspect since the log was opened; forget it and rebuild it under a new replica id")]
+    #[error(
+        "Raft group {group} was marked as possibly damaged during log recovery; remove it and rebuild it with a new \
+         replica ID"
+    )]
     Suspect {
         /// The group.
         group: u64,
     },
     /// Reject: the options contradict each other.
-    #[error("the log's options are wrong: {0}")]
+    #[error("invalid write-ahead log options: {0}")]
     Options(&'static str),
     /// Stop: the log was closed.
-    #[error("the log is closed")]
+    #[error("the write-ahead log is closed")]
     Closed,
     /// Stop: an append or a sync failed. What is on the device is unknown until the log is opened again.
-    #[error("the log ended at {doing}: {source}; restart the node, which reads it anew")]
+    #[error("the write-ahead log failed while {doing}: {source}; restart the node to recover the log")]
     Failed {
         /// What it was doing.
         doing: &'static str,
@@ -82,7 +86,7 @@ pub enum WalError {
         source: Arc<io::Error>,
     },
     /// Stop: a file could not be read, written or listed while the log was opened.
-    #[error("opening the log: {}: {source}", path.display())]
+    #[error("cannot open the write-ahead log: {}: {source}", path.display())]
     Io {
         /// The file or directory.
         path: PathBuf,
@@ -90,7 +94,10 @@ pub enum WalError {
         source: Arc<io::Error>,
     },
     /// Stop: the files belong to another cluster or node.
-    #[error("{}: the log belongs to {found}, this is {expected}; give this node its own data directory", path.display())]
+    #[error(
+        "{}: the log belongs to {found}, but this is {expected}; give this node its own data directory",
+        path.display()
+    )]
     Foreign {
         /// The file.
         path: PathBuf,
@@ -100,7 +107,10 @@ pub enum WalError {
         expected: WalIdentity,
     },
     /// Stop: the files were written by a later version.
-    #[error("{}: the log has format {found}, this program reads {supported}; run the version that wrote it", path.display())]
+    #[error(
+        "{}: the log has format {found}, but this release supports {supported}; run the version that wrote it",
+        path.display()
+    )]
     Version {
         /// The file.
         path: PathBuf,

@@ -43,11 +43,11 @@ pub enum SuspicionCause {
 impl std::fmt::Display for Suspicion {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let what = match self.cause {
-            SuspicionCause::DamagedFrame => "a durable frame of the group is damaged",
-            SuspicionCause::UnattributedDamage => "durable bytes are damaged that may have been the group's",
-            SuspicionCause::BrokenSequence => "the group's sequence of frames is broken",
-            SuspicionCause::MissingEntries => "entries of the group are missing",
-            SuspicionCause::CarriedOver => "damage was found at an earlier start",
+            SuspicionCause::DamagedFrame => "a durable frame of the Raft group is damaged",
+            SuspicionCause::UnattributedDamage => "durable data that may belong to the Raft group is damaged",
+            SuspicionCause::BrokenSequence => "the Raft group's frame sequence is broken",
+            SuspicionCause::MissingEntries => "entries of the Raft group are missing",
+            SuspicionCause::CarriedOver => "damage was found during an earlier startup",
         };
         write!(f, "{}, offset {}: {what}", segment_name(self.segment).display(), self.offset)
     }

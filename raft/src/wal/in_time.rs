@@ -75,7 +75,7 @@ impl<F: DiskFile> DiskFile for InTime<F> {
 
 async fn in_time<T>(answer: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let silent = |_| {
-        let text = format!("the device did not answer within {DEVICE_SILENCE_MAX:?}");
+        let text = format!("the disk did not respond within {DEVICE_SILENCE_MAX:?}");
         io::Error::new(io::ErrorKind::TimedOut, text)
     };
     stoa_env::timeout(DEVICE_SILENCE_MAX, answer).await.map_err(silent)?

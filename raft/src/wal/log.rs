@@ -211,7 +211,7 @@ impl Wal {
     /// # Errors
     /// Of class stop or reject.
     pub async fn purge(&self, group: u64, upto: u64, log_id: Bytes) -> Result<(), WalError> {
-        limit("a log id", log_id.len(), SMALL_BYTES_MAX)?;
+        limit("a log ID", log_id.len(), SMALL_BYTES_MAX)?;
         self.ask(group, Request::Purge(upto, log_id)).await
     }
 

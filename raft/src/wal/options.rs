@@ -90,13 +90,16 @@ impl WalOptions {
         let rules = [
             (
                 (SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&self.segment_bytes),
-                "segment_bytes must lie between 4 KiB and 256 MiB",
+                "segment_bytes must be between 4 KiB and 256 MiB",
             ),
-            (self.round_bytes > 0 && self.round_bytes <= self.queue_bytes, "round_bytes must be 1 to queue_bytes"),
-            (self.max_live_bytes / 2 >= self.segment_bytes, "max_live_bytes must hold two segments"),
+            (
+                self.round_bytes > 0 && self.round_bytes <= self.queue_bytes,
+                "round_bytes must be between 1 and queue_bytes",
+            ),
+            (self.max_live_bytes / 2 >= self.segment_bytes, "max_live_bytes must be at least the size of two segments"),
             (
                 self.reserve_bytes == 0 || self.reserve_bytes >= self.queue_bytes.saturating_add(self.round_bytes),
-                "reserve_bytes must be 0 or hold what was accepted: queue_bytes + round_bytes",
+                "reserve_bytes must be 0 or at least queue_bytes + round_bytes",
             ),
         ];
         match rules.iter().find(|(holds, _)| !holds) {

@@ -81,7 +81,7 @@ impl Drop for Completion {
 }
 
 fn writer_gone() -> WalError {
-    WalError::failed("waiting for the writer", std::io::Error::other("the log's writer ended"))
+    WalError::failed("waiting for the writer", std::io::Error::other("the log writer stopped"))
 }
 
 /// A request in the queue.

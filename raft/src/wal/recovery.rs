@@ -59,7 +59,8 @@ pub(super) struct LoadedSegment {
 pub(super) async fn load<D: Disk>(disk: &D, dir: &Path, identity: WalIdentity) -> Result<Loaded, WalError> {
     let (ids, drafts, highest) = names(disk, dir).await?;
     let next_segment = highest.checked_add(1).ok_or_else(|| {
-        let text = "a segment has the last number there is; move the file away, this program did not write it";
+        let text =
+            "a segment has the highest possible number and was not written by Stoa; move the file out of the directory";
         WalError::io(dir, std::io::Error::other(text))
     })?;
     let mut walk = Walk::new(identity.salt(), next_segment);

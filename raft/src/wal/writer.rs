@@ -247,7 +247,7 @@ impl<D: Disk> Writer<D> {
                 }
             }
             Err(error) => {
-                tracing::error!(%error, "the write-ahead log ended");
+                tracing::error!(%error, "the write-ahead log failed");
                 self.queue.end(error.clone());
                 for op in ops {
                     op.done.answer(Err(error.clone()));
@@ -257,7 +257,7 @@ impl<D: Disk> Writer<D> {
         }
         if let Err(source) = self.delete_dispensable().await {
             let error = WalError::failed("deleting old segments", source);
-            tracing::error!(%error, "the write-ahead log ended");
+            tracing::error!(%error, "the write-ahead log failed");
             self.queue.end(error);
             return false;
         }
@@ -273,7 +273,7 @@ impl<D: Disk> Writer<D> {
         match self.clean_oldest().await {
             Ok(()) => true,
             Err(error) => {
-                tracing::error!(%error, "the write-ahead log ended");
+                tracing::error!(%error, "the write-ahead log failed");
                 self.queue.end(error);
                 false
             }
@@ -395,7 +395,7 @@ impl<D: Disk> Writer<D> {
                 // Nothing of it was synced or answered: cut the torn part away, and write it again into the reserve.
                 self.give_up_reserve().await?;
                 self.cut_back().await?;
-                self.file.append_parts(parts).await.map_err(|e| WalError::failed("appending into the reserve", e))?;
+                self.file.append_parts(parts).await.map_err(|e| WalError::failed("appending to reserved space", e))?;
             }
             Err(error) => return Err(WalError::failed("appending to a segment", error)),
         }
@@ -407,7 +407,7 @@ impl<D: Disk> Writer<D> {
 
     /// Cuts the current segment back to its last whole append.
     async fn cut_back(&mut self) -> Result<(), WalError> {
-        let doing = "cutting back after a full device";
+        let doing = "truncating a segment after the disk filled up";
         let length = self.file.len().await.map_err(|e| WalError::failed(doing, e))?;
         if length < self.at.offset {
             return Err(WalError::failed(doing, io::Error::other("the segment is shorter than what was written")));
@@ -449,7 +449,7 @@ impl<D: Disk> Writer<D> {
             }
             other => other,
         }
-        .map_err(|e| WalError::failed("beginning a segment", e))?;
+        .map_err(|e| WalError::failed("creating a segment", e))?;
         self.segments.push_back(Segment::new(id, length, length));
         self.at = Position { segment: id, offset: length };
         self.durable = self.at;
@@ -519,11 +519,14 @@ impl<D: Disk> Writer<D> {
     }
 
     async fn give_up_reserve(&mut self) -> Result<(), WalError> {
-        tracing::warn!(bytes = self.options.reserve_bytes, "the log's device is full; its reserve is given up");
+        tracing::warn!(
+            bytes = self.options.reserve_bytes,
+            "the write-ahead log disk is full; releasing reserved space"
+        );
         self.queue.set_full(true);
         self.reserve = false;
         let path = self.dir.join(RESERVE);
-        self.disk.remove(&path).await.map_err(|e| WalError::failed("giving up the reserve", e))
+        self.disk.remove(&path).await.map_err(|e| WalError::failed("releasing reserved space", e))
     }
 
     /// Writes the reserve, real zeros, unless it is there. A full device is no error: entries are refused meanwhile.
@@ -541,12 +544,12 @@ impl<D: Disk> Writer<D> {
                 self.queue.set_full(true);
                 match self.disk.remove(&self.dir.join(RESERVE_DRAFT)).await {
                     Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                        Err(WalError::failed("removing a part of the reserve", error))
+                        Err(WalError::failed("removing a partial reserve file", error))
                     }
                     _ => Ok(()),
                 }
             }
-            Err(error) => Err(WalError::failed("writing the reserve", error)),
+            Err(error) => Err(WalError::failed("reserving disk space", error)),
         }
     }
 
@@ -607,7 +610,7 @@ impl Preamble<'_> {
         // What could not be read again must not be written.
         let limit = (SEGMENT_FILE_BYTES_MAX as u64) - SEGMENT_BYTES_MAX - frame_bytes(PAYLOAD_BYTES_MAX);
         if length > limit {
-            return Err(WalError::TooLarge { what: "the beginning of a segment", bytes: length, limit });
+            return Err(WalError::TooLarge { what: "a segment preamble", bytes: length, limit });
         }
         let header = SegmentHeader {
             identity: self.identity,

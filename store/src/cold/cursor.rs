@@ -100,7 +100,7 @@ impl Head {
             let hash = index_hash(seed, rows.get(self.row)?.key);
             let is_in_place = hash >= self.hash && (self.row > 0 || hash == cold.first_hash(chunk));
             if rows.upper(self.row) != (hash >> 32) as u32 || !is_in_place {
-                return Err(DecodeError::invalid("the hash of a row", "another's", "that of its key").into());
+                return Err(DecodeError::invalid("the hash of a row", "incorrect", "the hash of its key").into());
             }
             if self.row + 1 < rows.len() {
                 rows.prefetch(self.row + 1);

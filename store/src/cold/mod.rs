@@ -146,7 +146,7 @@ impl Cold {
         let rows = match state {
             DAMAGED => Err(RestoreError::Damaged { chunk: chunk.place }),
             UNREADABLE => {
-                let reason = "the device did not give it before".to_owned();
+                let reason = "an earlier disk read failed".to_owned();
                 Err(RestoreError::Unreadable { chunk: chunk.place, reason })
             }
             UNSEEN => self.verify(chunk),

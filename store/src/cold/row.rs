@@ -83,15 +83,15 @@ impl<'a> ColdRow<'a> {
             WITHOUT_TIMES => {}
             TOMBSTONE => head.tombstone = Some(i64::get(input)?),
             WITH_TIMES => {
-                let length = input.count(1, "the times of values")?;
+                let length = input.count(1, "the per-value timestamp section")?;
                 if length > VALUE_BYTES_MAX {
-                    return Err(DecodeError::invalid("the bytes of a row's times", length, "up to 64 KiB"));
+                    return Err(DecodeError::invalid("the size of a row's timestamps", length, "up to 64 KiB"));
                 }
                 let at = self.payload.len() - input.left();
-                head.times = (at, input.take(length, "the times of values")?);
+                head.times = (at, input.take(length, "the per-value timestamp section")?);
                 visit_times(head.times.1, self.features, |_, _| {})?;
             }
-            other => return Err(DecodeError::invalid("a row's flags", other, "0 to 2")),
+            other => return Err(DecodeError::invalid("a row's flags field", other, "0 to 2")),
         }
         Ok(head)
     }
@@ -112,7 +112,7 @@ impl<'a> ColdRow<'a> {
             return Ok(());
         }
         let validity = input.take(self.features.div_ceil(8), "validity")?;
-        let nulls = input.take(plan.defaults.len().div_ceil(8), "written nulls")?;
+        let nulls = input.take(plan.defaults.len().div_ceil(8), "the null bitmap")?;
         let mut null_bits = (0..).map(|bit: usize| nulls[bit / 8] >> (bit % 8) & 1 == 1);
         for (feature, place) in plan.features[..self.features].iter().enumerate() {
             let null = place.null.is_some() && null_bits.next() == Some(true);
@@ -123,7 +123,7 @@ impl<'a> ColdRow<'a> {
                 continue;
             }
             if null {
-                return Err(DecodeError::invalid("a written null", "a value", "a null"));
+                return Err(DecodeError::invalid("a field marked as null", "non-null", "null"));
             }
             let bytes = match place.variable {
                 false => place.width,
@@ -160,8 +160,13 @@ impl<'a> ColdRow<'a> {
         }
         if !times.1.is_empty() {
             let place = plan.times.as_ref();
-            let place =
-                place.ok_or_else(|| DecodeError::invalid("the times of values", "some", "those of the table"))?;
+            let place = place.ok_or_else(|| {
+                DecodeError::invalid(
+                    "the per-value timestamp section",
+                    "present",
+                    "none, according to the snapshot table",
+                )
+            })?;
             out.put(plan, place, Some(&reference_to(times.0, times.1)));
         }
         Ok(())

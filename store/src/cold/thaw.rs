@@ -122,7 +122,7 @@ impl GroupWriter {
             }
         };
         if (thaw.seen != thaw.expected || thaw.left > 0) && !ignores_damage() {
-            let what = format!("the rows of group {}", self.group.definition.id);
+            let what = format!("the rows of feature group {}", self.group.definition.id);
             self.thaw = Some(thaw);
             return Err(RestoreError::Digest { what });
         }
@@ -170,7 +170,7 @@ impl GroupWriter {
         hash: u64,
     ) -> Result<(), RestoreError> {
         let Group { definition, key_types, plan, .. } = &*self.group;
-        check_key(key_types, row.key).map_err(|error| DecodeError::invalid("a key", error, "canonical"))?;
+        check_key(key_types, row.key).map_err(|error| DecodeError::invalid("a key", error, "canonical encoding"))?;
         let range = range_of(key_types, definition.entity.partition_by, row.key);
         let Thaw { version, scratch, .. } = thaw;
         let (digest, bytes) = match row.lay_out_full(plan, version) {
@@ -209,7 +209,7 @@ impl GroupWriter {
         // Read whole before anything is taken from the arena.
         row.lay_out(plan, &mut thaw.version)?;
         thaw.left = thaw.left.checked_sub(1).ok_or_else(|| RestoreError::Digest {
-            what: format!("the number of rows of group {}", self.group.definition.id),
+            what: format!("the row count of feature group {}", self.group.definition.id),
         })?;
         if thaw.version.tombstone(plan).is_none() {
             self.latest.event_us = self.latest.event_us.max(Some(thaw.version.event_time()));

@@ -16,14 +16,14 @@ impl GroupWriter {
     pub fn rows_of<'i>(&self, import: &'i Import) -> Result<Vec<ColdRow<'i>>, DecodeError> {
         let features = self.group.definition.features.len();
         if usize::from(import.known) > features {
-            return Err(DecodeError::invalid("the features that rows know", import.known, features));
+            return Err(DecodeError::invalid("the feature count of imported rows", import.known, features));
         }
         let (mut input, mut rows) = (Reader::new(&import.rows), Vec::new());
         while input.left() > 0 {
             let length = input.count(1, "a row")?;
             let row = ColdRow::new(input.take(length, "a row")?, 0, features)?;
             check_key(&self.group.key_types, row.key)
-                .map_err(|error| DecodeError::invalid("a key", error, "canonical"))?;
+                .map_err(|error| DecodeError::invalid("a key", error, "canonical encoding"))?;
             rows.push(row);
         }
         Ok(rows)

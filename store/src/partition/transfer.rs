@@ -33,7 +33,8 @@ impl Partition {
         let Some(writer) =
             self.groups.get_mut(&group).filter(|of| of.group.definition.schema_version == schema_version)
         else {
-            let message = format!("the rows are of schema {schema_version} of group {group}, and the partition is not");
+            let message =
+                format!("the rows use schema {schema_version} of feature group {group}, but the partition does not");
             return Err(ErrorBody::new(ErrorCode::SchemaMismatch, message));
         };
         let rows = writer.rows_of(import)?;

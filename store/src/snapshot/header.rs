@@ -36,7 +36,7 @@ impl Header {
         input.finish()?;
         match header.sessions.newest() {
             Some(newest) if newest > header.applied => {
-                let limit = format!("up to {}, which is all that was applied", header.applied);
+                let limit = format!("up to {} (the applied index)", header.applied);
                 Err(DecodeError::invalid("the index of a writer session", newest, limit))
             }
             _ => Ok(header),

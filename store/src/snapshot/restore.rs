@@ -18,13 +18,13 @@ use crate::{Partition, PartitionReader, StoreOptions};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
     /// The bytes are no chunk of a snapshot.
-    #[error("chunk {chunk} is not of a snapshot: it does not begin with SSN1")]
+    #[error("chunk {chunk} is not a snapshot chunk: it does not begin with SSN1")]
     Foreign {
         /// Place of the chunk, from 0.
         chunk: u32,
     },
     /// The snapshot is of a format that this version does not read.
-    #[error("chunk {chunk} is of format {found}, and this version reads up to {known}")]
+    #[error("chunk {chunk} has format {found}, but this release supports up to {known}")]
     Version {
         /// Place of the chunk, from 0.
         chunk: u32,
@@ -34,7 +34,7 @@ pub enum RestoreError {
         known: u16,
     },
     /// A length or a checksum does not agree.
-    #[error("chunk {chunk} is damaged: its length or checksum does not agree")]
+    #[error("chunk {chunk} is damaged: length or checksum mismatch")]
     Damaged {
         /// Place of the chunk, from 0.
         chunk: u32,
@@ -48,7 +48,7 @@ pub enum RestoreError {
         reason: String,
     },
     /// A chunk stands where another belongs.
-    #[error("chunk {found} stands where chunk {expected} belongs")]
+    #[error("found chunk {found}, expected chunk {expected}")]
     Order {
         /// The place.
         expected: u32,
@@ -59,7 +59,7 @@ pub enum RestoreError {
     #[error("the snapshot does not end with its trailer")]
     Incomplete,
     /// The bytes of a chunk are not what its kind has.
-    #[error("the bytes of a chunk: {0}")]
+    #[error("cannot decode a chunk: {0}")]
     Bytes(#[from] DecodeError),
     /// The state is not the one that the snapshot was taken of.
     #[error("the restored state differs from the one that was saved: {what}")]
@@ -157,7 +157,7 @@ impl Restore {
             let definition = &writer.group.definition;
             if definition.id != of.id {
                 return Err(RestoreError::Digest {
-                    what: format!("group {} stands where {} is defined", of.id, definition.id),
+                    what: format!("found feature group {}, expected {}", of.id, definition.id),
                 });
             }
             let end = at.checked_add(of.chunks.len()).filter(|end| *end <= last).ok_or(RestoreError::Incomplete)?;
@@ -202,7 +202,12 @@ impl Restore {
         group.check()?;
         let after_last = self.partition.groups.last_key_value().is_none_or(|(last, _)| *last < group.id);
         if group.id == FeatureGroupId(0) || !after_last || self.last.is_some() {
-            return Err(DecodeError::invalid("a definition", group.id, "before all rows, by ascending number").into());
+            return Err(DecodeError::invalid(
+                "the ID of a definition",
+                group.id,
+                "definitions in ascending ID order before all rows",
+            )
+            .into());
         }
         self.partition.add_group(group);
         Ok(())
@@ -214,18 +219,24 @@ impl Restore {
         // Key length, event time, sequence and flags at least.
         let count = input.count(19, "rows")?;
         let Partition { groups, space, .. } = &mut self.partition;
-        let writer =
-            groups.get_mut(&id).ok_or_else(|| DecodeError::invalid("the group of rows", id, "defined before"))?;
+        let writer = groups.get_mut(&id).ok_or_else(|| {
+            DecodeError::invalid("the feature group of a row chunk", id, "a previously defined feature group")
+        })?;
         let mut values = Vec::new();
         for _ in 0..count {
             let length = usize::from(u16::get(&mut input)?);
             let key = input.take(length, "a key")?;
             if let Err(error) = check_key(&writer.group.key_types, key) {
-                return Err(DecodeError::invalid("a key", error, "canonical").into());
+                return Err(DecodeError::invalid("a key", error, "canonical encoding").into());
             }
             let hash = index_hash(space.seed, key);
             if self.last.is_some_and(|(last, last_hash)| (last, last_hash, &self.last_key[..]) >= (id, hash, key)) {
-                return Err(DecodeError::invalid("a row", "out of order", "ascending by group, hash and key").into());
+                return Err(DecodeError::invalid(
+                    "a row",
+                    "out of order",
+                    "ascending order by feature group, hash and key",
+                )
+                .into());
             }
             self.last = Some((id, hash));
             self.last_key.clear();
@@ -246,17 +257,17 @@ impl Restore {
             return differs("sessions, definitions or time".into());
         }
         if count != digest.groups.len() {
-            return differs(format!("{} groups of {count}", digest.groups.len()));
+            return differs(format!("found {} feature groups, expected {count}", digest.groups.len()));
         }
         for (id, group) in &digest.groups {
             if (FeatureGroupId::get(&mut input)?, u128::get(&mut input)?) != (*id, group.total()) {
-                return differs(format!("the rows of group {id}"));
+                return differs(format!("the rows of feature group {id}"));
             }
         }
         for (id, writer) in &self.partition.groups {
             let memory = writer.memory();
             if u64::get(&mut input)? != memory.rows + memory.tombstones {
-                return differs(format!("the number of rows of group {id}"));
+                return differs(format!("the row count of feature group {id}"));
             }
         }
         self.ended = true;
@@ -282,7 +293,7 @@ fn restore_row<'a>(
         1 => Some(i64::get(input)?),
         0 => {
             let validity = input.take(plan.features.len().div_ceil(8), "validity")?;
-            let nulls = input.take(plan.defaults.len().div_ceil(8), "written nulls")?;
+            let nulls = input.take(plan.defaults.len().div_ceil(8), "the null bitmap")?;
             let mut bit = 0;
             for (feature, place) in plan.features.iter().enumerate() {
                 let present = validity[feature / 8] >> (feature % 8) & 1 == 1;
@@ -291,7 +302,9 @@ fn restore_row<'a>(
                     nulls[(bit - 1) / 8] >> ((bit - 1) % 8) & 1 == 1
                 };
                 values.push(match (present, place.variable) {
-                    (true, _) if null => return Err(DecodeError::invalid("a written null", "a value", "a null")),
+                    (true, _) if null => {
+                        return Err(DecodeError::invalid("a field marked as null", "non-null", "null"));
+                    }
                     (false, _) if null => Restored::Null,
                     (false, _) => Restored::Nothing,
                     (true, false) => Restored::Value(input.take(place.width, "a value")?),
@@ -306,7 +319,7 @@ fn restore_row<'a>(
             }
             None
         }
-        other => return Err(DecodeError::invalid("a row's flags", other, "0 or 1")),
+        other => return Err(DecodeError::invalid("a row's flags field", other, "0 or 1")),
     };
     writer.restore_row(space, key, hash, &RestoredRow { event_time, sequence, tombstone, values });
     Ok(())

@@ -120,7 +120,11 @@ impl Table {
         input.finish()?;
         groups.iter().try_for_each(GroupTable::check)?;
         if !groups.is_sorted_by(|one, next| one.id < next.id) {
-            return Err(DecodeError::invalid("the groups of a table", "not ascending", "ascending by number"));
+            return Err(DecodeError::invalid(
+                "the feature group order in a snapshot table",
+                "not ascending",
+                "ascending IDs",
+            ));
         }
         Ok(Self { layout, state, groups })
     }
@@ -172,20 +176,28 @@ impl GroupTable {
     fn check(&self) -> Result<(), DecodeError> {
         let have_all = self.runs.is_empty() || Run::chunks_of(&self.runs) == self.chunks.len();
         if !have_all || self.runs.len() > RUNS_MAX || !self.runs.is_sorted_by_key(|run| run.applied) {
-            let right = format!("up to {RUNS_MAX}, oldest first, with all of its chunks");
-            return Err(DecodeError::invalid("the runs of a group", self.runs.len(), right));
+            let right = format!("up to {RUNS_MAX}, oldest first, covering all of its chunks");
+            return Err(DecodeError::invalid("the run count of a feature group", self.runs.len(), right));
         }
         let rows = self.chunks.iter().map(|chunk| u64::from(chunk.rows)).sum::<u64>();
         let fits = |keys: u64| keys == rows || (keys < rows && self.runs.len() > 1);
         if !self.rows.checked_add(self.tombstones).is_some_and(fits) {
-            return Err(DecodeError::invalid("the rows of a group's chunks", rows, "the rows of the group"));
+            return Err(DecodeError::invalid(
+                "the row count of a feature group's chunks",
+                rows,
+                "the row count of the feature group",
+            ));
         }
         if self.timed > self.rows {
-            return Err(DecodeError::invalid("rows with times", self.timed, format!("up to {} rows", self.rows)));
+            return Err(DecodeError::invalid(
+                "the number of rows with per-value timestamps",
+                self.timed,
+                format!("up to {} rows", self.rows),
+            ));
         }
         if self.depth > DEPTH_MAX {
             return Err(DecodeError::invalid(
-                "the depth of a group's ranges",
+                "the range depth of a feature group",
                 self.depth,
                 format!("up to {DEPTH_MAX}"),
             ));
@@ -194,9 +206,9 @@ impl GroupTable {
             self.run_chunks().into_iter().all(|run| self.chunks[run].is_sorted_by_key(|chunk| chunk.first_hash));
         if !ascends || self.chunks.iter().any(|chunk| chunk.rows == 0) {
             return Err(DecodeError::invalid(
-                "the chunks of a group",
+                "the chunk list of a feature group",
                 "empty or not ascending",
-                "ascending, none empty",
+                "non-empty chunks in ascending order",
             ));
         }
         Ok(())

@@ -96,7 +96,7 @@ impl Dialer {
         let (options, task) = (self.options.clone(), TaskGroup::new());
         task.spawn("connection", async move {
             let within = options.connect_within;
-            let late = |_| Err(io::Error::other(format!("no answer to the handshake within {within:?}")));
+            let late = |_| Err(io::Error::other(format!("handshake timed out after {within:?}")));
             let connected = tokio::time::timeout(within, connect(to, config)).await.unwrap_or_else(late);
             let now = options.clock.boot();
             match connected {
@@ -147,9 +147,10 @@ fn not_connected(addr: SocketAddr, error: &io::Error) -> TransportError {
     use rustls::Error::{AlertReceived, General};
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(General(reason)) => TransportError::Untrusted { addr, reason: reason.clone() },
-        Some(AlertReceived(AlertDescription::HandshakeFailure)) => {
-            TransportError::Untrusted { addr, reason: "it refused our certificate: its log says why".to_owned() }
-        }
+        Some(AlertReceived(AlertDescription::HandshakeFailure)) => TransportError::Untrusted {
+            addr,
+            reason: "the peer refused our certificate: see its log for the reason".to_owned(),
+        },
         _ => TransportError::NotSent { addr, reason: error.to_string() },
     }
 }

@@ -118,7 +118,7 @@ impl<'a> Guest<'a> {
         let since = self.stuck.take().filter(|_| written == 0).map_or(now, |(since, _)| since);
         // Resets come on top of answers.
         if pipe.unsent() > ANSWER_BYTES_MAX + SMALL_REQUEST_BYTES {
-            return Err(io::Error::other("it asks on, and reads nothing"));
+            return Err(io::Error::other("the client keeps sending requests without reading responses"));
         }
         self.stuck = (pipe.unsent() > 0).then(|| (since, self.counted.client_answers.take(pipe.unsent() as u64)));
         Ok(())
@@ -127,12 +127,12 @@ impl<'a> Guest<'a> {
     /// Once in each [`QuicOptions::keep_alive`]. One call cannot be cut out of a stream of bytes, so a limit in time ends all.
     pub fn tick(&mut self, now: BootTime) -> io::Result<()> {
         if self.reading.as_ref().is_some_and(|(since, _)| now.since(*since) > self.options.request_within) {
-            return Err(io::Error::other("a request did not arrive whole in time"));
+            return Err(io::Error::other("timed out waiting for a complete request"));
         }
         self.arrival.pipe.tick(self.options)?;
         self.flush(now)?;
         match self.stuck.as_ref().is_some_and(|(since, _)| now.since(*since) > self.options.reply_within) {
-            true => Err(io::Error::other("nobody takes its answers")),
+            true => Err(io::Error::other("the client is not reading responses")),
             false => Ok(()),
         }
     }

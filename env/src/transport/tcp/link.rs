@@ -72,7 +72,7 @@ impl Link {
     }
 
     pub async fn call(&self, request: Bytes, stage: &mut Stage) -> Result<Bytes, TransportError> {
-        let not_sent = || TransportError::NotSent { addr: self.addr, reason: "the connection has ended".to_owned() };
+        let not_sent = || TransportError::NotSent { addr: self.addr, reason: "the connection is closed".to_owned() };
         *stage = Stage::Opening;
         self.places.acquire().await.map_err(|_| not_sent())?.forget();
         let (caller, answer) = oneshot::channel();
@@ -105,7 +105,7 @@ impl Link {
     }
 }
 
-const GIVEN_UP: &str = "the connection was given up on this side";
+const GIVEN_UP: &str = "the connection was closed locally";
 
 /// The calls that were sent, by their numbers, each with the bytes of its request. All fail when this is dropped.
 struct Calls {

@@ -32,7 +32,7 @@ pub(in crate::transport) async fn listen<H: Handler>(
     let threads = tokio::runtime::Handle::current().metrics().num_workers();
     let servers: Arc<[Server]> = match (0..threads).map(|_| Server::start(node.clone())).collect() {
         Ok(servers) => servers,
-        Err(error) => return tracing::error!(%error, "no threads for connections over TCP: clients use QUIC"),
+        Err(error) => return tracing::error!(%error, "cannot start TCP connection threads; clients fall back to QUIC"),
     };
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let files = files.saturating_sub(FILES_KEPT + 2 * threads as u64).max(files / 4);
@@ -55,9 +55,9 @@ pub(in crate::transport) async fn listen<H: Handler>(
                         }
                     });
                 }
-                (Ok((_, addr)), Err(_)) => node.complain(addr, "too many connections over TCP for the limit on open files"),
+                (Ok((_, addr)), Err(_)) => node.complain(addr, "too many TCP connections for the open file limit"),
                 (Err(error), _) => {
-                    tracing::debug!(%error, "accepting a connection");
+                    tracing::debug!(%error, "failed to accept a connection");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             },
@@ -77,7 +77,7 @@ async fn shake_hands<H: Handler>(
     let leaf = pipe.tls.peer_certificates().and_then(<[_]>::first).filter(|_| pipe.tls.alpn_protocol().is_some());
     let from =
         leaf.and_then(|leaf| identity_of(leaf).ok()).ok_or_else(|| io::Error::other("no identity or channel"))?;
-    let client = node.enter_client().ok_or_else(|| io::Error::other("too many connections of clients are open"))?;
+    let client = node.enter_client().ok_or_else(|| io::Error::other("too many client connections are open"))?;
     let socket = mio::net::TcpStream::from_std(socket.into_std()?);
     Ok(Arrival { socket, pipe, from: Arc::new(from), place: Arc::new([connection, client]), _file: file })
 }

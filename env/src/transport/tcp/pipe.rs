@@ -114,7 +114,7 @@ impl Pipe {
     /// Once in each [`QuicOptions::keep_alive`]: pings if nothing else was sent, and fails if nothing has come for too long.
     pub fn tick(&mut self, options: &QuicOptions) -> io::Result<()> {
         if options.keep_alive * self.silent_ticks >= options.idle_max {
-            return Err(io::Error::other("the peer was silent for too long"));
+            return Err(io::Error::other("the peer stopped responding"));
         }
         if !self.has_sent {
             self.send(PING, 0, &[]);
@@ -132,7 +132,7 @@ impl Pipe {
 }
 
 pub(super) fn closed() -> io::Error {
-    io::Error::new(ErrorKind::UnexpectedEof, "the peer closed it")
+    io::Error::new(ErrorKind::UnexpectedEof, "closed by the peer")
 }
 
 /// A socket of tokio, for as much as goes without waiting.

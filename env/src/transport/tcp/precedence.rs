@@ -67,7 +67,12 @@ impl Precedence {
         static SAID: Once = Once::new();
         let nice = self.usual - self.ahead;
         if let Err(error) = setpriority_process(None, nice) {
-            SAID.call_once(|| tracing::info!(%error, nice, "reads do not get their whole precedence: that needs CAP_SYS_NICE or LimitNICE=-20"));
+            SAID.call_once(|| {
+                tracing::info!(
+                    %error, nice,
+                    "cannot fully raise the priority of read threads: requires CAP_SYS_NICE or LimitNICE=-20"
+                )
+            });
         }
     }
 }

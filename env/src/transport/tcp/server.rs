@@ -90,7 +90,7 @@ impl Server {
             };
             let (events, buffer) = (Events::with_capacity(EVENTS_MAX), vec![0; READ_BYTES]);
             if let Err(error) = thread.run(&mut Input { noted, events, buffer }) {
-                tracing::error!(%error, "a thread for connections over TCP has ended");
+                tracing::error!(%error, "a TCP connection thread exited");
             }
         })?;
         Ok(server)
@@ -258,7 +258,7 @@ impl<'a, H: Handler> Thread<'a, H> {
         };
         let guest = self.guests.remove(&token)?;
         self.inbox.guests.fetch_sub(1, Ordering::Relaxed);
-        tracing::debug!(from = ?guest.arrival.from, %error, "an inbound connection ended");
+        tracing::debug!(from = ?guest.arrival.from, %error, "inbound connection closed");
         None
     }
 

@@ -54,14 +54,17 @@ impl<D: Disk> Writer<D> {
 
     /// Writes what is still needed of the oldest segment again, and lets it go.
     pub(super) async fn clean_oldest(&mut self) -> Result<(), WalError> {
-        let doing = "reading an old segment to let it go";
+        let doing = "reading an old segment to reclaim it";
         let oldest = self.segments.front().expect("there is always a current segment");
         let (id, wanted) = (oldest.id, self.wanted(oldest));
         let path = self.dir.join(segment_name(id));
         let file = self.disk.read(&path, SEGMENT_FILE_BYTES_MAX).await.map_err(|e| WalError::failed(doing, e))?;
         let Some(entries) = live_entries(&file, id, self.salt, &wanted) else {
             // Rot: the file is the only witness. It stays; the next start finds out whose it is.
-            tracing::error!(segment = id, "an old segment of the log is damaged; it and all after it stay");
+            tracing::error!(
+                segment = id,
+                "an old write-ahead log segment is damaged; it and all later segments are retained"
+            );
             self.kept = Some(self.kept.map_or(id, |kept| kept.min(id)));
             return Ok(());
         };
