@@ -19,8 +19,8 @@ const EXAMPLES: &str = "Examples:
   stoa apply shop.yaml
   stoa apply definitions/ --delete";
 
-/// Takes all definitions of the files, or none. Those that stand already are left as they are. `stoa plan` shows beforehand what would
-/// change.
+/// Apply all definitions in the files atomically. Unchanged definitions are skipped. Use `stoa plan` to preview the
+/// changes.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct ApplyCommand {

@@ -18,20 +18,21 @@ const EXAMPLES: &str = "Examples:
   stoa audit export > audit.jsonl
   stoa audit verify audit.jsonl";
 
-/// Each node keeps a chain of records: changes of the catalog and of where replicas lie, refusals, and reads where a project wants them.
+/// Each node keeps a hash-chained audit log of catalog changes, replica placement changes, denied requests, and reads
+/// in projects that audit them.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub enum AuditCommand {
-    /// Print the records of all nodes as JSON lines, by their time.
+    /// Print the audit records of all nodes as JSON lines, in time order.
     Export(ExportCommand),
-    /// Check that no record was changed or taken out. Ends with 1 if one was.
+    /// Verify that no record was modified or removed. Exits with status 1 on failure.
     Verify(VerifyCommand),
 }
 
 /// Prints records.
 #[derive(Debug, Args)]
 pub struct ExportCommand {
-    /// Only those from this time on, such as 2026-12-24 or 2026-12-24T12:00:00Z.
+    /// Only records at or after this time, such as 2026-12-24 or 2026-12-24T12:00:00Z.
     #[arg(long, value_name = "TIME", default_value = "")]
     since: String,
     #[command(flatten)]
@@ -41,7 +42,7 @@ pub struct ExportCommand {
 /// Checks records.
 #[derive(Debug, Args)]
 pub struct VerifyCommand {
-    /// What `export` has printed; without it the nodes are asked.
+    /// Output of `stoa audit export`. Default: fetch the records from the nodes.
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
     #[command(flatten)]
@@ -76,7 +77,7 @@ async fn fetch(connect: &Connect) -> anyhow::Result<Vec<(String, String)>> {
         let mut from = 0;
         loop {
             let answer = client.audit(node, &AuditRequest { chain, from }, DEADLINE).await;
-            let answer = answer.with_context(|| format!("the records of node {node}"))?;
+            let answer = answer.with_context(|| format!("fetching audit records from node {node}"))?;
             for line in String::from_utf8_lossy(&answer.lines).lines() {
                 let record: Value = serde_json::from_str(line).unwrap_or_default();
                 all.push((record["time"].as_str().unwrap_or_default().to_owned(), line.to_owned()));
@@ -106,8 +107,8 @@ impl VerifyCommand {
         let nodes: BTreeSet<u64> = chains.keys().map(|(node, _)| *node).collect();
         let (records, of) = (lines.len(), nodes.len());
         match wrong.is_empty() {
-            true => say(&format!("{records} records of {of} nodes are whole"))?,
-            false => say(&format!("{} of {records} records of {of} nodes are not what was written", wrong.len()))?,
+            true => say(&format!("{records} records from {of} nodes verified"))?,
+            false => say(&format!("{} of {records} records from {of} nodes failed verification", wrong.len()))?,
         }
         Ok(u8::from(!wrong.is_empty()))
     }

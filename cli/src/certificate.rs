@@ -9,13 +9,13 @@ use super::say;
 use stoa::certs::ensure_local;
 use stoa::dev;
 
-/// Makes the certificate of a client, signed by the authority of a local cluster: what the projects of a catalog call a principal. One that
-/// is there is left as it is.
+/// Create a client certificate for a principal, signed by a local cluster's certificate authority (CA). An existing
+/// certificate is kept.
 #[derive(Debug, Args)]
 pub struct CertificateCommand {
     /// The principal, such as ranker.
     principal: String,
-    /// The directory with the authority's ca.pem and ca.key. [default: that of `stoa dev` in this directory, else certs]
+    /// Directory with the CA files ca.pem and ca.key. [default: from `stoa dev` in this directory, otherwise certs]
     #[arg(long, env = "STOA_CERTS")]
     certs: Option<PathBuf>,
 }

@@ -10,7 +10,7 @@ const EXAMPLES: &str = "Examples:
   stoa completions zsh > ~/.zfunc/_stoa
   stoa completions fish > ~/.config/fish/completions/stoa.fish";
 
-/// Prints the completions of a shell.
+/// Print a shell completion script.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct CompletionsCommand {

@@ -20,16 +20,16 @@ const EXAMPLES: &str = "Examples:
   stoa delete shop/household_activity@1 household_id=1,2
   stoa delete shop/product_store_promo@1 product_id=1029743 store_id=367 --at 2026-11-30T17:05:00Z";
 
-/// Deletes rows of a feature group, and says what became of each. Events that are older than the deletion do not bring a row back
-/// until the group's late horizon has passed (`stoa describe` shows it); newer ones do at once.
+/// Delete rows from a feature group and report each result. Events older than the delete cannot restore a row during
+/// the tombstone retention period (the late horizon in `stoa describe`); newer events restore it immediately.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct DeleteCommand {
-    /// The group, PROJECT/NAME@VERSION.
+    /// Feature group, as PROJECT/NAME@VERSION.
     group: String,
     #[arg(required = true, value_name = "NAME=VALUE,VALUE…", help = KEYS_HELP)]
     keys: Vec<String>,
-    /// The event time of the deletion: rows with a newer one stay. By default now.
+    /// Event time of the delete. Rows with a newer event time are kept. Default: now.
     #[arg(long, value_name = "TIME")]
     at: Option<String>,
     /// Print JSON.
@@ -103,7 +103,7 @@ async fn delete(group: &Group<QuicTransport>, keys: Vec<Vec<KeyValue>>, event_ti
     let row = |key: &Vec<KeyValue>| WriteRow { key: key.clone(), event_time, sequence: 0, values: None };
     let mut newer = vec![false; keys.len()];
     for batch in writer.write_rows(&keys.iter().map(row).collect::<Vec<_>>()).await? {
-        let answer = batch.result.context("rows may not have been deleted; the same command again does no harm")?;
+        let answer = batch.result.context("some rows may not have been deleted; it is safe to retry the command")?;
         answer.older.iter().for_each(|at| newer[batch.rows[*at as usize] as usize] = true);
     }
     let after = group.fates(&canonical, DELETE_DEADLINE).await.ok();
@@ -127,18 +127,17 @@ fn line(group: &Group<QuicTransport>, row: &Row) -> String {
         columns.zip(&row.key).map(|(column, value)| format!("{}={value}", column.name)).collect::<Vec<_>>().join(" ");
     let until = match row.fate {
         Some(KeyFate::Deleted(deletion)) => {
-            format!("; older events do not bring it back until {}", timestamp(deletion.until_us))
+            format!("; older events are ignored until {}", timestamp(deletion.until_us))
         }
         _ => String::new(),
     };
     match (row.outcome, row.fate) {
         (Outcome::Deleted, _) => format!("{key}: deleted{until}"),
-        (Outcome::WasNotThere, _) => format!("{key}: there was no row{until}"),
-        (Outcome::Newer, Some(KeyFate::Row(event_time))) => format!(
-            "{key}: not deleted, as its row has a newer event, of {}; delete with a later --at",
-            timestamp(event_time)
-        ),
-        (Outcome::Newer, _) => format!("{key}: nothing to do, as a newer event has deleted it or is there{until}"),
+        (Outcome::WasNotThere, _) => format!("{key}: row not found{until}"),
+        (Outcome::Newer, Some(KeyFate::Row(event_time))) => {
+            format!("{key}: not deleted: the row has a newer event time, {}; use a later --at", timestamp(event_time))
+        }
+        (Outcome::Newer, _) => format!("{key}: nothing to do: a newer write or delete exists{until}"),
     }
 }
 

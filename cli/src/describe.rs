@@ -13,12 +13,12 @@ use stoa_protocol::{ErrorCode, Feature, FeatureGroup, OnExpired, Storage, Value}
 
 use super::{Connect, facts, say, values};
 
-/// Shows a group or view: its features, how many rows it has and how fresh they are, who reads it.
+/// Show the features, row count, freshness and readers of a feature group or view.
 #[derive(Debug, Args)]
 pub struct DescribeCommand {
-    /// The group or view, PROJECT/NAME@VERSION.
+    /// Feature group or view, as PROJECT/NAME@VERSION.
     name: String,
-    /// Show the view, where a group has the same name.
+    /// Show the view if a feature group has the same name.
     #[arg(long)]
     view: bool,
     /// Print JSON.
@@ -86,15 +86,15 @@ impl DescribeCommand {
 
 /// A definition is worth showing without facts, which nodes of an earlier program do not have.
 fn or_say_why(facts: Result<Facts, AdminError>) -> Option<Facts> {
-    facts.inspect_err(|error| eprintln!("stoa: rows and readers are not shown: {error}")).ok()
+    facts.inspect_err(|error| eprintln!("stoa: row and reader statistics are unavailable: {error}")).ok()
 }
 
 fn text(group: &FeatureGroup, rows: &RowFacts) -> String {
     let keys: Vec<String> = group.entity.keys.iter().map(|key| format!("{} {}", key.name, key.ty)).collect();
-    let event_time = group.event_time.as_deref().unwrap_or("none: the time of the load");
+    let event_time = group.event_time.as_deref().unwrap_or("none (uses the load time)");
     let lives = match group.ttl {
-        None => "for ever".to_owned(),
-        Some(ttl) => format!("{} after their event time, then {}", duration(ttl.after_us), on_expired(ttl.on_expired)),
+        None => "none".to_owned(),
+        Some(ttl) => format!("{} after the event time, then {}", duration(ttl.after_us), on_expired(ttl.on_expired)),
     };
     let mut table = Table::new();
     table.load_style(UTF8_FULL_CONDENSED).set_header(["feature", "type", "default", "storage", "description", "nulls"]);
@@ -109,7 +109,7 @@ fn text(group: &FeatureGroup, rows: &RowFacts) -> String {
     let there = [Storage::Float16, Storage::Int8Scaled].into_iter().filter(is_there);
     let errors: String = there.map(|storage| format!("\n{storage}: {}", storage.error())).collect();
     format!(
-        "{} schema {}: {}\nentity       {} ({})\nevent time   {event_time}\nrows live    {lives}\nlate horizon {}\n{table}{errors}",
+        "{} schema {}: {}\nentity       {} ({})\nevent time   {event_time}\nttl          {lives}\nlate horizon {}\n{table}{errors}",
         group.full_name(),
         group.schema_version,
         group.description,
@@ -175,10 +175,10 @@ mod tests {
     fn a_group_is_described_with_how_long_its_rows_live() {
         let text = |group: &FeatureGroup| text(group, &RowFacts::default());
         let mut group = FeatureGroup::simple(1, "sales", &[("id", KeyType::Int64)], &[("units", FeatureType::Int32)]);
-        assert!(text(&group).contains("rows live    for ever\nlate horizon 7d"), "{}", text(&group));
+        assert!(text(&group).contains("ttl          none\nlate horizon 7d"), "{}", text(&group));
         assert_eq!(json(&group)["ttl_us"], serde_json::Value::Null);
         group.ttl = Some(Ttl { after_us: 5_400_000_000, on_expired: OnExpired::ServeLast });
-        assert!(text(&group).contains("rows live    90m after their event time, then serve_last"), "{}", text(&group));
+        assert!(text(&group).contains("ttl          90m after the event time, then serve_last"), "{}", text(&group));
         assert_eq!(
             (&json(&group)["ttl_us"], &json(&group)["on_expired"]),
             (&5_400_000_000_i64.into(), &"serve_last".into())

@@ -25,19 +25,20 @@ const FORM_LIMIT: Duration = Duration::from_secs(60);
 const ASK_EVERY: Duration = Duration::from_millis(20);
 const HTTP_PORT: u16 = 8080;
 
-/// Runs a cluster on this machine until Ctrl-C; its data stays for the next time.
+/// Run a local cluster until Ctrl-C. Data is kept between runs.
 #[derive(Debug, Args)]
 pub struct DevCommand {
-    /// Where the cluster keeps its data; commands that run beside that directory find it by themselves.
+    /// Data directory. Other commands run in the same working directory find the default automatically.
     #[arg(long, default_value = DIR)]
     dir: PathBuf,
-    /// Throw away what the cluster holds, and begin anew.
+    /// Delete the cluster's data and start from scratch.
     #[arg(long)]
     fresh: bool,
-    /// The port of the console and the REST interface, on loopback; unless given 8080, or a free one if that is taken.
+    /// Loopback port for the console and REST API. Default: 8080, or a free port if 8080 is in use.
     #[arg(long, value_name = "PORT")]
     http: Option<u16>,
-    /// Ask for a key at that port. Else every user of this machine may do anything there with projects that state no access.
+    /// Require an API key on the HTTP port. Otherwise every local user has full access to projects that have no access
+    /// rules.
     #[arg(long)]
     no_guests: bool,
 }
@@ -47,7 +48,8 @@ impl DevCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
         let mine = DataDir::take(&self.dir).map_err(|error| match error {
             DataDirError::InUse { holder, .. } => anyhow::anyhow!(
-                "a cluster runs in {} already (process {holder}); use it from another terminal, or end it there with Ctrl-C",
+                "a cluster is already running in {} (process {holder}); use it from another terminal, or stop it \
+                 with Ctrl-C",
                 self.dir.display()
             ),
             other => other.into(),
@@ -138,7 +140,7 @@ async fn wait_until_it_answers(place: &Place) -> anyhow::Result<()> {
         };
         if RealClock.boot().since(start) > FORM_LIMIT {
             let room = lack_of_room(&place.dir, place.nodes.len());
-            return Err(error).with_context(|| format!("the cluster did not answer within {FORM_LIMIT:?}{room}"));
+            return Err(error).with_context(|| format!("the cluster did not respond within {FORM_LIMIT:?}{room}"));
         }
         tokio::time::sleep(ASK_EVERY).await;
     }
@@ -149,7 +151,7 @@ fn next_steps(place: &Place, url: Option<String>, is_new: bool) -> String {
     let (dir, seeds) = (place.dir.display(), place.seeds());
     let addrs: Vec<String> = seeds.iter().map(ToString::to_string).collect();
     let mut text = format!("Three nodes in three zones run here ({}); their data is in {dir}.\n", addrs.join(", "));
-    text.extend(url.map(|url| format!("The console is at {url} and the REST interface at {url}/docs\n")));
+    text.extend(url.map(|url| format!("The console is at {url} and the REST API at {url}/docs\n")));
     let other = if place.dir == Path::new(DIR) { String::new() } else { other_place(place) };
     if is_new {
         text += &format!(
@@ -161,7 +163,7 @@ fn next_steps(place: &Place, url: Option<String>, is_new: bool) -> String {
     } else {
         text += &format!("\nIn another terminal, in this directory:\n\n{other}  stoa list\n  stoa status\n");
     }
-    text + "\nCtrl-C ends the cluster and keeps its data; `stoa dev --fresh` begins anew."
+    text + "\nCtrl-C stops the cluster and keeps its data; `stoa dev --fresh` starts from scratch."
 }
 
 /// Commands do not look for a cluster in any directory but the usual one.

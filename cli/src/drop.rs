@@ -15,7 +15,8 @@ const EXAMPLES: &str = "Examples:
   stoa drop group shop/household_activity@1
   stoa drop grant customers/household_profile@1 --to shop";
 
-/// Takes a view, a group or a grant out of the catalog. What somebody still reads stays, and the message says who does.
+/// Remove a view, feature group or grant from the catalog. If it is still in use, the command fails and lists its
+/// readers.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct DropCommand {
@@ -25,26 +26,26 @@ pub struct DropCommand {
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Drop a version of a view. Clients that have it open read on.
+    /// Drop a version of a view. Clients that have it open can continue to read.
     View {
-        /// The view, PROJECT/NAME@VERSION.
+        /// Feature view, as PROJECT/NAME@VERSION.
         name: String,
         #[command(flatten)]
         connect: Connect,
     },
-    /// Drop a version of a feature group. Its views and grants go first. Its rows are out of reach then, and leave memory in the seconds
-    /// and minutes after.
+    /// Drop a version of a feature group. Drop its views and grants first. Its rows become inaccessible immediately,
+    /// and their memory is freed within seconds to minutes.
     Group {
-        /// The group, PROJECT/NAME@VERSION.
+        /// Feature group, as PROJECT/NAME@VERSION.
         name: String,
         #[command(flatten)]
         connect: Connect,
     },
-    /// Take back what a project was granted of a group. Its views of the group go first.
+    /// Revoke a project's grants on a feature group. Drop that project's views of the feature group first.
     Grant {
-        /// The group, PROJECT/NAME@VERSION.
+        /// Feature group, as PROJECT/NAME@VERSION.
         name: String,
-        /// The project that may read the group.
+        /// Project that holds the grant.
         #[arg(long)]
         to: String,
         #[command(flatten)]
@@ -66,7 +67,7 @@ impl DropCommand {
         let answer = connect.client().await?.drop(&what, DROP_DEADLINE).await?;
         match answer.dropped {
             // A view or a group was there when it was looked up: an attempt whose answer was lost has dropped it.
-            0 if matches!(what, Droppable::Grant { .. }) => say(&format!("{told}: there was nothing to drop"))?,
+            0 if matches!(what, Droppable::Grant { .. }) => say(&format!("{told}: nothing to drop"))?,
             _ => say(&format!("{told}: dropped"))?,
         }
         Ok(0)

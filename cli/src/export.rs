@@ -11,14 +11,14 @@ use stoa_protocol::catalog::Definition;
 use super::{Connect, say};
 use stoa_definitions::write_definition;
 
-/// Writes what the catalog has as files that `stoa apply` takes, for a start in Git: a directory for each project, a file for each group
-/// and view, and one for each entity.
+/// Export the catalog as files for `stoa apply`, for example to keep in Git: one directory per project and one file per
+/// feature group, view and entity.
 #[derive(Debug, Args)]
 pub struct ExportCommand {
-    /// The directory; it is made if it is not there. Files of the same names are replaced.
+    /// Output directory, created if missing. Files with the same names are overwritten.
     #[arg(value_name = "DIR")]
     dir: PathBuf,
-    /// This project alone.
+    /// Export only this project.
     #[arg(long)]
     only: Option<String>,
     #[command(flatten)]
@@ -32,7 +32,7 @@ impl ExportCommand {
         let definitions = client.definitions(&[]).await?;
         let files = files(&definitions, self.only.as_deref());
         if let (Some(project), true) = (&self.only, files.is_empty()) {
-            bail!("there is no project {project}");
+            bail!("project {project} does not exist");
         }
         for (name, documents) in &files {
             let path = self.dir.join(name);

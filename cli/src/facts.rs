@@ -17,7 +17,7 @@ pub(super) fn about(facts: &Facts) -> String {
         ("sources", about.sources.join(", ")),
         ("models", about.models.join(", ")),
         ("personal", personal.join(", ")),
-        ("end", about.deprecated.as_ref().map(ToString::to_string).unwrap_or_default()),
+        ("status", about.deprecated.as_ref().map(ToString::to_string).unwrap_or_default()),
     ];
     lines.iter().filter(|(_, text)| !text.is_empty()).map(|(name, text)| line(name, text)).collect()
 }
@@ -27,33 +27,31 @@ pub(super) fn rows(facts: &Facts, now_us: i64) -> String {
     let moment = |us: i64| format!("{}, {}", timestamp(us - us.rem_euclid(1_000_000)), ago(now_us.saturating_sub(us)));
     let mut out = line("rows", &facts.rows.rows.to_string());
     if !facts.partitions_missing.is_empty() {
-        out += &format!(", without {} partitions that no node tells of now", facts.partitions_missing.len());
+        out += &format!(", excluding {} unavailable partitions", facts.partitions_missing.len());
     }
     if u64::from(facts.rows.sampled) < facts.rows.rows {
-        out += &format!("; nulls are those of {}", facts.rows.sampled);
+        out += &format!("; nulls estimated from {} sampled rows", facts.rows.sampled);
     }
     out += &line("last write", &facts.rows.written_us.map_or_else(|| "none since the nodes started".into(), moment));
     out += &line("newest event", &facts.rows.newest_event_us.map_or_else(|| "none".into(), moment));
     if let Some((promised, is_kept)) = promise(facts, now_us) {
-        out += &line(
-            "freshness",
-            &format!("{} is promised, and {}", duration(promised), if is_kept { "kept" } else { "not kept" }),
-        );
+        out +=
+            &line("freshness", &format!("target {}, {}", duration(promised), if is_kept { "met" } else { "not met" }));
     }
     out
 }
 
 /// The same of who reads.
 pub(super) fn readers(facts: &Facts) -> String {
-    let mut out = line("reads", &format!("{:.1} a second", reads_per_s(facts)));
+    let mut out = line("reads", &format!("{:.1} per second", reads_per_s(facts)));
     if !facts.nodes_missing.is_empty() {
         let nodes: Vec<String> = facts.nodes_missing.iter().map(|node| format!("node {node}")).collect();
-        out += &format!("; no answer from {}", nodes.join(", "));
+        out += &format!("; no response from {}", nodes.join(", "));
     }
     for reader in facts.readers.iter().filter(|reader| !reader.who.is_empty()) {
         let view = if reader.view.is_empty() { String::new() } else { format!(" through {}", reader.view) };
         let (pace, last) = (reader.per_minute as f64 / 60.0, ago(reader.idle_us as i64));
-        out += &line("read by", &format!("{}{view}: {pace:.1} a second, last {last}", reader.who));
+        out += &line("read by", &format!("{}{view}: {pace:.1} per second, last {last}", reader.who));
     }
     out
 }

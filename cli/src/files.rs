@@ -10,17 +10,18 @@ use stoa_definitions::{Delete, load_files};
 /// Which files, and whether what is in none of them goes.
 #[derive(Debug, Args)]
 pub struct Files {
-    /// YAML files, documents divided by `---`; of directories all .yaml and .yml files in them and below. A .py file that is named is run.
+    /// YAML files, with documents separated by `---`. Directories are searched recursively for .yaml and .yml files. A
+    /// .py file is executed if named explicitly.
     #[arg(value_name = "FILE", required_unless_present = "file")]
     paths: Vec<PathBuf>,
-    /// The same.
+    /// Same as the FILE argument.
     #[arg(short = 'f', long = "file", value_name = "FILE")]
     file: Vec<PathBuf>,
-    /// Take away what the catalog has of the projects that the files define, and the files do not: groups, grants and views, with their
-    /// rows.
+    /// In the projects that the files define, delete feature groups (with their rows), grants and views that are not in
+    /// the files.
     #[arg(long)]
     delete: bool,
-    /// The same, even if a project loses all of several groups.
+    /// Like --delete, but also allow deleting every feature group of a project that has several.
     #[arg(long, conflicts_with = "delete")]
     delete_all: bool,
 }

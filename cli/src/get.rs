@@ -29,25 +29,25 @@ const EXAMPLES: &str = "Examples:
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct GetCommand {
-    /// The view, PROJECT/NAME@VERSION.
+    /// Feature view, as PROJECT/NAME@VERSION.
     view: String,
     #[arg(required = true, value_name = "NAME=VALUE,VALUE…", help = KEYS_HELP)]
     keys: Vec<String>,
-    /// When the answer must be there, in milliseconds.
+    /// Read deadline, in milliseconds.
     #[arg(long, default_value_t = 6_000)]
     deadline_ms: u64,
-    /// How new the answer must be. Without this, all that was acknowledged before is in it; where no leader can confirm that
-    /// in time, what the nearest replicas have is shown, and standard error says so.
+    /// Consistency level. Default: linearizable, falling back to a local read with a warning on standard error if no
+    /// leader responds in time.
     #[arg(long, value_enum)]
     level: Option<Level>,
-    /// How far behind a replica may be that answers a local read, in milliseconds. One that is further behind marks its
-    /// answer as stale. By itself, this asks for a local read.
+    /// Maximum replica lag for a local read, in milliseconds. Values from a replica that lags more are marked stale.
+    /// Implies --level local.
     #[arg(long)]
     max_staleness_ms: Option<u64>,
-    /// Rather no answer than a stale one.
+    /// Reject stale values instead of returning them.
     #[arg(long, requires = "max_staleness_ms")]
     refuse_stale: bool,
-    /// Print JSON. Dates and times are numbers of days and microseconds since 1970 there, with their text beside them.
+    /// Print JSON. Dates and timestamps appear as days and microseconds since 1970, and also as strings.
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -57,11 +57,11 @@ pub struct GetCommand {
 /// The levels by name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Level {
-    /// What the nearest replica has.
+    /// Read from the nearest replica.
     Local,
-    /// All that was acknowledged before.
+    /// Include every write acknowledged before the read.
     Linearizable,
-    /// The same, by the leader's lease: without a round trip to a quorum, and resting on clocks.
+    /// Linearizable using the leader's lease: avoids a quorum round trip but depends on clocks.
     Lease,
 }
 
@@ -79,7 +79,7 @@ impl GetCommand {
             Some(Level::Lease) => ConfirmBy::Lease,
         };
         if max_staleness.is_some() {
-            bail!("--max-staleness-ms is for local reads; a linearizable one is never stale");
+            bail!("--max-staleness-ms applies only to local reads; linearizable reads are never stale");
         }
         Ok(Some(ReadLevel::Linearizable { by }))
     }
@@ -121,11 +121,12 @@ impl GetCommand {
         }
         let nearest = view.get(rows, &options(deadline / 3)).await?;
         if nearest.is_complete() {
-            let age =
-                nearest.age_max().map_or_else(|| "of unknown age".to_owned(), |age| format!("up to {age:.1?} old"));
+            let age = nearest
+                .age_max()
+                .map_or_else(|| "staleness unknown".to_owned(), |age| format!("staleness up to {age:.1?}"));
             eprintln!(
-                "stoa: no leader could confirm in time what is newest, as while a zone is lost: this is what the nearest \
-                 replicas have, {age}. Ask again, or give more time with --deadline-ms"
+                "stoa: no leader could confirm the read in time (a zone may be down); showing values from the \
+                 nearest replicas, {age}. Retry or increase --deadline-ms"
             );
         }
         Ok(nearest)
@@ -189,7 +190,7 @@ async fn reasons(
             let KeyFate::Deleted(deletion) = fate else { return None };
             let key = key.iter().map(ToString::to_string).collect::<Vec<_>>().join(" / ");
             let (at, until) = (timestamp(deletion.event_time), timestamp(deletion.until_us));
-            Some(format!("{key} of {} was deleted as of {at}; no older event brings it back until {until}", group.name))
+            Some(format!("{key} of {} was deleted as of {at}; older events are ignored until {until}", group.name))
         }));
     }
     reasons

@@ -13,16 +13,16 @@ const EXAMPLES: &str = "Examples:
   stoa import feast registry.json > definitions.yaml
   stoa import hopsworks groups.json views.json > definitions.yaml";
 
-/// Prints definitions, and names on standard error what it leaves out or changes. It needs no cluster.
+/// Print the converted definitions, and report anything omitted or changed on standard error. Does not need a cluster.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct ImportCommand {
-    /// Whose export it is.
+    /// System that produced the export.
     system: System,
-    /// Files of JSON; `-` is standard input.
+    /// JSON files; `-` reads standard input.
     #[arg(required = true)]
     files: Vec<PathBuf>,
-    /// The project, where the export names none.
+    /// Project to use if the export does not name one.
     #[arg(long)]
     project: Option<String>,
 }
@@ -31,7 +31,7 @@ pub struct ImportCommand {
 enum System {
     /// Feature groups and feature views.
     Hopsworks,
-    /// What `feast registry-dump` prints.
+    /// Output of `feast registry-dump`.
     Feast,
 }
 
@@ -46,8 +46,7 @@ impl ImportCommand {
             System::Feast => feast::take(&exports, self.project.as_deref()),
         };
         draft.notes().iter().try_for_each(|note| say_to(&mut std::io::stderr(), note))?;
-        let yaml =
-            draft.yaml().with_context(|| format!("found nothing of {:?} that can be taken over", self.system))?;
+        let yaml = draft.yaml().with_context(|| format!("found no {:?} definitions to import", self.system))?;
         say(yaml.trim_end())?;
         Ok(0)
     }

@@ -14,30 +14,33 @@ const EXAMPLES: &str = "Examples:
   stoa key list --project shop
   stoa key delete ranker --project shop";
 
-/// A key stands for a role in one project. Its holder gives it as `--api-key` or `STOA_API_KEY`, and has its rights then and no others.
-/// Several keys may have one name: to change one, make the next, give it out, and delete the first by its prefix.
+/// An API key grants a role in one project. Pass it as `--api-key` or `STOA_API_KEY` to use only that key's
+/// permissions. Keys can share a name: to rotate one, create a new key, distribute it, and delete the old key by its
+/// prefix.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub enum KeyCommand {
-    /// Make a key and print it. It is shown this once, and the cluster keeps its hash alone.
+    /// Create an API key and print it. It is shown only once; the cluster stores only its hash.
     Create(CreateCommand),
-    /// Let a key of Hopsworks, given on standard input, have a role at RonDB's REST interface. The cluster keeps a hash alone.
+    /// Read a Hopsworks API key from standard input and give it a role on the RonDB-compatible REST API. The cluster
+    /// stores only its hash.
     Adopt(CreateCommand),
-    /// List the keys of a project.
+    /// List a project's API keys.
     List(ListCommand),
-    /// End the keys of a name, or one by its prefix. Nodes that reach the root group refuse them at once.
+    /// Revoke all API keys with a name, or one key by its prefix. Takes effect immediately on nodes that can reach the
+    /// metadata group.
     Delete(DeleteCommand),
 }
 
 /// Makes a key.
 #[derive(Debug, Args)]
 pub struct CreateCommand {
-    /// What to call it.
+    /// Name of the API key.
     name: String,
-    /// What its holder may do.
+    /// Role that the API key grants.
     #[arg(long, value_enum)]
     role: RoleName,
-    /// After how many days it ends; never unless given.
+    /// Days until the API key expires. Default: never.
     #[arg(long)]
     days: Option<u32>,
     #[command(flatten)]
@@ -57,7 +60,7 @@ pub struct ListCommand {
 /// Ends keys.
 #[derive(Debug, Args)]
 pub struct DeleteCommand {
-    /// The name, or a prefix as `list` shows it.
+    /// API key name, or a prefix shown by `stoa key list`.
     name: String,
     #[command(flatten)]
     connect: Connect,
@@ -94,7 +97,7 @@ impl KeyCommand {
 
 fn project_of(connect: &Connect) -> anyhow::Result<String> {
     if connect.project.is_empty() {
-        bail!("say whose key it is, with --project");
+        bail!("specify the API key's project with --project");
     }
     Ok(connect.project.clone())
 }
@@ -102,9 +105,9 @@ fn project_of(connect: &Connect) -> anyhow::Result<String> {
 impl CreateCommand {
     async fn adopt(self) -> anyhow::Result<u8> {
         let (project, mut line) = (project_of(&self.connect)?, String::new());
-        std::io::stdin().read_line(&mut line).context("reading the key from standard input, as UTF-8")?;
+        std::io::stdin().read_line(&mut line).context("reading the API key from standard input as UTF-8")?;
         let whole = stoa::api_key::of_hopsworks(line.trim_start_matches('\u{feff}').trim())
-            .context("standard input has no key of Hopsworks, which is 16 letters, a dot and a secret")?;
+            .context("standard input is not a Hopsworks API key; expected 16 characters, a dot and a secret")?;
         let key = stoa::api_key::record(&whole, project, self.name, self.role.into(), self.days);
         let done = format!("adopted under the prefix {}", key.prefix);
         self.connect.client().await?.keys(&KeysRequest::Add(key)).await?;
@@ -136,7 +139,7 @@ impl ListCommand {
             return Ok(0);
         }
         let mut table = Table::new();
-        table.load_style(UTF8_FULL_CONDENSED).set_header(["name", "prefix", "role", "ends"]);
+        table.load_style(UTF8_FULL_CONDENSED).set_header(["name", "prefix", "role", "expires"]);
         for key in keys {
             let ends = key.expires_us.map_or_else(|| "never".to_owned(), text::timestamp);
             table.add_row([key.name, key.prefix, key.role.to_string(), ends]);
@@ -152,7 +155,7 @@ impl DeleteCommand {
         let client = self.connect.client().await?;
         let gone = client.keys(&KeysRequest::Remove(KeyName { project, name: self.name.clone() })).await?.keys;
         if gone.is_empty() {
-            return Err(anyhow::anyhow!("the project has no key {}", self.name)).context("nothing was deleted");
+            return Err(anyhow::anyhow!("the project has no API key {}", self.name)).context("nothing was deleted");
         }
         say(&format!("{} deleted", gone.len()))?;
         Ok(0)

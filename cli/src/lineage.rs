@@ -13,11 +13,11 @@ const EXAMPLES: &str = "Examples:
   stoa lineage shop/baskets@1.basket_size
   stoa lineage shop/rank_products@1";
 
-/// Follows a group, a view or one of their features: up to the sources of its rows, down to the models that read it.
+/// Trace a feature group, view or feature upstream to its sources and downstream to the models that read it.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct LineageCommand {
-    /// PROJECT/NAME@VERSION of a group or view, with `.FEATURE` behind it for one of its features.
+    /// Feature group or view, as PROJECT/NAME@VERSION. Append `.FEATURE` to select one feature.
     #[arg(value_name = "NAME")]
     name: String,
     /// Print JSON.
@@ -57,7 +57,7 @@ impl LineageCommand {
             return Ok(0);
         }
         let mut out = Vec::new();
-        tree("made of", &answer.name, &answer.above, &|link| &link.to, &|link| &link.from, &mut out);
+        tree("derived from", &answer.name, &answer.above, &|link| &link.to, &|link| &link.from, &mut out);
         tree("read by", &answer.name, &answer.below, &|link| &link.from, &|link| &link.to, &mut out);
         say(&out.join("\n"))?;
         Ok(0)
@@ -68,7 +68,7 @@ type End<'a> = &'a dyn Fn(&Link) -> &String;
 
 /// What hangs together with `root` on one side, a line for each, deeper ones further in.
 fn tree(title: &str, root: &str, links: &[Link], near: End<'_>, far: End<'_>, out: &mut Vec<String>) {
-    out.push(format!("{root} is {title}{}", if links.is_empty() { " nothing that the catalog knows" } else { ":" }));
+    out.push(format!("{root} is {title}{}", if links.is_empty() { " nothing in the catalog" } else { ":" }));
     let mut open = vec![(root.to_owned(), 1)];
     let mut seen = BTreeSet::new();
     while let Some((name, depth)) = open.pop() {

@@ -11,11 +11,11 @@ const EXAMPLES: &str = "Examples:
   stoa list
   stoa list shop/ --kind view";
 
-/// Lists projects, entities, feature groups and views. `stoa describe` says more of a group.
+/// List projects, entities, feature groups and views. Use `stoa describe` for details.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct ListCommand {
-    /// Only what has this in its name.
+    /// Only items whose name contains this string.
     name: Option<String>,
     /// Only items of this kind.
     #[arg(long, value_enum)]
@@ -57,7 +57,7 @@ impl ListCommand {
         items.sort_by_cached_key(|item| (item.kind, by_version(&item.name)));
         match self.json {
             true => say(&serde_json::Value::from_iter(items.iter().map(json)).to_string())?,
-            false if items.is_empty() => say("the catalog has nothing like that")?,
+            false if items.is_empty() => say("no matches in the catalog")?,
             false => say(&table(&items).to_string())?,
         }
         Ok(0)
@@ -81,7 +81,7 @@ fn kind_name(kind: ItemKind) -> &'static str {
 
 fn table(items: &[CatalogItem]) -> Table {
     let mut table = Table::new();
-    table.load_style(UTF8_FULL_CONDENSED).set_header(["kind", "name", "keys", "features", "of", "description"]);
+    table.load_style(UTF8_FULL_CONDENSED).set_header(["kind", "name", "keys", "features", "based on", "description"]);
     for item in items {
         let keys: Vec<String> = item.keys.iter().map(|key| format!("{} {}", key.name, key.ty)).collect();
         let features = match item.kind {

@@ -30,40 +30,41 @@ const MORE: &str = "Examples:
   stoa load crm/orders@1 orders.csv --dry-run
   stoa load crm/orders@1 orders.csv --map \"Customer ID=customer_id\" --dates day-first
 
-Exit status: 0 if every row was written or stood there already, or was left out as --on-bad skip asks; 1 if the load failed, or was \
-not begun because of bad rows; 3 if bad rows were left out under --on-bad report; 4 if no row of the files can be read afterwards.";
+Exit status: 0 if every row was written or already present, or was skipped by --on-bad skip; 1 if the load failed or \
+did not start because of invalid rows; 3 if invalid rows were skipped by --on-bad report; 4 if none of the rows is \
+readable afterwards.";
 
-/// Loads Parquet and CSV files, columns by name, in batches that are applied whole and once. The same command run again goes on
-/// where the first was interrupted, and changes nothing if that had ended.
+/// Load Parquet and CSV files, matching columns by name. Each batch is applied atomically and exactly once. Rerunning
+/// the command resumes an interrupted load and has no effect after a completed one.
 #[derive(Debug, Args)]
 #[command(after_help = MORE)]
 pub struct LoadCommand {
-    /// The group, PROJECT/NAME@VERSION.
+    /// Feature group, as PROJECT/NAME@VERSION.
     group: String,
-    /// The files, .parquet or .csv, or directories of them. Each is a load of its own, in the order given.
+    /// Files (.parquet or .csv) or directories of them. Each is loaded separately, in the order given.
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// The load's name. The same name, file and options go on with a load; another name loads again.
+    /// Name of the load. The same name, file and options resume a load; a different name loads the file again.
     #[arg(long)]
     name: Option<String>,
-    /// Write nothing: show what each column is taken for, the first rows as they would be stored, and which rows are bad. The exit
-    /// status is that of the load.
+    /// Show the column mapping, the first rows as they would be stored, and any invalid rows, without writing. The exit
+    /// status is the same as for a real load.
     #[arg(long)]
     dry_run: bool,
-    /// What to do with rows that cannot be written.
+    /// How to handle invalid rows.
     #[arg(long, value_enum, default_value = "abort")]
     on_bad: OnBadArg,
-    /// Pass over columns that the group has not, instead of refusing the file.
+    /// Ignore columns that are not in the feature group instead of rejecting the file.
     #[arg(long)]
     ignore_unknown: bool,
-    /// Rows of a batch.
+    /// Number of rows per batch.
     #[arg(long, default_value_t = 1_000)]
     rows_per_batch: usize,
-    /// The time of the load, microseconds since 1970: the event time of rows without one. By default, when the load began; one
-    /// that goes on keeps that time.
+    /// Event time for rows without one, in microseconds since 1970. Default: the start time of the load, which is kept
+    /// when it resumes.
     #[arg(long)]
     at: Option<i64>,
-    /// Tell what each partition has acknowledged.
+    /// Show the batches that each partition acknowledged.
     #[arg(long, short)]
     verbose: bool,
     /// Print the report as JSON.
@@ -77,9 +78,9 @@ pub struct LoadCommand {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum OnBadArg {
-    /// Write the others, and name them.
+    /// Write the valid rows and list the invalid ones.
     Skip,
-    /// The same, and end with status 3.
+    /// Like skip, but exit with status 3 if any row is invalid.
     Report,
     /// Write nothing.
     Abort,
@@ -226,7 +227,7 @@ impl LoadCommand {
         let status = self.status(&files.iter().map(|file| &file.ended.report).collect::<Vec<_>>());
         match files.into_iter().find_map(|file| file.ended.failure) {
             Some(failure) if failed == 1 => Err(failure.into()),
-            Some(_) => bail!("{failed} of {} files cannot be loaded so, for the reasons above", self.files.len()),
+            Some(_) => bail!("{failed} of {} files cannot be loaded; see the errors above", self.files.len()),
             None => Ok(status),
         }
     }

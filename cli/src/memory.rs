@@ -11,7 +11,7 @@ use stoa_protocol::message::{MemoryUse, NodeMemory, PartitionMemory, RoomAnswer}
 /// What each node said, or why it said nothing.
 pub(super) type Answers = BTreeMap<NodeId, Result<NodeMemory, String>>;
 
-const SHARED: &str = "shared by groups";
+const SHARED: &str = "shared by feature groups";
 const ALL: &str = "all";
 
 /// How much of its memory a node uses.
@@ -27,20 +27,20 @@ pub(super) fn fullness(room: &RoomAnswer) -> String {
 pub(super) fn text(answers: &Answers, rooms: &BTreeMap<NodeId, RoomAnswer>) -> String {
     let mut used = table(&[
         "node",
-        "group",
+        "feature group",
         "rows",
         "tombstones",
         "keys",
         "index",
-        "lanes",
+        "columns",
         "arena",
         "dictionaries",
         "dead",
         "overhead",
         "MiB",
-        "bytes a row",
+        "bytes per row",
     ]);
-    let mut limits = table(&["node", "logical MiB", "fullest partition", "its MiB", "of", "used"]);
+    let mut limits = table(&["node", "logical MiB", "fullest partition", "partition MiB", "limit MiB", "used"]);
     for (node, answer) in answers {
         let memory = match answer {
             Ok(memory) => memory,
@@ -65,8 +65,7 @@ pub(super) fn text(answers: &Answers, rooms: &BTreeMap<NodeId, RoomAnswer>) -> S
         }
         limits.add_row(limit);
     }
-    let mut processes =
-        table(&["node", "rows", "log", "free for rows", "all else", "in all", "may be", "mapped files"]);
+    let mut processes = table(&["node", "rows", "log", "free for rows", "other", "total", "limit", "mapped files"]);
     for (node, room) in rooms {
         let RoomAnswer { max, own, mapped, rows, log, .. } = *room;
         let most = if max == 0 { "no limit".to_owned() } else { mib(max) };
@@ -74,8 +73,8 @@ pub(super) fn text(answers: &Answers, rooms: &BTreeMap<NodeId, RoomAnswer>) -> S
         processes.add_row([node.to_string()].into_iter().chain(parts).chain([most, mib(mapped)]));
     }
     format!(
-        "memory of the processes in MiB: what they have for themselves, and files that they map, whose pages the system takes back when it \
-         needs them\n{processes}\nrows in MiB\n{used}\nlogical bytes, which writes are limited by\n{limits}"
+        "process memory in MiB (private memory, and mapped files that the OS can reclaim)\n{processes}\nrow \
+         memory in MiB\n{used}\nlogical size (write limits apply to this)\n{limits}"
     )
 }
 

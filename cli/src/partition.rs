@@ -21,32 +21,32 @@ const LOOK_PAUSE: Duration = Duration::from_millis(200);
 /// Lists, splits and merges partitions.
 #[derive(Debug, Subcommand)]
 pub enum PartitionCommand {
-    /// Show each partition with its share of the keys, its rows and its nodes, and what is being split or merged.
+    /// List partitions with their share of the key space, rows and nodes, and any splits or merges in progress.
     List(Connect),
-    /// Replace a partition by two, each with half of its keys.
+    /// Split a partition into two halves.
     Split(ChangeCommand),
-    /// Replace a partition and the next one of the list by one.
+    /// Merge a partition with the next one in the list.
     Merge(ChangeCommand),
-    /// Give up the split or merge of a partition.
+    /// Abort a split or merge.
     Abort(AbortCommand),
 }
 
-/// Reads go on; writes to the partition wait for a moment at the end.
+/// Reads continue; writes to the partition pause briefly at the end.
 #[derive(Debug, Args)]
 pub struct ChangeCommand {
-    /// The partition.
+    /// Partition ID.
     partition: u64,
-    /// Wait until the new partitions serve, so many seconds.
+    /// Wait up to this many seconds for the new partitions to start serving.
     #[arg(long)]
     wait: Option<u64>,
     #[command(flatten)]
     connect: Connect,
 }
 
-/// The partition stays as it was.
+/// The partition is left unchanged.
 #[derive(Debug, Args)]
 pub struct AbortCommand {
-    /// The partition.
+    /// Partition ID.
     partition: u64,
     #[command(flatten)]
     connect: Connect,
@@ -77,7 +77,7 @@ async fn list(client: &Client<QuicTransport>) -> anyhow::Result<u8> {
     let map = client.map();
     let replicas = survey::by_partition(&survey::ask(client, &map, DEADLINE / 5).await);
     let mut table = Table::new();
-    table.load_style(UTF8_FULL_CONDENSED).set_header(["pool", "partition", "of all keys", "rows", "MiB", "nodes"]);
+    table.load_style(UTF8_FULL_CONDENSED).set_header(["pool", "partition", "key space", "rows", "MiB", "nodes"]);
     for set in map.sets.iter().filter(|set| !set.is_aside()) {
         for (at, partition) in set.partitions.iter().enumerate() {
             let share = (set.last_hash(at) - partition.first_hash) as f64 / u64::MAX as f64;
@@ -104,13 +104,14 @@ async fn follow(client: &Client<QuicTransport>, begun: Repartition, wait: Option
     let (Some(limit), start) = (wait.map(Duration::from_secs), RealClock.boot()) else { return Ok(0) };
     loop {
         let now = find(client, begun.id).await?;
-        let now = now.context("it was given up, and all is as it was; the log of the partition's leader says why")?;
+        let now = now
+            .context("the operation was aborted and nothing changed; see the partition leader's log for the reason")?;
         if now.has_switched() {
             say("done")?;
             return Ok(0);
         }
         if RealClock.boot().since(start) > limit {
-            say(&format!("not done within {limit:?}; it goes on by itself"))?;
+            say(&format!("not done within {limit:?}; the operation continues in the background"))?;
             return Ok(1);
         }
         stoa_env::sleep(LOOK_PAUSE).await;
@@ -129,7 +130,7 @@ async fn abort(client: &Client<QuicTransport>, partition: PartitionId) -> anyhow
         bail!("partition {partition} is not being split or merged");
     };
     client.abort_repartition(found.id, DEADLINE).await?;
-    say(&format!("given up: {}", what(found)))?;
+    say(&format!("aborted: {}", what(found)))?;
     Ok(0)
 }
 
@@ -145,8 +146,8 @@ fn what(repartition: &Repartition) -> String {
 fn describe(repartition: &Repartition) -> String {
     let stage = match repartition.stage() {
         Stage::Copying => "rows are being copied",
-        Stage::Sealing => "the last rows are being copied, and writes wait",
-        Stage::Switched => "done; the old rows are kept for a while",
+        Stage::Sealing => "copying the last rows; writes are paused",
+        Stage::Switched => "done; the old rows are retained temporarily",
         Stage::Ended => "done",
     };
     format!("{}: {stage}", what(repartition))

@@ -13,13 +13,13 @@ const EXAMPLES: &str = "Examples:
   stoa plan definitions/
   stoa plan definitions/ --delete --check";
 
-/// Shows what `stoa apply` would do with the same files, and does nothing.
+/// Show what `stoa apply` would change, without applying it.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct PlanCommand {
     #[command(flatten)]
     files: Files,
-    /// End with 3 if something would change, and with 0 if nothing would.
+    /// Exit with status 3 if there are changes, or 0 if there are none.
     #[arg(long)]
     check: bool,
     /// Print JSON.
@@ -43,7 +43,7 @@ impl PlanCommand {
             true => say(&serde_json::json!(changes.list()).to_string())?,
             false => {
                 let [new, differ, go, stay] = changes.counts();
-                let summary = format!("{new} to create, {differ} to change, {go} to delete; {stay} stay as they are");
+                let summary = format!("{new} to create, {differ} to change, {go} to delete; {stay} unchanged");
                 say(&format!("{}{summary}", changes.text()))?;
             }
         }

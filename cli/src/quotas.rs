@@ -33,8 +33,8 @@ pub(super) fn text<'a>(answers: impl Iterator<Item = &'a OpenAnswer>) -> String 
         "requests/s",
         "rows/s",
         "MiB/s",
-        "at once",
-        "refused",
+        "concurrent",
+        "rejected",
     ]);
     for QuotaUse { project, quota, requests_per_s, rows_per_s, kib_per_s, at_once, refused } in all {
         let of = |used: u32, quota: u32| if quota == 0 { used.to_string() } else { format!("{used} of {quota}") };
@@ -47,7 +47,7 @@ pub(super) fn text<'a>(answers: impl Iterator<Item = &'a OpenAnswer>) -> String 
             refused.to_string(),
         ]);
     }
-    format!("\n{table}\nuse and quota are of one node, the one that a project uses most")
+    format!("\n{table}\nquotas are per node; usage is shown for each project's busiest node")
 }
 
 /// The same for programs.

@@ -18,37 +18,37 @@ const LOOK_PAUSE: Duration = Duration::from_millis(200);
 /// Replaces replicas.
 #[derive(Debug, Subcommand)]
 pub enum ReplicaCommand {
-    /// Replace the replica of one partition on a node, or all replicas of a node whose data is gone.
+    /// Replace one replica on a node, or all replicas of a node that lost its data.
     Replace(ReplaceCommand),
-    /// Give up a move that has not begun to change voters.
+    /// Abort a replica move that has not started changing voters.
     Abort(AbortCommand),
 }
 
-/// Without --partition the node's data is given up: all its replicas are built anew by the data directory that the node
-/// has now, or that it comes back with. Without --to a replica gives its data up once the other two of its partition
-/// have all of it; with one of them down that waits until it is back.
+/// Without --partition, the node's data is discarded and all its replicas are rebuilt in its current data directory, or
+/// the one it restarts with. Without --to, a replica discards its data only after the other two replicas have all of
+/// it; if one is down, the rebuild waits for it.
 #[derive(Debug, Args)]
 pub struct ReplaceCommand {
-    /// The partition.
+    /// Partition ID.
     #[arg(long)]
     partition: Option<u64>,
-    /// The node that has the replica.
+    /// ID of the node that holds the replica.
     #[arg(long)]
     node: u64,
-    /// The node that gets the new one, in the same zone; the replica's own node, where it is built anew, unless given.
+    /// Destination node, in the same zone. Default: rebuild the replica on its current node.
     #[arg(long, requires = "partition")]
     to: Option<u64>,
-    /// Wait until all is done, so many seconds.
+    /// Wait up to this many seconds for completion.
     #[arg(long)]
     wait: Option<u64>,
     #[command(flatten)]
     connect: Connect,
 }
 
-/// Gives a move up.
+/// Abort a replica move.
 #[derive(Debug, Args)]
 pub struct AbortCommand {
-    /// The partition.
+    /// Partition ID.
     #[arg(long)]
     partition: u64,
     #[command(flatten)]
@@ -77,7 +77,7 @@ impl ReplaceCommand {
                 client.replace_replica(ReplaceReplica { to, ..asked }, DEADLINE).await?
             }
             None => {
-                let known = map.node(node).with_context(|| format!("there is no node {node}"))?;
+                let known = map.node(node).with_context(|| format!("node {node} does not exist"))?;
                 client.replace_node(ReplaceNode { node, incarnation: known.incarnation }, DEADLINE).await?
             }
         };
@@ -97,23 +97,23 @@ impl AbortCommand {
         let partition = PartitionId(self.partition);
         let moves = newest_moves(&client).await?;
         let Some(moved) = moves.iter().find(|moved| moved.partition == partition) else {
-            bail!("no move of partition {partition} is under way");
+            bail!("no move of partition {partition} is in progress");
         };
         client.abort_move(AbortMove { partition, replica: moved.to.id }, DEADLINE).await?;
-        say(&format!("partition {partition}: the move to node {} is given up", moved.to.node))?;
+        say(&format!("partition {partition}: the move to node {} was aborted", moved.to.node))?;
         Ok(0)
     }
 }
 
 fn replica_of(map: &ClusterMap, partition: PartitionId, node: NodeId) -> anyhow::Result<ReplaceReplica> {
     if partition == ROOT_PARTITION {
-        bail!("a replica of the root group is built anew with its whole node: leave --partition out");
+        bail!("a metadata group replica can only be rebuilt with its whole node; omit --partition");
     }
-    let info = map.partition(partition).with_context(|| format!("there is no partition {partition}"))?;
+    let info = map.partition(partition).with_context(|| format!("partition {partition} does not exist"))?;
     let replica = info.replicas.iter().find(|replica| replica.node == node);
     let nodes: Vec<String> = info.replicas.iter().map(|replica| replica.node.to_string()).collect();
     let replica = replica.with_context(|| {
-        format!("partition {partition} has no replica on node {node}; it is on {}", nodes.join(", "))
+        format!("partition {partition} has no replica on node {node}; its replicas are on nodes {}", nodes.join(", "))
     })?;
     Ok(ReplaceReplica { partition, replica: replica.id, to: node })
 }
@@ -141,7 +141,7 @@ async fn newest_moves(client: &Client<QuicTransport>) -> anyhow::Result<Vec<Move
             }
         }
     }
-    newest.map(|(_, moves)| moves).context("no node answers")
+    newest.map(|(_, moves)| moves).context("no node responded")
 }
 
 /// Waits until no move is left of the partition, or of the node.
@@ -170,7 +170,7 @@ async fn wait(
             for moved in left {
                 say(&describe(moved))?;
             }
-            say(&format!("not done within {limit:?}; it goes on by itself"))?;
+            say(&format!("not done within {limit:?}; the operation continues in the background"))?;
             return Ok(1);
         }
         tokio::time::sleep(LOOK_PAUSE).await;

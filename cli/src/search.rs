@@ -15,37 +15,37 @@ const EXAMPLES: &str = "Examples:
   stoa search \"basket size\"
   stoa search price --type \"Decimal128(2)\" --tag money";
 
-/// Finds projects, entities, groups, views and features by words in their names, tags and descriptions, the best first. A word may be
-/// the beginning of one, or be misspelt.
+/// Search the names, tags and descriptions of projects, entities, feature groups, views and features, best match first.
+/// Prefixes and misspellings also match.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct SearchCommand {
-    /// The words; none: everything.
+    /// Search terms. Omit to match everything.
     #[arg(value_name = "TEXT")]
     text: Vec<String>,
-    /// Only things of this kind.
+    /// Only items of this kind.
     #[arg(long, value_enum)]
     kind: Option<Kind>,
-    /// Only what this project owns.
+    /// Only items in this project.
     #[arg(long)]
     of: Option<String>,
-    /// Only what has this in the name of its owner.
+    /// Only items whose owner contains this string.
     #[arg(long)]
     owner: Option<String>,
-    /// Only what has this tag.
+    /// Only items with this tag.
     #[arg(long)]
     tag: Option<String>,
-    /// Only groups and features of this entity.
+    /// Only feature groups and features of this entity.
     #[arg(long)]
     entity: Option<String>,
     /// Only features of this type.
     #[arg(long = "type", value_name = "TYPE")]
     ty: Option<String>,
-    /// How many at the most, of each cluster.
+    /// Maximum number of results per cluster.
     #[arg(long, default_value_t = 20)]
     limit: u32,
-    /// Look through several clusters: a YAML file with a list of them, such as `- {name: main, seeds: ["10.0.0.1:7001"], certs: certs}`.
-    /// `certs` is relative to the file.
+    /// Search the clusters listed in a YAML file, with entries such as `- {name: main, seeds: ["10.0.0.1:7001"], certs:
+    /// certs}`. `certs` is relative to the file.
     #[arg(long, value_name = "FILE")]
     clusters: Option<PathBuf>,
     /// Print JSON: a list of objects with `name`.
@@ -95,13 +95,13 @@ impl SearchCommand {
         let answer = self.connect.client().await?.search(&request).await?;
         match self.json {
             true => say(&serde_json::Value::from_iter(answer.found.iter().map(json)).to_string())?,
-            false if answer.found.is_empty() => say("the catalog has nothing like that")?,
+            false if answer.found.is_empty() => say("no matches in the catalog")?,
             false => {
                 let more = (answer.total as usize).saturating_sub(answer.found.len());
                 let more = match more {
                     0 => String::new(),
-                    more if self.limit < FOUND_MAX => format!("\nand {more} more: --limit shows them"),
-                    more => format!("\nand {more} more: say more words, or filter"),
+                    more if self.limit < FOUND_MAX => format!("\nand {more} more: increase --limit to show them"),
+                    more => format!("\nand {more} more: add search terms or filters"),
                 };
                 say(&format!("{}{more}", table(&answer.found)))?;
             }
@@ -129,7 +129,7 @@ fn clusters(file: &Path, asks: &Connect) -> anyhow::Result<Vec<(String, Connect)
     let connect = |Listed { name, seeds, certs, principal }: Listed| {
         let seeds: Result<_, _> = seeds.iter().map(|seed| seed.parse()).collect();
         let connect = Connect {
-            seeds: seeds.with_context(|| format!("the seeds of cluster {name}"))?,
+            seeds: seeds.with_context(|| format!("parsing the seeds of cluster {name}"))?,
             certs: Some(base.join(certs)),
             principal: principal.unwrap_or_else(|| asks.principal.clone()),
             ..asks.clone()
@@ -150,7 +150,7 @@ async fn in_clusters(clusters: &[(String, Connect)], request: &SearchRequest, as
                 found["cluster"] = name.clone().into();
                 found
             })),
-            Ok(answer) if answer.found.is_empty() => say(&format!("{name} has nothing like that"))?,
+            Ok(answer) if answer.found.is_empty() => say(&format!("no matches in cluster {name}"))?,
             Ok(answer) => say(&format!("{name}\n{}", table(&answer.found)))?,
             Err(error) => {
                 failed = 1;

@@ -24,7 +24,7 @@ const MORE: &str = "Examples:
   stoa status
   stoa status --wait 300 && echo \"the next node may be restarted\"
 
-Exit status: 0 if every node answers and every replica that it should have serves; 1 if not.";
+Exit status: 0 if every node responds and all its assigned replicas are serving; 1 otherwise.";
 
 /// How full the memory of each node is, of those that say it.
 type Rooms = BTreeMap<NodeId, RoomAnswer>;
@@ -35,17 +35,17 @@ type Open = BTreeMap<NodeId, OpenAnswer>;
 /// For how long a node may not have heard of the root group before that is worth a word.
 const HEARD_US_MAX: u64 = 5_000_000;
 
-/// Asks every node of the map how it is.
+/// Show the status of every node.
 #[derive(Debug, Args)]
 #[command(after_help = MORE)]
 pub struct StatusCommand {
-    /// Wait so many seconds at the most until every replica of every node serves, as between two restarts of a rolling upgrade.
+    /// Wait up to this many seconds until all replicas are serving, for example between restarts in a rolling upgrade.
     #[arg(long, value_name = "SECONDS", default_value_t = 0)]
     wait: u64,
     /// Print JSON.
     #[arg(long)]
     json: bool,
-    /// Say what memory is used for, too: of each node and group, and how far partitions are from their limits.
+    /// Also show memory usage by node and feature group, and how close partitions are to their limits.
     #[arg(long)]
     memory: bool,
     #[command(flatten)]
@@ -125,7 +125,7 @@ fn rights(open: &Open) -> String {
     for (node, answer) in open.iter().filter(|(_, answer)| answer.heard_us > HEARD_US_MAX) {
         let seconds = answer.heard_us / 1_000_000;
         out += &format!(
-            "\nnode {node} has heard nothing of the root group for {seconds} s, and goes by the rights of then"
+            "\nnode {node} has had no contact with the metadata group for {seconds} s and is using cached permissions"
         );
     }
     out
@@ -137,7 +137,7 @@ fn text(map: &ClusterMap, nodes: &Nodes, rooms: &Rooms) -> String {
     let mut table = Table::new();
     table
         .load_style(UTF8_FULL_CONDENSED)
-        .set_header(["node", "zone", "address", "replicas", "leads", "rows", "MiB", "memory", "state"]);
+        .set_header(["node", "zone", "address", "replicas", "leaders", "rows", "MiB", "memory", "state"]);
     for info in &map.nodes {
         let mut line = vec![info.id.to_string(), info.zone.clone(), info.addr.to_string()];
         match &nodes[&info.id] {
@@ -148,7 +148,7 @@ fn text(map: &ClusterMap, nodes: &Nodes, rooms: &Rooms) -> String {
                 line.extend([status.replicas.len().to_string(), leads.to_string(), rows.to_string()]);
                 line.push(format!("{:.1}", bytes as f64 / f64::from(1 << 20)));
                 line.push(rooms.get(&info.id).map_or_else(String::new, memory::fullness));
-                line.push(lacks(map, info.id, status).unwrap_or_else(|| "serves".into()));
+                line.push(lacks(map, info.id, status).unwrap_or_else(|| "serving".into()));
             }
             Err(error) => line.extend([const { String::new() }; 5].into_iter().chain([error.clone()])),
         }
@@ -161,7 +161,7 @@ fn text(map: &ClusterMap, nodes: &Nodes, rooms: &Rooms) -> String {
         "leader",
         "term",
         "committed",
-        "replicas: node, lag, trouble",
+        "replicas: node, lag, problem",
     ]);
     for (partition, replicas) in by_partition(nodes) {
         let committed = replicas.iter().map(|(_, r)| r.committed).max().unwrap_or_default();

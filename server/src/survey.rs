@@ -34,7 +34,7 @@ pub fn lacks(map: &ClusterMap, node: NodeId, status: &NodeStatus) -> Option<Stri
         lacks.push(format!("{missing} of {} replicas have not started", wanted.len()));
     }
     if trouble > 0 {
-        lacks.push(format!("{trouble} replicas in trouble"));
+        lacks.push(format!("{trouble} replicas unhealthy"));
     }
     (!lacks.is_empty()).then(|| lacks.join(", "))
 }
@@ -114,7 +114,7 @@ mod tests {
         let lacks = |replicas: &[(u64, &str)]| lacks(&map, NODE, &status(replicas)).unwrap_or_default();
         assert_eq!(lacks(&[(1, ""), (2, ""), (3, "")]), "");
         assert_eq!(lacks(&[(1, "")]), "2 of 3 replicas have not started");
-        assert_eq!(lacks(&[(1, ""), (2, "catching up")]), "1 of 3 replicas have not started, 1 replicas in trouble");
+        assert_eq!(lacks(&[(1, ""), (2, "catching up")]), "1 of 3 replicas have not started, 1 replicas unhealthy");
         let nodes = |replicas| Nodes::from([(NODE, Ok(status(replicas)))]);
         assert!(super::serves(&map, &nodes(&[(1, ""), (2, ""), (3, "")])) && !super::serves(&map, &nodes(&[(1, "")])));
         assert!(!super::serves(&map, &Nodes::from([(NODE, Err("no answer".into()))])));

@@ -31,25 +31,25 @@ const FORM_LIMIT: Duration = Duration::from_secs(60);
 /// How long all replicas may take to be equal after the run.
 const SETTLE_LIMIT: Duration = Duration::from_secs(60);
 
-/// Shows what Stoa is for.
+/// Run a ranking workload through a zone failure.
 #[derive(Debug, Args)]
 pub struct DemoCommand {
-    /// How long the ranking workload runs; the zone is killed half way.
+    /// Duration of the ranking workload. One zone is killed halfway through.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(12..=3_600))]
     seconds: u64,
-    /// Requests a second, on a schedule that does not wait for answers.
+    /// Requests per second, sent on a fixed schedule (open loop).
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..=20_000))]
     rate: u64,
-    /// Partitions of the cluster.
+    /// Number of partitions.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u64).range(1..=256))]
     partitions: u64,
-    /// A directory with another catalog and other data, in the form of the repository's `demo`.
+    /// Directory with a custom catalog and data, laid out like `examples/demo` in the repository.
     #[arg(long)]
     data: Option<PathBuf>,
     /// Print one JSON object instead of the table.
     #[arg(long)]
     json: bool,
-    /// Keep the cluster's files, and say where they are.
+    /// Keep the cluster's files and print their location.
     #[arg(long)]
     keep: bool,
 }
@@ -108,17 +108,17 @@ impl DemoCommand {
         let writers = Writers::start(&clients, truth.clone()).await?;
         let workload = Workload::start(&clients, truth.clone(), phases, self.rate, self.seconds).await?;
         progress(&format!(
-            "{} requests/s: one household and 100 candidate products each, {} features a row",
+            "{} requests/s: one household and 100 candidate products each, {} features per row",
             self.rate,
             truth.features()
         ));
         sleep_until(phases.loss).await;
-        progress(&format!("zone {LOST_ZONE} is gone: kill -9 of its processes"));
+        progress(&format!("killing all nodes in zone {LOST_ZONE} (kill -9)"));
         let killed = RealClock.boot();
         cluster.kill_zone(LOST_ZONE).await?;
         let gone = RealClock.boot();
         sleep_until(phases.back).await;
-        progress(&format!("zone {LOST_ZONE} starts again"));
+        progress(&format!("restarting zone {LOST_ZONE}"));
         cluster.start_zone(LOST_ZONE)?;
         workload.finish(&mut report).await?;
         let acknowledged = writers.finish(killed, gone, &mut report).await;

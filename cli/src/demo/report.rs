@@ -143,7 +143,7 @@ impl Report {
             "max ms",
         ]);
         let ms = |us: u64| format!("{:.2}", us as f64 / 1_000.0);
-        let names = ["before the loss", "one zone gone", "after its return"];
+        let names = ["before zone loss", "one zone down", "after recovery"];
         for (name, phase) in names.iter().zip(&self.phases).chain([(&"whole run", &self.whole)]) {
             latencies.add_row([
                 (*name).to_owned(),
@@ -177,7 +177,7 @@ impl Report {
             &format!("{}, {} wrong", self.values_checked, self.values_wrong),
         ]);
         facts.add_row(["writes", &format!("{} acknowledged, {} failed", self.writes_acknowledged, self.writes_failed)]);
-        facts.add_row(["every partition took writes again", &resumed]);
+        facts.add_row(["writes resumed on all partitions", &resumed]);
         facts.add_row(["digests", &digests]);
         let mut out = format!("{latencies}\n{facts}");
         self.failures.iter().for_each(|failure| out += &format!("\nfailed {failure}"));

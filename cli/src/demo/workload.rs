@@ -128,14 +128,14 @@ impl Workload {
 
     /// Waits for the last answer and adds everything up. A request that has no outcome at all has failed.
     pub async fn finish(self, report: &mut Report) -> anyhow::Result<()> {
-        let tally = self.tally.await?.context("the demo lost count of its requests")?;
+        let tally = self.tally.await?.context("failed to collect the demo's request results")?;
         let TallyReport { ended, failed, failures, checked, wrong, hedges } = tally.report;
         let missing = self.expected.saturating_sub(ended);
         report.reads_total = self.expected;
         report.reads_failed = failed + missing;
         report.failures = failures;
         if missing > 0 {
-            report.failures.push(format!("{missing} requests were never sent, or came to no end"));
+            report.failures.push(format!("{missing} requests were never sent or did not complete"));
         }
         report.values_checked += checked;
         report.values_wrong += wrong;
@@ -207,7 +207,7 @@ async fn one(view: &View<QuicTransport>, truth: &Truth, number: u64, scheduled: 
                 outcome.failure =
                     Some(format!("{unavailable} values were unavailable after {:?}", ended.since(called)));
             } else if ended.since(called) > DEADLINE {
-                outcome.failure = Some(format!("the answer came after {:?}, beyond its deadline", ended.since(called)));
+                outcome.failure = Some(format!("deadline exceeded: the response took {:?}", ended.since(called)));
             }
             if number.is_multiple_of(CHECK_EVERY) && unavailable == 0 {
                 match truth.compare(&request, &answer) {

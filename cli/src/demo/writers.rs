@@ -47,7 +47,9 @@ impl Writers {
         let stop = Arc::new(AtomicBool::new(false));
         let (group, rows) = truth.written();
         let map = clients[0].map();
-        let set = map.set(group.set).ok_or_else(|| anyhow::anyhow!("the map has no set {}", group.set))?;
+        let set = map
+            .set(group.set)
+            .ok_or_else(|| anyhow::anyhow!("partition set {} is not in the cluster map", group.set))?;
         let types = group.entity.key_types();
         let mut parts: BTreeMap<PartitionId, Vec<KeyAndValues>> = BTreeMap::new();
         for (key, values) in rows {
@@ -60,7 +62,7 @@ impl Writers {
         }
         if parts.len() != set.partitions.len() {
             anyhow::bail!(
-                "only {} of {} partitions have rows to write; ask for fewer",
+                "only {} of {} partitions have rows to write; reduce --partitions",
                 parts.len(),
                 set.partitions.len()
             );

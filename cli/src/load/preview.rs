@@ -54,7 +54,7 @@ pub(super) fn text(group: &FeatureGroup, files: &[Previewed]) -> String {
             lines.push(table(group, file).to_string());
             let missing = missing(group, file);
             if !missing.is_empty() {
-                lines.push(format!("not in the file, and left as they are: {}", missing.join(", ")));
+                lines.push(format!("not in the file, left unchanged: {}", missing.join(", ")));
             }
         }
         report::tell_dry(&file.ended, &mut lines);
@@ -66,7 +66,7 @@ pub(super) fn text(group: &FeatureGroup, files: &[Previewed]) -> String {
 fn table(group: &FeatureGroup, file: &Previewed) -> Table {
     let mut table = Table::new();
     table.load_style(UTF8_FULL_CONDENSED).set_content_arrangement(ContentArrangement::Dynamic);
-    let mut header = vec!["column of the file".to_owned(), "is".into(), "type".into(), "read with".into()];
+    let mut header = vec!["file column".to_owned(), "maps to".into(), "type".into(), "read with".into()];
     header.extend(file.rows.iter().map(|row| format!("line {}", row.line)));
     table.set_header(header);
     let keys: Vec<Vec<KeyValue>> = file.rows.iter().map(|row| keys_of(group, row)).collect();

@@ -76,10 +76,10 @@ fn tell_file(report: &LoadReport, lines: &mut Vec<String>) {
     lines.extend(report.bad.iter().map(|bad| format!("line {}: {}", bad.line, bad.reason)));
     let more = report.rows_bad - report.bad.len() as u64;
     if more > 0 {
-        lines.push(format!("… and {more} more bad rows"));
+        lines.push(format!("… and {more} more invalid rows"));
     }
     if !report.ignored_columns.is_empty() {
-        lines.push(format!("columns not read: {}", report.ignored_columns.join(", ")));
+        lines.push(format!("ignored columns: {}", report.ignored_columns.join(", ")));
     }
 }
 
@@ -91,7 +91,7 @@ pub(super) fn tell_dry(load: &Ended, lines: &mut Vec<String>) {
         return;
     }
     tell_file(&load.report, lines);
-    let parts = [(fates.expired, "expired"), (*rows_bad, "refused")];
+    let parts = [(fates.expired, "expired"), (*rows_bad, "rejected")];
     let others = parts.iter().filter(|(rows, _)| *rows > 0).map(|(rows, what)| format!(", {rows} {what}"));
     let others: String = others.collect();
     lines
@@ -106,9 +106,9 @@ fn became(report: &LoadReport) -> String {
     let parts = [
         (repeated, "unchanged"),
         (fates.unchanged - repeated, "older"),
-        (fates.deleted, "kept out by a delete"),
+        (fates.deleted, "superseded by a delete"),
         (fates.expired, "expired"),
-        (report.rows_bad, "refused"),
+        (report.rows_bad, "rejected"),
         (report.rows_read.saturating_sub(report.rows_acknowledged + report.rows_bad), "not written"),
     ];
     let others = parts.iter().filter(|(rows, _)| *rows > 0).map(|(rows, what)| format!(", {rows} {what}"));
@@ -120,23 +120,25 @@ fn remarks(report: &LoadReport) -> Vec<String> {
     let (fates, mut said) = (&report.fates, Vec::new());
     if report.was_loaded_before() {
         let when = report.began_us.map_or(String::new(), |began_us| format!(", on {}", time_text(began_us)));
-        said.push(format!("this file was loaded before{when}: newer values stand. --name NAME loads it anew"));
+        said.push(format!(
+            "this file was loaded before{when}: newer values are kept. Use --name NAME to load it again"
+        ));
     } else if report.rows_before > 0 {
         let when =
             report.began_us.map_or(String::new(), |began_us| format!(", which began on {}", time_text(began_us)));
-        said.push(format!("{} rows had been written by an earlier run of this load{when}", report.rows_before));
+        said.push(format!("{} rows were written by an earlier run of this load{when}", report.rows_before));
     } else if fates.unchanged > 0 {
-        said.push("older: for these keys there are rows with newer event times".to_owned());
+        said.push("older: these keys already have rows with newer event times".to_owned());
     }
     if let Some(until_us) = fates.deleted_until_us {
         let until = time_text(until_us);
         said.push(format!(
-            "kept out by a delete: until {until}, only events that are newer than it bring such a row back"
+            "superseded by a delete: until {until}, only events newer than the delete can restore these rows"
         ));
     }
     if fates.expired > 0 {
         said.push(
-            "expired: these event times are longer ago than rows of the group live (ttl), so no read shows the values"
+            "expired: these event times are older than the feature group's ttl, so reads do not return the values"
                 .to_owned(),
         );
     }
@@ -155,12 +157,13 @@ fn warning(report: &LoadReport) -> Option<&'static str> {
     }
     // The most frequent reason is the likely one.
     let reasons = [
-        (*rows_bad, "no row of the file can be read: they were refused, for the reasons above"),
+        (*rows_bad, "no rows from the file are readable: they were rejected; see the errors above"),
         (
             fates.expired,
-            "no row of the file can be read: their event times are too old. Is their column the right one, and its unit?",
+            "no rows from the file are readable: their event times are too old. Check the event time column and \
+             its unit",
         ),
-        (fates.deleted, "no row of the file can be read: their keys were deleted later than the event times say"),
+        (fates.deleted, "no rows from the file are readable: their keys were deleted at a later event time"),
     ];
     reasons.into_iter().max_by_key(|(rows, _)| *rows).filter(|(rows, _)| *rows > 0).map(|(_, why)| why)
 }

@@ -24,27 +24,27 @@ const DEV_LOOKS: Duration = Duration::from_millis(50);
 /// How to find the cluster, and as whom.
 #[derive(Debug, Clone, Args)]
 pub struct Connect {
-    /// Nodes to make first contact with, IP:PORT or NAME:PORT; any of them will do. [default: those of `stoa dev` in this directory, else
-    /// 127.0.0.1:7001]
+    /// Seed nodes, as IP:PORT or NAME:PORT; one reachable node is enough. [default: from `stoa dev` in this directory,
+    /// otherwise 127.0.0.1:7001]
     #[arg(long, env = "STOA_SEEDS", value_delimiter = ',')]
     pub seeds: Vec<Address>,
-    /// The zone that this command runs in: replicas there are read first.
+    /// Zone that this command runs in. Reads prefer replicas in this zone.
     #[arg(long, env = "STOA_ZONE", default_value = "")]
     pub zone: String,
-    /// The directory with ca.pem, client-PRINCIPAL.pem and client-PRINCIPAL.key. [default: that of `stoa dev` in this directory,
-    /// else certs]
+    /// Directory with ca.pem, client-PRINCIPAL.pem and client-PRINCIPAL.key. [default: from `stoa dev` in this
+    /// directory, otherwise certs]
     #[arg(long, env = "STOA_CERTS")]
     pub certs: Option<PathBuf>,
     /// The principal whose certificate is used.
     #[arg(long, env = "STOA_PRINCIPAL", default_value = "admin")]
     pub principal: String,
-    /// The project on whose behalf the command asks.
+    /// Project to make requests on behalf of.
     #[arg(long, env = "STOA_PROJECT", default_value = "")]
     pub project: String,
-    /// A key, as `stoa key create` prints it: the command has its rights, and no others.
+    /// API key from `stoa key create`. The command has only this key's permissions.
     #[arg(long, env = "STOA_API_KEY", hide_env_values = true, value_name = "KEY")]
     pub api_key: Option<String>,
-    /// An OpenID Connect token: the command has the rights of its user and groups, and no others.
+    /// OpenID Connect token. The command has only the permissions of the token's user and groups.
     #[arg(long, env = "STOA_TOKEN", hide_env_values = true, conflicts_with = "api_key")]
     pub token: Option<String>,
 }
@@ -53,16 +53,22 @@ impl Connect {
     /// Makes first contact.
     pub async fn client(&self) -> anyhow::Result<Client<QuicTransport>> {
         let found = self.find(Path::new(dev::DIR))?;
-        let credentials = stoa_client::credentials(&found.certs, &self.principal).with_context(|| match found.certs.exists() {
-            true => "reading the certificates (--certs, --principal)",
-            false => "reading the certificates (--certs, --principal); `stoa dev` starts a cluster that needs none to be named",
-        })?;
+        let credentials =
+            stoa_client::credentials(&found.certs, &self.principal).with_context(|| match found.certs.exists() {
+                true => "reading the certificates (--certs, --principal)",
+                false => {
+                    "reading the certificates (--certs, --principal); `stoa dev` starts a local cluster that needs \
+             neither option"
+                }
+            })?;
         if found.is_dev && self.seeds.is_empty() {
             wait_for_dev(&found.seeds).await?;
         }
         let (seeds, zone, project) = (found.seeds.clone(), &found.zone, &self.project);
         let client = match &self.api_key {
-            Some(key) if !key.starts_with(KEY_MARK) => bail!("the key (--api-key) is none: one begins with {KEY_MARK}"),
+            Some(key) if !key.starts_with(KEY_MARK) => {
+                bail!("invalid API key (--api-key): it must start with {KEY_MARK}")
+            }
             Some(key) => Client::connect_with_key(seeds, zone, project, credentials, key).await,
             None => Client::connect_to(seeds, zone, project, credentials).await,
         };
@@ -70,7 +76,7 @@ impl Connect {
             client.set_token(token);
         }
         client.with_context(|| match found.is_dev {
-            true => format!("connecting to the cluster in {}; `stoa dev` starts it", dev::DIR),
+            true => format!("connecting to the cluster in {}; start it with `stoa dev`", dev::DIR),
             false => {
                 let seeds: Vec<String> = found.seeds.iter().map(ToString::to_string).collect();
                 format!("connecting to {} (--seeds)", seeds.join(", "))
@@ -87,7 +93,7 @@ impl Connect {
         if seeds.is_empty() {
             match &place {
                 Some(place) => seeds = place.seeds().into_iter().map(Address::from).collect(),
-                None => seeds.push(SEED.parse().context("the usual address")?),
+                None => seeds.push(SEED.parse().context("parsing the default seed address")?),
             }
         }
         if let (Some(place), true) = (&place, zone.is_empty()) {
@@ -102,7 +108,7 @@ async fn wait_for_dev(seeds: &[Address]) -> anyhow::Result<()> {
     let start = RealClock.boot();
     while seeds.iter().filter_map(Address::socket).all(nobody_listens) {
         if RealClock.boot().since(start) > DEV_STARTS {
-            bail!("the cluster in {} does not run; `stoa dev` starts it, in another terminal", dev::DIR);
+            bail!("the cluster in {} is not running; start it with `stoa dev` in another terminal", dev::DIR);
         }
         tokio::time::sleep(DEV_LOOKS).await;
     }
@@ -175,6 +181,6 @@ mod tests {
         drop(socket);
         assert!(nobody_listens(addr));
         let refusal = wait_for_dev(&[addr.into()]).await.unwrap_err().to_string();
-        assert!(refusal.contains("`stoa dev` starts it"), "{refusal}");
+        assert!(refusal.contains("start it with `stoa dev`"), "{refusal}");
     }
 }

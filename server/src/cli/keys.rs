@@ -6,10 +6,10 @@ use stoa_protocol::calendar::DAY_US;
 use stoa_protocol::{KeyColumn, KeyType, KeyValue};
 
 /// How keys are given, for the help of commands that take some.
-pub const KEYS_HELP: &str = "Keys are given as NAME=VALUE. Several values, divided by commas, are several rows; a key column with one value has it \
-in all of them. A value with a comma stands in double quotes, as in CSV, and a quote in it is written twice; the whole argument \
-then stands in single quotes, which the shell takes away. Dates are written as 2026-12-24, timestamps as 2026-11-30T17:05:00Z, \
-binary keys as hexadecimal digits.";
+pub const KEYS_HELP: &str = "Entity keys, as NAME=VALUE. Comma-separated values select multiple rows; a single value \
+    applies to all rows. Put a value that contains a comma in double quotes, doubling any \
+    quotes inside it as in CSV, and single-quote the whole argument for the shell. Write dates \
+    as 2026-12-24, timestamps as 2026-11-30T17:05:00Z and binary keys in hexadecimal.";
 
 /// 9999-12-31, in days since 1970. No file has a day beyond, but the digits of dates: 20261224.
 const LAST_DAY: i64 = 2_932_896;
@@ -45,12 +45,12 @@ pub fn parse_keys(of: &str, keys: &[KeyColumn], arguments: &[String]) -> anyhow:
         }
     }
     if let Some(missing) = keys.iter().find(|key| !columns.iter().any(|(name, _)| *name == key.name)) {
-        bail!("{0} is missing: {of} is read by {1}; add {0}=…", missing.name, known());
+        bail!("{0} is missing: {of} requires key columns {1}; add {0}=…", missing.name, known());
     }
     let count = columns.iter().map(|(_, values)| values.len()).max().unwrap_or(0);
     if let Some((name, values)) = columns.iter().find(|(_, values)| values.len() != 1 && values.len() != count) {
         bail!(
-            "key column {name} has {} values, and another has {count}: give one for all, or one for each",
+            "key column {name} has {} values, and another has {count}: specify a single value or one per row",
             values.len()
         );
     }
@@ -108,7 +108,9 @@ pub fn parse_key(ty: KeyType, text: &str) -> anyhow::Result<KeyValue> {
                 digits => stoa_files::digits_us(digits).filter(|us| us % DAY_US == 0).map(|us| us / DAY_US),
             };
             let days = days.and_then(|days| i32::try_from(days).ok());
-            return days.map(KeyValue::Date).with_context(|| format!("{text} is no date, such as 20261224"));
+            return days
+                .map(KeyValue::Date)
+                .with_context(|| format!("{text} is not a valid date; expected a date such as 20261224"));
         }
         (KeyType::Timestamp, Ok(number)) => {
             let digits = stoa_files::digits_us(number).filter(|_| number >= FIRST_DIGITS);
@@ -116,7 +118,7 @@ pub fn parse_key(ty: KeyType, text: &str) -> anyhow::Result<KeyValue> {
         }
         _ => {}
     }
-    ensure!(!text.is_empty(), "a value is missing; give one of type {ty}");
+    ensure!(!text.is_empty(), "a value is missing; expected type {ty}");
     stoa_files::parse_key(ty, text).map_err(anyhow::Error::msg)
 }
 
@@ -172,7 +174,10 @@ mod tests {
         ] {
             assert_eq!(shown(ty, text), Ok(wanted.to_owned()), "{ty} {text}");
         }
-        assert_eq!(shown(KeyType::Date, "20261324"), Err("20261324 is no date, such as 20261224".into()));
+        assert_eq!(
+            shown(KeyType::Date, "20261324"),
+            Err("20261324 is not a valid date; expected a date such as 20261224".into())
+        );
     }
 
     #[test]
@@ -180,7 +185,7 @@ mod tests {
         for (arguments, wanted) in [
             (&["name"][..], "\"name\" is not NAME=VALUE; the key columns of the view are name String, day Date"),
             (&["user=1"], "the view has no key column user; its key columns are name String, day Date"),
-            (&["name=a"], "day is missing: the view is read by name String, day Date; add day=…"),
+            (&["name=a"], "day is missing: the view requires key columns name String, day Date; add day=…"),
             (&["name=a,b,c", "day=1,2"], "key column day has 2 values, and another has 3"),
             (&["name=a", "day=soon"], "key column day: \"soon\" is not"),
             (&["name=a", "day="], "key column day: a value is missing"),

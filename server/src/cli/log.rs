@@ -55,7 +55,7 @@ impl Shared {
                 (std::mem::take(&mut state.waiting), std::mem::take(&mut state.dropped))
             };
             if dropped > 0 {
-                let text = format!("{dropped} lines are missing here: standard error was not read\n");
+                let text = format!("{dropped} log lines dropped: standard error was not being read\n");
                 lines.push_back(text.into_bytes());
             }
             for line in lines {
@@ -160,7 +160,7 @@ mod tests {
         let kept = text.lines().filter(|line| line.starts_with('x')).count();
         let dropped: Vec<usize> = text
             .lines()
-            .filter_map(|line| line.strip_suffix(" lines are missing here: standard error was not read")?.parse().ok())
+            .filter_map(|line| line.strip_suffix(" log lines dropped: standard error was not being read")?.parse().ok())
             .collect();
         assert!(kept * 1_000 <= 2 * BYTES_MAX, "{kept} lines were kept");
         assert_eq!(kept + dropped.iter().sum::<usize>(), LINES, "{dropped:?}");

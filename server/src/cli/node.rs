@@ -9,14 +9,13 @@ use stoa_env::{Clock, QuicTransport, RealClock, Transport};
 use crate::config::Config;
 use crate::machine::RealNode;
 
-/// Runs a node until it is told to stop (SIGTERM, SIGINT) or cannot go on.
+/// Run a node until SIGTERM, SIGINT or a fatal error.
 #[derive(Debug, Args)]
 pub struct NodeCommand {
-    /// The node's configuration.
+    /// Path to the node's configuration file.
     #[arg(long)]
     config: PathBuf,
-    /// End at once when standard input ends: for a program that starts nodes and must not leave them behind, however it
-    /// ends itself.
+    /// Exit immediately when standard input closes, so that the node does not outlive its parent process.
     #[arg(long, hide = true)]
     end_with_stdin: bool,
 }
@@ -67,7 +66,7 @@ async fn run<T: Transport>(
     over: impl FnOnce(&Config, QuicTransport) -> anyhow::Result<T>,
 ) -> anyhow::Result<u8> {
     let node = RealNode::start(&config, clock, over).await?;
-    tracing::info!(node = config.node.0, zone = config.zone, listen = %config.listen, "the node serves");
+    tracing::info!(node = config.node.0, zone = config.zone, listen = %config.listen, "node is serving");
     let mut term = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
     let fatal = tokio::select! {
         biased;

@@ -86,8 +86,10 @@ impl Truth {
         let mut columns = Vec::new();
         for column in &plan.columns {
             let planned = &plan.groups[column.group];
-            let group =
-                groups.iter().position(|g| g.id == planned.id).context("a group of the view that no file is for")?;
+            let group = groups
+                .iter()
+                .position(|g| g.id == planned.id)
+                .context("the view uses a feature group that has no data file")?;
             columns.push(Column { group, feature: usize::from(planned.features[column.place]) });
         }
         let ids = |at: usize| -> anyhow::Result<Vec<i64>> {
@@ -123,7 +125,7 @@ impl Truth {
 
     /// Compares every value of an answer with the files; counts those compared and those that differ.
     pub fn compare(&self, request: &Request, answer: &ViewAnswer) -> anyhow::Result<(u64, u64)> {
-        anyhow::ensure!(answer.columns().len() == self.columns.len(), "an answer has other columns than the view");
+        anyhow::ensure!(answer.columns().len() == self.columns.len(), "the response columns do not match the view");
         let (mut checked, mut wrong) = (0, 0);
         for (column, truth) in answer.columns().zip(&self.columns) {
             for (row, product) in request.products.iter().enumerate() {
@@ -153,7 +155,7 @@ impl Truth {
         for client in clients {
             let view = client.view(VIEW).await?;
             let group = view.plan().groups.iter().position(|group| group.id == written.id);
-            let group = group.context("the view does not read the group that was written")?;
+            let group = group.context("the view does not read the feature group that was written")?;
             for rows_written in acknowledged.chunks(ROWS_OF_READ) {
                 let mut rows = Rows::new(&VIEW_KEYS);
                 for row in rows_written {
@@ -201,7 +203,7 @@ fn ints(group: &FeatureGroup, key: &[u8]) -> anyhow::Result<Vec<i64>> {
         .into_iter()
         .map(|value| match value {
             KeyValue::Int(v) => Ok(v),
-            other => anyhow::bail!("the demo's keys are integers, and {} has {other}", group.full_name()),
+            other => anyhow::bail!("demo keys must be integers, but {} has {other}", group.full_name()),
         })
         .collect()
 }

@@ -51,8 +51,9 @@ impl Place {
             return Ok(None);
         }
         let nodes = (1..=ZONES.len()).map(|node| Config::load(config_file(dir, node))).collect::<Result<_, _>>();
-        let nodes =
-            nodes.with_context(|| format!("the cluster in {}; `stoa dev --fresh` begins anew", dir.display()))?;
+        let nodes = nodes.with_context(|| {
+            format!("opening the cluster in {}; `stoa dev --fresh` starts from scratch", dir.display())
+        })?;
         Ok(Some(Self { dir: dir.to_owned(), nodes }))
     }
 
@@ -60,7 +61,10 @@ impl Place {
     pub fn create(dir: &Path) -> anyhow::Result<Self> {
         let foreign = [config_file(dir, 1), certs(dir)].into_iter().find(|path| path.exists());
         if let Some(foreign) = foreign {
-            bail!("{} is there and was not made by `stoa dev`; name an empty directory with --dir", foreign.display());
+            bail!(
+                "{} already exists and was not created by `stoa dev`; specify an empty directory with --dir",
+                foreign.display()
+            );
         }
         let addrs = addresses()?;
         let cluster = ClusterId(OsEntropy.next_u128());
@@ -85,7 +89,7 @@ impl Place {
             write(dir, &[(&format!("node-{node}.yaml"), &text)])?;
         }
         write(dir, &[(MARK, "")])?;
-        Self::open(dir)?.context("the configurations were written just now")
+        Self::open(dir)?.context("cannot find the newly written node configurations")
     }
 
     /// Removes the cluster that `stoa dev` has made in `dir`, and nothing else.
@@ -178,7 +182,7 @@ mod tests {
         std::fs::write(dir.path().join("certs/ca.key"), "a secret").unwrap();
         Place::clear(dir.path()).unwrap();
         let refusal = Place::create(dir.path()).unwrap_err().to_string();
-        assert!(refusal.contains("was not made by `stoa dev`"), "{refusal}");
+        assert!(refusal.contains("was not created by `stoa dev`"), "{refusal}");
         assert_eq!(std::fs::read(dir.path().join("certs/ca.key")).unwrap(), b"a secret");
     }
 
