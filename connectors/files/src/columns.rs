@@ -124,16 +124,16 @@ impl Columns {
                 found: join(columns.names.iter().map(String::as_str)),
                 hint: match near(name, names.strange()) {
                     _ if columns.left_out.iter().any(|other| plain(other) == plain(name)) => {
-                        format!("; pandas left out {name}, an index that only counts: write the file with index=True")
+                        format!("; pandas omitted {name} because it is a range index: write the file with index=True")
                     }
-                    Some(near) => format!(". If it is {near}, say so with --map \"{near}={name}\""),
+                    Some(near) => format!(". If you meant {near}, use --map \"{near}={name}\""),
                     // Whoever calls a value of the first row a name would lose that row.
                     None if !has_header => format!(
-                        ". None of them is a name of {}: if they are values, the file has no header, and needs one (Spark writes it with \
-                         header=true); if one of them is {name}, say so with --map \"COLUMN={name}\"",
+                        ". None of them is a column of {}: if they are values, the file has no header and needs one \
+                         (in Spark, set header=true); if one of them is {name}, use --map \"COLUMN={name}\"",
                         group.full_name()
                     ),
-                    None => format!(". If it is one of them, say so with --map \"COLUMN={name}\""),
+                    None => format!(". If it is one of them, use --map \"COLUMN={name}\""),
                 },
             })
         };
@@ -172,7 +172,7 @@ impl Columns {
         if options.unknown_columns == UnknownColumns::Refuse && unknown().next().is_some() {
             let instead = |name: &str| options.map.iter().find(|map| plain(&map.name) == plain(name));
             let told = unknown().enumerate().map(|(nth, at)| match (&columns.names[at], instead(&columns.names[at])) {
-                (name, Some(map)) => format!("{name} (--map gives that name to {})", map.column),
+                (name, Some(map)) => format!("{name} (--map assigns that name to {})", map.column),
                 (name, None) if nth < MEANT_MAX => format!("{name}{}", meant(name, names_of(group))),
                 (name, None) => name.clone(),
             });
@@ -192,7 +192,7 @@ impl Columns {
             });
         }
         let ignored = unused().map(|at| match columns.names[at].trim() {
-            "" => format!("column {} (without a name)", at + 1),
+            "" => format!("column {} (unnamed)", at + 1),
             _ => name_of(at),
         });
         let resolved = Self { keys, event_time, event_time_unit, features, ignored: ignored.collect() };

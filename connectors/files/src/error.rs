@@ -19,7 +19,7 @@ pub enum LoadError {
         reason: std::io::Error,
     },
     /// The file is of no kind that can be loaded.
-    #[error("{path}: this is {what}, and a feature file is CSV or Parquet; {instead}")]
+    #[error("{path}: expected CSV or Parquet, but this is {what}; {instead}")]
     Kind {
         /// The file.
         path: PathBuf,
@@ -51,7 +51,7 @@ pub enum LoadError {
         columns: String,
     },
     /// The file is empty, cut off, damaged, or not what its extension says.
-    #[error("{path}: not a whole {kind} file: {why}")]
+    #[error("{path}: truncated or invalid {kind} file: {why}")]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -89,7 +89,7 @@ pub enum LoadError {
         problem: UnitProblem,
     },
     /// The file is not the one that was opened.
-    #[error("{path}: the file was changed while it was loaded; load it again")]
+    #[error("{path}: the file changed during the load; load it again")]
     Changed {
         /// The file.
         path: PathBuf,
@@ -109,7 +109,7 @@ pub enum LoadError {
         hint: String,
     },
     /// A column may be several things of the group, or a thing of the group several columns.
-    #[error("{path}: {what}; say which it is with --map \"{column}={name}\"")]
+    #[error("{path}: {what}; choose one with --map \"{column}={name}\"")]
     UnclearColumn {
         /// The file.
         path: PathBuf,
@@ -146,8 +146,8 @@ pub enum LoadError {
     },
     /// The file has columns that the group does not know.
     #[error(
-        "{path}: {group} has no columns {columns}; it has {known}. Say what they are with --map \"COLUMN=NAME\", or pass over them \
-         with --ignore-unknown"
+        "{path}: {group} has no columns {columns}; its columns are {known}. Map the unknown columns with --map \
+         \"COLUMN=NAME\", or ignore them with --ignore-unknown"
     )]
     UnknownColumns {
         /// The file.
@@ -160,7 +160,7 @@ pub enum LoadError {
         known: String,
     },
     /// The file has none of the group's features.
-    #[error("{path}: the file has no feature of {group}; its features are {known}")]
+    #[error("{path}: the file contains no features of {group}; expected at least one of: {known}")]
     NoFeatures {
         /// The file.
         path: PathBuf,
@@ -170,7 +170,7 @@ pub enum LoadError {
         known: String,
     },
     /// A column that the load needs stands in the file twice.
-    #[error("{path}: the column {column} stands in the file twice; keep one")]
+    #[error("{path}: column {column} appears twice in the file; remove the duplicate")]
     DuplicateColumn {
         /// The file.
         path: PathBuf,
@@ -178,7 +178,7 @@ pub enum LoadError {
         column: String,
     },
     /// A column's type does not hold the values of its feature.
-    #[error("{path}: column {column} is {found}, and {wanted} is wanted; it may be {allowed}")]
+    #[error("{path}: column {column} is {found}, expected {wanted}; accepted input: {allowed}")]
     ColumnType {
         /// The file.
         path: PathBuf,
@@ -192,19 +192,19 @@ pub enum LoadError {
         allowed: String,
     },
     /// A thread of the load panicked: the rest of the file was not read.
-    #[error("the thread that was to {what} stopped by a fault of this program; what it was reading may be damaged")]
+    #[error("internal error: a thread panicked while trying to {what}; the input may be corrupt")]
     Stopped {
         /// What it did.
         what: &'static str,
     },
     /// The operating system gives no thread.
-    #[error("no thread could be started to read the file: {reason}")]
+    #[error("cannot start a thread to read the file: {reason}")]
     Thread {
         /// The operating system's reason.
         reason: std::io::Error,
     },
     /// Rows cannot be sent to partitions.
-    #[error("{group} lies in partition set {wanted}, and the set given is {given} with {partitions} partitions")]
+    #[error("{group} belongs to partition set {wanted}, but got set {given} with {partitions} partitions")]
     Partitions {
         /// The group.
         group: String,

@@ -24,11 +24,11 @@ pub(crate) enum Compression {
 /// First bytes of files that cannot be loaded, what such a file is, and the way out.
 const OTHERS: [(&[u8], &str, &str); 21] = [
     (b"PARE", "an encrypted Parquet file", "write it without encryption"),
-    (b"BZh", "packed with bzip2", "unpack it with bunzip2, or pack it with gzip or zstd"),
-    (b"\xfd7zXZ\0", "packed with xz", "unpack it with unxz, or pack it with gzip or zstd"),
-    (b"\x04\x22\x4d\x18", "packed with lz4", "unpack it with unlz4, or pack it with gzip or zstd"),
-    (b"\xff\x06\0\0sNaPpY", "packed with snappy", "unpack it, or pack it with gzip or zstd"),
-    (b"7z\xbc\xaf\x27\x1c", "a 7-Zip archive", "unpack it, and load what is in it"),
+    (b"BZh", "a bzip2 file", "decompress it with bunzip2, or compress with gzip or zstd instead"),
+    (b"\xfd7zXZ\0", "an xz file", "decompress it with unxz, or compress with gzip or zstd instead"),
+    (b"\x04\x22\x4d\x18", "an lz4 file", "decompress it with unlz4, or compress with gzip or zstd instead"),
+    (b"\xff\x06\0\0sNaPpY", "a snappy file", "decompress it, or compress with gzip or zstd instead"),
+    (b"7z\xbc\xaf\x27\x1c", "a 7-Zip archive", "extract it and load its contents"),
     (b"\xd0\xcf\x11\xe0", "an old Excel workbook", "save the sheet as CSV UTF-8"),
     (b"Obj\x01", "an Avro file", "write it as Parquet"),
     (b"ORC", "an ORC file", "write it as Parquet"),
@@ -39,11 +39,11 @@ const OTHERS: [(&[u8], &str, &str); 21] = [
     (b"SQLite format 3\0", "an SQLite database", "export the table as CSV"),
     (b"\x80\x04", "a Python pickle", "write it as Parquet"),
     (b"\x80\x05", "a Python pickle", "write it as Parquet"),
-    (b"%PDF", "a PDF document", "load the table it was made of"),
-    (b"<!DOCTYPE", "a web page", "a download probably ended at a login or an error; fetch the file again"),
-    (b"<html", "a web page", "a download probably ended at a login or an error; fetch the file again"),
+    (b"%PDF", "a PDF document", "load the source table instead"),
+    (b"<!DOCTYPE", "a web page", "the download probably returned a login or error page; download the file again"),
+    (b"<html", "a web page", "the download probably returned a login or error page; download the file again"),
     (b"<?xml", "an XML file", "write it as Parquet or CSV"),
-    (b"version https://git-lfs", "a pointer of Git LFS to the file", "fetch the file itself with git lfs pull"),
+    (b"version https://git-lfs", "a Git LFS pointer", "fetch the file itself with git lfs pull"),
 ];
 
 /// As many first bytes as it takes to tell.
@@ -68,12 +68,12 @@ impl Kind {
             packed => packed.unpack(File::open(path).map_err(read)?).and_then(self::head).unwrap_or_default(),
         };
         let other = |what: &str, instead: &str| {
-            let packed = if compression == Compression::None { "" } else { "a packed file with " };
+            let packed = if compression == Compression::None { "" } else { "a compressed file containing " };
             Err(LoadError::Kind { path: path.to_owned(), what: format!("{packed}{what}"), instead: instead.to_owned() })
         };
         let has_lines = has_lines(&inner);
         if inner.starts_with(b"PAR1") && !has_lines {
-            return other("a Parquet file", "unpack it; Parquet has compression of its own");
+            return other("a Parquet file", "decompress it; Parquet has built-in compression");
         }
         if inner.starts_with(b"PK\x03\x04") {
             let has = |part: &[u8]| inner.windows(part.len()).any(|window| window == part);
@@ -82,11 +82,11 @@ impl Kind {
                 false if named(&[".ods"]) || has(b"opendocument.spreadsheet") => {
                     other("an OpenDocument spreadsheet", "save the sheet as CSV")
                 }
-                false => other("a zip archive", "unpack it, and load what is in it"),
+                false => other("a zip archive", "extract it and load its contents"),
             };
         }
         if inner.get(257..262) == Some(b"ustar") {
-            return other("a tar archive", "unpack it, and load what is in it");
+            return other("a tar archive", "extract it and load its contents");
         }
         if inner.get(8..12) == Some(b"DUCK") && !has_lines {
             return other("a DuckDB database", "write the table with COPY … TO 'FILE.parquet'");

@@ -54,9 +54,13 @@ impl TextOptions {
     pub fn parse_unit(text: &str) -> Result<(String, Unit), String> {
         let (column, unit) =
             text.rsplit_once('=').filter(|(column, _)| !column.trim().is_empty()).ok_or_else(|| {
-                format!("{text:?} should be a column of times, = and what its numbers count, such as \"Event Time=ms\"")
+                format!(
+                    "invalid value {text:?}; expected COLUMN=UNIT for a date or timestamp column, such as \"Event \
+                     Time=ms\""
+                )
             })?;
-        let unit = Unit::parse(unit.trim()).map_err(|_| format!("{unit:?} should be s, ms, us, ns or date"))?;
+        let unit =
+            Unit::parse(unit.trim()).map_err(|_| format!("invalid unit {unit:?}; expected s, ms, us, ns or date"))?;
         Ok((column.to_owned(), unit))
     }
 }
@@ -80,7 +84,8 @@ impl FromStr for ColumnMap {
                 Ok(Self { column: column.to_owned(), name: name.trim().to_owned() })
             }
             _ => Err(format!(
-                "{text:?} should be a column of the file, = and a name of the group, such as \"Customer ID=customer_id\""
+                "invalid mapping {text:?}; expected COLUMN=NAME (a file column and its name in the feature group), \
+                 such as \"Customer ID=customer_id\""
             )),
         }
     }
@@ -127,9 +132,11 @@ mod tests {
         let text = TextOptions { units: units.to_vec(), ..TextOptions::default() };
         let units = ["event_time", "a=b", "a"].map(|column| text.unit(column));
         assert_eq!(units, [Some(Unit::Millis), Some(Unit::Date), None]);
-        for (text, wanted) in
-            [("at", "such as \"Event Time=ms\""), ("=ms", "such as"), ("at=min", "\"min\" should be s, ms")]
-        {
+        for (text, wanted) in [
+            ("at", "such as \"Event Time=ms\""),
+            ("=ms", "such as"),
+            ("at=min", "invalid unit \"min\"; expected s, ms"),
+        ] {
             assert!(TextOptions::parse_unit(text).unwrap_err().contains(wanted), "{text}");
         }
         assert_eq!(TextOptions::parse_encoding("latin1"), TextOptions::parse_encoding("CP1252"));

@@ -94,20 +94,20 @@ pub(super) fn check_types(path: &Path, header: &ParquetHeader, columns: &Columns
 /// The file types of which values can be ones of a type, in words.
 fn allowed(ty: FeatureType) -> String {
     match ty {
-        FeatureType::Bool => "a boolean, numbers 0 and 1, or text".into(),
+        FeatureType::Bool => "booleans, the numbers 0 and 1, or strings".into(),
         FeatureType::Int8 | FeatureType::Int16 | FeatureType::Int32 | FeatureType::Int64 => {
-            "integers, floats and decimals that are whole numbers, or text".into()
+            "integers, floats and decimals with no fractional part, or strings".into()
         }
-        FeatureType::Float32 | FeatureType::Float64 => "numbers of any type, or text".into(),
+        FeatureType::Float32 | FeatureType::Float64 => "numbers of any type, or strings".into(),
         FeatureType::Decimal128 { scale } => {
-            format!("numbers of any type with up to {scale} digits after the point, or text")
+            format!("numbers of any type with up to {scale} decimal places, or strings")
         }
-        FeatureType::Date => "dates, timestamps at midnight, numbers such as 20240302, or text".into(),
-        FeatureType::Timestamp => "timestamps of any unit, dates, numbers since 1970, or text".into(),
-        FeatureType::String | FeatureType::Json => "text, of any string type; cast it where the file is written".into(),
-        FeatureType::Binary => "bytes, of any binary type".into(),
+        FeatureType::Date => "dates, timestamps at midnight, numbers such as 20240302, or strings".into(),
+        FeatureType::Timestamp => "timestamps of any unit, dates, Unix times, or strings".into(),
+        FeatureType::String | FeatureType::Json => "strings of any type; cast the column when writing the file".into(),
+        FeatureType::Binary => "bytes of any binary type".into(),
         FeatureType::Array(item) => format!("a list of {}", allowed(item.as_feature_type())),
-        FeatureType::FixedArray { items } => format!("a list of {items} numbers each"),
+        FeatureType::FixedArray { items } => format!("a list of {items} numbers per row"),
     }
 }
 
@@ -178,7 +178,7 @@ impl ParquetRows {
         let wanted = self.rows_total.saturating_sub(first_row).min(self.rows_per_chunk);
         if let Some(found) = lengths.into_iter().find(|length| *length != wanted) {
             let (rows, total) = (first_row.min(self.rows_total) + found, self.rows_total);
-            let why = format!("it says that it has {total} rows, and {rows} were found");
+            let why = format!("the metadata declares {total} rows, but {rows} were found");
             return Some(Err(LoadError::Damaged { path: self.path.clone(), kind: "Parquet", why }));
         }
         (wanted > 0).then(|| Ok(self.rows(&arrays, first_row, wanted as usize)))
@@ -287,7 +287,7 @@ fn key_value(ty: KeyType, bytes: &[u8]) -> KeyValue {
         Value::Timestamp(value) => KeyValue::Timestamp(value),
         Value::String(value) => KeyValue::String(value),
         Value::Binary(value) => KeyValue::Binary(value),
-        other => unreachable!("{other:?} is no value of a key of type {ty}"),
+        other => unreachable!("{other:?} is not a key of type {ty}"),
     }
 }
 

@@ -36,7 +36,7 @@ pub(super) fn parts_of(directory: &Path) -> Result<Vec<PartFile>, LoadError> {
     let mut parts = Vec::new();
     collect(directory, 0, &mut parts)?;
     if parts.is_empty() {
-        return Err(refused(directory, "has no files with rows", "give the directory that has the part files"));
+        return Err(refused(directory, "contains no data files", "specify the directory that contains the part files"));
     }
     Ok(parts)
 }
@@ -57,8 +57,8 @@ pub(super) fn check_outside_tables(path: &Path) -> Result<(), LoadError> {
 }
 
 fn of_table(directory: &Path, table: &str) -> LoadError {
-    let what = format!("is a table of {table}, whose log says which of its files still count");
-    refused(directory, &what, "write the table out as plain Parquet")
+    let what = format!("is a table in {table} format, whose log determines which files are current");
+    refused(directory, &what, "export the table as plain Parquet")
 }
 
 fn collect(directory: &Path, depth: usize, parts: &mut Vec<PartFile>) -> Result<(), LoadError> {
@@ -66,7 +66,7 @@ fn collect(directory: &Path, depth: usize, parts: &mut Vec<PartFile>) -> Result<
         return Err(of_table(directory, table));
     }
     if depth > DEPTH_MAX {
-        return Err(refused(directory, "lies too deep", "a link may lead back to its own directory"));
+        return Err(refused(directory, "is nested too deeply", "check for a symbolic link loop"));
     }
     let fail = |reason| LoadError::Read { path: directory.to_owned(), reason };
     let entries: io::Result<Vec<DirEntry>> = fs::read_dir(directory).and_then(Iterator::collect);
@@ -86,7 +86,11 @@ fn collect(directory: &Path, depth: usize, parts: &mut Vec<PartFile>) -> Result<
             parts.push(PartFile::single(&path));
         }
         if parts.len() > PARTS_MAX {
-            return Err(refused(directory, &format!("has more than {PARTS_MAX} files"), "load its folders one by one"));
+            return Err(refused(
+                directory,
+                &format!("has more than {PARTS_MAX} files"),
+                "load its subdirectories separately",
+            ));
         }
     }
     Ok(())
@@ -204,9 +208,9 @@ mod tests {
     #[test]
     fn directories_that_are_no_plain_part_files_are_refused_by_name() {
         for (inside, wanted) in [
-            ("_SUCCESS", "has no files with rows"),
-            ("_delta_log/0.json", "is a table of Delta"),
-            ("t/metadata/v1.metadata.json", "is a table of Iceberg"),
+            ("_SUCCESS", "contains no data files"),
+            ("_delta_log/0.json", "is a table in Delta format"),
+            ("t/metadata/v1.metadata.json", "is a table in Iceberg format"),
         ] {
             let dir = tempfile::tempdir().unwrap();
             write(dir.path(), &[inside]);

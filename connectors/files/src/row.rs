@@ -210,7 +210,7 @@ pub(super) fn check_layout(value: &Value, ty: FeatureType) -> Result<(), String>
         (FeatureType::Int16, Value::Int(v)) => i16::try_from(*v).is_ok(),
         (FeatureType::Int32, Value::Int(v)) => i32::try_from(*v).is_ok(),
         (FeatureType::FixedArray { items }, Value::FixedArray(values)) if values.len() != usize::from(items) => {
-            return Err(format!("{} items where {ty} has {items}", values.len()));
+            return Err(format!("found {} items, but {ty} requires {items}", values.len()));
         }
         (FeatureType::Array(item), Value::Array(items)) => {
             return items.iter().try_for_each(|value| check_layout(value, item.as_feature_type()));
@@ -218,7 +218,7 @@ pub(super) fn check_layout(value: &Value, ty: FeatureType) -> Result<(), String>
         _ => true,
     };
     match value {
-        Value::Int(v) if !fits => Err(format!("{v} is out of the range of {ty}")),
+        Value::Int(v) if !fits => Err(format!("{v} is out of range for {ty}")),
         _ => Ok(()),
     }
 }

@@ -210,7 +210,8 @@ fn a_table_is_the_same_in_every_encoding_and_with_every_line_end() {
     let (_, notes) = load(&latin(&text), TextOptions::default()).unwrap();
     assert_eq!(
         notes,
-        ["the text is not in UTF-8 and is read as Windows-1252, as in \"Köln\" in line 2; --encoding says otherwise"]
+        ["the file is not UTF-8 and is read as Windows-1252, for example \"Köln\" in line 2; use --encoding to \
+             override"]
     );
 }
 
@@ -235,7 +236,7 @@ fn a_table_is_the_same_whatever_divides_and_quotes_its_fields() {
         ("a line for Excel with a tab", format!("sep=\t\n{}", clean.clone().divided_by('\t').text()).into_bytes()),
         ("every field in quotes", clean.written(quoted).into_bytes()),
         ("quotes behind backslashes", clean.written(spark).into_bytes()),
-        ("blanks around fields", blanks.into_bytes()),
+        ("whitespace around fields", blanks.into_bytes()),
         ("a separator at the end of each line", trailing.into_bytes()),
     ]);
 }
@@ -261,7 +262,7 @@ fn what_people_write_around_a_table_is_no_part_of_it() {
         load(format!("Customers\n{text}Total,1327{}\n", ",".repeat(12)).as_bytes(), TextOptions::default()).unwrap();
     assert_eq!(
         notes,
-        ["line 1 above the header not read: \"Customers\"", "line 9 below the rows is none: \"Total, 1327\""]
+        ["skipped line 1 above the header: \"Customers\"", "skipped line 9 below the data rows: \"Total, 1327\""]
     );
     let middle = text.replace("\n2,", "\nTotal,12,,,,,,,,,,,,\n2,");
     assert!(
@@ -446,20 +447,22 @@ fn what_a_file_leaves_open_is_asked_about_and_an_option_answers() {
         (
             "dates",
             slashes.text(),
-            "t.csv: column birthday: line 2: \"01/04/1980\" may be 1 April or 4 January; say --dates day-first or month-first",
+            "t.csv: column birthday: line 2: \"01/04/1980\" could be 1 April or 4 January; specify --dates day-first \
+             or month-first",
             TextOptions { dates: Some(DateOrder::MonthFirst), ..option() },
         ),
         (
             "thousands",
             amounts.divided_by(';').text(),
-            "t.csv: column spent: line 2: \"1.234\" may be 1234 or 1.234; say which with --decimal point or comma",
+            "t.csv: column spent: line 2: \"1.234\" could be 1234 or 1.234; specify --decimal point or comma",
             TextOptions { decimal: Some(DecimalSign::Comma), ..option() },
         ),
         (
             "units",
             clean.clone().with("updated_at", |_| "864000".into()).text(),
-            "t.csv: column updated_at: line 2: the number 864000 is no likely time in any unit: 1970-01-11T00:00:00Z in seconds, \
-             1970-01-01T00:14:24Z in milliseconds; say what the numbers count with --unit \"updated_at=s\", or ms, us, ns or date",
+            "t.csv: column updated_at: line 2: the number 864000 is not a plausible time in any unit: \
+             1970-01-11T00:00:00Z in seconds, 1970-01-01T00:14:24Z in milliseconds; specify the unit with --unit \
+             \"updated_at=s\", or ms, us, ns or date",
             TextOptions { units: vec![("updated_at".into(), stoa_protocol::Unit::Seconds)], ..option() },
         ),
         (
@@ -486,42 +489,42 @@ fn what_cannot_be_read_is_refused_with_its_cause() {
         (
             "a workbook",
             b"PK\x03\x04\x14\0\x06\0[Content_Types].xml".to_vec(),
-            "t.csv: this is an Excel workbook, and a feature file is CSV or Parquet; save the sheet as CSV",
+            "t.csv: expected CSV or Parquet, but this is an Excel workbook; save the sheet as CSV",
         ),
         (
             "day numbers",
             clean.clone().with("birthday", |_| "29280".into()).text().into_bytes(),
-            "reads like a spreadsheet's for the day 1980-02-29",
+            "looks like a spreadsheet serial date for 1980-02-29",
         ),
         (
             "a share",
             clean.clone().with("share", |_| "12%".into()).text().into_bytes(),
-            "line 2: column share: \"12%\" is not a value of type Float32: it may be a share",
+            "line 2: column share: \"12%\" is not a value of type Float32: it could mean a fraction",
         ),
         (
             "an error of a formula",
             text.replace(",12,", ",#DIV/0!,").into_bytes(),
-            "column visits: \"#DIV/0!\" is an error of a spreadsheet",
+            "column visits: \"#DIV/0!\" is a spreadsheet error",
         ),
         (
             "half a visit",
             text.replace(",12,", ",5.5,").into_bytes(),
-            "column visits: \"5.5\" is not a value of type Int32: it is no whole number",
+            "column visits: \"5.5\" is not a value of type Int32: it is not an integer",
         ),
         (
             "an id that was cut",
             text.replace("\n5,", "\n1.23457E+11,").into_bytes(),
-            "reads as if a spreadsheet had cut its digits",
+            "appears to have been rounded by a spreadsheet",
         ),
         (
             "two currencies",
             text.replace("-1234.50", "$5").replace("20.05", "€5").into_bytes(),
-            "it is in €, and the first amount of the column in $",
+            "it is in €, but the first amount in the column is in $",
         ),
         (
             "a zone by name",
             text.replace("2026-11-13T00:00:00Z", "2026-11-13 00:00:00 CET").into_bytes(),
-            "it has the time zone CET",
+            "unsupported time zone CET",
         ),
         (
             "a comma without quotes",
@@ -543,5 +546,5 @@ fn what_cannot_be_read_is_refused_with_its_cause() {
     let semicolons = clean.divided_by(';').text();
     let message = load(semicolons.as_bytes(), TextOptions { delimiter: Some(Delimiter::Comma), ..Default::default() })
         .unwrap_err();
-    assert_eq!(message, "t.csv: the file is divided by semicolons, not by commas; load it without --delimiter");
+    assert_eq!(message, "t.csv: the file is delimited by semicolons, not by commas; load it without --delimiter");
 }

@@ -445,7 +445,7 @@ mod tests {
     fn a_set_without_partitions_or_of_another_group_is_refused() {
         let group = group(&[("a", FeatureType::Int32)]);
         let message = Batcher::new(&group, &[0], &set(0), 10).unwrap_err().to_string();
-        assert!(message.contains("test/g@1 lies in partition set 1, and the set given is 1 with 0 partitions"));
+        assert!(message.contains("test/g@1 belongs to partition set 1, but got set 1 with 0 partitions"));
         let other = PartitionSet { id: PartitionSetId(2), ..set(4) };
         assert!(Batcher::new(&group, &[0], &other, 10).is_err());
     }

@@ -21,7 +21,7 @@ use super::{Acknowledged, Fates, LoadReport, LoadSession, Progress, ReadyBatch};
 /// Partitions that are asked at once what a delete keeps out.
 const ASKED_AT_ONCE: usize = 64;
 
-const FAULT: &str = "its writer stopped by a fault of this program; the log has more";
+const FAULT: &str = "internal error: the partition writer panicked; see the log for details";
 
 /// The first batch of a partition that was not acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -79,16 +79,16 @@ pub enum LoadFailure {
     #[error(transparent)]
     File(#[from] LoadError),
     /// Rows cannot be written, and the load was to abort then. Nothing was written.
-    #[error("{} of {} rows cannot be written, so nothing was; mend them, or load with --on-bad skip", .0.rows_bad, .0.rows_read)]
+    #[error("{} of {} rows are invalid; no rows were written. Fix them or use --on-bad skip", .0.rows_bad, .0.rows_read)]
     BadRows(Box<LoadReport>),
     /// The group cannot be opened. Nothing was written.
     #[error("{0}")]
     Group(WriteError),
     /// Whether an earlier run of the load has begun cannot be said. Nothing was written.
-    #[error("a partition could not be asked whether this load was begun before, so nothing was written: {0}")]
+    #[error("a partition could not be asked whether this load had already started, so nothing was written: {0}")]
     Session(WriteError),
     /// The file could not be read to its end.
-    #[error("{error}. {} rows of it are acknowledged; run the same load again to go on from there", .report.rows_acknowledged)]
+    #[error("{error}. {} rows were acknowledged; run the same load again to resume", .report.rows_acknowledged)]
     Interrupted {
         /// Why.
         error: LoadError,
@@ -97,7 +97,7 @@ pub enum LoadFailure {
     },
     /// A batch was not acknowledged; the error says whether it may have been written. The same load settles it.
     #[error(
-        "batch {sequence} of partition {partition} was not acknowledged: {error}. Run the same load again to go on from there"
+        "batch {sequence} of partition {partition} was not acknowledged: {error}. Run the same load again to resume"
     )]
     Write {
         /// The partition.

@@ -70,7 +70,7 @@ impl<'a> Names<'a> {
             if !self.known.contains(name.as_str()) {
                 let meant = meant(name, self.known.iter().copied());
                 return Err(wrong(format!(
-                    "{} has no {name}{meant}; it has {}",
+                    "{} has no column {name}{meant}; its columns are {}",
                     group.full_name(),
                     join(names_of(group))
                 )));
@@ -92,7 +92,7 @@ impl<'a> Names<'a> {
                 return Err(wrong(format!("the file has {many} column {column}{meant}; its columns are {found}")));
             };
             if self.mapped.insert(name, at).is_some() {
-                return Err(wrong(format!("another column is said to be {name} too")));
+                return Err(wrong(format!("another column is already mapped to {name}")));
             }
             taken.insert(at);
         }
@@ -143,13 +143,10 @@ impl<'a> Names<'a> {
         };
         if let Some(second) = alike.next() {
             let name = names[0];
-            return Err(unclear(
-                format!("the columns {column:?} and {:?} may both be {name}", self.columns[second]),
-                name,
-            ));
+            return Err(unclear(format!("columns {column:?} and {:?} both match {name}", self.columns[second]), name));
         }
         if let Some((one, other)) = self.shared.get(&plain(column)) {
-            return Err(unclear(format!("the column {column:?} may be {one} or {other}"), one));
+            return Err(unclear(format!("column {column:?} matches both {one} and {other}"), one));
         }
         Ok(Some(at))
     }

@@ -55,9 +55,9 @@ fn a_column_may_have_any_of_a_features_names_and_one_that_was_dropped_is_of_no_f
     assert_eq!(columns.ignored, ["b"]);
     assert_eq!(places(&resolve("id store AA", UnknownColumns::Refuse).unwrap()).2, [(0, 2)]);
     let message = resolve("id store b aa", UnknownColumns::Refuse).unwrap_err();
-    assert!(message.contains("has no columns b; it has id, store, a, aa"), "{message}");
+    assert!(message.contains("has no columns b; its columns are id, store, a, aa"), "{message}");
     let message = resolve("id store a aa", UnknownColumns::Refuse).unwrap_err();
-    assert!(message.contains("the column a or aa stands in the file twice"), "{message}");
+    assert!(message.contains("column a or aa appears twice in the file"), "{message}");
 }
 
 #[test]
@@ -90,7 +90,8 @@ fn where_two_columns_or_two_names_would_do_none_is_taken() {
     let one = FeatureGroup::simple(1, "g", &[("id", KeyType::Int64)], &features[..1]);
     let none = options(UnknownColumns::Refuse, &[]);
     let message = resolve_in(&one, &["id", "Unit Price", "UNIT_PRICE"], &none).unwrap_err();
-    let wanted = "the columns \"Unit Price\" and \"UNIT_PRICE\" may both be unit_price; say which it is with --map \"Unit Price=unit_price\"";
+    let wanted = "columns \"Unit Price\" and \"UNIT_PRICE\" both match unit_price; choose one with --map \"Unit \
+         Price=unit_price\"";
     assert!(message.contains(wanted), "{message}");
     let said = options(UnknownColumns::Ignore, &["UNIT_PRICE=unit_price"]);
     assert_eq!(places(&resolve_in(&one, &["id", "Unit Price", "UNIT_PRICE"], &said).unwrap()).2, [(0, 2)]);
@@ -98,7 +99,7 @@ fn where_two_columns_or_two_names_would_do_none_is_taken() {
     two.features[0].aliases.push("price".into());
     two.entity.keys[0].name = "Price".into();
     let message = resolve_in(&two, &["PRICE"], &none).unwrap_err();
-    assert!(message.contains("the column \"PRICE\" may be Price or price; say which"), "{message}");
+    assert!(message.contains("column \"PRICE\" matches both Price and price; choose one"), "{message}");
 }
 
 #[test]
@@ -114,9 +115,9 @@ fn a_unit_is_taken_for_columns_of_times_alone_by_either_name() {
         assert_eq!((columns.event_time_unit, columns.features[1].unit), (said, said));
     }
     for (units, wanted) in [
-        (&["a=ms"][..], "--unit \"a=ms\": that is no column of times; the file has Seen at"),
-        (&["seenat=s"], "--unit \"seenat=s\": that is no column of times (did you mean Seen at?)"),
-        (&["b=s", "Seen at=ms"], "--unit \"Seen at=ms\": the column is said to count s too"),
+        (&["a=ms"][..], "--unit \"a=ms\": not a date or timestamp column; expected one of: Seen at"),
+        (&["seenat=s"], "--unit \"seenat=s\": not a date or timestamp column (did you mean Seen at?)"),
+        (&["b=s", "Seen at=ms"], "--unit \"Seen at=ms\": conflicts with unit s, also specified for this column"),
     ] {
         let message = resolve(units).unwrap_err();
         assert!(message.contains(wanted), "{message}");
@@ -132,19 +133,19 @@ fn a_map_says_what_a_column_is_and_goes_before_its_name() {
     assert_eq!(places(&columns), (vec![0, 1], Some(2), vec![(0, 4), (1, 2)]));
     assert_eq!(columns.ignored, ["a"]);
     for (map, wanted) in [
-        (&["Kunde=ids"][..], "test/g@1 has no ids (did you mean id?); it has id, store, b, a, b"),
+        (&["Kunde=ids"][..], "test/g@1 has no column ids (did you mean id?); its columns are id, store, b, a, b"),
         (
             &["Kunden=id"],
             "the file has no column Kunden (did you mean Kunde?); its columns are Kunde, store, b, a, old a",
         ),
-        (&["Kunde=id", "a=id"], "--map \"a=id\": another column is said to be id too"),
+        (&["Kunde=id", "a=id"], "--map \"a=id\": another column is already mapped to id"),
     ] {
         let message = resolve(map).unwrap_err();
         assert!(message.contains(wanted), "{message}\nshould have\n{wanted}");
     }
     let strict = options(UnknownColumns::Refuse, &["a net=a"]);
     let message = resolve_in(&group(), &["id", "store", "b", "a", "a net"], &strict).unwrap_err();
-    assert!(message.contains("has no columns a (--map gives that name to a net); it has"), "{message}");
+    assert!(message.contains("has no columns a (--map assigns that name to a net); its columns are"), "{message}");
 }
 
 #[test]
@@ -152,7 +153,7 @@ fn columns_that_programs_add_are_passed_over_without_a_question() {
     let names = ["", "id", "store", "b", "__index_level_0__", "a"].map(str::to_owned).to_vec();
     let columns = FileColumns { names, added: [4].into(), ..FileColumns::default() };
     let found = Columns::resolve(Path::new("f"), &columns, &group(), &LoadOptions::new(0)).unwrap();
-    assert_eq!(found.ignored, ["column 1 (without a name)", "__index_level_0__"]);
+    assert_eq!(found.ignored, ["column 1 (unnamed)", "__index_level_0__"]);
     let keyed = FileColumns { added: [1, 2].into(), ..columns };
     assert!(Columns::resolve(Path::new("f"), &keyed, &group(), &LoadOptions::new(0)).is_err());
 }
@@ -161,12 +162,12 @@ fn columns_that_programs_add_are_passed_over_without_a_question() {
 fn wrong_columns_are_named() {
     for (names, wanted) in [
         ("id a b", "key column store is missing; the columns of the file are id, a, b"),
-        ("id shop_store a b", "id, shop_store, a, b. If it is one of them, say so with --map \"COLUMN=store\""),
-        ("id stores a b", ". If it is stores, say so with --map \"stores=store\""),
+        ("id shop_store a b", "id, shop_store, a, b. If it is one of them, use --map \"COLUMN=store\""),
+        ("id stores a b", ". If you meant stores, use --map \"stores=store\""),
         ("id store a", "event time column b is missing"),
-        ("id store a b c", "test/g@1 has no columns c; it has id, store, b, a, b"),
-        ("id store b a store_", "test/g@1 has no columns store_ (did you mean store?); it has"),
-        ("id store a b a", "the column a stands in the file twice"),
+        ("id store a b c", "test/g@1 has no columns c; its columns are id, store, b, a, b"),
+        ("id store b a store_", "test/g@1 has no columns store_ (did you mean store?); its columns are"),
+        ("id store a b a", "column a appears twice in the file"),
     ] {
         let message = resolve(names, UnknownColumns::Refuse).unwrap_err();
         assert!(message.contains(wanted), "{message}\nshould have\n{wanted}");
@@ -174,5 +175,5 @@ fn wrong_columns_are_named() {
     let mut group = group();
     group.event_time = None;
     let message = resolve_in(&group, &["id", "store"], &options(UnknownColumns::Refuse, &[])).unwrap_err();
-    assert!(message.contains("no feature of test/g@1; its features are a, b"), "{message}");
+    assert!(message.contains("no features of test/g@1; expected at least one of: a, b"), "{message}");
 }

@@ -35,13 +35,13 @@ pub(super) fn check(
             let names: BTreeSet<&str> = times.iter().map(|time| time.name).collect();
             let (meant, names) = (meant(column, names.iter().copied()), join(names.into_iter()));
             return Err(wrong(match times.is_empty() {
-                true => "no column of the file is read as times".to_owned(),
-                false => format!("that is no column of times{meant}; the file has {names}"),
+                true => "the file has no date or timestamp columns".to_owned(),
+                false => format!("not a date or timestamp column{meant}; expected one of: {names}"),
             }));
         };
         let same = units[..nth].iter().find(|(other, of_other)| of_other != unit && is_called(other, named));
         if let Some((_, other)) = same {
-            return Err(wrong(format!("the column is said to count {other} too")));
+            return Err(wrong(format!("conflicts with unit {other}, also specified for this column")));
         }
     }
     Ok(())

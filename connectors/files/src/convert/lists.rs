@@ -30,6 +30,6 @@ pub(super) fn lists(source: &Source, item: FeatureType, faults: &mut Faults) -> 
 fn first_fault(mut places: Range<usize>, items: &ArrayRef, faults: &Faults) -> Option<String> {
     let first = places.start;
     let bad = places.find(|at| items.is_null(*at))?;
-    let why = faults.of(bad).unwrap_or("it is null, and the items of an array are values");
+    let why = faults.of(bad).unwrap_or("array items cannot be null");
     Some(format!("item {}: {why}", bad - first + 1))
 }

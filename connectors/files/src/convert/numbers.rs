@@ -64,7 +64,7 @@ impl Numbers {
             }
             Self::Decimal(array, scale) => map(&array, faults, |v| {
                 let shown = || Decimal128Type::format_decimal(v, 38, scale);
-                let whole = rescale(v, scale, 0).ok_or_else(|| format!("{} is not a whole number", shown()))?;
+                let whole = rescale(v, scale, 0).ok_or_else(|| format!("{} is not an integer", shown()))?;
                 i64::try_from(whole).map(Some).map_err(|_| too_large(shown()))
             }),
             Self::Long(array, scale) => {
@@ -96,7 +96,7 @@ impl Numbers {
 }
 
 fn too_large(value: impl Display) -> String {
-    format!("{value} is out of the range of Int64")
+    format!("{value} is out of range for Int64")
 }
 
 fn whole_float(value: f64, end: f64) -> Result<Option<i64>, String> {
@@ -107,8 +107,10 @@ fn whole_float(value: f64, end: f64) -> Result<Option<i64>, String> {
         return Ok(Some(value as i64));
     }
     Err(match value.abs() < end {
-        true => "is not a whole number".to_owned(),
-        false => format!("is a float beyond {end}, where floats leave out whole numbers; write the column as integers"),
+        true => "is not an integer".to_owned(),
+        false => format!(
+            "is a float beyond {end}, where floats cannot represent every integer; write the column as integers"
+        ),
     })
 }
 
@@ -134,7 +136,7 @@ pub(super) fn bools(array: &ArrayRef, faults: &mut Faults) -> Result<ArrayRef, U
     let whole = Numbers::of(array)?.whole(faults);
     let bits: Int8Array = map(&whole, faults, |v| match v {
         0 | 1 => Ok(Some(v as i8)),
-        _ => Err(format!("{v} is neither 0 nor 1, and Bool is wanted")),
+        _ => Err(format!("{v} is not a valid Bool; expected 0 or 1")),
     });
     Ok(Arc::new(bits.iter().map(|bit| bit.map(|bit| bit == 1)).collect::<BooleanArray>()))
 }
@@ -160,7 +162,7 @@ where
     T::Native: TryFrom<i64>,
 {
     let narrow: PrimitiveArray<T> = map::<Int64Type, T>(whole, faults, |v| {
-        T::Native::try_from(v).map(Some).map_err(|_| format!("{v} is out of the range of {ty}"))
+        T::Native::try_from(v).map(Some).map_err(|_| format!("{v} is out of range for {ty}"))
     });
     Arc::new(narrow)
 }
@@ -177,7 +179,7 @@ pub(super) fn floats32(array: &ArrayRef, faults: &mut Faults) -> Result<ArrayRef
         Numbers::Unsigned(array) => map(&array, faults, |v| Ok(Some(v as f32))),
         Numbers::Single(array) => array,
         Numbers::Double(array) => map(&array, faults, |v| match v as f32 {
-            single if single.is_infinite() && v.is_finite() => Err(format!("{v:e} is out of the range of Float32")),
+            single if single.is_infinite() && v.is_finite() => Err(format!("{v:e} is out of range for Float32")),
             single => Ok(Some(single)),
         }),
         Numbers::Decimal(array, scale) => {
@@ -194,14 +196,13 @@ pub(super) fn floats32(array: &ArrayRef, faults: &mut Faults) -> Result<ArrayRef
 
 /// The nearest float of a decimal number.
 fn nearest<F: std::str::FromStr>(decimal: &str) -> Result<Option<F>, String> {
-    decimal.parse().map(Some).map_err(|_| format!("{decimal} is no number"))
+    decimal.parse().map(Some).map_err(|_| format!("{decimal} is not a number"))
 }
 
 /// Decimals with `scale` digits after the point.
 pub(super) fn decimals(array: &ArrayRef, scale: u8, faults: &mut Faults) -> Result<ArrayRef, Unfit> {
     let to = scale as i8;
-    let digits =
-        |shown: String| format!("{shown} does not fit Decimal128({scale}), which has {scale} digits after the point");
+    let digits = |shown: String| format!("{shown} does not fit Decimal128({scale}), which has {scale} decimal places");
     let from_float = |nan: bool, shown: String| match unscaled(&shown, scale) {
         _ if nan => Ok(None),
         Some(v) => Ok(Some(v)),
@@ -234,7 +235,7 @@ fn long_decimals(array: &Decimal256Array, from: i8, to: i8, faults: &mut Faults)
         let shown = Decimal256Type::format_decimal(v, 76, from);
         match unscaled(&shown, to.unsigned_abs()) {
             Some(v) => Ok(Some(v)),
-            None => Err(format!("{shown} has more than {to} digits after the point, or more than 38 in all")),
+            None => Err(format!("{shown} has more than {to} decimal places or more than 38 digits in total")),
         }
     })
 }

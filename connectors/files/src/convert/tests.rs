@@ -48,7 +48,7 @@ fn whole_numbers_that_became_floats_are_whole_numbers_again() {
     let floats =
         vec![Some(5.0), None, Some(f64::NAN), Some(-0.0), Some(5.5), Some(-(last as f64)), Some(last as f64 + 1.0)];
     let wanted =
-        [int(5), NULL, NULL, int(0), Err("5.5 is not a whole number"), int(-last), Err("write the column as integers")];
+        [int(5), NULL, NULL, int(0), Err("5.5 is not an integer"), int(-last), Err("write the column as integers")];
     becomes(Float64Array::from(floats), "Int64", &wanted);
     let singles = vec![16_777_215.0, 16_777_216.0, f32::INFINITY, f32::NAN];
     let wanted = [int(16_777_215), Err("beyond 16777216"), Err("inf is a float beyond"), NULL];
@@ -57,21 +57,21 @@ fn whole_numbers_that_became_floats_are_whole_numbers_again() {
 
 #[test]
 fn integers_fit_wherever_their_values_do() {
-    let far = Err("is out of the range of Int8");
+    let far = Err("is out of range for Int8");
     becomes(Int64Array::from(vec![127, -128, 128, -129]), "Int8", &[int(127), int(-128), far.clone(), far.clone()]);
-    becomes(UInt64Array::from(vec![7, u64::MAX]), "Int64", &[int(7), Err("18446744073709551615 is out of the range")]);
+    becomes(UInt64Array::from(vec![7, u64::MAX]), "Int64", &[int(7), Err("18446744073709551615 is out of range")]);
     becomes(BooleanArray::from(vec![Some(true), None]), "Int16", &[int(1), NULL]);
     let decimals = Decimal128Array::from(vec![500, 550, i128::MAX]).with_precision_and_scale(38, 2).unwrap();
-    becomes(decimals, "Int32", &[int(5), Err("5.50 is not a whole number"), Err("is not a whole number")]);
+    becomes(decimals, "Int32", &[int(5), Err("5.50 is not an integer"), Err("is not an integer")]);
     becomes(LargeStringArray::from(vec!["12", "", "300", "x"]), "Int8", &[int(12), NULL, far, Err("\"x\" is not")]);
-    let bools = [Ok(Value::Bool(false)), Ok(Value::Bool(true)), Err("2 is neither 0 nor 1"), NULL];
+    let bools = [Ok(Value::Bool(false)), Ok(Value::Bool(true)), Err("2 is not a valid Bool; expected 0 or 1"), NULL];
     becomes(Float64Array::from(vec![0.0, 1.0, 2.0, f64::NAN]), "Bool", &bools);
 }
 
 #[test]
 fn floats_are_the_nearest_ones_rounded_once() {
     let float = |value: f32| Ok(Value::Float32(value));
-    let wanted = [float(1.111), float(f32::INFINITY), Err("1e39 is out of the range of Float32"), float(0.0)];
+    let wanted = [float(1.111), float(f32::INFINITY), Err("1e39 is out of range for Float32"), float(0.0)];
     becomes(Float64Array::from(vec![1.111, f64::INFINITY, 1e39, 1e-60]), "Float32", &wanted);
     // Halfway between two singles but for its last digit, which a double has not: by way of one it would be rounded down.
     let decimal =
@@ -89,7 +89,7 @@ fn floats_are_the_nearest_ones_rounded_once() {
 fn decimals_take_numbers_that_have_no_more_digits_and_never_round() {
     let decimal = |value: i128| Ok(Value::Decimal128(value));
     let floats = vec![19.99, 5.0, 0.1 + 0.2, f64::NAN, f64::INFINITY, 1e300];
-    let many = Err("has 2 digits after the point");
+    let many = Err("has 2 decimal places");
     let wanted = [decimal(1_999), decimal(500), many.clone(), NULL, many.clone(), many.clone()];
     becomes(Float64Array::from(floats), "Decimal128(2)", &wanted);
     becomes(Float32Array::from(vec![1.1]), "Decimal128(1)", &[decimal(11)]);
@@ -99,8 +99,8 @@ fn decimals_take_numbers_that_have_no_more_digits_and_never_round() {
     becomes(coarser, "Decimal128(2)", &[decimal(1_500), many]);
     let long = i256::from_i128(1_999).wrapping_mul(i256::from_i128(10_i128.pow(36)));
     let long = Decimal256Array::from(vec![long, i256::ONE]).with_precision_and_scale(76, 38).unwrap();
-    becomes(long, "Decimal128(2)", &[decimal(1_999), Err("more than 2 digits after the point")]);
-    becomes(Int64Array::from(vec![-7]), "Decimal128(38)", &[Err("has 38 digits after the point")]);
+    becomes(long, "Decimal128(2)", &[decimal(1_999), Err("more than 2 decimal places")]);
+    becomes(Int64Array::from(vec![-7]), "Decimal128(38)", &[Err("has 38 decimal places")]);
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn times_are_instants_in_utc_and_days_are_their_midnights() {
     becomes(TimestampMillisecondArray::from(vec![5]).with_timezone("Europe/Vienna"), "Timestamp", &[at(5_000)]);
     becomes(Date32Array::from(vec![-1]), "Timestamp", &[at(-day * 1_000_000)]);
     becomes(Date64Array::from(vec![day * 1_000]), "Timestamp", &[at(day * 1_000_000)]);
-    let wanted = [Ok(Value::Date(2)), Ok(Value::Date(-1)), Err("is not midnight in UTC")];
+    let wanted = [Ok(Value::Date(2)), Ok(Value::Date(-1)), Err("is not midnight UTC")];
     becomes(TimestampSecondArray::from(vec![2 * day, -day, 1]), "Date", &wanted);
     becomes(LargeStringArray::from(vec!["1970-01-03"]), "Date", &[Ok(Value::Date(2))]);
     becomes(LargeStringArray::from(vec!["1970-01-02"]), "Timestamp", &[at(day * 1_000_000)]);
@@ -138,7 +138,7 @@ fn numbers_are_times_in_the_unit_of_their_column() {
     let fraction = Arc::new(Float64Array::from(vec![at as f64 + 0.123]));
     assert_eq!(read(fraction, Unit::Seconds, "Timestamp"), [Ok(Value::Timestamp(us + 123_000))]);
     let found = read(Arc::new(Int32Array::from(vec![20_261_201, 20_261_301])), Unit::Date, "Date");
-    assert_eq!(found, [Ok(Value::Date(20_788)), Err("20261301 is no time that counts date".into())]);
+    assert_eq!(found, [Ok(Value::Date(20_788)), Err("20261301 is not a valid timestamp in unit date".into())]);
 }
 
 #[test]
@@ -171,9 +171,9 @@ fn an_item_that_does_not_fit_makes_its_row_a_bad_one() {
     let wanted = [
         items(&[1, 2]),
         NULL,
-        Err("item 2: 2.5 is not a whole number"),
-        Err("item 1: it is null"),
-        Err("item 1: 300 is out of the range of Int8"),
+        Err("item 2: 2.5 is not an integer"),
+        Err("item 1: array items cannot be null"),
+        Err("item 1: 300 is out of range for Int8"),
         items(&[]),
     ];
     becomes(lists.finish(), "Array<Int8>", &wanted);
@@ -181,11 +181,7 @@ fn an_item_that_does_not_fit_makes_its_row_a_bad_one() {
     fixed.append_value([Some(1), Some(2)]);
     becomes(fixed.finish(), "FixedArray<Float32, 2>", &[Ok(Value::FixedArray(vec![1.0, 2.0]))]);
     let texts = LargeStringArray::from(vec!["[1, 2]", "[300]", "1;2"]);
-    becomes(
-        texts,
-        "Array<Int8>",
-        &[items(&[1, 2]), Err("item 1: 300 is out of the range"), Err("is not a value of type")],
-    );
+    becomes(texts, "Array<Int8>", &[items(&[1, 2]), Err("item 1: 300 is out of range"), Err("is not a value of type")]);
 }
 
 #[test]

@@ -34,7 +34,7 @@ pub(super) fn dates(source: &Source, faults: &mut Faults) -> Result<ArrayRef, Un
         0 => i32::try_from(us / DAY_US).map(Some).map_err(|_| "the date is out of range".to_owned()),
         _ => {
             let shown = timestamp_us_to_datetime(us).map_or_else(|| us.to_string(), |time| time.to_string());
-            Err(format!("{shown} is not midnight in UTC, and a Date is wanted"))
+            Err(format!("{shown} is not midnight UTC, so it is not a valid Date"))
         }
     });
     Ok(Arc::new(days))
@@ -66,7 +66,7 @@ fn microseconds(source: &Source, faults: &mut Faults) -> Result<TimestampMicrose
 
 /// Times that are numbers of a unit.
 fn numbers(array: &ArrayRef, unit: Unit, faults: &mut Faults) -> Result<TimestampMicrosecondArray, Unfit> {
-    let whole = |v: i64| us_of(unit, v).map(Some).ok_or_else(|| format!("{v} is no time that counts {unit}"));
+    let whole = |v: i64| us_of(unit, v).map(Some).ok_or_else(|| format!("{v} is not a valid timestamp in unit {unit}"));
     Ok(match Numbers::of(array)? {
         Numbers::Whole(array) => map(&array, faults, whole),
         numbers => map(&numbers.doubles(faults), faults, |v| match (unit, whole_number(v)) {
@@ -76,7 +76,7 @@ fn numbers(array: &ArrayRef, unit: Unit, faults: &mut Faults) -> Result<Timestam
             (Unit::Millis, None) => far_float(v, 1e3),
             (Unit::Micros, None) => far_float(v, 1.0),
             (Unit::Nanos, None) => far_float(v, 1e-3),
-            (Unit::Date, None) => Err(format!("{v} is no date such as 20240302")),
+            (Unit::Date, None) => Err(format!("{v} is not a valid date; expected a number such as 20240302")),
         }),
     })
 }

@@ -78,7 +78,7 @@ pub(crate) fn laid_out(array: &ArrayRef, ty: FeatureType, faults: &mut Faults) -
                     continue;
                 }
                 if lists.is_valid(row) {
-                    faults.note(row, &format!("{} items where {ty} has {items}", places.len()));
+                    faults.note(row, &format!("found {} items, but {ty} requires {items}", places.len()));
                 }
                 bytes.resize(bytes.len() + items * ITEM_BYTES, 0);
             }

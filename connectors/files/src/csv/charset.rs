@@ -31,7 +31,7 @@ pub(super) fn find(file: &mut impl Read, given: Option<&str>) -> io::Result<Resu
     let mut filled = fill(file, &mut part, 0)?;
     let first = &part[..filled];
     if first.starts_with(b"\xff\xfe\0\0") || first.starts_with(b"\0\0\xfe\xff") {
-        return Ok(Err("it is in UTF-32; save it as UTF-8".to_owned()));
+        return Ok(Err("UTF-32 is not supported; save the file as UTF-8".to_owned()));
     }
     let marked = Encoding::for_bom(first).map(|(encoding, bytes)| Charset { encoding, mark: bytes as u64 });
     if let Some(label) = given {
@@ -41,7 +41,7 @@ pub(super) fn find(file: &mut impl Read, given: Option<&str>) -> io::Result<Resu
         };
         return Ok(match marked {
             Some(marked) if marked.encoding != encoding => Err(format!(
-                "it begins with the mark of {}, and not of {}; load it without --encoding",
+                "the byte order mark indicates {}, not {}; load the file without --encoding",
                 marked.encoding.name(),
                 encoding.name()
             )),
@@ -54,7 +54,7 @@ pub(super) fn find(file: &mut impl Read, given: Option<&str>) -> io::Result<Resu
     match zeros(first) {
         Zeros::Few => {}
         Zeros::Utf16(encoding) => return Ok(Ok((Charset { encoding, mark: 0 }, None))),
-        Zeros::Many => return Ok(Err("it is not text: many of its bytes are zeros".to_owned())),
+        Zeros::Many => return Ok(Err("not a text file: it contains many NUL bytes".to_owned())),
     }
     let mut survey = Survey::default();
     loop {
@@ -74,7 +74,7 @@ pub(super) fn find(file: &mut impl Read, given: Option<&str>) -> io::Result<Resu
 /// The encoding that has a name in the web.
 pub(crate) fn named(label: &str) -> Result<&'static Encoding, String> {
     let found = Encoding::for_label(label.as_bytes());
-    found.ok_or_else(|| format!("no encoding is called {label:?}; try utf-8, utf-16le, windows-1252 or shift_jis"))
+    found.ok_or_else(|| format!("unknown encoding {label:?}; try utf-8, utf-16le, windows-1252 or shift_jis"))
 }
 
 /// Reads until the buffer is full or the file ends; the bytes that it then has.
@@ -168,13 +168,14 @@ impl Survey {
         let (text, _) = WINDOWS_1252.decode_without_bom_handling(&sample);
         if !self.western.is_likely() {
             return Err(format!(
-                "its text is not in UTF-8, and not in Windows-1252 either, where line {line} would have {}; say what it is with \
-                 --encoding, such as windows-1250, windows-1251, macintosh or gbk, or save it as UTF-8",
+                "the file is neither UTF-8 nor Windows-1252 (in which line {line} would contain {}); specify \
+                 --encoding, such as windows-1250, windows-1251, macintosh or gbk, or save the file as UTF-8",
                 shown(&text)
             ));
         }
         let note = format!(
-            "the text is not in UTF-8 and is read as Windows-1252, as in {} in line {line}; --encoding says otherwise",
+            "the file is not UTF-8 and is read as Windows-1252, for example {} in line {line}; use --encoding to \
+             override",
             shown(&text)
         );
         Ok((Charset { encoding: WINDOWS_1252, mark: 0 }, Some(note)))
@@ -219,8 +220,8 @@ mod tests {
         assert_eq!(found(b"a\xe4", Some("latin1")), Ok(("windows-1252", 0, String::new())));
         assert_eq!(found(b"\xef\xbb\xbfa", Some("utf-8")), Ok(("UTF-8", 3, String::new())));
         let message = found(b"\xef\xbb\xbfa", Some("latin1")).unwrap_err();
-        assert_eq!(message, "it begins with the mark of UTF-8, and not of windows-1252; load it without --encoding");
-        assert!(found(b"a", Some("utf9")).unwrap_err().contains("no encoding is called"));
+        assert_eq!(message, "the byte order mark indicates UTF-8, not windows-1252; load the file without --encoding");
+        assert!(found(b"a", Some("utf9")).unwrap_err().contains("unknown encoding"));
     }
 
     #[test]

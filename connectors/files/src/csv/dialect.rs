@@ -63,9 +63,7 @@ impl Delimiter {
     pub fn parse(text: &str) -> Result<Self, String> {
         let is_meant = |one: &Self| text.as_bytes() == [one.byte()] || one.to_string().strip_suffix('s') == Some(text);
         let found = Self::ALL.into_iter().find(is_meant).or((text == "\\t").then_some(Self::Tab));
-        found.ok_or_else(|| {
-            format!("{text:?} divides no file that can be read; it may be comma, semicolon, tab or pipe")
-        })
+        found.ok_or_else(|| format!("unsupported delimiter {text:?}; expected comma, semicolon, tab or pipe"))
     }
 
     /// Its byte.

@@ -20,7 +20,7 @@ pub(super) const HEAD_BYTES: usize = 1 << 20;
 const HEAD_RECORDS_MAX: usize = 100;
 
 /// The note on a file of Spark.
-pub(super) const BACKSLASHES: &str = "quotes within texts are written behind a backslash";
+pub(super) const BACKSLASHES: &str = "quotes inside strings are escaped with a backslash";
 
 /// What the beginning of a file says.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,11 +80,11 @@ impl Head {
             .into_iter()
             .filter(is_allowed)
             .reduce(|best, next| if next.found > best.found { next } else { best });
-        let best = best.ok_or("it has no line with text")?;
+        let best = best.ok_or("the file contains only blank lines")?;
         if let (Some(given), Some((found, delimiter))) = (options.delimiter, other)
             && found > best.found.max(1)
         {
-            return Err(format!("the file is divided by {delimiter}, not by {given}; load it without --delimiter"));
+            return Err(format!("the file is delimited by {delimiter}, not by {given}; load it without --delimiter"));
         }
         block.dialect = best.dialect;
         let head = if best.found > 0 || only.is_some() { best } else { Candidate::by_shape(&block).unwrap_or(best) };
@@ -183,15 +183,15 @@ impl Candidate {
         self.names.truncate(last);
         let mut notes = Vec::new();
         if self.dialect.delimiter != Delimiter::Comma {
-            notes.push(format!("the fields are divided by {}", self.dialect.delimiter));
+            notes.push(format!("fields are delimited by {}", self.dialect.delimiter));
         }
         if self.dialect.padding != Padding::default() {
-            notes.push("blanks around fields are no part of them, as around the names of the columns".to_owned());
+            notes.push("whitespace around fields is trimmed, because the column names are padded too".to_owned());
         }
         if let Some((first, last)) = self.above {
             let text = block.text.split(['\n', '\r']).find(|line| !line.trim().is_empty()).unwrap_or_default();
             let lines = if first == last { format!("line {first}") } else { format!("lines {first} to {last}") };
-            notes.push(format!("{lines} above the header not read: {}", shown(text.trim())));
+            notes.push(format!("skipped {lines} above the header: {}", shown(text.trim())));
         }
         if uses_backslashes(block, self.dialect) {
             self.dialect.quotes = Quotes::Backslash;

@@ -126,7 +126,7 @@ impl<'b> Records<'b> {
             if !self.broken.is_empty() {
                 let next = self.broken.partition_point(|place| *place < from);
                 if self.broken.get(next).is_some_and(|place| *place < self.at) {
-                    fault = Some("it has bytes that are no text in the encoding of the file");
+                    fault = Some("the row contains bytes that are invalid in the file's encoding");
                 }
             }
             let is_open = self.at == self.text.len() && !self.text.ends_with(char::from(self.ends.line_end));
@@ -197,7 +197,7 @@ impl<'b> Records<'b> {
         let ends = memchr2(self.dialect.delimiter.byte(), self.dialect.line_end.byte(), &bytes[after..]);
         let end = ends.map_or(bytes.len(), |length| after + length);
         if bytes[after..end].iter().any(|byte| !matches!(byte, b' ' | b'\r')) {
-            *fault = Some("a quote within a quoted text is written once; it should stand there twice");
+            *fault = Some("unescaped quote inside a quoted field; escape it by doubling it");
         }
         end
     }

@@ -140,8 +140,8 @@ impl Shape {
             return match is_line || last.is_some_and(|last| last >= fields) {
                 true => Err(format!("{fields} fields where the header has {names}")),
                 false if record.is_open => Err(format!(
-                    "{fields} fields where the header has {names}, and the file ends without the end of a line: it may have been cut \
-                     off. If it is whole, end its last line"
+                    "{fields} fields where the header has {names}, and the file ends without a newline, so it may be \
+                     truncated. If it is complete, add a final newline"
                 )),
                 false => Ok(()),
             };
@@ -149,9 +149,7 @@ impl Shape {
         if fields <= self.width || record.fields[names..].iter().all(Field::is_blank) {
             return Ok(());
         }
-        Err(format!(
-            "{fields} fields where the header has {names}; a text or number with a separator in it needs quotes"
-        ))
+        Err(format!("{fields} fields where the header has {names}; a value that contains the delimiter must be quoted"))
     }
 
     /// The number that a record with an empty field more than the header probably has in two fields, since its comma divides them:

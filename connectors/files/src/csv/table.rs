@@ -274,10 +274,10 @@ impl TableSurvey {
         };
         let note = |passed: &Passed, side: &str| {
             let (line, text) = passed.first.as_ref().filter(|(line, _)| !(lines.0..=lines.1).contains(line))?;
-            Some(format!("line {line} {side} the rows is none: {}", shown(text)))
+            Some(format!("skipped line {line} {side} the data rows: {}", shown(text)))
         };
         let unnamed = self.unnamed.as_ref().map(|(line, text)| {
-            format!("line {line} has text in a column without a name, which is not read: {}", shown(text))
+            format!("line {line} has a value in an unnamed column, which is ignored: {}", shown(text))
         });
         let widths = self.widths.notes(&table.shape, hints.delimiter, file);
         let beside = note(&self.above, "above").into_iter().chain(note(&self.below, "below"));
@@ -347,7 +347,7 @@ impl Table {
         if let Some(number) = self.has_torn_numbers.then(|| self.shape.torn_number(record)).flatten() {
             let (fields, header) = (record.fields.len(), self.shape.width);
             return Err(format!(
-                "{fields} fields where the header has {header}: {number} seems to be one number, and needs quotes"
+                "{fields} fields where the header has {header}: {number} looks like a single number and must be quoted"
             ));
         }
         let Reading { filling, key, faults } = reading;

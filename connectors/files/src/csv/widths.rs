@@ -60,18 +60,16 @@ impl Widths {
     pub fn notes(&self, shape: &Shape, delimiter: Delimiter, file: FileSurvey) -> Vec<String> {
         let names = shape.names.len();
         let short = self.short.map(|(line, fields)| {
-            format!(
-                "line {line} has {fields} fields where the header has {names}; those that it lacks are taken for empty"
-            )
+            format!("line {line} has {fields} fields where the header has {names}; missing fields are treated as empty")
         });
-        let more = "an empty field more than the header";
+        let more = "an extra empty field compared to the header";
         let wide = match (&self.torn, self.wide) {
             _ if self.has_torn_numbers(delimiter, file) => None,
             (Some((line, number)), _) if self.may_be_torn(delimiter, file) => {
-                Some(format!("line {line} has {more}; if {number} is one number there, it needs quotes"))
+                Some(format!("line {line} has {more}; if {number} is a single number, it must be quoted"))
             }
             (_, Some(line)) if self.has_even => Some(format!(
-                "line {line} has {more}, and others have not; a value with a separator in it needs quotes"
+                "line {line} has {more}, unlike other lines; a value that contains the delimiter must be quoted"
             )),
             _ => None,
         };

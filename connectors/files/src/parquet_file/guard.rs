@@ -31,7 +31,7 @@ pub(super) fn guarded<T>(path: &Path, call: impl FnOnce() -> Result<T, String>) 
         Ok(Err(why)) => why,
         Err(panic) => {
             let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
-            format!("its parts do not fit together ({})", text.unwrap_or("the reader did not say why"))
+            format!("inconsistent file structure ({})", text.unwrap_or("no details available"))
         }
     };
     Err(LoadError::Damaged { path: path.to_owned(), kind: "Parquet", why })
@@ -48,7 +48,10 @@ mod tests {
             panic!("no such page: {}", 7)
         });
         let message = found.unwrap_err().to_string();
-        assert_eq!(message, "f.parquet: not a whole Parquet file: its parts do not fit together (no such page: 7)");
+        assert_eq!(
+            message,
+            "f.parquet: truncated or invalid Parquet file: inconsistent file structure (no such page: 7)"
+        );
         assert!(!panic_is_told());
     }
 }

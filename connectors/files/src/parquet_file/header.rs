@@ -45,7 +45,8 @@ impl ParquetHeader {
             let said = metadata.file_metadata().num_rows();
             let parts: i64 = metadata.row_groups().iter().fold(0, |sum, group| sum.saturating_add(group.num_rows()));
             let rows = u64::try_from(said).ok().filter(|_| said == parts);
-            let rows = rows.ok_or_else(|| format!("it says that it has {said} rows, and its parts have {parts}"))?;
+            let rows =
+                rows.ok_or_else(|| format!("the metadata declares {said} rows, but the row groups contain {parts}"))?;
             let fields = metadata.file_metadata().schema_descr().root_schema().get_fields();
             let names: Vec<String> = fields.iter().map(|field| field.name().to_owned()).collect();
             let (index, left_out) = pandas_index(&metadata);
@@ -117,7 +118,7 @@ fn schema_of(fields: Vec<TypePtr>) -> Result<SchemaDescriptor, ParquetError> {
 fn arrow_field(root: &TypePtr, written: Option<&Field>) -> Result<Field, String> {
     let schema = schema_of(vec![root.clone()]).map_err(|error| error.to_string())?;
     let arrow = parquet_to_arrow_schema(&schema, None).map_err(|error| error.to_string())?;
-    let field = arrow.fields().first().ok_or("a group without fields")?;
+    let field = arrow.fields().first().ok_or("a Parquet group without fields")?;
     let int96 = schema.columns().iter().any(|leaf| leaf.physical_type() == PhysicalType::INT96);
     let ty = read_as(field.data_type(), written.map(Field::data_type), int96);
     Ok(field.as_ref().clone().with_data_type(ty))

@@ -59,7 +59,10 @@ impl ChunkReader for SharedFile {
     fn get_bytes(&self, start: u64, length: usize) -> Result<Bytes> {
         // Before room is made for what a damaged file says of itself.
         if start.checked_add(length as u64).is_none_or(|end| end > self.bytes) {
-            return Err(ParquetError::EOF(format!("{length} bytes are to lie at {start}, and it has {}", self.bytes)));
+            return Err(ParquetError::EOF(format!(
+                "cannot read {length} bytes at offset {start}: the file has {} bytes",
+                self.bytes
+            )));
         }
         let mut page = self.pool.piece(length);
         let room = room(&mut page, length);

@@ -62,7 +62,7 @@ fn a_group_without_fields_shifts_no_column() {
     assert_eq!(read_as("orders").unwrap(), [Value::Int(7), Value::Int(8)]);
     assert_eq!(read_as("clicks").unwrap(), [Value::Int(10), Value::Int(20)]);
     let message = read_as("meta").unwrap_err().to_string();
-    assert!(message.contains("column meta is a group without fields, and Int32 is wanted"), "{message}");
+    assert!(message.contains("column meta is a Parquet group without fields, expected Int32"), "{message}");
 }
 
 /// Julian days, as Spark writes its timestamps by default.
@@ -118,7 +118,7 @@ fn nested_columns_are_passed_over_unless_they_are_wanted() {
     assert_eq!(chunk.rows[0].values, [Value::Int(6)]);
     for (column, wanted) in [("place", "column place is Struct"), ("pairs", "column pairs is")] {
         let message = open(&[(column, "Json")]).unwrap_err().to_string();
-        assert!(message.contains(wanted) && message.contains("Json is wanted"), "{message}");
+        assert!(message.contains(wanted) && message.contains("expected Json"), "{message}");
     }
 }
 
@@ -181,7 +181,7 @@ fn the_index_of_pandas_is_passed_over_unless_it_is_a_key() {
     let path = write(&dir, "f.parquet", file("[{\"kind\": \"range\", \"name\": \"nr\", \"start\": 0}]"));
     let numbered = self::group(&[("nr", KeyType::Int64)], &[("a", "Int32")], None);
     let message = read(&path, &numbered, 10).unwrap_err().to_string();
-    assert!(message.contains("pandas left out nr, an index that only counts"), "{message}");
+    assert!(message.contains("pandas omitted nr because it is a range index"), "{message}");
 }
 
 #[test]

@@ -150,7 +150,7 @@ fn numbers_of_times_count_the_same_in_all_parts() {
     assert_eq!(rows.iter().map(|row| row.values[1].clone()).collect::<Vec<_>>(), seen);
     write(&dir, "2", part(vec![(second + 3) * 1_000], vec![None]));
     let message = read(dir.path(), &timed, 10).unwrap_err().to_string();
-    assert!(message.contains("column at: its numbers are of different units"), "{message}");
+    assert!(message.contains("column at: the values have mixed units"), "{message}");
     assert!(message.contains("in line 4 is"), "lines are counted on: {message}");
 }
 
@@ -185,7 +185,7 @@ fn other_formats_are_named_with_the_way_out() {
         (
             "f.xlsx",
             &b"PK\x03\x04 xl/workbook.xml"[..],
-            "this is an Excel workbook, and a feature file is CSV or Parquet; save the sheet",
+            "expected CSV or Parquet, but this is an Excel workbook; save the sheet",
         ),
         ("f.csv", b"PK\x03\x04 [Content_Types].xml", "an Excel workbook"),
         ("f.zip", b"PK\x03\x04 f.csv", "a zip archive"),
@@ -193,7 +193,7 @@ fn other_formats_are_named_with_the_way_out() {
         ("f.orc", b"ORC", "an ORC file"),
         ("f.csv.bz2", b"BZh91AY", "bunzip2"),
         ("f.csv", b"\n{\"id\": 1}", "a JSON file"),
-        ("f.csv", b"<!DOCTYPE html>", "a download probably ended"),
+        ("f.csv", b"<!DOCTYPE html>", "the download probably returned"),
         ("f.csv", b"version https://git-lfs.github.com/spec/v1\n", "git lfs pull"),
     ] {
         let message = read(&write(&dir, name, bytes), &spend(), 10).unwrap_err().to_string();
@@ -201,5 +201,5 @@ fn other_formats_are_named_with_the_way_out() {
     }
     let packed = zstd::encode_all(&part(&[1], &[1.0])[..], 3).unwrap();
     let message = read(&write(&dir, "f.zst", packed), &spend(), 10).unwrap_err().to_string();
-    assert!(message.contains("a packed file with a Parquet file"), "{message}");
+    assert!(message.contains("a compressed file containing a Parquet file"), "{message}");
 }

@@ -122,7 +122,7 @@ fn a_csv_file_is_read_with_its_lines_and_its_bad_rows() {
         let wanted = [
             (5, "key column id: the key is null"),
             (6, "key column store: the key is null"),
-            (7, "column units: 128 is out of the range of Int8"),
+            (7, "column units: 128 is out of range for Int8"),
             (8, "column at: the event time is null"),
             (
                 10,
@@ -168,7 +168,7 @@ fn csv_bytes_that_are_no_text_and_values_that_are_too_long_make_bad_rows() {
     let (rows, bad) = read(&write(&dir, "f.csv", text), &group, 100).unwrap();
     assert_eq!((rows.len(), rows[0].event_time), (2, NOW), "rows of a group without event time carry that of the load");
     let reasons: Vec<_> = bad.iter().map(|bad| bad.reason.as_str()).collect();
-    assert!(reasons[0].contains("bytes that are no text"), "{reasons:?}");
+    assert!(reasons[0].contains("bytes that are invalid"), "{reasons:?}");
     assert!(reasons[1].contains("limit of 1024"), "{reasons:?}");
     assert!(reasons[2].contains("65537 bytes is over the limit"), "{reasons:?}");
     assert!(reasons[3].contains("column b: "), "{reasons:?}");
@@ -311,7 +311,7 @@ fn values_of_a_parquet_file_that_do_not_fit_make_bad_rows() {
     let wanted = [
         (2, "and 200 was given"),
         (3, "key column id: the key is null"),
-        (4, "key column id: 18446744073709551615 is out of the range of Int64"),
+        (4, "key column id: 18446744073709551615 is out of range for Int64"),
         (5, "column f: "),
         (6, "column at: the time is out of range"),
         (7, "column price: 10 does not fit Decimal128(38)"),
@@ -354,13 +354,13 @@ fn a_column_that_cannot_have_a_fitting_value_is_refused_before_any_row_is_read()
     for (ty, wanted) in [
         (
             "Int32",
-            "column a is Date32, and Int32 is wanted; it may be integers, floats and decimals that are whole numbers",
+            "column a is Date32, expected Int32; accepted input: integers, floats and decimals with no fractional part",
         ),
-        ("Float64", "column a is Date32, and Float64 is wanted; it may be numbers of any type"),
-        ("String", "it may be text, of any string type; cast it where the file is written"),
-        ("Binary", "it may be bytes"),
-        ("Array<Int64>", "it may be a list of integers"),
-        ("FixedArray<Float32, 3>", "it may be a list of 3 numbers each"),
+        ("Float64", "column a is Date32, expected Float64; accepted input: numbers of any type"),
+        ("String", "accepted input: strings of any type; cast the column when writing the file"),
+        ("Binary", "accepted input: bytes"),
+        ("Array<Int64>", "accepted input: a list of integers"),
+        ("FixedArray<Float32, 3>", "accepted input: a list of 3 numbers per row"),
     ] {
         let group = group(&[("id", KeyType::Int64)], &[("a", ty)], None);
         let message = SourceFile::open(&path, &group, LoadOptions::new(NOW)).unwrap_err().to_string();
@@ -368,13 +368,13 @@ fn a_column_that_cannot_have_a_fitting_value_is_refused_before_any_row_is_read()
     }
     let keyed = group(&[("id", KeyType::String)], &[("a", "Date")], None);
     let message = SourceFile::open(&path, &keyed, LoadOptions::new(NOW)).unwrap_err().to_string();
-    assert!(message.contains("column id is Int64, and a key of type String is wanted"), "{message}");
+    assert!(message.contains("column id is Int64, expected a key of type String"), "{message}");
     let flags: ArrayRef = Arc::new(BinaryArray::from(vec![&b"now"[..]]));
     let ids: ArrayRef = Arc::new(Int64Array::from(vec![1]));
     let path = write(&dir, "t.parquet", parquet(vec![("id", ids.clone()), ("a", ids), ("at", flags)]));
     let timed = group(&[("id", KeyType::Int64)], &[("a", "Int64")], Some("at"));
     let message = SourceFile::open(&path, &timed, LoadOptions::new(NOW)).unwrap_err().to_string();
-    assert!(message.contains("column at is LargeBinary, and an event time is wanted"), "{message}");
+    assert!(message.contains("column at is LargeBinary, expected an event time"), "{message}");
 }
 
 #[test]
@@ -383,14 +383,14 @@ fn files_that_are_no_feature_files_are_named_with_what_is_wrong() {
     let group = one_int("a");
     let good = parquet(vec![("id", Arc::new(Int64Array::from(vec![1]))), ("a", Arc::new(Int32Array::from(vec![1])))]);
     let cases = [
-        ("f.json", b"{}".to_vec(), "this is a JSON file, and a feature file is CSV or Parquet; write it as"),
-        ("f.parquet", Vec::new(), "not a whole Parquet file: it is empty"),
-        ("f.csv", Vec::new(), "not a whole CSV file: it is empty"),
-        ("f.csv", b"\n\n".to_vec(), "it has no line with text"),
-        ("f.csv", b"id,b\n".to_vec(), "test/g@1 has no columns b; it has id, a"),
-        ("f.parquet", b"id,a\n1,2\n".to_vec(), "not a whole Parquet file"),
-        ("f.parquet", good[..good.len() - 1].to_vec(), "not a whole Parquet file"),
-        ("f.parquet", good[..good.len() / 2].to_vec(), "not a whole Parquet file"),
+        ("f.json", b"{}".to_vec(), "expected CSV or Parquet, but this is a JSON file; write it as"),
+        ("f.parquet", Vec::new(), "truncated or invalid Parquet file: it is empty"),
+        ("f.csv", Vec::new(), "truncated or invalid CSV file: it is empty"),
+        ("f.csv", b"\n\n".to_vec(), "the file contains only blank lines"),
+        ("f.csv", b"id,b\n".to_vec(), "test/g@1 has no columns b; its columns are id, a"),
+        ("f.parquet", b"id,a\n1,2\n".to_vec(), "truncated or invalid Parquet file"),
+        ("f.parquet", good[..good.len() - 1].to_vec(), "truncated or invalid Parquet file"),
+        ("f.parquet", good[..good.len() / 2].to_vec(), "truncated or invalid Parquet file"),
     ];
     for (name, bytes, wanted) in cases {
         let path = write(&dir, name, bytes);

@@ -24,7 +24,7 @@ fn told(key: (&str, KeyType), features: &[(&str, &str)], event_time: Option<&str
 
 #[test]
 fn what_is_no_number_or_no_longer_one_is_a_bad_row() {
-    let (id, cut) = (("id", KeyType::Int64), "it reads as if a spreadsheet had cut its digits");
+    let (id, cut) = (("id", KeyType::Int64), "it appears to have been rounded by a spreadsheet");
     for (ty, event_time, text, wanted) in [
         ("Int64", None, "id,a\n1,100-249\n", "line 2: column a: \"100-249\" is not a value of type Int64"),
         ("Int64", None, "id,a\n12-345,1\n", "line 2: key column id: \"12-345\" is not a key of type Int64"),
@@ -32,13 +32,8 @@ fn what_is_no_number_or_no_longer_one_is_a_bad_row() {
         ("Timestamp", None, "id,a\n1,1.59934E+12\n", cut),
         ("Decimal128(2)", None, "id,a\n1,1.59934E+12\n", cut),
         ("Timestamp", None, "id,a\n1,1.5993E12\n", "Int(1) [Timestamp(1599300000000000)]"),
-        (
-            "Float64",
-            None,
-            "id,a\n1,\"1,789\"\n2,\"1,659\"\n",
-            "\"1,789\" may be 1789 or 1.789; say which with --decimal",
-        ),
-        ("Date", None, "id,a\n1,1-10-2024\n2,2-11-2024\n", "say --dates day-first or month-first"),
+        ("Float64", None, "id,a\n1,\"1,789\"\n2,\"1,659\"\n", "\"1,789\" could be 1789 or 1.789; specify --decimal"),
+        ("Date", None, "id,a\n1,1-10-2024\n2,2-11-2024\n", "specify --dates day-first or month-first"),
         ("Date", None, "id,a\n1,23/01/01\n2,23/02/01\n3,24/03/01\n", "--dates"),
         ("Binary", None, "id,a\n1,\\x\n2,\\x0a\n3,\n", "Int(1) [Binary([])]\nInt(2) [Binary([10])]\nInt(3) [Null]"),
     ] {
@@ -57,8 +52,8 @@ fn texts_keep_their_blanks_unless_the_header_has_them_too() {
         ),
         (
             "name, a, b\nAnn , 1, x \n",
-            "String(\"Ann \") [Int(1), String(\"x \")]\n\
-             note: blanks around fields are no part of them, as around the names of the columns",
+            "String(\"Ann \") [Int(1), String(\"x \")]\nnote: whitespace around fields is trimmed, because the column \
+             names are padded too",
         ),
         // Where every field stands in quotes, they say nothing.
         ("\"name\",\"a\",\"b\"\n\"Ann\",\"1\",\"\"\n", "String(\"Ann\") [Int(1), Null]"),
@@ -78,20 +73,24 @@ fn no_row_is_taken_for_a_line_beside_the_table() {
         ("id,a\n,6\n,7\n", format!("line 2: {null}\nline 3: {null}")),
         (
             "id,a\n,EUR\n1,5\n,5\n",
-            "Int(1) [Int(5)]\nnote: line 2 above the rows is none: \"EUR\"\nnote: line 4 below the rows is none: \"5\"".into(),
+            "Int(1) [Int(5)]\nnote: skipped line 2 above the data rows: \"EUR\"\nnote: skipped line 4 below the data \
+             rows: \"5\""
+                .into(),
         ),
         // A header in the middle of files that were put together.
         (
             "id,a\n1,5\n2,6\nid,a,b\n3,7,Graz\n",
             "Int(1) [Int(5)]\nInt(2) [Int(6)]\nline 5: 3 fields where the header has 2".into(),
         ),
-        ("id,a\nid,a,b\n3,7,Graz\n", "Int(3) [Int(7), String(\"Graz\")]\nnote: line 1 above".into()),
+        ("id,a\nid,a,b\n3,7,Graz\n", "Int(3) [Int(7), String(\"Graz\")]\nnote: skipped line 1 above".into()),
         (
             "id,a,\n1,5,checked by Bob\n2,6,\n",
-            "Int(1) [Int(5)]\nInt(2) [Int(6)]\nnote: line 2 has text in a column without a name, which is not read: \"checked by Bob\"".into(),
+            "Int(1) [Int(5)]\nInt(2) [Int(6)]\nnote: line 2 has a value in an unnamed column, which is ignored: \
+             \"checked by Bob\""
+                .into(),
         ),
         ("id,a,\n1,5,6,\n", "line 2: 4 fields where the header has 2".into()),
-        ("1,5,x\n2,6,y\n", "None of them is a name of test/g@1: if they are values, the file has no header".into()),
+        ("1,5,x\n2,6,y\n", "None of them is a column of test/g@1: if they are values, the file has no header".into()),
     ] {
         let told = told(id, &features, None, text);
         assert!(told.contains(&wanted), "{text}{told}\nshould have\n{wanted}");
@@ -106,10 +105,16 @@ fn a_row_that_lost_its_key_is_told_from_a_sum_and_a_note() {
         ("id,brand\n1,Acme\n,Bosch\n", format!("Int(1) [String(\"Acme\")]\nline 3: {null}")),
         ("id,brand\n,Acme\n1,Bosch\n", format!("Int(1) [String(\"Bosch\")]\nline 2: {null}")),
         ("id;brand;price\n1;Acme;2,5\n;Bosch;3,5\n", format!("line 3: {null}")),
-        ("id,brand,price\n1,Acme,2.5\n,,2.5\n", "note: line 3 below the rows is none: \"2.5\"".into()),
-        ("id,brand,price\n,text,EUR\n1,Acme,2.5\n", "note: line 2 above the rows is none: \"text, EUR\"".into()),
-        ("id,brand,price\n1,Acme,2.5\n,Total:,2.5\n", "note: line 3 below the rows is none: \"Total:, 2.5\"".into()),
-        ("brand,id\nAcme,1\nSource: the shop\n", "note: line 3 below the rows is none: \"Source: the shop\"".into()),
+        ("id,brand,price\n1,Acme,2.5\n,,2.5\n", "note: skipped line 3 below the data rows: \"2.5\"".into()),
+        ("id,brand,price\n,text,EUR\n1,Acme,2.5\n", "note: skipped line 2 above the data rows: \"text, EUR\"".into()),
+        (
+            "id,brand,price\n1,Acme,2.5\n,Total:,2.5\n",
+            "note: skipped line 3 below the data rows: \"Total:, 2.5\"".into(),
+        ),
+        (
+            "brand,id\nAcme,1\nSource: the shop\n",
+            "note: skipped line 3 below the data rows: \"Source: the shop\"".into(),
+        ),
     ] {
         let told = told(id, &features, None, text);
         assert!(told.contains(&wanted), "{text}{told}\nshould have\n{wanted}");
@@ -127,7 +132,7 @@ fn a_line_within_the_table_is_no_key() {
 #[test]
 fn sums_are_none_whatever_they_are_called() {
     let (id, name) = (("id", KeyType::Int64), ("id", KeyType::String));
-    let below = |text: &str| format!("note: line 3 below the rows is none: {text:?}");
+    let below = |text: &str| format!("note: skipped line 3 below the data rows: {text:?}");
     for (key, event_time, text, wanted) in [
         (id, Some("at"), "id,a,at\n1,5,2020-01-01\nGesamtergebnis,5,\n", below("Gesamtergebnis, 5")),
         (id, Some("at"), "id,a,at\n1,5,2020-01-01\nDurchschnitt,5,\n", below("Durchschnitt, 5")),
@@ -152,7 +157,7 @@ fn sums_are_none_whatever_they_are_called() {
 #[test]
 fn rows_may_lack_their_last_fields_unless_the_file_was_cut_off_in_them() {
     let (id, features) = (("id", KeyType::Int64), [("a", "Int64"), ("b", "String")]);
-    let short = "note: line 2 has 2 fields where the header has 3; those that it lacks are taken for empty";
+    let short = "note: line 2 has 2 fields where the header has 3; missing fields are treated as empty";
     for (event_time, text, wanted) in [
         (None, "id,a,b\n1,5\n2,6,x\n", format!("Int(1) [Int(5), Null]\nInt(2) [Int(6), String(\"x\")]\n{short}")),
         (None, "id,a,b\n1,5,x\n2,6", "line 3: 2 fields where the header has 3, and the file ends without".into()),
@@ -174,7 +179,8 @@ fn a_number_whose_comma_divides_fields_is_told_from_a_separator_at_the_end() {
     for (text, wanted) in [
         (
             "id,amount,note\n1,12,50,\n2,5,\n",
-            "Int(2) [Float64(5.0), Null]\nline 2: 4 fields where the header has 3: 12,50 seems to be one number, and needs quotes",
+            "Int(2) [Float64(5.0), Null]\nline 2: 4 fields where the header has 3: 12,50 looks like a single number \
+             and must be quoted",
         ),
         // All rows end so: it is what some programs write.
         (
@@ -183,13 +189,14 @@ fn a_number_whose_comma_divides_fields_is_told_from_a_separator_at_the_end() {
         ),
         (
             "id,amount,note\n1,12,50,\n2,5,25,\n",
-            "Int(1) [Float64(12.0), String(\"50\")]\nInt(2) [Float64(5.0), String(\"25\")]\n\
-             note: line 2 has an empty field more than the header; if 12,50 is one number there, it needs quotes",
+            "Int(1) [Float64(12.0), String(\"50\")]\nInt(2) [Float64(5.0), String(\"25\")]\nnote: line 2 has an extra \
+             empty field compared to the header; if 12,50 is a single number, it must be quoted",
         ),
         (
             "id,amount,note\n1,12,50,\n2,5.5,x\n",
-            "Int(1) [Float64(12.0), String(\"50\")]\nInt(2) [Float64(5.5), String(\"x\")]\n\
-             note: line 2 has an empty field more than the header, and others have not; a value with a separator in it needs quotes",
+            "Int(1) [Float64(12.0), String(\"50\")]\nInt(2) [Float64(5.5), String(\"x\")]\nnote: line 2 has an extra \
+             empty field compared to the header, unlike other lines; a value that contains the delimiter must be \
+             quoted",
         ),
         ("id,amount,note,\n1,12,50,\n", "Int(1) [Float64(12.0), String(\"50\")]"),
     ] {
@@ -210,8 +217,8 @@ fn missing_texts_are_known_by_the_words_for_missing_numbers() {
         (
             id,
             "id,a,b\n1,,NULL\n2,,\\N\n",
-            "Int(1) [Null, String(\"NULL\")]\nInt(2) [Null, Null]\n\
-             note: column b: \"NULL\" in line 2 is taken for a text, since no number is missing so; an empty field is a missing text",
+            "Int(1) [Null, String(\"NULL\")]\nInt(2) [Null, Null]\nnote: column b: \"NULL\" in line 2 is read as a \
+             string, because no numeric column uses such a null marker; use an empty field for a null string",
         ),
         (
             name,
@@ -226,21 +233,22 @@ fn missing_texts_are_known_by_the_words_for_missing_numbers() {
 #[test]
 fn texts_that_were_numbers_are_refused_as_keys_if_they_lost_digits_and_told_of_else() {
     let (sku, features) = (("sku", KeyType::String), [("ean", "String")]);
-    let cut = "reads as if a spreadsheet had cut its digits; show them all there and save the file again";
+    let cut =
+        "appears to have been rounded by a spreadsheet; format the column to show all digits and save the file again";
     for (text, wanted) in [
         (
             "sku,ean\n4.00638E+12,x\n\"4.00638E+12\",4.00638E+12\n",
             format!(
-                "String(\"4.00638E+12\") [String(\"4.00638E+12\")]\n\
-                 line 2: key column sku: \"4.00638E+12\" is not a key of type String: it {cut}, or write it in full; a key that is so \
-                 stands in quotes\n\
-                 note: column ean: \"4.00638E+12\" in line 3 {cut}"
+                "String(\"4.00638E+12\") [String(\"4.00638E+12\")]\nline 2: key column sku: \"4.00638E+12\" is not a \
+                 key of type String: it {cut}, or write the value in full; if the key is correct, quote it\nnote: \
+                 column ean: \"4.00638E+12\" in line 3 {cut}"
             ),
         ),
         (
             "sku,ean\n1.0,x\n2.0,y\n",
-            "String(\"1.0\") [String(\"x\")]\nString(\"2.0\") [String(\"y\")]\n\
-             note: column sku: all are whole numbers that became floats, such as \"1.0\" in line 2; they stay so, and \"1\" is another key"
+            "String(\"1.0\") [String(\"x\")]\nString(\"2.0\") [String(\"y\")]\nnote: column sku: all values look like \
+             integers converted to floats, such as \"1.0\" in line 2; they are loaded unchanged, and \"1\" is a \
+             different key"
                 .into(),
         ),
     ] {

@@ -50,9 +50,9 @@ fn a_unit_of_a_definition_that_no_number_fits_is_refused_unless_the_caller_says_
     let refused = event_times(&numbers, Some(Unit::Millis), None);
     for (refused, line) in refused.into_iter().zip([2, 1]) {
         let wanted = format!(
-            "column at: the definition of the group says that its numbers count ms, but 1577880001 in line {line} is \
-             2020-01-01T12:00:01Z in seconds, and 1970-01-19T06:18:00Z in milliseconds; say which is right with --unit \"at=s\" or \
-             \"at=ms\""
+            "column at: the feature group definition specifies unit ms, but 1577880001 in line {line} is \
+             2020-01-01T12:00:01Z in seconds, and 1970-01-19T06:18:00Z in milliseconds; specify the correct unit with \
+             --unit \"at=s\" or \"at=ms\""
         );
         let message = refused.unwrap_err();
         assert!(message.ends_with(&wanted), "{message}\nshould have\n{wanted}");

@@ -82,13 +82,13 @@ impl DateSurvey {
         let are_edges = self.ends & !EDGES == 0;
         let may_have_year_first = year.is_none() && (are_edges || self.begins.count_ones() <= self.ends.count_ones());
         let ask = |example: &Example, what: &str, options: &str| {
-            Err(format!("line {}: {} may be {what}; say --dates {options}", example.line, shown(&example.text)))
+            Err(format!("line {}: {} could be {what}; specify --dates {options}", example.line, shown(&example.text)))
         };
         match (day, month) {
             // With points, only many different endings speak against the usual order.
             (None, _) if !self.undotted => {
                 match may_have_year_first && self.begins.count_ones() < self.ends.count_ones() {
-                    true => ask(first, "a day of either of two years", "day-first or year-first"),
+                    true => ask(first, "a date in either of two years", "day-first or year-first"),
                     false => Ok(DateOrder::DayFirst),
                 }
             }
@@ -97,17 +97,17 @@ impl DateSurvey {
                 None => Ok(DateOrder::DayFirst),
             },
             (None, Some(_)) if may_have_year_first => {
-                ask(first, "a day of either of two years", "day-first or year-first")
+                ask(first, "a date in either of two years", "day-first or year-first")
             }
             (Some(_), None) if may_have_year_first => {
-                ask(first, "a day of either of two years", "month-first or year-first")
+                ask(first, "a date in either of two years", "month-first or year-first")
             }
             (None, Some(_)) => Ok(DateOrder::DayFirst),
             (Some(_), None) => Ok(DateOrder::MonthFirst),
             (Some(_), Some(_)) if year.is_none() => Ok(DateOrder::YearFirst),
             (Some(day), Some(month)) => Err(format!(
-                "{} in line {} has the month first, and {} in line {} the day; say which is right with --dates month-first or day-first, and \
-                 mend the others",
+                "{} in line {} has the month first, but {} in line {} has the day first; specify --dates month-first \
+                 or day-first, and fix the other values",
                 shown(&day.text),
                 day.line,
                 shown(&month.text),
@@ -139,7 +139,7 @@ impl Example {
         let month = |number: usize| MONTHS.get(number.wrapping_sub(1)).copied().unwrap_or("another month");
         match (numbers.next(), numbers.next()) {
             (Some(first), Some(second)) => format!("{first} {} or {second} {}", month(second), month(first)),
-            _ => "one of two days".to_owned(),
+            _ => "either of two dates".to_owned(),
         }
     }
 }
@@ -180,7 +180,7 @@ mod tests {
     fn what_stays_open_is_asked_about_with_both_readings() {
         assert_eq!(
             order("03/03/2026 03/04/2026"),
-            Err("line 3: \"03/04/2026\" may be 3 April or 4 March; say --dates day-first or month-first".into())
+            Err("line 3: \"03/04/2026\" could be 3 April or 4 March; specify --dates day-first or month-first".into())
         );
         for dates in [
             "24/03/02 24/03/03",
@@ -194,7 +194,9 @@ mod tests {
         }
         let message = order("13/04/2026 04/13/2026").unwrap_err();
         assert!(
-            message.starts_with("\"04/13/2026\" in line 3 has the month first, and \"13/04/2026\" in line 2 the day"),
+            message.starts_with(
+                "\"04/13/2026\" in line 3 has the month first, but \"13/04/2026\" in line 2 has the day first"
+            ),
             "{message}"
         );
         assert_eq!(order("31/31/2026 04/13/2026"), Ok(DateOrder::MonthFirst), "what is no date is a bad row, no more");

@@ -37,7 +37,7 @@ pub(super) fn parse(ty: FeatureType, text: &str) -> Result<Value, Unfit> {
     };
     let items = items(text, item_type).ok_or(Unfit::No)?;
     if items.iter().any(|item| !item.is_quoted && item.text == LEFT_OUT) {
-        return Err(Unfit::because("numpy has left out items; write lists, as tolist() makes them"));
+        return Err(Unfit::because("NumPy truncated the array; convert it with tolist() before writing"));
     }
     let spelling = Spelling::plain(Wanted::Feature(item_type.as_feature_type()));
     let values = items.iter().enumerate().map(|(at, item)| {
@@ -136,19 +136,20 @@ impl<'a> Item<'a> {
 
     /// Its value; `spelling` reads numbers and truth.
     fn value(&self, ty: ItemType, spelling: &Spelling) -> Result<Value, String> {
-        let (text, null) = (self.text.trim(), || Err("it is null, and the items of an array are values".to_owned()));
+        let (text, null) = (self.text.trim(), || Err("array items cannot be null".to_owned()));
         match ty {
             ItemType::String if !self.is_quoted && matches!(text, "NULL" | "null" | "None") => null(),
             ItemType::String => Ok(Value::String(self.text.clone().into_owned())),
             ItemType::Date | ItemType::Timestamp if is_missing(text) => null(),
             // In another form than this one, no column tells what comes first.
             ItemType::Date | ItemType::Timestamp => {
-                let moment = Moment::iso(text).ok_or_else(|| format!("{text:?} is no time such as 2026-12-24"))?;
+                let moment = Moment::iso(text)
+                    .ok_or_else(|| format!("{text:?} is not a valid date or time, such as 2026-12-24"))?;
                 let us = moment.us(DateOrder::DayFirst).map_err(|why| why.to_string())?;
                 match ty {
                     ItemType::Timestamp => Ok(Value::Timestamp(us)),
                     _ if us % DAY_US == 0 => Ok(Value::Date((us / DAY_US) as i32)),
-                    _ => Err(format!("{text:?} has a time of day, and a Date has none")),
+                    _ => Err(format!("{text:?} has a time of day, which a Date cannot store")),
                 }
             }
             _ => match spelling.value(&Field::quoted(text))? {
@@ -236,12 +237,12 @@ mod tests {
     #[test]
     fn what_is_no_array_or_has_a_null_is_told() {
         for (ty, text, wanted) in [
-            ("Array<String>", "{\"a b\",NULL}", "item 2: it is null"),
-            ("Array<Float64>", "[1.0, None]", "item 2: it is null"),
+            ("Array<String>", "{\"a b\",NULL}", "item 2: array items cannot be null"),
+            ("Array<Float64>", "[1.0, None]", "item 2: array items cannot be null"),
             ("Array<Int8>", "[1, 2.5]", "item 2: \"2.5\" is not a value of type Int8"),
-            ("Array<Date>", "[3/4/2026]", "item 1: \"3/4/2026\" is no time such as"),
-            ("FixedArray<Float32, 3>", "[0. 1. 2. ... 7. 8. 9.]", "numpy has left out items"),
-            ("Array<String>", "['a' 'b' ... 'y' 'z']", "numpy has left out items"),
+            ("Array<Date>", "[3/4/2026]", "item 1: \"3/4/2026\" is not a valid date or time, such as"),
+            ("FixedArray<Float32, 3>", "[0. 1. 2. ... 7. 8. 9.]", "NumPy truncated the array"),
+            ("Array<String>", "['a' 'b' ... 'y' 'z']", "NumPy truncated the array"),
         ] {
             let message = read(ty, text).unwrap_err();
             assert!(message.contains(wanted), "{text}: {message}");
@@ -249,9 +250,9 @@ mod tests {
         for text in
             ["", "a", "[a", "[a,,b]", "[a,b,]", "['a'b]", "['a' b c]", "['a' 'b', 'c']", "{\"a\": 1}", "['a", r"['\q']"]
         {
-            assert_eq!(read("Array<String>", text), Err("no value".into()), "{text}");
+            assert_eq!(read("Array<String>", text), Err("invalid value".into()), "{text}");
         }
-        assert_eq!(read("Array<Int8>", "[1, 2 3]"), Err("no value".into()));
+        assert_eq!(read("Array<Int8>", "[1, 2 3]"), Err("invalid value".into()));
     }
 
     proptest! {

@@ -134,7 +134,7 @@ impl Unfit {
 impl fmt::Display for Unfit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::No => f.write_str("no value"),
+            Self::No => f.write_str("invalid value"),
             Self::Because(why) => f.write_str(why),
         }
     }

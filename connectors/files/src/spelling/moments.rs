@@ -60,7 +60,7 @@ impl DateOrder {
     /// Reads an order as people give it: `day-first`, `month-first` or `year-first`.
     pub fn parse(text: &str) -> Result<Self, String> {
         let found = [Self::DayFirst, Self::MonthFirst, Self::YearFirst].into_iter().find(|order| order.name() == text);
-        found.ok_or_else(|| format!("{text:?} should be day-first, month-first or year-first"))
+        found.ok_or_else(|| format!("invalid date order {text:?}; expected day-first, month-first or year-first"))
     }
 
     /// Its name, as [`Self::parse`] takes it.
@@ -81,7 +81,7 @@ impl Part {
             (2, year @ 69..) => Ok(1_900 + year as i32),
             // Programs disagree on where the century begins; here all of them would be right by chance.
             (2, year) => {
-                Err(Unfit::Because(format!("the year may be 19{year} or 20{year}; write it with four digits")))
+                Err(Unfit::Because(format!("the year could be 19{year} or 20{year}; write it with four digits")))
             }
             _ => Err(Unfit::No),
         }
@@ -263,7 +263,7 @@ fn offset(zone: &str) -> Result<i64, Unfit> {
         b'-' => -1,
         b'[' | b'(' if utc.len() < zone.len() => return Ok(0),
         _ if zone.bytes().all(|byte| byte.is_ascii_alphabetic() || matches!(byte, b'/' | b'_')) => {
-            return Err(Unfit::Because(format!("it has the time zone {zone}; write it as an offset, such as +01:00")));
+            return Err(Unfit::Because(format!("unsupported time zone {zone}; write it as an offset, such as +01:00")));
         }
         _ => return Err(Unfit::No),
     };

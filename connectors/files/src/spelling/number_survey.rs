@@ -141,8 +141,8 @@ impl NumberSurvey {
         match (&self.point, &self.comma) {
             (Some(point), Some(comma)) => {
                 return Err(format!(
-                    "{} in line {} has a point before the fraction, and {} in line {} a comma; say which is right with --decimal point \
-                     or comma, and mend the others",
+                    "{} in line {} has a decimal point, but {} in line {} has a decimal comma; specify --decimal \
+                     point or comma, and fix the other values",
                     shown(&point.text),
                     point.line,
                     shown(&comma.text),
@@ -185,7 +185,7 @@ impl NumberSurvey {
         };
         let digits = open.text.replace(['.', ','], "");
         Err(format!(
-            "line {}: {} may be {digits} or {}; say which with --decimal point or comma",
+            "line {}: {} could be {digits} or {}; specify --decimal point or comma",
             open.line,
             shown(&open.text),
             open.text.replace(',', ".")
@@ -276,10 +276,10 @@ mod tests {
             assert!(message.contains("--decimal"), "{message}");
         }
         let message = found("1.234 2.345", "", Semicolon, Fractional).unwrap_err();
-        assert_eq!(message, "line 2: \"1.234\" may be 1234 or 1.234; say which with --decimal point or comma");
+        assert_eq!(message, "line 2: \"1.234\" could be 1234 or 1.234; specify --decimal point or comma");
         let message = found("12.5 12,5", "", Commas, Fractional).unwrap_err();
         assert!(
-            message.starts_with("\"12.5\" in line 2 has a point before the fraction, and \"12,5\" in line 3 a comma"),
+            message.starts_with("\"12.5\" in line 2 has a decimal point, but \"12,5\" in line 3 has a decimal comma"),
             "{message}"
         );
     }

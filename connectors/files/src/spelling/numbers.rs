@@ -22,7 +22,7 @@ impl DecimalSign {
         match text {
             "." | "point" => Ok(Self::Point),
             "," | "comma" => Ok(Self::Comma),
-            _ => Err(format!("{text:?} should be point or comma")),
+            _ => Err(format!("invalid decimal separator {text:?}; expected point or comma")),
         }
     }
 
@@ -54,8 +54,8 @@ const EXACT_MAX: i128 = 1 << 53;
 
 /// Digits that spreadsheets show of a long number. They save what they show: of many customers' numbers one is left.
 const SHOWN_MAX: usize = 6;
-pub(super) const CUT: &str =
-    "it reads as if a spreadsheet had cut its digits; show them all there and save the file again, or write it in full";
+pub(super) const CUT: &str = "it appears to have been rounded by a spreadsheet; format the column to show all \
+     digits and save the file again, or write the value in full";
 
 /// A number without its sign, brackets and currency.
 #[derive(Debug, PartialEq)]
@@ -92,7 +92,9 @@ impl<'a> Bare<'a> {
             }
         }
         if rest.ends_with(['%', '‰']) && rest.starts_with(|first: char| first.is_ascii_digit()) {
-            return Err(Unfit::because("it may be a share or a number of hundredths; write it without the sign"));
+            return Err(Unfit::because(
+                "it could mean a fraction or a percentage; write it without the percent or per mille sign",
+            ));
         }
         let begins = rest.starts_with(|first: char| first.is_ascii_digit() || matches!(first, '.' | ','));
         let goes_on = rest.bytes().all(|byte| byte.is_ascii_digit() || b".,' eE+-".contains(&byte));
@@ -205,7 +207,7 @@ pub(super) fn scaled(plain: &str, scale: i32) -> Option<(i128, bool)> {
 pub(super) fn whole(plain: &str) -> Result<i64, Unfit> {
     let (value, is_exact) = scaled(plain, 0).ok_or(Unfit::No)?;
     if !is_exact {
-        return Err(Unfit::because("it is no whole number"));
+        return Err(Unfit::because("it is not an integer"));
     }
     if let Some((mantissa, exponent)) = plain.split_once(['e', 'E']) {
         let digits = mantissa.bytes().filter(u8::is_ascii_digit).count();
@@ -213,10 +215,10 @@ pub(super) fn whole(plain: &str) -> Result<i64, Unfit> {
             return Err(Unfit::because(CUT));
         }
         if value.abs() > EXACT_MAX {
-            return Err(Unfit::because("its last digits were lost when it became a float"));
+            return Err(Unfit::because("its last digits were lost in a conversion to float"));
         }
     }
-    i64::try_from(value).map_err(|_| Unfit::because("it is beyond 64 bits"))
+    i64::try_from(value).map_err(|_| Unfit::because("it does not fit in 64 bits"))
 }
 
 /// Refuses a time or an amount that a spreadsheet has cut: 1.70934E+12 is no millisecond, but three hours of them. Programs write round
@@ -368,11 +370,11 @@ mod tests {
             assert_eq!(whole(text), Ok(wanted), "{text}");
         }
         for (text, wanted) in [
-            ("5.5", "no whole number"),
-            ("1e-1", "no whole number"),
+            ("5.5", "not an integer"),
+            ("1e-1", "not an integer"),
             ("1.2345678e17", "last digits were lost"),
-            ("1.23457E+11", "a spreadsheet had cut"),
-            ("9223372036854775808", "beyond 64 bits"),
+            ("1.23457E+11", "rounded by a spreadsheet"),
+            ("9223372036854775808", "does not fit in 64 bits"),
         ] {
             assert!(whole(text).unwrap_err().to_string().contains(wanted), "{text}");
         }

@@ -79,7 +79,7 @@ impl Spelling {
     /// # Errors
     /// Why the field is none, in words.
     pub fn value(&self, field: &Field<'_>) -> Result<Value, String> {
-        let Wanted::Feature(ty) = self.wanted else { unreachable!("the column is no feature") };
+        let Wanted::Feature(ty) = self.wanted else { unreachable!("the column is not a feature") };
         let text = field.text();
         match ty {
             FeatureType::String if field.is_quoted() && !(text.is_empty() && self.missing_in_quotes) => {
@@ -119,7 +119,7 @@ impl Spelling {
     /// # Errors
     /// As [`Self::value`]; a key is never missing.
     pub fn key(&self, field: &Field<'_>) -> Result<KeyValue, String> {
-        let Wanted::Key(ty) = self.wanted else { unreachable!("the column is no key") };
+        let Wanted::Key(ty) = self.wanted else { unreachable!("the column is not a key") };
         let text = field.text();
         let trimmed = text.trim();
         let is_null = if ty == KeyType::String { self.is_null(field) } else { is_missing(trimmed) };
@@ -133,7 +133,7 @@ impl Spelling {
             KeyType::Timestamp => self.us(trimmed).map(KeyValue::Timestamp),
             // Many keys have become one.
             KeyType::String if !field.is_quoted() && is_cut(trimmed) => {
-                Err(Unfit::Because(format!("{CUT}; a key that is so stands in quotes")))
+                Err(Unfit::Because(format!("{CUT}; if the key is correct, quote it")))
             }
             KeyType::String => Ok(KeyValue::String(text.clone().into_owned())),
             KeyType::Binary if is_no_bytes(trimmed) => Ok(KeyValue::Binary(Vec::new())),
@@ -174,13 +174,12 @@ impl Spelling {
         let number = if is_plain { scaled(text, i32::from(scale)) } else { None };
         let number = match number {
             Some(number) => number,
-            None => {
-                scaled(&self.bare(text)?, i32::from(scale)).ok_or_else(|| Unfit::because("it is beyond 128 bits"))?
-            }
+            None => scaled(&self.bare(text)?, i32::from(scale))
+                .ok_or_else(|| Unfit::because("it does not fit in 128 bits"))?,
         };
         match number {
             (number, true) => Ok(number),
-            (_, false) => Err(Unfit::Because(format!("it has more than {scale} digits behind the point"))),
+            (_, false) => Err(Unfit::Because(format!("it has more than {scale} decimal places"))),
         }
     }
 
@@ -203,7 +202,7 @@ impl Spelling {
             _ => self.bare(text)?.parse().map_err(|_| Unfit::No)?,
         };
         match is_infinite(number) && text.bytes().any(|byte| byte.is_ascii_digit()) {
-            true => Err(Unfit::because("it is beyond the range of the type")),
+            true => Err(Unfit::because("it is out of range for the type")),
             false => Ok(number),
         }
     }
@@ -214,7 +213,9 @@ impl Spelling {
         if let (Some(currency), Some(first)) = (bare.currency, self.currency)
             && currency != first
         {
-            return Err(Unfit::Because(format!("it is in {currency}, and the first amount of the column in {first}")));
+            return Err(Unfit::Because(format!(
+                "it is in {currency}, but the first amount in the column is in {first}"
+            )));
         }
         bare.plain(self.decimal).ok_or(Unfit::No)
     }
@@ -240,11 +241,11 @@ impl Spelling {
             Unit::Date => return us_of(self.unit, whole(text)?).ok_or(Unfit::No),
         };
         let number = scaled(text, scale).and_then(|(number, _)| i64::try_from(number).ok());
-        number.ok_or_else(|| Unfit::because("it is beyond the times that can be kept"))
+        number.ok_or_else(|| Unfit::because("it is outside the supported time range"))
     }
 
     fn day(&self, text: &str) -> Result<i32, Unfit> {
-        let timed = || Unfit::because("it has a time of day, and a Date has none");
+        let timed = || Unfit::because("it has a time of day, which a Date cannot store");
         if is_number(text) {
             let us = self.number_us(text)?;
             return if us % DAY_US == 0 { i32::try_from(us / DAY_US).map_err(|_| Unfit::No) } else { Err(timed()) };
@@ -289,7 +290,7 @@ fn without_mark(text: &str) -> &str {
 fn told(unfit: Unfit, text: &str, wanted: impl Fn() -> String) -> String {
     match unfit {
         Unfit::No if is_spreadsheet_error(text) => {
-            format!("{} is an error of a spreadsheet, and no value", shown(text))
+            format!("{} is a spreadsheet error, not a value", shown(text))
         }
         Unfit::No => format!("{} is {}", shown(text), wanted()),
         Unfit::Because(why) => format!("{} is {}: {why}", shown(text), wanted()),

@@ -78,21 +78,24 @@ impl TextSurvey {
         // A key that was cut makes a bad row.
         let cut = self.cut.as_ref().filter(|_| !is_key).map(|cut| {
             format!(
-                "{} reads as if a spreadsheet had cut its digits; show them all there and save the file again",
+                "{} appears to have been rounded by a spreadsheet; format the column to show all digits and save the \
+                 file again",
                 place(cut)
             )
         });
         let null = self.null.as_ref().filter(|_| !file.null_words).map(|null| {
             format!(
-                "{} is taken for a text, since no number is missing so; an empty field is a missing text",
+                "{} is read as a string, because no numeric column uses such a null marker; use an empty field for a \
+                 null string",
                 place(null)
             )
         });
         let float = self.float.as_ref().filter(|_| !self.has_others).map(|float| {
-            let (whole, what) = (shown(float.text.trim_end_matches(".0")), if is_key { "key" } else { "text" });
+            let (whole, what) = (shown(float.text.trim_end_matches(".0")), if is_key { "key" } else { "string" });
             let place = place(float);
             format!(
-                "all are whole numbers that became floats, such as {place}; they stay so, and {whole} is another {what}"
+                "all values look like integers converted to floats, such as {place}; they are loaded unchanged, and \
+                 {whole} is a different {what}"
             )
         });
         cut.into_iter().chain(null).chain(float).collect()
@@ -122,13 +125,22 @@ mod tests {
     fn texts_that_were_numbers_are_told_and_others_are_not() {
         let (key, text) = (Wanted::Key(KeyType::String), Wanted::Feature(FeatureType::String));
         for (wanted, texts, told) in [
-            (text, &["x", "4.00638E+12"][..], "\"4.00638E+12\" in line 3 reads as if a spreadsheet had cut its digits"),
+            (
+                text,
+                &["x", "4.00638E+12"][..],
+                "\"4.00638E+12\" in line 3 appears to have been rounded by a spreadsheet",
+            ),
             (key, &["4.00638E+12"], ""),
-            (text, &["NULL", "Null"], "\"NULL\" in line 2 is taken for a text, since no number is missing so"),
+            (
+                text,
+                &["NULL", "Null"],
+                "\"NULL\" in line 2 is read as a string, because no numeric column uses such a null marker",
+            ),
             (
                 key,
                 &["1.0", "", "-17.0"],
-                "all are whole numbers that became floats, such as \"1.0\" in line 2; they stay so, and \"1\" is another key",
+                "all values look like integers converted to floats, such as \"1.0\" in line 2; they are loaded \
+                 unchanged, and \"1\" is a different key",
             ),
             (key, &["1.0", "1.1"], ""),
             (text, &["E+12", "1E+1", "SIZE+12", ".0", "1.00638e+12", "12E+12"], ""),

@@ -51,23 +51,23 @@ pub struct UnitSurvey {
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum UnitProblem {
     /// A number is a likely day of a spreadsheet, which counts from the end of 1899.
-    #[error("line {}: the number {} reads like a spreadsheet's for the day {}", .0.line, .0.number, serial(&.0.number).unwrap_or_default())]
+    #[error("line {}: the number {} looks like a spreadsheet serial date for {}", .0.line, .0.number, serial(&.0.number).unwrap_or_default())]
     Serial(Noted),
     /// A number is a plausible time in no unit.
-    #[error("line {}: the number {} is no likely time in any unit: {}", .0.line, .0.number, readings(&.0.number))]
+    #[error("line {}: the number {} is not a plausible time in any unit: {}", .0.line, .0.number, readings(&.0.number))]
     Odd(Noted),
     /// All numbers are so near to 0 that they are days of 1970 in every unit.
-    #[error("line {}: the number {} may count anything: {}", .0.line, .0.number, readings(&.0.number))]
+    #[error("line {}: the number {} has an ambiguous unit: {}", .0.line, .0.number, readings(&.0.number))]
     Near(Noted),
     /// All numbers are dates with an hour by their digits, and seconds of the years from 2030 on as well.
     #[error(
-        "line {}: the number {} may be {}, or {}",
+        "line {}: the number {} could be {}, or {}",
         .0.line, .0.number, reading(&.0.number, Unit::Seconds), reading(&.0.number, Unit::Date)
     )]
     Either(Noted),
     /// Numbers of one column speak for different units.
     #[error(
-        "its numbers are of different units: {} in line {} is {}, and {} in line {} is {}",
+        "the values have mixed units: {} in line {} is {}, and {} in line {} is {}",
         .0.number, .0.line, reading(&.0.number, *.1), .2.number, .2.line, reading(&.2.number, *.3)
     )]
     Mixed(Noted, Unit, Noted, Unit),
@@ -79,7 +79,7 @@ pub enum UnitProblem {
     Unlike(Noted, Unit, Noted),
     /// The definition of the group says one unit, and all numbers are of another: that of the file.
     #[error(
-        "the definition of the group says that its numbers count {}, but {} in line {} is {}, and {}",
+        "the feature group definition specifies unit {}, but {} in line {} is {}, and {}",
         .1, .0.number, .0.line, reading(&.0.number, *.2), reading(&.0.number, *.1)
     )]
     Defined(Noted, Unit, Unit),
@@ -89,11 +89,11 @@ impl UnitProblem {
     /// What the user can do about it.
     pub fn way_out(&self, column: &str) -> String {
         match self {
-            Self::Serial(_) => "; format the column as dates there, and save the file again".to_owned(),
+            Self::Serial(_) => "; format the column as dates in the spreadsheet and save the file again".to_owned(),
             Self::Defined(_, defined, found) => {
-                format!("; say which is right with --unit \"{column}={found}\" or \"{column}={defined}\"")
+                format!("; specify the correct unit with --unit \"{column}={found}\" or \"{column}={defined}\"")
             }
-            _ => format!("; say what the numbers count with --unit \"{column}=s\", or ms, us, ns or date"),
+            _ => format!("; specify the unit with --unit \"{column}=s\", or ms, us, ns or date"),
         }
     }
 }
@@ -362,7 +362,7 @@ fn readings(number: &Number) -> String {
     let readings = Unit::ALL[..DATE].iter().filter(|unit| instant(*number, **unit).is_some());
     let readings: Vec<String> = readings.take(2).map(|unit| reading(number, *unit)).collect();
     match readings.is_empty() {
-        true => "it lies beyond the year 9999".to_owned(),
+        true => "it is beyond the year 9999".to_owned(),
         false => readings.join(", "),
     }
 }
@@ -370,7 +370,7 @@ fn readings(number: &Number) -> String {
 fn reading(number: &Number, unit: Unit) -> String {
     let Some(instant) = instant(*number, unit) else {
         return match unit {
-            Unit::Date => "no date".to_owned(),
+            Unit::Date => "an invalid date".to_owned(),
             _ => format!("beyond the year 9999 in {}", unit.name()),
         };
     };
@@ -434,12 +434,15 @@ mod tests {
             let alone = unit(times, &[2_024_030_210]);
             match times {
                 TimesOf::Events => assert_eq!(alone, Ok(Unit::Date)),
-                TimesOf::Values => assert!(alone.unwrap_err().contains("may be 2034-"), "a contract may end then"),
+                TimesOf::Values => assert!(alone.unwrap_err().contains("could be 2034-"), "a contract may end then"),
             }
             // Seconds of 2034, of which one would be a date.
             assert_eq!(unit(times, &[2_024_030_210, 2_024_030_299]), Ok(Unit::Seconds));
             let message = unit(times, &[2_024_030_210, 0]).unwrap_err();
-            assert!(message.contains("2024-03-02T10:00:00Z as a date, but 0 in line 3 would be no date"), "{message}");
+            assert!(
+                message.contains("2024-03-02T10:00:00Z as a date, but 0 in line 3 would be an invalid date"),
+                "{message}"
+            );
         }
     }
 
@@ -452,8 +455,9 @@ mod tests {
         };
         assert_eq!(
             finish(&[1_709_337_600, 1_709_337_661], Unit::Millis).unwrap_err(),
-            "the definition of the group says that its numbers count ms, but 1709337600 in line 2 is 2024-03-02T00:00:00Z in \
-             seconds, and 1970-01-20T18:48:57Z in milliseconds; say which is right with --unit \"ts=s\" or \"ts=ms\""
+            "the feature group definition specifies unit ms, but 1709337600 in line 2 is 2024-03-02T00:00:00Z in \
+             seconds, and 1970-01-20T18:48:57Z in milliseconds; specify the correct unit with --unit \"ts=s\" or \
+             \"ts=ms\""
         );
         // One midnight of many is a quarter of an hour in milliseconds as well.
         assert!(finish(&[1_717_200_000, 1_717_286_400], Unit::Millis).is_err());
@@ -487,28 +491,32 @@ mod tests {
             (
                 TimesOf::Events,
                 &[1_709_337_600, 7][..],
-                "line 3: the number 7 is no likely time in any unit: \
-              1970-01-01T00:00:07Z in seconds, 1970-01-01T00:00:00Z in milliseconds",
+                "line 3: the number 7 is not a plausible time in any unit: 1970-01-01T00:00:07Z in seconds, \
+                 1970-01-01T00:00:00Z in milliseconds",
             ),
             (
                 TimesOf::Events,
                 &[1_709_337_600, 1_709_337_600_000],
-                "its numbers are of different units: 1709337600 in line 2 is \
-              2024-03-02T00:00:00Z in seconds, and 1709337600000 in line 3 is 2024-03-02T00:00:00Z in milliseconds",
+                "the values have mixed units: 1709337600 in line 2 is 2024-03-02T00:00:00Z in seconds, and \
+                 1709337600000 in line 3 is 2024-03-02T00:00:00Z in milliseconds",
             ),
-            (TimesOf::Values, &[1_709_337_601, 1_709_337_600_000], "different units"),
+            (TimesOf::Values, &[1_709_337_601, 1_709_337_600_000], "mixed units"),
             (
                 TimesOf::Values,
                 &[864_000],
-                "line 2: the number 864000 may count anything: 1970-01-11T00:00:00Z in seconds",
+                "line 2: the number 864000 has an ambiguous unit: 1970-01-11T00:00:00Z in seconds",
             ),
             (
                 TimesOf::Events,
                 &[20_240_302, 0],
-                "20240302 in line 2 is 2024-03-02 as a date, but 0 in line 3 would be no date",
+                "20240302 in line 2 is 2024-03-02 as a date, but 0 in line 3 would be an invalid date",
             ),
             (TimesOf::Events, &[i64::MIN], "line 2"),
-            (TimesOf::Values, &[29_280], "line 2: the number 29280 reads like a spreadsheet's for the day 1980-02-29"),
+            (
+                TimesOf::Values,
+                &[29_280],
+                "line 2: the number 29280 looks like a spreadsheet serial date for 1980-02-29",
+            ),
         ] {
             let message = unit(times, numbers).unwrap_err();
             assert!(message.contains(wanted), "{message}\nshould have\n{wanted}");

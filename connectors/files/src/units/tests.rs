@@ -78,7 +78,7 @@ fn what_texts_leave_open_is_asked_about_by_row_and_settled_by_other_files_or_the
     let message = read(dir.path(), &born(), 10).unwrap_err().to_string();
     assert!(
         message.ends_with(
-            "column born: line 3: \"03/04/2020\" may be 3 April or 4 March; say --dates day-first or month-first"
+            "column born: line 3: \"03/04/2020\" could be 3 April or 4 March; specify --dates day-first or month-first"
         ),
         "{message}"
     );
@@ -116,7 +116,7 @@ fn folders_are_spelled_as_texts_are() {
         in_folder(&dir, folder, texts(&[("id", &[id])]));
     }
     let message = read(dir.path(), &born(), 10).unwrap_err().to_string();
-    assert!(message.contains("column born: line 1: \"03-04-2020\" may be"), "{message}");
+    assert!(message.contains("column born: line 1: \"03-04-2020\" could be"), "{message}");
     in_folder(&dir, "born=13-04-2020", texts(&[("id", &["3"])]));
     let (rows, bad) = read(dir.path(), &born(), 10).unwrap();
     assert_eq!(bad, []);

@@ -75,7 +75,7 @@ async fn a_reader_that_panics_is_no_end_of_the_file() {
 async fn what_was_acknowledged_before_the_file_could_not_be_read_is_reported() {
     let fail = || Err(LoadError::Changed { path: "x".into() }.into());
     let failure = carry(&Cluster::new(), reader(10, fail)).await.unwrap_err();
-    assert!(failure.to_string().contains("20 rows of it are acknowledged"), "{failure}");
+    assert!(failure.to_string().contains("20 rows were acknowledged"), "{failure}");
     assert_eq!(failure.report().unwrap().rows_acknowledged, 20);
 }
 
