@@ -46,7 +46,7 @@ impl ImportCommand {
             System::Feast => feast::take(&exports, self.project.as_deref()),
         };
         draft.notes().iter().try_for_each(|note| say_to(&mut std::io::stderr(), note))?;
-        let yaml = draft.yaml().with_context(|| format!("found no {:?} definitions to import", self.system))?;
+        let yaml = draft.yaml().with_context(|| format!("found nothing to import from {:?}", self.system))?;
         say(yaml.trim_end())?;
         Ok(0)
     }
