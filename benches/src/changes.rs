@@ -35,13 +35,13 @@ const SILENCE: Duration = Duration::from_secs(1);
 /// Options of `stoa-bench changes`.
 #[derive(Debug, Args)]
 pub struct ChangesBench {
-    /// Reads of 100 rows a second.
+    /// Reads per second, of 100 rows each.
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     reads: u32,
-    /// Writes of 1,000 rows a second.
+    /// Writes per second, of 1,000 rows each.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     writes: u32,
-    /// How often both are measured, in turn.
+    /// Number of interleaved repetitions.
     #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u64).range(1..=100))]
     repetitions: u64,
 }

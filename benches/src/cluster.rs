@@ -31,52 +31,52 @@ pub struct ClusterBench {
     /// What a request reads.
     #[arg(long, value_enum, default_value = "vectors")]
     workload: Workload,
-    /// Rows of the group.
+    /// Number of rows in the feature group.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(2..=100_000_000))]
     rows: u64,
-    /// Rows of a request, for the workload `batch`.
+    /// Rows per request for the `batch` workload.
     #[arg(long, default_value_t = 250, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     batch: u16,
-    /// Open loop: requests a second, on a schedule that does not wait for answers.
+    /// Requests per second (open loop).
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     rate: u32,
-    /// Closed loop instead: so many callers, each asking again when it has its answer.
+    /// Use a closed loop with this many concurrent callers instead.
     #[arg(long, conflicts_with = "rate", value_parser = clap::value_parser!(u16).range(1..=4_096))]
     closed: Option<u16>,
-    /// Write batches of so many rows instead, in a closed loop; the server is all three nodes then.
+    /// Write batches of this many rows in a closed loop instead. Server results then cover all three nodes.
     #[arg(long, requires = "closed", value_parser = clap::value_parser!(u16).range(1..=4_000))]
     write: Option<u16>,
-    /// How long each repetition is measured, after a warm-up of a fifth of it.
+    /// Seconds to measure each repetition. Warm-up adds 20%.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: u64,
-    /// Repetitions; medians are printed, and how far the repetitions lie apart.
+    /// Number of repetitions. Reports the median and the spread.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=100))]
     repetitions: u16,
-    /// Ask for some rows more often than for others: the exponent, above 0 and below 1. All alike, if not given.
+    /// Zipf exponent of the key distribution, between 0 and 1 exclusive. Default: uniform.
     #[arg(long, value_parser = parse_theta)]
     zipf: Option<f64>,
-    /// After so many milliseconds an answer that is not there has failed.
+    /// Request deadline in milliseconds. Later responses count as failures.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..=60_000))]
     deadline_ms: u64,
-    /// How long a message between zones takes, one way: zones are emulated so far apart. 0us for zones that are together.
+    /// Emulated one-way latency between zones. 0us disables it.
     #[arg(long, default_value = "0.5ms", value_parser = parse_time)]
     one_way: Duration,
-    /// At most so much more or less.
+    /// Maximum deviation from the one-way latency.
     #[arg(long, default_value = "0.05ms", value_parser = parse_time)]
     jitter: Duration,
     /// The zone of the client; nodes are in a, b and c.
     #[arg(long, default_value = "a")]
     zone: String,
-    /// Never ask another replica beside one that is slow.
+    /// Disable hedged reads.
     #[arg(long)]
     no_hedging: bool,
-    /// What reads go over: tcp, quic, or either.
+    /// Transport for reads: tcp, quic, or either.
     #[arg(long, default_value = "either", value_parser = parse_over)]
     over: Over,
-    /// Clients, each with connections of its own, which are asked in turn.
+    /// Number of clients, used round-robin. Each has its own connections.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=3_000))]
     clients: u16,
-    /// Partitions of the cluster.
+    /// Number of partitions.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=256))]
     partitions: u64,
     /// Print one JSON object instead of a table.

@@ -56,52 +56,53 @@ struct Bench {
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// One partition in memory: reads beside a plain copy of the same rows, writes, memory, reads under writes.
+    /// Measure one in-memory partition: reads compared with a plain copy, writes, memory, and reads during writes.
     Store(store::StoreBench),
-    /// One partition in memory, as it grows: reads by the width of its lanes, which says how wide they should be.
+    /// Measure reads from a growing in-memory partition to find the best column group width.
     Widths(widths::WidthsBench),
-    /// The parts of a read and a write, each by itself: time, and instructions against a committed baseline.
+    /// Run read and write microbenchmarks: timings, and instruction counts against a committed baseline.
     Micro(micro::MicroBench),
-    /// Feature files, read as `stoa load` reads them up to where rows leave for the cluster, beside DuckDB.
+    /// Compare the file reader of `stoa load` with DuckDB, without sending rows to a cluster.
     Load(files::LoadBench),
-    /// One reading of a file, in a process of its own: part of `load`.
+    /// Read a file once in a separate process. Used by `load`.
     #[command(hide = true)]
     LoadOnce(files::LoadOnce),
-    /// `stoa dev`, from its start to the first read.
+    /// Measure the time from starting `stoa dev` to the first read.
     Start(start::StartBench),
-    /// A cluster of local processes: rows loaded and read through the client, on a schedule or at its peak.
+    /// Load a local cluster and read from it through the client, at a fixed rate or at peak throughput.
     Cluster(cluster::ClusterBench),
-    /// Reads beside writes, with and without a change stream from the same node.
+    /// Measure concurrent reads and writes, with and without a change stream from the same node.
     Changes(changes::ChangesBench),
-    /// Reads over HTTP beside the native client, Feast and an echo; native reads while the port is abused.
+    /// Compare HTTP reads with the native client, Feast and an echo server; measure native reads under abusive HTTP
+    /// traffic.
     Http(http::HttpBench),
-    /// A bare axum that answers with so many bytes: part of `http`.
+    /// Run a minimal axum server with fixed-size responses. Used by `http`.
     #[command(hide = true)]
     HttpEcho(http::EchoServer),
-    /// Reads from Python beside the client for Rust, redis-py and Feast.
+    /// Compare Python client reads with the Rust client, redis-py and Feast.
     Python(python::PythonBench),
-    /// A large catalog: searches, changes, starts, memory.
+    /// Measure a large catalog: searches, updates, startup time and memory.
     Catalog(catalog::CatalogBench),
-    /// Every workload: its peak, and its latencies at half of that.
+    /// Measure each workload's peak throughput, and its latency at half that rate.
     Workloads(workloads::WorkloadsCommand),
-    /// Every workload and every peer for a second each; looks at answers, judges no speed.
+    /// Run every workload and comparison system for one second. Checks correctness, not performance.
     Smoke(smoke::SmokeCommand),
-    /// Loads a cluster that lives with one of its views; shows what comes of it, and writes it down.
+    /// Load-test a view on a running cluster and report the results.
     Against(against::AgainstCommand),
-    /// P1 to P13 of the design, each beside its bar, with the peers in the same run.
+    /// Check performance targets P1 to P13, measuring the comparison systems in the same run.
     Bars(bars::BarsCommand),
-    /// One partition as it grows, in a process of its own: part of `bars`.
+    /// Measure a growing partition in a separate process. Used by `bars`.
     #[command(hide = true)]
     Depth(bars::DepthBench),
-    /// A node whose messages to other zones are delayed: what the clusters of measurements are made of.
+    /// Run a node with emulated cross-zone latency. Used by benchmark clusters.
     #[command(hide = true)]
     Node(zones::BenchNode),
-    /// A server that answers with so many bytes: the limit of what a transport can do.
+    /// Run a server with fixed-size responses to measure the limit of a transport.
     #[command(hide = true)]
     Echo(peers::echo::EchoServer),
-    /// The same reads from Redis, which must be installed: a peer for the peak rate of `cluster`.
+    /// Run the same reads against Redis, for comparison with the peak throughput of `cluster`. Requires Redis.
     Redis(redis::RedisBench),
-    /// Documents and pictures of a run, from its JSON file.
+    /// Generate reports and charts from a run's JSON file.
     Report(report::ReportCommand),
 }
 

@@ -32,10 +32,10 @@ const TURN: Duration = Duration::from_secs(1);
 /// Options of `stoa-bench python`.
 #[derive(Debug, Args)]
 pub struct PythonBench {
-    /// A Python with the package, its plugin for Feast, and `feast[redis]`.
+    /// Python interpreter with stoa, its Feast plugin and `feast[redis]` installed.
     #[arg(long, env = "STOA_FEAST_PYTHON", default_value = "python3")]
     python: PathBuf,
-    /// How often all are measured, in turn.
+    /// Number of interleaved repetitions.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=100))]
     repetitions: u64,
     /// Print JSON.

@@ -23,31 +23,31 @@ const BUSY_MIN: f64 = 0.95;
 /// Measures reads from Redis.
 #[derive(Debug, Args)]
 pub struct RedisBench {
-    /// How a row lies there.
+    /// Row layout in Redis.
     #[arg(long, value_enum, default_value = "packed")]
     form: FormArg,
-    /// Rows that are loaded.
+    /// Number of rows to load.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(2..=50_000_000))]
     rows: u64,
-    /// Float32 of a row.
+    /// Float32 values per row.
     #[arg(long, default_value_t = 48, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     floats: u16,
-    /// Write instead: batches of rows with `appendfsync always`, two replicas, and a `WAIT 1` behind each batch.
+    /// Measure batch writes instead, with `appendfsync always`, two replicas, and `WAIT 1` after each batch.
     #[arg(long)]
     durable_writes: bool,
-    /// Rows of a request.
+    /// Rows per request.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     batch: u16,
     /// Connections.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=512))]
     connections: u16,
-    /// Requests under way on all of them together.
+    /// Total in-flight requests across all connections.
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u16).range(1..=4_096))]
     closed: u16,
-    /// How long each repetition is measured, after a warm-up of a fifth of it.
+    /// Seconds to measure each repetition. Warm-up adds 20%.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: u64,
-    /// Repetitions; medians are printed, and how far the repetitions lie apart.
+    /// Number of repetitions. Reports the median and the spread.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=100))]
     repetitions: u16,
     /// Print one JSON object instead of a table.
@@ -55,7 +55,7 @@ pub struct RedisBench {
     json: bool,
 }
 
-/// How a row lies in Redis.
+/// Row layout in Redis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum FormArg {
     /// All features in one value, read by MGET.

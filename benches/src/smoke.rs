@@ -31,10 +31,10 @@ const CALLERS: usize = 8;
 /// Bytes of a call to an echo, there and back: those of a read of 100 rows.
 const ECHO_BYTES: (usize, usize) = (1_100, 20_000);
 
-/// Runs everything for a second each and looks at the answers.
+/// Run every benchmark for one second and check the responses.
 #[derive(Debug, Args)]
 pub struct SmokeCommand {
-    /// Leave Redis out, where there is none.
+    /// Skip Redis, for machines where it is not installed.
     #[arg(long)]
     without_redis: bool,
 }

@@ -21,10 +21,10 @@ const BAR: Duration = Duration::from_secs(3);
 /// How long `stoa dev` takes to the first read.
 #[derive(Debug, Args)]
 pub struct StartBench {
-    /// The program; the one beside this unless given.
+    /// Path to the stoa binary. Default: next to this binary.
     #[arg(long)]
     program: Option<PathBuf>,
-    /// How often it is started in an empty directory, and again on its data.
+    /// Number of repetitions. Each starts in an empty directory, then restarts with the data.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=100))]
     repetitions: u64,
     /// Print one JSON object instead of lines.

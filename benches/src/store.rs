@@ -53,8 +53,9 @@ const WIDTHS: [usize; 3] = [3, 24, 48];
 /// Measures one partition in memory.
 #[derive(Debug, Args)]
 pub struct StoreBench {
-    /// Rows of the partition, 48 Float32 each under an integer key. It grows to twice as many, beside one of a tenth and an
-    /// array of twice as many: 9 GB for the default, and some minutes.
+    /// Rows in the partition, each with an integer key and 48 Float32 values. The run doubles the partition, and also
+    /// allocates a partition with a tenth as many rows and an array with twice as many. The default takes 9 GB and
+    /// several minutes.
     #[arg(long, default_value_t = MILLIONS_10, value_parser = clap::value_parser!(u64).range(10_000..=100_000_000))]
     pub rows: u64,
     /// Reads of 100 rows in each repetition.

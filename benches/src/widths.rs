@@ -14,16 +14,16 @@ use crate::layouts::{Layout, Near};
 use crate::rows::{Ask, Floats, Picks};
 use crate::store::{READ_ROWS, Timing, bytes_a_row, fill, in_turn, time_reads, visit};
 
-/// Measures reads by the width of lanes.
+/// Measure reads by column group width.
 #[derive(Debug, Args)]
 pub struct WidthsBench {
-    /// Rows at which a partition is read, ascending.
+    /// Partition sizes to measure, in rows, ascending.
     #[arg(long, value_delimiter = ',', default_values_t = [1_000_000, 10_000_000, 20_000_000])]
     rows: Vec<u64>,
-    /// Features of a row, Float32 each.
+    /// Float32 features per row.
     #[arg(long, default_value_t = 48, value_parser = clap::value_parser!(u16).range(4..=1_024))]
     features: u16,
-    /// Widths of lanes, bytes.
+    /// Column group widths in bytes.
     #[arg(long, value_delimiter = ',', default_values_t = [8, 16, 32, 64, 128, 256, 512])]
     widths: Vec<usize>,
     /// Reads of 100 rows in each repetition.

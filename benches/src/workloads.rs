@@ -41,16 +41,16 @@ const WIDE_DIVISOR: u64 = 10;
 /// Sizes.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct Sizes {
-    /// Rows of a cluster; of the widest workload a tenth of them.
+    /// Number of rows to load. The widest workload uses a tenth as many.
     #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(5_000..=50_000_000))]
     pub rows: u64,
-    /// How long each workload is measured in each of its two loops.
+    /// Seconds to measure each workload, in both the open and the closed loop.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     pub seconds: u64,
-    /// Partitions of the cluster.
+    /// Number of partitions.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=256))]
     pub partitions: u64,
-    /// How long a message between zones takes, one way, give or take a tenth: zones are emulated so far apart.
+    /// Emulated one-way latency between zones, with 10% jitter.
     #[arg(long, default_value = "0.5ms", value_parser = parse_time)]
     pub one_way: Duration,
 }
@@ -60,7 +60,7 @@ pub struct Sizes {
 pub struct WorkloadsCommand {
     #[command(flatten)]
     sizes: Sizes,
-    /// Write all figures there, as JSON.
+    /// Write the results to this JSON file.
     #[arg(long)]
     json: Option<std::path::PathBuf>,
 }

@@ -34,7 +34,7 @@ impl<T: Transport> Client<T> {
         let result = ask_root(shared, Kind::Apply, &request, started.plus(deadline)).await;
         let answer: ApplyAnswer = result.map_err(|failure| {
             let waited = shared.now().since(started);
-            failed("the definition", failure.last, waited, failure.attempts)
+            failed("definition request", failure.last, waited, failure.attempts)
         })?;
         // What the caller does next may need the map that goes with the definitions.
         shared.hear_of_map(answer.version);
@@ -51,7 +51,7 @@ impl<T: Transport> Client<T> {
             let after = items.last().map(|item| (item.kind, item.name.clone()));
             let answer: Result<ListAnswer, CallError> = self.fetch(Kind::List, &ListRequest { after }).await;
             let ListAnswer { items: next, more } =
-                answer.map_err(|error| failed("the list of the catalog", error, OPEN_DEADLINE, 1))?;
+                answer.map_err(|error| failed("catalog listing", error, OPEN_DEADLINE, 1))?;
             let is_last = !more || next.is_empty();
             items.extend(next);
             if is_last {
@@ -72,7 +72,7 @@ impl<T: Transport> Client<T> {
         asked: ReplaceReplica,
         deadline: Duration,
     ) -> Result<PlacementAnswer, AdminError> {
-        self.place("the replacement of a replica", PlacementRequest::Replica(asked), deadline).await
+        self.place("replica replacement", PlacementRequest::Replica(asked), deadline).await
     }
 
     /// Gives up the data of a node: all its replicas are built anew by the next data directory that comes with its number.
@@ -81,7 +81,7 @@ impl<T: Transport> Client<T> {
     /// [`AdminError`]: rejected if there is no such node, if it has another data directory by now, or if what was lost with
     /// another node is not whole again.
     pub async fn replace_node(&self, asked: ReplaceNode, deadline: Duration) -> Result<PlacementAnswer, AdminError> {
-        self.place("the replacement of a node's replicas", PlacementRequest::Node(asked), deadline).await
+        self.place("replacement of the node's replicas", PlacementRequest::Node(asked), deadline).await
     }
 
     /// Gives up a move that has not begun to change voters.
@@ -89,7 +89,7 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`]: rejected if there is no such move, or if it has come too far.
     pub async fn abort_move(&self, asked: AbortMove, deadline: Duration) -> Result<PlacementAnswer, AdminError> {
-        self.place("the end of a move", PlacementRequest::Abort(asked), deadline).await
+        self.place("request to abort the move", PlacementRequest::Abort(asked), deadline).await
     }
 
     async fn place(
@@ -115,7 +115,7 @@ impl<T: Transport> Client<T> {
     /// [`AdminError`].
     pub async fn status(&self, node: NodeId, deadline: Duration) -> Result<NodeStatus, AdminError> {
         let to = self.peer(node)?;
-        self.ask("the status", to, Kind::Status, &Empty, deadline).await
+        self.ask("status request", to, Kind::Status, &Empty, deadline).await
     }
 
     /// What the node at an address knows of itself, be it in the map or not.
@@ -123,7 +123,7 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`].
     pub async fn status_at(&self, addr: SocketAddr, deadline: Duration) -> Result<NodeStatus, AdminError> {
-        self.ask("the status", Peer { addr, node: None }, Kind::Status, &Empty, deadline).await
+        self.ask("status request", Peer { addr, node: None }, Kind::Status, &Empty, deadline).await
     }
 
     /// What a node's memory is used for, by group.
@@ -132,7 +132,7 @@ impl<T: Transport> Client<T> {
     /// [`AdminError`]: rejected by a node of an earlier version, which does not know the question.
     pub async fn memory(&self, node: NodeId, deadline: Duration) -> Result<NodeMemory, AdminError> {
         let to = self.peer(node)?;
-        self.ask("what memory is used for", to, Kind::Memory, &Empty, deadline).await
+        self.ask("memory usage request", to, Kind::Memory, &Empty, deadline).await
     }
 
     /// How full a node's memory is, and what its process has.
@@ -141,7 +141,7 @@ impl<T: Transport> Client<T> {
     /// [`AdminError`]: rejected by a node of an earlier version, which does not know the question.
     pub async fn room(&self, node: NodeId, deadline: Duration) -> Result<RoomAnswer, AdminError> {
         let to = self.peer(node)?;
-        self.ask("how full the memory is", to, Kind::Room, &Empty, deadline).await
+        self.ask("free memory request", to, Kind::Room, &Empty, deadline).await
     }
 
     /// What a node has answered in the last hour.
@@ -149,7 +149,7 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`]: rejected by a node of an earlier version, which does not know the question.
     pub async fn traffic(&self, node: NodeId, deadline: Duration) -> Result<TrafficAnswer, AdminError> {
-        self.ask("the traffic", self.peer(node)?, Kind::Traffic, &Empty, deadline).await
+        self.ask("traffic statistics request", self.peer(node)?, Kind::Traffic, &Empty, deadline).await
     }
 
     /// Which projects are open to everybody, as a node knows it.
@@ -158,7 +158,7 @@ impl<T: Transport> Client<T> {
     /// [`AdminError`]: rejected by a node of an earlier version, which does not know the question.
     pub async fn open_projects(&self, node: NodeId, deadline: Duration) -> Result<OpenAnswer, AdminError> {
         let to = self.peer(node)?;
-        self.ask("the open projects", to, Kind::Open, &Empty, deadline).await
+        self.ask("request for open projects", to, Kind::Open, &Empty, deadline).await
     }
 
     /// Who changed what at a node, and who was refused, from a record on.
@@ -172,7 +172,7 @@ impl<T: Transport> Client<T> {
         deadline: Duration,
     ) -> Result<AuditAnswer, AdminError> {
         let to = self.peer(node)?;
-        self.ask("the audit", to, Kind::Audit, request, deadline).await
+        self.ask("audit request", to, Kind::Audit, request, deadline).await
     }
 
     /// The logical digests of a node's replica of a partition.
@@ -186,7 +186,7 @@ impl<T: Transport> Client<T> {
         deadline: Duration,
     ) -> Result<DigestAnswer, AdminError> {
         let to = self.peer(node)?;
-        self.ask("the digest", to, Kind::Digest, &DigestRequest { partition }, deadline).await
+        self.ask("digest request", to, Kind::Digest, &DigestRequest { partition }, deadline).await
     }
 
     /// The map as a node has it now; the client goes by it from then on if it is newer.
@@ -201,7 +201,7 @@ impl<T: Transport> Client<T> {
         let result = shared.call_node(node, to, Kind::Map, &body, deadline).await;
         let map = result
             .and_then(|body| check_map(to.addr, shared.routes().map().cluster, &body))
-            .map_err(|error| failed("the map", error, deadline, 1))?;
+            .map_err(|error| failed("partition map request", error, deadline, 1))?;
         shared.take_map(map.clone());
         Ok(map)
     }

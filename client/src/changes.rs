@@ -69,10 +69,10 @@ pub enum ChangesError {
     #[error(transparent)]
     Position(#[from] DecodeError),
     /// A right is missing, the group was dropped, or the node does not know the request.
-    #[error("changes were refused: {0}")]
+    #[error("change stream request was rejected: {0}")]
     Rejected(Box<CallError>),
     /// No replica of some partitions answers; ask again.
-    #[error("no replica tells the changes of {} partitions at the moment", .0.len())]
+    #[error("no replica is currently serving the change stream for {} partitions", .0.len())]
     Unavailable(Vec<PartitionId>),
 }
 
@@ -203,7 +203,9 @@ impl<T: Transport> Changes<T> {
             {
                 let newer = self.client.definition_of(&self.definition.full_name()).await?;
                 if newer.id != self.definition.id {
-                    return Err(DecodeError::invalid("the position's group", "one that was dropped", newer.id).into());
+                    return Err(
+                        DecodeError::invalid("the position's feature group", "one that was dropped", newer.id).into()
+                    );
                 }
                 self.definition = newer;
             }
@@ -229,7 +231,7 @@ impl<T: Transport> Changes<T> {
         for (at, range) in self.position.ranges.iter().enumerate().filter(|(_, range)| left.contains(&range.partition))
         {
             let unknown = || {
-                DecodeError::invalid("the position's partitions", "long gone", "those of the last splits and merges")
+                DecodeError::invalid("the position", "too old", "one covered by the retained split and merge history")
             };
             let (partition, last) = (range.partition, self.seal_of(range.partition).ok_or_else(unknown)?);
             if routes.of(partition).is_empty() && range.index < last {
@@ -355,7 +357,7 @@ impl<T: Transport> Changes<T> {
                 if error.class() == ErrorClass::Reject {
                     return Err(ChangesError::Rejected(error.into()));
                 }
-                tracing::debug!(%error, "asking for changes");
+                tracing::debug!(%error, "change stream request failed");
             }
         }
         Ok(())
@@ -390,6 +392,8 @@ fn decode(request: &ChangesRequest, body: &[u8]) -> Result<ChangesAnswer, Decode
     });
     match follows && answer.partitions.len() == request.after.len() {
         true => Ok(answer),
-        false => Err(DecodeError::invalid("the changes", "others", "those that were asked for, in their order")),
+        false => {
+            Err(DecodeError::invalid("the change stream response", "mismatched", "the requested changes, in order"))
+        }
     }
 }

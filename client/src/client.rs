@@ -201,7 +201,7 @@ impl<T: Transport> Client<T> {
         match ask_root(shared, Kind::Version, &Empty, end).await {
             Ok(VersionAnswer { version }) => shared.hear_of_map(version),
             Err(failure) => {
-                tracing::debug!(error = %failure.last, "the newest version of the catalog is not known");
+                tracing::debug!(error = %failure.last, "could not get the latest catalog version");
                 shared.root_is_silent_until(shared.now().plus(NEWEST_PAUSE));
             }
         }

@@ -41,14 +41,14 @@ pub(crate) async fn first_contact<T: Transport>(
                     continue;
                 }
                 Err(_elapsed) => {
-                    unknown = Some(format!("looking up {seed}: no answer within {CONNECT_DEADLINE:?}"));
+                    unknown = Some(format!("looking up {seed}: no response within {CONNECT_DEADLINE:?}"));
                     continue;
                 }
             };
             for addr in found {
                 let limit = SEED_LIMIT.min(deadline.since(clock.boot()));
                 if limit.is_zero() {
-                    unknown = Some(format!("there was no time to ask {seed}"));
+                    unknown = Some(format!("timed out before contacting {seed}"));
                     continue;
                 }
                 if !tried.contains(&addr) {
@@ -100,10 +100,10 @@ pub(crate) fn check_map(from: SocketAddr, cluster: ClusterId, body: &[u8]) -> Re
     let unfit = |what: String| CallError::Unfit { from, what };
     let map = ClusterMap::from_bytes(body).map_err(|error| unfit(error.to_string()))?;
     if map.cluster != cluster || map.cluster == ClusterId(0) {
-        return Err(unfit(format!("a map of cluster {} in a frame of cluster {cluster}", map.cluster)));
+        return Err(unfit(format!("partition map of cluster {} in a frame from cluster {cluster}", map.cluster)));
     }
     if map.nodes.is_empty() || !map.nodes.is_sorted_by(|a, b| a.id < b.id) {
-        return Err(unfit("a map whose nodes are missing or out of order".to_owned()));
+        return Err(unfit("partition map has missing or out-of-order nodes".to_owned()));
     }
     Ok(map)
 }
@@ -130,7 +130,7 @@ pub(crate) async fn keep_contact<T: Transport>(shared: &Shared<T>, seeds: &[Addr
             for addr in seed.look_up().await.unwrap_or_default() {
                 match ask_for_map(&shared.transport, addr, &caller, &*shared.entropy, SEED_LIMIT).await {
                     Ok(map) => shared.take_map(map),
-                    Err(error) => tracing::debug!(%addr, %error, "no map from this seed"),
+                    Err(error) => tracing::debug!(%addr, %error, "could not fetch the partition map from seed"),
                 }
             }
         }

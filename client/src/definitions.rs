@@ -28,8 +28,7 @@ impl<T: Transport> Client<T> {
         let (mut definitions, mut after, mut begun) = (Vec::new(), None, 0);
         loop {
             let request = DefinitionsRequest { only: only.to_vec(), after };
-            let answer: DefinitionsAnswer = match self.ask_catalog("the definitions", Kind::Definitions, &request).await
-            {
+            let answer: DefinitionsAnswer = match self.ask_catalog("catalog read", Kind::Definitions, &request).await {
                 // The catalog changes faster than it is told: what has come so far is of a version that nobody remembers.
                 Err(AdminError::NotDone { .. }) if after.is_some() && begun < BEGUN_MAX => {
                     (definitions, after, begun) = (Vec::new(), None, begun + 1);
@@ -55,9 +54,8 @@ impl<T: Transport> Client<T> {
         let shared = &*self.inner.shared;
         let started = shared.now();
         let result = ask_root(shared, Kind::Change, request, started.plus(deadline)).await;
-        let answer: ChangeAnswer = result.map_err(|failure| {
-            failed("the change of the catalog", failure.last, shared.now().since(started), failure.attempts)
-        })?;
+        let answer: ChangeAnswer = result
+            .map_err(|failure| failed("catalog update", failure.last, shared.now().since(started), failure.attempts))?;
         shared.hear_of_map(answer.version);
         Ok(answer)
     }
@@ -67,7 +65,7 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`]: rejected as the change would be.
     pub async fn plan(&self, request: &ChangeRequest) -> Result<ChangeAnswer, AdminError> {
-        self.ask_catalog("the plan", Kind::Plan, request).await
+        self.ask_catalog("plan request", Kind::Plan, request).await
     }
 
     /// Finds projects, entities, groups, views and features by words, the best first. What others have defined is found within moments.
@@ -76,7 +74,7 @@ impl<T: Transport> Client<T> {
     /// [`AdminError`].
     pub async fn search(&self, request: &SearchRequest) -> Result<SearchAnswer, AdminError> {
         let answer: Result<SearchAnswer, CallError> = self.fetch_heard(Kind::Search, request).await;
-        answer.map_err(|error| failed("the search", error, OPEN_DEADLINE, 1))
+        answer.map_err(|error| failed("catalog search", error, OPEN_DEADLINE, 1))
     }
 
     /// What a group, a view or one of their features is made of, and what is made of it.
@@ -84,7 +82,7 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`].
     pub async fn lineage(&self, request: &LineageRequest) -> Result<LineageAnswer, AdminError> {
-        self.ask_catalog("the lineage", Kind::Lineage, request).await
+        self.ask_catalog("lineage request", Kind::Lineage, request).await
     }
 
     /// Lists, adds or ends keys of a project.
@@ -96,7 +94,7 @@ impl<T: Transport> Client<T> {
         let started = shared.now();
         let end = started.plus(OPEN_DEADLINE);
         let result = ask_root(shared, Kind::Keys, request, end).await;
-        result.map_err(|failure| failed("the keys", failure.last, shared.now().since(started), failure.attempts))
+        result.map_err(|failure| failed("API key request", failure.last, shared.now().since(started), failure.attempts))
     }
 
     async fn ask_catalog<R: Wire, A: Wire>(

@@ -54,7 +54,7 @@ impl<T: Transport> Client<T> {
             Droppable::View(name) => (name, true),
             Droppable::Group(name) | Droppable::Grant { group: name, .. } => (name, false),
         };
-        let (project, name, version) = parse_full_name("the name of what is to be dropped", name)?;
+        let (project, name, version) = parse_full_name("the name of the object to drop", name)?;
         if is_view {
             let found: ViewAnswer =
                 self.fetch(Kind::View, &ViewRequest { project, name, version }).await.map_err(refused)?;
@@ -69,4 +69,4 @@ impl<T: Transport> Client<T> {
     }
 }
 
-const DROP: &str = "the drop";
+const DROP: &str = "drop request";

@@ -18,7 +18,7 @@ pub enum CallError {
     #[error(transparent)]
     Transport(#[from] TransportError),
     /// The node refused.
-    #[error("{from} refused: {error}")]
+    #[error("{from} returned an error: {error}")]
     Refused {
         /// Where the node listens.
         from: SocketAddr,
@@ -26,7 +26,7 @@ pub enum CallError {
         error: ErrorBody,
     },
     /// The node is of another cluster.
-    #[error("{from} belongs to cluster {found}, and this client is of cluster {wanted}: give it this cluster's seeds")]
+    #[error("{from} belongs to cluster {found}, but this client uses cluster {wanted}; check the seed addresses")]
     WrongCluster {
         /// Where the node listens.
         from: SocketAddr,
@@ -36,7 +36,7 @@ pub enum CallError {
         found: ClusterId,
     },
     /// The bytes of the answer are no frame of this protocol.
-    #[error("the answer of {from} is no frame of ours: {error}")]
+    #[error("invalid response frame from {from}: {error}")]
     Frame {
         /// Where the node listens.
         from: SocketAddr,
@@ -44,7 +44,7 @@ pub enum CallError {
         error: FrameError,
     },
     /// The answer is not one to the request.
-    #[error("the answer of {from} does not fit the request: {what}")]
+    #[error("unexpected response from {from}: {what}")]
     Unfit {
         /// Where the node listens.
         from: SocketAddr,
@@ -52,7 +52,7 @@ pub enum CallError {
         what: String,
     },
     /// The request is larger than a frame.
-    #[error("the request has {bytes} bytes, over the limit of {limit}: ask for less at once")]
+    #[error("the request has {bytes} bytes, over the limit of {limit}: split it into smaller requests")]
     TooLarge {
         /// Bytes of its body.
         bytes: usize,
@@ -120,10 +120,10 @@ impl CallError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConnectError {
     /// No address was given.
-    #[error("no seed was given; name the address of at least one node of the cluster, IP:PORT")]
+    #[error("no seeds specified; provide the address (IP:PORT) of at least one cluster node")]
     NoSeeds,
     /// No seed answered in time.
-    #[error("none of {seeds:?} answered with a map within {waited:?}; the last said: {last}")]
+    #[error("none of {seeds:?} returned a partition map within {waited:?}; last error: {last}")]
     NotReached {
         /// The seeds tried.
         seeds: Vec<SocketAddr>,
@@ -133,10 +133,10 @@ pub enum ConnectError {
         last: CallError,
     },
     /// A seed refused for good.
-    #[error("the cluster refuses this client: {0}")]
+    #[error("the cluster rejected this client: {0}")]
     Refused(CallError),
     /// This client's own certificate or socket is not usable.
-    #[error("the client's end of the connection cannot be set up: {reason}")]
+    #[error("cannot set up the client side of the connection: {reason}")]
     Local {
         /// What is wrong.
         reason: String,
@@ -157,7 +157,7 @@ impl ConnectError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RowsError {
     /// A row has another number of values than there are columns.
-    #[error("row {row} has {given} values, and the columns are {}: give one value for each", columns.join(", "))]
+    #[error("row {row} has {given} values; expected one for each of the columns {}", columns.join(", "))]
     Count {
         /// The row.
         row: usize,
@@ -167,7 +167,7 @@ pub enum RowsError {
         columns: Vec<String>,
     },
     /// More rows than one call may have.
-    #[error("{rows} rows are over the limit of {READ_ROWS_MAX} a call: ask for them in several calls")]
+    #[error("{rows} rows exceed the limit of {READ_ROWS_MAX} per call; split them across several calls")]
     TooMany {
         /// Rows given.
         rows: usize,
@@ -193,7 +193,7 @@ pub enum RowsError {
         wanted: Vec<String>,
     },
     /// A column is given twice.
-    #[error("column {column} is given twice; give each key column once")]
+    #[error("duplicate column {column}; specify each key column once")]
     Twice {
         /// The column.
         column: String,
@@ -251,13 +251,13 @@ pub enum ReadError {
     #[error(transparent)]
     Rows(#[from] RowsError),
     /// The deadline is not one that a read may have.
-    #[error("a deadline of {given:?}; it may be up to {} s, and longer than nothing", DEADLINE_US_MAX / 1_000_000)]
+    #[error("invalid deadline {given:?}; must be greater than zero and at most {} s", DEADLINE_US_MAX / 1_000_000)]
     Deadline {
         /// The deadline given.
         given: Duration,
     },
     /// So many reads of this client are under way; nothing was asked.
-    #[error("about {under_way} reads of this client are under way, which is as many as may be; pause and ask again")]
+    #[error("too many reads in flight on this client (limit: about {under_way}); back off and retry")]
     Overloaded {
         /// How many may be.
         under_way: u64,
@@ -275,8 +275,8 @@ pub enum ReadError {
     },
     /// The position is of another life of the partition set, from before a restore: it can never be reached.
     #[error(
-        "the position asks for partition {partition} of incarnation {given}, and the cluster is at {current}: \
-         the data was restored since; read without it"
+        "the position refers to incarnation {given} of partition {partition}, but the cluster is at {current}: the \
+         data has since been restored; read without the position"
     )]
     PositionLost {
         /// The partition.
@@ -295,7 +295,7 @@ pub enum ReadError {
         error: ErrorBody,
     },
     /// The view's definition could not be fetched in time.
-    #[error("the definition of {view} could not be fetched within {waited:?}; the last attempt: {last}")]
+    #[error("the definition of {view} could not be fetched within {waited:?}; last error: {last}")]
     Unreachable {
         /// The view.
         view: String,
@@ -324,15 +324,13 @@ pub enum WriteError {
     #[error(transparent)]
     Rows(#[from] RowsError),
     /// The deadline is not one that a call may have.
-    #[error("a deadline of {given:?}; it may be up to {} s, and longer than nothing", DEADLINE_US_MAX / 1_000_000)]
+    #[error("invalid deadline {given:?}; must be greater than zero and at most {} s", DEADLINE_US_MAX / 1_000_000)]
     Deadline {
         /// The deadline given.
         given: Duration,
     },
     /// So many writes of this client are under way; nothing was sent.
-    #[error(
-        "about {under_way} writes of this client are under way, which is as many as may be; pause and send it again"
-    )]
+    #[error("too many writes in flight on this client (limit: about {under_way}); back off and retry")]
     Overloaded {
         /// How many may be.
         under_way: u64,
@@ -341,7 +339,7 @@ pub enum WriteError {
     #[error(transparent)]
     Name(#[from] DecodeError),
     /// The map has no such partition, or none at all for the group.
-    #[error("{what}; the map is version {map_version}: ask again when the partition set is formed")]
+    #[error("{what} (partition map version {map_version}); retry when the partition set is ready")]
     NoPartition {
         /// What is missing.
         what: String,
@@ -349,13 +347,13 @@ pub enum WriteError {
         map_version: u64,
     },
     /// An earlier batch of the same partition failed, so this one was not sent.
-    #[error("the batch was not sent, because the one before it for partition {partition} failed")]
+    #[error("the batch was not sent because the previous batch for partition {partition} failed")]
     Skipped {
         /// The partition.
         partition: PartitionId,
     },
     /// Other calls of the same writer were writing to the partition all the time, so the batch was not sent.
-    #[error("other calls of this writer have kept partition {partition} for {waited:?}, so the batch was not sent")]
+    #[error("the batch was not sent: other calls on this writer kept partition {partition} busy for {waited:?}")]
     Busy {
         /// The partition.
         partition: PartitionId,
@@ -371,10 +369,10 @@ pub enum WriteError {
         error: ErrorBody,
     },
     /// The batch was refused for good and not carried out.
-    #[error("the write was refused: {0}")]
+    #[error("the write was rejected: {0}")]
     Rejected(Box<CallError>),
     /// The batch was not carried out within the deadline, and will not be.
-    #[error("the write was not taken within {waited:?} and {attempts} attempts; the last: {last}")]
+    #[error("the write was not accepted after {waited:?} and {attempts} attempts; last error: {last}")]
     NotTaken {
         /// How long.
         waited: Duration,
@@ -385,8 +383,8 @@ pub enum WriteError {
     },
     /// The batch may have been carried out, or may yet be.
     #[error(
-        "whether the write happened is not known after {waited:?}: {last}; with a writer session it may be sent again \
-         and is applied once"
+        "the outcome of the write is unknown after {waited:?}: {last}; with a writer session, it is safe to retry \
+         and is applied only once"
     )]
     OutcomeUnknown {
         /// How long.
@@ -429,13 +427,16 @@ pub enum AdminError {
     #[error(transparent)]
     Name(#[from] stoa_protocol::DecodeError),
     /// The deadline is not one that a call may have.
-    #[error("a deadline of {given:?}; it may be up to {} s, and longer than nothing", DEADLINE_US_MAX / 1_000_000)]
+    #[error("invalid deadline {given:?}; must be greater than zero and at most {} s", DEADLINE_US_MAX / 1_000_000)]
     Deadline {
         /// The deadline given.
         given: Duration,
     },
     /// The map has no such node.
-    #[error("the cluster has no node {node}; it has {}", known.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))]
+    #[error(
+        "the cluster has no node {node}; known nodes: {}",
+        known.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+    )]
     NoNode {
         /// The node.
         node: NodeId,
@@ -443,7 +444,7 @@ pub enum AdminError {
         known: Vec<NodeId>,
     },
     /// The call was refused for good.
-    #[error("{what} was refused: {error}")]
+    #[error("{what} was rejected: {error}")]
     Rejected {
         /// The call.
         what: &'static str,
@@ -451,7 +452,7 @@ pub enum AdminError {
         error: Box<CallError>,
     },
     /// No node carried it out in time. Definitions may be applied again: what stands there already is left alone.
-    #[error("{what} was not done within {waited:?} and {attempts} attempts; the last: {last}")]
+    #[error("{what} did not complete after {waited:?} and {attempts} attempts; last error: {last}")]
     NotDone {
         /// The call.
         what: &'static str,

@@ -104,7 +104,7 @@ fn open(to: Peer, ask: Ask, answer: &Bytes) -> Result<(FrameHeader, Bytes), Call
 fn hide_secret(message: &mut String) {
     let named = message.split_once("the request says it is from ").map(|(_, named)| named);
     if named.is_some_and(|named| named.starts_with(KEY_MARK) || named.starts_with(TOKEN_MARK)) {
-        "this node takes no keys or tokens until it is upgraded".clone_into(message);
+        "this node does not accept API keys or tokens until it is upgraded".clone_into(message);
     }
 }
 
@@ -114,11 +114,11 @@ fn check(to: Peer, ask: Ask, header: &FrameHeader) -> Result<(), CallError> {
         return Err(CallError::WrongCluster { from: to.addr, wanted: ask.cluster, found: header.cluster });
     }
     if header.request_id != ask.request_id {
-        return unfit(format!("it answers request {}, and this was {}", header.request_id, ask.request_id));
+        return unfit(format!("request ID is {}; expected {}", header.request_id, ask.request_id));
     }
     let wanted = ask.kind as u16 | ANSWER;
     if header.kind != wanted && header.kind != KIND_ERROR {
-        return unfit(format!("it is of kind {:#06x}, and may be {wanted:#06x} or {KIND_ERROR:#06x}", header.kind));
+        return unfit(format!("message kind is {:#06x}; expected {wanted:#06x} or {KIND_ERROR:#06x}", header.kind));
     }
     Ok(())
 }

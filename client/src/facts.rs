@@ -60,7 +60,7 @@ impl<T: Transport> Client<T> {
     /// [`AdminError`]: rejected unless the caller has a role in the group's project and may read all of its features.
     pub async fn examples(&self, group: &FeatureGroup) -> Result<Vec<Vec<KeyValue>>, AdminError> {
         let answer = self.fetch_heard(Kind::Examples, &ExamplesRequest { group: group.id }).await;
-        let keys: KeyBlock = answer.map_err(|error| failed("the question for examples", error, OPEN_DEADLINE, 1))?;
+        let keys: KeyBlock = answer.map_err(|error| failed("request for example keys", error, OPEN_DEADLINE, 1))?;
         Ok(keys.iter().filter_map(|key| decode_key(&group.entity.key_types(), key).ok()).collect())
     }
 
@@ -96,7 +96,7 @@ impl<T: Transport> Client<T> {
     }
 
     async fn facts_at(&self, node: NodeId, request: &FactsRequest) -> Result<FactsAnswer, AdminError> {
-        self.ask("the facts", self.peer(node)?, Kind::Facts, request, NODE_LIMIT).await
+        self.ask("statistics request", self.peer(node)?, Kind::Facts, request, NODE_LIMIT).await
     }
 }
 

@@ -47,7 +47,7 @@ impl<T: Transport> Client<T> {
     pub async fn followers(&self, group: &str) -> Result<Vec<Follower>, AdminError> {
         let group = self.definition_of(group).await?.id;
         let answer = self.fetch_heard::<_, FollowersAnswer>(Kind::Followers, &group).await;
-        Ok(answer.map_err(|error| failed("the list of followers", error, OPEN_DEADLINE, 1))?.followers)
+        Ok(answer.map_err(|error| failed("consumer listing", error, OPEN_DEADLINE, 1))?.followers)
     }
 
     /// Tells the nodes that a follower will not ask again for anything up to a position. One that is not reached holds on to it until
@@ -78,7 +78,7 @@ impl<T: Transport> Client<T> {
         // A success says most, then a refusal.
         let told = join_all(calls).await.into_iter().map(Result::err);
         let error = told.min_by_key(|error| error.as_ref().map(|error| error.refusal().is_none())).flatten();
-        error.map_or(Ok(()), |error| Err(failed("the release", error, shared.now().since(started), 1)))
+        error.map_or(Ok(()), |error| Err(failed("consumer acknowledgement", error, shared.now().since(started), 1)))
     }
 
     async fn register(
@@ -94,7 +94,7 @@ impl<T: Transport> Client<T> {
         let request = RegisterRequest { group: self.definition_of(group).await?.id, name: name.to_owned(), hold_bytes };
         let result = ask_root(shared, Kind::Register, &request, started.plus(deadline)).await;
         let answer: FollowersAnswer = result.map_err(|failure| {
-            failed("the change of a follower", failure.last, shared.now().since(started), failure.attempts)
+            failed("consumer update", failure.last, shared.now().since(started), failure.attempts)
         })?;
         shared.hear_of_map(answer.version);
         Ok(())
@@ -103,6 +103,6 @@ impl<T: Transport> Client<T> {
     pub(crate) async fn definition_of(&self, group: &str) -> Result<FeatureGroup, AdminError> {
         let (project, name, version) = parse_full_name("the name of a feature group", group)?;
         let found = self.fetch(Kind::Group, &GroupRequest { project, name, version }).await;
-        found.map_err(|error| failed("opening the group", error, OPEN_DEADLINE, 1))
+        found.map_err(|error| failed("feature group lookup", error, OPEN_DEADLINE, 1))
     }
 }

@@ -92,11 +92,11 @@ async fn fetch_map<T: Transport>(shared: &Shared<T>) {
         match shared.call_node(node, to, Kind::Map, &body, NODE_LIMIT).await {
             Ok(body) => match check_map(to.addr, routes.map().cluster, &body) {
                 Ok(map) => shared.take_map(map),
-                Err(error) => tracing::warn!(%node, %error, "a map was refused"),
+                Err(error) => tracing::warn!(%node, %error, "rejected a partition map"),
             },
-            Err(error) => tracing::debug!(%node, %error, "no map from this node"),
+            Err(error) => tracing::debug!(%node, %error, "could not fetch the partition map from node"),
         }
     }
     let wanted = MapVersion(routes.map().version.0 + 1);
-    tracing::debug!(%wanted, "no node has a newer map");
+    tracing::debug!(%wanted, "no node has a newer partition map");
 }

@@ -367,7 +367,7 @@ impl MultiGet {
         let error = match failure {
             RequestFailure::Peer(failure) => {
                 world.peers.on_failure(node, sent, failure, now);
-                ErrorBody::new(ErrorCode::NoQuorum, format!("node {node} did not answer"))
+                ErrorBody::new(ErrorCode::NoQuorum, format!("node {node} did not respond"))
             }
             RequestFailure::Refused(error) => {
                 world.peers.on_answer(node, now.since(sent), now);
@@ -487,7 +487,7 @@ impl MultiGet {
         let Some((due, node)) = self.turn(now).filter(|_| self.open > 0) else {
             return self.last_errors().next().cloned();
         };
-        let error = ErrorBody::new(ErrorCode::QuotaExceeded, format!("the project has used its quota at node {node}"));
+        let error = ErrorBody::new(ErrorCode::QuotaExceeded, format!("project quota exceeded on node {node}"));
         Some(ErrorBody { retry_after_ms: due.since(now).as_micros().div_ceil(1_000) as u32, ..error })
     }
 

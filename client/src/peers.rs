@@ -170,7 +170,7 @@ impl Peers {
         let new = Ejection { good_pings: 0, next_ping: now.plus(PING_EVERY), place: self.places, asked: 0 };
         let peer = self.peer(node, now);
         if peer.ejected.is_none() {
-            tracing::debug!(%node, unanswered = peer.unanswered, "a peer is ejected");
+            tracing::debug!(%node, unanswered = peer.unanswered, "ejected unresponsive peer");
         }
         // A failure while ejected starts the count of good pings anew.
         peer.ejected.get_or_insert(new).good_pings = 0;
@@ -251,7 +251,7 @@ impl Peers {
         if ejection.good_pings < PINGS_TO_RETURN {
             return false;
         }
-        tracing::debug!(%node, "an ejected peer is back");
+        tracing::debug!(%node, "ejected peer recovered");
         peer.ejected = None;
         peer.heard(now);
         true

@@ -100,10 +100,18 @@ impl ViewPlan {
         for (wanted, role) in view.features.iter().zip(view.roles_by_feature()) {
             let group = definition.groups.iter().find(|group| group.id == wanted.group);
             let group = group.ok_or_else(|| {
-                format!("its feature {} is of group {}, which the node did not send", wanted.name, wanted.group)
+                format!(
+                    "feature {} belongs to feature group {}, which the node did not send",
+                    wanted.name, wanted.group
+                )
             })?;
             let feature = group.features.get(usize::from(wanted.feature)).ok_or_else(|| {
-                format!("its feature {} is number {} of {}", wanted.name, wanted.feature, group.full_name())
+                format!(
+                    "feature {} refers to unknown feature number {} of {}",
+                    wanted.name,
+                    wanted.feature,
+                    group.full_name()
+                )
             })?;
             let at = plan.group(view, group, role)?;
             let place = plan.groups[at].features.len();
@@ -122,9 +130,10 @@ impl ViewPlan {
     fn group(&mut self, view: &FeatureView, group: &FeatureGroup, role: Option<&ViewRole>) -> Result<usize, String> {
         let column = |key: &KeyColumn| {
             let given = role.map_or(key.name.as_str(), |role| role.given(&key.name));
-            view.keys.iter().position(|column| (column.name.as_str(), column.ty) == (given, key.ty)).ok_or_else(|| {
-                format!("{} is keyed by {given} {}, which the view's keys lack", group.full_name(), key.ty)
-            })
+            view.keys
+                .iter()
+                .position(|column| (column.name.as_str(), column.ty) == (given, key.ty))
+                .ok_or_else(|| format!("{} is keyed by {given} {}, which is not a view key", group.full_name(), key.ty))
         };
         let columns: Result<Vec<usize>, String> = group.entity.keys.iter().map(column).collect();
         let entity = EntityPlan {
@@ -183,10 +192,10 @@ pub(crate) fn match_columns<C: FromIterator<usize>>(
 /// A key error of a single column, told of the row and column that it is about.
 pub(crate) fn key_error(row: usize, column: &KeyColumn, error: KeyError) -> RowsError {
     let why = match error {
-        KeyError::Type { wanted, given, .. } => format!("{given} was given; give a value of {wanted}"),
-        KeyError::Range { low, high, given, .. } => format!("{given} was given; it may be {low} to {high}"),
-        KeyError::Empty { .. } => "the value is empty; give at least one byte".to_owned(),
-        KeyError::TooLong { bytes, limit } => format!("the value has {bytes} bytes; it may have up to {limit}"),
+        KeyError::Type { wanted, given, .. } => format!("expected {wanted}, got {given}"),
+        KeyError::Range { low, high, given, .. } => format!("{given} is out of range; expected {low} to {high}"),
+        KeyError::Empty { .. } => "the value is empty; expected at least one byte".to_owned(),
+        KeyError::TooLong { bytes, limit } => format!("the value has {bytes} bytes; the limit is {limit}"),
         other => other.to_string(),
     };
     RowsError::Key { row, column: column.name.clone(), ty: column.ty, why }

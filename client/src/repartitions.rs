@@ -19,7 +19,7 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`]: rejected if there is no such partition, or another of its set is being split or merged.
     pub async fn split(&self, partition: PartitionId, deadline: Duration) -> Result<Repartition, AdminError> {
-        self.begin_repartition("the split", RepartitionRequest::Split(partition), deadline).await
+        self.begin_repartition("split", RepartitionRequest::Split(partition), deadline).await
     }
 
     /// Has one partition take the place of this one and the next of its set; otherwise as [`split`](Self::split).
@@ -27,7 +27,7 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`], likewise.
     pub async fn merge(&self, partition: PartitionId, deadline: Duration) -> Result<Repartition, AdminError> {
-        self.begin_repartition("the merge", RepartitionRequest::Merge(partition), deadline).await
+        self.begin_repartition("merge", RepartitionRequest::Merge(partition), deadline).await
     }
 
     /// Gives up a split or merge by its number.
@@ -35,7 +35,7 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`]: rejected if it has switched.
     pub async fn abort_repartition(&self, id: PartitionSetId, deadline: Duration) -> Result<(), AdminError> {
-        self.repartition("the end of a split or merge", RepartitionRequest::Abort(id), deadline).await.map(drop)
+        self.repartition("request to abort the split or merge", RepartitionRequest::Abort(id), deadline).await.map(drop)
     }
 
     /// The splits and merges that are under way and the last that are done, oldest first. Those that were given up are not among them.
@@ -44,7 +44,7 @@ impl<T: Transport> Client<T> {
     /// [`AdminError`]: rejected by nodes of an earlier version, which do not know the question.
     pub async fn repartitions(&self) -> Result<Vec<Repartition>, AdminError> {
         let answer = self.fetch::<_, RepartitionsAnswer>(Kind::Repartitions, &Empty).await;
-        let answer = answer.map_err(|error| failed("the list of splits and merges", error, OPEN_DEADLINE, 1))?;
+        let answer = answer.map_err(|error| failed("request to list splits and merges", error, OPEN_DEADLINE, 1))?;
         self.inner.shared.wait_for_heard_map(OPEN_DEADLINE).await;
         Ok(answer.repartitions)
     }
@@ -74,7 +74,7 @@ impl<T: Transport> Client<T> {
         asked: RepartitionRequest,
         deadline: Duration,
     ) -> Result<Repartition, AdminError> {
-        let unfit = || nobody_asked(format!("it does not name {what}"));
+        let unfit = || nobody_asked(format!("the {what} is missing from the response"));
         self.repartition(what, asked, deadline).await?.pop().ok_or_else(|| failed(what, unfit(), Duration::ZERO, 1))
     }
 

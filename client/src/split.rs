@@ -268,29 +268,26 @@ impl Split {
         let group = &plan.groups[asked.group];
         if answer.head.schema_version < group.schema_version {
             let (found, wanted) = (answer.head.schema_version, group.schema_version);
-            return Err(format!(
-                "it is of schema {found} of {}, and schema {wanted} or a newer one was asked",
-                group.name
-            ));
+            return Err(format!("got schema version {found} of {}; expected {wanted} or newer", group.name));
         }
         let rows = self.keys(section).len();
         if answer.rows() != rows {
-            return Err(format!("it has {} rows of {}, and {rows} were asked", answer.rows(), group.name));
+            return Err(format!("got {} rows of {}; expected {rows}", answer.rows(), group.name));
         }
         if asked.is_mixed == (answer.reaches().len() == 0) {
-            return Err("it is of a mixed section where one of a partition was asked, or the other way".to_owned());
+            return Err("got a multi-partition result for a single-partition request, or vice versa".to_owned());
         }
         if !answer.has_types(&group.types_said) && !is_widened(group, answer) {
-            return Err(format!("its columns of {} are not of the types asked", group.name));
+            return Err(format!("columns of {} do not have the requested types", group.name));
         }
         for &column in &group.doubtful {
             for value in (0..rows).filter_map(|row| answer.value(column, row)) {
                 check_value(group.types[column], value)
-                    .map_err(|error| format!("a value of {}: {error}", group.name))?;
+                    .map_err(|error| format!("invalid value in {}: {error}", group.name))?;
             }
         }
         if answer.head.applied < asked.at_least {
-            return Err(format!("it is of index {}, and {} was asked", answer.head.applied, asked.at_least));
+            return Err(format!("applied index is {}; expected at least {}", answer.head.applied, asked.at_least));
         }
         Ok(())
     }
@@ -349,7 +346,7 @@ impl<'a> Parts<'a> {
     ) -> Result<Self, ReadError> {
         let bad = |what: String| ReadError::View { view: plan.name.clone(), what };
         let set = map.set(entity.set).ok_or_else(|| {
-            bad(format!("its data lie in partition set {}, which map version {} lacks", entity.set, map.version))
+            bad(format!("its partition set {} is missing from partition map version {}", entity.set, map.version))
         })?;
         if set.place_of(0).is_none() {
             return Err(bad(format!("partition set {} has no partitions", set.name)));
@@ -690,10 +687,7 @@ pub(crate) mod tests {
         let mut rows = rows(0..3);
         rows.push(&[1.into(), KeyValue::String("x".into()), 1.into()]).unwrap();
         let error = Split::new(&plan, &rows, &map_of(4), None).unwrap_err();
-        assert_eq!(
-            error.to_string(),
-            "row 3, key column household_id (Int64): String was given; give a value of Int64"
-        );
+        assert_eq!(error.to_string(), "row 3, key column household_id (Int64): expected Int64, got String");
     }
 
     #[test]

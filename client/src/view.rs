@@ -320,7 +320,7 @@ impl<T: Transport> View<T> {
             let unfit = |what| CallError::Unfit { from: to.addr, what };
             let answer = parse_answer(body).map_err(|error| unfit(error.to_string()))?;
             if answer.len() != sections {
-                return Err(unfit(format!("it has {} sections of {sections}", answer.len())));
+                return Err(unfit(format!("got {} sub-request results; expected {sections}", answer.len())));
             }
             Ok(answer)
         });
@@ -374,7 +374,7 @@ impl<T: Transport> View<T> {
                 Ok(rows) => {
                     if let Err(what) = split.fits(&self.plan, at as usize, rows) {
                         // Another replica may do better; this one is asked last for a while.
-                        *result = Err(ErrorBody::new(ErrorCode::NotReady, format!("the answer does not fit: {what}")));
+                        *result = Err(ErrorBody::new(ErrorCode::NotReady, format!("unexpected response: {what}")));
                     }
                 }
                 Err(ErrorBody { leader: Some(leader), .. }) => {

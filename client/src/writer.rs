@@ -410,7 +410,7 @@ async fn call_watched<T: Transport>(
 
 /// What is said when no node could be asked at all.
 fn no_leader(partition: PartitionId) -> CallError {
-    nobody_asked(format!("no replica of partition {partition} could be asked within the deadline"))
+    nobody_asked(format!("no replica of partition {partition} could be contacted before the deadline"))
 }
 
 /// A failure that is of no node.

@@ -202,7 +202,7 @@ async fn no_rows_give_an_empty_answer_and_wrong_ones_a_typed_error() {
     assert!(matches!(view.get(&rows(0..1), &long).await.err().unwrap(), ReadError::Deadline { .. }));
     let mut many = rows(0..4_096);
     let error = many.push(&[1.into(), 1.into()]).unwrap_err();
-    assert_eq!(error.to_string(), "4097 rows are over the limit of 4096 a call: ask for them in several calls");
+    assert_eq!(error.to_string(), "4097 rows exceed the limit of 4096 per call; split them across several calls");
     assert_eq!(cluster.asked(Kind::Read), [] as [u64; 0]);
 }
 

@@ -16,7 +16,7 @@ use stoa_sim::bugs::clean::bugs;
 use stoa_sim::bugs::options::BugsOptions;
 use stoa_sim::run::{Planted, run};
 
-/// The whole cluster in one thread under a seed.
+/// Deterministic, single-threaded simulation of a whole cluster.
 #[derive(Debug, Parser)]
 #[command(name = "stoa-sim", version)]
 struct Sim {
@@ -38,48 +38,48 @@ enum What {
     },
     /// Runs seeds twice each, in two processes, and compares every event.
     Meta {
-        /// How many seeds.
+        /// Number of seeds.
         #[arg(long, default_value_t = 3)]
         seeds: u64,
         /// The first seed.
         #[arg(long, default_value_t = 1)]
         from: u64,
     },
-    /// Runs seeds one after the other.
+    /// Runs seeds sequentially.
     Sweep {
-        /// How many seeds.
+        /// Number of seeds.
         #[arg(long, alias = "seeds", default_value_t = 20)]
         count: u64,
         /// The first seed.
         #[arg(long, default_value_t = 1)]
         from: u64,
-        /// These seeds and no others, with commas between.
+        /// Runs only these seeds (comma-separated).
         #[arg(long, value_delimiter = ',', conflicts_with_all = ["count", "from"])]
         list: Vec<u64>,
         /// Prints one JSON object.
         #[arg(long)]
         json: bool,
     },
-    /// Makes the plan of a seed that fails smaller, as long as the same judge reports it.
+    /// Shrinks the plan of a failing seed while the same invariant checker still reports it.
     Minimise {
         /// The seed.
         seed: u64,
         #[command(flatten)]
         overrides: Overrides,
     },
-    /// Plays the directed scenarios.
+    /// Runs the scripted scenarios.
     Scenarios {
-        /// How many seeds for each.
+        /// Number of seeds per scenario.
         #[arg(long, default_value_t = 30)]
         seeds: u64,
         /// The first seed.
         #[arg(long, default_value_t = 1)]
         from: u64,
-        /// One scenario, by its name.
+        /// Runs only the scenario with this name.
         #[arg(long)]
         only: Option<String>,
     },
-    /// Switches planted bugs on and looks whether the judges report them; builds the program that has them.
+    /// Builds a binary with injected bugs and verifies that the invariant checkers report them.
     Bugs(BugsOptions),
 }
 

@@ -38,44 +38,44 @@ use service::ViewReads;
 /// Rates of one run.
 const RATES_MAX: usize = 20;
 
-/// Loads a live cluster with one of its views.
+/// Load-test a view on a running cluster.
 #[derive(Debug, Args)]
 pub struct AgainstCommand {
-    /// Nodes to make first contact with, IP:PORT, divided by commas; any of them will do.
+    /// Comma-separated seed nodes (IP:PORT). One reachable node is enough.
     #[arg(value_name = "CLUSTER", required = true, value_delimiter = ',')]
     seeds: Vec<SocketAddr>,
     /// The view, PROJECT/NAME@VERSION.
     #[arg(long)]
     view: String,
-    /// A key column and its values: NAME=FROM..TO for whole numbers (TO is not among them), NAME=VALUE,VALUE,… for any type.
-    /// Once for each column.
+    /// A key column and its values: NAME=FROM..TO for integers (TO is exclusive), or NAME=VALUE,VALUE,… for any type.
+    /// Repeat for each column.
     #[arg(long = "key", value_name = "NAME=VALUES", conflicts_with = "keys")]
     key: Vec<String>,
-    /// A CSV file instead, whose head names the key columns: each of its rows is one combination of them.
+    /// Read keys from a CSV file instead, one per row. The header names the key columns.
     #[arg(long, value_name = "FILE")]
     keys: Option<PathBuf>,
-    /// Key columns of which a request has one value for all of its rows, such as that of the person who waits.
+    /// Key columns that have the same value in all rows of a request, such as the user ID.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     one: Vec<String>,
-    /// Rows of a request.
+    /// Rows per request.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     rows: u16,
-    /// Requests a second, on a schedule that does not wait for answers; several, divided by commas, one after the other.
+    /// Requests per second (open loop). Comma-separated rates run in sequence.
     #[arg(long, default_value = "100", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..=100_000))]
     rate: Vec<u32>,
-    /// How long each rate lasts, after a warm-up of a fifth of it.
+    /// Seconds to measure each rate. Warm-up adds 20%.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=14_400))]
     seconds: u64,
-    /// After so many milliseconds an answer that is not there is partial, and counts as failed.
+    /// Request deadline in milliseconds. Responses that are still incomplete count as failures.
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..=60_000))]
     deadline_ms: u64,
-    /// Write the report there, one HTML file.
+    /// Write a self-contained HTML report to this file.
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
-    /// Write the figures there, as JSON.
+    /// Write the results to this JSON file.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// The zone that this program runs in: replicas there are read first.
+    /// The client's zone. Reads prefer replicas in this zone.
     #[arg(long, env = "STOA_ZONE", default_value = "")]
     zone: String,
     /// The directory with ca.pem, client-PRINCIPAL.pem and client-PRINCIPAL.key.
@@ -84,7 +84,7 @@ pub struct AgainstCommand {
     /// The principal whose certificate is used.
     #[arg(long, env = "STOA_PRINCIPAL", default_value = "admin")]
     principal: String,
-    /// The project on whose behalf it asks.
+    /// The project to send requests as.
     #[arg(long, env = "STOA_PROJECT", default_value = "")]
     project: String,
 }

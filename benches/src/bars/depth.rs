@@ -33,7 +33,7 @@ const BYTES_AT: std::ops::RangeInclusive<u64> = 8..=16;
 /// Measures one partition as it grows, and prints JSON.
 #[derive(Debug, Args)]
 pub struct DepthBench {
-    /// Rows in the end.
+    /// Final number of rows.
     #[arg(long, default_value_t = 20_000_000, value_parser = clap::value_parser!(u64).range(200_000..=100_000_000))]
     rows: u64,
 }

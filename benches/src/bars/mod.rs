@@ -70,16 +70,16 @@ const BARS: [(&str, &str); 14] = [
     ("IDLE", idle::TITLE),
 ];
 
-/// Measures P1 to P13 and prints them beside their bars.
+/// Measure P1 to P13 and compare them with their performance targets.
 #[derive(Debug, Args)]
 pub struct BarsCommand {
-    /// Write all figures there, as JSON.
+    /// Write the results to this JSON file.
     #[arg(long)]
     json: Option<PathBuf>,
-    /// These alone, such as `P1,P4`; what is measured with them is judged, too.
+    /// Run only these targets, such as `P1,P4`. Targets that share their measurements are also evaluated.
     #[arg(long, value_delimiter = ',', value_parser = parse_id)]
     only: Vec<String>,
-    /// Below 1: smaller runs, to see whether all works; every row is void then.
+    /// Scale factor. Values below 1 run a smaller smoke test and mark every result void.
     #[arg(long, default_value_t = 1.0, value_parser = parse_scale)]
     scale: f64,
 }

@@ -89,16 +89,16 @@ const BARS: [f64; 6] = [20.0, 200.0, 1.1, 2.0, 200.0, 1.5];
 /// A large catalog.
 #[derive(Debug, Args)]
 pub struct CatalogBench {
-    /// The program; the one beside this unless given.
+    /// Path to the stoa binary. Default: next to this binary.
     #[arg(long)]
     program: Option<PathBuf>,
-    /// Groups, of ten features each.
+    /// Number of feature groups, with ten features each.
     #[arg(long, default_value_t = 10_000)]
     groups: usize,
-    /// Views, each of five features of one group.
+    /// Number of views, each with five features from one feature group.
     #[arg(long, default_value_t = 5_000)]
     views: usize,
-    /// Searches, and changes.
+    /// Number of searches and of catalog updates.
     #[arg(long, default_value_t = 200)]
     count: usize,
     /// Print one JSON object instead of lines.

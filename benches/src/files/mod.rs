@@ -39,16 +39,16 @@ const PARTITIONS: usize = 64;
 /// Of DuckDB's speed, ours is to be so much.
 const BAR: f64 = 0.5;
 
-/// Reads feature files as `stoa load` does, beside DuckDB.
+/// Compare the file reader of `stoa load` with DuckDB.
 #[derive(Debug, Args)]
 pub struct LoadBench {
-    /// Rows of the files. Memory is measured at a tenth of them as well.
+    /// Rows per file. Memory is also measured with a tenth as many.
     #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(10_000..=1_000_000_000))]
     pub rows: u64,
-    /// Readings of each file by each side, in turn; medians are printed.
+    /// Number of interleaved repetitions per file and reader. Reports medians.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=100))]
     pub repetitions: u64,
-    /// Where the files are made, and stay: 1.9 GB for the default. Without it they are temporary.
+    /// Create and keep the files in this directory (1.9 GB at the default size). Default: a temporary directory.
     #[arg(long)]
     pub dir: Option<PathBuf>,
     /// Print one JSON object instead of lines.

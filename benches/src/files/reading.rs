@@ -34,14 +34,14 @@ pub struct Reading {
     pub peak_bytes: u64,
 }
 
-/// Reads a file as `stoa load` does, up to where batches leave for the cluster, and prints JSON.
+/// Read a file like `stoa load`, without sending the batches, and print JSON.
 #[derive(Debug, Args)]
 pub struct LoadOnce {
     file: PathBuf,
-    /// Partitions that the rows go to.
+    /// Number of destination partitions.
     #[arg(long)]
     partitions: usize,
-    /// Look for bad rows before.
+    /// Check for invalid rows first.
     #[arg(long)]
     check: bool,
 }

@@ -32,16 +32,16 @@ const ECHO_BAR: f64 = 0.5;
 /// Options of `stoa-bench http`. Feast is measured if `STOA_FEAST_PYTHON` names a Python with `feast[redis]`.
 #[derive(Debug, Args)]
 pub struct HttpBench {
-    /// Rows in the group.
+    /// Number of rows in the feature group.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(100..))]
     rows: u64,
-    /// Partitions of the cluster.
+    /// Number of partitions.
     #[arg(long, default_value_t = 64)]
     partitions: u64,
-    /// Of each repetition.
+    /// Seconds per repetition.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=60))]
     seconds: u64,
-    /// How often all are measured, in turn.
+    /// Number of interleaved repetitions.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=100))]
     repetitions: u64,
     /// Print JSON.

@@ -86,10 +86,10 @@ fn total(text: &str) -> anyhow::Result<u64> {
     total.parse().with_context(|| format!("a total of {total:?}"))
 }
 
-/// One part, as often as it is counted.
+/// Run one microbenchmark for instruction counting.
 #[derive(Debug, Args)]
 pub struct Once {
-    /// The part.
+    /// Benchmark name.
     name: String,
 }
 

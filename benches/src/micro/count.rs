@@ -14,17 +14,18 @@ use super::subject::{Subject, all};
 /// The committed baseline.
 const BASELINE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/instructions.json");
 
-/// Counts the instructions of the hot parts and compares them with the baseline.
+/// Count instructions on the hot paths and compare them with the baseline.
 #[derive(Debug, Args)]
-#[command(after_help = "Exit status: 0 nothing costs over 2 % more, 1 something does, 2 the command line is wrong, \
-    3 the baseline does not compare with this build or machine, 4 valgrind is not installed, 5 counting failed.")]
+#[command(after_help = "Exit status: 0 no regression above 2%, 1 regression found, 2 invalid arguments, 3 the \
+    baseline is not comparable with this build or machine, 4 valgrind is not installed, 5 \
+    counting failed.")]
 pub struct Count {
-    /// Only parts whose name has this in it, such as `gather`.
+    /// Run only benchmarks whose name contains this string, such as `gather`.
     filter: Option<String>,
     /// Write the baseline instead of comparing with it.
     #[arg(long, conflicts_with = "filter")]
     update: bool,
-    /// The baseline.
+    /// Baseline file.
     #[arg(long, default_value = BASELINE)]
     baseline: PathBuf,
 }

@@ -26,7 +26,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
-/// Measures the parts of a read and a write, each by itself.
+/// Run read and write microbenchmarks.
 #[derive(Debug, Args)]
 pub struct MicroBench {
     #[command(subcommand)]
@@ -35,11 +35,11 @@ pub struct MicroBench {
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// The time of each part, by criterion, beside that of the run before.
+    /// Time each benchmark with criterion and compare with the previous run.
     Time(time::Time),
-    /// The instructions of the hot parts, by callgrind, beside those of the baseline.
+    /// Count instructions on the hot paths with callgrind and compare with the baseline.
     Count(count::Count),
-    /// One part, once, as `count` runs it under callgrind.
+    /// Run one benchmark once, as `count` does under callgrind.
     #[command(hide = true)]
     Once(callgrind::Once),
 }

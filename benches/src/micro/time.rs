@@ -14,16 +14,16 @@ use super::subject::{Subject, Work, all};
 /// Samples of each part: enough for criterion's estimates, few enough that the slow ones end.
 const SAMPLES: usize = 30;
 
-/// Measures the time of each part.
+/// Time each microbenchmark.
 #[derive(Debug, Args)]
 pub struct Time {
-    /// Only parts whose name has this in it, such as `gather` or `log/row`.
+    /// Run only benchmarks whose name contains this string, such as `gather` or `log/row`.
     filter: Option<String>,
-    /// Seconds for each part, after one of warm-up.
+    /// Seconds per benchmark, after a one-second warm-up.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
-    /// Where the log's files are made: a directory on the device whose sync is meant, as in memory (tmpfs) a sync costs
-    /// nothing. The system's temporary directory, unless given.
+    /// Directory for log files. Put it on the disk to measure, because fsync costs nothing on tmpfs. Default: the
+    /// system temporary directory.
     #[arg(long)]
     dir: Option<PathBuf>,
 }

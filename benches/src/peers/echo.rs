@@ -40,10 +40,10 @@ const STREAMS_MAX: u32 = 256;
 /// How long a server may take to start, and an answer to come.
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// What messages go over.
+/// Transport protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Over {
-    /// QUIC, by quinn.
+    /// QUIC, using quinn.
     Quic,
     /// TLS 1.3 over TCP.
     Tls,
@@ -52,10 +52,10 @@ pub enum Over {
 /// Runs an echo server until its standard input ends; its address is its first line of output.
 #[derive(Debug, Args)]
 pub struct EchoServer {
-    /// What messages go over.
+    /// Transport protocol.
     #[arg(long, value_enum)]
     over: Over,
-    /// Bytes of an answer.
+    /// Response size in bytes.
     #[arg(long, value_parser = clap::value_parser!(u64).range(HEAD as u64..=BYTES_MAX as u64))]
     down: u64,
     /// The directory with `cert.pem` and `key.pem`.

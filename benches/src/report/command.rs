@@ -7,16 +7,16 @@ use clap::Args;
 
 use super::{Report, bars_table, html, pictures, write_file, write_into};
 
-/// Prints the bars of a run, and writes documents of it.
+/// Print a run's results against the performance targets and generate reports.
 #[derive(Debug, Args)]
 pub struct ReportCommand {
     /// The JSON file of a run.
     file: PathBuf,
-    /// Put the figures into this Markdown document, between its lines `<!-- figures: begin -->` and `<!-- figures: end
-    /// -->`, and their pictures into the directory `benchmarks` beside it, whose other SVG files are removed.
+    /// Insert the results into this Markdown file between `<!-- figures: begin -->` and `<!-- figures: end -->`. Charts
+    /// go to the `benchmarks` directory next to it; other SVG files there are deleted.
     #[arg(long, value_name = "DOC")]
     doc: Option<PathBuf>,
-    /// Write a single HTML file with everything in it.
+    /// Write a self-contained HTML report to this file.
     #[arg(long, value_name = "OUT")]
     html: Option<PathBuf>,
 }

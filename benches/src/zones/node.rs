@@ -13,7 +13,7 @@ use super::{Delayed, ZonePlan};
 pub struct BenchNode {
     #[command(flatten)]
     node: NodeCommand,
-    /// The plan of zones, as the harness writes it.
+    /// Zone layout file written by the benchmark harness.
     #[arg(long)]
     zones: PathBuf,
 }

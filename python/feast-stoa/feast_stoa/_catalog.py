@@ -32,8 +32,8 @@ def define(client: stoa.Client, config: RepoConfig, tables: Sequence[FeatureView
             continue
         if stands and stands.keys != keys:
             raise stoa.Conflict(
-                f"{stands.name} has rows by {stands.keys}, and the feature view now has the keys {keys}; give it "
-                f"another name, or throw the rows away by `stoa drop group {stands.name}`"
+                f"{stands.name} is keyed by {stands.keys}, but the feature view now has the keys {keys}; give it "
+                f"another name, or delete the rows with `stoa drop group {stands.name}`"
             )
         # Entities belong to all projects, so their names tell their keys.
         entity = name_for("_".join(keys), ",".join(f"{name} {kind}" for name, kind in keys.items()))

@@ -47,7 +47,7 @@ class StoaOnlineStoreConfig(FeastConfigBaseModel):  # type: ignore[misc]
 
 
 class StoaOnlineStore(OnlineStore):  # type: ignore[misc]
-    """Keeps each feature view in a feature group, and answers a request with one multi-get."""
+    """Stores each feature view in a feature group and serves each request with one multi-get."""
 
     def __init__(self) -> None:
         self._connected: stoa.Client | None = None
@@ -93,7 +93,7 @@ class StoaOnlineStore(OnlineStore):  # type: ignore[misc]
         await asyncio.to_thread(self.online_write_batch, config, table, data, progress)
 
     def online_delete(self, config: RepoConfig, table: FeatureView, entity_keys: list[EntityKey]) -> None:
-        """Deletes what these entities have of events up to now. Feast itself has no call for that."""
+        """Deletes these entities' values with event times up to now. Not part of the Feast API."""
         if entity_keys:
             group = self._client(config).group(_catalog.group_name(config, table))
             group.delete(dict(zip(group.keys, key_lists(group, key_columns(entity_keys)), strict=True)))
@@ -182,14 +182,14 @@ class StoaOnlineStore(OnlineStore):  # type: ignore[misc]
         try:
             group = self._groups.get(name) or self._groups.setdefault(name, self._client(config).group(name))
         except stoa.NotFound as error:
-            raise stoa.NotFound(f"{error}; `feast apply` makes it") from None
+            raise stoa.NotFound(f"{error}; run `feast apply` to create it") from None
         if unknown := [feature for feature in features if feature not in fields]:
             raise stoa.InvalidInput(f"the feature view {table.name} has no feature {unknown[0]}")
         columns = [Column.of(fields[feature], group.features, group.keys) for feature in features]
         for feature, column in zip(features, columns, strict=True):
             if column.name not in group.features:
                 raise stoa.NotFound(
-                    f"{name} has no {feature} of type {column.kind}; `feast apply` adds it if it has made the group"
+                    f"{name} has no {feature} of type {column.kind}; `feast apply` adds it if Feast created the group"
                 )
         return group, columns
 

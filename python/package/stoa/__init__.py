@@ -1,4 +1,4 @@
-"""Stoa serves machine-learning features to models while a person waits.
+"""Python client for Stoa, a low-latency online feature store.
 
 client = stoa.local()
 client.apply("shop.yaml")

@@ -1,4 +1,4 @@
-"""The command `stoa`: the program of this package, which runs definitions by this Python."""
+"""The `stoa` command. Runs the bundled binary, which evaluates Python definitions with this interpreter."""
 
 import os
 import sys

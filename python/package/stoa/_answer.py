@@ -25,7 +25,7 @@ _ROWS_SHOWN = 10
 
 
 class Status(str, Enum):
-    """What became of a value. It equals its text."""
+    """The status of a value. Compares equal to its string form."""
 
     PRESENT = "present"
     NULL = "null"
@@ -39,7 +39,7 @@ class Status(str, Enum):
 
 
 class Answer:
-    """The features of a view in its order, with one row for each key that was asked for.
+    """The result of a read: the features in view order, with one row per requested key.
 
     With `details=True`, each column NAME of a table is followed by NAME.status, NAME.event_time and NAME.age.
     """
@@ -61,7 +61,7 @@ class Answer:
         return self._found.failure() is None
 
     def to_arrow(self, *, details: bool = False) -> pa.Table:
-        """A table that shares the memory of this answer."""
+        """Returns an Arrow table that shares memory with this result."""
         from . import _arrow
 
         if self._table is None:
@@ -72,7 +72,7 @@ class Answer:
         return _arrow.with_details(self._table, self._found, statuses)
 
     def to_pandas(self, *, details: bool = False) -> pd.DataFrame:
-        """With nullable integers and booleans, and with the index of the keys if they were of pandas."""
+        """Returns a DataFrame with nullable integers and booleans. Keys from pandas keep their index."""
         import pandas as pd
 
         types = {"bool": pd.BooleanDtype(), "int8": pd.Int8Dtype(), "int16": pd.Int16Dtype()}
@@ -83,21 +83,21 @@ class Answer:
         return frame
 
     def to_polars(self, *, details: bool = False) -> pl.DataFrame:
-        """Needs the package polars."""
+        """Returns a polars DataFrame. Requires the polars package."""
         import polars as pl
 
         return pl.DataFrame(self.to_arrow(details=details))
 
     def to_dict(self, *, details: bool = False) -> dict[str, list[Any]]:
-        """A list for each feature, with None where no value is."""
+        """Returns one list per feature, with None for missing values."""
         return dict(self.to_arrow(details=details).to_pydict())
 
     def to_numpy(
         self, columns: Sequence[str] | None = None, *, dtype: DTypeLike | None = None, missing: float = math.nan
     ) -> NDArray[Any]:
-        """A matrix for a model, with `missing` where no value is. A FixedArray takes a column for each item.
+        """Returns a matrix with missing values set to `missing`. A FixedArray expands to one column per item.
 
-        Unless `dtype` says otherwise it is float32, the fastest, if that holds all the types exactly, else float64.
+        `dtype` defaults to float32, the fastest, if it represents all the feature types exactly, otherwise to float64.
         """
         places = None if columns is None else self._places([columns] if isinstance(columns, str) else columns)
         is_narrow = self._found.is_narrow(places) if dtype is None else np.dtype(dtype) == np.float32
@@ -110,19 +110,19 @@ class Answer:
         return _arrow.matrix(self.to_arrow() if places is None else self.to_arrow().select(places), dtype, missing)
 
     def status(self, column: str) -> list[Status]:
-        """What became of each value of a feature."""
+        """Returns the status of each value of a feature."""
         of_rows, statuses = self._found.statuses(self._group(column)), list(Status)
         nulls = self.to_arrow()[column].is_null().to_pylist()
         return [statuses[of_row or is_null] for of_row, is_null in zip(of_rows, nulls, strict=True)]
 
     def event_time(self, column: str) -> list[datetime | None]:
-        """The time of the newest event of each row in the feature's group."""
+        """Returns the latest event time of each row in the feature group that contains this feature."""
         import pyarrow as pa
 
         return list(pa.array(self._found.event_times(self._group(column)), pa.timestamp("us", "UTC")).to_pylist())
 
     def age(self, column: str) -> list[timedelta | None]:
-        """How far the replica that gave each value may have been behind; None if it did not know."""
+        """Returns the maximum staleness of the replica that served each value, or None if unknown."""
         import pyarrow as pa
 
         return list(pa.array(self._found.ages(self._group(column)), pa.duration("us")).to_pylist())
@@ -137,7 +137,7 @@ class Answer:
         return self.to_numpy(dtype=dtype)
 
     def __reduce__(self) -> str:
-        raise TypeError("an answer stays in its process; pass on its to_arrow(), to_pandas() or to_numpy()")
+        raise TypeError("cannot pickle an Answer; convert it with to_arrow(), to_pandas() or to_numpy()")
 
     def __repr__(self) -> str:
         return f"{self._name}: {len(self):,} rows\n{self._shown()}"
@@ -162,4 +162,4 @@ class Answer:
         try:
             return [places[name] for name in names]
         except KeyError as name:
-            raise InvalidInput(f"{self._name} has no feature {name}; it has {', '.join(places)}") from None
+            raise InvalidInput(f"{self._name} has no feature {name}; available: {', '.join(places)}") from None

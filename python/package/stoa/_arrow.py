@@ -37,7 +37,7 @@ def with_details(values: pa.Table, answer: _native.Answer, statuses: dict[str, l
 
 def matrix(values: pa.Table, dtype: DTypeLike, missing: float) -> NDArray[Any]:
     if np.dtype(dtype).kind != "f":
-        raise InvalidInput(f"a matrix has floats, not {np.dtype(dtype)}; to_arrow() and to_pandas() keep all types")
+        raise InvalidInput(f"dtype must be a float, not {np.dtype(dtype)}; to_arrow() and to_pandas() keep all types")
     blocks = [np.empty((len(values), 0))]
     for name, chunks in zip(values.column_names, values.columns, strict=True):
         column = chunks.combine_chunks()
@@ -73,8 +73,8 @@ def _numbers(name: str, column: pa.Array) -> Any:
         # The direct cast misses the nearest float.
         column = column.cast(pa.string())
     elif not (pa.types.is_integer(kind) or pa.types.is_floating(kind) or pa.types.is_boolean(kind)):
-        raise InvalidInput(f"{name} is no number, but {kind}; name the columns that are: to_numpy([...])")
+        raise InvalidInput(f"{name} has non-numeric type {kind}; select numeric columns with to_numpy([...])")
     try:
         return column.cast(pa.float64()).to_numpy(zero_copy_only=False).reshape(-1, width)
     except pa.ArrowInvalid as error:
-        raise InvalidInput(f"{name} has a value that no float holds ({error}); to_pandas() keeps it") from None
+        raise InvalidInput(f"{name} has a value that does not fit in a float ({error}); use to_pandas()") from None

@@ -32,21 +32,21 @@ def connect(
     api_key: str | None = None,
     token: str | None = None,
 ) -> "Client":
-    """Connects to the cluster that any of `seeds`, each HOST:PORT, belongs to.
+    """Connects to a cluster through any of `seeds` (HOST:PORT).
 
-    `certs` is the directory with ca.pem, client-PRINCIPAL.pem and client-PRINCIPAL.key. Replicas in `zone` are read
-    first. With `api_key` or `token` the client has their rights and no others. What is not given comes from
-    STOA_SEEDS, STOA_CERTS and so on, or else from the cluster of `stoa dev` in this directory.
+    `certs` is the directory with ca.pem, client-PRINCIPAL.pem and client-PRINCIPAL.key. Reads prefer replicas in
+    `zone`. With `api_key` or `token`, the client has only that credential's permissions. Omitted arguments default to
+    STOA_SEEDS, STOA_CERTS and so on, then to the `stoa dev` cluster in the current directory.
     """
     certs = certs or os.getenv("STOA_CERTS")
     usual = (None if certs else of_dev(Path(DEV_DIRECTORY))) or Settings([], "certs")
     seeds = seeds or os.getenv("STOA_SEEDS") or usual.seeds
     if not seeds:
-        raise InvalidInput("no cluster is named: give seeds or set STOA_SEEDS; stoa.local() starts one on this machine")
+        raise InvalidInput("no cluster specified: pass seeds, set STOA_SEEDS, or start one with stoa.local()")
     if api_key is None and token is None:
         api_key, token = os.getenv("STOA_API_KEY"), os.getenv("STOA_TOKEN")
     if api_key is not None and token is not None:
-        raise InvalidInput("both api_key and token are given; a client has the rights of one")
+        raise InvalidInput("both api_key and token are set; use only one")
     settings = Settings(
         seeds=[seed.strip() for seed in (seeds.split(",") if isinstance(seeds, str) else seeds)],
         certs=str(Path(certs or usual.certs).expanduser().absolute()),
@@ -60,7 +60,7 @@ def connect(
 
 
 class Client:
-    """Made by `stoa.connect` or `stoa.local`. Threads share it; forked or pickled, it connects anew by itself."""
+    """A client from `stoa.connect` or `stoa.local`. Thread-safe; reconnects after a fork or unpickling."""
 
     def __init__(self, settings: Settings) -> None:
         self._link = Link(settings)
@@ -68,16 +68,16 @@ class Client:
 
     @property
     def seeds(self) -> list[str]:
-        """The nodes of the first contact."""
+        """The addresses used for the initial connection."""
         return list(self._link.settings.seeds)
 
     @property
     def certs(self) -> str:
-        """The directory of the certificates."""
+        """The certificate directory."""
         return self._link.settings.certs
 
     def view(self, name: str | FeatureView) -> View:
-        """Opens a view, such as `shop/rank@1`. That asks the cluster: open it once, and read it often."""
+        """Opens a feature view, such as `shop/rank@1`. This contacts the cluster, so reuse the result."""
         name = name if isinstance(name, str) else name.full_name
         return View(self._link, name, methodcaller("view", name))
 
@@ -87,32 +87,32 @@ class Client:
         return Group(self._link, name, methodcaller("group", name))
 
     def apply(self, *sources: Source | Iterable[Source], delete: bool = False) -> Applied:
-        """Takes all definitions into the catalog, or none: objects, YAML text, .yaml and .py files, directories.
+        """Applies definitions atomically. Accepts objects, YAML strings, .yaml and .py files, and directories.
 
-        `delete` takes away the groups, grants and views that they lack, of the projects that they define.
+        In the projects that `sources` define, `delete` removes the feature groups, grants and views that they omit.
         """
         done = self._define(["apply", *["--delete"] * delete], sources)
         return Applied(done["defined"], done["unchanged"], done["deleted"], done["version"])
 
     def plan(self, *sources: Source | Iterable[Source], delete: bool = False) -> Plan:
-        """What `apply` would change."""
+        """Returns the changes that `apply` would make."""
         changes = self._define(["plan", *["--delete"] * delete], sources)
         return Plan(Change(one["action"], one["name"], one.get("before"), one.get("after")) for one in changes)
 
     def names(self, kind: Literal["project", "entity", "group", "view"]) -> list[str]:
-        """What the catalog has of a kind, as far as this client may know."""
+        """Lists the catalog objects of one kind that this client is allowed to see."""
         return [item["name"] for item in json.loads(self._run(["list", "--json", f"--kind={kind}"], {}))]
 
     def drop(self, kind: Literal["group", "view"], name: str) -> None:
-        """Takes a view, or a group with its rows, out of the catalog; refused while something reads it."""
+        """Drops a view, or a feature group and its rows. Fails while anything still reads from it."""
         self._run(["drop", kind, "--", name], {})
 
     def set_token(self, token: str) -> None:
-        """Asks with this OpenID Connect token from now on; so do the views and groups that are open."""
+        """Uses this OpenID Connect token for subsequent requests, including those of open views and feature groups."""
         self._link.set_token(token)
 
     def close(self) -> None:
-        """Ends the connections, once the calls that are under way have ended."""
+        """Closes the connections once in-flight calls finish."""
         self._link.close()
 
     def __enter__(self: Self) -> Self:
@@ -123,7 +123,7 @@ class Client:
 
     def __repr__(self) -> str:
         settings = self._link.settings
-        who = "with a key" if settings.api_key else "with a token" if settings.token else f"as {settings.principal}"
+        who = "with API key" if settings.api_key else "with a token" if settings.token else f"as {settings.principal}"
         return f"<stoa.Client of {', '.join(self.seeds)} {who}{', closed' if self._link.is_closed else ''}>"
 
     def _define(self, command: list[str], sources: Iterable[Source | Iterable[Source]]) -> Any:
@@ -143,7 +143,7 @@ class Client:
                     continue
                 files.append(str(file))
             if not files:
-                raise InvalidInput("no definitions are given")
+                raise InvalidInput("no definitions specified")
             return json.loads(self._run([*command, "--json", "--", *files], names))
 
     def _run(self, arguments: list[str], names: Mapping[str, str]) -> str:
@@ -161,4 +161,4 @@ def _flatten(sources: Iterable[Source | Iterable[Source]]) -> Iterator[Source]:
         elif isinstance(source, Iterable) and not isinstance(source, Mapping | bytes):
             yield from _flatten(source)
         else:
-            raise InvalidInput(f"a {type(source).__name__} is no definition, YAML text or path")
+            raise InvalidInput(f"expected a definition, YAML string or path, got {type(source).__name__}")

@@ -42,7 +42,7 @@ def write_parquet(frame: Any, file: Path, types: Mapping[str, str], renamed: Map
             for start in range(0, len(table), _ROWS_AT_ONCE):
                 writer.write_table(table.slice(start, _ROWS_AT_ONCE))
     except pa.ArrowException as error:
-        raise InvalidInput(f"the frame is no table: {error}") from None
+        raise InvalidInput(f"cannot convert the frame to a table: {error}") from None
 
 
 def _loosely(name: str) -> str:
@@ -65,14 +65,14 @@ def _columns(frame: Any, kind_of: Callable[[str], str | None]) -> Iterable[tuple
     if is_a(frame, "polars", "LazyFrame"):
         frame = frame.collect()
     if not hasattr(frame, "__arrow_c_stream__"):
-        raise InvalidInput(f"a {type(frame).__name__} is no frame: give pandas, polars, Arrow, or a dict of columns")
+        raise InvalidInput(f"expected a pandas, polars or Arrow frame or a dict of columns, got {type(frame).__name__}")
     table = frame.to_arrow() if is_a(frame, "polars", "DataFrame") else pa.table(frame)
     return zip(table.column_names, table.columns, strict=True)
 
 
 def _column(name: str, values: Any, kind: str | None) -> Any:
     if isinstance(values, str | bytes | Mapping | set) or not hasattr(values, "__len__"):
-        raise InvalidInput(f"column {name} is a {type(values).__name__}; give a list with a value for each row")
+        raise InvalidInput(f"column {name} is a {type(values).__name__}; expected a list with one value per row")
     if kind is None:
         # The load refuses it or passes it over by its name, whatever it holds.
         return pa.nulls(len(values))
@@ -91,7 +91,7 @@ def _array(values: Any, kind: str) -> Any:
         codes = pd.Categorical(values).codes
         return _array(dtype.categories, kind).take(pa.array(codes, mask=codes < 0))
     if isinstance(dtype, pd.PeriodDtype):
-        raise ValueError("periods are no times; to_timestamp() makes them so")
+        raise ValueError("periods are not timestamps; convert them with to_timestamp()")
     if isinstance(dtype, pd.SparseDtype):
         values = pd.Series(np.asarray(values))
     if isinstance(values, pd.Series | pd.Index | np.ndarray) and values.ndim == 1 and values.dtype != object:
@@ -128,5 +128,5 @@ def _of_objects(values: list[Any]) -> pa.Array:
     for kind, row in {type(value): row for row, value in enumerate(values) if value is not None}.items():
         first.setdefault(next((family for family in families if issubclass(kind, family)), kind), row)  # type: ignore[arg-type]
     if len(first) > 1:
-        raise ValueError("it mixes " + " and ".join(f"{values[row]!r:.40} (row {row})" for row in first.values()))
+        raise ValueError("cannot mix " + " and ".join(f"{values[row]!r:.40} (row {row})" for row in first.values()))
     return pa.array(values)

@@ -31,7 +31,7 @@ _NOTHING_READABLE = 4
 
 
 class WriteOptions(TypedDict, total=False):
-    """Those of `stoa load`."""
+    """Write options, the same as for `stoa load`."""
 
     name: str
     on_bad: Literal["abort", "skip"]
@@ -48,27 +48,28 @@ class WriteOptions(TypedDict, total=False):
 
 
 class Group(Handle[_native.Group]):
-    """A feature group, ready to be written. `keys` and `features` are names with their types, in order."""
+    """A feature group opened for writing. `keys` and `features` map names to types, in order."""
 
     @property
     def entity(self) -> str:
-        """The name of the entity that its rows are about."""
+        """The name of the feature group's entity."""
         return self._open().entity()
 
     def write(self, frame: Any, *, progress: Progress = True, **options: Unpack[WriteOptions]) -> WriteReport:
-        """Writes a frame of pandas, polars or Arrow, a dict of columns, a list of dicts, or a file, as `stoa load`.
+        """Writes a pandas, polars or Arrow frame, a dict of columns, a list of dicts, or a file, like `stoa load`.
 
-        A write that was interrupted goes on when it is called again. One that had ended is made anew, unless it has a
-        `name`. `progress` is a bar on long work, or a function of the phase, the rows done and all rows.
+        Repeating an interrupted write resumes it. Repeating a completed write writes the rows again, unless it has a
+        `name`. `progress` enables a progress bar for long writes, or is a callback that receives the phase, the rows
+        done and the total rows.
 
-        Raises `BadRows`, and writes nothing, if a row does not fit, unless `on_bad="skip"`.
+        If any row is invalid, raises `BadRows` and writes nothing, unless `on_bad="skip"`.
         """
         return self._write(frame, Meter(progress), options)
 
     async def write_async(
         self, frame: Any, *, progress: Progress = True, **options: Unpack[WriteOptions]
     ) -> WriteReport:
-        """As `write`, for asyncio. Cancelling it interrupts the write."""
+        """The asyncio version of `write`. Cancelling it interrupts the write."""
         meter = Meter(progress)
         try:
             return await asyncio.to_thread(self._write, frame, meter, options)
@@ -76,10 +77,10 @@ class Group(Handle[_native.Group]):
             meter.is_cancelled = True
 
     def delete(self, keys: Any, *, at: datetime | None = None) -> None:
-        """Deletes rows, by keys as `View.get` takes them. Values of events after `at`, by default now, stay."""
+        """Deletes rows. `keys` is as for `View.get`. Values with an event time after `at` (default: now) are kept."""
         lists, time = key_lists(keys, self.keys), microseconds(at or datetime.now(timezone.utc))
         if newer := self._put([], lists, [(time, 0, None)] * len(lists[0])):
-            warnings.warn(f"{self.name}: {newer} rows have newer events, and stay; give a later `at`", stacklevel=2)
+            warnings.warn(f"{self.name}: {newer} rows have newer events and were kept; use a later `at`", stacklevel=2)
 
     def _put(
         self, features: list[str], keys: list[list[Any]], events: Sequence[tuple[int, int, list[Any] | None]]
@@ -131,9 +132,9 @@ class Group(Handle[_native.Group]):
 
 def _option(name: str, value: object) -> list[str]:
     if name not in WriteOptions.__annotations__:
-        raise TypeError(f"write() has no option {name}; it has {', '.join(WriteOptions.__annotations__)}")
+        raise TypeError(f"write() has no option {name}; valid options: {', '.join(WriteOptions.__annotations__)}")
     if name == "on_bad" and value not in ("abort", "skip"):
-        raise InvalidInput(f'on_bad is {value!r}; it may be "abort" or "skip"')
+        raise InvalidInput(f'on_bad is {value!r}; expected "abort" or "skip"')
     option = "--" + name.replace("_", "-")
     if isinstance(value, Mapping):
         return [f"{option}={column}={meaning}" for column, meaning in value.items()]

@@ -19,11 +19,11 @@ def key_lists(keys: Any, wanted: Mapping[str, str]) -> list[list[Any]]:
     lists, rows = [], None
     for name in wanted:
         if name not in columns:
-            raise InvalidInput(f"the keys have no column {name}, but {list(columns)}; wanted are {list(wanted)}")
+            raise InvalidInput(f"the keys have no column {name}; got {list(columns)}, expected {list(wanted)}")
         values = _plain(columns[name])
         if type(values) is list:
             if rows is not None and rows != len(values):
-                raise InvalidInput(f"key column {name} has {len(values)} values, and those before it have {rows}")
+                raise InvalidInput(f"key column {name} has {len(values)} values, but the preceding columns have {rows}")
             rows = len(values)
         lists.append(values)
     for place, (name, kind) in enumerate(wanted.items()):
@@ -38,7 +38,7 @@ def check_aligned(columns: Iterable[Any]) -> None:
     """Columns are paired by position, where pandas would pair them by index."""
     series = [column for column in columns if is_a(column, "pandas", "Series")]
     if not all(one.index.equals(series[0].index) for one in series[1:]):
-        raise InvalidInput("the columns are Series with different indexes; give a DataFrame, or lists")
+        raise InvalidInput("the columns are Series with different indexes; pass a DataFrame or lists")
 
 
 def is_a(value: object, module: str, name: str) -> bool:
@@ -67,9 +67,9 @@ def _columns(keys: Any, names: list[str]) -> Mapping[str, Any]:
             raise InvalidInput(f"the keys have the column {twice.pop()} twice")
         return {name: keys.index.get_level_values(name) for name in keys.index.names if name} | dict(keys.items())
     if is_a(keys, "pandas", "Series") and all(name in keys.index for name in names):
-        raise InvalidInput("the keys are one row of a frame, whose types pandas has mixed; give frame.iloc[[row]]")
+        raise InvalidInput("the keys are a single frame row, so pandas coerced their types; pass frame.iloc[[row]]")
     if is_a(keys, "pandas", "Series") and keys.name not in names and set(names) <= set(keys.index.names):
-        raise InvalidInput("the index of the Series has the keys' names; give series.index, or series.tolist()")
+        raise InvalidInput("ambiguous Series: its index has the key names; pass series.index or series.tolist()")
     if is_a(keys, "polars", "DataFrame"):
         return dict(keys.to_dict())
     if hasattr(keys, "column_names"):
@@ -88,7 +88,7 @@ def _of_rows(rows: list[Any], names: list[str]) -> Mapping[str, Any]:
         row = given._asdict() if hasattr(given, "_asdict") else given
         values = [row[name] for name in names if name in row] if isinstance(row, Mapping) else row
         if not isinstance(values, tuple | list) or len(values) != len(names):
-            raise InvalidInput(f"row {place} is {given!r}; a key has one value for each of {names}")
+            raise InvalidInput(f"row {place} is {given!r}; expected one value for each of {names}")
         found.append(values)
     return {name: [values[place] for values in found] for place, name in enumerate(names)}
 
@@ -104,7 +104,7 @@ def _plain(values: Any) -> Any:
         if hasattr(values, method):
             return _exact(getattr(values, method)(), values)
     if isinstance(values, set | frozenset | Mapping):
-        raise InvalidInput(f"keys are given as a {type(values).__name__}; give a list, whose order the answer has")
+        raise InvalidInput(f"keys cannot be a {type(values).__name__}; pass a list, which sets the result order")
     return list(values) if isinstance(values, Iterable) else values
 
 
@@ -114,7 +114,7 @@ def _exact(plain: Any, given: Any) -> Any:
     if numbers and type(numbers[0]) is float:
         kind = str(getattr(given, "dtype", getattr(given, "type", ""))).lower()
         if kind in ("float32", "float") and any(type(one) is float and abs(one) >= 2**24 for one in numbers):
-            raise InvalidInput("keys as float32 are not exact from 16,777,216 on; keep them as integers")
+            raise InvalidInput("float32 keys are not exact at or above 16,777,216; use integers")
     return plain
 
 

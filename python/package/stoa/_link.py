@@ -70,7 +70,7 @@ class Link:
 
 
 class Handle(Generic[Native]):
-    """A view or group. `keys` and `features` are names with their types, in order."""
+    """A feature view or feature group. `keys` and `features` map names to types, in order."""
 
     def __init__(self, link: Link, name: str, opener: Callable[[_native.Connection], Native]) -> None:
         self._link = link

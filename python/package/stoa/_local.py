@@ -31,9 +31,10 @@ _tied: dict[tuple[int, Path], subprocess.Popen[bytes]] = {}
 def local(
     directory: str | os.PathLike[str] = DEV_DIRECTORY, *, keep: bool = False, fresh: bool = False
 ) -> "LocalClient":
-    """Finds the cluster that runs in `directory`, or starts one. Its data stays there for the next time.
+    """Connects to the cluster running in `directory`, or starts one. Its data persists there between runs.
 
-    One that is started ends with this process, however that ends, unless `keep` is set. `fresh` throws its data away.
+    A cluster started by this call stops when this process exits for any reason, unless `keep` is set. `fresh` deletes
+    its existing data.
     """
     place = Path(directory).expanduser().resolve()
     place.mkdir(parents=True, exist_ok=True)
@@ -43,18 +44,18 @@ def local(
         if not _runs(place):
             _start(place, keep=keep, fresh=fresh)
         elif fresh:
-            raise InvalidInput(f"the cluster in {place} runs, and others may use it; stop() it before it begins anew")
+            raise InvalidInput(f"the cluster in {place} is running and may be in use; stop() it to use fresh=True")
         _wait((place / "certs" / "client-admin.pem").exists, f"the cluster in {place} has no certificates")
         return LocalClient(place)
 
 
 class LocalClient(Client):
-    """A client of the cluster in `directory`. `console` is the address of its console, if Python has started it."""
+    """A client of the cluster in `directory`. `console` is the console URL, if the cluster was started from Python."""
 
     def __init__(self, directory: Path) -> None:
         settings = of_dev(directory)
         if settings is None:
-            raise InvalidInput(f"what runs in {directory} was not made by `stoa dev`; stoa.connect() reaches it")
+            raise InvalidInput(f"the cluster in {directory} was not created by `stoa dev`; use stoa.connect()")
         super().__init__(settings)
         self.directory = directory
         self.console: str | None = None
@@ -64,13 +65,13 @@ class LocalClient(Client):
             self.console = next(iter(re.findall(r"console is at (\S+)", log.read_text(errors="replace"))), None)
 
     def stop(self) -> None:
-        """Ends the cluster, whoever has started it. Its data stays."""
+        """Stops the cluster, even if another process started it. Its data is kept."""
         self.close()
         with _locked(self.directory, fcntl.LOCK_EX):
             if _runs(self.directory):
                 with suppress(ProcessLookupError):
                     os.kill(int((self.directory / "lock").read_text()), signal.SIGTERM)
-                _wait(lambda: not _runs(self.directory), f"the cluster in {self.directory} has not ended")
+                _wait(lambda: not _runs(self.directory), f"the cluster in {self.directory} has not stopped")
 
     def __repr__(self) -> str:
         state = ", closed" if self._link.is_closed else f", console at {self.console}" if self.console else ""
@@ -85,7 +86,7 @@ def _start(place: Path, *, keep: bool, fresh: bool) -> None:
     threading.Thread(target=_parent, args=(command, log, started), name="stoa dev", daemon=True).start()
     process = started.result()
     try:
-        _wait(lambda: process.poll() is not None or b"run here" in log.read_bytes(), f"no cluster answers (see {log})")
+        _wait(lambda: process.poll() is not None or b"run here" in log.read_bytes(), f"cluster not ready (see {log})")
         if process.returncode is not None:
             raise StoaError(f"the cluster in {place} did not start: {log.read_text(errors='replace').strip()}")
     except BaseException:

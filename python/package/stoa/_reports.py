@@ -7,7 +7,7 @@ from typing import Literal
 
 @dataclass(frozen=True)
 class Applied:
-    """Numbers of definitions, and the version of the catalog that has them."""
+    """The result of `apply`: definition counts and the resulting catalog version."""
 
     defined: int
     unchanged: int
@@ -30,7 +30,7 @@ class Change:
 
 
 class Plan(list[Change]):
-    """What `apply` would change."""
+    """The changes that `apply` would make."""
 
     def __repr__(self) -> str:
         return "\n".join(map(str, self)) or "nothing would change"
@@ -38,7 +38,7 @@ class Plan(list[Change]):
 
 @dataclass(frozen=True)
 class BadRow:
-    """`row` counts from 0 in a frame, as `iloc` does; of a file it is the line."""
+    """An invalid row. `row` is the 0-based position in a frame, as for `iloc`, or the line number in a file."""
 
     row: int
     reason: str
@@ -46,7 +46,7 @@ class BadRow:
 
 @dataclass(frozen=True, repr=False)
 class WriteReport:
-    """What became of every row, in the words of `stoa load --json`."""
+    """The result of a write. Field names match `stoa load --json`."""
 
     rows_read: int
     rows_written: int
@@ -65,16 +65,16 @@ class WriteReport:
     def __repr__(self) -> str:
         others = {
             "unchanged or older": self.rows_unchanged,
-            "kept out by a delete": self.rows_deleted,
+            "superseded by a delete": self.rows_deleted,
             "expired": self.rows_expired,
-            "refused": self.rows_bad,
+            "rejected": self.rows_bad,
         }
         lines = [f"{self.rows_read:,} rows read: {self.rows_written:,} {'can be ' if self.dry_run else ''}written"]
         lines[0] += "".join(f", {rows:,} {what}" for what, rows in others.items() if rows)
         lines += [f"row {bad.row}: {bad.reason}" for bad in self.bad]
         lines += [f"note: {note}" for note in self.notes]
         if self.ignored_columns:
-            lines.append(f"columns not read: {', '.join(self.ignored_columns)}")
+            lines.append(f"ignored columns: {', '.join(self.ignored_columns)}")
         if self.warning:
             lines.append(self.warning)
         return "\n".join(lines)

@@ -13,16 +13,16 @@ from .errors import Unavailable, _from_message
 
 
 class View(Handle[_native.View]):
-    """A feature view, ready to be read. `keys` and `features` are names with their types, in order."""
+    """A feature view opened for reading. `keys` and `features` map names to types, in order."""
 
     def get(self, keys: Any, *, timeout: float = 5.0, max_age: float | None = None, partial: bool = False) -> Answer:
-        """Reads one row for each key, in their order. Other threads run meanwhile.
+        """Reads one row per key, in input order. Releases the GIL while waiting.
 
-        keys: a dict of columns, in which a single value stands for all rows; a list of values, tuples or dicts; a
-            frame of pandas, polars or Arrow. Other columns than the keys are passed over.
-        timeout: seconds for each 4,096 rows, up to 60.
+        keys: a dict of columns, in which a single value applies to all rows; a list of values, tuples or dicts; a
+            pandas, polars or Arrow frame. Non-key columns are ignored.
+        timeout: seconds per 4,096 rows, up to 60.
         max_age: how many seconds a replica may be behind before its values are `stale`; 0 is linearizable.
-        partial: what no replica gives in time has the status `unavailable`, in place of the exception `Unavailable`.
+        partial: give values that time out the status `unavailable` instead of raising `Unavailable`.
         """
         native = self._open()
         ready = native.ready_keys(keys)
@@ -32,7 +32,7 @@ class View(Handle[_native.View]):
     async def get_async(
         self, keys: Any, *, timeout: float = 5.0, max_age: float | None = None, partial: bool = False
     ) -> Answer:
-        """As `get`, for asyncio. Cancelling it gives the read up."""
+        """The asyncio version of `get`. Cancelling it aborts the read."""
         native = self._link.here().opened.get(self) or await asyncio.to_thread(self._open)
         loop = asyncio.get_running_loop()
         reads = _reads.get(id(loop)) or _reads.setdefault(id(loop), _Reads(loop))
@@ -42,7 +42,7 @@ class View(Handle[_native.View]):
 
     def _whole(self, found: _native.Answer) -> _native.Answer:
         if why := found.failure():
-            raise _from_message(f"reading {self.name}: {why}; partial=True gives what there is", Unavailable)
+            raise _from_message(f"reading {self.name}: {why}; partial=True returns partial results", Unavailable)
         return found
 
 

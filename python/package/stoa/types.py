@@ -1,4 +1,4 @@
-"""The types of features and keys. Each is the text that YAML has for it."""
+"""Feature and key types. Each is the string used for that type in YAML."""
 
 from typing import Final, Literal, NewType
 
@@ -23,7 +23,7 @@ FeatureType = Literal[ItemType, "Binary", "Json"] | _Composed
 
 
 def Decimal128(scale: int) -> FeatureType:
-    """An exact number with `scale` digits behind the point."""
+    """An exact number with `scale` digits after the decimal point."""
     return _Composed(f"Decimal128({scale})")
 
 

@@ -5,25 +5,25 @@ use std::process::{Child, Command, Stdio};
 
 use clap::Args;
 
-/// Switches planted bugs on, one at a time, and looks whether the judge named for each reports it.
+/// Injects bugs one at a time and verifies that the expected invariant checker reports each.
 #[derive(Debug, Clone, Args)]
 pub struct BugsOptions {
     /// Prints one JSON object instead of a table.
     #[arg(long)]
     pub json: bool,
-    /// Ends with each bug at the first seed in which it is caught, and does not look how many others catch it.
+    /// Stops at the first seed that detects each bug, without measuring the detection rate.
     #[arg(long)]
     pub quick: bool,
-    /// Runs this bug alone.
+    /// Runs only this bug.
     #[arg(long, value_name = "NAME")]
     pub only: Option<String>,
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     pub from: u64,
-    /// Within how many seeds each bug must be caught.
+    /// Number of seeds within which each bug must be detected.
     #[arg(long, default_value_t = 200)]
     pub seeds: u64,
-    /// How many seeds tell in how many a bug is caught.
+    /// Number of seeds used to measure the detection rate.
     #[arg(long, default_value_t = 20)]
     pub rate: u64,
 }

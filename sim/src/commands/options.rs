@@ -5,29 +5,29 @@ use std::time::Duration;
 use clap::Args;
 use stoa_sim::plan::{FaultKind, Moves, Plan, Work};
 
-/// Parts of a plan that are not those of its seed.
+/// Overrides for the plan generated from the seed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
 pub struct Overrides {
-    /// The kinds of fault, by name, with commas between them; "none" for none.
+    /// Comma-separated fault kinds, or "none".
     #[arg(long)]
     pub faults: Option<String>,
-    /// How long clients work while faults strike, in seconds.
+    /// Duration of the fault injection phase, in seconds.
     #[arg(long)]
     pub chaos_s: Option<u64>,
-    /// How many clients.
+    /// Number of clients.
     #[arg(long)]
     pub clients: Option<usize>,
-    /// How many partitions.
+    /// Number of partitions.
     #[arg(long)]
     pub partitions: Option<u32>,
-    /// How many faults may be active at once.
+    /// Maximum number of concurrent faults.
     #[arg(long)]
     pub overlap: Option<usize>,
-    /// No operator moves replicas.
+    /// Disables replica moves.
     #[arg(long)]
     pub no_moves: bool,
-    /// What clients do besides whole rows and reads: partial, mortal, catalog, loads, aging, teams, follower, repartitions, with commas between; "none" for
-    /// none.
+    /// Comma-separated workloads to run in addition to full-row writes and reads: partial, mortal, catalog, loads,
+    /// aging, teams, follower, repartitions; or "none".
     #[arg(long)]
     pub work: Option<String>,
 }

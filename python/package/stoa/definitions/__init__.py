@@ -1,4 +1,4 @@
-"""Definitions in Python: the kinds and fields of the YAML, which they are turned into and checked as."""
+"""Definitions in Python. They have the same kinds and fields as in YAML, and are converted to YAML for validation."""
 
 from ._kinds import (
     Access,

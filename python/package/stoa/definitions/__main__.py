@@ -26,7 +26,7 @@ def main(file: str) -> None:
     imported = _held(value for module in modules if type(module) is ModuleType for value in vars(module).values())
     own = [definition for identity, definition in found.items() if identity not in imported]
     if not own:
-        sys.exit(f"{file} defines nothing: no variable of it holds a definition that is not imported")
+        sys.exit(f"{file} defines nothing: assign a definition to a top-level variable (imported ones are ignored)")
     with out:
         out.write(to_yaml(*own))
 

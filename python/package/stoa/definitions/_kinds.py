@@ -13,7 +13,7 @@ Unit = Literal["s", "ms", "us", "ns", "date"]
 
 @dataclass(frozen=True)
 class Deprecated:
-    """From which day on something is gone, and what to use then."""
+    """A deprecation notice: the removal date and the replacement."""
 
     on: date | str
     use: "str | FeatureGroup | FeatureView | None" = None
@@ -21,7 +21,7 @@ class Deprecated:
 
 @dataclass(frozen=True, kw_only=True)
 class Access:
-    """Who may do what in a project."""
+    """A project's access rules."""
 
     owners: Sequence[str] | None = None
     writers: Sequence[str] | None = None
@@ -32,7 +32,7 @@ class Access:
 
 @dataclass(frozen=True, kw_only=True)
 class Quota:
-    """What a project may use of each node."""
+    """A project's resource limits per node."""
 
     requests_per_s: int | None = None
     rows_per_s: int | None = None
@@ -51,13 +51,13 @@ class _Named:
 
     @property
     def full_name(self) -> str:
-        """The name by which others refer to it."""
+        """The name that other definitions use to refer to this one."""
         return self.name
 
 
 @dataclass(frozen=True, kw_only=True)
 class Project(_Named):
-    """A team's space."""
+    """A team's namespace."""
 
     access: Access | None = None
     quota: Quota | None = None
@@ -66,7 +66,7 @@ class Project(_Named):
 
 @dataclass(frozen=True, kw_only=True)
 class Entity(_Named):
-    """What features are about: `Entity("product", keys={"product_id": Int64})`."""
+    """The thing that features describe: `Entity("product", keys={"product_id": Int64})`."""
 
     keys: Mapping[str, KeyType]
     partition_by: Sequence[str] | None = None
@@ -74,7 +74,7 @@ class Entity(_Named):
 
 @dataclass(frozen=True)
 class Feature:
-    """A column of a group."""
+    """A column of a feature group."""
 
     name: str
     type: FeatureType
@@ -92,7 +92,7 @@ class Feature:
 
 @dataclass(frozen=True)
 class EventTime:
-    """A column of event times, and what its numbers count."""
+    """The event time column and the unit of its numeric values."""
 
     column: str
     unit: Unit | None = None
@@ -111,7 +111,7 @@ class _Versioned(_Named):
 
 @dataclass(frozen=True, kw_only=True)
 class FeatureGroup(_Versioned):
-    """Features of one entity that are written together. `group["price"]` is one of them, for a view."""
+    """Features of one entity that are written together. `group["price"]` selects one for a view."""
 
     entity: Entity | str
     features: Sequence[Feature]
@@ -125,13 +125,13 @@ class FeatureGroup(_Versioned):
     def __getitem__(self, feature: str) -> "ViewFeature":
         names = [name for one in self.features if not one.dropped for name in (one.name, *(one.aliases or ()))]
         if feature not in names:
-            raise InvalidInput(f"{self.full_name} has no feature {feature}; it has {', '.join(names)}")
+            raise InvalidInput(f"{self.full_name} has no feature {feature}; available: {', '.join(names)}")
         return ViewFeature(self.full_name, feature)
 
 
 @dataclass(frozen=True, kw_only=True)
 class Role:
-    """An entity in one of several roles; `keys` gives its key columns other names."""
+    """One of several roles of an entity in a view. `keys` renames its key columns."""
 
     entity: Entity | str
     as_: str | None = None
@@ -140,7 +140,7 @@ class Role:
 
 @dataclass(frozen=True)
 class ViewFeature:
-    """A feature in a view: under the name `as_`, and read by the key of the role `of`."""
+    """A feature in a view, renamed to `as_` and looked up by the key of the role `of`."""
 
     group: FeatureGroup | str
     feature: str
@@ -151,7 +151,7 @@ class ViewFeature:
 
 @dataclass(frozen=True, kw_only=True)
 class FeatureView(_Versioned):
-    """What a model reads. A group among `features` stands for all that it has."""
+    """The features that a model reads. A feature group in `features` expands to all its features."""
 
     entities: Sequence[Entity | Role | str]
     features: Sequence[ViewFeature | FeatureGroup]
@@ -160,7 +160,7 @@ class FeatureView(_Versioned):
 
 @dataclass(frozen=True, kw_only=True)
 class Grant:
-    """Features of a group, PROJECT/NAME@VERSION, that the views of another project may read."""
+    """Permission for another project's views to read features of a feature group (PROJECT/NAME@VERSION)."""
 
     group: FeatureGroup | str
     features: Sequence[str]
@@ -168,7 +168,7 @@ class Grant:
 
     @property
     def full_name(self) -> str:
-        """What is granted to whom."""
+        """The feature group and the project that it is granted to."""
         return f"{name_of(self.group)} to {name_of(self.to)}"
 
 

@@ -21,7 +21,7 @@ _KINDS = {
 
 
 def to_yaml(*definitions: Definition) -> str:
-    """The documents that `stoa apply` takes for these."""
+    """Returns the definitions as YAML documents for `stoa apply`."""
     documents = (_document(one, word) for kind, word in _KINDS.items() for one in definitions if isinstance(one, kind))
     return "---\n".join("".join(_lines(name, value) for name, value in document.items()) for document in documents)
 
@@ -79,4 +79,4 @@ def _plain(value: Any) -> object:
         return value.tolist()
     if isinstance(value, Iterable):
         return dict(value) if isinstance(value, Mapping) else list(value)
-    raise InvalidInput(f"{value!r} cannot stand in a definition; types are those of stoa.types")
+    raise InvalidInput(f"{value!r} is not valid in a definition; use the types in stoa.types")

@@ -52,7 +52,7 @@ public final class Answer implements AutoCloseable {
     public Column column(String name) {
         Column column = columns.get(name);
         if (column == null) {
-            throw new IllegalArgumentException("the view has no " + name + ", but " + columns.keySet());
+            throw new IllegalArgumentException("the view has no feature " + name + "; available: " + columns.keySet());
         }
         return column;
     }
@@ -73,14 +73,14 @@ public final class Answer implements AutoCloseable {
     static Answer decode(byte[] body, int rows, BufferAllocator allocator) throws IOException {
         // Arrow would take the first letters of a web page for a length, and allocate that much.
         if (body.length < 4 || ByteBuffer.wrap(body).getInt() != -1) {
-            throw new IOException("the answer is not Arrow");
+            throw new IOException("the response is not in Arrow format");
         }
         var reader = new ArrowStreamReader(new ByteArrayInputStream(body), allocator);
         Answer answer = null;
         try {
             VectorSchemaRoot batch = reader.getVectorSchemaRoot();
             if (!reader.loadNextBatch() || batch.getRowCount() != rows) {
-                throw new IOException("the answer does not have the " + rows + " rows that were asked for");
+                throw new IOException("the response does not have the " + rows + " requested rows");
             }
             answer = new Answer(batch, batch.getSchema().getCustomMetadata());
             return answer;
@@ -88,7 +88,7 @@ public final class Answer implements AutoCloseable {
             // The caller's limit, and no fault of the node.
             throw full;
         } catch (RuntimeException malformed) {
-            throw new IOException("the answer is not that of a view", malformed);
+            throw new IOException("the response is not a feature view result", malformed);
         } finally {
             // The batch is all that the reader holds, and an answer takes it over.
             if (answer == null) {

@@ -60,7 +60,7 @@ final class Exchange {
             parts.addAll(more);
             more.forEach(part -> bytes += part.remaining());
             if (bytes > BODY_BYTES_MAX) {
-                onError(new IOException("the answer has more than " + BODY_BYTES_MAX + " bytes"));
+                onError(new IOException("the response has more than " + BODY_BYTES_MAX + " bytes"));
                 subscription.cancel();
             }
         }

@@ -24,7 +24,7 @@ final class NodeTrust extends X509ExtendedTrustManager {
         authority.checkServerTrusted(chain, type);
         var names = chain[0].getSubjectAlternativeNames();
         if (names == null || !names.contains(ANY_NODE)) {
-            throw new CertificateException("the certificate does not name " + ANY_NODE.get(1));
+            throw new CertificateException("the certificate is not valid for " + ANY_NODE.get(1));
         }
     }
 
@@ -40,7 +40,7 @@ final class NodeTrust extends X509ExtendedTrustManager {
 
     @Override
     public void checkClientTrusted(X509Certificate[] chain, String type) throws CertificateException {
-        throw new CertificateException("this context is not for servers");
+        throw new CertificateException("this TLS context is for clients only");
     }
 
     @Override

@@ -64,7 +64,7 @@ public final class Pem {
         try (var in = Files.newInputStream(file)) {
             var all = CertificateFactory.getInstance("X.509").generateCertificates(in);
             if (all.isEmpty()) {
-                throw new CertificateException("it is empty");
+                throw new CertificateException("the file is empty");
             }
             return all.toArray(Certificate[]::new);
         } catch (CertificateException unfit) {
@@ -75,7 +75,8 @@ public final class Pem {
     private static PrivateKey privateKey(Path file, String algorithm) throws IOException, GeneralSecurityException {
         var found = KEY.matcher(Files.readString(file, StandardCharsets.ISO_8859_1));
         if (!found.find()) {
-            throw new GeneralSecurityException(file + " has no PKCS #8 key; `openssl pkcs8 -topk8 -nocrypt` makes one");
+            throw new GeneralSecurityException(
+                    file + " has no PKCS #8 key; convert with `openssl pkcs8 -topk8 -nocrypt`");
         }
         return KeyFactory.getInstance(algorithm)
                 .generatePrivate(new PKCS8EncodedKeySpec(Base64.getMimeDecoder().decode(found.group(1))));

@@ -118,6 +118,6 @@ public final class Read {
         }
         String found = key == null ? "null" : key.getClass().getName();
         throw new IllegalArgumentException(
-                column + ": a key is an integer, String, Boolean, byte[], LocalDate or Instant, not " + found);
+                column + ": a key must be an integer, String, Boolean, byte[], LocalDate or Instant, not " + found);
     }
 }

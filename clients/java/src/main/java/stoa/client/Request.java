@@ -24,11 +24,11 @@ final class Request {
                 .header("Content-Type", "application/json")
                 .POST(HttpRequest.BodyPublishers.ofByteArray(read.json()));
         if (token != null) {
-            String secret = Objects.requireNonNull(token.get(), "the supplier gave no token")
+            String secret = Objects.requireNonNull(token.get(), "the token supplier returned null")
                     .strip();
             // The JDK's own complaint would quote the secret.
             if (!SECRET.matcher(secret).matches()) {
-                throw new IllegalArgumentException("a key or token is one word of printable ASCII");
+                throw new IllegalArgumentException("an API key or token must be printable ASCII without whitespace");
             }
             common.header("Authorization", "Bearer " + secret);
         }

@@ -111,7 +111,7 @@ public final class StoaClient implements AutoCloseable {
         public Builder node(String url, String zone) {
             URI uri = URI.create(url.endsWith("/") ? url : url + "/");
             if (!url.matches("https?://[^@?#]+") || uri.getHost() == null) {
-                throw new IllegalArgumentException("a node's address is http://HOST:PORT or https://HOST:PORT");
+                throw new IllegalArgumentException("a node address must be http://HOST:PORT or https://HOST:PORT");
             }
             nodes.put(uri, Objects.requireNonNull(zone, "zone"));
             return this;
@@ -162,14 +162,14 @@ public final class StoaClient implements AutoCloseable {
         /** Opens no connection yet. */
         public StoaClient build() {
             if (nodes.isEmpty()) {
-                throw new IllegalStateException("name at least one node");
+                throw new IllegalStateException("at least one node is required");
             }
             return new StoaClient(this);
         }
 
         private static Duration positive(String name, Duration time) {
             if (time.isNegative() || time.isZero()) {
-                throw new IllegalArgumentException(name + " must be more than zero");
+                throw new IllegalArgumentException(name + " must be greater than zero");
             }
             return time;
         }

@@ -40,7 +40,7 @@ public abstract sealed class StoaException extends RuntimeException {
         private static final long serialVersionUID = 1;
 
         Unavailable(Problem problem, List<IOException> failures) {
-            super("no node could answer", problem, failures);
+            super("no node could serve the request", problem, failures);
         }
     }
 
@@ -49,7 +49,7 @@ public abstract sealed class StoaException extends RuntimeException {
         private static final long serialVersionUID = 1;
 
         DeadlineExceeded(Set<URI> silent, Problem problem, List<IOException> failures) {
-            super("no answer in time" + (silent.isEmpty() ? "" : " from " + silent), problem, failures);
+            super("timed out waiting for a response" + (silent.isEmpty() ? "" : " from " + silent), problem, failures);
         }
     }
 }
