@@ -134,7 +134,7 @@ class ClusterTest {
         try (var mock =
                 new MockNode(identity("stranger").getServerSocketFactory(), () -> MockNode.reply(500, new byte[0]))) {
             var builder = StoaClient.builder().node(mock.url().replace("http", "https"), "a");
-            assertUntrusted(builder.tls(Pem.context(file("stranger.pem"))), "does not name node.stoa.internal");
+            assertUntrusted(builder.tls(Pem.context(file("stranger.pem"))), "is not valid for node.stoa.internal");
         }
     }
 
