@@ -34,7 +34,7 @@ public record Problem(int status, String code, int number, String detail, Durati
                 status,
                 told.path("code").asText(),
                 told.path("number").asInt(),
-                told.path("unrecognized error response").asText("the answer is no error of Stoa"),
+                told.path("detail").asText("unrecognized error response"),
                 Duration.ofMillis(told.path("retry_after_ms").asInt()));
     }
 
