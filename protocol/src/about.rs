@@ -215,37 +215,45 @@ impl About {
         check_texts("a source", &self.sources, 1, ABOUT_TEXT_BYTES_MAX, TAGS_MAX)?;
         check_texts("a model", &self.models, 1, ABOUT_TEXT_BYTES_MAX, MODELS_MAX)?;
         let instead = self.deprecated.iter().map(|deprecated| &deprecated.instead);
-        check_texts("what to use instead", instead, 0, ABOUT_TEXT_BYTES_MAX, 1)?;
+        check_texts("the replacement", instead, 0, ABOUT_TEXT_BYTES_MAX, 1)?;
         let is_group = matches!(self.subject, Subject::Group(_));
         if !is_group && (!self.sources.is_empty() || self.fresh_us.is_some() || !self.features.is_empty()) {
             let what = "sources, freshness or features";
-            return Err(DecodeError::invalid("what is said", format!("{what} of {}", self.subject), "said of a group"));
+            return Err(DecodeError::invalid(
+                "the metadata",
+                format!("{what} of {}", self.subject),
+                "these only on a feature group",
+            ));
         }
         if !self.models.is_empty() && !matches!(self.subject, Subject::View(_)) {
-            return Err(DecodeError::invalid("what is said", format!("models of {}", self.subject), "said of a view"));
+            return Err(DecodeError::invalid(
+                "the metadata",
+                format!("models of {}", self.subject),
+                "models only on a view",
+            ));
         }
         self.pool.iter().try_for_each(|pool| check_name("the name of a pool", pool))?;
         if (self.quota.is_some() || self.pool.is_some()) && !matches!(self.subject, Subject::Project(_)) {
             let what = format!("a quota or pool of {}", self.subject);
-            return Err(DecodeError::invalid("what is said", what, "said of a project"));
+            return Err(DecodeError::invalid("the metadata", what, "these only on a project"));
         }
         if let Some(access) = &self.access {
             if !matches!(self.subject, Subject::Project(_)) {
                 let what = format!("access to {}", self.subject);
-                return Err(DecodeError::invalid("what is said", what, "said of a project"));
+                return Err(DecodeError::invalid("the metadata", what, "access rules only on a project"));
             }
             for principals in [&access.owners, &access.writers, &access.readers, &access.personal] {
                 check_texts("a principal", principals, 1, ABOUT_TEXT_BYTES_MAX, PRINCIPALS_MAX)?;
             }
         }
         if let Some(fresh) = self.fresh_us.filter(|fresh| *fresh <= 0) {
-            return Err(DecodeError::invalid("the freshness", fresh, "1 us and more"));
+            return Err(DecodeError::invalid("the freshness", fresh, "at least 1 us"));
         }
         let mut names = BTreeSet::new();
         for feature in &self.features {
             check_name("the name of a feature", &feature.name)?;
             if !names.insert(&feature.name) {
-                return Err(DecodeError::invalid("a feature of which something is said", &feature.name, "given once"));
+                return Err(DecodeError::invalid("an annotated feature", &feature.name, "a unique name"));
             }
             check_texts("an owner", [&feature.owner], 0, ABOUT_TEXT_BYTES_MAX, 1)?;
             check_texts("a tag", &feature.tags, 1, TAG_BYTES_MAX, TAGS_MAX)?;
@@ -263,10 +271,10 @@ fn check_texts<'a>(
 ) -> Result<(), DecodeError> {
     for (at, text) in texts.into_iter().enumerate() {
         if at >= count_max {
-            return Err(DecodeError::invalid(what, format!("given more than {count_max} times"), "given less often"));
+            return Err(DecodeError::invalid(what, format!("specified more than {count_max} times"), "fewer entries"));
         }
         if text.trim().len() < min || text.len() > max || text.chars().any(char::is_control) {
-            let allowed = format!("a text of {min} to {max} bytes, in one line");
+            let allowed = format!("a single-line string of {min} to {max} bytes");
             return Err(DecodeError::invalid(what, format!("{text:?}"), allowed));
         }
     }
@@ -293,7 +301,7 @@ impl fmt::Display for DefinitionId {
                 let GrantDefinition { project, group, version, features, to } = grant;
                 write!(f, "grant of {project}/{group}@{version} to {to}: {}", features.join(", "))
             }
-            Self::About(subject) => write!(f, "what is said of {subject}"),
+            Self::About(subject) => write!(f, "metadata of {subject}"),
         }
     }
 }

@@ -109,13 +109,13 @@ crate::wire_struct!(ApiKey { prefix, name, project, role, hash, expires_us });
 impl ApiKey {
     /// Checks names and lengths.
     pub fn check(&self) -> Result<(), DecodeError> {
-        check_name("the name of a key", &self.name)?;
+        check_name("the name of an API key", &self.name)?;
         let is_prefix = self.prefix.len() == KEY_PREFIX_BYTES && self.prefix.bytes().all(|b| b.is_ascii_alphanumeric());
         if !is_prefix || self.hash.len() != 32 {
             return Err(DecodeError::invalid(
-                "a key",
+                "an API key",
                 format!("{:?}", self.prefix),
-                "12 letters and a hash of 32 bytes",
+                "a 12-character prefix and a 32-byte hash",
             ));
         }
         Ok(())

@@ -89,7 +89,11 @@ impl RowBatch {
     /// [`RowBatch::check`]'s to say.
     pub fn parse(bytes: Bytes) -> Result<Self, DecodeError> {
         if bytes.len() > BATCH_BYTES_MAX {
-            return Err(DecodeError::invalid("the bytes of a batch", bytes.len(), format!("up to {BATCH_BYTES_MAX}")));
+            return Err(DecodeError::invalid(
+                "the batch size in bytes",
+                bytes.len(),
+                format!("up to {BATCH_BYTES_MAX}"),
+            ));
         }
         let mut input = Reader::new(&bytes);
         let magic = u32::get(&mut input)?;
@@ -99,7 +103,7 @@ impl RowBatch {
         }
         let flags = u16::get(&mut input)?;
         if flags & !(FLAG_SEQUENCES | FLAG_OPS) != 0 {
-            return Err(DecodeError::invalid("the batch's flags", flags, "1 and 2"));
+            return Err(DecodeError::invalid("the batch's flags field", flags, "only flags 1 and 2"));
         }
         let group = FeatureGroupId::get(&mut input)?;
         let schema_version = u32::get(&mut input)?;
@@ -109,13 +113,13 @@ impl RowBatch {
             return Err(DecodeError::invalid("a reserved field of the batch", "not zero", "zero"));
         }
         if rows == 0 || rows > BATCH_ROWS_MAX {
-            return Err(DecodeError::invalid("the rows of a batch", rows, format!("1 to {BATCH_ROWS_MAX}")));
+            return Err(DecodeError::invalid("the batch's row count", rows, format!("1 to {BATCH_ROWS_MAX}")));
         }
         if column_count > GROUP_FEATURES_MAX {
             return Err(DecodeError::invalid(
-                "the columns of a batch",
+                "the batch's column count",
                 column_count,
-                format!("to {GROUP_FEATURES_MAX}"),
+                format!("up to {GROUP_FEATURES_MAX}"),
             ));
         }
         let (key_ends, keys) = variable_part(&mut input, &bytes, rows, KEY_BYTES_MAX)?;
@@ -131,7 +135,11 @@ impl RowBatch {
             let ty = FeatureType::get(&mut input)?;
             input.align(8)?;
             if columns.last().is_some_and(|last| last.feature >= feature) {
-                return Err(DecodeError::invalid("the features of a batch", feature, "ascending, each once"));
+                return Err(DecodeError::invalid(
+                    "a feature ID in the batch",
+                    feature,
+                    "ascending order without duplicates",
+                ));
             }
             let validity = part(&mut input, rows.div_ceil(8))?;
             let (ends, values) = match ty.width() {
@@ -157,7 +165,7 @@ impl RowBatch {
         let fail = |code, message: String| Err(ErrorBody::new(code, message));
         if self.schema_version > group.schema_version || self.group != group.id {
             let message = format!(
-                "the batch is for group {} schema {}, and {} is group {} schema {}",
+                "the batch is for feature group {} schema {}, but {} is feature group {} schema {}",
                 self.group,
                 self.schema_version,
                 group.full_name(),
@@ -190,7 +198,7 @@ impl RowBatch {
             let ty = feature.type_at(self.schema_version);
             if ty != column.ty {
                 let (name, schema) = (&feature.name, self.schema_version);
-                let message = format!("feature {name} is {ty} in schema {schema}, and the batch has {}", column.ty);
+                let message = format!("feature {name} is {ty} in schema {schema}, but the batch has {}", column.ty);
                 return fail(ErrorCode::SchemaMismatch, message);
             }
             if takes_any_bytes(ty) {
@@ -334,13 +342,13 @@ fn variable_part(
     for (at, chunk) in all[ends.clone()].chunks_exact(4).enumerate() {
         let end = u32::from_le_bytes(chunk.try_into().expect("chunks of four")) as usize;
         if end < last || (at == 0 && end != 0) {
-            return Err(DecodeError::invalid("the ends of a part", end, "0 first, then ascending"));
+            return Err(DecodeError::invalid("an offset in a batch", end, "ascending offsets starting at 0"));
         }
         if end - last > item_bytes_max {
             return Err(DecodeError::invalid(
-                "the bytes of a key or value",
+                "the size of a key or value in bytes",
                 end - last,
-                format!("to {item_bytes_max}"),
+                format!("up to {item_bytes_max}"),
             ));
         }
         last = end;

@@ -60,7 +60,7 @@ impl Entity {
         for (at, column) in self.keys.iter().enumerate() {
             check_name("the name of a key column", &column.name)?;
             if self.keys[..at].iter().any(|other| other.name == column.name) {
-                return Err(DecodeError::invalid("a key column", &column.name, "given once"));
+                return Err(DecodeError::invalid("a key column", &column.name, "a unique name"));
             }
         }
         if self.partition_by == 0 || usize::from(self.partition_by) > self.keys.len() {
@@ -122,7 +122,7 @@ type Times = (Option<String>, Option<Ttl>, Option<Unit>);
 fn get_times(input: &mut Reader<'_>) -> Result<Times, DecodeError> {
     let has = u8::get(input)?;
     if has > HAS_EVENT_TIME | HAS_TTL | HAS_UNIT {
-        return Err(DecodeError::invalid("the times that a definition has", has, "0 to 7"));
+        return Err(DecodeError::invalid("the definition's time flags field", has, "0 to 7"));
     }
     let event_time = if has & HAS_EVENT_TIME != 0 { Some(Wire::get(input)?) } else { None };
     let ttl = if has & HAS_TTL != 0 { Some(Wire::get(input)?) } else { None };
@@ -250,7 +250,7 @@ impl FeatureGroup {
         check_description(&self.description)?;
         self.entity.check()?;
         if self.version == 0 || self.schema_version == 0 {
-            return Err(DecodeError::invalid("a version", 0, "1 and up"));
+            return Err(DecodeError::invalid("a version", 0, "at least 1"));
         }
         if self.features.is_empty() || self.features.len() > GROUP_FEATURES_MAX {
             let allowed = format!("1 to {GROUP_FEATURES_MAX}");
@@ -270,20 +270,20 @@ impl FeatureGroup {
         }
         if defaults > DEFAULTS_BYTES_MAX {
             return Err(DecodeError::invalid(
-                "the bytes of all defaults",
+                "the total size of defaults in bytes",
                 defaults,
                 format!("up to {DEFAULTS_BYTES_MAX}"),
             ));
         }
         if fixed > ROW_FIXED_BYTES_MAX {
-            return Err(DecodeError::invalid("the bytes of one row", fixed, format!("up to {ROW_FIXED_BYTES_MAX}")));
+            return Err(DecodeError::invalid("the row size in bytes", fixed, format!("up to {ROW_FIXED_BYTES_MAX}")));
         }
         if let Some(unit) = self.event_time_unit.filter(|_| self.event_time.is_none()) {
-            return Err(DecodeError::invalid("the unit of the event time", unit, "given with its column alone"));
+            return Err(DecodeError::invalid("the unit of the event time", unit, "a unit only together with a column"));
         }
         self.ttl.map_or(Ok(()), |ttl| ttl.check())?;
         if self.late_horizon_us < 0 {
-            return Err(DecodeError::invalid("the late horizon", self.late_horizon_us, "0 and up, in microseconds"));
+            return Err(DecodeError::invalid("late_horizon", self.late_horizon_us, "0 or more microseconds"));
         }
         Ok(())
     }
@@ -342,11 +342,11 @@ impl FeatureNames {
         check_name("the name of a feature", &feature.name)?;
         let mut given = BTreeSet::new();
         for name in feature.names() {
-            check_column_name("a name of a feature", name)?;
+            check_column_name("a feature name or alias", name)?;
             match *self.0.entry(name.to_lowercase()).or_insert(Some(at)) {
-                None => return Err(DecodeError::invalid("a feature", name, "not the name of a key column")),
+                None => return Err(DecodeError::invalid("a feature", name, "a name that no key column uses")),
                 Some(other) if other != at || !given.insert(name) => {
-                    return Err(DecodeError::invalid("a feature", name, "given once, whatever its case"));
+                    return Err(DecodeError::invalid("a feature", name, "a unique name (case-insensitive)"));
                 }
                 Some(_) => {}
             }

@@ -82,14 +82,19 @@ impl ChangePosition {
 
     /// Checks that it is a place in the same logs as another one.
     pub fn check_fits(&self, other: &Self) -> Result<(), DecodeError> {
-        let whose = |of: &Self| format!("group {} of cluster {}, incarnation {}", of.group, of.cluster, of.incarnation);
+        let whose =
+            |of: &Self| format!("feature group {} of cluster {}, incarnation {}", of.group, of.cluster, of.incarnation);
         if whose(self) != whose(other) {
-            return Err(DecodeError::invalid("what the position is of", whose(self), whose(other)));
+            return Err(DecodeError::invalid("the position's source", whose(self), whose(other)));
         }
         let log = |range: &RangePosition| (range.first_hash, range.partition);
         match self.ranges.iter().map(log).eq(other.ranges.iter().map(log)) {
             true => Ok(()),
-            false => Err(DecodeError::invalid("the position's partitions", "others", "those of the group")),
+            false => Err(DecodeError::invalid(
+                "the position's partition list",
+                "different",
+                "the feature group's partitions",
+            )),
         }
     }
 }
@@ -112,7 +117,9 @@ impl Wire for ChangePosition {
         let position = Self { cluster, group, incarnation, ranges: get_list(input, "ranges")? };
         match position.to_bytes().ends_with(input.take(4, "checksum")?) {
             true => Ok(position),
-            false => Err(DecodeError::invalid("a position's checksum", "another", "that of its bytes")),
+            false => {
+                Err(DecodeError::invalid("a position's checksum", "wrong", "a checksum that matches its contents"))
+            }
         }
     }
 }

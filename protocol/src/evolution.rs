@@ -32,9 +32,10 @@ impl Feature {
         let (name, given) = (&old.name, &self.name);
         match name == given {
             true => Ok(()),
-            false => {
-                Err(format!("{name} stands where {given} was given; names and places stay, and a new name is an alias"))
-            }
+            false => Err(format!(
+                "found {given} at the position of {name}; features cannot be renamed or reordered, but \
+                 you can add an alias"
+            )),
         }
     }
 
@@ -42,26 +43,26 @@ impl Feature {
     fn keeps(&self, old: &Self) -> Result<(), String> {
         let name = &old.name;
         if let Some(lost) = old.aliases.iter().find(|alias| !self.aliases.contains(alias)) {
-            return Err(format!("{name} is called {lost} as well, and names stay"));
+            return Err(format!("alias {lost} of {name} cannot be removed"));
         }
         if self.storage != old.storage {
             let named =
                 |storage: Option<Storage>| storage.map_or_else(|| "none".to_owned(), |storage| storage.to_string());
             return Err(format!(
-                "the storage of {name} is {} and does not become {}, as rows have their values in it",
+                "the storage of {name} cannot change from {} to {} because existing rows use it",
                 named(old.storage),
                 named(self.storage)
             ));
         }
         if old.dropped && !self.dropped {
-            return Err(format!("{name} was dropped and does not come back; give the new feature a name of its own"));
+            return Err(format!("{name} was dropped and cannot be restored; use a different name for the new feature"));
         }
         let default = old.default.as_ref().map(|bytes| match self.ty == old.ty {
             true => bytes.clone(),
             false => widen(old.ty, self.ty, bytes).to_vec(),
         });
         if self.default != default {
-            return Err(format!("the default of {name} was set when it was defined and does not change"));
+            return Err(format!("the default of {name} cannot be changed after the feature is defined"));
         }
         Ok(())
     }
@@ -72,14 +73,14 @@ impl Feature {
 pub fn evolve(old: &[Feature], wanted: &[Feature], schema_version: u32) -> Result<Vec<Feature>, String> {
     if let Some(missing) = old.get(wanted.len()) {
         return Err(format!(
-            "{} is left out; a feature that goes says `dropped: true` and keeps its place",
+            "{} is missing; to drop a feature, keep it in place and set `dropped: true`",
             missing.name
         ));
     }
     let mut features = Vec::with_capacity(wanted.len());
     for (at, wanted) in wanted.iter().enumerate() {
         if !wanted.earlier.is_empty() {
-            return Err(format!("{} says which types it had; that is the catalog's to know", wanted.name));
+            return Err(format!("{} specifies its earlier types, which only the catalog can set", wanted.name));
         }
         let mut feature = wanted.clone();
         if let Some(old) = old.get(at) {
@@ -89,13 +90,14 @@ pub fn evolve(old: &[Feature], wanted: &[Feature], schema_version: u32) -> Resul
                 if old.storage.is_some() {
                     let (name, ty) = (&old.name, old.ty);
                     return Err(format!(
-                        "{name} has a storage, and its type stays {ty}; it cannot become {}",
+                        "{name} has a `storage` setting, so its type cannot change from {ty} to {}",
                         wanted.ty
                     ));
                 }
                 if old.dropped || !widens(old.ty, wanted.ty) {
                     let message = format!(
-                        "{} is {} and cannot become {}; Int8, Int16 and Int32 may become wider, and Float32 Float64",
+                        "{} is {} and cannot become {}; only Int8, Int16 and Int32 can be widened to a \
+                         larger integer, and Float32 to Float64",
                         old.name, old.ty, wanted.ty
                     );
                     return Err(message);
@@ -104,7 +106,7 @@ pub fn evolve(old: &[Feature], wanted: &[Feature], schema_version: u32) -> Resul
             }
             feature.keeps(old)?;
         } else if wanted.dropped {
-            return Err(format!("{} is new, and said to be dropped", wanted.name));
+            return Err(format!("{} is new and cannot be marked as dropped", wanted.name));
         }
         features.push(feature);
     }
@@ -118,19 +120,21 @@ impl FeatureGroup {
         let identity = |group: &Self| (group.project.clone(), group.name.clone(), group.version, group.set);
         let keys = |group: &Self| (group.entity.name.clone(), group.entity.keys.clone(), group.entity.partition_by);
         if identity(old) != identity(self) || keys(old) != keys(self) || old.event_time != self.event_time {
-            return Err("project, name, version, set, entity, keys and event time of a group do not change".into());
+            return Err("the project, name, version, partition set, entity, keys and event time of a feature group \
+             cannot be changed"
+                .into());
         }
         if self.schema_version <= old.schema_version {
-            return Err(format!("another definition of schema {} cannot follow", self.schema_version));
+            return Err(format!("the definition differs, but its schema version {} is not newer", self.schema_version));
         }
         if self.features.len() < old.features.len() {
-            return Err("features keep place, name and type; new ones come after the last".into());
+            return Err("existing features must keep their position, name and type; add new features at the end".into());
         }
         for (old_feature, new) in old.features.iter().zip(&self.features) {
             new.stands_for(old_feature)?;
             // The types are a chain that `check` has walked, so what it was then widens to what it is.
             if !new.earlier.starts_with(&old_feature.earlier) || new.type_at(old.schema_version) != old_feature.ty {
-                return Err(format!("{} is {}, and does not become {}", old_feature.name, old_feature.ty, new.ty));
+                return Err(format!("{} is {} and cannot become {}", old_feature.name, old_feature.ty, new.ty));
             }
             new.keeps(old_feature)?;
         }
@@ -199,14 +203,14 @@ mod tests {
         assert!(after(&renamed, |f| f[3].dropped = true).is_ok());
         type Change = fn(&mut Vec<Feature>);
         let cases: [(Change, &str); 6] = [
-            (|f| f[3].storage = None, "the storage of d is int8_scaled and does not become none"),
-            (|f| f[3].storage = Some(Storage::Float16), "int8_scaled and does not become float16"),
-            (|f| f[1].storage = Some(Storage::Float16), "the storage of b is none and does not become float16"),
-            (|f| f[4].ty = FeatureType::Float64, "e has a storage, and its type stays Float32"),
-            (|f| (f[4].ty, f[4].storage) = (FeatureType::Float64, None), "e has a storage"),
+            (|f| f[3].storage = None, "the storage of d cannot change from int8_scaled to none"),
+            (|f| f[3].storage = Some(Storage::Float16), "cannot change from int8_scaled to float16"),
+            (|f| f[1].storage = Some(Storage::Float16), "the storage of b cannot change from none to float16"),
+            (|f| f[4].ty = FeatureType::Float64, "e has a `storage` setting, so its type cannot change from Float32"),
+            (|f| (f[4].ty, f[4].storage) = (FeatureType::Float64, None), "e has a `storage` setting"),
             (
                 |f| f.push(Feature { storage: Some(Storage::Float16), ..Feature::new("g", FeatureType::Int8) }),
-                "of Float32 and FixedArray alone",
+                "a feature of type Float32 or FixedArray",
             ),
         ];
         for (change, wanted) in cases {
@@ -229,21 +233,24 @@ mod tests {
         .unwrap();
         type Change = fn(&mut Vec<Feature>);
         let cases: [(Change, &str); 15] = [
-            (|f| f.truncate(3), "d is left out"),
-            (|f| f.swap(0, 2), "names and places stay"),
-            (|f| f[0].name = "aa".into(), "a new name is an alias"),
+            (|f| f.truncate(3), "d is missing"),
+            (|f| f.swap(0, 2), "cannot be renamed or reordered"),
+            (|f| f[0].name = "aa".into(), "you can add an alias"),
             (|f| f[0].ty = FeatureType::Float64, "cannot become Float64"),
             (|f| f[2].ty = FeatureType::Binary, "cannot become Binary"),
             (|f| f[1].ty = FeatureType::Float64, "cannot become"),
-            (|f| f[1].dropped = false, "does not come back"),
-            (|f| f[2].aliases.clear(), "names stay"),
-            (|f| f[3].default = None, "does not change"),
-            (|f| f[3].default = Some(vec![8]), "does not change"),
-            (|f| f[0].default = Some(vec![8]), "does not change"),
-            (|f| f[0].earlier.push(EarlierType { until: 1, ty: FeatureType::Int8 }), "the catalog's to know"),
-            (|f| f.push(Feature { dropped: true, ..Feature::new("e", FeatureType::Int8) }), "said to be dropped"),
-            (|f| f[0].aliases.push("b".into()), "given once"),
-            (|f| f.push(Feature::new("text", FeatureType::Int8)), "given once"),
+            (|f| f[1].dropped = false, "cannot be restored"),
+            (|f| f[2].aliases.clear(), "cannot be removed"),
+            (|f| f[3].default = None, "cannot be changed"),
+            (|f| f[3].default = Some(vec![8]), "cannot be changed"),
+            (|f| f[0].default = Some(vec![8]), "cannot be changed"),
+            (|f| f[0].earlier.push(EarlierType { until: 1, ty: FeatureType::Int8 }), "only the catalog can set"),
+            (
+                |f| f.push(Feature { dropped: true, ..Feature::new("e", FeatureType::Int8) }),
+                "cannot be marked as dropped",
+            ),
+            (|f| f[0].aliases.push("b".into()), "a unique name"),
+            (|f| f.push(Feature::new("text", FeatureType::Int8)), "a unique name"),
         ];
         for (change, wanted) in cases {
             let message = after(&old, change).unwrap_err();

@@ -79,7 +79,7 @@ impl Feature {
         self.storage.map_or(Ok(()), |storage| storage.check_type(self.ty))?;
         if let Some(unit) = self.unit.filter(|_| self.ty != FeatureType::Timestamp) {
             let found = format!("{unit} of {}, which is {}", self.name, self.ty);
-            return Err(DecodeError::invalid("the unit of a feature", found, "of a Timestamp alone"));
+            return Err(DecodeError::invalid("the unit of a feature", found, "a unit only on a Timestamp feature"));
         }
         if self.aliases.len() > FEATURE_ALIASES_MAX {
             let allowed = format!("up to {FEATURE_ALIASES_MAX}");
@@ -87,7 +87,11 @@ impl Feature {
         }
         if let Some(bytes) = &self.default {
             let bad = |error| {
-                DecodeError::invalid("a default", format!("{error}, of {}", self.name), "of its feature's type")
+                DecodeError::invalid(
+                    "a default",
+                    format!("invalid ({error}) for {}", self.name),
+                    "a value of the feature's type",
+                )
             };
             check_value(self.ty, bytes).map_err(bad)?;
             self.storage.map_or(Ok(()), |storage| storage.check(bytes)).map_err(|error| bad(error.into()))?;
@@ -100,8 +104,8 @@ impl Feature {
         chain.push((schema_version.saturating_add(1), self.ty));
         let rises = |pair: &[(u32, FeatureType)]| pair[0].0 < pair[1].0 && widens(pair[0].1, pair[1].1);
         if chain[0].0 < 2 || !chain.windows(2).all(rises) {
-            let allowed = format!("ever wider, and of earlier schemas than {schema_version}");
-            return Err(DecodeError::invalid("the earlier types of a feature", &self.name, allowed));
+            let allowed = format!("successively wider types from schemas before {schema_version}");
+            return Err(DecodeError::invalid("the type history of a feature", &self.name, allowed));
         }
         Ok(())
     }
@@ -151,7 +155,7 @@ impl Wire for Feature {
             feature.dropped = Wire::get(input)?;
             feature.earlier = get_list(input, "earlier types")?;
             if !feature.has_more() {
-                return Err(DecodeError::invalid("what more a feature has", "nothing", "something"));
+                return Err(DecodeError::invalid("a feature's extension flags field", "nothing", "something"));
             }
         }
         if tag & FEATURE_HAS_STORAGE != 0 {
@@ -204,8 +208,8 @@ mod tests {
         let (half, int8) = (Storage::Float16, Storage::Int8Scaled);
         assert_eq!(with(half, [f32::NAN, 65_504.0]).check(1), Ok(()));
         for (feature, wanted) in [
-            (with(half, [0.0, 65_505.0]), "a default is item 1 is 65505.0, and float16 keeps"),
-            (with(int8, [f32::NAN, 0.0]), "a default is item 0 is NaN, and int8_scaled keeps"),
+            (with(half, [0.0, 65_505.0]), "a default is invalid (item 1 is 65505.0, but float16 only stores"),
+            (with(int8, [f32::NAN, 0.0]), "a default is invalid (item 0 is NaN, but int8_scaled only stores"),
         ] {
             let message = feature.check(1).unwrap_err().to_string();
             assert!(message.contains(wanted), "{message}");

@@ -50,13 +50,13 @@ pub enum FrameError {
     #[error("these bytes do not begin with a Stoa frame")]
     NotAFrame,
     /// It speaks another version of the protocol.
-    #[error("the frame speaks protocol version {theirs}, and this end speaks {PROTOCOL_VERSION}")]
+    #[error("the frame uses protocol version {theirs}, but this release supports {PROTOCOL_VERSION}")]
     Version {
         /// The version in the frame.
         theirs: u16,
     },
     /// Its bytes were damaged on the way.
-    #[error("the frame is damaged: {0}")]
+    #[error("the frame is corrupt: {0}")]
     Damaged(&'static str),
     /// A field has a value that it may not have.
     #[error(transparent)]
@@ -176,17 +176,17 @@ pub fn decode_frame(bytes: &Bytes) -> Result<(FrameHeader, Bytes), FrameError> {
     let body_crc = u32::get(&mut input)?;
     let header_crc = u32::get(&mut input)?;
     if crc32fast::hash(&bytes[..FRAME_HEADER_BYTES - 4]) != header_crc {
-        return Err(FrameError::Damaged("the header's checksum does not fit"));
+        return Err(FrameError::Damaged("header checksum mismatch"));
     }
     if version != PROTOCOL_VERSION {
         return Err(FrameError::Version { theirs: version });
     }
     if length != bytes.len() - FRAME_HEADER_BYTES || bytes.len() > FRAME_BYTES_MAX {
-        return Err(FrameError::Damaged("the length does not fit"));
+        return Err(FrameError::Damaged("length mismatch"));
     }
     let is_unchecked = (flags, kind) == (UNCHECKED, Kind::Read as u16 | ANSWER);
     if flags != 0 && !is_unchecked {
-        return Err(DecodeError::invalid("the frame's flags", flags, "0 in this version").into());
+        return Err(DecodeError::invalid("the frame's flags field", flags, "0 in this version").into());
     }
     if remaining_us > DEADLINE_US_MAX {
         return Err(
@@ -195,7 +195,7 @@ pub fn decode_frame(bytes: &Bytes) -> Result<(FrameHeader, Bytes), FrameError> {
     }
     let body = bytes.slice(FRAME_HEADER_BYTES..);
     if !is_unchecked && crc32fast::hash(&body) != body_crc {
-        return Err(FrameError::Damaged("the body's checksum does not fit"));
+        return Err(FrameError::Damaged("body checksum mismatch"));
     }
     Ok((FrameHeader { kind, request_id, cluster, map_version, remaining_us }, body))
 }

@@ -167,7 +167,7 @@ impl fmt::Display for KeyValue {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// The number of values is not that of the entity's key columns.
-    #[error("a key of {given} values was given where the entity has {wanted} key columns")]
+    #[error("the key has {given} values, but the entity has {wanted} key columns")]
     Count {
         /// Values given.
         given: usize,
@@ -175,7 +175,7 @@ pub enum KeyError {
         wanted: usize,
     },
     /// A value is not of its column's type.
-    #[error("key column {column} is {wanted}, and {given} was given")]
+    #[error("key column {column} is {wanted}, but {given} was given")]
     Type {
         /// Place of the column, from 0.
         column: usize,
@@ -185,7 +185,7 @@ pub enum KeyError {
         given: &'static str,
     },
     /// An integer does not fit its column's type.
-    #[error("key column {column} is {wanted} ({low} to {high}), and {given} was given")]
+    #[error("key column {column} is {wanted} ({low} to {high}), but {given} was given")]
     Range {
         /// Place of the column, from 0.
         column: usize,
@@ -199,7 +199,7 @@ pub enum KeyError {
         given: i64,
     },
     /// A String or Binary value is empty.
-    #[error("key column {column} is empty; a key value has 1 to {KEY_COLUMN_BYTES_MAX} bytes")]
+    #[error("key column {column} is empty; a key value must have 1 to {KEY_COLUMN_BYTES_MAX} bytes")]
     Empty {
         /// Place of the column, from 0.
         column: usize,
@@ -309,7 +309,7 @@ pub fn decode_key(types: &[KeyType], bytes: &[u8]) -> Result<Vec<KeyValue>, KeyE
         rest = after;
     }
     if !rest.is_empty() {
-        return Err(KeyError::NotCanonical { column: types.len(), why: "bytes are left over" });
+        return Err(KeyError::NotCanonical { column: types.len(), why: "unexpected trailing bytes" });
     }
     Ok(values)
 }
@@ -352,17 +352,17 @@ const INTEGER_BYTES: usize = 9;
 
 fn decode_column(column: usize, ty: KeyType, bytes: &[u8]) -> Result<(KeyValue, &[u8]), KeyError> {
     let bad = |why| KeyError::NotCanonical { column, why };
-    let (&tag, rest) = bytes.split_first().ok_or(bad("they end too early"))?;
+    let (&tag, rest) = bytes.split_first().ok_or(bad("unexpected end of input"))?;
     if tag != ty.tag() {
-        return Err(bad("the tag is of another class"));
+        return Err(bad("the tag does not match the column type"));
     }
     match ty {
         KeyType::Bool => match rest.split_first() {
             Some((&flag @ (0 | 1), rest)) => Ok((KeyValue::Bool(flag == 1), rest)),
-            _ => Err(bad("a Bool is 0 or 1")),
+            _ => Err(bad("a Bool must be 0 or 1")),
         },
         KeyType::String | KeyType::Binary => {
-            let (raw, rest) = decode_bytes(rest).ok_or(bad("the end mark 00 00 is missing"))?;
+            let (raw, rest) = decode_bytes(rest).ok_or(bad("the terminator 00 00 is missing"))?;
             if raw.is_empty() {
                 return Err(KeyError::Empty { column });
             }
@@ -372,11 +372,11 @@ fn decode_column(column: usize, ty: KeyType, bytes: &[u8]) -> Result<(KeyValue, 
             if ty == KeyType::Binary {
                 return Ok((KeyValue::Binary(raw), rest));
             }
-            let text = String::from_utf8(raw).map_err(|_| bad("a String is UTF-8"))?;
+            let text = String::from_utf8(raw).map_err(|_| bad("a String must be UTF-8"))?;
             Ok((KeyValue::String(text), rest))
         }
         _ => {
-            let (number, rest) = rest.split_first_chunk::<8>().ok_or(bad("a number has 8 bytes"))?;
+            let (number, rest) = rest.split_first_chunk::<8>().ok_or(bad("a number must have 8 bytes"))?;
             let given = (u64::from_be_bytes(*number) ^ 1 << 63) as i64;
             let (low, high) = ty.range();
             if given < low || given > high {
@@ -422,7 +422,7 @@ pub fn key_prefix<'a>(types: &[KeyType], bytes: &'a [u8], columns: usize) -> Res
         let rest = &bytes[end..];
         end += match ty.canonical_width() {
             Some(width) if width <= rest.len() => width,
-            Some(_) => return Err(KeyError::NotCanonical { column, why: "they end too early" }),
+            Some(_) => return Err(KeyError::NotCanonical { column, why: "unexpected end of input" }),
             None if let Some(after) = behind_plain_column(rest, ty) => rest.len() - after.len(),
             None => {
                 let (_, after) = decode_column(column, *ty, rest)?;
@@ -566,7 +566,7 @@ impl Wire for KeyBlock {
             end += u64::from(len);
             end as u32
         }));
-        let end = u32::try_from(end).map_err(|_| DecodeError::invalid("keys", "too long", "4 GiB"))?;
+        let end = u32::try_from(end).map_err(|_| DecodeError::invalid("keys", "too long", "up to 4 GiB"))?;
         let bytes = input.take(end as usize, "keys")?.to_vec();
         Ok(Self { offsets, bytes })
     }
@@ -676,7 +676,7 @@ mod tests {
         let cases: [(Vec<KeyValue>, &str); 5] = [
             (vec![KeyValue::Int(7)], "has 2 key columns"),
             (vec![KeyValue::Int(300), "x".into()], "-128 to 127"),
-            (vec!["7".into(), "x".into()], "is Int8, and String was given"),
+            (vec!["7".into(), "x".into()], "is Int8, but String was given"),
             (vec![KeyValue::Int(7), "".into()], "1 to 1024 bytes"),
             (vec![KeyValue::Int(7), KeyValue::String("x".repeat(1_025))], "limit of 1024"),
         ];

@@ -94,7 +94,7 @@ impl Wire for ReadLevel {
                 on_stale: Wire::get(input)?,
             }),
             1 => Ok(Self::Linearizable { by: Wire::get(input)? }),
-            other => Err(DecodeError::invalid("a read's level", other, "0 or 1")),
+            other => Err(DecodeError::invalid("the read consistency level", other, "0 or 1")),
         }
     }
 }
@@ -137,7 +137,7 @@ impl Wire for Projection {
         let features = input.take(count * size_of::<u16>(), "features")?.as_chunks().0;
         if features.len() > GROUP_FEATURES_MAX {
             let allowed = format!("up to {GROUP_FEATURES_MAX}");
-            return Err(DecodeError::invalid("the features of a projection", features.len(), allowed));
+            return Err(DecodeError::invalid("a projection's feature count", features.len(), allowed));
         }
         Ok(Self { group, schema_version, features: features.iter().copied().map(u16::from_le_bytes).collect() })
     }
@@ -176,7 +176,7 @@ impl Wire for ReadSection {
     #[inline(always)]
     fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
         // Of a known length, so that no field is checked by itself.
-        let input = &mut Reader::new(input.take(SECTION_BYTES, "a section")?);
+        let input = &mut Reader::new(input.take(SECTION_BYTES, "a sub-request")?);
         let (partition, at_least) = (PartitionId(u64::get(input)?), LogIndex(u64::get(input)?));
         Ok(Self {
             partition,
@@ -231,12 +231,12 @@ impl ReadRequest {
         for section in &request.sections {
             let end = section.first_key.checked_add(section.keys).map(|end| end as usize);
             if usize::from(section.projection) >= projections || end.is_none_or(|end| end > keys) {
-                let allowed = format!("within {projections} projections and {keys} keys");
-                return Err(DecodeError::invalid("a section", format!("{section:?}"), allowed));
+                let allowed = format!("a range within {projections} projections and {keys} keys");
+                return Err(DecodeError::invalid("a sub-request", format!("{section:?}"), allowed));
             }
             if section.keys as usize > READ_ROWS_MAX {
                 let allowed = format!("up to {READ_ROWS_MAX}");
-                return Err(DecodeError::invalid("the keys of a section", section.keys, allowed));
+                return Err(DecodeError::invalid("a sub-request's key count", section.keys, allowed));
             }
         }
         Ok(request)
@@ -334,7 +334,7 @@ impl Wire for SectionHead {
 
     #[inline(always)]
     fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let input = &mut Reader::new(input.take(HEAD_BYTES, "the head of a section")?);
+        let input = &mut Reader::new(input.take(HEAD_BYTES, "a sub-response header")?);
         let (schema_version, applied, incarnation) = (Wire::get(input)?, Wire::get(input)?, Wire::get(input)?);
         let age = u64::get(input)?;
         Ok(Self {
@@ -342,7 +342,7 @@ impl Wire for SectionHead {
             applied,
             incarnation,
             age: (age != AGE_UNKNOWN).then(|| Duration::from_micros(age)),
-            stale: bool::from_bytes(input.take(1, "a truth value")?)?,
+            stale: bool::from_bytes(input.take(1, "a boolean")?)?,
             block: Wire::get(input)?,
             first_row: Wire::get(input)?,
             rows: Wire::get(input)?,
@@ -435,7 +435,7 @@ impl Wire for SectionResult {
             ROWS => Wire::get(input).map(Self::Rows),
             FAILED => Wire::get(input).map(Self::Failed),
             ROWS_MIXED => Ok(Self::Mixed(Wire::get(input)?, get_list(input, "partitions")?)),
-            other => Err(DecodeError::invalid("a section's result", other, "0, 1 or 3")),
+            other => Err(DecodeError::invalid("a sub-request's result", other, "0, 1 or 3")),
         }
     }
 }
@@ -477,7 +477,7 @@ pub(crate) fn get_result(
 ) -> Result<Result<(SectionHead, Range<u32>), ErrorBody>, DecodeError> {
     let (head, reaches) = match (u8::get(input)?, &before) {
         (LIKE_BEFORE, Some(before)) => {
-            let short = input.take(SHORT_BYTES - 1, "the head of a section")?;
+            let short = input.take(SHORT_BYTES - 1, "a sub-response header")?;
             let number = |bytes: &[u8]| bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte));
             let age = Duration::from_micros(number(&short[6..9]));
             (before.next(LogIndex(number(&short[..6])), Some(age), short[9].into()), 0..0)
@@ -490,7 +490,7 @@ pub(crate) fn get_result(
             (head, start..input.position() as u32)
         }
         (FAILED, _) => return Wire::get(input).map(Err),
-        (other, _) => return Err(DecodeError::invalid("a section's result", other, "0, 1, 3, or 2 behind rows")),
+        (other, _) => return Err(DecodeError::invalid("a sub-request's result", other, "0, 1, 3, or 2 after rows")),
     };
     *before = Some(head);
     Ok(Ok((head, reaches)))

@@ -341,11 +341,15 @@ impl Columns {
             let offset = column.offset as usize;
             let inside = offset >= values_at && offset.saturating_add(bytes_in_row(column.ty)) <= stride;
             if !inside || usize::from(column.bit) / 8 >= validity_bytes {
-                return Err(DecodeError::invalid("a column's place", format!("{column:?}"), "within the row"));
+                return Err(DecodeError::invalid(
+                    "a column's offset",
+                    format!("{column:?}"),
+                    "an offset within the row",
+                ));
             }
         }
         if stride < values_at {
-            return Err(DecodeError::invalid("the bytes of a row", stride, format!("{values_at} and more")));
+            return Err(DecodeError::invalid("the row size in bytes", stride, format!("at least {values_at}")));
         }
         let variable = all.iter().copied().filter(|column| column.ty.width() == Width::Variable).collect();
         let mut types = Vec::new();
@@ -374,7 +378,7 @@ impl Block {
         let count = usize::from(u16::get(input)?);
         let validity_bytes = usize::from(u16::get(input)?);
         if count > GROUP_FEATURES_MAX {
-            return Err(DecodeError::invalid("the columns of a block", count, format!("up to {GROUP_FEATURES_MAX}")));
+            return Err(DecodeError::invalid("a block's column count", count, format!("up to {GROUP_FEATURES_MAX}")));
         }
         let columns = Columns::kept_or_checked(input.take(count * COLUMN_BYTES, "columns")?, stride, validity_bytes)?;
         let rows_at = input.position();
@@ -386,7 +390,7 @@ impl Block {
             for column in &columns.variable {
                 let (start, length) = reference(row, column.offset as usize);
                 if is_present(row, column.bit) && start as usize + length as usize > heap_bytes {
-                    return Err(DecodeError::invalid("a value's place", start, "within the heap"));
+                    return Err(DecodeError::invalid("a value's offset", start, "an offset within the heap"));
                 }
             }
         }
@@ -445,7 +449,7 @@ pub fn parse_answer(body: Bytes) -> Result<Vec<Result<SectionRows, ErrorBody>>, 
     let mut input = Reader::new(&body);
     let count = input.count(BLOCK_HEAD_BYTES, "blocks")?;
     if count > READ_SECTIONS_MAX {
-        return Err(DecodeError::invalid("blocks", count, format!("up to {READ_SECTIONS_MAX}")));
+        return Err(DecodeError::invalid("the block count", count, format!("up to {READ_SECTIONS_MAX}")));
     }
     // Most answers have one, which needs no list.
     let mut blocks = (0..count).map(|_| Block::parse(&mut input, &body).map(Arc::new));
@@ -457,7 +461,9 @@ pub fn parse_answer(body: Bytes) -> Result<Vec<Result<SectionRows, ErrorBody>>, 
             let block = usize::from(head.block).checked_sub(1).map_or(first.as_ref(), |at| more.get(at));
             match block.filter(|block| end.is_some_and(|end| end <= block.rows)) {
                 Some(block) => Ok(Ok(SectionRows { head, block: block.clone(), reaches })),
-                None => Err(DecodeError::invalid("a section's rows", format!("{head:?}"), "rows of a block")),
+                None => {
+                    Err(DecodeError::invalid("a sub-response's row range", format!("{head:?}"), "rows within a block"))
+                }
             }
         }
     };

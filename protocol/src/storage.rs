@@ -40,8 +40,8 @@ crate::wire_enum!(Storage { 1 => Float16, 2 => Int8Scaled });
 pub enum StorageError {
     /// It is finite, and beyond what the storage has.
     #[error(
-        "{} is {given}, and {storage} keeps values of up to {:?} alone: scale the feature, write a null, or define it in a new \
-         version of the group without this storage",
+        "{} is {given}, but {storage} only stores values up to {:?}: scale the feature, write a null, or \
+         define it without this storage in a new version of the feature group",
         place(*item),
         storage.magnitude_max()
     )]
@@ -55,8 +55,8 @@ pub enum StorageError {
     },
     /// It is NaN or infinite, and has no place on a scale.
     #[error(
-        "{} is {given}, and {storage} keeps finite values alone: write a number or a null, or define the feature in a new \
-         version of the group with storage {}",
+        "{} is {given}, but {storage} only stores finite values: write a number or a null, or define the \
+         feature in a new version of the feature group with storage {}",
         place(*item),
         Storage::Float16
     )]
@@ -80,7 +80,7 @@ impl Storage {
     /// Reads a storage as people write it: `float16` or `int8_scaled`.
     pub fn parse(text: &str) -> Result<Self, DecodeError> {
         let found = Self::ALL.iter().find(|(_, name)| *name == text);
-        let bad = || DecodeError::invalid("a storage", format!("{text:?}"), "float16 or int8_scaled");
+        let bad = || DecodeError::invalid("the storage format", format!("{text:?}"), "float16 or int8_scaled");
         found.map(|(storage, _)| *storage).ok_or_else(bad)
     }
 
@@ -88,16 +88,20 @@ impl Storage {
     pub fn check_type(self, ty: FeatureType) -> Result<(), DecodeError> {
         let (fits, of) = match self {
             Self::Float16 => {
-                (matches!(ty, FeatureType::Float32 | FeatureType::FixedArray { .. }), "Float32 and FixedArray")
+                (matches!(ty, FeatureType::Float32 | FeatureType::FixedArray { .. }), "Float32 or FixedArray")
             }
             Self::Int8Scaled => {
-                (matches!(ty, FeatureType::FixedArray { items: 2.. }), "FixedArray of 2 items and more")
+                (matches!(ty, FeatureType::FixedArray { items: 2.. }), "FixedArray with at least 2 items")
             }
         };
         if fits {
             return Ok(());
         }
-        Err(DecodeError::invalid("the storage of a feature", format!("{self} of {ty}"), format!("of {of} alone")))
+        Err(DecodeError::invalid(
+            "the storage of a feature",
+            format!("{self} for {ty}"),
+            format!("a feature of type {of}"),
+        ))
     }
 
     /// Bytes of a value in memory and in snapshots, of a type that it fits ([`Storage::check_type`]).
@@ -121,10 +125,12 @@ impl Storage {
     pub fn error(self) -> &'static str {
         match self {
             Self::Float16 => {
-                "within 2^-11 of the value (2^-25 where that is below 2^-14); finite values beyond 65504 are refused"
+                "within 2^-11 relative error (2^-25 absolute for values below 2^-14); finite values \
+                 beyond 65504 are rejected"
             }
             Self::Int8Scaled => {
-                "within half a scale, the scale of a value being max|x| / 127; NaN and infinities are refused"
+                "within half a scale step, where the step is max|x| / 127 per value; NaN and infinities \
+                 are rejected"
             }
         }
     }
@@ -251,7 +257,7 @@ mod tests {
         }
         assert_eq!((Storage::Float16.width(array(128)), Storage::Int8Scaled.width(array(128))), (256, 132));
         let message = Storage::parse("Float16").unwrap_err().to_string();
-        assert!(message.contains("may be float16 or int8_scaled"), "{message}");
+        assert!(message.contains("expected float16 or int8_scaled"), "{message}");
         assert!(Storage::from_bytes(&[0]).is_err() && Storage::from_bytes(&[3]).is_err());
     }
 
@@ -280,20 +286,20 @@ mod tests {
         assert_eq!(float16.check(&bytes(&kept)), Ok(()));
         assert_eq!(int8.check(&bytes(&[int8.magnitude_max(), -0.0, 1e-45])), Ok(()));
         let cases = [
-            (float16, &[70_000.0][..], "the value is 70000.0, and float16 keeps values of up to 65504.0 alone: scale"),
+            (float16, &[70_000.0][..], "the value is 70000.0, but float16 only stores values up to 65504.0: scale"),
             (float16, &[0.0, f32::NAN, -65_504.01], "item 2 is -65504.01"),
             (
                 int8,
                 &[0.0, f32::NAN],
-                "item 1 is NaN, and int8_scaled keeps finite values alone: write a number or a null",
+                "item 1 is NaN, but int8_scaled only stores finite values: write a number or a null",
             ),
             (int8, &[f32::NEG_INFINITY, 0.0], "item 0 is -inf"),
-            (int8, &[0.0, f32::MAX], "item 1 is 3.4028235e38, and int8_scaled keeps values of up to 3.402822e38 alone"),
+            (int8, &[0.0, f32::MAX], "item 1 is 3.4028235e38, but int8_scaled only stores values up to 3.402822e38:"),
         ];
         for (storage, values, wanted) in cases {
             let message = storage.check(&bytes(values)).unwrap_err().to_string();
             assert!(message.contains(wanted), "{message}\nshould have\n{wanted}");
-            assert!(message.contains("version of the group"), "{message}");
+            assert!(message.contains("version of the feature group"), "{message}");
         }
     }
 }

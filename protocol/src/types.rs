@@ -267,7 +267,7 @@ mod tests {
         for text in ["int", "Decimal128(39)", "FixedArray<Float32, 0>", "FixedArray<Float32, 5000>", "Array<Array>", ""]
         {
             let message = FeatureType::parse(text).unwrap_err().to_string();
-            assert!(message.contains("may be"), "{text}: {message}");
+            assert!(message.contains("; expected "), "{text}: {message}");
         }
         assert!(FeatureType::from_bytes(&[1, 7, 0]).is_err(), "a Bool has no parameter");
         assert!(FeatureType::from_bytes(&[16, 0, 0]).is_err());

@@ -27,7 +27,7 @@ impl Unit {
 
     /// Reads a unit as people write it: `s`, `ms`, `us`, `ns` or `date`.
     pub fn parse(text: &str) -> Result<Self, DecodeError> {
-        let bad = || DecodeError::invalid("a unit of times", format!("{text:?}"), "s, ms, us, ns or date");
+        let bad = || DecodeError::invalid("the time unit", format!("{text:?}"), "s, ms, us, ns or date");
         Self::ALL.into_iter().find(|unit| unit.name() == text).ok_or_else(bad)
     }
 

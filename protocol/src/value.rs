@@ -166,7 +166,7 @@ pub fn check_value(ty: FeatureType, bytes: &[u8]) -> Result<(), ValueError> {
     let bad = |why: String| ValueError::Bytes { wanted: ty, why };
     match ty.width() {
         crate::types::Width::Fixed(width) if bytes.len() != width => {
-            return Err(bad(format!("{} bytes where it has {width}", bytes.len())));
+            return Err(bad(format!("found {} bytes, expected {width}", bytes.len())));
         }
         crate::types::Width::Variable if bytes.len() > VALUE_BYTES_MAX => {
             return Err(ValueError::TooLong { bytes: bytes.len() });
@@ -174,13 +174,13 @@ pub fn check_value(ty: FeatureType, bytes: &[u8]) -> Result<(), ValueError> {
         _ => {}
     }
     match ty {
-        FeatureType::Bool if bytes[0] > 1 => Err(bad(format!("{} where a Bool is 0 or 1", bytes[0]))),
+        FeatureType::Bool if bytes[0] > 1 => Err(bad(format!("found {}, but a Bool must be 0 or 1", bytes[0]))),
         FeatureType::String | FeatureType::Json => {
             std::str::from_utf8(bytes).map(drop).map_err(|e| bad(format!("not UTF-8 at byte {}", e.valid_up_to())))
         }
         FeatureType::Array(item) => {
             for part in array_items(item, bytes) {
-                let part = part.ok_or_else(|| bad("an item ends beyond the array".into()))?;
+                let part = part.ok_or_else(|| bad("an item extends past the end of the array".into()))?;
                 check_value(item.as_feature_type(), part)?;
             }
             Ok(())

@@ -90,7 +90,7 @@ impl Wire for FeatureView {
         let (description, has_roles) = get_string_with_more(input)?;
         let roles: Vec<ViewRole> = if has_roles { get_list(input, "roles")? } else { Vec::new() };
         if has_roles && roles.is_empty() {
-            return Err(DecodeError::invalid("the roles of a view that has some", "none", "one or more"));
+            return Err(DecodeError::invalid("the view's role list", "empty", "at least one role"));
         }
         Ok(Self { id, project, name, version, keys, features, description, roles })
     }
@@ -128,7 +128,11 @@ impl FeatureView {
         for feature in &self.features {
             check_name("the name of a feature", &feature.name)?;
             if !names.insert(&feature.name) {
-                return Err(DecodeError::invalid("a feature of the view", &feature.name, "given once; use an alias"));
+                return Err(DecodeError::invalid(
+                    "a feature of the view",
+                    &feature.name,
+                    "a unique name; use an alias",
+                ));
             }
         }
         Ok(())
@@ -214,7 +218,7 @@ impl Wire for ViewEntity {
         let found = Self { entity, role: Wire::get(input)?, keys: get_list(input, "keys")? };
         match found.has_role() {
             true => Ok(found),
-            false => Err(DecodeError::invalid("the role of an entity that has one", "none", "a name, keys or both")),
+            false => Err(DecodeError::invalid("an entity's role", "empty", "a name, keys or both")),
         }
     }
 }
@@ -256,7 +260,7 @@ impl Wire for ViewFeatureDefinition {
             (Wire::get(input)?, Wire::get(input)?, Wire::get(input)?, Wire::get(input)?);
         let has = u8::get(input)?;
         if has > HAS_ALIAS | HAS_OF {
-            return Err(DecodeError::invalid("the names that a feature of a view has", has, "0 to 3"));
+            return Err(DecodeError::invalid("a view feature's name flags field", has, "0 to 3"));
         }
         let mut name = |bit| if has & bit != 0 { Wire::get(input).map(Some) } else { Ok(None) };
         let (alias, of) = (name(HAS_ALIAS)?, name(HAS_OF)?);

@@ -180,7 +180,7 @@ impl Catalog {
         };
         match self.seen_by(who, &known.group) {
             Some(group) => Ok(group),
-            None => self.forbid(who, &format!("see group {name}"), &name.project),
+            None => self.forbid(who, &format!("see feature group {name}"), &name.project),
         }
     }
 
@@ -381,7 +381,7 @@ impl Catalog {
         get_list(input, "grants")?.into_iter().for_each(|item: GrantDefinition| catalog.put_grant(item));
         get_list(input, "views")?.into_iter().for_each(|item: KnownView| catalog.put_view(item));
         if with_abouts {
-            get_list(input, "what is said")?.into_iter().for_each(|item: About| catalog.put_about(item));
+            get_list(input, "annotations")?.into_iter().for_each(|item: About| catalog.put_about(item));
             let keys = get_list(input, "keys")?.into_iter().map(|key: ApiKey| (key.prefix.clone(), Arc::new(key)));
             catalog.keys = keys.collect();
         }

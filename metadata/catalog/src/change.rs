@@ -87,14 +87,14 @@ impl Catalog {
         // Each is looked at once, and none that the change has nothing to do with: whoever asks decides how many there are.
         let seen: BTreeMap<&DefinitionId, u64> = asked.seen.iter().map(|seen| (&seen.id, seen.fingerprint)).collect();
         if let Some(strange) = seen.keys().find(|id| !wanted.contains_key(id)) {
-            return bad(format!("{strange} was seen, and is not to change"));
+            return bad(format!("{strange} has a precondition but is not part of the change"));
         }
         let is_other = |(id, seen): &(&&DefinitionId, &u64)| {
             let now = fingerprint(id);
             now != **seen && wanted.get(**id) != Some(&now)
         };
         if let Some(other) = seen.iter().find(is_other) {
-            let message = format!("{} was changed by somebody else meanwhile; look at it, and try again", other.0);
+            let message = format!("{} was modified concurrently; review it and try again", other.0);
             return refuse(ErrorCode::Conflict, message);
         }
         // Views go first and projects last: nothing is to be read by what goes with it.
@@ -156,7 +156,7 @@ impl Catalog {
                 let groups = self.groups().filter(|known| known.group.entity.name == *name);
                 let views = self.views().filter(|known| known.definition.entities.iter().any(|e| e.entity == *name));
                 let of = groups.map(|known| known.group.full_name()).chain(views.map(|known| known.view.full_name()));
-                need_none(id, "is that of", of.collect())?;
+                need_none(id, "is used by", of.collect())?;
                 self.remove_entity(name);
             }
             DefinitionId::Grant(grant) => {
@@ -179,7 +179,7 @@ impl Catalog {
             view.project == gone.to && view.project != group.project && read.any(|f| !left.contains(&f.feature))
         };
         let views = self.readers(group.id).map(|known| &known.view).filter(reads_more).map(FeatureView::full_name);
-        need_none(&DefinitionId::Grant(gone.clone()), "is needed by", views.collect())
+        need_none(&DefinitionId::Grant(gone.clone()), "is required by", views.collect())
     }
 
     pub(crate) fn define_about(&mut self, about: &About) -> Result<bool, ErrorBody> {
@@ -206,7 +206,7 @@ fn need_none(id: &DefinitionId, does: &str, others: Vec<String>) -> Result<(), E
         return Ok(());
     }
     let others = named(others.iter().map(String::as_str));
-    refuse(ErrorCode::Conflict, format!("{id} cannot go: it {does} {others}"))
+    refuse(ErrorCode::Conflict, format!("cannot delete {id}: it {does} {others}"))
 }
 
 #[cfg(test)]
@@ -286,7 +286,7 @@ mod tests {
         asks.definitions = vec![Definition::Group(group(&["age", "income", "height"]))];
         let refused = change(&mut state, &asks).unwrap_err();
         assert_eq!(refused.code, ErrorCode::Conflict);
-        assert!(refused.message.starts_with("group crm/profile@1 was changed by somebody else"), "{refused}");
+        assert!(refused.message.starts_with("group crm/profile@1 was modified concurrently"), "{refused}");
         asks.definitions = vec![wider.clone()];
         seen.fingerprint = wider.fingerprint();
         let unknown = DefinitionId::Of(Subject::View(FullName { project: "crm".into(), name: "x".into(), version: 1 }));
@@ -300,10 +300,10 @@ mod tests {
         );
 
         for (id, why) in [
-            (definitions[1].id(), "grant of crm/profile@1 to shop: age cannot go: it is needed by shop/rank@1"),
-            (id, "group crm/profile@1 is read by views (shop/rank@1)"),
-            (DefinitionId::Of(Subject::Project("crm".into())), "project crm cannot go: it has crm/profile@1"),
-            (DefinitionId::Of(Subject::Entity("customer".into())), "entity customer cannot go: it is that of"),
+            (definitions[1].id(), "cannot delete grant of crm/profile@1 to shop: age: it is required by shop/rank@1"),
+            (id, "feature group crm/profile@1 is read by views (shop/rank@1)"),
+            (DefinitionId::Of(Subject::Project("crm".into())), "cannot delete project crm: it has crm/profile@1"),
+            (DefinitionId::Of(Subject::Entity("customer".into())), "cannot delete entity customer: it is used by"),
         ] {
             let refused = change(&mut state, &asked(vec![], vec![id])).unwrap_err();
             assert!(refused.message.starts_with(why), "{refused}");

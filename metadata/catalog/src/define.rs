@@ -68,7 +68,10 @@ impl Catalog {
             false => CATALOG_ITEMS_MAX_BEFORE_6,
         };
         if self.sizes().iter().any(|&size| size > items_max) {
-            return refuse(ErrorCode::TooLarge, format!("a catalog holds up to {items_max} of each kind"));
+            return refuse(
+                ErrorCode::TooLarge,
+                format!("the catalog is limited to {items_max} definitions of each kind"),
+            );
         }
         Ok((created, unchanged))
     }
@@ -121,7 +124,7 @@ impl Catalog {
         around: &mut Around<'_>,
     ) -> Result<bool, ErrorBody> {
         self.need_project(&definition.project)?;
-        need_width(around, "a group", definition.features.len(), GROUP_FEATURES_MAX_BEFORE_5)?;
+        need_width(around, "a feature group", definition.features.len(), GROUP_FEATURES_MAX_BEFORE_5)?;
         if around.cluster_version < FILE_COLUMNS_VERSION {
             need_plain_names(around, definition)?;
         }
@@ -174,14 +177,14 @@ impl Catalog {
         let contradicts = |why: String| {
             refuse(
                 ErrorCode::Conflict,
-                format!("group {name} stands already: {why}; all else is a new version of the group"),
+                format!("feature group {name} already exists: {why}; incompatible changes require a new version"),
             )
         };
         let same_rest = known.entity == definition.entity
             && known.event_time == definition.event_time
             && known.late_horizon_us == definition.late_horizon_us;
         if !same_rest {
-            return contradicts("this version keeps its entity, event time and late horizon".into());
+            return contradicts("the entity, event time and late_horizon cannot be changed".into());
         }
         let schema_version = group.schema_version + u32::from(!planted!(GrowUnderOneVersion));
         let features = match evolve(&group.features, &definition.features, schema_version) {
@@ -194,8 +197,8 @@ impl Catalog {
             return refuse(
                 ErrorCode::WrongVersion,
                 format!(
-                    "a type of group {name} can be widened from cluster version {EVOLUTION_VERSION} on, and the cluster is at \
-                     {cluster_version}"
+                    "widening a type in feature group {name} requires cluster version \
+                     {EVOLUTION_VERSION}, but the cluster is at {cluster_version}"
                 ),
             );
         }
@@ -238,7 +241,7 @@ impl Catalog {
             .find(|name| !known.contains_key(name.as_str()))
             .map_or(Ok(()), |name| no_feature(group, name))?;
         if grant.features.is_empty() {
-            return bad("a grant names at least one feature");
+            return bad("a grant must list at least one feature");
         }
         self.put_grant(grant.clone());
         Ok(true)
@@ -254,7 +257,7 @@ fn with_dropped(wanted: &[Feature]) -> Result<Vec<Feature>, String> {
 }
 
 pub(crate) fn conflict<T>(what: String) -> Result<T, ErrorBody> {
-    refuse(ErrorCode::Conflict, format!("{what} stands already with another definition; give it a new version or name"))
+    refuse(ErrorCode::Conflict, format!("{what} already exists with a different definition; use a new version or name"))
 }
 
 /// Refuses a width that programs of before refuse, who can read it and apply the same entry.
@@ -263,7 +266,8 @@ pub(crate) fn need_width(around: &Around<'_>, what: &str, features: usize, max_b
         return Ok(());
     }
     let message = format!(
-        "{what} can have more than {max_before} features from cluster version {WIDE_VERSION} on, and the cluster is at {}",
+        "{what} with more than {max_before} features requires cluster version {WIDE_VERSION}, but the \
+         cluster is at {}",
         around.cluster_version
     );
     refuse(ErrorCode::WrongVersion, message)
@@ -274,7 +278,7 @@ fn need_plain_names(around: &Around<'_>, definition: &GroupDefinition) -> Result
     let mut names = definition.features.iter().flat_map(Feature::names);
     let Some(name) = names.find(|name| check_name("the name of a feature", name).is_err()) else { return Ok(()) };
     let message = format!(
-        "a feature can be called {name:?} from cluster version {FILE_COLUMNS_VERSION} on, and the cluster is at {}",
+        "the feature name {name:?} requires cluster version {FILE_COLUMNS_VERSION}, but the cluster is at {}",
         around.cluster_version
     );
     refuse(ErrorCode::WrongVersion, message)
@@ -285,7 +289,7 @@ pub(crate) fn no_feature<T>(group: &FeatureGroup, name: &str) -> Result<T, Error
     let known = named(group.live_features().map(|(_, feature)| feature.name.as_str()));
     let gone = group.features.iter().any(|feature| feature.is_called(name));
     let why = if gone { format!("{name} was dropped") } else { format!("there is no feature {name}") };
-    refuse(ErrorCode::NotFound, format!("group {}: {why}; it has: {known}", group.full_name()))
+    refuse(ErrorCode::NotFound, format!("feature group {}: {why}; it has: {known}", group.full_name()))
 }
 
 #[cfg(test)]

@@ -43,7 +43,7 @@ impl Catalog {
         let models = self.about(&subject_of_view(view)).map_or(&[][..], |about| &about.models);
         if !models.is_empty() {
             let (name, models) = (view.full_name(), named(models.iter().map(String::as_str)));
-            let message = format!("view {name} is read by models ({models}): take these out of its `models` first");
+            let message = format!("view {name} is read by models ({models}): remove them from its `models` first");
             return refuse(ErrorCode::Conflict, message);
         }
         Ok(self.remove_view(id))
@@ -61,7 +61,7 @@ impl Catalog {
             why.push(format!("is granted to projects ({}): drop the grants first", named(granted)));
         }
         if !why.is_empty() {
-            return refuse(ErrorCode::Conflict, format!("group {} {}", group.full_name(), why.join("; it ")));
+            return refuse(ErrorCode::Conflict, format!("feature group {} {}", group.full_name(), why.join("; it ")));
         }
         Ok(u32::from(self.remove_group(id)))
     }
@@ -71,7 +71,7 @@ impl Catalog {
         let views = self.views_of(asked.group, |view| view.project == asked.to && view.project != group.project);
         if !views.is_empty() {
             let message = format!(
-                "project {} reads group {} by views ({}): drop these first",
+                "project {} reads feature group {} through views ({}): drop these first",
                 asked.to,
                 group.full_name(),
                 named(views.iter().map(String::as_str))
@@ -93,7 +93,7 @@ impl Catalog {
 fn need_issued(next_id: u64, id: u64, what: &str) -> Result<(), ErrorBody> {
     match id < next_id {
         true => Ok(()),
-        false => refuse(ErrorCode::NotFound, format!("there has been no {what} with number {id}")),
+        false => refuse(ErrorCode::NotFound, format!("no {what} with ID {id} has ever existed")),
     }
 }
 

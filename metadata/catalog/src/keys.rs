@@ -25,10 +25,13 @@ impl Catalog {
                 self.need_project(&key.project)?;
                 // The same again, after an answer that was lost, is no other one.
                 if self.key(&key.prefix).is_some_and(|known| known != key) {
-                    return refuse(ErrorCode::Conflict, format!("there is a key {} already", key.prefix));
+                    return refuse(ErrorCode::Conflict, format!("API key {} already exists", key.prefix));
                 }
                 if self.keys.len() >= KEYS_MAX {
-                    return refuse(ErrorCode::TooLarge, format!("a cluster holds up to {KEYS_MAX} keys; end some"));
+                    return refuse(
+                        ErrorCode::TooLarge,
+                        format!("a cluster is limited to {KEYS_MAX} API keys; revoke unused keys"),
+                    );
                 }
                 self.keys.insert(key.prefix.clone(), Arc::new(key.clone()));
                 vec![told(key)]

@@ -29,7 +29,7 @@ impl Catalog {
                 let view = self.open_view(who, &ViewRequest { project, name, version })?.view;
                 self.of_view(&view, asked.feature.as_deref())
             }
-            other => refuse(ErrorCode::BadRequest, format!("{other} is no group and no view")),
+            other => refuse(ErrorCode::BadRequest, format!("{other} is not a feature group or view")),
         }
     }
 

@@ -40,7 +40,8 @@ impl Catalog {
         }
         let outside = named(outside.iter().map(String::as_str));
         let message = format!(
-            "project {project} cannot go to pool {pool}: rows do not move, and it has {outside}; define a new project there and load it"
+            "cannot move project {project} to pool {pool}: it contains {outside}, and rows cannot move \
+             between pools; define a new project in that pool and load the data into it"
         );
         refuse(ErrorCode::Conflict, message)
     }

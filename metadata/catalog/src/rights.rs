@@ -56,7 +56,7 @@ impl std::fmt::Display for Who {
             Self::Node => f.write_str("a node"),
             Self::Principal(name) => f.write_str(name),
             Self::Token(names) => f.write_str(names.first().map_or("a token", String::as_str)),
-            Self::Key { name, project, .. } => write!(f, "key {name} of project {project}"),
+            Self::Key { name, project, .. } => write!(f, "API key {name} of project {project}"),
         }
     }
 }
@@ -193,12 +193,15 @@ impl Catalog {
     /// [`ErrorCode::Forbidden`], with whom to ask.
     pub fn may_read_by(&self, who: &Who, view: &FeatureView, asked: &[Projection]) -> Result<(), ErrorBody> {
         if self.role(who, &view.project).is_none() {
-            return self.forbid(who, &format!("read by view {}", view.id), &view.project);
+            return self.forbid(who, &format!("read view {}", view.id), &view.project);
         }
         let has: BTreeSet<_> = view.features.iter().map(|feature| (feature.group, feature.feature)).collect();
         match asked.iter().all(|asked| asked.features.iter().all(|at| has.contains(&(asked.group, *at)))) {
             true => Ok(()),
-            false => refuse(ErrorCode::Forbidden, format!("{who} asks for more than view {} has", view.full_name())),
+            false => refuse(
+                ErrorCode::Forbidden,
+                format!("{who} requested features that are not in view {}", view.full_name()),
+            ),
         }
     }
 
@@ -214,7 +217,7 @@ impl Catalog {
             None => Ok(()),
             Some(at) => {
                 let name = &group.features[usize::from(*at)].name;
-                let what = format!("read feature {name} of group {}, which is personal", group.full_name());
+                let what = format!("read personal feature {name} of feature group {}", group.full_name());
                 self.forbid(who, &what, &group.project)
             }
         }
@@ -227,7 +230,11 @@ impl Catalog {
     /// [`ErrorCode::Forbidden`], with whom to ask.
     pub fn may_follow(&self, who: &Who, group: &FeatureGroup) -> Result<(), ErrorBody> {
         if self.role(who, &group.project).is_none() {
-            return self.forbid(who, &format!("follow the changes of group {}", group.full_name()), &group.project);
+            return self.forbid(
+                who,
+                &format!("consume the change stream of feature group {}", group.full_name()),
+                &group.project,
+            );
         }
         self.may_read(who, group.id, &group.live_features().map(|(at, _)| at).collect::<Vec<_>>())
     }
@@ -268,7 +275,7 @@ impl Catalog {
         let granted = self.granted(who, group);
         match !granted.is_empty() && features.iter().all(|at| granted.contains(at)) {
             true => Ok(()),
-            false => self.forbid(who, &format!("read group {}", group.full_name()), &group.project),
+            false => self.forbid(who, &format!("read feature group {}", group.full_name()), &group.project),
         }
     }
 
@@ -278,7 +285,10 @@ impl Catalog {
         match who {
             Who::Node => Ok(()),
             Who::Principal(_) | Who::Token(_) if self.is_open() => Ok(()),
-            _ => refuse(ErrorCode::SchemaNotReady, format!("this node knows no group {id}, nor who may read it")),
+            _ => refuse(
+                ErrorCode::SchemaNotReady,
+                format!("feature group {id} and its permissions are unknown to this node"),
+            ),
         }
     }
 
@@ -290,7 +300,7 @@ impl Catalog {
         let Some(group) = self.group(id).map(|known| &known.group) else { return self.unknown(who, id) };
         match self.role(who, &group.project) >= Some(Role::Writer) {
             true => Ok(()),
-            false => self.forbid(who, &format!("write to group {}", group.full_name()), &group.project),
+            false => self.forbid(who, &format!("write to feature group {}", group.full_name()), &group.project),
         }
     }
 
@@ -357,7 +367,10 @@ impl Catalog {
     /// change, once a project is closed.
     fn may_define_entity(&self, who: &Who, definition: &Definition) -> Result<(), ErrorBody> {
         if let Who::Key { role: Role::Reader | Role::Writer, .. } = who {
-            return refuse(ErrorCode::Forbidden, format!("{who} may not define entities; a key of an owner may"));
+            return refuse(
+                ErrorCode::Forbidden,
+                format!("{who} may not define entities; use an API key with the owner role"),
+            );
         }
         let known = match definition {
             Definition::About(about) => self.about(&about.subject).is_some(),
@@ -382,7 +395,8 @@ impl Catalog {
             if !is_granted {
                 let (group, feature) =
                     (format!("{}/{}@{}", wanted.project, wanted.group, wanted.version), &wanted.feature);
-                let what = format!("read {feature} of group {group} by a view of project {}", view.project);
+                let what =
+                    format!("read {feature} of feature group {group} through a view of project {}", view.project);
                 return self.forbid(who, &what, &wanted.project);
             }
         }
@@ -432,7 +446,7 @@ impl Catalog {
         if who.is_administrator() || (self.is_open() && !matches!(who, Who::Key { .. })) {
             return Ok(());
         }
-        let message = format!("{who} may not change what belongs to all projects; {ADMINISTRATOR} may");
+        let message = format!("{who} may not change cluster-wide resources; only {ADMINISTRATOR} may");
         refuse(ErrorCode::Forbidden, message)
     }
 
@@ -444,7 +458,7 @@ impl Catalog {
         };
         refuse(
             ErrorCode::Forbidden,
-            format!("{who} may not {what}; the owners of project {project} can allow it: {ask}"),
+            format!("{who} may not {what}; ask an owner of project {project} for access: {ask}"),
         )
     }
 

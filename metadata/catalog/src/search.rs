@@ -177,7 +177,10 @@ impl SearchIndex {
     /// If the question is longer than allowed.
     pub fn search(&self, asked: &SearchRequest, who: &Who) -> Result<SearchAnswer, ErrorBody> {
         if asked.text.len() > SEARCH_TEXT_BYTES_MAX {
-            return bad(format!("{} bytes to search for, and there may be {SEARCH_TEXT_BYTES_MAX}", asked.text.len()));
+            return bad(format!(
+                "the search query is {} bytes long; the limit is {SEARCH_TEXT_BYTES_MAX}",
+                asked.text.len()
+            ));
         }
         let mut wanted = words(&asked.text);
         wanted.dedup();

@@ -107,13 +107,13 @@ impl<'a> Given<'a> {
                 let known = names(entity.keys.iter().map(|key| key.name.as_str()));
                 let (key, entity) = (&renamed.key, &entity.name);
                 return bad(format!(
-                    "view {view}: {name} has no key column {key}; those of entity {entity} are {known}"
+                    "view {view}: {name} has no key column {key}; the key columns of entity {entity} are {known}"
                 ));
             };
             keys[at].name.clone_from(&renamed.given);
         }
         if let Some(twice) = (1..keys.len()).find(|at| keys[..*at].iter().any(|key| key.name == keys[*at].name)) {
-            return bad(format!("view {view}: two key columns of {name} are given as {}", keys[twice].name));
+            return bad(format!("view {view}: two key columns of {name} are mapped to {}", keys[twice].name));
         }
         Ok(Self { wanted, entity, keys })
     }
@@ -142,7 +142,7 @@ impl<'a> Roles<'a> {
             let Some(at) = self.given.iter().position(|role| role.wanted.name() == of) else {
                 let known = names(self.given.iter().map(|role| role.wanted.name()));
                 return bad(format!(
-                    "view {view}: {feature} is said to be of {of}, and the view's entities are {known}"
+                    "view {view}: {feature} specifies `of: {of}`, but the view's entities are {known}"
                 ));
             };
             return match self.given[at].keys_of(group) {
@@ -150,7 +150,8 @@ impl<'a> Roles<'a> {
                 None => {
                     let other = &self.given[at].entity.name;
                     bad(format!(
-                        "view {view}: {feature} of group {group_name} is of entity {entity}, and {of} is of entity {other}"
+                        "view {view}: {feature} of feature group {group_name} belongs to entity \
+                         {entity}, but {of} refers to entity {other}"
                     ))
                 }
             };
@@ -163,14 +164,15 @@ impl<'a> Roles<'a> {
             let known = fitting.iter().map(|at| self.given[*at].wanted.name());
             let first = self.given[fitting[0]].wanted.name();
             return bad(format!(
-                "view {view}: {feature} of group {group_name} may be of {}: say whose it is, such as `of: {first}`",
+                "view {view}: {feature} of feature group {group_name} could belong to {}: specify which, \
+                 such as `of: {first}`",
                 known.collect::<Vec<_>>().join(" or ")
             ));
         }
         if let Some(missing) = group.entity.keys.iter().find(|key| fitting.is_empty() && !self.keys.contains(key)) {
             return bad(format!(
-                "view {view} reads group {group_name} of entity {entity}, whose key column {} ({}) none of the view's entities \
-                 has",
+                "view {view} reads feature group {group_name} of entity {entity}, but none of the view's \
+                 entities has its key column {} ({})",
                 missing.name, missing.ty
             ));
         }
@@ -184,15 +186,13 @@ impl<'a> Roles<'a> {
             let name = role.wanted.name();
             for other in &self.given[..at] {
                 if other.wanted.name() == name {
-                    return bad(format!(
-                        "view {view} has two entities that are called {name}: give one of them another name with `as`"
-                    ));
+                    return bad(format!("view {view} has two entities named {name}: rename one with `as`"));
                 }
                 if other.entity.name == role.entity.name && other.keys == role.keys {
                     let (key, first) = (&role.keys[0].name, other.wanted.name());
                     return bad(format!(
-                        "view {view}: {first} and {name} are both of entity {}, and callers would give the same key for both: \
-                         say under which name they give that of {name}, such as `keys: {{{key}: {name}_{key}}}`",
+                        "view {view}: {first} and {name} both refer to entity {} and would share the \
+                         same key: rename the key column of {name}, such as `keys: {{{key}: {name}_{key}}}`",
                         role.entity.name
                     ));
                 }
@@ -223,8 +223,8 @@ impl<'a> Roles<'a> {
         };
         let others: BTreeSet<&str> = read.iter().map(of).collect();
         let mut message = format!(
-            "view {} names {name}, and none of its features is of {name}: they are of {}. Leave {name} out of `entities`, or read \
-             a feature of it",
+            "view {} lists entity {name}, but all of its features belong to {}. Remove {name} from \
+             `entities`, or select one of its features",
             self.view,
             names(others.into_iter())
         );
@@ -234,8 +234,8 @@ impl<'a> Roles<'a> {
             let keys = entity.keys.iter().zip(&idle.keys).filter(|(key, given)| key.name != given.name);
             let keys = keys.map(|(key, given)| format!("{}: {}", key.name, given.name)).collect::<Vec<_>>().join(", ");
             message += &format!(
-                "; or, if it is another {0} in the same row, name it `{{entity: {0}, as: {name}, keys: {{{keys}}}}}` and say \
-                 `of: {name}` with its features",
+                "; or, if it is another {0} in the same row, declare it as `{{entity: {0}, as: {name}, \
+                 keys: {{{keys}}}}}` and set `of: {name}` on its features",
                 entity.name
             );
         }
@@ -261,7 +261,7 @@ fn view_keys(entities: &[Given<'_>]) -> Result<Vec<KeyColumn>, ErrorBody> {
         }
     }
     if keys.is_empty() {
-        return bad("a view names at least one entity");
+        return bad("a view must list at least one entity");
     }
     Ok(keys)
 }

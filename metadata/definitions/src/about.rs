@@ -88,11 +88,11 @@ fn texts(fields: &mut Fields<'_, '_, '_>, name: &str, limit: usize) -> Option<Ve
 }
 
 fn freshness(fields: &mut Fields<'_, '_, '_>) -> Option<Option<i64>> {
-    let right = "a whole number and s, m, h or d, such as 15m";
+    let right = "an integer followed by s, m, h or d, such as 15m";
     let Some(text) = fields.optional_text("freshness", right)? else { return Some(None) };
     let parsed = parse_duration_us(text).filter(|us| *us > 0);
     if parsed.is_none() {
-        fields.wrong("freshness", format!("the text {text:?} was given"), right);
+        fields.wrong("freshness", format!("found the string {text:?}"), format!("expected {right}"));
     }
     parsed.map(Some)
 }
@@ -109,7 +109,7 @@ fn access(fields: &mut Fields<'_, '_, '_>) -> Option<Option<Access>> {
         Some(Content::Integer(1)) => 1_000_000,
         Some(Content::Float(share)) if (0.0..=1.0).contains(share) => (share * 1e6).round() as u32,
         Some(_) => {
-            fields.wrong("audit_reads", "that is no share", "a number from 0 (none) to 1 (all), such as 0.01");
+            fields.wrong("audit_reads", "invalid fraction", "expected a number from 0 (none) to 1 (all), such as 0.01");
             return None;
         }
     };
@@ -125,7 +125,7 @@ fn quota(fields: &mut Fields<'_, '_, '_>) -> Option<Option<Quota>> {
             None => Some(0),
             Some(Content::Integer(count @ 1..=4_000_000_000)) => u32::try_from(*count).ok(),
             Some(_) => {
-                fields.wrong(name, "that is no count", "a whole number from 1; leave it out for as much as there is");
+                fields.wrong(name, "invalid count", "expected a positive integer; omit the field for no limit");
                 None
             }
         });
@@ -134,7 +134,7 @@ fn quota(fields: &mut Fields<'_, '_, '_>) -> Option<Option<Quota>> {
 }
 
 fn pool(fields: &mut Fields<'_, '_, '_>) -> Option<Option<String>> {
-    let Some(pool) = fields.optional_text("pool", "what its nodes have as `pool`, such as ranking")? else {
+    let Some(pool) = fields.optional_text("pool", "the `pool` setting of the project's nodes, such as ranking")? else {
         return Some(None);
     };
     fields.checked("pool", check_name("the name of a pool", pool))?;
@@ -153,11 +153,11 @@ fn deprecated(fields: &mut Fields<'_, '_, '_>) -> Option<Option<Deprecated>> {
     let Some(node) = fields.value("deprecated") else { return Some(None) };
     let path = fields.path_of("deprecated");
     let mut fields = Fields::of(fields.notes, node, path, &["on", "use"])?;
-    let right = "the day from which on it is gone, such as 2027-03-01";
+    let right = "the removal date, such as 2027-03-01";
     let text = fields.text("on", right)?;
-    let instead = fields.optional_text("use", "what takes its place, such as shop/rank@2")?;
+    let instead = fields.optional_text("use", "the replacement, such as shop/rank@2")?;
     let Ok(Value::Date(on)) = parse_value(FeatureType::Date, text) else {
-        fields.wrong("on", format!("the text {text:?} was given"), right);
+        fields.wrong("on", format!("found the string {text:?}"), format!("expected {right}"));
         return None;
     };
     Some(Some(Deprecated { on, instead: instead.unwrap_or_default().to_owned() }))

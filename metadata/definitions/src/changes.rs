@@ -29,13 +29,13 @@ struct Pair {
     after: (Option<Definition>, Option<Definition>),
 }
 
-/// What becomes of one definition.
+/// A change to one definition.
 #[derive(Debug, serde::Serialize, utoipa::ToSchema)]
 pub struct Change {
     /// `create`, `change` or `delete`.
     action: &'static str,
     name: String,
-    /// Its YAML.
+    /// The definition before the change, as YAML.
     before: Option<String>,
     after: Option<String>,
 }
@@ -106,7 +106,8 @@ impl Changes {
         match groups.iter().find(|(_, (all, gone))| *all > 1 && all == gone) {
             None => Ok(()),
             Some((project, (all, _))) => bail!(
-                "project {project} would lose all of its {all} groups, with their rows; if no file is missing, say --delete-all"
+                "project {project} would lose all of its {all} feature groups and their rows; if no file \
+                 is missing, use --delete-all"
             ),
         }
     }

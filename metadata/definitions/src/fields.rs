@@ -9,7 +9,7 @@ use stoa_protocol::limits::DESCRIPTION_BYTES_MAX;
 use super::error::{DefinitionError, ERRORS_MAX};
 use super::node::{Content, Node, Spot};
 
-const NAME_RIGHT: &str = "a text: 1 to 64 of a-z, 0-9 and _, a letter first";
+const NAME_RIGHT: &str = "a string of 1 to 64 characters from a-z, 0-9 and _, starting with a letter";
 
 /// Where errors of one document go.
 #[derive(Debug)]
@@ -41,7 +41,7 @@ impl Notes<'_> {
     pub fn add_decode(&mut self, spot: Spot, field: impl Into<String>, error: &DecodeError) {
         match error {
             DecodeError::Invalid { field: what, value, allowed } => {
-                self.add(spot, field, format!("{what} is {value}"), format!("it may be {allowed}"));
+                self.add(spot, field, format!("{what} is {value}"), format!("expected {allowed}"));
             }
             other => self.add(spot, field, other.to_string(), ""),
         }
@@ -62,14 +62,14 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
     /// The fields of `node`, each of which must be one of `known`; `None`, and a note, if it is not a mapping.
     pub fn of(notes: &'n mut Notes<'e>, node: &'a Node, path: String, known: &[&str]) -> Option<Self> {
         let Content::Mapping(fields) = &node.content else {
-            notes.add(node.spot, path, format!("{} was given", node.describe()), list_of("a mapping with", known));
+            notes.add(node.spot, path, format!("found {}", node.describe()), list_of("expected a mapping with", known));
             return None;
         };
         let this = Self { notes, spot: node.spot, path, fields };
         for (name, spot, _) in fields {
             if !known.contains(&name.as_str()) {
                 let field = this.path_of(name);
-                this.notes.add(*spot, field, "there is no such field", list_of("the fields are", known));
+                this.notes.add(*spot, field, "unknown field", list_of("valid fields are", known));
             }
         }
         Some(this)
@@ -99,7 +99,7 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
         match &node.content {
             Content::Text(text) => Some(text),
             _ => {
-                self.wrong(name, format!("{} was given", node.describe()), right);
+                self.wrong(name, format!("found {}", node.describe()), format!("expected {right}"));
                 None
             }
         }
@@ -122,10 +122,10 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
 
     /// The description, empty if absent.
     pub fn description(&mut self) -> Option<String> {
-        let right = format!("a text of up to {DESCRIPTION_BYTES_MAX} bytes");
+        let right = format!("a string of up to {DESCRIPTION_BYTES_MAX} bytes");
         let text = self.optional_text("description", &right)?.unwrap_or_default();
         if text.len() > DESCRIPTION_BYTES_MAX {
-            self.wrong("description", format!("it is {} bytes long", text.len()), right);
+            self.wrong("description", format!("it is {} bytes long", text.len()), format!("expected {right}"));
             return None;
         }
         Some(text.to_owned())
@@ -133,12 +133,12 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
 
     /// A version, 1 and up.
     pub fn version(&mut self) -> Option<u32> {
-        let right = "a whole number, 1 and up";
+        let right = "a positive integer";
         let node = self.required("version", right)?;
         match node.content {
             Content::Integer(v) if v >= 1 && v <= i128::from(u32::MAX) => Some(v as u32),
             _ => {
-                self.wrong("version", format!("{} was given", node.describe()), right);
+                self.wrong("version", format!("found {}", node.describe()), format!("expected {right}"));
                 None
             }
         }
@@ -151,7 +151,7 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
         match &node.content {
             Content::List(items) if !items.is_empty() && items.len() <= limit => Some(items),
             _ => {
-                self.wrong(name, format!("{} was given", node.describe()), right);
+                self.wrong(name, format!("found {}", node.describe()), format!("expected {right}"));
                 None
             }
         }
@@ -164,10 +164,10 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
         match name_for(text) {
             Some(name) => self.wrong(
                 "name",
-                format!("{what} is {text:?}, and names have a-z, 0-9 and _ alone"),
+                format!("{what} is {text:?}, but names may contain only a-z, 0-9 and _"),
                 format!(
-                    "say `name: {name}`: a column {text:?} of a file is found by it too. Other names that files have for a feature \
-                     go into its `aliases`"
+                    "use `name: {name}`, which also matches a file column named {text:?}. List other \
+                     column names for a feature in its `aliases`"
                 ),
             ),
             None => _ = self.checked::<()>("name", Err(error)),
@@ -194,12 +194,12 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
             match &item.content {
                 Content::Text(text) => match check(text) {
                     Ok(()) if !given.insert(text) => {
-                        self.notes.add(item.spot, field, format!("{text} was given twice"), "give it once");
+                        self.notes.add(item.spot, field, format!("{text} is listed twice"), "remove the duplicate");
                     }
                     Ok(()) => names.push(text.clone()),
                     Err(error) => self.notes.add_decode(item.spot, field, &error),
                 },
-                _ => self.notes.add(item.spot, field, format!("{} was given", item.describe()), "a name"),
+                _ => self.notes.add(item.spot, field, format!("found {}", item.describe()), "expected a name"),
             }
         }
         (names.len() == items.len()).then_some(names)
@@ -218,7 +218,7 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
             None => Some(false),
             Some(Node { content: Content::Bool(flag), .. }) => Some(*flag),
             Some(node) => {
-                self.wrong(name, format!("{} was given", node.describe()), "true or false");
+                self.wrong(name, format!("found {}", node.describe()), "expected true or false");
                 None
             }
         }
@@ -238,7 +238,7 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
         let node = self.find(name);
         if node.is_none() {
             let field = self.path_of(name);
-            self.notes.add(self.spot, field, "the field is missing", format!("give {right}"));
+            self.notes.add(self.spot, field, "the field is missing", format!("expected {right}"));
         }
         node
     }

@@ -38,7 +38,7 @@ pub fn load_files(paths: &[PathBuf]) -> anyhow::Result<Vec<Definition>> {
                     if let Some(first) = given.insert(definition.id(), file).filter(|first| first != file) {
                         let (file, first) = (file.display(), first.display());
                         wrong
-                            .push(format!("{file}: {} is defined in {first} already; define it once", definition.id()));
+                            .push(format!("{file}: {} is already defined in {first}; define it once", definition.id()));
                     }
                     definitions.push(definition);
                 }
@@ -60,7 +60,11 @@ fn run_python(file: &Path) -> anyhow::Result<String> {
         .env("PYTHONIOENCODING", "utf-8")
         .output();
     let doing = || {
-        format!("running {} by {}; STOA_PYTHON names a Python with the package stoa", file.display(), python.display())
+        format!(
+            "running {} with {}; set STOA_PYTHON to a Python interpreter that has the stoa package",
+            file.display(),
+            python.display()
+        )
     };
     let ran = ran.with_context(doing)?;
     if !ran.status.success() {
@@ -123,11 +127,14 @@ mod tests {
         let all = load_files(&[dir.path().to_owned()]).unwrap();
         let ids: Vec<String> = all.iter().map(|definition| definition.id().to_string()).collect();
         let grant = "grant of shop/row@1 to crm: x";
-        assert_eq!(ids, ["project shop", "project crm", grant, "what is said of project shop"]);
+        assert_eq!(ids, ["project shop", "project crm", grant, "metadata of project shop"]);
         put("c.yaml", "kind: project\nname: shop\n");
         put("d.yaml", "kind: projekt\n");
         let wrong = load_files(&[dir.path().to_owned()]).unwrap_err().to_string();
-        assert!(wrong.contains("c.yaml: project shop is defined in") && wrong.contains("d.yaml:1:7: "), "{wrong}");
+        assert!(
+            wrong.contains("c.yaml: project shop is already defined in") && wrong.contains("d.yaml:1:7: "),
+            "{wrong}"
+        );
         assert!(load_files(&[dir.path().join("e")]).is_err());
     }
 }

@@ -27,11 +27,11 @@ const KINDS: &str = "project, entity, feature_group, grant or feature_view";
 /// The definition of one document; `None` if it has errors, which are in `notes` then.
 pub(super) fn definition(notes: &mut Notes<'_>, node: &Node) -> Option<Definition> {
     let Content::Mapping(fields) = &node.content else {
-        notes.add(node.spot, "", format!("the document is {}", node.describe()), "it should be a mapping with `kind`");
+        notes.add(node.spot, "", format!("the document is {}", node.describe()), "expected a mapping with `kind`");
         return None;
     };
     let Some((_, _, kind)) = fields.iter().find(|(name, _, _)| name == "kind") else {
-        notes.add(node.spot, "kind", "the field is missing", format!("give {KINDS}"));
+        notes.add(node.spot, "kind", "the field is missing", format!("expected {KINDS}"));
         return None;
     };
     let before = notes.errors.len();
@@ -42,7 +42,12 @@ pub(super) fn definition(notes: &mut Notes<'_>, node: &Node) -> Option<Definitio
         Content::Text(kind) if kind == "grant" => grant(notes, node).map(Definition::Grant),
         Content::Text(kind) if kind == "feature_view" => view(notes, node).map(Definition::View),
         _ => {
-            notes.add(kind.spot, "kind", format!("{} is no kind", kind.describe()), format!("give {KINDS}"));
+            notes.add(
+                kind.spot,
+                "kind",
+                format!("{} is not a valid kind", kind.describe()),
+                format!("expected {KINDS}"),
+            );
             None
         }
     };
@@ -83,7 +88,11 @@ fn entity(notes: &mut Notes<'_>, node: &Node) -> Option<Entity> {
         Some(prefix) if names.starts_with(&prefix.iter().map(String::as_str).collect::<Vec<_>>()) => prefix.len(),
         Some(prefix) => {
             let problem = format!("[{}] is not a prefix of the key columns", prefix.join(", "));
-            fields.wrong("partition_by", problem, format!("the first ones of [{}], in this order", names.join(", ")));
+            fields.wrong(
+                "partition_by",
+                problem,
+                format!("expected the leading columns of [{}], in this order", names.join(", ")),
+            );
             return None;
         }
     };
@@ -131,8 +140,8 @@ fn group(notes: &mut Notes<'_>, node: &Node) -> Option<GroupDefinition> {
         for (at, item) in items.iter().enumerate() {
             if let Some(feature) = feature(fields.notes, at, item) {
                 if !names.insert(feature.name.clone()) {
-                    let problem = format!("{} was given twice", feature.name);
-                    fields.notes.add(item.spot, format!("features[{at}].name"), problem, "give each feature once");
+                    let problem = format!("{} is listed twice", feature.name);
+                    fields.notes.add(item.spot, format!("features[{at}].name"), problem, "list each feature once");
                 }
                 features.push(feature);
             }
@@ -159,14 +168,14 @@ fn group(notes: &mut Notes<'_>, node: &Node) -> Option<GroupDefinition> {
 /// The column of the event time, by its name alone or with what its numbers count.
 fn event_time(fields: &mut Fields<'_, '_, '_>) -> Option<(Option<String>, Option<Unit>)> {
     let right = format!(
-        "the name of the file column that holds the event time, to {COLUMN_NAME_BYTES_MAX} bytes, none, or \
-         {{column: ts, unit: ms}}"
+        "the name of the file column that holds the event time (up to {COLUMN_NAME_BYTES_MAX} bytes), \
+         none, or {{column: ts, unit: ms}}"
     );
     if let Some(node @ Node { content: Content::Mapping(_), .. }) = fields.value("event_time") {
         let path = fields.path_of("event_time");
         let mut fields = Fields::of(fields.notes, node, path, &["column", "unit"])?;
         let column = fields.text("column", "the name of a file column").and_then(|text| {
-            fields.checked("column", check_column_name("the column of the event time", text)).map(|()| text.to_owned())
+            fields.checked("column", check_column_name("the event time column", text)).map(|()| text.to_owned())
         });
         let unit = unit(&mut fields);
         return Some((Some(column?), unit?));
@@ -174,7 +183,7 @@ fn event_time(fields: &mut Fields<'_, '_, '_>) -> Option<(Option<String>, Option
     match fields.optional_text("event_time", &right)? {
         None | Some("none") => Some((None, None)),
         Some(text) if check_column_name("", text).is_err() => {
-            fields.wrong("event_time", format!("the text {text:?} was given"), right);
+            fields.wrong("event_time", format!("found the string {text:?}"), format!("expected {right}"));
             None
         }
         Some(text) => Some((Some(text.to_owned()), None)),
@@ -189,7 +198,7 @@ fn unit(fields: &mut Fields<'_, '_, '_>) -> Option<Option<Unit>> {
 }
 
 fn ttl(fields: &mut Fields<'_, '_, '_>) -> Option<Option<Ttl>> {
-    let right = "a whole number and s, m, h or d from 1s to 3650d, such as 30d";
+    let right = "an integer followed by s, m, h or d, from 1s to 3650d, such as 30d";
     let text = fields.optional_text("ttl", right);
     let on_expired = on_expired(fields);
     let (text, on_expired) = (text?, on_expired?);
@@ -197,8 +206,8 @@ fn ttl(fields: &mut Fields<'_, '_, '_>) -> Option<Option<Ttl>> {
         if on_expired.is_some() {
             fields.wrong(
                 "on_expired",
-                "the group has no ttl, so that no row expires",
-                "give a ttl as well, or neither",
+                "the feature group has no ttl, so rows never expire",
+                "set a ttl or remove this field",
             );
             return None;
         }
@@ -207,30 +216,30 @@ fn ttl(fields: &mut Fields<'_, '_, '_>) -> Option<Option<Ttl>> {
     let ttl = parse_duration_us(text).map(|after_us| Ttl { after_us, on_expired: on_expired.unwrap_or_default() });
     let ttl = ttl.filter(|ttl| ttl.check().is_ok());
     if ttl.is_none() {
-        fields.wrong("ttl", format!("the text {text:?} was given"), right);
+        fields.wrong("ttl", format!("found the string {text:?}"), format!("expected {right}"));
     }
     ttl.map(Some)
 }
 
 fn on_expired(fields: &mut Fields<'_, '_, '_>) -> Option<Option<OnExpired>> {
-    let right = "expire (an expired row has no values) or serve_last (it has its last ones, marked as expired)";
+    let right = "expire (an expired row has no values) or serve_last (it keeps its last values, marked as expired)";
     match fields.optional_text("on_expired", right)? {
         None => Some(None),
         Some("expire") => Some(Some(OnExpired::Expire)),
         Some("serve_last") => Some(Some(OnExpired::ServeLast)),
         Some(text) => {
-            fields.wrong("on_expired", format!("the text {text:?} was given"), right);
+            fields.wrong("on_expired", format!("found the string {text:?}"), format!("expected {right}"));
             None
         }
     }
 }
 
 fn late_horizon(fields: &mut Fields<'_, '_, '_>) -> Option<i64> {
-    let right = "a whole number and s, m, h or d, such as 7d";
+    let right = "an integer followed by s, m, h or d, such as 7d";
     let Some(text) = fields.optional_text("late_horizon", right)? else { return Some(LATE_HORIZON_US_DEFAULT) };
     let parsed = parse_duration_us(text);
     if parsed.is_none() {
-        fields.wrong("late_horizon", format!("the text {text:?} was given"), right);
+        fields.wrong("late_horizon", format!("found the string {text:?}"), format!("expected {right}"));
     }
     parsed
 }
@@ -264,7 +273,7 @@ fn feature(notes: &mut Notes<'_>, at: usize, node: &Node) -> Option<Feature> {
     let storage = storage(&mut fields, ty);
     let description = fields.description();
     let aliases = match fields.has("aliases") {
-        true => fields.texts("aliases", FEATURE_ALIASES_MAX, |text| check_column_name("a name of a feature", text)),
+        true => fields.texts("aliases", FEATURE_ALIASES_MAX, |text| check_column_name("a feature alias", text)),
         false => Some(Vec::new()),
     };
     let dropped = fields.flag("dropped");
@@ -275,7 +284,7 @@ fn feature(notes: &mut Notes<'_>, at: usize, node: &Node) -> Option<Feature> {
         Some(node) => match default_bytes(ty, storage, node) {
             Ok(bytes) => Some(bytes),
             Err(problem) => {
-                fields.wrong("default", problem, format!("a value of type {ty}"));
+                fields.wrong("default", problem, format!("expected a value of type {ty}"));
                 return None;
             }
         },
@@ -306,16 +315,16 @@ fn default_bytes(ty: FeatureType, storage: Option<Storage>, node: &Node) -> Resu
         (FeatureType::String, Content::Text(text)) => Value::String(text.clone()),
         (FeatureType::Binary, Content::Text(text)) if text.is_empty() => Value::Binary(Vec::new()),
         (FeatureType::Json, Content::Text(text)) if serde_json::from_str::<serde::de::IgnoredAny>(text).is_err() => {
-            return Err(format!("the text {text:?} is not JSON"));
+            return Err(format!("the string {text:?} is not valid JSON"));
         }
         _ => {
-            let text = as_text(node).ok_or_else(|| format!("{} was given", node.describe()))?;
+            let text = as_text(node).ok_or_else(|| format!("found {}", node.describe()))?;
             parse_value(ty, &text)?
         }
     };
     let mut bytes = Vec::new();
     if value == Value::Null {
-        return Err(format!("{} was given", node.describe()));
+        return Err(format!("found {}", node.describe()));
     }
     value.encode(ty, &mut bytes).map_err(|error| error.to_string())?;
     storage.map_or(Ok(()), |storage| storage.check(&bytes)).map_err(|error| error.to_string())?;
@@ -365,7 +374,7 @@ fn grant(notes: &mut Notes<'_>, node: &Node) -> Option<GrantDefinition> {
         // The grammar of a full name is the protocol's; the project of a grant stands in a field of its own.
         let parts = parse_full_name("a feature group", &format!("x/{text}")).ok();
         if parts.is_none() {
-            fields.wrong("group", format!("the text {text:?} was given"), right);
+            fields.wrong("group", format!("found the string {text:?}"), format!("expected {right}"));
         }
         parts
     });

@@ -56,7 +56,7 @@ impl Node {
             Content::Bool(v) => format!("the boolean {v}"),
             Content::Integer(v) => format!("the number {v}"),
             Content::Float(v) => format!("the number {v}"),
-            Content::Text(v) => format!("the text {v:?}"),
+            Content::Text(v) => format!("the string {v:?}"),
             Content::List(v) => format!("a list of {} items", v.len()),
             Content::Mapping(v) => format!("a mapping of {} fields", v.len()),
         }

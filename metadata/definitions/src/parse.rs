@@ -25,14 +25,18 @@ pub fn load_definitions(path: &Path) -> Result<Vec<Definition>, DefinitionErrors
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(DEFINITIONS_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
     if let Err(error) = read {
-        return Err(whole_file(&name, format!("it cannot be read: {error}"), "give a file of YAML documents"));
+        return Err(whole_file(
+            &name,
+            format!("the file cannot be read: {error}"),
+            "expected a file of YAML documents",
+        ));
     }
     match std::str::from_utf8(&bytes) {
         Ok(text) => parse_definitions(&name, text),
         // A file cut at the limit may end inside a character: the limit is what the user should hear of.
         Err(_) if bytes.len() > DEFINITIONS_BYTES_MAX => Err(too_large(&name)),
         Err(error) => {
-            Err(whole_file(&name, format!("it is not UTF-8 at byte {}", error.valid_up_to()), "save it as UTF-8"))
+            Err(whole_file(&name, format!("the file is not UTF-8 at byte {}", error.valid_up_to()), "save it as UTF-8"))
         }
     }
 }
@@ -53,11 +57,15 @@ pub fn parse_definitions(file: &str, text: &str) -> Result<Vec<Definition>, Defi
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let documents = split_documents(&text);
     if documents.len() > DOCUMENTS_MAX {
-        let problem = format!("it has {} documents", documents.len());
-        return Err(whole_file(file, problem, &format!("up to {DOCUMENTS_MAX}; split it")));
+        let problem = format!("the file has {} documents", documents.len());
+        return Err(whole_file(file, problem, &format!("the limit is {DOCUMENTS_MAX}; split it")));
     }
     if documents.is_empty() {
-        return Err(whole_file(file, "it has no definitions".into(), "documents with `kind`, separated by `---`"));
+        return Err(whole_file(
+            file,
+            "the file has no definitions".into(),
+            "expected documents with `kind`, separated by `---`",
+        ));
     }
     let mut errors = Vec::new();
     let mut definitions: Vec<Definition> = Vec::new();
@@ -72,7 +80,7 @@ pub fn parse_definitions(file: &str, text: &str) -> Result<Vec<Definition>, Defi
                 // The parser counts lines from the beginning of the document.
                 let error = error.to_string();
                 let why = error.rsplit_once(" at line ").map_or(error.as_str(), |(why, _)| why);
-                notes.add(spot, "", format!("it is not YAML: {why}"), "");
+                notes.add(spot, "", format!("invalid YAML: {why}"), "");
                 continue;
             }
         };
@@ -80,7 +88,7 @@ pub fn parse_definitions(file: &str, text: &str) -> Result<Vec<Definition>, Defi
         let said = about(&mut notes, &node, &found).filter(|about| !about.is_empty());
         match first.entry(identity(&found)) {
             Entry::Occupied(first) => {
-                let problem = format!("{} is defined in document {} already", first.key(), first.get());
+                let problem = format!("{} is already defined in document {}", first.key(), first.get());
                 notes.add(node.spot, "name", problem, "define it once");
             }
             Entry::Vacant(new) => {
@@ -104,7 +112,7 @@ fn identity(definition: &Definition) -> String {
             format!("the grant of {features} of {}/{}@{} to {}", x.project, x.group, x.version, x.to)
         }
         Definition::View(x) => format!("feature view {}/{}@{}", x.project, x.name, x.version),
-        Definition::About(x) => format!("what is said of {}", x.subject),
+        Definition::About(x) => format!("metadata of {}", x.subject),
     }
 }
 
@@ -133,7 +141,7 @@ fn split_documents(text: &str) -> Vec<(usize, &str)> {
 }
 
 fn too_large(file: &str) -> DefinitionErrors {
-    whole_file(file, "it is too large".into(), &format!("up to {DEFINITIONS_BYTES_MAX} bytes; split it"))
+    whole_file(file, "the file is too large".into(), &format!("the limit is {DEFINITIONS_BYTES_MAX} bytes; split it"))
 }
 
 fn whole_file(file: &str, problem: String, right: &str) -> DefinitionErrors {
@@ -229,17 +237,13 @@ features:
         let Definition::Group(group) = &found[0] else { panic!("{found:?}") };
         assert_eq!((group.event_time.as_deref(), group.event_time_unit), (Some("Event Time"), None));
         for (old, new, wanted) in [
-            (
-                "unit: ms",
-                "unit: hours",
-                "event_time.unit: a unit of times is \"hours\"; it may be s, ms, us, ns or date",
-            ),
-            ("column: Event Time, ", "", "event_time.column: the field is missing; give the name of a file column"),
-            ("unit: ms", "units: ms", "event_time.units: there is no such field; the fields are column, unit"),
+            ("unit: ms", "unit: hours", "event_time.unit: the time unit is \"hours\"; expected s, ms, us, ns or date"),
+            ("column: Event Time, ", "", "event_time.column: the field is missing; expected the name of a file column"),
+            ("unit: ms", "units: ms", "event_time.units: unknown field; valid fields are column, unit"),
             (
                 "type: Int64",
                 "type: Int64, unit: s",
-                "the unit of a feature is s of n, which is Int64; it may be of a Timestamp alone",
+                "the unit of a feature is s of n, which is Int64; expected a unit only on a Timestamp feature",
             ),
         ] {
             let message = parse_definitions("x", &text.replace(old, new)).unwrap_err().to_string();
@@ -277,18 +281,18 @@ features:
             (
                 "as: buyer}\n",
                 "as: product}\n",
-                "entities[1]: product was given twice; give it once, or each time a role",
+                "entities[1]: product is listed twice; list it once, or give each occurrence its own role",
             ),
-            ("  - product\n", "  - 7\n", "entities[0]: the number 7 was given; a mapping with entity, as, keys"),
+            ("  - product\n", "  - 7\n", "entities[0]: found the number 7; expected a mapping with entity, as, keys"),
             ("  - product\n", "  - Product\n", "entities[0]: the name of an entity is \"Product\""),
             (
                 "{user_id: seller_id}",
                 "[user_id]",
-                "entities[2].keys: a list of 1 items was given; the name of a key column",
+                "entities[2].keys: found a list of 1 items; expected the name of a key column",
             ),
-            ("{user_id: seller_id}", "{user_id: 7}", "keys.user_id: the number 7 was given"),
+            ("{user_id: seller_id}", "{user_id: 7}", "keys.user_id: found the number 7"),
             ("{user_id: seller_id}", "{user_id: Seller ID}", "keys.user_id: the name of a key column is \"Seller ID\""),
-            ("of: seller", "of: [seller]", "features[1].of: a list of 1 items was given"),
+            ("of: seller", "of: [seller]", "features[1].of: found a list of 1 items"),
         ] {
             let message = parse_definitions("x", &text.replacen(old, new, 1)).unwrap_err().to_string();
             assert!(message.contains(wanted), "{message}\nshould have\n{wanted}");
@@ -375,14 +379,14 @@ features:
         let errors = parse_definitions("f.yaml", text).unwrap_err();
         let told: Vec<String> = errors.errors.iter().map(ToString::to_string).collect();
         let wanted = [
-            "f.yaml:1:7: document 1, kind: the text \"table\" is no kind; give project, entity",
-            "f.yaml:5:7: document 2, name: the name of an entity is \"Bad\"; it may be 1 to 64 of a-z",
-            "f.yaml:6:24: document 2, keys[0].type: a key column's type is \"Float32\"; it may be Bool, Int8",
-            "f.yaml:6:34: document 2, keys[1].type: the field is missing; give Bool, Int8",
-            "f.yaml:9:1: document 3, nam: there is no such field; the fields are kind, name, description",
-            "f.yaml:8:1: document 3, name: the field is missing; give a text",
-            "document 4: it is not YAML",
-            "f.yaml:14:7: document 5, name: the number 7 was given; a text",
+            "f.yaml:1:7: document 1, kind: the string \"table\" is not a valid kind; expected project, entity",
+            "f.yaml:5:7: document 2, name: the name of an entity is \"Bad\"; expected 1 to 64 characters (a-z",
+            "f.yaml:6:24: document 2, keys[0].type: a key column's type is \"Float32\"; expected Bool, Int8",
+            "f.yaml:6:34: document 2, keys[1].type: the field is missing; expected Bool, Int8",
+            "f.yaml:9:1: document 3, nam: unknown field; valid fields are kind, name, description",
+            "f.yaml:8:1: document 3, name: the field is missing; expected a string",
+            "document 4: invalid YAML",
+            "f.yaml:14:7: document 5, name: found the number 7; expected a string",
         ];
         assert_eq!(told.len(), wanted.len(), "{told:#?}");
         for (told, wanted) in told.iter().zip(wanted) {
@@ -404,79 +408,80 @@ features:
         let cases = [
             (
                 format!("{two_keys}partition_by: [b]\n"),
-                "[b] is not a prefix of the key columns; the first ones of [a, b]",
+                "[b] is not a prefix of the key columns; expected the leading columns of [a, b]",
             ),
-            (format!("{two_keys}partition_by: []\n"), "a list of 0 items was given; a list of 1 to 8 items"),
-            (two_keys.replace("name: b", "name: a"), "a key column is a; it may be given once"),
-            (group("late_horizon: 7\n"), "the number 7 was given; a whole number and s, m, h or d"),
-            (group("late_horizon: 7w\n"), "\"7w\" was given"),
-            (group("ttl: 0s\n"), "ttl: the text \"0s\" was given; a whole number and s, m, h or d from 1s to 3650d"),
-            (group("ttl: 3651d\n"), "ttl: the text \"3651d\" was given"),
-            (group("ttl: 7\n"), "ttl: the number 7 was given"),
-            (group("ttl: 7d\non_expired: keep\n"), "on_expired: the text \"keep\" was given; expire"),
-            (group("on_expired: expire\n"), "on_expired: the group has no ttl, so that no row expires; give a ttl"),
-            (group("").replace("version: 1", "version: 0"), "the number 0 was given; a whole number, 1 and up"),
+            (format!("{two_keys}partition_by: []\n"), "found a list of 0 items; expected a list of 1 to 8 items"),
+            (two_keys.replace("name: b", "name: a"), "a key column is a; expected a unique name"),
+            (group("late_horizon: 7\n"), "found the number 7; expected an integer followed by s, m, h or d"),
+            (group("late_horizon: 7w\n"), "found the string \"7w\""),
+            (
+                group("ttl: 0s\n"),
+                "ttl: found the string \"0s\"; expected an integer followed by s, m, h or d, from 1s to 3650d",
+            ),
+            (group("ttl: 3651d\n"), "ttl: found the string \"3651d\""),
+            (group("ttl: 7\n"), "ttl: found the number 7"),
+            (group("ttl: 7d\non_expired: keep\n"), "on_expired: found the string \"keep\"; expected expire"),
+            (
+                group("on_expired: expire\n"),
+                "on_expired: the feature group has no ttl, so rows never expire; set a ttl",
+            ),
+            (group("").replace("version: 1", "version: 0"), "found the number 0; expected a positive integer"),
             (group("").replace("Bool", "Boolean"), "a feature type is \"Boolean\""),
             (group("").replace("Bool", "\"FixedArray<Float32, 0>\""), "the length of a FixedArray is 0"),
-            (group("").replace("x, type: Bool", "x, type: Bool}, {name: x, type: Bool"), "x was given twice"),
+            (group("").replace("x, type: Bool", "x, type: Bool}, {name: x, type: Bool"), "x is listed twice"),
             (group("").replace("Bool", "Int8, default: 300"), "features[0].default"),
             (
                 group("").replace("Bool", "Bool, default: {a: 1}"),
-                "a mapping of 1 fields was given; a value of type Bool",
+                "found a mapping of 1 fields; expected a value of type Bool",
             ),
-            (group("").replace("Bool", "Json, default: '{'"), "is not JSON; a value of type Json"),
-            (group("").replace("Bool", "Int32, default: ''"), "was given; a value of type Int32"),
-            (group("").replace("Bool", "Bool, dropped: 1"), "the number 1 was given; true or false"),
+            (group("").replace("Bool", "Json, default: '{'"), "is not valid JSON; expected a value of type Json"),
+            (group("").replace("Bool", "Int32, default: ''"), "found the string \"\"; expected a value of type Int32"),
+            (group("").replace("Bool", "Bool, dropped: 1"), "found the number 1; expected true or false"),
             (
                 group("").replace("Bool", "Float32, storage: half"),
-                "features[0].storage: a storage is \"half\"; it may be float16 or int8_scaled",
+                "features[0].storage: a storage is \"half\"; expected float16 or int8_scaled",
             ),
-            (group("").replace("Bool", "Float32, storage: 16"), "the number 16 was given; float16 or int8_scaled"),
+            (group("").replace("Bool", "Float32, storage: 16"), "found the number 16; expected float16 or int8_scaled"),
             (
                 group("").replace("Bool", "Float64, storage: float16"),
-                "the storage of a feature is float16 of Float64; it may be of Float32 and FixedArray alone",
+                "the storage of a feature is float16 for Float64; expected a feature of type Float32 or FixedArray",
             ),
             (
                 group("").replace("Bool", "Float32, storage: int8_scaled"),
-                "int8_scaled of Float32; it may be of FixedArray of 2 items and more alone",
+                "int8_scaled for Float32; expected a feature of type FixedArray with at least 2 items",
             ),
             (
                 group("").replace("Bool", "Float32, storage: float16, default: 70000"),
-                "features[0].default: the value is 70000.0, and float16 keeps values of up to 65504.0",
+                "features[0].default: the value is 70000.0, but float16 only stores values up to 65504.0",
             ),
-            (group("").replace("Bool", "Bool, aliases: [x]"), "a feature is x; it may be given once"),
+            (group("").replace("Bool", "Bool, aliases: [x]"), "a feature is x; expected a unique name"),
             (
                 group("").replace("Bool", "Bool, aliases: [Total Spend, TOTAL]}, {name: total, type: Bool"),
-                "a feature is total; it may be given once, whatever its case",
+                "a feature is total; expected a unique name (case-insensitive)",
             ),
-            (
-                group("").replace("Bool", "Bool, aliases: [' ']"),
-                "a name of a feature is \" \"; it may be any text of 1 to",
-            ),
+            (group("").replace("Bool", "Bool, aliases: [' ']"), "a feature alias is \" \"; expected a string of 1 to"),
             (
                 group("").replace("name: x", "name: TOTAL_SPEND"),
-                "features[0].name: the name of a feature is \"TOTAL_SPEND\", and names have a-z, 0-9 and _ alone; say `name: total_spend`",
+                "features[0].name: the name of a feature is \"TOTAL_SPEND\", but names may contain only \
+                 a-z, 0-9 and _; use `name: total_spend`",
             ),
-            (
-                group("").replace("name: x", "name: Total Spend"),
-                "a column \"Total Spend\" of a file is found by it too",
-            ),
-            (group("").replace("name: x", "name: 7_days"), "is \"7_days\"; it may be 1 to 64 of a-z"),
-            (two_keys.replace("name: b", "name: Customer ID"), "say `name: customer_id`"),
+            (group("").replace("name: x", "name: Total Spend"), "also matches a file column named \"Total Spend\""),
+            (group("").replace("name: x", "name: 7_days"), "is \"7_days\"; expected 1 to 64 characters (a-z"),
+            (two_keys.replace("name: b", "name: Customer ID"), "use `name: customer_id`"),
             (group("").replace("entity: e\n", ""), "entity: the field is missing"),
             (view("{group: g@1, feature: f}"), "project/name@version"),
             (view("{group: p/g@1, feature: f, as: F}"), "features[0].as"),
-            (view("{group: p/g@1, feature: f}\n- {group: q/g@1, feature: f}"), "give it another name with `as`"),
+            (view("{group: p/g@1, feature: f}\n- {group: q/g@1, feature: f}"), "rename it with `as`"),
             ("kind: grant\nproject: p\ngroup: g\nfeatures: [f]\nto: q\n".into(), "name@version"),
-            ("kind: grant\nproject: p\ngroup: g@1\nfeatures: [f, f]\nto: q\n".into(), "f was given twice"),
+            ("kind: grant\nproject: p\ngroup: g@1\nfeatures: [f, f]\nto: q\n".into(), "f is listed twice"),
             (
                 "kind: project\nname: a\n---\nkind: project\nname: a\n".into(),
-                "project a is defined in document 1 already",
+                "project a is already defined in document 1",
             ),
             ("kind: project\nname: a\nname: b\n".into(), "duplicate"),
             ("- kind\n".into(), "the document is a list"),
             ("name: x\n".into(), "kind: the field is missing"),
-            ("# nothing\n".into(), "it has no definitions"),
+            ("# nothing\n".into(), "the file has no definitions"),
         ];
         for (text, wanted) in cases {
             let message = parse_definitions("f.yaml", &text).expect_err(&text).to_string();
@@ -493,7 +498,7 @@ features:
             features.join(", ")
         );
         let message = parse_definitions("f.yaml", &text).unwrap_err().to_string();
-        assert!(message.contains("the bytes of one row is 81920"), "{message}");
+        assert!(message.contains("the row size in bytes is 81920"), "{message}");
     }
 
     #[test]
@@ -510,7 +515,7 @@ features:
     fn a_file_that_cannot_be_read_is_named() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("x.yaml");
-        assert!(load_definitions(&path).unwrap_err().to_string().contains("x.yaml: it cannot be read"));
+        assert!(load_definitions(&path).unwrap_err().to_string().contains("x.yaml: the file cannot be read"));
         std::fs::write(&path, b"kind: \xff").unwrap();
         assert!(load_definitions(&path).unwrap_err().to_string().contains("not UTF-8 at byte 6"));
         std::fs::write(&path, GOOD).unwrap();

@@ -104,8 +104,8 @@ fn what_is_written_is_read_as_what_it_was() {
 /// What the parser says that a document or one of its features may have.
 fn fields_of(document: &str) -> Vec<String> {
     let errors = parse_definitions("x", document).unwrap_err().to_string();
-    let line = errors.lines().find(|line| line.contains("nothing_like_that: there is no such field"));
-    let fields = line.and_then(|line| line.split_once("the fields are ")).expect("an unknown field is told").1;
+    let line = errors.lines().find(|line| line.contains("nothing_like_that: unknown field"));
+    let fields = line.and_then(|line| line.split_once("valid fields are ")).expect("an unknown field is told").1;
     let mut fields: Vec<String> = fields.split(", ").map(ToOwned::to_owned).collect();
     fields.sort();
     fields
@@ -136,14 +136,14 @@ fn the_schema_for_editors_has_the_fields_that_are_read() {
 #[test]
 fn what_is_said_in_the_wrong_place_is_pointed_at() {
     for (document, wanted) in [
-        ("kind: project\nname: a\nmodels: [m@1]\n", "x:3:1: document 1, models: there is no such field"),
+        ("kind: project\nname: a\nmodels: [m@1]\n", "x:3:1: document 1, models: unknown field"),
         (
             "kind: project\nname: a\ntags: web\n",
-            "x:3:7: document 1, tags: the text \"web\" was given; a list of 1 to 32",
+            "x:3:7: document 1, tags: found the string \"web\"; expected a list of 1 to 32",
         ),
         (
             "kind: project\nname: a\ndeprecated: {on: soon}\n",
-            "x:3:18: document 1, deprecated.on: the text \"soon\" was",
+            "x:3:18: document 1, deprecated.on: found the string \"soon\";",
         ),
     ] {
         let errors = parse_definitions("x", document).unwrap_err().to_string();

@@ -28,8 +28,8 @@ pub(super) fn view(notes: &mut Notes<'_>, node: &Node) -> Option<ViewDefinition>
         for (at, item) in items.iter().enumerate() {
             if let Some(entity) = view_entity(fields.notes, at, item) {
                 if entities.iter().any(|other| other.name() == entity.name()) {
-                    let problem = format!("{} was given twice", entity.name());
-                    let right = "give it once, or each time a role of its own: {entity: user, as: buyer}";
+                    let problem = format!("{} is listed twice", entity.name());
+                    let right = "list it once, or give each occurrence its own role: {entity: user, as: buyer}";
                     fields.notes.add(item.spot, format!("entities[{at}]"), problem, right);
                 }
                 entities.push(entity);
@@ -44,8 +44,8 @@ pub(super) fn view(notes: &mut Notes<'_>, node: &Node) -> Option<ViewDefinition>
             if let Some(feature) = view_feature(fields.notes, at, item) {
                 let name = feature.alias.as_ref().unwrap_or(&feature.feature).clone();
                 if names.contains(&name) {
-                    let problem = format!("the view has a feature {name} already");
-                    fields.notes.add(item.spot, format!("features[{at}]"), problem, "give it another name with `as`");
+                    let problem = format!("the view already has a feature named {name}");
+                    fields.notes.add(item.spot, format!("features[{at}]"), problem, "rename it with `as`");
                 }
                 names.insert(name);
                 features.push(feature);
@@ -85,21 +85,21 @@ fn view_entity(notes: &mut Notes<'_>, at: usize, node: &Node) -> Option<ViewEnti
 
 /// Key columns that callers give under other names: `{user_id: seller_id}`.
 fn keys_given(fields: &mut Fields<'_, '_, '_>) -> Option<Vec<KeyGiven>> {
-    let right = "the name of a key column of the entity, and the one that callers give: {user_id: seller_id}";
+    let right = "a mapping from the entity's key columns to the names that callers use, such as {user_id: seller_id}";
     let Some(node) = fields.value("keys") else { return Some(Vec::new()) };
     let Content::Mapping(pairs) = &node.content else {
-        fields.wrong("keys", format!("{} was given", node.describe()), right);
+        fields.wrong("keys", format!("found {}", node.describe()), format!("expected {right}"));
         return None;
     };
     if pairs.is_empty() || pairs.len() > KEY_COLUMNS_MAX {
-        fields.wrong("keys", format!("{} was given", node.describe()), format!("1 to {KEY_COLUMNS_MAX} of them"));
+        fields.wrong("keys", format!("found {}", node.describe()), format!("expected 1 to {KEY_COLUMNS_MAX} entries"));
         return None;
     }
     let mut keys = Vec::with_capacity(pairs.len());
     for (key, spot, value) in pairs {
         let path = format!("{}.{key}", fields.path_of("keys"));
         let Content::Text(given) = &value.content else {
-            fields.notes.add(*spot, path, format!("{} was given", value.describe()), right);
+            fields.notes.add(*spot, path, format!("found {}", value.describe()), format!("expected {right}"));
             continue;
         };
         let checked = [key, given].into_iter().try_for_each(|name| check_name("the name of a key column", name));

@@ -101,7 +101,7 @@ fn a_batch_has_the_types_that_its_own_schema_has() {
     builder.upsert(&key(1), 0, 0, &[Value::Int(1)]).unwrap();
     let error = builder.finish().unwrap().check(&widened, 0).unwrap_err();
     assert_eq!(error.code, ErrorCode::SchemaMismatch, "{error}");
-    assert!(error.message.contains("Int64 in schema 2, and the batch has Int32"), "{error}");
+    assert!(error.message.contains("Int64 in schema 2, but the batch has Int32"), "{error}");
 }
 
 #[test]

@@ -56,7 +56,7 @@ fn a_time_to_live_is_given_changed_and_taken_away_once_every_node_speaks_of_it()
         state.check_bytes();
     }
     let refused = state.apply(with(ttl(0, OnExpired::Expire))).unwrap_err();
-    assert!(refused.message.contains("the time to live is 0, and may be 1000000 to"), "{}", refused.message);
+    assert!(refused.message.contains("the time to live is 0; expected 1000000 to"), "{}", refused.message);
 }
 
 #[test]
@@ -160,13 +160,13 @@ fn a_storage_is_given_once_every_node_knows_it_and_does_not_change() {
     assert_eq!(find_group(&state, "crm", "profile", 1).unwrap().features[1].storage, float16);
     state.check_bytes();
     for (storage, wanted) in [
-        ([int8, float16], "the storage of taste is none and does not become int8_scaled"),
-        ([None, None], "the storage of colour is float16 and does not become none"),
+        ([int8, float16], "the storage of taste cannot change from none to int8_scaled"),
+        ([None, None], "the storage of colour cannot change from float16 to none"),
     ] {
         let error = state.apply(with(&storage)).unwrap_err();
         assert_eq!(error.code, ErrorCode::Conflict);
         assert!(error.message.contains(wanted), "{error}");
-        assert!(error.message.ends_with("all else is a new version of the group"), "{error}");
+        assert!(error.message.ends_with("incompatible changes require a new version"), "{error}");
     }
 }
 
@@ -191,7 +191,7 @@ fn a_group_and_a_view_of_all_its_features_are_as_wide_as_the_cluster_version_all
     state.cluster_version = WIDE_VERSION;
     assert_eq!(define(&mut state.clone(), &wide(GROUP_FEATURES_MAX)).unwrap(), (3, 0));
     let refused = define(&mut state, &wide(GROUP_FEATURES_MAX + 1)).unwrap_err();
-    assert!(refused.message.contains("the number of features is 3601, and may be 1 to 3600"), "{refused}");
+    assert!(refused.message.contains("the number of features is 3601; expected 1 to 3600"), "{refused}");
 }
 
 #[test]

@@ -26,18 +26,21 @@ fn what_is_read_says_by_whom_and_stays_until_they_are_gone_and_names_are_free_ag
 
     let refused = state.drop_one(&DropRequest::Group(first)).unwrap_err();
     assert_eq!(refused.code, ErrorCode::Conflict);
-    let wanted =
-        "group crm/profile@1 is read by views (shop/rank@1): drop these first; it is granted to projects (shop)";
+    let wanted = "feature group crm/profile@1 is read by views (shop/rank@1): drop these first; \
+                  it is granted to projects (shop)";
     assert!(refused.message.starts_with(wanted), "{refused}");
     let refused = state.drop_one(&grant()).unwrap_err();
-    assert!(refused.message.contains("project shop reads group crm/profile@1 by views (shop/rank@1)"), "{refused}");
+    assert!(
+        refused.message.contains("project shop reads feature group crm/profile@1 through views (shop/rank@1)"),
+        "{refused}"
+    );
 
     let read = find_view(&state, "shop", "rank", 1).unwrap().view.id;
     assert_eq!(state.drop_one(&DropRequest::View(read)), Ok(1));
     assert_eq!(state.drop_one(&DropRequest::View(read)), Ok(0), "asked again after a lost answer");
     assert!(find_view(&state, "shop", "rank", 1).is_err());
     let refused = state.drop_one(&DropRequest::Group(first)).unwrap_err();
-    assert!(refused.message.starts_with("group crm/profile@1 is granted to projects (shop)"), "{refused}");
+    assert!(refused.message.starts_with("feature group crm/profile@1 is granted to projects (shop)"), "{refused}");
     assert_eq!([state.drop_one(&grant()), state.drop_one(&grant())], [Ok(1), Ok(0)]);
     assert_eq!(state.drop_one(&DropRequest::Group(first)), Ok(1));
     assert_eq!(state.catalog.sizes()[2..], [0, 0, 0]);

@@ -79,7 +79,7 @@ fn roles_actions_projects_and_grants_are_a_table() {
     assert_eq!(unknown.code, ErrorCode::SchemaNotReady, "nobody knows whose it is");
     let refused = catalog.may_read(&who("stranger"), group.id, &[1]).unwrap_err();
     assert_eq!(refused.code, ErrorCode::Forbidden);
-    let wanted = "stranger may not read group crm/profile@1; the owners of project crm can allow it: crm_owner";
+    let wanted = "stranger may not read feature group crm/profile@1; ask an owner of project crm for access: crm_owner";
     assert_eq!(refused.message, wanted);
 }
 

@@ -61,7 +61,7 @@ fn an_entity_that_no_feature_is_of_is_refused_by_name_from_the_version_on_that_k
             None => assert_eq!(result, Ok(true), "{entities:?} {groups:?}"),
             Some(name) => {
                 let error = result.unwrap_err();
-                let wanted = format!("view crm/v@1 names {name}, and none of its features is of {name}");
+                let wanted = format!("view crm/v@1 lists entity {name}, but all of its features belong to");
                 assert!(error.message.starts_with(&wanted), "{error}");
             }
         }
@@ -114,27 +114,27 @@ fn roles_that_contradict_themselves_are_refused_with_the_way_out() {
     let both = || vec![buyer(), seller(&[("shopper_id", "seller_id")])];
     let pair = |name: &str, keys: &[(&str, &str)]| role("product_store", name, keys);
     for (entities, features, wanted) in [
-        (both(), &[("shopper", None)][..], "may be of buyer or seller: say whose it is, such as `of: buyer`"),
-        (both(), &[("shopper", Some("buyer"))], "names seller, and none of its features is of seller"),
-        (both(), &[("shopper", Some("giver"))], "said to be of giver, and the view's entities are buyer, seller"),
-        (both(), &[("product", Some("buyer"))], "is of entity product, and buyer is of entity shopper"),
+        (both(), &[("shopper", None)][..], "could belong to buyer or seller: specify which, such as `of: buyer`"),
+        (both(), &[("shopper", Some("buyer"))], "lists entity seller, but all of its features belong to"),
+        (both(), &[("shopper", Some("giver"))], "specifies `of: giver`, but the view's entities are buyer, seller"),
+        (both(), &[("product", Some("buyer"))], "belongs to entity product, but buyer refers to entity shopper"),
         (vec![buyer(), seller(&[])], &[("shopper", None)], "such as `keys: {shopper_id: seller_shopper_id}`"),
-        (vec![buyer(), buyer()], &[("shopper", None)], "two entities that are called buyer"),
+        (vec![buyer(), buyer()], &[("shopper", None)], "two entities named buyer"),
         (
             vec![seller(&[("id", "seller_id")])],
             &[("shopper", None)],
-            "no key column id; those of entity shopper are shopper_id",
+            "no key column id; the key columns of entity shopper are shopper_id",
         ),
-        (vec![seller(&[("shopper_id", "Seller")])], &[("shopper", None)], "is \"Seller\", and may be"),
+        (vec![seller(&[("shopper_id", "Seller")])], &[("shopper", None)], "is \"Seller\"; expected"),
         (
             vec![pair("a", &[("store_id", "product_id")])],
             &[("product", None)],
-            "two key columns of a are given as product_id",
+            "two key columns of a are mapped to product_id",
         ),
         (
             vec![pair("a", &[]), pair("b", &[("product_id", "other_id")])],
             &[("product", None)],
-            "product of group crm/product@1 may be of a or b",
+            "product of feature group crm/product@1 could belong to a or b",
         ),
     ] {
         let error = define_view(&mut shop(), &with_roles(entities, features)).unwrap_err();

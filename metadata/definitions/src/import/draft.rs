@@ -67,21 +67,21 @@ impl Draft {
     /// Notes those of some members that say anything.
     pub(super) fn pass_over(&mut self, of: &str, json: &Json, members: &[&str]) {
         for member in members.iter().filter(|member| is_set(&json[**member])) {
-            self.note(of, format!("{member} is not taken over"));
+            self.note(of, format!("{member} is not imported"));
         }
     }
 
     /// Takes something over, or notes why not.
     pub(super) fn attempt(&mut self, of: &str, take: impl FnOnce(&mut Self, &str) -> Result<(), String>) {
         if let Err(why) = take(self, of) {
-            self.note(of, format!("left out: {why}"));
+            self.note(of, format!("skipped: {why}"));
         }
     }
 
     pub(super) fn name(&mut self, of: &str, name: &str) -> String {
         let fitted = fit(name);
         if fitted != name {
-            self.note(of, format!("{name} is called {fitted}"));
+            self.note(of, format!("{name} is renamed to {fitted}"));
         }
         fitted
     }
@@ -89,7 +89,7 @@ impl Draft {
     pub(super) fn description<'a>(&mut self, of: &str, json: &'a Json) -> &'a str {
         let whole = text(&json["description"]);
         if whole.len() > DESCRIPTION_BYTES_MAX {
-            self.note(of, format!("a description is cut to {DESCRIPTION_BYTES_MAX} bytes"));
+            self.note(of, format!("a description is truncated to {DESCRIPTION_BYTES_MAX} bytes"));
         }
         &whole[..whole.floor_char_boundary(DESCRIPTION_BYTES_MAX)]
     }
@@ -98,7 +98,7 @@ impl Draft {
     pub(super) fn group(&mut self, name: FullName, entity: &str, keys: Keys, mut fields: Json) -> Result<(), String> {
         if self.groups.contains_key(&name) {
             self.contested.insert(name.clone());
-            return Err(format!("another one is called {name}"));
+            return Err(format!("the name {name} is already in use"));
         }
         // Room for a number behind it.
         let entity = free_name(&format!("{:.60}", fit(entity)), |name| {
@@ -117,14 +117,14 @@ impl Draft {
     /// Whole or not at all: a model cannot do with some of its features.
     pub(super) fn view(&mut self, of: &str, name: FullName, picks: &[Pick], mut fields: Json) -> Result<(), String> {
         if self.views.contains_key(&name) {
-            return Err(format!("another one is called {name}"));
+            return Err(format!("the name {name} is already in use"));
         }
         let (mut roles, mut features, mut names) = (Vec::new(), Vec::new(), BTreeSet::new());
         for pick in picks {
             let role = self.role(pick, &mut roles)?;
             let called = free_name(&pick.name, |name| !names.contains(name));
             if called != pick.name {
-                self.note(of, format!("{} of {} is called {called}", pick.name, pick.group));
+                self.note(of, format!("{} of {} is renamed to {called}", pick.name, pick.group));
             }
             let alias = (called != pick.feature).then_some(&called);
             features.push(json!({"group": pick.group.to_string(), "feature": pick.feature, "of": role, "as": alias}));
@@ -143,12 +143,11 @@ impl Draft {
     /// The name of the role by whose key a feature is read, which is added if it is new.
     fn role(&self, pick: &Pick, roles: &mut Vec<Json>) -> Result<Json, String> {
         if self.contested.contains(&pick.group) {
-            return Err(format!("it reads {}, and several groups would be called so", pick.group));
+            return Err(format!("it reads {}, and several feature groups map to that name", pick.group));
         }
         let group = self.groups.get(&pick.group).filter(|group| group.features.contains(&pick.feature));
-        let entity = &group
-            .ok_or_else(|| format!("it reads {} of {}, which is not taken over", pick.feature, pick.group))?
-            .entity;
+        let entity =
+            &group.ok_or_else(|| format!("it reads {} of {}, which is not imported", pick.feature, pick.group))?.entity;
         let renamed = self.entities[entity].0.iter().filter_map(|(key, _)| pick.keys.get_key_value(key));
         let keys = json!(renamed.filter(|(key, given)| key != given).collect::<BTreeMap<_, _>>());
         if let Some(known) = roles.iter().find(|role| role["entity"] == *entity && role["keys"] == keys) {
@@ -167,7 +166,7 @@ impl Draft {
         if self.projects.insert(project.clone(), render(json!({"kind": "project", "name": project}))?).is_none() {
             self.note(
                 &format!("project {project}"),
-                "rows, rights and keys are not taken over; without `access` a new project is open",
+                "rows, permissions and API keys are not imported; without `access` a new project is unrestricted",
             );
         }
         Ok(yaml)

@@ -36,7 +36,7 @@ pub fn take(registries: &[Json], project: Option<&str>) -> Draft {
         }
         for kind in WITHOUT_COUNTERPART {
             specs(kind).for_each(|spec| {
-                draft.note(&format!("{kind} {}", text(&spec["name"])), "left out: Stoa has no counterpart")
+                draft.note(&format!("{kind} {}", text(&spec["name"])), "skipped: Stoa has no equivalent")
             });
         }
     }
@@ -117,7 +117,7 @@ fn about(draft: &mut Draft, of: &str, spec: &Json) -> Json {
             true => tags.push(tag),
             false => draft.note(
                 of,
-                format!("the tag {key} is not taken over: there are up to {TAGS_MAX} of {TAG_BYTES_MAX} bytes"),
+                format!("the tag {key} is not imported: the limit is {TAGS_MAX} tags of {TAG_BYTES_MAX} bytes each"),
             ),
         }
     }

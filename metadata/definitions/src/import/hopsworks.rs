@@ -52,7 +52,7 @@ impl<'a> Export<'a> {
 
     fn name(&self, json: &Json) -> Result<FullName, String> {
         let store = json["featurestoreId"].as_u64().and_then(|id| self.stores.get(&id).copied()).or(self.project);
-        let store = store.ok_or("the export does not name its feature store; give --project")?;
+        let store = store.ok_or("the export does not name its feature store; specify --project")?;
         let version =
             json["version"].as_u64().and_then(|version| version.try_into().ok()).ok_or("it has no version")?;
         Ok(FullName {
@@ -155,7 +155,7 @@ fn joins(view: &Json) -> Result<Vec<Join<'_>>, String> {
         return Err("the export lacks its query or its servingKeys".into());
     }
     if list(&query["joins"]).iter().any(|join| is_set(&join["query"]["joins"])) {
-        return Err("it has joins within joins".into());
+        return Err("it has nested joins".into());
     }
     let all = std::iter::once((query, ""))
         .chain(list(&query["joins"]).iter().map(|join| (&join["query"], text(&join["prefix"]))));
@@ -171,7 +171,7 @@ fn joins(view: &Json) -> Result<Vec<Join<'_>>, String> {
             true => fit(text(either("/joinOn", "join_on"))),
             false => fit(&format!("{}{own}", text(&key["prefix"]))),
         };
-        join.ok_or_else(|| format!("its serving key {own} fits none of its joins"))?.keys.insert(fit(own), given);
+        join.ok_or_else(|| format!("its serving key {own} matches none of its joins"))?.keys.insert(fit(own), given);
     }
     Ok(joins)
 }
@@ -186,7 +186,7 @@ fn join_of<'a>(joins: &'a [Join<'a>], feature: &Json) -> Result<(&'a Join<'a>, S
     let fitting = of_group.iter().filter_map(|join| Some((*join, name.strip_prefix(join.prefix)?)));
     match fitting.filter(|(_, own)| said.is_none_or(|said| said == *own)).collect::<Vec<_>>()[..] {
         [(join, own)] => Ok((join, fit(own))),
-        _ => Err(format!("the export does not tell of which join {name} is")),
+        _ => Err(format!("the export does not specify which join {name} belongs to")),
     }
 }
 
