@@ -15,10 +15,11 @@ use stoa_protocol::message::{
     ANSWER, ApplyRequest, Caller, Empty, KIND_ERROR, Kind, NewestSessionRequest, NodeStatus, VersionAnswer,
     decode_request,
 };
-use stoa_protocol::operations::{Operation, Right, of};
+use stoa_protocol::operations::{ControlKind, DataKind, NodeKind, Operation, Right, Route, of};
 use stoa_protocol::read::{ReadBody, ReadLevel};
 use stoa_protocol::repartition::NewestSessionsRequest;
 use stoa_protocol::row_block::Form;
+use stoa_protocol::tagged::Tagged;
 use stoa_protocol::versions::FIRST_VERSION;
 use stoa_protocol::{ClusterId, ClusterMap, ErrorBody, ErrorCode, MapVersion, NodeId, ROOT_PARTITION};
 use stoa_raft::root::command::Definitions;
@@ -81,7 +82,7 @@ impl ClientRequests {
     /// A place for a request of so many bytes until what is returned is dropped.
     fn take(&self, bytes: usize) -> Result<(Taken<'_>, Taken<'_>), ErrorBody> {
         let (count, sum) = &self.answered;
-        let what = "requests of clients that it answers";
+        let what = "client requests in progress";
         Ok((
             count.take(1).ok_or_else(|| overloaded(&format!("{REQUESTS_MAX} {what}")))?,
             sum.take(bytes as u64).ok_or_else(|| overloaded(&format!("{REQUEST_BYTES_MAX} bytes of {what}")))?,
@@ -95,13 +96,19 @@ impl ClientRequests {
 
     /// A place for one that waits for the catalog.
     pub(crate) fn take_behind(&self) -> Result<Taken<'_>, ErrorBody> {
-        let full = || overloaded(&format!("{BEHIND_MAX} requests of clients that wait for its copy of the catalog"));
+        let full = || overloaded(&format!("{BEHIND_MAX} client requests waiting for a catalog update"));
         self.behind.take(1).ok_or_else(full)
     }
 }
 
+/// Decodes a control request, ignoring tagged fields that its type does not read.
+fn decode_control<O: Operation>(body: &[u8]) -> Result<(Caller, O::Request), ErrorBody> {
+    let (caller, tagged) = decode_request::<Tagged<O::Request>>(body)?;
+    Ok((caller, tagged.message))
+}
+
 fn overloaded(what: &str) -> ErrorBody {
-    let message = format!("this node has {what}, which is as much as it takes at once; pause and ask again");
+    let message = format!("this node has reached its limit of {what}; retry later");
     ErrorBody { retry_after_ms: OVERLOADED_PAUSE_MS, ..ErrorBody::new(ErrorCode::Overloaded, message) }
 }
 
@@ -136,7 +143,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         match answer {
             Ok(answer) if answer.len() + FRAME_HEADER_BYTES > FRAME_BYTES_MAX => {
                 let message =
-                    format!("the answer of {} bytes is over the limit of a frame; ask for less", answer.len());
+                    format!("the response of {} bytes exceeds the frame size limit; request less data", answer.len());
                 self.error_frame(header.request_id, ErrorBody::new(ErrorCode::TooLarge, message))
             }
             Ok(answer) => self.frame(header.kind | ANSWER, header.request_id, answer),
@@ -202,7 +209,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let first_contact = header.cluster == ClusterId(0) && matches!(kind, Kind::Map | Kind::Ping);
         if header.cluster != self.options.cluster && !first_contact {
             let message =
-                format!("the request is for cluster {}, and this is {}", header.cluster, self.options.cluster);
+                format!("the request is for cluster {}, but this is cluster {}", header.cluster, self.options.cluster);
             return Err(ErrorBody::new(ErrorCode::WrongCluster, message));
         }
         let limit = Duration::from_micros(header.remaining_us);
@@ -216,7 +223,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             let may_be_large = matches!(kind, Kind::Plan | Kind::Definitions);
             if body.len() > CATALOG_REQUEST_BYTES_MAX && !may_be_large {
                 let message = format!(
-                    "a request of {} bytes; one for the catalog has up to {CATALOG_REQUEST_BYTES_MAX}",
+                    "the request has {} bytes; the limit for catalog requests is {CATALOG_REQUEST_BYTES_MAX}",
                     body.len()
                 );
                 return Err(ErrorBody::new(ErrorCode::TooLarge, message));
@@ -227,21 +234,24 @@ impl<D: Disk, T: Transport> Node<D, T> {
             self.wait_version(header.map_version, (limit / 4 * 3).min(BEHIND_LIMIT)).await?;
         }
         let _place = counted.then(|| self.requests.take(body.len())).transpose()?;
-        match kind.right() {
-            Right::BeNode => {
+        match kind.route() {
+            Route::Node(kind) => {
                 let PeerIdentity::Node(id) = from else {
                     return Err(ErrorBody::new(
                         ErrorCode::Forbidden,
-                        format!("{kind:?} is for nodes of the cluster alone"),
+                        format!("{kind:?} requests are accepted only from cluster nodes"),
                     ));
                 };
                 Box::pin(self.answer_node(*id, kind, body, limit)).await.map(|body| body[..].into())
             }
-            Right::Read if kind == Kind::Read => self.answer_read(from, &body, limit).await,
-            Right::Read if kind == Kind::Changes => Box::pin(self.answer_changes(from, &body, limit)).await,
-            Right::Write if kind == Kind::Write => self.answer_write(from, header, &body).await,
+            Route::Data(DataKind::Read) => self.answer_read(from, &body, limit).await,
+            Route::Data(DataKind::Changes) => Box::pin(self.answer_changes(from, &body, limit)).await,
+            Route::Data(DataKind::Write) => self.answer_write(from, header, &body).await,
+            Route::Data(DataKind::Traced) => {
+                Err(ErrorBody::new(ErrorCode::Forbidden, "traced requests cannot be nested"))
+            }
             // Boxed: every write would have room for the largest of them.
-            _ => Box::pin(self.answer_client(from, header, kind, body)).await,
+            Route::Control(kind) => Box::pin(self.answer_client(from, header, kind, body)).await,
         }
     }
 
@@ -254,7 +264,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             Ok(Ok(_)) => Ok(()),
             _ => {
                 let message = format!(
-                    "node {} has version {} of the catalog, and the caller has heard of {version}",
+                    "node {} has catalog version {}, but the client has already seen {version}",
                     self.info.id,
                     self.map_version()
                 );
@@ -263,26 +273,26 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
     }
 
-    async fn answer_node(&self, from: u64, kind: Kind, body: Bytes, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
+    async fn answer_node(&self, from: u64, kind: NodeKind, body: Bytes, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
         macro_rules! asked {
             ($kind:ident) => {
-                decode_request::<<of::$kind as Operation>::Request>(&body)?.1
+                decode_control::<of::$kind>(&body)?.1
             };
         }
         match kind {
-            Kind::Raft => self.answer_raft(from, body).await,
-            Kind::Bundle => {
+            NodeKind::Raft => self.answer_raft(from, body).await,
+            NodeKind::Bundle => {
                 let one = |call| async move { self.answer_raft(from, call).await.unwrap_or_default() };
                 Ok(answer_bundle(&body, limit, one).await?)
             }
-            Kind::Claim => {
+            NodeKind::Claim => {
                 self.grant_claim(NodeId(from), &asked!(Claim)).await;
                 Ok(Vec::new())
             }
-            Kind::Pulse => self.answer_pulse(NodeId(from), &asked!(Pulse)).map(|answer| answer.to_bytes()),
-            Kind::Join | Kind::JoinPool => {
+            NodeKind::Pulse => self.answer_pulse(NodeId(from), &asked!(Pulse)).map(|answer| answer.to_bytes()),
+            NodeKind::Join | NodeKind::JoinPool => {
                 let (request, pool) = match kind {
-                    Kind::Join => (asked!(Join), None),
+                    NodeKind::Join => (asked!(Join), None),
                     _ => {
                         let (request, pool) = asked!(JoinPool);
                         (request, Some(pool))
@@ -294,22 +304,22 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 }
                 self.take_join(&request, pool, limit).await.map(|bytes| bytes.to_vec())
             }
-            Kind::Watch => Ok(self.watch_state(asked!(Watch), limit).await.to_vec()),
-            Kind::Follow => Ok(self.tell_state(asked!(Follow), limit).await.to_vec()),
-            Kind::Barrier => {
+            NodeKind::Watch => Ok(self.watch_state(asked!(Watch), limit).await.to_vec()),
+            NodeKind::Follow => Ok(self.tell_state(asked!(Follow), limit).await.to_vec()),
+            NodeKind::Barrier => {
                 let request = asked!(Barrier);
                 self.check_known(request.by)?;
                 Ok(self.barriers(&request, limit).await.to_bytes())
             }
-            Kind::Move => self.take_report(&asked!(Move)).await.map(|bytes| bytes.to_vec()),
-            Kind::Transfer => self.take_transfer(asked!(Transfer), limit).await.map(|answer| answer.to_bytes()),
-            Kind::ReportRepartition => self.take_repartition_report(asked!(ReportRepartition)).await,
-            Kind::Witness => Ok(self.bear_witness(NodeId(from), &asked!(Witness)).to_bytes()),
-            Kind::Clock => {
+            NodeKind::Move => self.take_report(&asked!(Move)).await.map(|bytes| bytes.to_vec()),
+            NodeKind::Transfer => self.take_transfer(asked!(Transfer), limit).await.map(|answer| answer.to_bytes()),
+            NodeKind::ReportRepartition => self.take_repartition_report(asked!(ReportRepartition)).await,
+            NodeKind::Witness => Ok(self.bear_witness(NodeId(from), &asked!(Witness)).to_bytes()),
+            NodeKind::Clock => {
                 let Empty = asked!(Clock);
                 Ok(self.tell_clock().to_bytes())
             }
-            Kind::Spare => {
+            NodeKind::Spare => {
                 let request = asked!(Spare);
                 let Some(hosted) = self.hosted(request.partition) else {
                     let message = format!("node {} has no replica of partition {}", self.info.id, request.partition);
@@ -317,8 +327,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 };
                 hosted.replica.can_spare(request.replica, limit).await.map(|()| Vec::new())
             }
-            Kind::Hello => self.hello(&asked!(Hello)).map(|answer| answer.to_bytes()),
-            _ => Err(ErrorBody::new(ErrorCode::BadRequest, format!("{kind:?} is not a question of nodes"))),
+            NodeKind::Hello => self.hello(&asked!(Hello)).map(|answer| answer.to_bytes()),
         }
     }
 
@@ -327,17 +336,17 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let call: RaftCall = open_message(&message)?;
         let back = stoa_raft::Envelope { to: envelope.from, from: envelope.to, partition: envelope.partition };
         let refused = |why: String| {
-            tracing::debug!(from, partition = envelope.partition.0, why, "a Raft message was refused");
+            tracing::debug!(from, partition = envelope.partition.0, why, "a Raft message was rejected");
             Ok(seal(&back, &RaftAnswer::Refused(why)))
         };
         if !self.is_vouched_by(NodeId(from)) {
-            return refused(format!("node {from} has not vouched for the data directory of node {} yet", self.info.id));
+            return refused(format!("node {from} has not verified the data directory of node {} yet", self.info.id));
         }
         // A message for another life of this replica must change nothing here.
         let answer = if envelope.partition == ROOT_PARTITION {
             match self.root_replica() {
                 Some(root) if root.id() == envelope.to => root.handle(call).await,
-                _ => return refused(format!("node {} has no root replica {}", self.info.id, envelope.to)),
+                _ => return refused(format!("node {} has no metadata replica {}", self.info.id, envelope.to)),
             }
         } else {
             match self.hosted(envelope.partition) {
@@ -348,7 +357,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                     }
                     answer
                 }
-                _ => return refused(format!("node {} has no replica {} of it", self.info.id, envelope.to)),
+                _ => return refused(format!("node {} has no replica {} of this partition", self.info.id, envelope.to)),
             }
         };
         Ok(seal(&back, &answer))
@@ -386,7 +395,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self: &Arc<Self>,
         from: &PeerIdentity,
         header: &FrameHeader,
-        kind: Kind,
+        kind: ControlKind,
         body: Bytes,
     ) -> Result<FramedBody, ErrorBody> {
         let limit = Duration::from_micros(header.remaining_us);
@@ -399,78 +408,78 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }};
             // With the project that the caller names.
             ($kind:ident, for) => {{
-                let (caller, request) = decode_request::<<of::$kind as Operation>::Request>(&body)?;
+                let (caller, request) = decode_control::<of::$kind>(&body)?;
                 let who = self.gate.who(from, &caller, catalog)?;
-                if kind.right() == Right::Operate {
+                if of::$kind::KIND.right() == Right::Operate {
                     catalog.may_operate(&who)?;
                 }
                 (caller.project, who, request)
             }};
         }
         let answer = match kind {
-            Kind::Ping => Ok(Vec::new()),
-            Kind::Map => {
+            ControlKind::Ping => Ok(Vec::new()),
+            ControlKind::Map => {
                 let (_, Empty) = asked!(Map);
                 self.formed_map(&state).map(Wire::to_bytes)
             }
-            Kind::View => {
+            ControlKind::View => {
                 let (who, request) = asked!(View);
                 catalog.open_view(&who, &request).map(|answer| answer.to_bytes())
             }
-            Kind::Group => {
+            ControlKind::Group => {
                 let (who, request) = asked!(Group);
                 catalog.open_group(&who, &request).map(|group| group.to_bytes())
             }
-            Kind::List => {
+            ControlKind::List => {
                 let (who, request) = asked!(List);
                 Ok(list(&state, &request, &who).to_bytes())
             }
-            Kind::Definitions => {
+            ControlKind::Definitions => {
                 let (who, request) = asked!(Definitions);
                 self.definitions(&request, &who).await.map(|answer| answer.to_bytes())
             }
-            Kind::Plan => {
+            ControlKind::Plan => {
                 let (who, request) = asked!(Plan);
                 catalog.may_change(&who, &request.definitions, &request.gone)?;
                 self.plan(request, limit).await.map(|answer| answer.to_bytes())
             }
-            Kind::Search => {
+            ControlKind::Search => {
                 let (who, request) = asked!(Search);
                 self.search(request, who, limit).await.map(|answer| answer.to_bytes())
             }
-            Kind::Lineage => {
+            ControlKind::Lineage => {
                 let (who, request) = asked!(Lineage);
                 catalog.lineage(&request, &who).map(|answer| answer.to_bytes())
             }
-            Kind::Facts => {
+            ControlKind::Facts => {
                 let (who, request) = asked!(Facts);
                 self.facts(&request, &who, &state).await.map(|answer| answer.to_bytes())
             }
-            Kind::Examples => {
+            ControlKind::Examples => {
                 let (who, request) = asked!(Examples);
                 self.examples(request.group, &who, &state).map(|keys| keys.to_bytes())
             }
-            Kind::Register => Box::pin(self.register(asked!(Register), limit)).await,
-            Kind::Followers => self.tell_followers(asked!(Followers)),
-            Kind::Release => self.release(asked!(Release)),
-            Kind::Repartition => Box::pin(self.repartition(asked!(Repartition), limit)).await,
-            Kind::Repartitions => {
+            ControlKind::Register => Box::pin(self.register(asked!(Register), limit)).await,
+            ControlKind::Followers => self.tell_followers(asked!(Followers)),
+            ControlKind::Release => self.release(asked!(Release)),
+            ControlKind::Repartition => Box::pin(self.repartition(asked!(Repartition), limit)).await,
+            ControlKind::Repartitions => {
                 let (_, Empty) = asked!(Repartitions);
                 Ok(self.tell_repartitions())
             }
-            Kind::Traffic => {
+            ControlKind::Traffic => {
                 let (_, Empty) = asked!(Traffic);
                 Ok(self.metrics.traffic().to_bytes())
             }
-            Kind::Keys => {
+            ControlKind::Keys => {
                 let (who, request) = asked!(Keys);
                 self.keys(request, &who, limit).await
             }
-            Kind::Open => {
+            ControlKind::Open => {
                 let (who, Empty) = asked!(Open);
                 Ok(self.tell_open(&who, &state).to_bytes())
             }
-            Kind::Change => {
+            ControlKind::Change => {
                 let (who, request) = asked!(Change);
                 catalog.may_change(&who, &request.definitions, &request.gone)?;
                 check_json_defaults(&request.definitions)?;
@@ -484,27 +493,27 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 self.audit_outcome(&who, number, &done).await;
                 done
             }
-            Kind::Fates => {
+            ControlKind::Fates => {
                 let (project, who, request) = asked!(Fates, for);
                 catalog.may_read(&who, request.group, &[])?;
                 let _charged = self.gate.charge(catalog, &who, &project, request.keys.len(), body.len())?;
                 self.fates(&request, limit).await.map(|answer| answer.to_bytes())
             }
             // Numbers that writers have drawn themselves, and how far they have come: nothing of any row.
-            Kind::Session => {
+            ControlKind::Session => {
                 let (_, request) = asked!(Session);
                 self.session(request, limit).await.map(|answer| answer.to_bytes())
             }
-            Kind::NewestSession => {
+            ControlKind::NewestSession => {
                 let (_, NewestSessionRequest { partition, upper_half }) = asked!(NewestSession);
                 let request = NewestSessionsRequest { partition, upper_halves: vec![upper_half] };
                 self.newest_session(request, limit).await.map(|answer| answer.to_bytes())
             }
-            Kind::NewestSessions => {
+            ControlKind::NewestSessions => {
                 let (_, request) = asked!(NewestSessions);
                 self.newest_session(request, limit).await.map(|answer| answer.to_bytes())
             }
-            Kind::Apply => {
+            ControlKind::Apply => {
                 let (who, request) = asked!(Apply);
                 catalog.may_change(&who, &request.definitions, &[])?;
                 let changes = differences(catalog, &request.definitions, &[]);
@@ -516,7 +525,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 self.audit_outcome(&who, number, &done).await;
                 done
             }
-            Kind::Drop => {
+            ControlKind::Drop => {
                 let (who, request) = asked!(Drop);
                 catalog.may_drop(&who, &request)?;
                 let gone = catalog.ids_of(&request);
@@ -529,11 +538,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 self.audit_outcome(&who, number, &done).await;
                 done
             }
-            Kind::Status => {
+            ControlKind::Status => {
                 let (_, Empty) = asked!(Status);
                 Ok(self.status().to_bytes())
             }
-            Kind::Memory => {
+            ControlKind::Memory => {
                 let (who, Empty) = asked!(Memory);
                 let mut memory = self.memory();
                 for group in &mut memory.groups {
@@ -544,15 +553,15 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 }
                 Ok(memory.to_bytes())
             }
-            Kind::Room => {
+            ControlKind::Room => {
                 let (_, Empty) = asked!(Room);
                 Ok(self.room().to_bytes())
             }
-            Kind::Version => {
+            ControlKind::Version => {
                 let (_, Empty) = asked!(Version);
                 self.newest_version(limit).await.map(|answer| answer.to_bytes())
             }
-            Kind::Placement => {
+            ControlKind::Placement => {
                 let (who, request) = asked!(Placement);
                 let asked = serde_json::json!({"asked": format!("{request:?}")});
                 let number = self.audit(&who, "placement", asked).await?;
@@ -560,11 +569,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 self.audit_outcome(&who, number, &done).await;
                 done.map(|bytes| bytes.to_vec())
             }
-            Kind::Audit => {
+            ControlKind::Audit => {
                 let (_, request) = asked!(Audit);
                 self.tell_audit(&request).await.map(|answer| answer.to_bytes())
             }
-            Kind::Digest => {
+            ControlKind::Digest => {
                 let (_, request) = asked!(Digest);
                 let hosted = self.hosted(request.partition).ok_or_else(|| {
                     let message = format!("node {} has no replica of partition {}", self.info.id, request.partition);
@@ -572,7 +581,6 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 });
                 hosted.map(|hosted| hosted.view.digest().to_bytes())
             }
-            _ => Err(ErrorBody::new(ErrorCode::Forbidden, format!("{kind:?} is for nodes of the cluster alone"))),
         };
         answer.map(|body| body[..].into())
     }
@@ -582,12 +590,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if !state.map.sets.is_empty() {
             return Ok(&state.map);
         }
-        let mut message =
-            "the cluster has not been formed yet: its first members have not all met, or fewer nodes have \
-                           joined than bootstrap.nodes says"
-                .to_owned();
+        let mut message = "the cluster has not been formed yet: not all initial members are connected, or fewer than \
+             bootstrap.nodes nodes have joined"
+            .to_owned();
         if let Some(trouble) = self.neighbours.trouble() {
-            message += &format!("; and {trouble}");
+            message += &format!("; {trouble}");
         }
         Err(ErrorBody { retry_after_ms: 100, ..ErrorBody::new(ErrorCode::NotFormed, message) })
     }
@@ -622,7 +629,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Whoever has heard of it is told of nothing older ([`Node::wait_version`]).
     async fn newest_version(&self, limit: Duration) -> Result<VersionAnswer, ErrorBody> {
         let Some(root) = self.root_replica() else {
-            let message = format!("node {} has no replica of the root group", self.info.id);
+            let message = format!("node {} has no metadata replica", self.info.id);
             return Err(self.hint_root(ErrorBody::new(ErrorCode::NotLeader, message)));
         };
         let index = root.barrier(limit).await.map_err(|error| self.hint_root(error))?;
@@ -654,15 +661,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
             let unheard = hosted.replica.quorum_acked().map(|at| self.env.context.clock.boot().since(at));
             if let Some(unheard) = unheard.filter(|unheard| status.trouble.is_empty() && *unheard > self.alone_max()) {
                 status.trouble = format!(
-                    "leads, and has heard from no quorum for {} s; it takes no writes, and what it serves may be that old",
+                    "is the leader but has had no quorum for {} s; writes are rejected and reads may be that stale",
                     unheard.as_secs()
                 );
             }
             if status.trouble.is_empty() && alone > self.alone_max() {
-                status.trouble = format!(
-                    "has heard from no leader for {} s; it serves reads, and what it serves may be that old",
-                    alone.as_secs()
-                );
+                status.trouble =
+                    format!("has had no leader for {} s; reads are served but may be that stale", alone.as_secs());
             }
             replicas.push(status);
         }
@@ -717,10 +722,10 @@ mod tests {
         drop(large);
         let all: Vec<_> = (0..REQUESTS_MAX).map(|_| requests.take(1).unwrap()).collect();
         let refused = requests.take(0).unwrap_err();
-        assert!(refused.message.contains("16384 requests"), "{refused}");
+        assert!(refused.message.contains("16384 client requests"), "{refused}");
         let behind: Vec<_> = (0..BEHIND_MAX).map(|_| requests.take_behind().unwrap()).collect();
         let refused = requests.take_behind().unwrap_err();
-        assert!(refused.message.contains("1024 requests of clients that wait"), "{refused}");
+        assert!(refused.message.contains("1024 client requests waiting"), "{refused}");
         drop((all, behind));
         requests.take(1).unwrap();
         assert!(bounds.table().iter().all(|bounded| bounded.high == bounded.bound), "{:?}", bounds.table());

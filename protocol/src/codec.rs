@@ -16,13 +16,13 @@ pub enum DecodeError {
         missing: usize,
     },
     /// Bytes were left over after the last field.
-    #[error("{left} bytes are left over after the end")]
+    #[error("{left} unexpected trailing bytes")]
     Trailing {
         /// How many bytes.
         left: usize,
     },
     /// A field has a value that it may not have.
-    #[error("{field} is {value}, and may be {allowed}")]
+    #[error("{field} is {value}; expected {allowed}")]
     Invalid {
         /// What was being read.
         field: &'static str,
@@ -149,7 +149,7 @@ impl Wire for bool {
         match u8::get(input)? {
             0 => Ok(false),
             1 => Ok(true),
-            other => Err(DecodeError::invalid("a truth value", other, "0 or 1")),
+            other => Err(DecodeError::invalid("a boolean", other, "0 or 1")),
         }
     }
 }
@@ -280,7 +280,7 @@ pub fn check_name(what: &'static str, name: &str) -> Result<(), DecodeError> {
     if fits {
         return Ok(());
     }
-    let allowed = format!("1 to {NAME_BYTES_MAX} of a-z, 0-9 and _, a letter first");
+    let allowed = format!("1 to {NAME_BYTES_MAX} characters (a-z, 0-9 and _), starting with a letter");
     Err(DecodeError::invalid(what, format!("{name:?}"), allowed))
 }
 
@@ -289,7 +289,7 @@ pub fn check_column_name(what: &'static str, name: &str) -> Result<(), DecodeErr
     if !name.trim().is_empty() && name.len() <= COLUMN_NAME_BYTES_MAX {
         return Ok(());
     }
-    Err(DecodeError::invalid(what, format!("{name:?}"), format!("any text of 1 to {COLUMN_NAME_BYTES_MAX} bytes")))
+    Err(DecodeError::invalid(what, format!("{name:?}"), format!("a string of 1 to {COLUMN_NAME_BYTES_MAX} bytes")))
 }
 
 /// Implements [`Wire`] for a structure, field by field in the order given.

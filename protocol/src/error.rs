@@ -21,11 +21,11 @@ pub enum ErrorClass {
 }
 
 macro_rules! codes {
-    ($($(#[$doc:meta])* $name:ident = $number:literal),* $(,)?) => {
+    ($(#[doc = $doc:literal] $name:ident = $number:literal),* $(,)?) => {
         /// What went wrong. The thousands are the class: 1 retry, 2 redirect, 3 reject, 4 stop.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         pub enum ErrorCode {
-            $($(#[$doc])* $name,)*
+            $(#[doc = $doc] $name,)*
             /// A code of a newer version.
             Unknown(u16),
         }
@@ -39,6 +39,11 @@ macro_rules! codes {
                 match self { $(Self::$name => $number,)* Self::Unknown(number) => number }
             }
 
+            /// What the code means, as printed in the error reference.
+            pub fn description(self) -> &'static str {
+                match self { $(Self::$name => $doc.trim(),)* Self::Unknown(_) => "A code from a newer release." }
+            }
+
             /// The code of a number.
             pub fn from_number(number: u16) -> Self {
                 match number { $($number => Self::$name,)* other => Self::Unknown(other) }
@@ -48,73 +53,73 @@ macro_rules! codes {
 }
 
 codes! {
-    /// The node is busy; pause as long as the answer says.
+    /// The node is busy. Retry after the delay given in the response.
     Overloaded = 1001,
-    /// The time that the caller gave is used up.
+    /// The request's deadline has passed.
     DeadlineExceeded = 1002,
-    /// The partition has no leader, or it cannot reach a quorum, at the moment.
+    /// The partition has no leader, or its leader cannot reach a quorum.
     NoQuorum = 1003,
-    /// The replica has not replayed its log yet, or has not caught up since its start.
+    /// The replica, or the node's copy of the catalog, has not caught up yet.
     NotReady = 1004,
-    /// The partition has not learnt this group or schema version yet.
+    /// The partition has not received this feature group or schema version yet.
     SchemaNotReady = 1005,
-    /// The log's disk is full; reads go on.
+    /// The write-ahead log or its disk is full. Reads still work.
     DiskFull = 1006,
-    /// The outcome of a write is not known: it may have happened or may yet happen.
+    /// The write may have been applied, or may be applied later.
     OutcomeUnknown = 1007,
-    /// The replica has not applied the position asked for within the time given.
+    /// The replica did not reach the requested position before the deadline.
     NotCaughtUp = 1008,
-    /// The cluster has not been formed yet: its root group has no leader or no partitions.
+    /// The cluster is still bootstrapping: it has no metadata leader or no partitions.
     NotFormed = 1009,
-    /// A node with a replica has used up its memory; reads and deletes go on.
+    /// A node that holds a replica has reached its memory limit. Reads and deletes still work.
     MemoryFull = 1010,
-    /// The caller's project has used what it may of this node; pause as long as the answer says.
+    /// The project has used its quota on this node. Retry after the delay given in the response.
     QuotaExceeded = 1011,
-    /// This node does not lead the partition.
+    /// This node is not the partition's leader.
     NotLeader = 2001,
-    /// This node has no replica of the partition: the caller's map is old.
+    /// This node has no replica of the partition, or a key belongs to another one. Refresh the partition map.
     NotHere = 2002,
-    /// The replica is, or may be, further behind than the read allows; another one may not be.
+    /// The replica may be staler than the read allows. Another replica may be fresher.
     Stale = 2003,
-    /// The partition is split or merged: its keys go to others, which a newer map has, or soon will.
+    /// The partition is being split or merged. A newer partition map routes its keys elsewhere.
     Sealed = 2004,
-    /// The request is not of the form it should have.
+    /// The request is malformed or of an unknown kind.
     BadRequest = 3001,
-    /// The request is of another cluster.
+    /// The request is addressed to another cluster.
     WrongCluster = 3002,
-    /// The protocol version is not spoken here.
+    /// The protocol version or cluster version is not supported.
     WrongVersion = 3003,
-    /// There is no such project, entity, group, feature, view, key column, node, partition, replica or move.
+    /// The project, entity, feature group, feature, view, key column, node, partition, replica or move is unknown.
     NotFound = 3004,
-    /// A key is of the wrong type, empty or too long.
+    /// An entity key has the wrong type, is empty or is too long.
     BadKey = 3005,
-    /// A value is not of its feature's type.
+    /// A value does not fit its feature's type or quantization.
     BadValue = 3006,
-    /// More than a limit allows.
+    /// The request exceeds a limit.
     TooLarge = 3007,
-    /// The batch names another schema version than the partition's.
+    /// The batch matches none of the partition's schema versions.
     SchemaMismatch = 3008,
-    /// An event time lies too far in the future.
+    /// An event time is too far in the future.
     EventInFuture = 3009,
-    /// The caller has not the right.
+    /// The caller's credentials are invalid or lack the required permission.
     Forbidden = 3010,
-    /// A definition contradicts one that exists.
+    /// The change conflicts with an existing definition or with the cluster's state.
     Conflict = 3011,
-    /// A batch of a writer session comes out of order.
+    /// A batch of a writer session arrived out of order.
     SessionGap = 3012,
-    /// The node's identity is not the one the cluster knows.
+    /// The node's data directory is not the one registered with the cluster.
     WrongIdentity = 3013,
-    /// A batch of a writer session has the number of another one that was applied.
+    /// The writer session has already applied a different batch with this sequence number.
     SessionConflict = 3014,
-    /// A replica can be replaced by one in its own zone alone: a voter in each of three zones.
+    /// A replica can only be replaced within its zone.
     WrongZone = 3015,
-    /// A replica of the partition is being replaced, or a partition of its set split or merged; one at a time.
+    /// A conflicting replica move, rebuild, split or merge is in progress.
     MoveUnderWay = 3016,
-    /// The replica halted after a fault that must not be passed over.
+    /// The replica halted after an unrecoverable error.
     Halted = 4001,
-    /// The node's log has failed; the node must be restarted.
+    /// The node's write-ahead log has failed. Restart the node.
     LogFailed = 4002,
-    /// The replica is out on this node: it did not start, or it halted before the request came, which was not carried out.
+    /// The replica failed to start or had already halted. The request was not executed.
     ReplicaOut = 4003,
 }
 

@@ -44,6 +44,7 @@ pub mod repartition;
 pub mod row_block;
 pub mod search;
 pub mod storage;
+pub mod tagged;
 pub mod text;
 pub mod traffic;
 pub mod types;

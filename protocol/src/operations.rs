@@ -83,7 +83,29 @@ impl Wire for Encoded {
 }
 
 macro_rules! operations {
-    ($($(#[$doc:meta])* $name:ident = $number:literal, $request:ty => $answer:ty, $right:ident, $repeat:ident;)*) => {
+    ($($(#[$about:meta])* $route:ident($kinds:ident) {
+        $($(#[$doc:meta])* $name:ident = $number:literal, $request:ty => $answer:ty, $right:ident, $repeat:ident;)*
+    })*) => {
+        operations!(@kinds $($($(#[$doc])* $name = $number, $request => $answer, $right, $repeat;)*)*);
+
+        /// Which dispatcher handles a request. Each matches its own enum exhaustively, so a missing handler is a
+        /// compile error.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub enum Route {
+            $($(#[$about])* $route($kinds),)*
+        }
+
+        $($(#[$about])* #[derive(Debug, Clone, Copy, PartialEq, Eq)] pub enum $kinds { $($(#[$doc])* $name,)* })*
+
+        impl Kind {
+            /// The dispatcher for this kind.
+            #[inline]
+            pub fn route(self) -> Route {
+                match self { $($(Self::$name => Route::$route($kinds::$name),)*)* }
+            }
+        }
+    };
+    (@kinds $($(#[$doc:meta])* $name:ident = $number:literal, $request:ty => $answer:ty, $right:ident, $repeat:ident;)*) => {
         /// The kinds of requests.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[repr(u16)]
@@ -126,118 +148,127 @@ macro_rules! operations {
 }
 
 operations! {
-    /// Asks for a sign of life; empty body both ways.
-    Ping = 1, Empty => Empty, Nothing, Freely;
-    /// Asks for the cluster map. Empty body, [`ClusterMap`](crate::map::ClusterMap) back.
-    Map = 2, Empty => ClusterMap, Nothing, Freely;
-    /// Asks for a view and the groups it reads: [`ViewRequest`], [`ViewAnswer`].
-    View = 3, ViewRequest => ViewAnswer, Find, Freely;
-    /// Asks for a group: [`GroupRequest`], [`FeatureGroup`] back.
-    Group = 4, GroupRequest => FeatureGroup, Find, Freely;
-    /// A row batch: [`WriteRequest`], [`WriteAnswer`].
-    Write = 6, WriteRequest => WriteAnswer, Write, InSession;
-    /// What a writer session has had acknowledged: [`SessionRequest`], [`SessionAnswer`].
-    Session = 7, SessionRequest => SessionAnswer, Write, Freely;
-    /// Definitions for the catalog: [`ApplyRequest`], [`ApplyAnswer`].
-    Apply = 8, ApplyRequest => ApplyAnswer, Define, Freely;
-    /// What a node knows of itself. Empty body, [`NodeStatus`] back.
-    Status = 9, Empty => NodeStatus, Look, Freely;
-    /// The logical digests of a replica: [`DigestRequest`], [`DigestAnswer`].
-    Digest = 10, DigestRequest => DigestAnswer, Look, Freely;
-    /// A change of where replicas lie: [`PlacementRequest`], [`PlacementAnswer`].
-    Placement = 11, PlacementRequest => PlacementAnswer, Operate, Freely;
-    /// A multi-get: [`ReadRequest`](crate::read::ReadRequest), answered by the bytes of [`crate::row_block`]. (5 was one
-    /// whose answer had columns for each section.)
-    Read = 12, ReadRequest => Encoded, Read, Freely;
-    /// What a node's memory is used for, by group. Empty body, [`NodeMemory`] back.
-    Memory = 13, Empty => NodeMemory, Look, Freely;
-    /// Asks the leader of the root group which version of map and catalog has all that was taken before the question. Empty
-    /// body, [`VersionAnswer`] back.
-    Version = 14, Empty => VersionAnswer, Nothing, Freely;
-    /// What the catalog has, a line for each item: [`ListRequest`](crate::listing::ListRequest),
-    /// [`ListAnswer`](crate::listing::ListAnswer).
-    List = 15, ListRequest => ListAnswer, Find, Freely;
-    /// The newest of the writer sessions whose numbers begin alike, as those of all runs of one load do:
-    /// [`NewestSessionRequest`], [`NewestSessionAnswer`].
-    NewestSession = 16, NewestSessionRequest => NewestSessionAnswer, Write, Freely;
-    /// What became of keys: [`FatesRequest`](crate::fate::FatesRequest), [`FatesAnswer`](crate::fate::FatesAnswer).
-    Fates = 17, FatesRequest => FatesAnswer, Read, Freely;
-    /// Something leaves the catalog: [`DropRequest`](crate::drops::DropRequest), [`DropAnswer`](crate::drops::DropAnswer).
-    Drop = 18, DropRequest => DropAnswer, Define, Freely;
-    /// How full a node's memory is. Empty body, [`RoomAnswer`] back.
-    Room = 19, Empty => RoomAnswer, Look, Freely;
-    /// Definitions, as they were given.
-    Definitions = 20, DefinitionsRequest => DefinitionsAnswer, Find, Freely;
-    /// Changes several definitions at once, if they are as the asker has seen them.
-    Change = 21, ChangeRequest => ChangeAnswer, Define, Freely;
-    /// What a change would do; nothing changes.
-    Plan = 22, ChangeRequest => ChangeAnswer, Find, Freely;
-    /// Searches the catalog.
-    Search = 23, SearchRequest => SearchAnswer, Find, Freely;
-    /// What something is made of, and what is made of it.
-    Lineage = 24, LineageRequest => LineageAnswer, Find, Freely;
-    /// Lists, adds and ends the keys of projects.
-    Keys = 25, KeysRequest => KeysAnswer, Define, Freely;
-    /// Which projects are open to everybody.
-    Open = 26, Empty => OpenAnswer, Look, Freely;
-    /// Who changed what at a node, and who was refused.
-    Audit = 27, AuditRequest => AuditAnswer, Operate, Freely;
-    /// The rows of a group, and who reads a group or a view.
-    Facts = 28, FactsRequest => FactsAnswer, Find, Freely;
-    /// What a node has answered in the last hour.
-    Traffic = 29, Empty => TrafficAnswer, Look, Freely;
-    /// Some keys that have rows in a group.
-    Examples = 30, ExamplesRequest => KeyBlock, Read, Freely;
-    /// Another request behind a [`TraceHead`](crate::traffic::TraceHead); its right, answer and repetition are those of the other.
-    Traced = 31, Encoded => Encoded, Nothing, InSession;
-    /// The batches of a group that a node's replicas have applied after some indices.
-    Changes = 64, ChangesRequest => ChangesAnswer, Read, Freely;
-    /// Registers a follower of changes, or removes it.
-    Register = 65, RegisterRequest => FollowersAnswer, Read, Freely;
-    /// The registered followers of a group.
-    Followers = 66, FeatureGroupId => FollowersAnswer, Find, Freely;
-    /// What a follower will not ask for again.
-    Release = 67, ReleaseRequest => Empty, Read, Freely;
-    /// Begins a split or merge, which is answered, or gives one up.
-    Repartition = 68, RepartitionRequest => RepartitionsAnswer, Operate, Freely;
-    /// The splits and merges that are under way, and the last that are done.
-    Repartitions = 69, Empty => RepartitionsAnswer, Find, Freely;
-    /// As [`Kind::NewestSession`], of several beginnings.
-    NewestSessions = 70, NewestSessionsRequest => NewestSessionAnswer, Write, Freely;
-    /// Node to node: a Raft message; its body is the raft crate's.
-    Raft = 32, Encoded => Encoded, BeNode, Freely;
-    /// Node to node: joins the cluster: [`JoinRequest`], [`ClusterMap`](crate::map::ClusterMap) back.
-    Join = 33, JoinRequest => ClusterMap, BeNode, Freely;
-    /// Node to node: the root group's state if it is newer than the version given; its body is the raft crate's.
-    Watch = 34, WatchRequest => Encoded, BeNode, Freely;
-    /// Node to node: the commit index of a partition, confirmed by a quorum: [`BarrierRequest`], [`BarrierAnswer`].
-    Barrier = 35, BarrierRequest => BarrierAnswer, BeNode, Freely;
-    /// Node to node: who are you, and do you know of a formed cluster: [`HelloRequest`], [`HelloAnswer`].
-    Hello = 36, HelloRequest => HelloAnswer, BeNode, Freely;
-    /// Node to node: how far a move has come, for the root group: [`MoveReport`], empty body back.
-    Move = 37, MoveReport => Empty, BeNode, Freely;
-    /// Node to node: how far the asker's log reaches, and how far it was seen to reach: [`WitnessRequest`],
-    /// [`WitnessAnswer`].
-    Witness = 38, WitnessRequest => WitnessAnswer, BeNode, Freely;
-    /// Node to node: whether a group can do without the data of one of its voters: [`SpareRequest`], empty body back.
-    Spare = 39, SpareRequest => Empty, BeNode, Freely;
-    /// Node to node: what the calendar says. Empty body, [`ClockAnswer`] back.
-    Clock = 40, Empty => ClockAnswer, BeNode, Freely;
-    /// Node to node: what has changed in the root group's state since a version: [`FollowRequest`], [`FollowAnswer`], or an empty
-    /// body if nothing has.
-    Follow = 41, FollowRequest => Encoded, BeNode, Freely;
-    /// Node to node: joins the cluster as a node of the pool that is named.
-    JoinPool = 42, (JoinRequest, String) => Empty, BeNode, Freely;
-    /// Node to node: whether the logs of groups that rest end alike.
-    Pulse = 43, PulseRequest => PulseAnswer, BeNode, Freely;
-    /// Node to node: Raft messages of many groups; its body is the raft crate's.
-    Bundle = 44, Encoded => Encoded, BeNode, Freely;
-    /// Node to node: the asker wants to lead these partitions.
-    Claim = 45, ClaimRequest => Empty, BeNode, Freely;
-    /// Node to node: rows for a partition that is to take the place of another, and what its log answers.
-    Transfer = 46, TransferRequest => LogIndex, BeNode, Freely;
-    /// Node to node: how far a split or merge has come, for the root group.
-    ReportRepartition = 47, RepartitionReport => Empty, BeNode, Freely;
+    /// Requests on the data path. Their layouts are fixed.
+    Data(DataKind) {
+        /// A row batch: [`WriteRequest`], [`WriteAnswer`].
+        Write = 6, WriteRequest => WriteAnswer, Write, InSession;
+        /// A multi-get: [`ReadRequest`](crate::read::ReadRequest), answered by the bytes of [`crate::row_block`]. (5 was one
+        /// whose answer had columns for each section.)
+        Read = 12, ReadRequest => Encoded, Read, Freely;
+        /// Another request behind a [`TraceHead`](crate::traffic::TraceHead); its right, answer and repetition are those of the other.
+        Traced = 31, Encoded => Encoded, Nothing, InSession;
+        /// The batches of a group that a node's replicas have applied after some indices.
+        Changes = 64, ChangesRequest => ChangesAnswer, Read, Freely;
+    }
+    /// Other requests from clients. They may end with [tagged fields](crate::tagged).
+    Control(ControlKind) {
+        /// Asks for a sign of life; empty body both ways.
+        Ping = 1, Empty => Empty, Nothing, Freely;
+        /// Asks for the cluster map. Empty body, [`ClusterMap`](crate::map::ClusterMap) back.
+        Map = 2, Empty => ClusterMap, Nothing, Freely;
+        /// Asks for a view and the groups it reads: [`ViewRequest`], [`ViewAnswer`].
+        View = 3, ViewRequest => ViewAnswer, Find, Freely;
+        /// Asks for a group: [`GroupRequest`], [`FeatureGroup`] back.
+        Group = 4, GroupRequest => FeatureGroup, Find, Freely;
+        /// What a writer session has had acknowledged: [`SessionRequest`], [`SessionAnswer`].
+        Session = 7, SessionRequest => SessionAnswer, Write, Freely;
+        /// Definitions for the catalog: [`ApplyRequest`], [`ApplyAnswer`].
+        Apply = 8, ApplyRequest => ApplyAnswer, Define, Freely;
+        /// What a node knows of itself. Empty body, [`NodeStatus`] back.
+        Status = 9, Empty => NodeStatus, Look, Freely;
+        /// The logical digests of a replica: [`DigestRequest`], [`DigestAnswer`].
+        Digest = 10, DigestRequest => DigestAnswer, Look, Freely;
+        /// A change of where replicas lie: [`PlacementRequest`], [`PlacementAnswer`].
+        Placement = 11, PlacementRequest => PlacementAnswer, Operate, Freely;
+        /// What a node's memory is used for, by group. Empty body, [`NodeMemory`] back.
+        Memory = 13, Empty => NodeMemory, Look, Freely;
+        /// Asks the leader of the root group which version of map and catalog has all that was taken before the question. Empty
+        /// body, [`VersionAnswer`] back.
+        Version = 14, Empty => VersionAnswer, Nothing, Freely;
+        /// What the catalog has, a line for each item: [`ListRequest`](crate::listing::ListRequest),
+        /// [`ListAnswer`](crate::listing::ListAnswer).
+        List = 15, ListRequest => ListAnswer, Find, Freely;
+        /// The newest of the writer sessions whose numbers begin alike, as those of all runs of one load do:
+        /// [`NewestSessionRequest`], [`NewestSessionAnswer`].
+        NewestSession = 16, NewestSessionRequest => NewestSessionAnswer, Write, Freely;
+        /// What became of keys: [`FatesRequest`](crate::fate::FatesRequest), [`FatesAnswer`](crate::fate::FatesAnswer).
+        Fates = 17, FatesRequest => FatesAnswer, Read, Freely;
+        /// Something leaves the catalog: [`DropRequest`](crate::drops::DropRequest), [`DropAnswer`](crate::drops::DropAnswer).
+        Drop = 18, DropRequest => DropAnswer, Define, Freely;
+        /// How full a node's memory is. Empty body, [`RoomAnswer`] back.
+        Room = 19, Empty => RoomAnswer, Look, Freely;
+        /// Definitions, as they were given.
+        Definitions = 20, DefinitionsRequest => DefinitionsAnswer, Find, Freely;
+        /// Changes several definitions at once, if they are as the asker has seen them.
+        Change = 21, ChangeRequest => ChangeAnswer, Define, Freely;
+        /// What a change would do; nothing changes.
+        Plan = 22, ChangeRequest => ChangeAnswer, Find, Freely;
+        /// Searches the catalog.
+        Search = 23, SearchRequest => SearchAnswer, Find, Freely;
+        /// What something is made of, and what is made of it.
+        Lineage = 24, LineageRequest => LineageAnswer, Find, Freely;
+        /// Lists, adds and ends the keys of projects.
+        Keys = 25, KeysRequest => KeysAnswer, Define, Freely;
+        /// Which projects are open to everybody.
+        Open = 26, Empty => OpenAnswer, Look, Freely;
+        /// Who changed what at a node, and who was refused.
+        Audit = 27, AuditRequest => AuditAnswer, Operate, Freely;
+        /// The rows of a group, and who reads a group or a view.
+        Facts = 28, FactsRequest => FactsAnswer, Find, Freely;
+        /// What a node has answered in the last hour.
+        Traffic = 29, Empty => TrafficAnswer, Look, Freely;
+        /// Some keys that have rows in a group.
+        Examples = 30, ExamplesRequest => KeyBlock, Read, Freely;
+        /// Registers a follower of changes, or removes it.
+        Register = 65, RegisterRequest => FollowersAnswer, Read, Freely;
+        /// The registered followers of a group.
+        Followers = 66, FeatureGroupId => FollowersAnswer, Find, Freely;
+        /// What a follower will not ask for again.
+        Release = 67, ReleaseRequest => Empty, Read, Freely;
+        /// Begins a split or merge, which is answered, or gives one up.
+        Repartition = 68, RepartitionRequest => RepartitionsAnswer, Operate, Freely;
+        /// The splits and merges that are under way, and the last that are done.
+        Repartitions = 69, Empty => RepartitionsAnswer, Find, Freely;
+        /// As [`Kind::NewestSession`], of several beginnings.
+        NewestSessions = 70, NewestSessionsRequest => NewestSessionAnswer, Write, Freely;
+    }
+    /// Requests between nodes. All except `Raft` and `Bundle` may end with tagged fields.
+    Node(NodeKind) {
+        /// Node to node: a Raft message; its body is the raft crate's.
+        Raft = 32, Encoded => Encoded, BeNode, Freely;
+        /// Node to node: joins the cluster: [`JoinRequest`], [`ClusterMap`](crate::map::ClusterMap) back.
+        Join = 33, JoinRequest => ClusterMap, BeNode, Freely;
+        /// Node to node: the root group's state if it is newer than the version given; its body is the raft crate's.
+        Watch = 34, WatchRequest => Encoded, BeNode, Freely;
+        /// Node to node: the commit index of a partition, confirmed by a quorum: [`BarrierRequest`], [`BarrierAnswer`].
+        Barrier = 35, BarrierRequest => BarrierAnswer, BeNode, Freely;
+        /// Node to node: who are you, and do you know of a formed cluster: [`HelloRequest`], [`HelloAnswer`].
+        Hello = 36, HelloRequest => HelloAnswer, BeNode, Freely;
+        /// Node to node: how far a move has come, for the root group: [`MoveReport`], empty body back.
+        Move = 37, MoveReport => Empty, BeNode, Freely;
+        /// Node to node: how far the asker's log reaches, and how far it was seen to reach: [`WitnessRequest`],
+        /// [`WitnessAnswer`].
+        Witness = 38, WitnessRequest => WitnessAnswer, BeNode, Freely;
+        /// Node to node: whether a group can do without the data of one of its voters: [`SpareRequest`], empty body back.
+        Spare = 39, SpareRequest => Empty, BeNode, Freely;
+        /// Node to node: what the calendar says. Empty body, [`ClockAnswer`] back.
+        Clock = 40, Empty => ClockAnswer, BeNode, Freely;
+        /// Node to node: what has changed in the root group's state since a version: [`FollowRequest`], [`FollowAnswer`], or an empty
+        /// body if nothing has.
+        Follow = 41, FollowRequest => Encoded, BeNode, Freely;
+        /// Node to node: joins the cluster as a node of the pool that is named.
+        JoinPool = 42, (JoinRequest, String) => Empty, BeNode, Freely;
+        /// Node to node: whether the logs of groups that rest end alike.
+        Pulse = 43, PulseRequest => PulseAnswer, BeNode, Freely;
+        /// Node to node: Raft messages of many groups; its body is the raft crate's.
+        Bundle = 44, Encoded => Encoded, BeNode, Freely;
+        /// Node to node: the asker wants to lead these partitions.
+        Claim = 45, ClaimRequest => Empty, BeNode, Freely;
+        /// Node to node: rows for a partition that is to take the place of another, and what its log answers.
+        Transfer = 46, TransferRequest => LogIndex, BeNode, Freely;
+        /// Node to node: how far a split or merge has come, for the root group.
+        ReportRepartition = 47, RepartitionReport => Empty, BeNode, Freely;
+    }
 }
 
 #[cfg(test)]
@@ -251,6 +282,7 @@ mod tests {
             assert!(Kind::from_number(number).is_none_or(|kind| kind as u16 == number && number < ANSWER));
         }
         for kind in Kind::ALL {
+            assert_eq!(kind.right() == Right::BeNode, matches!(kind.route(), Route::Node(_)), "{kind:?}");
             assert_eq!(Kind::from_number(*kind as u16), Some(*kind));
             assert_eq!(kind.right() == Right::BeNode, (32..64).contains(&(*kind as u16)), "{kind:?}");
         }

@@ -11,6 +11,7 @@ use stoa_protocol::limits::{NODES_MAX, SET_PARTITIONS_MAX};
 use stoa_protocol::map::{NodeInfo, PartitionInfo, PartitionSet, ReplicaInfo, SHARED_POOL};
 use stoa_protocol::message::{ApplyAnswer, MoveInfo};
 use stoa_protocol::repartition::Repartition;
+use stoa_protocol::tagged::TaggedFields;
 use stoa_protocol::versions::{CATALOG_VERSION, FIRST_VERSION, MOVES_VERSION};
 use stoa_protocol::{
     ClusterId, ClusterMap, ErrorBody, ErrorCode, FeatureGroupId, MapVersion, NodeId, PartitionId, PartitionSetId,
@@ -64,6 +65,8 @@ pub struct RootState {
     pub followers: Vec<Follower>,
     /// Splits and merges that are under way, and the last that are done; by their numbers.
     pub repartitions: Vec<Repartition>,
+    /// Optional fields. New metadata goes here and needs no new format number.
+    pub fields: TaggedFields,
 }
 
 impl RootState {
@@ -111,6 +114,7 @@ impl RootState {
         if format > FORMAT_WITHOUT_REPARTITIONS {
             put_list(&self.repartitions, tail);
         }
+        self.fields.put(tail);
     }
 }
 
@@ -122,7 +126,7 @@ impl Wire for RootState {
     fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let format = u16::get(input)?;
         if !(FORMAT_WITHOUT_MOVES..=FORMAT).contains(&format) {
-            return Err(DecodeError::invalid("the format of the root state", format, format_args!("up to {FORMAT}")));
+            return Err(DecodeError::invalid("the cluster metadata format", format, format_args!("up to {FORMAT}")));
         }
         let mut state = Self {
             map: Wire::get(input)?,
@@ -137,6 +141,7 @@ impl Wire for RootState {
             pools: BTreeMap::new(),
             followers: vec![],
             repartitions: vec![],
+            fields: TaggedFields::default(),
         };
         if format != FORMAT_WITHOUT_MOVES {
             state.moves = get_list(input, "moves")?;
@@ -152,6 +157,7 @@ impl Wire for RootState {
         if format > FORMAT_WITHOUT_REPARTITIONS {
             state.repartitions = get_list(input, "repartitions")?;
         }
+        state.fields = Wire::get(input)?;
         Ok(state)
     }
 }
@@ -172,6 +178,7 @@ impl RootState {
             pools: BTreeMap::new(),
             followers: vec![],
             repartitions: vec![],
+            fields: TaggedFields::default(),
         }
     }
 
@@ -271,7 +278,7 @@ impl RootState {
         let speaks = join.version_min..=join.version_max;
         if !speaks.contains(&self.cluster_version) {
             let message = format!(
-                "node {} speaks cluster versions {} to {}, and the cluster is at {}",
+                "node {} supports cluster versions {} to {}, but the cluster is at {}",
                 join.node.id, join.version_min, join.version_max, self.cluster_version
             );
             return refuse(ErrorCode::WrongVersion, message);
@@ -331,8 +338,8 @@ impl RootState {
                 let known = &mut self.map.nodes[at];
                 if has_other_data {
                     let message = format!(
-                        "node {} is known with the data directory {:016x}, and this one is {:016x}: a node whose data is \
-                         gone does not come back as itself; bring its data directory back, or have it built anew \
+                        "node {} is registered with data directory {:016x}, but this one is {:016x}: a node cannot \
+                         rejoin without its data; restore the data directory, or rebuild the node \
                          (stoa replica replace --node {})",
                         node.id, known.incarnation, node.incarnation, node.id
                     );
@@ -347,7 +354,7 @@ impl RootState {
                 }
                 if known.zone != node.zone {
                     let message = format!(
-                        "node {} is in zone {}, and says it is in {}: a node does not change its zone",
+                        "node {} is registered in zone {}, but is configured for {}: a node cannot change zones",
                         node.id, known.zone, node.zone
                     );
                     return refuse(ErrorCode::Conflict, message);
@@ -358,14 +365,14 @@ impl RootState {
             }
             Err(at) => {
                 if self.map.nodes.len() >= NODES_MAX {
-                    return refuse(ErrorCode::TooLarge, format!("a cluster has up to {NODES_MAX} nodes"));
+                    return refuse(ErrorCode::TooLarge, format!("a cluster can have at most {NODES_MAX} nodes"));
                 }
                 self.map.nodes.insert(at, node.clone());
                 self.versions.insert(at, (node.id, versions));
             }
         }
         if self.zones().len() > ZONES_MAX {
-            return refuse(ErrorCode::TooLarge, format!("a cluster has up to {ZONES_MAX} zones"));
+            return refuse(ErrorCode::TooLarge, format!("a cluster can have at most {ZONES_MAX} zones"));
         }
         Ok(())
     }
@@ -383,12 +390,12 @@ impl RootState {
         }
         let count = create.partitions as usize;
         if count == 0 || count > SET_PARTITIONS_MAX {
-            let message = format!("{count} partitions; a set has 1 to {SET_PARTITIONS_MAX}");
+            let message = format!("{count} partitions; a partition set must have 1 to {SET_PARTITIONS_MAX}");
             return refuse(ErrorCode::BadRequest, message);
         }
         let zones = self.zones_of(pool);
         if zones.len() < 3 {
-            let message = format!("nodes have joined in {} zones, and a partition needs 3", zones.len());
+            let message = format!("nodes have joined in {} zones, but a partition needs 3", zones.len());
             return refuse(ErrorCode::NotFormed, message);
         }
         let id = PartitionSetId(self.issue_id());
@@ -426,11 +433,11 @@ impl RootState {
         let behind: Vec<String> =
             behind.take(NAMED_MAX).map(|(node, (_, high))| format!("{node} (up to {high})")).collect();
         let until = match behind.is_empty() {
-            true => "every node speaks that, and it will be raised in a moment".to_owned(),
-            false => format!("it is raised once these nodes speak that as well: {}", behind.join(", ")),
+            true => "every node supports it, and the cluster will be upgraded shortly".to_owned(),
+            false => format!("upgrade these nodes first: {}", behind.join(", ")),
         };
         let message =
-            format!("this needs cluster version {needed}, and the cluster is at {}; {until}", self.cluster_version);
+            format!("this needs cluster version {needed}, but the cluster is at {}; {until}", self.cluster_version);
         refuse(ErrorCode::WrongVersion, message)
     }
 
@@ -449,7 +456,7 @@ impl RootState {
         if let Some((node, (low, high))) =
             self.versions.iter().find(|(_, (low, high))| !(*low..=*high).contains(&version))
         {
-            let message = format!("node {node} speaks versions {low} to {high}, not {version}");
+            let message = format!("node {node} supports cluster versions {low} to {high}, not {version}");
             return refuse(ErrorCode::Conflict, message);
         }
         if version < self.cluster_version {
@@ -519,6 +526,17 @@ pub(crate) mod tests {
             state.join(&Join { node: node(*id, zone), version_min: 1, version_max: 1 }).unwrap();
         }
         state
+    }
+
+    #[test]
+    fn unknown_tagged_fields_survive_snapshots_and_diffs() {
+        let before = joined(&[(1, "a")]);
+        let mut after = before.clone();
+        after.fields.set(stoa_protocol::tagged::Tag::new(900), Some(&7_u8));
+        assert_eq!(after.to_bytes(), [before.to_bytes(), vec![0x84, 3, 1, 0, 0, 0, 7]].concat());
+        assert_eq!(RootState::from_bytes(&after.to_bytes()).unwrap(), after);
+        let diff: Vec<u8> = crate::difference::pieces(&before, &after).flatten().collect();
+        assert_eq!(crate::difference::Patch::new(&before, &diff).unwrap().step(), Ok(Some(after)));
     }
 
     #[test]
@@ -595,7 +613,7 @@ pub(crate) mod tests {
         assert_eq!((state.version_ahead(), state.spoken_by(NodeId(3))), (None, Some((1, 2))));
         let error = state.apply(&replace).unwrap_err();
         assert_eq!(error.code, ErrorCode::WrongVersion);
-        assert!(error.message.contains("these nodes speak that as well: 2 (up to 1)"), "{}", error.message);
+        assert!(error.message.contains("upgrade these nodes first: 2 (up to 1)"), "{}", error.message);
         assert_eq!(state.apply(&RootCommand::RaiseVersion(2)).unwrap_err().code, ErrorCode::Conflict);
         let bytes = state.to_bytes();
         assert_eq!(bytes[..2], FORMAT_WITHOUT_MOVES.to_le_bytes(), "node 2 reads this format alone");

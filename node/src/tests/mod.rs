@@ -15,4 +15,5 @@ mod reads;
 mod repartitions;
 mod root;
 mod schemas;
+mod tagged;
 mod versions;

@@ -31,7 +31,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
             Command::Transfer { transfer: Transfer::Rows(_), .. } => self.check_room_for_rows(&hosted)?,
             Command::Define(_) | Command::Transfer { transfer: Transfer::Mark(_) | Transfer::Finish(_), .. } => {}
             _ => {
-                return Err(ErrorBody::new(ErrorCode::BadRequest, "invalid command for the target of a split or merge"));
+                return Err(ErrorBody::new(
+                    ErrorCode::BadRequest,
+                    "invalid command for the target of a split or merge",
+                ));
             }
         }
         propose(&hosted, entry, limit).await

@@ -61,7 +61,7 @@ pub fn run(data: &[u8]) {
         Kind::Keys => drop(canonical::<KeysRequest>(body)),
         Kind::Audit => drop(canonical::<AuditRequest>(body)),
         Kind::Facts => drop(canonical::<FactsRequest>(body)),
-        Kind::Traffic => drop(canonical::<Empty>(body)),
+        Kind::Traffic => drop(canonical::<stoa_protocol::tagged::Tagged<Empty>>(body)),
         Kind::Examples => drop(canonical::<stoa_protocol::facts::ExamplesRequest>(body)),
         Kind::Changes => drop(canonical::<stoa_protocol::change_stream::ChangesRequest>(body)),
         Kind::Register => drop(canonical::<stoa_protocol::change_stream::RegisterRequest>(body)),
