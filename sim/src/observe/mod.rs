@@ -6,6 +6,7 @@
 
 pub mod by_row;
 pub mod disk_log;
+mod erased;
 pub mod frames;
 pub mod snapshots;
 
@@ -43,6 +44,7 @@ use crate::trace::Trace;
 use crate::world::now;
 use by_row::ByRow;
 use disk_log::{DiskLog, GroupLog};
+use erased::ErasedLogs;
 use frames::{Frame, LogId, Said, Vote};
 
 /// Broken promises that one judge may report in a run: the first says what happened, the rest follows from it.
@@ -120,6 +122,7 @@ struct Judges {
     deltas: Deltas,
     high_water: HighWater,
     by_row: ByRow,
+    erased: ErasedLogs,
     /// Up to where groups of the node that is looked at were purged since the last look. One that was erased in the same
     /// sync has no snapshot any more, and needs none.
     purges: BTreeMap<u64, u64>,
@@ -142,6 +145,7 @@ impl Judges {
             deltas: Deltas::default(),
             high_water: HighWater::default(),
             by_row: ByRow::default(),
+            erased: ErasedLogs::default(),
             purges: BTreeMap::new(),
             broken: Vec::new(),
         }
@@ -186,6 +190,7 @@ impl Judges {
                 self.report("committed entries stay", broken);
             }
             Said::Forget => {
+                self.erased.note_erased(group, node, before);
                 self.one_vote.forget(node, group);
                 self.committed.forget(node, group);
                 self.purges.remove(&group);
@@ -313,6 +318,7 @@ impl Observer {
             let Some(node) = machine.node() else { continue };
             let id = machine.id();
             let judges = &mut inner.judges;
+            judges.erased.note_metadata(node.state());
             let broken = judges.root_states.judge(id, &node.state());
             judges.report("equal root states at equal versions", broken);
             judges.report("one move of a partition at a time", one_move::judge(id, &node.state()));
@@ -458,6 +464,7 @@ impl Inner {
             Some((*node, log.group(group)))
         });
         let mut before = disks.clone();
+        before.extend(judges.erased.of_removed(group));
         before.extend(lost);
         let deciding = |log: &GroupLog| judges.memberships.deciding(group, index, log, &judges.committed);
         let entry = (index, judges.committed.of(group).and_then(|all| all.get(&index)).map(|stands| stands.term));
