@@ -11,6 +11,7 @@ mod dev;
 mod drop;
 mod export;
 mod facts;
+mod failure;
 mod files;
 mod get;
 mod import;
@@ -22,6 +23,8 @@ mod memory;
 mod partition;
 mod plan;
 mod quotas;
+#[cfg(test)]
+mod reference;
 mod replica;
 mod search;
 mod status;
@@ -55,9 +58,9 @@ pub fn main_of(commit: &str) -> ExitCode {
     let kept = matches!(cli.command, Command::Node(_)).then(keep_code_in_memory);
     logged_above(cli.log_filter(), || {
         if let Some(Err(error)) = kept {
-            tracing::info!(%error, "the program's code is not locked in memory: allow the process to lock 256 MiB");
+            tracing::info!(%error, "cannot lock the binary in memory; raise the memlock limit to 256 MiB");
         }
-        cli.run()
+        cli.run().inspect_err(failure::report)
     })
 }
 
@@ -71,17 +74,17 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a cluster of three nodes on this machine, to try Stoa and to build against it.
+    /// Run a three-node development cluster on this machine.
     Dev(DevCommand),
-    /// Run a node of a cluster.
+    /// Run a cluster node.
     Node(NodeCommand),
-    /// Take projects, entities, groups, grants and views from YAML files into the catalog.
+    /// Apply YAML definitions of projects, entities, feature groups, grants and views.
     Apply(apply::ApplyCommand),
     /// Show what `apply` would change.
     Plan(plan::PlanCommand),
-    /// Write what the catalog has as YAML files.
+    /// Export the catalog as YAML files.
     Export(export::ExportCommand),
-    /// Turn the definitions of Hopsworks or Feast into YAML for `plan` and `apply`.
+    /// Convert Hopsworks or Feast definitions to YAML for `plan` and `apply`.
     Import(import::ImportCommand),
     /// Load a Parquet or CSV file into a feature group.
     Load(load::LoadCommand),
@@ -89,35 +92,35 @@ enum Command {
     Get(get::GetCommand),
     /// Delete rows of a feature group by their keys.
     Delete(delete::DeleteCommand),
-    /// Take a view, a feature group or a grant out of the catalog.
+    /// Remove a feature view, feature group or grant from the catalog.
     Drop(drop::DropCommand),
-    /// Make, list and delete keys that stand for a role in a project.
+    /// Create, list and delete API keys.
     #[command(subcommand)]
     Key(key::KeyCommand),
-    /// Show and check who changed what.
+    /// Export and verify the audit log.
     #[command(subcommand)]
     Audit(audit::AuditCommand),
-    /// Make the certificate of another client of a local cluster.
+    /// Create a client certificate for a local cluster.
     Certificate(certificate::CertificateCommand),
-    /// Find features, groups, views, entities and projects by words.
+    /// Search features, feature groups, views, entities and projects.
     Search(search::SearchCommand),
-    /// Follow features from their sources to the models that read them.
+    /// Show the lineage of features, from their sources to the models that read them.
     Lineage(lineage::LineageCommand),
     /// List projects, entities, feature groups and views.
     List(list::ListCommand),
-    /// Show a group or view: its features, its rows and how fresh they are, who reads it.
+    /// Show the schema, statistics and readers of a feature group or view.
     Describe(describe::DescribeCommand),
     /// Show nodes, zones, partitions, leaders and lag.
     Status(status::StatusCommand),
-    /// Replace replicas that are damaged or lost, one by one or all of a node.
+    /// Replace damaged or lost replicas, individually or for a whole node.
     #[command(subcommand)]
     Replica(replica::ReplicaCommand),
     /// List, split and merge partitions.
     #[command(subcommand)]
     Partition(partition::PartitionCommand),
-    /// Print what a shell needs to complete this command line.
+    /// Print a shell completion script.
     Completions(completions::CompletionsCommand),
-    /// Show what Stoa is for: three zones, real features, a ranking workload, and the loss of a zone.
+    /// Run a ranking workload on retail features in three zones, and kill one zone.
     Demo(crate::demo::DemoCommand),
 }
 

@@ -12,7 +12,7 @@ use stoa_protocol::message::ViewAnswer as ViewDefinition;
 use stoa_protocol::{FeatureGroup, FeatureView, KeyColumn, ViewId};
 
 use crate::engine::{Engine, OfProcess};
-use crate::error::{invalid, of_class, of_read, of_write};
+use crate::error::{invalid, of_connect, of_read, of_write};
 use crate::group::Group;
 use crate::view::View;
 
@@ -42,7 +42,7 @@ impl Connection {
         let seeds: Vec<Address> = seeds.collect::<PyResult<_>>()?;
         let me = stoa_client::credentials(certs, &principal).map_err(invalid)?;
         if api_key.as_ref().is_some_and(|key| !key.starts_with(stoa_protocol::access::KEY_MARK)) {
-            return Err(invalid("api_key is no key; `stoa key create` prints one"));
+            return Err(invalid("api_key is not a valid API key; create one with `stoa key create`"));
         }
         let engine = Engine::start()?;
         let client = engine.wait(py, async {
@@ -51,7 +51,7 @@ impl Connection {
                 None => Client::connect_to(seeds, &zone, &project, me).await,
             }
         })?;
-        let client = client.map_err(|error| of_class(error.class(), error))?;
+        let client = client.map_err(of_connect)?;
         token.inspect(|token| client.set_token(token));
         Ok(Self { client: client.into(), engine: engine.into() })
     }
@@ -74,7 +74,7 @@ impl Connection {
     fn join(&self, parts: Vec<(Py<Group>, Vec<String>)>) -> PyResult<View> {
         let count: usize = parts.iter().map(|(_, features)| features.len()).sum();
         if !(1..=VIEW_FEATURES_MAX).contains(&count) {
-            return Err(invalid(format!("{count} features are asked for; a read has 1 to {VIEW_FEATURES_MAX}")));
+            return Err(invalid(format!("{count} features requested; a read must have 1 to {VIEW_FEATURES_MAX}")));
         }
         let groups: Vec<FeatureGroup> = parts.iter().map(|(of, _)| of.get().group.definition().clone()).collect();
         let mut view = FeatureView {

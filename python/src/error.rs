@@ -1,36 +1,55 @@
 //! Errors of the client as the exceptions of `stoa.errors`.
 
 use pyo3::prelude::*;
-use stoa_client::{ReadError, WriteError};
-use stoa_protocol::ErrorClass;
+use stoa_client::{CallError, ConnectError, ReadError, WriteError};
+use stoa_protocol::{ErrorClass, ErrorCode};
 
 pub fn invalid(message: impl ToString) -> PyErr {
-    exception("InvalidInput", message)
+    exception("InvalidInput", None, message)
+}
+
+pub fn of_connect(error: ConnectError) -> PyErr {
+    let code = match &error {
+        ConnectError::NotReached { last, .. } | ConnectError::Refused(last) => code_of(last),
+        _ => None,
+    };
+    of_class(error.class(), code, error)
 }
 
 pub fn of_read(error: ReadError) -> PyErr {
-    match error {
-        ReadError::Overloaded { .. } => exception("Overloaded", error),
-        _ => of_class(error.class(), error),
-    }
+    let code = match &error {
+        ReadError::Overloaded { .. } => return exception("Overloaded", None, error),
+        ReadError::Rejected { error, .. } => Some(error.code),
+        ReadError::Unreachable { last, .. } => code_of(last),
+        _ => None,
+    };
+    of_class(error.class(), code, error)
 }
 
 pub fn of_write(error: WriteError) -> PyErr {
-    match error {
-        WriteError::Overloaded { .. } => exception("Overloaded", error),
-        _ => of_class(error.class(), error),
-    }
+    let code = match &error {
+        WriteError::Overloaded { .. } => return exception("Overloaded", None, error),
+        WriteError::Group { error, .. } => Some(error.code),
+        _ => error.code(),
+    };
+    of_class(error.class(), code, error)
 }
 
-pub fn of_class(class: ErrorClass, message: impl ToString) -> PyErr {
-    if class == ErrorClass::Reject { invalid(message) } else { exception("Unavailable", message) }
+fn code_of(call: &CallError) -> Option<ErrorCode> {
+    call.refusal().map(|body| body.code)
 }
 
-/// Of this class, unless the message has the code of a node, which says more.
-fn exception(class: &str, message: impl ToString) -> PyErr {
+fn of_class(class: ErrorClass, code: Option<ErrorCode>, message: impl ToString) -> PyErr {
+    let is_invalid = code.map_or(class, ErrorCode::class) == ErrorClass::Reject;
+    exception(if is_invalid { "InvalidInput" } else { "Unavailable" }, code, message)
+}
+
+/// An exception of this class, unless the code has a more specific one.
+fn exception(class: &str, code: Option<ErrorCode>, message: impl ToString) -> PyErr {
     Python::attach(|py| {
         let errors = py.import("stoa.errors")?;
-        errors.call_method1("_from_message", (message.to_string(), errors.getattr(class)?)).map(PyErr::from_value)
+        let arguments = (message.to_string(), code.map(|code| format!("{code:?}")), errors.getattr(class)?);
+        errors.call_method1("_from_code", arguments).map(PyErr::from_value)
     })
     .unwrap_or_else(|error| error)
 }

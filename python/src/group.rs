@@ -71,7 +71,8 @@ impl Group {
             let mut key = Vec::new();
             put_key(&group.entity.keys, keys, row, &mut key)?;
             let convert = |(given, &(name, ty))| {
-                value(ty, &given).ok_or_else(|| invalid(format!("row {row}, feature {name}: {given:?} is no {ty}")))
+                value(ty, &given)
+                    .ok_or_else(|| invalid(format!("row {row}, feature {name}: {given:?} is not a valid {ty}")))
             };
             let values = values.map(|values| values.into_iter().zip(&features).map(convert).collect()).transpose()?;
             rows.push(WriteRow { key, event_time, sequence, values });

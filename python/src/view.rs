@@ -95,5 +95,6 @@ fn options(timeout: f64, max_age: Option<f64>) -> PyResult<ReadOptions> {
 }
 
 fn seconds(name: &str, given: f64) -> PyResult<Duration> {
-    Duration::try_from_secs_f64(given).map_err(|_| invalid(format!("{name} is {given}, which is no time in seconds")))
+    Duration::try_from_secs_f64(given)
+        .map_err(|_| invalid(format!("{name} is {given}; expected a duration in seconds")))
 }

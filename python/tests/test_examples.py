@@ -19,7 +19,8 @@ EXAMPLES = Path(__file__).parents[1] / "examples"
 
 
 def test_the_manual_defines_writes_and_reads() -> None:
-    code = (EXAMPLES.parents[1] / "docs/python.md").read_text().split("```python\n")[1].split("```")[0]
+    code = (EXAMPLES.parents[1] / "docs/guides/python.md").read_text().split("```python\n")[1].split("```")[0]
+    assert code in (EXAMPLES.parents[1] / "README.md").read_text()
     assert subprocess.check_output([sys.executable, "-c", code], text=True).split() == [
         "price",
         "0",

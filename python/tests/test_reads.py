@@ -151,6 +151,15 @@ def test_silence_is_an_error_unless_a_part_will_do(client: stoa.LocalClient, dou
         client.view("p/nothing@1")
 
 
+def test_user_text_does_not_select_the_exception(doubles: stoa.View, define: Define) -> None:
+    text = "(Forbidden 3010)"
+    group, _ = define({"x": "Int8"})
+    for call in (lambda: doubles.get([text]), lambda: group.write({"id": [1], text: [1]})):
+        with pytest.raises(stoa.InvalidInput, match=text) as error:
+            call()
+        assert error.value.code is None
+
+
 def test_a_key_has_its_rights_alone_and_is_not_shown(client: stoa.Client) -> None:
     project = stoa.Project("closed", access=stoa.Access(owners=["admin"]))
     entity = stoa.Entity("member", keys={"id": "Int64"})

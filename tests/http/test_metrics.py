@@ -1,6 +1,7 @@
 """Metrics count what happened, and fit the dashboard and the alerts of deploy/."""
 
 import json
+import os
 import re
 import shutil
 import subprocess
@@ -122,9 +123,19 @@ def test_the_metrics_labels_and_codes_that_queries_use_are_served(served):
             assert all(f'{label}="{value}"' in served for value in values.split("|")), query
 
 
-def test_the_manual_names_the_metrics_that_are_served(served):
-    told = re.findall(r"`(stoa_\w+)`", (REPOSITORY / "docs/monitoring.md").read_text())
-    assert set(told) == set(re.findall(r"^# TYPE (\w+)", served, re.MULTILINE))
+def test_the_metrics_reference_is_current(served):
+    labels_of = {name.removesuffix("_bucket"): labels.keys() - {"le"} for name, labels, _ in samples(served)}
+    table = "\n| Metric | Type | Labels | Description |\n|---|---|---|---|\n"
+    for name, description, kind in sorted(re.findall(r"^# HELP (\w+) (.*)\n# TYPE \w+ (\w+)", served, re.MULTILINE)):
+        labels = ", ".join(f"`{label}`" for label in sorted(labels_of[name]))
+        table += f"| `{name}` | {kind} | {labels} | {description} |\n"
+    assert table.count("| `stoa_") == served.count("# TYPE ")
+    page = REPOSITORY / "docs/reference/metrics.md"
+    introduction, marker, current = page.read_text().partition("-->\n")
+    if "STOA_UPDATE_DOCS" in os.environ:
+        page.write_text(introduction + marker + table)
+    else:
+        assert current == table, "run this test with STOA_UPDATE_DOCS=1"
 
 
 @pytest.mark.parametrize("level", LEVELS)

@@ -1,5 +1,6 @@
 """Runs the program `stoa`, which alone has the rules of definitions and loads."""
 
+import json
 import os
 import re
 import select
@@ -11,14 +12,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ._settings import Settings
-from .errors import InvalidInput, StoaError, Unavailable, _from_message
+from .errors import InvalidInput, StoaError, Unavailable, _from_code, _from_message
 
 PROGRAM = Path(__file__).with_name("bin") / "stoa"
 
 _LOOK_EVERY_S = 0.02
 # The end of standard error is kept: hours of a progress bar may come before the message.
 _SAID_BYTES_MAX = 1 << 20
-_NO_ANSWER = re.compile(r"^connecting to |was not (done|taken|acknowledged)|could not be asked")
 _OPTIONS = {
     r"--on-bad (\w+)": r'on_bad="\1"',
     r"--ignore-unknown": "ignore_unknown=True",
@@ -32,10 +32,12 @@ class Ended:
     status: int
     output: str
     said: str
+    failure: str
+    """The JSON that the binary wrote to STOA_ERROR_FILE, if any."""
 
     def message(self, names: Mapping[str, str]) -> str:
         """In the caller's terms: with the options of Python, and with `names` in place of temporary files."""
-        message = self.said.split("stoa: ", 1)[-1].strip() or f"the program stoa ended with status {self.status}"
+        message = self.said.split("stoa: ", 1)[-1].strip() or f"stoa exited with status {self.status}"
         for name, shown in names.items():
             message = message.replace(name, shown)
         for option, argument in _OPTIONS.items():
@@ -44,17 +46,24 @@ class Ended:
 
     def error(self, names: Mapping[str, str]) -> StoaError:
         message = self.message(names)
-        return _from_message(message, Unavailable if self.status < 0 or _NO_ANSWER.search(message) else InvalidInput)
+        if not self.failure:
+            return _from_message(message, Unavailable if self.status < 0 else InvalidInput)
+        failure = json.loads(self.failure)
+        if failure["unavailable"] and not failure["code"]:
+            # A failed batch of a load has its code only in the message.
+            return _from_message(message, Unavailable)
+        return _from_code(message, failure["code"], Unavailable if failure["unavailable"] else InvalidInput)
 
 
 def run(settings: Settings, arguments: Sequence[str], watch: Callable[[str], None] | None = None) -> Ended:
     """`watch` is shown the end of standard error all the while. Any exception, also its own, ends the program."""
     with ExitStack() as stack:
         output = stack.enter_context(tempfile.TemporaryFile())
+        failure = stack.enter_context(tempfile.NamedTemporaryFile("r"))
         ours, theirs = _terminal() if watch else os.pipe()
         stack.callback(os.close, ours)
         stack.callback(os.close, theirs)
-        environment = settings.environment() | {"TERM": "xterm"}
+        environment = settings.environment() | {"TERM": "xterm", "STOA_ERROR_FILE": failure.name}
         environment.pop("NO_COLOR", None)  # it hides the bar
         process = subprocess.Popen(
             [PROGRAM, *arguments], stdin=subprocess.DEVNULL, stdout=output, stderr=theirs, env=environment
@@ -63,7 +72,7 @@ def run(settings: Settings, arguments: Sequence[str], watch: Callable[[str], Non
         stack.callback(process.kill)
         said = _listen(process, ours, watch)
         output.seek(0)
-        return Ended(process.returncode, output.read().decode(), said)
+        return Ended(process.returncode, output.read().decode(), said, failure.read())
 
 
 def _terminal() -> tuple[int, int]:

@@ -1,4 +1,4 @@
-"""What can go wrong, by what the caller should do about it."""
+"""Exceptions, grouped by how the caller should react."""
 
 import re
 
@@ -6,7 +6,7 @@ from ._reports import WriteReport
 
 
 class StoaError(Exception):
-    """Any error of Stoa. `code` is that of the node which refused, such as `QuotaExceeded`, if one did."""
+    """Base class. `code` is the error code that a node returned, such as `QuotaExceeded`, or None."""
 
     code: str | None = None
 
@@ -16,29 +16,29 @@ class InvalidInput(StoaError, ValueError):
 
 
 class BadRows(InvalidInput):
-    """Rows cannot be written, so none was. `report.bad` has the first 20."""
+    """Some rows are invalid, so no rows were written. `report.bad` has the first 20."""
 
     report: WriteReport
 
 
 class NotFound(StoaError, LookupError):
-    """The catalog has no such thing. A key without a row is no error, but a status."""
+    """The definition is not in the catalog. A missing row is reported as a status, not as an error."""
 
 
 class Forbidden(StoaError):
-    """The caller lacks a right."""
+    """The caller lacks a permission."""
 
 
 class Conflict(StoaError):
-    """The catalog stands against the change."""
+    """The change conflicts with the catalog."""
 
 
 class Unavailable(StoaError):
-    """The cluster did not do it in time: try again."""
+    """The cluster did not complete the request in time. Retry."""
 
 
 class Overloaded(Unavailable):
-    """The cluster, or the project's quota, has no room: pause, then try again."""
+    """The cluster is overloaded or the project's quota is exhausted. Retry after a delay."""
 
 
 _BY_CODE = {
@@ -50,12 +50,16 @@ _BY_CODE = {
 }
 
 
+def _from_code(message: str, code: str | None, otherwise: type[StoaError]) -> StoaError:
+    error = _BY_CODE.get(code or "", otherwise)(message)
+    error.code = code
+    return error
+
+
 def _from_message(message: str, otherwise: type[StoaError]) -> StoaError:
-    """The extension and the program both tell a node's refusal as `words (Code 3004)`."""
+    """The fallback for errors that arrive as text: a node's error ends with its code, as in `(NotFound 3004)`."""
     codes = re.findall(r"\(([A-Z]\w+) ([1-4])0\d\d\)", message)
     if not codes:
         return otherwise(message)
     code, family = codes[-1]
-    error = _BY_CODE.get(code, InvalidInput if family == "3" else Unavailable)(message)
-    error.code = code
-    return error
+    return _from_code(message, code, InvalidInput if family == "3" else Unavailable)
