@@ -46,11 +46,43 @@ pub fn repository(path: &str) -> PathBuf {
     PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).join(path)
 }
 
-/// Says why a test does nothing here, past the test harness, which would keep what a passing test prints to itself.
+/// Skips a test that lacks a tool, and prints the reason past the harness's output capture.
+///
+/// # Errors
+/// Under `CI=true`, where every tool must be installed.
+pub fn skip(why: &str) -> anyhow::Result<()> {
+    anyhow::ensure!(!std::env::var("CI").is_ok_and(|ci| ci == "true"), "tests must not skip under CI=true: {why}");
+    unsupported(why)
+}
+
+/// Skips a test, in CI too, because the kernel or container lacks something that cannot be installed.
 ///
 /// # Errors
 /// If standard error cannot be written to.
-pub fn skip(why: &str) -> anyhow::Result<()> {
+pub fn unsupported(why: &str) -> anyhow::Result<()> {
     let name = std::thread::current().name().unwrap_or("a test").to_owned();
     Ok(writeln!(std::io::stderr(), "skipped, {name}: {why}")?)
+}
+
+/// Skips a test whose system setup failed: as [`skip`] if one of its tools is missing, otherwise as [`unsupported`].
+///
+/// # Errors
+/// As those two.
+pub fn skip_setup(tools: &[&str], why: &str) -> anyhow::Result<()> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let is_installed = |tool| std::env::split_paths(&path).any(|dir| dir.join(tool).is_file());
+    if tools.iter().all(is_installed) { unsupported(why) } else { skip(why) }
+}
+
+/// Skips an upgrade test. CI builds the first release from Git history, which a source archive does not have.
+///
+/// # Errors
+/// As [`skip`], if the history is available.
+pub fn skip_upgrade() -> anyhow::Result<()> {
+    let mut git = std::process::Command::new("git");
+    git.args(["cat-file", "-e", "4b9ec45^{commit}"]).current_dir(repository("."));
+    match git.output().is_ok_and(|output| output.status.success()) {
+        true => skip("STOA_TEST_RELEASED is not set to the binary of an earlier release"),
+        false => unsupported("STOA_TEST_RELEASED is not set, and this checkout has no history to build it from"),
+    }
 }

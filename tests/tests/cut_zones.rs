@@ -46,7 +46,7 @@ struct Stage {
 #[test]
 fn zones_are_cut_from_each_other_and_joined_again() -> anyhow::Result<()> {
     if let Some(why) = impossible() {
-        return stoa_tests::skip(&why);
+        return stoa_tests::skip_setup(&["ip"], &why);
     }
     let network = ZoneNetwork::new()?;
     network.enter()?;

@@ -28,7 +28,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_costs_leadership_and_three_cost_writes_until_there_is_room() -> anyhow::Result<()> {
     if let Some(why) = impossible() {
-        return stoa_tests::skip(&why);
+        return stoa_tests::skip_setup(&["mount"], &why);
     }
     let options = LocalClusterOptions { partitions: PARTITIONS, ..LocalClusterOptions::new("full_disk", PROGRAM) };
     let mut cluster = LocalCluster::prepare(options)?;

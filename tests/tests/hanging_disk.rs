@@ -19,7 +19,7 @@ const BATCHES: u64 = 5;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_hangs_holds_nobody_up() -> anyhow::Result<()> {
     if let Some(why) = impossible() {
-        return stoa_tests::skip(&why);
+        return stoa_tests::skip_setup(&["mount", "mkfs.ext4", "fsfreeze"], &why);
     }
     let options = LocalClusterOptions { partitions: PARTITIONS, ..LocalClusterOptions::new("hanging_disk", PROGRAM) };
     let mut cluster = LocalCluster::prepare(options)?;

@@ -15,7 +15,7 @@ const WRITES: i64 = 320;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_asks_for_huge_pages_only_when_it_has_grown() -> anyhow::Result<()> {
     if !std::path::Path::new("/sys/kernel/mm/transparent_hugepage").exists() {
-        return stoa_tests::skip("this kernel has no huge pages");
+        return stoa_tests::unsupported("this kernel has no huge pages");
     }
     let mut options = LocalClusterOptions { partitions: 2, ..LocalClusterOptions::new("heap_pages", PROGRAM) };
     options.config += "memory: {max_mib: 2048}\n";

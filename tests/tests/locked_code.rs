@@ -5,14 +5,14 @@ use crate::PROGRAM;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_locks_its_code_in_memory_and_not_the_heaps_of_its_threads() -> anyhow::Result<()> {
     if !rustix::process::geteuid().is_root() {
-        return stoa_tests::skip("only root may lock as much memory as a program has");
+        return stoa_tests::unsupported("only root may lock as much memory as a program has");
     }
     let mut cluster = stoa_tests::start("locked_code", PROGRAM, 1).await?;
     let maps = std::fs::read_to_string(format!("/proc/{}/smaps", cluster.process_id(1)?))?;
     let log = cluster.log(1)?;
     cluster.stop().await;
     if log.contains("is not locked in memory") {
-        return stoa_tests::skip("this container lets root lock little memory");
+        return stoa_tests::unsupported("this container lets root lock little memory");
     }
     // Each mapping begins with its addresses, and ends with its flags.
     let (mut locked, mut lines) = (Vec::new(), maps.lines());

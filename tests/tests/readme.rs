@@ -1,7 +1,6 @@
-//! What the README shows is what happens: its commands run as they stand, its example compiles, and both read the same.
+//! What the quickstart shows is what happens: its commands run as they stand, its example compiles, and both read the same.
 
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
@@ -66,7 +65,7 @@ async fn the_readme_does_what_it_says() -> anyhow::Result<()> {
     if [7001, 7002, 7003].into_iter().any(|port| std::net::UdpSocket::bind(("127.0.0.1", port)).is_err()) {
         return skip("another program has a port from 7001 to 7003");
     }
-    let page = std::fs::read_to_string(repository("README.md"))?;
+    let page = std::fs::read_to_string(repository("docs/quickstart.md"))?;
     let blocks = blocks(&page);
     let dir = tempfile::tempdir()?;
     std::fs::create_dir(dir.path().join("bin"))?;
@@ -81,7 +80,7 @@ async fn the_readme_does_what_it_says() -> anyhow::Result<()> {
 
     let code = std::fs::read_to_string(repository("client/examples/first_read.rs"))?;
     ensure!(code.ends_with(blocks["rust"][0]), "the example that is shown is not the one that was compiled");
-    let (page, code) = (repository("docs/client.md"), repository("client/examples/read_and_write.rs"));
+    let (page, code) = (repository("docs/guides/rust.md"), repository("client/examples/read_and_write.rs"));
     let (page, code) = (std::fs::read_to_string(page)?, std::fs::read_to_string(code)?);
     ensure!(
         code.ends_with(self::blocks(&page)["rust"][0]),
@@ -101,7 +100,7 @@ async fn the_readme_does_what_it_says() -> anyhow::Result<()> {
             })
             .await?;
         }
-        false => writeln!(std::io::stderr(), "skipped, the example: it is built with the whole workspace alone")?,
+        false => skip("the examples are only built by `cargo test --workspace`")?,
     }
 
     // Ctrl-C keeps the data, --fresh does not.
@@ -121,12 +120,15 @@ async fn the_readme_does_what_it_says() -> anyhow::Result<()> {
 
 #[test]
 fn every_page_that_a_page_leads_to_is_there() {
-    let docs = std::fs::read_dir(repository("docs")).unwrap().map(|entry| entry.unwrap().path());
-    let decisions = std::fs::read_dir(repository("docs/decisions")).unwrap().map(|entry| entry.unwrap().path());
-    let mut pages: Vec<PathBuf> =
-        docs.chain(decisions).filter(|path| path.extension().is_some_and(|e| e == "md")).collect();
-    pages.extend([repository("README.md"), repository("CHANGELOG.md")]);
-    for page in pages {
+    let roots = ["docs", "benches/results", "README.md", "CHANGELOG.md", "CONTRIBUTING.md", "clients/java/README.md"];
+    let mut pending: Vec<PathBuf> = roots.map(repository).into();
+    while let Some(page) = pending.pop() {
+        if page.is_dir() {
+            pending.extend(std::fs::read_dir(&page).unwrap().map(|entry| entry.unwrap().path()));
+        }
+        if page.extension().is_none_or(|extension| extension != "md") {
+            continue;
+        }
         let text = std::fs::read_to_string(&page).unwrap();
         let links = text.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(link, _)| link);
         for link in links.filter(|link| !link.contains("://") && !link.starts_with('#')) {

@@ -14,7 +14,7 @@ use stoa_protocol::{KeyType, KeyValue, PartitionId, Wire};
 use stoa_tests::command::run;
 use stoa_tests::items::{FIRST_EVENT_US, GROUP, VIEW, define, note, position, read, rows, writer};
 use stoa_tests::replicas::{leader, raised};
-use stoa_tests::skip;
+use stoa_tests::skip_upgrade;
 use stoa_tests::wait::{LIMIT, until};
 
 use crate::PROGRAM;
@@ -154,7 +154,7 @@ async fn partitions_merge_while_they_are_empty_and_split_under_a_load() -> anyho
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_program_that_was_released_first_reads_while_partitions_split() -> anyhow::Result<()> {
     let Some(released) = std::env::var_os("STOA_TEST_RELEASED") else {
-        return skip("STOA_TEST_RELEASED names no program of an earlier release");
+        return skip_upgrade();
     };
     let (mut cluster, client) = start("repartitions_released", 1, "").await?;
     position(&client, &writer(&client).await?.write_rows(&rows(0..ITEMS, 7)).await?)?;

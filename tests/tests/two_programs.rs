@@ -11,7 +11,7 @@ use stoa_client::{Client, OnLostAnswer, ReadOptions, Rows, WriteRow, WriterOptio
 use stoa_env::QuicTransport;
 use stoa_protocol::Value;
 use stoa_tests::replicas::{equal_digests, raised, serves};
-use stoa_tests::skip;
+use stoa_tests::skip_upgrade;
 use stoa_tests::wait::LIMIT;
 
 use crate::PROGRAM;
@@ -99,7 +99,7 @@ async fn read(client: &Client<QuicTransport>, visitors: std::ops::Range<i64>) ->
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_of_two_programs_hold_the_same_until_all_are_of_the_new_one() -> anyhow::Result<()> {
     let Some(released) = std::env::var_os("STOA_TEST_RELEASED").map(PathBuf::from) else {
-        return skip("STOA_TEST_RELEASED names no program of an earlier release");
+        return skip_upgrade();
     };
     let mut cluster = start_released(released.clone()).await?;
     let client = cluster.client(ZONES[0]).await?;
