@@ -63,18 +63,18 @@ def test_a_column_of_pandas_is_written_right(pair: Pair, name: str, given: Any, 
     [
         ({"id": [1, 2], "n": [1, 2.5]}, "row 1: column n.*2.5"),
         ({"id": [None, 2], "n": [1, 2]}, "row 0: .*id"),
-        ({"id": [1, 2], "s": ["a", 5]}, r"column s: it mixes 'a' \(row 0\) and 5 \(row 1\)"),
-        ({"id": [1, 2], "t": [NOON, 5]}, "column t: it mixes"),
-        ({"id": [1, 2], "a": [["a"], "bc"]}, "column a: it mixes"),
+        ({"id": [1, 2], "s": ["a", 5]}, r"column s: cannot mix 'a' \(row 0\) and 5 \(row 1\)"),
+        ({"id": [1, 2], "t": [NOON, 5]}, "column t: cannot mix"),
+        ({"id": [1, 2], "a": [["a"], "bc"]}, "column a: cannot mix"),
         ({"id": [1], "n": [2**70]}, "column n"),
         ({"id": [1], "n": pd.to_timedelta(["1s"])}, "Duration"),
         ({"id": [1], "t": pd.period_range("2024-01", periods=1, freq="M")}, "to_timestamp"),
         ({"id": [1], "n": [1], "typo": [1]}, "typo.*ignore_unknown=True"),
         ({"id": [1, 2], "n": [1]}, "length"),
-        ({"id": [1, 2], "s": "ab"}, "give a list"),
+        ({"id": [1, 2], "s": "ab"}, "expected a list"),
         (pd.DataFrame({"n": [1]}), "the frame.*id"),
         (pd.DataFrame([[1, 2, 3]], columns=["id", "n", "n"]), "n twice"),
-        (5, "no frame"),
+        (5, "frame or a dict of columns, got int"),
     ],
 )
 def test_what_does_not_fit_is_refused_with_the_cause(pair: Pair, frame: Any, why: str) -> None:
@@ -98,7 +98,7 @@ def test_bad_rows_stop_all_unless_they_are_to_be_skipped(define: Define) -> None
     with pytest.raises(stoa.BadRows, match='on_bad="skip"') as refusal:
         group.write(frame, **options)
     assert [bad.row for bad in refusal.value.report.bad] == [1]
-    assert "1 can be written, 1 refused" in repr(group.write(frame, on_bad="skip", dry_run=True, **options))
+    assert "1 can be written, 1 rejected" in repr(group.write(frame, on_bad="skip", dry_run=True, **options))
     assert view.get([1]).status("x") == ["not_found"]
     assert group.write(frame, on_bad="skip", **options).ignored_columns == ["other"]
     assert view.get([1, 2]).to_dict() == {"x": [1, None]}
@@ -154,7 +154,7 @@ def test_what_could_mean_other_rows_is_refused(pair: Pair) -> None:
     frame = pd.DataFrame({"id": [901, 902], "n": [2, 1]})
     with pytest.raises(stoa.InvalidInput, match="different indexes"):
         pair[0].write({"id": frame.id, "n": frame.n.sort_values()})
-    with pytest.raises(stoa.InvalidInput, match="index of the Series"):
+    with pytest.raises(stoa.InvalidInput, match="its index has the key names"):
         pair[0].delete(frame.set_index("id").n)
     with pytest.raises(stoa.InvalidInput, match="float32"):
         pair[1].get({"id": np.array([2**24 + 1], "float32")})

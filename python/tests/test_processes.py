@@ -130,7 +130,7 @@ def test_a_kept_cluster_is_found_until_it_is_stopped(here: Path) -> None:
     try:
         assert process_of(found.directory) == process and "console at http://127.0.0.1" in repr(found)
         assert found.names("project") == ["a"]
-        with pytest.raises(stoa.InvalidInput, match="others may use it"):
+        with pytest.raises(stoa.InvalidInput, match="may be in use"):
             stoa.local(fresh=True)
     finally:
         found.stop()
@@ -141,7 +141,7 @@ def test_a_kept_cluster_is_found_until_it_is_stopped(here: Path) -> None:
 
 def test_a_cluster_that_cannot_be_had_says_why(here: Path) -> None:
     (here / "certs").mkdir()
-    with pytest.raises(stoa.StoaError, match="was not made by"):
+    with pytest.raises(stoa.StoaError, match="was not created by"):
         stoa.local(here)
-    with pytest.raises(stoa.InvalidInput, match="no cluster is named"):
+    with pytest.raises(stoa.InvalidInput, match="no cluster specified"):
         stoa.connect()

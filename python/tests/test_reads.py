@@ -122,7 +122,7 @@ def test_a_matrix_loses_nothing_unless_told_to(define: Define) -> None:
     assert answer.to_numpy(["d", "v", "n"], missing=-1).tolist() == [[-1] * 4, [19.99, 1, 2, 2**24 + 1]]
     assert answer.to_numpy(["n"], dtype="float32", missing=-1).tolist() == [[-1], [2**24]]
     assert answer.to_numpy(["v"]).dtype == np.float32
-    for column, why in [("s", "s is no number"), ("n", "no float holds"), ("z", "no feature 'z'")]:
+    for column, why in [("s", "s has non-numeric type"), ("n", "does not fit in a float"), ("z", "no feature 'z'")]:
         with pytest.raises(stoa.InvalidInput, match=why):
             view.get([2]).to_numpy([column])
 

@@ -2,7 +2,7 @@
 //! simulated time, network, disks and clocks. It must never be known to the product: nothing depends on it, and no code
 //! of the product asks whether it is simulated.
 //!
-//! Start reading at [`run`]; docs/simulation.md tells how to run, replay and read a trace.
+//! Start reading at [`run`]; docs/internals/simulation.md tells how to run, replay and read a trace.
 
 pub mod bugs;
 pub mod chance;

@@ -112,7 +112,7 @@ fn a_node_ends_when_a_sync_of_its_log_fails() {
 #[test]
 fn a_node_ends_when_its_device_does_not_answer_any_more() {
     let why = why_it_ended(|disk| disk.set_delay(Duration::from_secs(3_600)));
-    assert!(why.contains("did not answer within 30s"), "{why}");
+    assert!(why.contains("did not respond within 30s"), "{why}");
 }
 
 #[test]
@@ -129,6 +129,6 @@ fn a_node_whose_device_does_not_answer_at_its_start_does_not_wait_for_ever() {
         wal.close().await.unwrap();
         disk.set_delay(Duration::from_secs(3_600));
         let Err(error) = open().await.expect("it must end") else { panic!("nothing can be read") };
-        assert!(error.to_string().contains("did not answer within 30s"), "{error}");
+        assert!(error.to_string().contains("did not respond within 30s"), "{error}");
     });
 }

@@ -105,7 +105,7 @@ impl Fours {
 }
 
 /// The hash of a row: group, key, event time, sequence, then the stamp of a tombstone, or place, length and bytes of
-/// each value that is present, and when they were written if that is not one time; see docs/storage-snapshot.md.
+/// each value that is present, and when they were written if that is not one time; see docs/internals/snapshots.md.
 pub(crate) fn row_digest(
     group: FeatureGroupId,
     key: &[u8],

@@ -114,7 +114,7 @@ class Cluster:
         self.stoa("apply", self.dir / "definitions.yaml")
 
     def load_example(self) -> None:
-        """The shop of README.md."""
+        """The shop of the quickstart."""
         self.stoa("apply", REPOSITORY / "server/src/dev/example/shop.yaml")
         self.stoa("load", "shop/products@1", REPOSITORY / "server/src/dev/example/products.csv")
 

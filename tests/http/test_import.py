@@ -18,7 +18,7 @@ def run(system, export, *more):
 
 
 def left_out(done):
-    return {line.split(":")[0] for line in done.stderr.splitlines() if ": left out: " in line}
+    return {line.split(":")[0] for line in done.stderr.splitlines() if ": skipped: " in line}
 
 
 @pytest.fixture(scope="module")
@@ -42,7 +42,7 @@ def test_what_feast_has_is_kept_or_named():
     done = run("feast", FEAST)
     for kept in ("ttl: 2d", "event_time: seen", "FixedArray<Float32, 3>", "Array<String>", "team=Driver Performance"):
         assert kept in done.stdout
-    assert "Km is called km" in done.stderr and "vectorIndex" in done.stderr
+    assert "Km is renamed to km" in done.stderr and "vectorIndex" in done.stderr
     views = {"feature view archive", "feature view world", "feature service boosted", "onDemandFeatureViews boost"}
     assert left_out(done) == views | {"dataSources trips", "dataSources pushed"}
 
@@ -55,7 +55,7 @@ def test_what_is_not_online_in_hopsworks_is_named():
 
 def test_a_view_over_a_shared_store_gets_its_grants(cluster):
     view = {**json.loads(HOPSWORKS)[0], "featurestoreId": 68}
-    assert "give --project" in run("hopsworks", json.dumps(view)).stderr
+    assert "specify --project" in run("hopsworks", json.dumps(view)).stderr
     cluster.apply(run("hopsworks", json.dumps({"items": [view]}), "--project", "ads").stdout)
     assert "u_age" in cluster.stoa("describe", "ads/rank@1")
 

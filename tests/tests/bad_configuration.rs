@@ -106,12 +106,12 @@ fn cases(cluster: &LocalCluster, good: &str) -> anyhow::Result<Vec<Case>> {
     let certs_of =
         |ca: &str, of: &str| format!("tls: {{ca: {ca}/ca.pem, cert: {of}/node-3.pem, key: {of}/node-3.key}}");
     Ok(vec![
-        case(&[("zone: c\nlisten", "zone: b\nlisten")], &["node 3", "zone b", "c under root", "agree"]),
+        case(&[("zone: c\nlisten", "zone: b\nlisten")], &["node 3", "zone b", "c under root", "must match"]),
         case(
             &[("zone: c\nlisten", "zone: d\nlisten"), (&member, &member.replace("zone: c", "zone: d"))],
-            &["made in zone c", "says d", "does not change its zone"],
+            &["created in zone c", "specifies d", "cannot change zones"],
         ),
-        case(&[(&member, &member.replace("zone: c", "zone: b"))], &["zone b", "its own"]),
+        case(&[(&member, &member.replace("zone: c", "zone: b"))], &["zone b", "must be unique"]),
         case(&[("zone: c\nlisten", "zone: \"\"\nlisten")], &["zone"]),
         spare_at(&taken),
         case(&[(tls, "tls: {dir: nowhere}")], &["nowhere/ca.pem", "PEM"]),
@@ -126,11 +126,11 @@ fn cases(cluster: &LocalCluster, good: &str) -> anyhow::Result<Vec<Case>> {
         case(&[(tls, "tls: {ca: certs/ca.pem}")], &["tls", "cert", "key"]),
         case(&[(id, other)], &[id, other, "data directory"]),
         case(&[(id, "17")], &["cluster.id", "\"17\"", "32 hexadecimal digits"]),
-        case(&[("data_dir: node-3", "data_dir: node-2")], &["node-2", "in use by process", "of its own"]),
+        case(&[("data_dir: node-3", "data_dir: node-2")], &["node-2", "in use by process", "a different directory"]),
         case(&[("data_dir: node-3", "data_dir: node-3.yaml")], &["data directory", "node-3.yaml"]),
         case(&[("threads: 1", "threads: 0")], &["threads is 0", "1 to 1024"]),
         case(&[("threads: 1", "thread: 1")], &["thread", "threads"]),
-        case(&[("threads: 1", "raft: {heartbeat_ms: 500}")], &["heartbeat_ms is 500", "election_ms_min 400"]),
+        case(&[("threads: 1", "raft: {heartbeat_ms: 500}")], &["heartbeat_ms is 500", "election_ms_min is 400"]),
         case(&[("threads: 1", "log: {segment_mib: 64, live_mib_max: 64}")], &["segment_mib is 64", "two segments"]),
         case(&[(&listen, "listen: here")], &["line 4", "\"here\"", "IP:PORT"]),
     ])

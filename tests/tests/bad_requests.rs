@@ -99,7 +99,7 @@ fn gets() -> Vec<Case> {
         case(&["get", "shop/item@1", "item_id="], &["item_id", "a value is missing", "Int64"]),
         case(&["get", "shop/item@1", "item_id=9223372036854775808"], &["item_id", "Int64", "9223372036854775808"]),
         case(&["get", "shop/person@1", "email="], &["email", "a value is missing", "String"]),
-        case(&["get", "shop/person@1", &long], &["email", "1025 bytes", "up to 1024"]),
+        case(&["get", "shop/person@1", &long], &["email", "1025 bytes", "the limit is 1024"]),
         case(&["get", "shop/place@1", "street=Main"], &["number is missing", "street String, number Int32"]),
         case(&["get", "shop/place@1", "street=Main", "number=3000000000"], &["number", "Int32", "3000000000"]),
         case(&["get", "shop/place@1", "street=a,b,c", "number=1,2"], &["number", "2 values", "3"]),
@@ -142,7 +142,7 @@ fn loads(dir: &Path) -> anyhow::Result<Vec<Case>> {
         case(&["load", "shop/item_stock@1", &timeless], &["timeless.csv", "event_time", "item_id, units"]),
         case(&["load", "shop/item_stock@1", &featureless], &["featureless.csv", "no feature", "units, note"]),
         case(&["load", "shop/item_stock@1", &twice], &["twice.csv", "units", "twice"]),
-        case(&["load", "shop/person_visits@1", &keys], &["1 of 1 rows cannot be written", "nothing was"]),
+        case(&["load", "shop/person_visits@1", &keys], &["1 of 1 rows are invalid", "no rows were written"]),
         case(&["load", "shop/item_stock@1", &empty], &["empty.csv", "empty"]),
         case(&["load", "shop/item_stock@1", &latin], &["latin.csv", "unités"]),
         case(&["load", "shop/item_stock@1", &extension], &["items.avro", "an Avro file", "write it as Parquet"]),
@@ -153,15 +153,15 @@ fn loads(dir: &Path) -> anyhow::Result<Vec<Case>> {
         ),
         case(
             &["load", "shop/household_numbers@1", &profiles, "--ignore-unknown"],
-            &["rows cannot be written", "nothing was"],
+            &["rows are invalid", "no rows were written"],
         ),
         case(
             &["load", "shop/household_spend@1", &cut, "--ignore-unknown"],
-            &["cut.parquet", "not a whole Parquet file"],
+            &["cut.parquet", "truncated or invalid Parquet file"],
         ),
         case(
             &["load", "shop/household_spend@1", &rotten, "--ignore-unknown"],
-            &["rotten.parquet", "not a whole Parquet file"],
+            &["rotten.parquet", "truncated or invalid Parquet file"],
         ),
     ])
 }
@@ -194,7 +194,7 @@ fn applies(dir: &Path) -> anyhow::Result<Vec<Case>> {
         case(&["apply", "-f", &group], &["shop/nothing@1", "shop/item_stock@1"]),
         case(&["apply", "-f", &feature], &["shop/item_stock@1", "no feature colour", "units, note"]),
         case(&["apply", "-f", &entity], &["no entity nobody", "item"]),
-        case(&["apply", "-f", &changed], &["entity item", "stands already", "new version or name"]),
+        case(&["apply", "-f", &changed], &["entity item", "already exists", "new version or name"]),
         case(&["apply", "-f", &ty], &["type.yaml:3", "Int46", "Int64"]),
         case(&["apply", "-f", &kind], &["kind.yaml:1", "table", "feature_group"]),
         case(&["apply", "-f", &field], &["field.yaml:3", "colour"]),

@@ -202,10 +202,13 @@ async fn changes_have_the_rights_the_quota_and_the_audit_of_reads() -> anyhow::R
     let (plain, anna) = (client_of(&cluster, "plain").await?, client_of(&cluster, "anna").await?);
     ensure!(is_refused(plain.changes(GROUP, After::Start).await?.next(LIMIT).await, "personal"));
     ensure!(is_refused(plain.register_follower(GROUP, FOLLOWER, 1, LIMIT).await, "personal"));
-    ensure!(is_refused(admin.changes(GROUP, After::Now).await, "follow the changes"));
+    ensure!(is_refused(admin.changes(GROUP, After::Now).await, "consume the change stream"));
 
     anna.register_follower(GROUP, FOLLOWER, 1, LIMIT).await?;
-    ensure!(is_refused(anna.register_follower(GROUP, FOLLOWER, u64::MAX, LIMIT).await, "holds 1 to"));
+    ensure!(is_refused(
+        anna.register_follower(GROUP, FOLLOWER, u64::MAX, LIMIT).await,
+        "retention limit must be between 1 and"
+    ));
     let mut changes = anna.changes(GROUP, After::Start).await?;
     gives(&mut changes, written.clone()).await?;
     let bert = client_of(&cluster, "bert").await?;

@@ -149,7 +149,7 @@ async fn show_status(cluster: &LocalCluster, rows: u64) -> anyhow::Result<()> {
     })
     .await?;
     let shown = run(cluster, &["status"]).await?.succeeded()?.out;
-    ensure!(shown.contains(&format!(" {PARTITIONS} partitions")) && shown.matches(" serves ").count() == 3, "{shown}");
+    ensure!(shown.contains(&format!(" {PARTITIONS} partitions")) && shown.matches(" serving ").count() == 3, "{shown}");
     let status = run(cluster, &["status", "--memory", "--json"]).await?.succeeded()?.json()?;
     for node in status["nodes"].as_array().context("nodes are a list")? {
         let memory = &node["memory"];
@@ -159,7 +159,10 @@ async fn show_status(cluster: &LocalCluster, rows: u64) -> anyhow::Result<()> {
         ensure!(sum > 0 && memory["all"]["total"] == sum, "{node}");
     }
     let shown = run(cluster, &["status", "--memory"]).await?.succeeded()?.out;
-    ensure!(shown.matches(HOUSEHOLDS).count() == 3 && shown.matches("shared by groups").count() == 3, "{shown}");
+    ensure!(
+        shown.matches(HOUSEHOLDS).count() == 3 && shown.matches("shared by feature groups").count() == 3,
+        "{shown}"
+    );
     Ok(())
 }
 
@@ -248,7 +251,7 @@ async fn bad_rows_abort_a_load_or_are_skipped() -> anyhow::Result<()> {
     for args in [&["load", GROUP, text(&file)][..], &["load", GROUP, text(&file), "--on-bad", "abort"]] {
         let aborted = run(&cluster, args).await?;
         ensure!(aborted.code == Some(1), "{aborted:?}");
-        ensure!(aborted.err.contains("4 of 7 rows cannot be written, so nothing was"), "{}", aborted.err);
+        ensure!(aborted.err.contains("4 of 7 rows are invalid; no rows were written"), "{}", aborted.err);
         for reason in reasons {
             ensure!(aborted.out.contains(reason), "{reason:?} is missing:\n{}", aborted.out);
         }
@@ -256,7 +259,7 @@ async fn bad_rows_abort_a_load_or_are_skipped() -> anyhow::Result<()> {
     }
 
     let skipped = run(&cluster, &["load", GROUP, text(&file), "--on-bad", "skip"]).await?.succeeded()?;
-    ensure!(skipped.out.contains("7 rows read: 3 written, 4 refused; "), "{}", skipped.out);
+    ensure!(skipped.out.contains("7 rows read: 3 written, 4 rejected; "), "{}", skipped.out);
     for reason in reasons {
         ensure!(skipped.out.contains(reason), "{reason:?} is missing:\n{}", skipped.out);
     }

@@ -88,7 +88,7 @@ async fn reach(
             0 => true,
             1 => !log.is_empty(),
             2 => files_in(&cluster.data_dir(node)).is_ok_and(|now| now != *files),
-            3 => log.contains("the node serves"),
+            3 => log.contains("node is serving"),
             other => bail!("there is no moment {other}"),
         };
         ensure!(reached, "moment {moment} has not come; it has said {log:?}");

@@ -132,7 +132,7 @@ async fn a_node_with_a_damaged_file_has_what_it_had_or_names_the_file() -> anyho
     std::fs::remove_dir_all(&dir)?;
     copy(&kept, &dir)?;
     let old = start(&mut cluster, &client, &before).await?;
-    let said = "is an old copy of itself";
+    let said = "is an outdated copy";
     ensure!(matches!(&old, Outcome::Refused(why) if why.contains(said)), "an old copy is taken: {old:?}");
     cluster.kill(&[NODE]).await?;
 

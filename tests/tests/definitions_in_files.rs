@@ -50,7 +50,7 @@ async fn definitions_are_planned_applied_exported_found_and_followed() -> anyhow
 
     let planned = expect(&cluster, &["plan", "defined", "--check"], 3).await?;
     ensure!(planned.out.contains("+ group shop/baskets@1\n"), "{}", planned.out);
-    ensure!(planned.out.ends_with("4 to create, 0 to change, 0 to delete; 0 stay as they are\n"), "{}", planned.out);
+    ensure!(planned.out.ends_with("4 to create, 0 to change, 0 to delete; 0 unchanged\n"), "{}", planned.out);
     let applied = expect(&cluster, &["apply", "defined"], 0).await?;
     ensure!(applied.out.starts_with("4 defined, 0 unchanged; catalog version "), "{}", applied.out);
     expect(&cluster, &["plan", "defined", "--check"], 0).await?;
@@ -87,7 +87,7 @@ async fn definitions_are_planned_applied_exported_found_and_followed() -> anyhow
     let money = expect(&cluster, &["search", "--tag", "money", "--json"], 0).await?.json()?;
     ensure!(money.as_array().is_some_and(|found| found.len() == 1), "{money}");
     let way = expect(&cluster, &["lineage", "shop/baskets@1.basket_size"], 0).await?.out;
-    let wanted = "feature shop/baskets@1.basket_size is made of:
+    let wanted = "feature shop/baskets@1.basket_size is derived from:
   group shop/baskets@1
     source kafka:orders
 feature shop/baskets@1.basket_size is read by:

@@ -34,12 +34,12 @@ async fn a_node_without_its_data_serves_nothing_and_is_built_anew_by_one_command
         let what_to_do = format!("stoa replica replace --node {node}");
         until("a node that says what to do", async || {
             let said = cluster.log(node)?.split_off(said_before);
-            ensure!(said.contains("its data is gone") && said.contains(&what_to_do), "it said: {said}");
+            ensure!(said.contains("data is missing") && said.contains(&what_to_do), "it said: {said}");
             Ok(())
         })
         .await?;
         let status = run(&cluster, &["status"]).await?;
-        ensure!(status.code == Some(1) && status.out.contains("in trouble"), "{}", status.out);
+        ensure!(status.code == Some(1) && status.out.contains("replicas unhealthy"), "{}", status.out);
         let others = cluster.nodes().into_iter().filter(|other| *other != node).map(NodeId).collect();
         ensure!(equal_digests_of(&client, &others).await? == before, "the others have changed");
         if place == 0 {
@@ -69,9 +69,9 @@ async fn a_node_without_its_data_serves_nothing_and_is_built_anew_by_one_command
     ensure!(done.succeeded()?.out.contains("done"));
     for (args, words) in [
         (&["--partition", "3", "--node", "1", "--to", "2"][..], "zone"),
-        (&["--partition", "99", "--node", "1"], "there is no partition 99"),
-        (&["--partition", "1", "--node", "1"], "leave --partition out"),
-        (&["--node", "9"], "there is no node 9"),
+        (&["--partition", "99", "--node", "1"], "partition 99 does not exist"),
+        (&["--partition", "1", "--node", "1"], "omit --partition"),
+        (&["--node", "9"], "node 9 does not exist"),
     ] {
         let refused = run(&cluster, &[&["replica", "replace"], args].concat()).await?;
         ensure!(refused.code == Some(1) && refused.err.contains(words), "{args:?}: {}", refused.err);

@@ -52,7 +52,7 @@ async fn a_leader_whose_disk_hangs_holds_nobody_up() -> anyhow::Result<()> {
         Ok(())
     };
     until("the node leads nothing", none).await?;
-    ensure!(cluster.log(leads)?.contains("the device hangs"), "it has not given them up by itself");
+    ensure!(cluster.log(leads)?.contains("the disk is unresponsive"), "it has not given them up by itself");
     // A new client asks the first replica of the map first, and has no other chance if that swallows the batch.
     let new = cluster.client("a").await?;
     let group = new.group(GROUP).await?;

@@ -121,12 +121,9 @@ async fn rows_are_deleted(cluster: &LocalCluster) -> anyhow::Result<()> {
     let delete = |more: &'static [&'static str]| [&["delete"][..], &ann, more].concat();
     let early = run(cluster, &delete(&["--at", "2026-11-01T00:00:00Z"])).await?;
     ensure!(early.code == Some(1), "{early:?}");
-    ensure!(early.out.contains("not deleted, as its row has a newer event, of 2026-12-01T08:00:00Z"), "{early:?}");
+    ensure!(early.out.contains("not deleted: the row has a newer event time, 2026-12-01T08:00:00Z"), "{early:?}");
     let deleted = run(cluster, &delete(&["--at", "2026-12-02T00:00:00Z"])).await?.succeeded()?.out;
-    ensure!(
-        deleted.starts_with("name=Ann day=2026-12-01: deleted; older events do not bring it back until "),
-        "{deleted}"
-    );
+    ensure!(deleted.starts_with("name=Ann day=2026-12-01: deleted; older events are ignored until "), "{deleted}");
     let again = run(cluster, &delete(&["--at", "2026-12-03T00:00:00Z", "--json"])).await?.succeeded()?.json()?;
     ensure!(again["rows"][0]["outcome"] == "not_found", "{again}");
 
@@ -134,7 +131,7 @@ async fn rows_are_deleted(cluster: &LocalCluster) -> anyhow::Result<()> {
     let table = run(cluster, &get).await?.succeeded()?.out;
     ensure!(table.contains("(NotFound)") && table.contains("19.99"), "{table}");
     let reason =
-        "Ann / 2026-12-01 of crm/visits@1 was deleted as of 2026-12-03T00:00:00Z; no older event brings it back until ";
+        "Ann / 2026-12-01 of crm/visits@1 was deleted as of 2026-12-03T00:00:00Z; older events are ignored until ";
     ensure!(table.contains(reason), "{table}");
 
     for more in [&[][..], &["--name", "restore"]] {

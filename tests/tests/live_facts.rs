@@ -43,9 +43,7 @@ async fn an_owner_sees_rows_nulls_and_who_still_reads_also_with_a_node_down() ->
     });
     let shown = shown.await?;
     let read_by = "read by      app through shop/rank@1";
-    for part in
-        ["25.0 %", "100.0 %", "newest event 2026-01-20", "15m is promised, and not kept", "ends on 2027-03-01", read_by]
-    {
+    for part in ["25.0 %", "100.0 %", "newest event 2026-01-20", "target 15m, not met", "ends on 2027-03-01", read_by] {
         ensure!(shown.contains(part), "no {part:?} in\n{shown}");
     }
     let of_view = run(&cluster, &["describe", "shop/rank@1"]).await?.succeeded()?.out;

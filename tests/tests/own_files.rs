@@ -72,16 +72,16 @@ async fn load(cluster: &LocalCluster, args: &[&str]) -> anyhow::Result<Finished>
 
 async fn what_cannot_be_is_refused_by_the_name_of_its_option(cluster: &LocalCluster) -> anyhow::Result<()> {
     for (args, code, wanted) in [
-        (&["--map", "Kunde"][..], 2, "'--map <COLUMN=NAME>': \"Kunde\" should be"),
-        (&["--encoding", "utf9"], 2, "'--encoding <NAME>': no encoding is called \"utf9\""),
-        (&["--delimiter", "x"], 2, "it may be comma, semicolon, tab or pipe"),
-        (&["--decimal", "dot"], 2, "should be point or comma"),
-        (&["--dates", "us"], 2, "should be day-first, month-first"),
-        (&["--unit", "Born=min"], 2, "'--unit <COLUMN=UNIT>': \"min\" should be s, ms, us, ns or date"),
+        (&["--map", "Kunde"][..], 2, "'--map <COLUMN=NAME>': invalid mapping \"Kunde\"; expected"),
+        (&["--encoding", "utf9"], 2, "'--encoding <NAME>': unknown encoding \"utf9\""),
+        (&["--delimiter", "x"], 2, "expected comma, semicolon, tab or pipe"),
+        (&["--decimal", "dot"], 2, "expected point or comma"),
+        (&["--dates", "us"], 2, "expected day-first, month-first"),
+        (&["--unit", "Born=min"], 2, "'--unit <COLUMN=UNIT>': invalid unit \"min\"; expected s, ms, us, ns or date"),
         (&[], 1, "key column customer_id is missing"),
-        (&["--map", "Kunde=customer_id"], 1, "say --dates day-first or month-first"),
+        (&["--map", "Kunde=customer_id"], 1, "specify --dates day-first or month-first"),
         (&["--map", "Kunden=customer_id"], 1, "the file has no column Kunden (did you mean Kunde?)"),
-        (&["--map", "Kunde=customer_id", "--unit", "City=ms"], 1, "--unit \"City=ms\": that is no column of times"),
+        (&["--map", "Kunde=customer_id", "--unit", "City=ms"], 1, "--unit \"City=ms\": not a date or timestamp column"),
     ] {
         let refused = load(cluster, &[&["orders.csv"], args].concat()).await?;
         ensure!(
@@ -97,7 +97,7 @@ async fn a_dry_run_shows_what_would_be_stored(cluster: &LocalCluster) -> anyhow:
     let shown = load(cluster, &args).await?.succeeded()?.out;
     let line = |column: &str| shown.lines().find(|line| line.starts_with(&format!("│ {column} "))).unwrap_or_default();
     for (column, wanted) in [
-        ("column of the file", ["is", "type", "read with", "line 3", "line 4"]),
+        ("file column", ["maps to", "type", "read with", "line 3", "line 4"]),
         ("Kunde", ["customer_id", "Int64, key", "", "1", "2"]),
         ("Revenue", ["revenue", "Float64", "decimal comma", "1234.5", "0.5"]),
         ("Born", ["born", "Date", "day first", "1980-04-03", "1981-06-05"]),
@@ -107,11 +107,11 @@ async fn a_dry_run_shows_what_would_be_stored(cluster: &LocalCluster) -> anyhow:
         ensure!(cells.len() == 8 && cells[2..7] == wanted, "{column} should have {wanted:?}:\n{shown}");
     }
     for wanted in [
-        "note: the fields are divided by semicolons",
-        "note: line 1 above the header not read",
+        "note: fields are delimited by semicolons",
+        "note: skipped line 1 above the header",
         "line 5: column Revenue: \"many\" is not a value of type Float64",
-        "not in the file, and left as they are: seen, share",
-        "3 rows read: 2 can be written, 1 refused; ",
+        "not in the file, left unchanged: seen, share",
+        "3 rows read: 2 can be written, 1 rejected; ",
     ] {
         ensure!(shown.contains(wanted), "{wanted:?} is missing:\n{shown}");
     }
@@ -154,7 +154,7 @@ async fn each_way_to_read_a_file_is_a_load_of_its_own(cluster: &LocalCluster) ->
     let first = load("day-first").await?;
     ensure!(first["rows_written"] == 2 && first["loaded_before"] == false, "{first}");
     let notes = first["notes"].as_array().context("notes are a list")?;
-    ensure!(notes.len() == 3 && notes[1] == "the fields are divided by semicolons", "{first}");
+    ensure!(notes.len() == 3 && notes[1] == "fields are delimited by semicolons", "{first}");
     ensure!(load("day-first").await?["loaded_before"] == true, "the same load");
     ensure!(load("month-first").await?["loaded_before"] == false, "another load");
     let get = run(cluster, &["get", "crm/all@1", "customer_id=1", "--json"]).await?.succeeded()?.json()?;
@@ -177,7 +177,7 @@ async fn what_changes_nothing_is_said(cluster: &LocalCluster) -> anyhow::Result<
     for (args, code, wanted) in [
         (&["older.csv"][..], 0, "1 rows read: 0 written, 1 older; "),
         (&["newer.csv"], 0, "1 rows read: 0 written, 1 unchanged; "),
-        (&["bad.csv", "--on-bad", "skip"], 4, "warning: no row of the file can be read: they were refused"),
+        (&["bad.csv", "--on-bad", "skip"], 4, "warning: no rows from the file are readable: they were rejected"),
         (&["empty.csv"], 0, "warning: the file has no rows"),
     ] {
         let ended = load(cluster, args).await?;

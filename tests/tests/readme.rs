@@ -110,7 +110,7 @@ async fn the_readme_does_what_it_says() -> anyhow::Result<()> {
     let read = finish(shell(dir.path(), get)?).await?.succeeded()?;
     ensure!(read.out.contains("Jeans, straight"), "{}", read.out);
     let second = finish(shell(dir.path(), "stoa dev")?).await?;
-    ensure!(second.code == Some(1) && second.err.contains("runs in stoa-data already"), "{}", second.err);
+    ensure!(second.code == Some(1) && second.err.contains("already running in stoa-data"), "{}", second.err);
     interrupt(started).await?;
     let started = dev(dir.path(), "--fresh").await?;
     let read = finish(shell(dir.path(), get)?).await?;

@@ -20,7 +20,7 @@ const CONFIG: &str = "threads: 1\nlog: {segment_mib: 1, live_mib_max: 8}\nrebuil
 const ITEMS: std::ops::Range<i64> = 0..2_000;
 const NODE: u64 = 3;
 /// What the node says of a replica that it has built anew.
-const ANEW: &str = "is built anew";
+const ANEW: &str = "rebuilding a failed replica";
 /// Lines of warnings and errors until then, for each partition: that it is damaged, that it is out, that it is built anew.
 const LINES_MAX: usize = 4;
 

@@ -115,7 +115,7 @@ async fn no_read_fails_and_no_write_is_lost_or_doubled_while_partitions_split_an
     let listed = run(&cluster, &["partition", "list"]).await?.succeeded()?.out;
     ensure!(["75.00 %", "25.00 %", "the merge of"].iter().all(|words| listed.contains(words)), "{listed}");
     let last = in_use(&client).await?[1].to_string();
-    for (what, words) in [("merge", "is the last of its set"), ("abort", "is not being split or merged")] {
+    for (what, words) in [("merge", "is the last in its partition set"), ("abort", "is not being split or merged")] {
         let refused = run(&cluster, &["partition", what, &last]).await?;
         ensure!(refused.code == Some(1) && refused.err.contains(words), "{refused:?}");
     }

@@ -76,7 +76,7 @@ async fn a_rolling_restart_fails_no_read_and_no_write() -> anyhow::Result<()> {
     }
     equal_digests(&admin).await?;
     let logs = cluster.nodes().into_iter().map(|node| cluster.log(node)).collect::<anyhow::Result<String>>()?;
-    ensure!(logs.contains("leadership is handed over"), "each node ended with what it led: {logs}");
+    ensure!(logs.contains("leadership transfer started"), "each node ended with what it led: {logs}");
     Ok(())
 }
 

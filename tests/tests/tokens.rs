@@ -81,13 +81,13 @@ async fn follows_keys(source: &str, file: &Path) -> anyhow::Result<LocalCluster>
     reads(&cluster, "RS256").await?;
     refused(&cluster, "RS256", &["delete", "shop/profile@1", "id=1"], "user:anna may not write").await?;
     refused(&cluster, "called admin", &GET, "user:admin may not").await?;
-    refused(&cluster, "other audience", &GET, "not for the audience stoa").await?;
+    refused(&cluster, "other audience", &GET, "the audience does not include stoa").await?;
     let audit = run(&cluster, &["audit", "export"]).await?.succeeded()?.out;
     ensure!(audit.contains("\"who\":\"user:anna\"") && !audit.contains("eyJ"), "{audit}");
 
     std::fs::write(file, fixture()?["next keys"].to_string())?;
     reads(&cluster, "of the next key").await?;
-    refused(&cluster, "RS256", &GET, "no key of the issuer").await?;
+    refused(&cluster, "RS256", &GET, "does not match any of the issuer's keys").await?;
     Ok(cluster)
 }
 

@@ -211,7 +211,7 @@ async fn keys(cluster: &LocalCluster) -> anyhow::Result<()> {
     ensure!(list.contains("model") && !list.contains(&key), "{list}");
     stoa(cluster, "shop_owner", &["key", "delete", "model", "--project", "shop"]).await?.succeeded()?;
     let ended = with_key(&get).await?;
-    ensure!(ended.code == Some(1) && ended.err.contains("there is no such key"), "{}", ended.err);
+    ensure!(ended.code == Some(1) && ended.err.contains("unknown API key"), "{}", ended.err);
     Ok(())
 }
 

@@ -15,7 +15,7 @@
 //! | `timeline.rs` | picture: what became of requests over time |
 //! | `picture.rs` | all pictures of a run, and their files |
 //! | `document.rs` | headings, tables, pictures, in their order |
-//! | `page.rs` | the document as Markdown, and its place in `docs/benchmarks.md` |
+//! | `page.rs` | the document as Markdown, and its place in `benches/results/README.md` |
 //! | `html.rs` | the document as one HTML file |
 //! | `command.rs` | `stoa-bench report` |
 //!

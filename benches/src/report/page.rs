@@ -1,4 +1,4 @@
-//! The document as Markdown, and its place in `docs/benchmarks.md`. What people wrote there stays: the figures stand
+//! The document as Markdown, and its place in `benches/results/README.md`. What people wrote there stays: the figures stand
 //! between two lines, and nothing else is touched.
 
 use std::collections::BTreeSet;

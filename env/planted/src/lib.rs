@@ -3,7 +3,7 @@
 //! that is named for it must report it. So the judges are known to be able to fail.
 //!
 //! It lies below all other crates, because there are bugs to plant in all of them, and knows none. What each bug does,
-//! and who must catch it, is told in `sim/src/bugs`; docs/simulation.md tells how to add one.
+//! and who must catch it, is told in `sim/src/bugs`; docs/internals/simulation.md tells how to add one.
 
 /// A planted bug. Its line is where `planted!` names it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -254,8 +254,8 @@ async fn clients_write_and_read_single_floats_whatever_a_feature_is_kept_as() {
     let error = client.apply(other, LIMIT).await.unwrap_err();
     assert_eq!(error.class(), ErrorClass::Reject);
     let message = error.to_string();
-    assert!(message.contains("the storage of taste is int8_scaled and does not become float16"), "{message}");
-    assert!(message.contains("all else is a new version of the group"), "{message}");
+    assert!(message.contains("the storage of taste cannot change from int8_scaled to float16"), "{message}");
+    assert!(message.contains("incompatible changes require a new version"), "{message}");
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! One frame: a fixed header with its own checksum, then the payload, both padded to eight bytes (docs/storage.md).
+//! One frame: a fixed header with its own checksum, then the payload, both padded to eight bytes (docs/internals/storage.md).
 //!
 //! The header says where it stands (segment, offset). A frame found elsewhere, by a misdirected write or on a recycled
 //! block, is damage, however well its checksum fits.

@@ -18,7 +18,7 @@
 //! How it does so, in the order of reading: `frame.rs` (bytes that say whose they are, where they stand, and what was
 //! durable before them), `segment.rs` (files; a name that proves a durable beginning), `hard_state.rs` (what lets old
 //! segments go), `queue.rs` and `writer.rs` (group commit), `writer/clean.rs` (old segments go), `replay.rs` and `recovery.rs` (back from bytes), and
-//! [`Wal`] itself in `log.rs`. The bytes are drawn in docs/storage.md.
+//! [`Wal`] itself in `log.rs`. The bytes are drawn in docs/internals/storage.md.
 //!
 //! What it does not do: repair anything from another copy (Raft does), compress, encrypt, or find rot in bytes that it
 //! does not read between two starts. The frames of the last sync before a crash are attested by nothing later; damage

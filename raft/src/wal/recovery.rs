@@ -1,4 +1,4 @@
-//! From the files of a log to the state of its groups. The rules are numbered in docs/storage.md; the numbers below
+//! From the files of a log to the state of its groups. The rules are numbered in docs/internals/storage.md; the numbers below
 //! refer to them.
 
 use std::collections::BTreeMap;

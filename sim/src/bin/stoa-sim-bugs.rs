@@ -7,7 +7,7 @@ use clap::Parser;
 use stoa_sim::bugs::hunt::hunt;
 use stoa_sim::bugs::options::BugsOptions;
 
-/// Planted bugs, and the judges that must report them.
+/// Inject bugs and verify that the checkers catch them.
 #[derive(Debug, Parser)]
 #[command(name = "stoa-sim bugs", version)]
 struct Bugs {

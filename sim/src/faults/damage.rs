@@ -21,7 +21,7 @@ use crate::world::World;
 
 /// An operator's look at a machine after it has started.
 const LOOK_AFTER: Duration = Duration::from_secs(2);
-/// Halves of that for which a node that catches up may leave the rows of its snapshots unread: the 30 s of docs/limits.md.
+/// Halves of that for which a node that catches up may leave the rows of its snapshots unread: the 30 s of docs/reference/limits.md.
 const HEAD_START_LOOKS: u32 = 30;
 /// Within this time others have heard how far a log has come.
 const HEARD_AFTER: Duration = Duration::from_secs(1);
@@ -32,7 +32,7 @@ const UNATTESTED: usize = 16 << 10;
 /// One bit in so many flips in the file that says whose snapshots these are.
 const WHOSE: u64 = 8;
 /// What a node says that ends because of it.
-const OLD: &str = "is an old copy of itself";
+const OLD: &str = "is an outdated copy";
 /// Votes and positions of all groups stand in the first bytes of a segment.
 const HEAD: usize = 512;
 

@@ -14,7 +14,7 @@ const SLOW: [Duration; 3] = [Duration::from_millis(10), Duration::from_millis(10
 
 // What a node says that ends for each.
 const IO_ERROR: &str = "Input/output error";
-const HUNG: &str = "did not answer within";
+const HUNG: &str = "did not respond within";
 
 pub fn failed_sync(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duration) -> Option<Vec<Step>> {
     let at = some_machine(world, chance, Machine::runs)?;

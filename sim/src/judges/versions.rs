@@ -11,7 +11,7 @@ pub fn judge(node: u64, speaks: u32, cluster: u32) -> Option<String> {
 /// What a replica on node `node` says of its trouble, if it is in some.
 pub fn judge_trouble(node: u64, trouble: &str) -> Option<String> {
     trouble
-        .contains("the command cannot be read")
+        .contains("cannot decode the command")
         .then(|| format!("node {node} has found a command in its log that it does not understand: {trouble}"))
 }
 

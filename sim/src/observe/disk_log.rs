@@ -1,5 +1,5 @@
 //! What a disk would still hold of each group's log if power were lost now: frames are read as they become durable, each
-//! once, and taken in their order as docs/storage.md has it.
+//! once, and taken in their order as docs/internals/storage.md has it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! The frames of a write-ahead log as docs/storage.md draws them, read from bytes. Written apart from the product's own
+//! The frames of a write-ahead log as docs/internals/storage.md draws them, read from bytes. Written apart from the product's own
 //! reader on purpose: what judges believe must not come from the code they judge.
 
 use xxhash_rust::xxh3::xxh3_64;

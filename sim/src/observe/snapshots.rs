@@ -1,4 +1,4 @@
-//! The snapshots on a disk as docs/storage.md draws them, and what of them is damaged where it was durable. Written apart
+//! The snapshots on a disk as docs/internals/storage.md draws them, and what of them is damaged where it was durable. Written apart
 //! from the product's own reader, as the one of logs is.
 
 use std::collections::BTreeMap;

@@ -447,13 +447,13 @@ fn a_replica_whose_log_is_lost_or_of_another_life_does_not_start() {
     };
     for with_snapshot in [false, true] {
         let refused = lost(with_snapshot);
-        assert!(refused.contains("the log knows nothing of it"), "{refused}");
+        assert!(refused.contains("the write-ahead log has no record of it"), "{refused}");
     }
     let other = life(async {
         let (process, recovered) = Process::open(&disks[0].copy(), &net, 1, wal_options()).await.unwrap();
         process.start(2, recovered).await.err().unwrap().to_string()
     });
-    assert!(other.contains("these are the files of replica 1"), "{other}");
+    assert!(other.contains("the files belong to replica 1"), "{other}");
 
     let disk = disks[0].copy();
     life(async {

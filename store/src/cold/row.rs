@@ -19,7 +19,7 @@ pub(crate) const WITH_TIMES: u8 = 2;
 /// In a delta: the key has no row, whatever older runs say.
 pub(crate) const REMOVED: u8 = 3;
 
-/// One row; the layout is that of docs/storage-snapshot.md.
+/// One row; the layout is that of docs/internals/snapshots.md.
 #[derive(Clone, Copy)]
 pub(crate) struct ColdRow<'a> {
     payload: &'a [u8],

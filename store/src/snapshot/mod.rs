@@ -1,4 +1,4 @@
-//! A partition's state as bytes, and back. The layout is docs/storage-snapshot.md.
+//! A partition's state as bytes, and back. The layout is docs/internals/snapshots.md.
 
 mod chunk;
 mod chunk_source;

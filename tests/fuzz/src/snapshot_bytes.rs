@@ -1,4 +1,4 @@
-//! Chunks of a snapshot by docs/storage-snapshot.md, written a second time here: so that damage gets past checksums, the
+//! Chunks of a snapshot by docs/internals/snapshots.md, written a second time here: so that damage gets past checksums, the
 //! order of rows and the digest, and so that the page and the code are held against each other.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Frames of the log by docs/storage.md, as far as it takes to find one and to make its checksums fit again.
+//! Frames of the log by docs/internals/storage.md, as far as it takes to find one and to make its checksums fit again.
 
 use stoa_protocol::{Reader, Wire};
 use stoa_raft::wal::WalIdentity;

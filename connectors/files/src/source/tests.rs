@@ -79,10 +79,10 @@ fn a_row_whose_value_cannot_be_kept_in_its_storage_is_a_bad_row_and_the_others_a
     let told: Vec<_> = bad.iter().map(|bad| (bad.line, bad.reason.as_str())).collect();
     let [(3, share), (4, taste)] = told[..] else { panic!("{told:?}") };
     assert!(
-        share.starts_with("column share: the value is 65505.0, and float16 keeps values of up to 65504.0"),
+        share.starts_with("column share: the value is 65505.0, but float16 only stores values up to 65504.0"),
         "{share}"
     );
-    assert!(taste.starts_with("column taste: item 1 is 3.4028235e38, and int8_scaled keeps"), "{taste}");
+    assert!(taste.starts_with("column taste: item 1 is 3.4028235e38, but int8_scaled only stores"), "{taste}");
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn a_csv_file_is_read_with_its_lines_and_its_bad_rows() {
             (8, "column at: the event time is null"),
             (
                 10,
-                "key column 0 is Int32 (-2147483648 to 2147483647), and 9999999999 was given (the key columns are id, store)",
+                "key column 0 is Int32 (-2147483648 to 2147483647), but 9999999999 was given (the key columns are id, store)",
             ),
             (
                 11,
@@ -309,7 +309,7 @@ fn values_of_a_parquet_file_that_do_not_fit_make_bad_rows() {
     let (rows, bad) = read(&write(&dir, "f.parquet", parquet(columns)), &group, 100).unwrap();
     assert_eq!((rows.len(), rows[0].event_time), (1, 86_400_000_000));
     let wanted = [
-        (2, "and 200 was given"),
+        (2, "but 200 was given"),
         (3, "key column id: the key is null"),
         (4, "key column id: 18446744073709551615 is out of range for Int64"),
         (5, "column f: "),

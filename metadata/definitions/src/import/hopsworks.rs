@@ -1,4 +1,4 @@
-//! Feature groups and feature views of Hopsworks. Tags keep what its clients expect of a vector (docs/hopsworks.md).
+//! Feature groups and feature views of Hopsworks. Tags keep what its clients expect of a vector (docs/guides/hopsworks.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
 //! What stands where in a feature vector. Clients of Hopsworks go by places, have keys among the features, and know groups by the numbers
-//! that Hopsworks gave them. Tags say all that (docs/hopsworks.md), and `stoa import` writes them.
+//! that Hopsworks gave them. Tags say all that (docs/guides/hopsworks.md), and `stoa import` writes them.
 
 use std::collections::BTreeMap;
 

@@ -7,7 +7,7 @@ import org.apache.arrow.vector.TimeStampVector;
 import org.apache.arrow.vector.TinyIntVector;
 import org.apache.arrow.vector.VectorSchemaRoot;
 
-/** What the features of one group share in an answer: docs/http.md has the layout. */
+/** What the features of one group share in an answer: docs/guides/http.md has the layout. */
 record Group(String name, TinyIntVector statuses, TimeStampVector eventTimesUs, BigIntVector agesUs) {
     static Group of(String name, int number, VectorSchemaRoot batch) {
         return new Group(
