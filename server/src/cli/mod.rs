@@ -31,8 +31,12 @@ pub fn logged(command: impl FnOnce() -> anyhow::Result<u8>) -> ExitCode {
 
 /// Like [`logged`], with another default filter.
 pub fn logged_above(filter: &str, command: impl FnOnce() -> anyhow::Result<u8>) -> ExitCode {
-    let filter = tracing_subscriber::EnvFilter::try_from_env("STOA_LOG")
-        .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new(filter));
+    let filter = std::env::var("STOA_LOG")
+        .ok()
+        // Earlier releases logged under these targets.
+        .map(|given| given.replace("stoa::node", "stoa_node").replace("stoa::load", "stoa_load"))
+        .and_then(|given| tracing_subscriber::EnvFilter::try_new(given).ok())
+        .unwrap_or_else(|| tracing_subscriber::EnvFilter::new(filter));
     let log = Log::start();
     let (of_tracing, of_panics) = (log.clone(), log.clone());
     let colours = std::io::stderr().is_terminal();
