@@ -198,13 +198,13 @@ pub const BUGS: &[PlantedBug] = &[
         "what became of the first batch of a call is not told", needs "nothing", |plan| short(plan, &[])),
     line!(RefuseEarlierSchema, "store/src/partition.rs", TAKEN,
         "a batch of an earlier schema version is refused, of a writer that was open when the group grew",
-    needs "metadata/catalog changes", |plan| {
+    needs "catalog changes", |plan| {
         short(plan, &[]);
         plan.work.definitions = true;
     }),
     line!(EarlierByPlace, "store/src/group_writer/apply.rs", INVENTED,
         "the bytes of a batch of an earlier schema are taken for those of the present type",
-    needs "metadata/catalog changes", |plan| {
+    needs "catalog changes", |plan| {
         short(plan, &[]);
         plan.work.definitions = true;
     }),
@@ -224,12 +224,12 @@ pub const BUGS: &[PlantedBug] = &[
         "a node comes back with another data directory, and takes part as if it were the same",
         needs "a lost disk", |plan| short(plan, &[LostDisk])),
     line!(GrowUnderOneVersion, "metadata/catalog/src/define.rs", CATALOG_GROWS, "a group that grows keeps its schema version",
-    needs "metadata/catalog changes", |plan| {
+    needs "catalog changes", |plan| {
         short(plan, &[]);
         plan.work.definitions = true;
     }),
     line!(ExchangeFeatures, "metadata/catalog/src/define.rs", CATALOG, "a group's features are exchanged for others under its name",
-    needs "metadata/catalog changes", |plan| {
+    needs "catalog changes", |plan| {
         short(plan, &[]);
         plan.work.definitions = true;
     }),

@@ -464,8 +464,11 @@ impl Inner {
             Some((*node, log.group(group)))
         });
         let mut before = disks.clone();
-        before.extend(judges.erased.of_removed(group));
         before.extend(lost);
+        let reaches = |log: &GroupLog| log.term_at(index).is_some() || log.is_covered(index);
+        for (node, erased) in judges.erased.of_removed(group) {
+            before.entry(node).and_modify(|log| *log = if reaches(log) { log } else { erased });
+        }
         let deciding = |log: &GroupLog| judges.memberships.deciding(group, index, log, &judges.committed);
         let entry = (index, judges.committed.of(group).and_then(|all| all.get(&index)).map(|stands| stands.term));
         let verdict = durable_quorum::judge(group, entry, &disks, &deciding);
