@@ -70,7 +70,12 @@ fn describe_subcommands(parent: &mut clap::Command, connection: &[String], page:
             *page += "\nAlso takes the [connection options](#connection-options).\n";
         }
         if let Some(after) = command.get_after_long_help().or(command.get_after_help()) {
-            *page += &format!("\n{}\n", escape(after));
+            for paragraph in after.to_string().split("\n\n") {
+                *page += &match paragraph.contains("\n  ") {
+                    true => format!("\n```text\n{paragraph}\n```\n"),
+                    false => format!("\n{}\n", escape(paragraph)),
+                };
+            }
         }
         describe_subcommands(command, connection, page);
     }
