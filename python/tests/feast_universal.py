@@ -1,4 +1,4 @@
-"""A plugin for pytest that points Feast's own tests at a local cluster of Stoa; docs/guides/feast.md has the command."""
+"""A pytest plugin that points Feast's own tests at a local cluster of Stoa; docs/guides/feast.md has the command."""
 
 import os
 import tempfile

@@ -234,11 +234,11 @@ fn a_value_that_cannot_be_kept_is_refused_by_whoever_lays_it_out_and_by_apply() 
     let before = (partition.digest(), chunks(&partition)[1..].to_vec());
     let vector = |last: f32| Value::FixedArray(vec![1.0, 2.0, last]);
     let cases = [
-        ((Value::Float32(65_504.01), vector(0.0), vector(0.0)), "feature number: the value is 65504.01, and float16"),
-        ((Value::Null, vector(-70_000.0), vector(0.0)), "feature half: item 2 is -70000.0, and float16"),
-        ((Value::Null, vector(f32::NAN), vector(f32::NAN)), "feature scaled: item 2 is NaN, and int8_scaled"),
-        ((Value::Null, vector(f32::INFINITY), vector(f32::INFINITY)), "feature scaled: item 2 is inf, and int8_scaled"),
-        ((Value::Null, vector(0.0), vector(f32::MAX)), "feature scaled: item 2 is 3.4028235e38, and int8_scaled"),
+        ((Value::Float32(65_504.01), vector(0.0), vector(0.0)), "feature number: the value is 65504.01, but float16"),
+        ((Value::Null, vector(-70_000.0), vector(0.0)), "feature half: item 2 is -70000.0, but float16"),
+        ((Value::Null, vector(f32::NAN), vector(f32::NAN)), "feature scaled: item 2 is NaN, but int8_scaled"),
+        ((Value::Null, vector(f32::INFINITY), vector(f32::INFINITY)), "feature scaled: item 2 is inf, but int8_scaled"),
+        ((Value::Null, vector(0.0), vector(f32::MAX)), "feature scaled: item 2 is 3.4028235e38, but int8_scaled"),
     ];
     for ((number, half, scaled), wanted) in cases {
         let mut builder = RowBatchBuilder::new(&group(), &[1, 2, 3]);

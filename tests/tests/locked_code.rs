@@ -11,7 +11,7 @@ async fn a_node_locks_its_code_in_memory_and_not_the_heaps_of_its_threads() -> a
     let maps = std::fs::read_to_string(format!("/proc/{}/smaps", cluster.process_id(1)?))?;
     let log = cluster.log(1)?;
     cluster.stop().await;
-    if log.contains("is not locked in memory") {
+    if log.contains("cannot lock the binary in memory") {
         return stoa_tests::unsupported("this container lets root lock little memory");
     }
     // Each mapping begins with its addresses, and ends with its flags.

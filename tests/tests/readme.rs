@@ -63,7 +63,7 @@ async fn interrupt(mut child: Child) -> anyhow::Result<()> {
 async fn the_readme_does_what_it_says() -> anyhow::Result<()> {
     // Its example reads from the port where a first cluster is.
     if [7001, 7002, 7003].into_iter().any(|port| std::net::UdpSocket::bind(("127.0.0.1", port)).is_err()) {
-        return skip("another program has a port from 7001 to 7003");
+        return stoa_tests::unsupported("another program has a port from 7001 to 7003");
     }
     let page = std::fs::read_to_string(repository("docs/quickstart.md"))?;
     let blocks = blocks(&page);

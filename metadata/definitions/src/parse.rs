@@ -44,10 +44,10 @@ pub fn load_definitions(path: &Path) -> Result<Vec<Definition>, DefinitionErrors
 /// The definitions of a text, in its order; `file` names it in messages. Fails with all errors of the text.
 ///
 /// ```
-/// let found = stoa::definitions::parse_definitions("shop.yaml", "kind: project\nname: shop\n").unwrap();
+/// let found = stoa_definitions::parse_definitions("shop.yaml", "kind: project\nname: shop\n").unwrap();
 /// assert_eq!(found.len(), 1);
-/// let errors = stoa::definitions::parse_definitions("shop.yaml", "kind: project\nnmae: shop\n").unwrap_err();
-/// assert!(errors.to_string().starts_with("shop.yaml:2:1: document 1, nmae: there is no such field"));
+/// let errors = stoa_definitions::parse_definitions("shop.yaml", "kind: project\nnmae: shop\n").unwrap_err();
+/// assert!(errors.to_string().starts_with("shop.yaml:2:1: document 1, nmae: unknown field"));
 /// ```
 pub fn parse_definitions(file: &str, text: &str) -> Result<Vec<Definition>, DefinitionErrors> {
     if text.len() > DEFINITIONS_BYTES_MAX {
@@ -288,7 +288,7 @@ features:
             (
                 "{user_id: seller_id}",
                 "[user_id]",
-                "entities[2].keys: found a list of 1 items; expected the name of a key column",
+                "entities[2].keys: found a list of 1 items; expected a mapping from the entity's key columns",
             ),
             ("{user_id: seller_id}", "{user_id: 7}", "keys.user_id: found the number 7"),
             ("{user_id: seller_id}", "{user_id: Seller ID}", "keys.user_id: the name of a key column is \"Seller ID\""),
@@ -439,7 +439,7 @@ features:
             (group("").replace("Bool", "Bool, dropped: 1"), "found the number 1; expected true or false"),
             (
                 group("").replace("Bool", "Float32, storage: half"),
-                "features[0].storage: a storage is \"half\"; expected float16 or int8_scaled",
+                "features[0].storage: the storage format is \"half\"; expected float16 or int8_scaled",
             ),
             (group("").replace("Bool", "Float32, storage: 16"), "found the number 16; expected float16 or int8_scaled"),
             (

@@ -298,7 +298,7 @@ async fn a_follower_without_a_leader_says_so_and_serves_on() {
     until("it hears from its leader", || followed() > before).await;
     let others: Vec<u64> = (1..=3).filter(|id| *id != follower).collect();
     others.iter().for_each(|other| cluster.net.cut(follower, *other));
-    until("it says so", || trouble(follower)[0].contains("heard from no leader")).await;
+    until("it says so", || trouble(follower)[0].contains("has had no leader")).await;
     until("the others are as they were", || others.iter().all(|other| trouble(*other)[0].is_empty())).await;
     assert!(cluster.node(follower).all_hosted()[0].replica.is_caught_up(), "it serves on");
 }

@@ -262,7 +262,7 @@ mod tests {
 
     #[test]
     fn what_is_no_text_is_called_by_its_name() {
-        for (bytes, wanted) in [(&b"\0\0\0\0\0\0\0\0"[..], "zeros"), (b"\xff\xfe\0\0a\0\0\0", "UTF-32")] {
+        for (bytes, wanted) in [(&b"\0\0\0\0\0\0\0\0"[..], "NUL bytes"), (b"\xff\xfe\0\0a\0\0\0", "UTF-32")] {
             let message = found(bytes, None).unwrap_err();
             assert!(message.contains(wanted), "{message}");
         }

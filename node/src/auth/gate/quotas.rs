@@ -254,7 +254,7 @@ mod tests {
         let mut used = Used::default();
         used.take(&quota, [1, 1_000, 1], at(0)).unwrap();
         let (what, pause) = used.take(&quota, [1, 1, 1], at(1_000)).unwrap_err();
-        assert_eq!((what.as_str(), pause), ("100 rows a second", Duration::from_secs(8)));
+        assert_eq!((what.as_str(), pause), ("100 rows per second", Duration::from_secs(8)));
         assert!(used.take(&quota, [1, 2_000, 1], at(9_001)).is_ok());
         assert!(used.take(&quota, [1, 1, 1], at(9_001)).is_err());
         let wider = Quota { rows_per_s: 1_000, ..quota };
