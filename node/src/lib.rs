@@ -327,7 +327,10 @@ impl NodeGauges {
 /// A node.
 pub struct Node<D: Disk, T: Transport> {
     pub(crate) options: NodeOptions,
+    /// Holds the address at startup. Send [`Node::current_info`] to others.
     pub(crate) info: NodeInfo,
+    /// The latest address of the advertised host name; `None` if the node advertises an IP address.
+    resolved_addr: Mutex<Option<SocketAddr>>,
     pub(crate) env: ReplicaEnvironment<D, T>,
     pub(crate) root: RwLock<Option<Arc<Replica<D>>>>,
     pub(crate) state: watch::Sender<Arc<RootState>>,
@@ -438,6 +441,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             recovered: Mutex::new(recovered.groups),
             options,
             info,
+            resolved_addr: Mutex::default(),
             env,
             root: RwLock::new(None),
             state: watch::Sender::new(cached),
@@ -511,7 +515,21 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.env.peers.learn_configured(node, addr);
     }
 
-    /// Who this node is.
+    /// Records what this node's advertised host name resolves to. The node registers again if the address has changed.
+    pub fn set_resolved_addr(&self, addr: SocketAddr) {
+        *self.resolved_addr.lock().unwrap_or_else(|e| e.into_inner()) = Some(addr);
+    }
+
+    pub(crate) fn resolved_addr(&self) -> Option<SocketAddr> {
+        *self.resolved_addr.lock().unwrap_or_else(|e| e.into_inner())
+    }
+
+    /// This node's identity, with the address that it advertises now.
+    pub fn current_info(&self) -> NodeInfo {
+        NodeInfo { addr: self.resolved_addr().unwrap_or(self.info.addr), ..self.info.clone() }
+    }
+
+    /// This node's identity, with the address that it had at startup.
     pub fn info(&self) -> &NodeInfo {
         &self.info
     }

@@ -682,7 +682,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             replicas.push(failed_status(ROOT_PARTITION, why));
         }
         NodeStatus {
-            node: self.info.clone(),
+            node: self.current_info(),
             build: env!("CARGO_PKG_VERSION").into(),
             map_version: state.map.version,
             cluster_version: state.cluster_version,

@@ -86,7 +86,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             // Formed, but not written down yet.
             formed = root.voters().into_iter().map(|(id, node)| ReplicaInfo { id, node }).collect();
         }
-        Ok(HelloAnswer { node: self.info.clone(), formed })
+        Ok(HelloAnswer { node: self.current_info(), formed })
     }
 
     /// For who answers a request: what answers may ask, and what asks may be answered here, so that the type must end.
@@ -95,7 +95,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     async fn greet(&self, node: NodeId) -> Result<HelloAnswer, CallError> {
-        let body = encode_request(&Caller::default(), &HelloRequest { node: self.info.clone() });
+        let body = encode_request(&Caller::default(), &HelloRequest { node: self.current_info() });
         let answer = self.env.peers.call(node, Channel::Liveness, Kind::Hello, &body, NODE_CALL_LIMIT).await?;
         HelloAnswer::from_bytes(&answer).map_err(|e| CallError::BadAnswer { node, why: e.to_string() })
     }
@@ -167,7 +167,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         let mut answers = BTreeMap::new();
         each(asked, |(member, answer)| drop(answers.insert(member, answer))).await;
-        let mut infos = vec![self.info.clone()];
+        let mut infos = vec![self.current_info()];
         let mut missing = None;
         for member in &others {
             match answers.remove(&member.node).ok_or("no handshake was sent to a member")? {
@@ -221,7 +221,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     fn join_request(&self) -> JoinRequest {
-        JoinRequest { cluster: self.options.cluster, node: self.info.clone(), versions: self.options.versions }
+        JoinRequest { cluster: self.options.cluster, node: self.current_info(), versions: self.options.versions }
     }
 }
 
@@ -239,7 +239,7 @@ pub(crate) async fn join<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
                  {CATALOG_VERSION}"
             );
         }
-        let known = state.map.node(id) == Some(&strong.info)
+        let known = state.map.node(id) == Some(&strong.current_info())
             && state.spoken_by(id) == Some(strong.options.versions)
             && (is_early || state.pool_of(id) == pool);
         // A new one would count as shared. One that has joined before must say what it speaks now, or the version is never raised.
@@ -263,9 +263,10 @@ fn has_pools(state: &RootState) -> bool {
 
 async fn join_step<D: Disk, T: Transport>(node: &Arc<Node<D, T>>) {
     let (pool, state) = (&node.options.pool, node.state());
+    let request = node.join_request();
     let (kind, body) = match !has_pools(&state) || state.pool_of(node.info.id) == pool {
-        true => (Kind::Join, encode_request(&Caller::default(), &node.join_request())),
-        false => (Kind::JoinPool, encode_request(&Caller::default(), &(node.join_request(), pool.clone()))),
+        true => (Kind::Join, encode_request(&Caller::default(), &request)),
+        false => (Kind::JoinPool, encode_request(&Caller::default(), &(request.clone(), pool.clone()))),
     };
     let mut ask = node.root_nodes();
     let mut at = 0;
@@ -274,7 +275,7 @@ async fn join_step<D: Disk, T: Transport>(node: &Arc<Node<D, T>>) {
         let to = ask[at];
         at += 1;
         let answer = match to == node.info.id {
-            true => node.take_join(&node.join_request(), None, NODE_CALL_LIMIT).await.map(drop),
+            true => node.take_join(&request, None, NODE_CALL_LIMIT).await.map(drop),
             false => match node.env.peers.call(to, HELD_CALLS, kind, &body, NODE_CALL_LIMIT).await {
                 Ok(_) => Ok(()),
                 Err(CallError::Refused(error)) if error.code != ErrorCode::WrongCluster => Err(error),
@@ -288,6 +289,13 @@ async fn join_step<D: Disk, T: Transport>(node: &Arc<Node<D, T>>) {
             Ok(()) => return node.neighbours.know(to),
             Err(error) => match error.code {
                 ErrorCode::WrongIdentity => return node.refuse_data(error.message),
+                // A stale DNS record can hold an address that another node has taken over.
+                ErrorCode::Conflict
+                    if node.resolved_addr().is_some() && error.message.starts_with(&request.node.addr.to_string()) =>
+                {
+                    tracing::warn!(%error, "this node's host name resolves to another node; waiting for DNS to change");
+                    return stoa_env::sleep(REFUSED_PAUSE).await;
+                }
                 ErrorCode::WrongVersion | ErrorCode::Conflict => {
                     return node.fail(format!("the cluster rejected this node: {}", error.message));
                 }
