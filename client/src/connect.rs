@@ -14,7 +14,7 @@ use crate::client::Client;
 use crate::error::ConnectError;
 
 /// The credentials of a principal, from a directory with `ca.pem`, `client-PRINCIPAL.pem` and `client-PRINCIPAL.key`, as the nodes
-/// of a local cluster make it.
+/// of a local cluster make it. A client reloads these files when they change.
 ///
 /// # Errors
 /// [`CredentialsError`], which names the file at fault.

@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use stoa_env::{BootTime, Peer, Transport};
+use stoa_env::{BootTime, Peer, Transport, TransportError};
 use stoa_protocol::frame::FramedBody;
 use stoa_protocol::limits::{DEADLINE_US_MAX, READ_DEADLINE_US_DEFAULT};
 use stoa_protocol::message::Kind;
@@ -95,6 +95,8 @@ struct Read<'a> {
     ticket: Option<Ticket<'a>>,
     /// `None` unless its sections are mixed.
     mixing: Option<&'a Mixing>,
+    /// The last TLS authentication failure, which the state machine sees only as a node that did not respond.
+    tls_failure: Option<Box<ErrorBody>>,
 }
 
 impl Read<'_> {
@@ -186,7 +188,7 @@ impl<T: Transport> View<T> {
             _ => None,
         };
         let mixing = mixing.filter(|mixing| mixing.may_mix(started));
-        let mut read = Read { options, started, routes, ticket, mixing };
+        let mut read = Read { options, started, routes, ticket, mixing, tls_failure: None };
         let (mut split, mut machine);
         let now = loop {
             split = match mixing {
@@ -205,7 +207,10 @@ impl<T: Transport> View<T> {
             .into_iter()
             .for_each(|ticket| ticket.end(First::Deadline));
         machine.turn(now).into_iter().for_each(|turn| self.habits.turns.leave(turn, now));
-        let failure = machine.failure(now);
+        let failure = machine.failure(now).map(|failure| match read.tls_failure.take() {
+            Some(tls) if failure.code == ErrorCode::NoQuorum => *tls,
+            _ => failure,
+        });
         let finished = shared.step(&read.routes, |world| machine.finish(now, world));
         let (sections, mut stats) =
             finished.map_err(|error| ReadError::Rejected { view: self.plan.name.clone(), error })?;
@@ -352,6 +357,9 @@ impl<T: Transport> View<T> {
                 }
                 mixing.on_answered(read.started);
             }
+        }
+        if let Err(error @ CallError::Transport(TransportError::Untrusted { .. })) = &outcome {
+            read.tls_failure = Some(Box::new(error.to_body()));
         }
         if let Some(first) = first(&outcome, now.since(read.started)) {
             read.ticket.take().into_iter().for_each(|ticket| ticket.end(first));

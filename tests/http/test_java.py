@@ -1,18 +1,20 @@
-"""Runs the tests of clients/java, with a real cluster for its ClusterTest."""
+"""Runs the tests of clients/java, with a real cluster for ClusterTest and CertificatesTest."""
 
 import datetime as dt
 import json
 import os
 import shutil
 import subprocess
+from pathlib import Path
+from typing import Any
 from xml.etree import ElementTree
 
 import pytest
 import requests
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
 from requests.adapters import HTTPAdapter
 
 from cluster import NODES, REPOSITORY, Cluster
@@ -76,15 +78,38 @@ def fill(cluster):
     return write("keyed", [{"n": 7, **{name: of[1] for name, of in KEYS.items()}}])["position"]
 
 
-def make_stranger(directory):
-    """A certificate that is its own authority, and names no node."""
-    key, name = ec.generate_private_key(ec.SECP256R1()), x509.Name.from_rfc4514_string("CN=stranger")
+def issue(
+    file: Path, issuer: str | None, key: Any = None, name: str = "app", days: int = 1, dns: str = "client.stoa.internal"
+) -> None:
+    """Writes FILE.pem and FILE.key. Without an issuer the certificate is self-signed; without `dns` it is a CA."""
+    key, subject = key or ec.generate_private_key(ec.SECP256R1()), x509.Name.from_rfc4514_string(f"CN={name}")
+    signer, signer_name, chain = key, subject, b""
+    if issuer:
+        chain = file.with_name(f"{issuer}.pem").read_bytes()
+        signer = load_pem_private_key(file.with_name(f"{issuer}.key").read_bytes(), None)
+        signer_name = x509.load_pem_x509_certificate(chain).subject
     now, day = dt.datetime.now(dt.UTC), dt.timedelta(days=1)
-    draft = x509.CertificateBuilder().subject_name(name).issuer_name(name).public_key(key.public_key())
-    draft = draft.serial_number(1).not_valid_before(now - day).not_valid_after(now + day)
-    draft = draft.add_extension(x509.SubjectAlternativeName([x509.DNSName("client.stoa.internal")]), critical=False)
-    (directory / "stranger.pem").write_bytes(draft.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM))
-    (directory / "stranger.key").write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
+    draft = x509.CertificateBuilder().subject_name(subject).issuer_name(signer_name).public_key(key.public_key())
+    draft = draft.serial_number(1).not_valid_before(now - 2 * day).not_valid_after(now + days * day)
+    extension = x509.SubjectAlternativeName([x509.DNSName(dns)]) if dns else x509.BasicConstraints(True, None)
+    pem = draft.add_extension(extension, critical=False).sign(signer, hashes.SHA256()).public_bytes(Encoding.PEM)
+    file.with_suffix(".pem").write_bytes(pem if issuer == "ca" else pem + chain)
+    form = PrivateFormat.TraditionalOpenSSL if file.name.startswith(("pkcs1", "sec1")) else PrivateFormat.PKCS8
+    file.with_suffix(".key").write_bytes(key.private_bytes(Encoding.PEM, form, NoEncryption()))
+
+
+def make_certificates(certs: Path) -> None:
+    issue(certs / "stranger", None, name="stranger")
+    issue(certs / "foreign", None)
+    issue(certs / "pkcs1", "ca", rsa.generate_private_key(65537, 2048))
+    issue(certs / "sec1-p256", "ca")
+    issue(certs / "sec1-p384", "ca", ec.generate_private_key(ec.SECP384R1()))
+    issue(certs / "ed25519", "ca", ed25519.Ed25519PrivateKey.generate())
+    issue(certs / "expired", "ca", days=-1)
+    issue(certs / "nameless", "ca", dns="example.org")
+    issue(certs / "old-ca", "ca", name="old", days=-1, dns="")
+    issue(certs / "under-old-ca", "old-ca")
+    (certs / "bundle.pem").write_text((certs / "old-ca.pem").read_text() + (certs / "ca.pem").read_text())
 
 
 def test_the_client_is_formatted_and_copes_with_faulty_mocks(project):
@@ -94,11 +119,11 @@ def test_the_client_is_formatted_and_copes_with_faulty_mocks(project):
 def test_the_client_reads_a_cluster_over_tls_and_outlives_a_node(project, tmp_path):
     with TlsCluster(tmp_path, http="tls: true") as cluster:
         position = fill(cluster)
-        make_stranger(cluster.certs)
+        make_certificates(cluster.certs)
         maven(
             project,
             "test",
-            "-Dtest=ClusterTest",
+            "-Dtest=ClusterTest,CertificatesTest",
             urls=",".join(map(cluster.url, NODES)),
             certs=cluster.certs,
             key=cluster.key("lab", "reader"),
@@ -106,5 +131,6 @@ def test_the_client_reads_a_cluster_over_tls_and_outlives_a_node(project, tmp_pa
             pid=cluster.processes[1].pid,
         )
         assert cluster.processes[1].poll() is not None, "the test kills this node"
-    report = ElementTree.parse(project / "target/surefire-reports/TEST-stoa.client.ClusterTest.xml")
-    assert report.getroot().get("skipped") == "0"
+    for name in ("ClusterTest", "CertificatesTest"):
+        report = ElementTree.parse(project / f"target/surefire-reports/TEST-stoa.client.{name}.xml")
+        assert report.getroot().get("skipped") == "0"

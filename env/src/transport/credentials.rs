@@ -8,7 +8,7 @@
 //! A certificate that carries names of both kinds, or of two nodes, proves nothing and is refused.
 
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use rustls::sign::CertifiedKey;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use super::PeerIdentity;
+use super::chain::{Certificate, Chain};
 use super::tls::{Trust, provider};
 use crate::WallTime;
 
@@ -109,6 +110,30 @@ pub struct Credentials {
     pub(super) key: Arc<PrivateKeyDer<'static>>,
     identity: PeerIdentity,
     validity: (WallTime, WallTime),
+    files: Option<Arc<Files>>,
+}
+
+/// The CA, certificate and key files, with the contents that were loaded.
+struct Files {
+    paths: [PathBuf; 3],
+    contents: [Vec<u8>; 3],
+}
+
+impl Files {
+    fn read(paths: [PathBuf; 3]) -> Result<Self, CredentialsError> {
+        let [ca, cert, key] = &paths;
+        let contents = [read(ca, A_CERTIFICATE)?, read(cert, A_CERTIFICATE)?, read(key, A_KEY)?];
+        Ok(Self { paths, contents })
+    }
+
+    fn load(self, expected: Option<&PeerIdentity>, now: WallTime) -> Result<Credentials, CredentialsError> {
+        let names = self.paths.each_ref().map(|path| path.display().to_string());
+        let [ca, cert, key] = [0, 1, 2].map(|at| Source { name: &names[at], pem: &self.contents[at] });
+        let credentials = Credentials::load(ca, cert, key, expected, now)?;
+        // The working directory may change. Symbolic links stay unresolved: Kubernetes renews files by replacing one.
+        let paths = self.paths.map(|path| std::path::absolute(&path).unwrap_or(path));
+        Ok(Credentials { files: Some(Arc::new(Self { paths, contents: self.contents })), ..credentials })
+    }
 }
 
 /// PEM text and the name by which errors speak of it.
@@ -120,19 +145,19 @@ struct Source<'a> {
 
 impl Credentials {
     /// Reads the CA's certificate, this process' certificate and its private key from PEM files, and checks them
-    /// against each other and against `now`.
+    /// against each other and against `now`. A client that uses these credentials reloads the files when they change.
     ///
     /// # Errors
     /// [`CredentialsError`], which names the file at fault.
     pub fn from_pem_files(ca: &Path, cert: &Path, key: &Path, now: WallTime) -> Result<Self, CredentialsError> {
-        let (ca_pem, cert_pem, key_pem) = (read(ca, A_CERTIFICATE)?, read(cert, A_CERTIFICATE)?, read(key, A_KEY)?);
-        let (ca, cert, key) = (ca.display().to_string(), cert.display().to_string(), key.display().to_string());
-        Self::load(
-            Source { name: &ca, pem: &ca_pem },
-            Source { name: &cert, pem: &cert_pem },
-            Source { name: &key, pem: &key_pem },
-            now,
-        )
+        Files::read([ca, cert, key].map(Path::to_owned))?.load(None, now)
+    }
+
+    /// New credentials for the same identity, if these came from files that have changed.
+    pub(super) fn reloaded(&self, now: WallTime) -> Result<Option<Self>, CredentialsError> {
+        let Some(old) = &self.files else { return Ok(None) };
+        let new = Files::read(old.paths.clone())?;
+        (new.contents != old.contents).then(|| new.load(Some(&self.identity), now)).transpose()
     }
 
     /// As [`Credentials::from_pem_files`], from PEM text. Errors speak of "the CA", "the certificate" and "the key".
@@ -141,6 +166,7 @@ impl Credentials {
             Source { name: "the CA", pem: ca.as_bytes() },
             Source { name: "the certificate", pem: cert.as_bytes() },
             Source { name: "the key", pem: key.as_bytes() },
+            None,
             now,
         )
     }
@@ -150,39 +176,30 @@ impl Credentials {
         &self.identity
     }
 
-    /// Begin and end of the certificate that ends first: this process' own, or one of the CA's.
+    /// The validity period of the first certificate to expire in this process's chain: leaf, intermediate or root.
     pub fn validity(&self) -> (WallTime, WallTime) {
         self.validity
     }
 
-    fn load(ca: Source<'_>, cert: Source<'_>, key: Source<'_>, now: WallTime) -> Result<Self, CredentialsError> {
-        let authorities = certificates(ca)?;
-        let chain = certificates(cert)?;
-        let leaf = &chain[0]; // `certificates` gives one at least
-        let mut validity = (now, WallTime(i64::MAX));
-        for authority in &authorities {
-            validity = sooner(validity, check_validity(ca, authority, now)?);
-        }
-        validity = sooner(validity, check_validity(cert, leaf, now)?);
+    fn load(
+        ca: Source<'_>,
+        cert: Source<'_>,
+        key: Source<'_>,
+        expected: Option<&PeerIdentity>,
+        now: WallTime,
+    ) -> Result<Self, CredentialsError> {
+        let (bundle, chain) = (certificates(ca)?, certificates(cert)?);
+        let authorities = Certificate::parse_all(ca.name, &bundle)?;
+        let own = Certificate::parse_all(cert.name, &chain)?;
         let private = private_key(key)?;
-        check_key(cert, key, &chain, &private)?;
-        let identity = identity_of(leaf)
-            .map_err(|reason| CredentialsError::NotAnIdentity { file: cert.name.to_owned(), reason })?;
-        let trust = Trust::new(authorities).map_err(|reason| CredentialsError::NotPem {
-            file: ca.name.to_owned(),
-            reason,
-            expected: A_CERTIFICATE,
-        })?;
-        trust.check_own(leaf, &chain[1..], &identity, unix(now)).map_err(|error| match error {
-            rustls::Error::InvalidCertificate(
-                rustls::CertificateError::InvalidPurpose | rustls::CertificateError::InvalidPurposeContext { .. },
-            ) => CredentialsError::NotAnIdentity {
-                file: cert.name.to_owned(),
-                reason: "its extended key usage does not permit the role (node or client) that it names".to_owned(),
-            },
-            _ => CredentialsError::NotSignedByCa { cert: cert.name.to_owned(), ca: ca.name.to_owned() },
-        })?;
-        Ok(Self { trust: Arc::new(trust), chain, key: Arc::new(private), identity, validity })
+        check_key(cert, key, &chain, &private, &own[0])?; // `certificates` returns at least one
+        let wrong_identity = |reason| CredentialsError::NotAnIdentity { file: cert.name.to_owned(), reason };
+        let identity = identity_of(&chain[0]).map_err(wrong_identity)?;
+        if let Some(expected) = expected.filter(|expected| **expected != identity) {
+            return Err(wrong_identity(format!("it was issued to {identity:?}, but this process is {expected:?}")));
+        }
+        let (trust, validity) = Chain { authorities, own, identity: &identity }.check(now)?;
+        Ok(Self { trust: Arc::new(trust), chain, key: Arc::new(private), identity, validity, files: None })
     }
 }
 
@@ -192,7 +209,7 @@ impl fmt::Debug for Credentials {
     }
 }
 
-const A_CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----";
+pub(super) const A_CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----";
 const A_KEY: &str = "-----BEGIN PRIVATE KEY-----";
 
 /// The identity that a certificate proves once its signature is verified. The error says why it proves none.
@@ -254,9 +271,6 @@ fn certificates(source: Source<'_>) -> Result<Vec<CertificateDer<'static>>, Cred
     if all.is_empty() {
         return Err(not_pem("contains no certificate".to_owned()));
     }
-    for one in &all {
-        X509Certificate::from_der(one).map_err(|error| not_pem(format!("contains no X.509 certificate ({error})")))?;
-    }
     Ok(all)
 }
 
@@ -273,6 +287,7 @@ fn check_key(
     key: Source<'_>,
     chain: &[CertificateDer<'static>],
     private: &PrivateKeyDer<'static>,
+    leaf: &Certificate<'_>,
 ) -> Result<(), CredentialsError> {
     match CertifiedKey::from_der(chain.to_vec(), private.clone_key(), &provider()) {
         Ok(_) => Ok(()),
@@ -281,39 +296,13 @@ fn check_key(
         }
         Err(error) => Err(CredentialsError::NotPem {
             file: key.name.to_owned(),
-            reason: format!("contains an unusable private key ({error})"),
-            expected: A_KEY,
+            reason: format!(
+                "contains an unusable private key for a certificate of key type {} ({error})",
+                leaf.key_algorithm()
+            ),
+            expected: "an ECDSA P-256, ECDSA P-384, Ed25519 or RSA (2048 to 4096 bits) key",
         }),
     }
-}
-
-/// The one of two times that ends first.
-fn sooner(one: (WallTime, WallTime), other: (WallTime, WallTime)) -> (WallTime, WallTime) {
-    if other.1 < one.1 { other } else { one }
-}
-
-/// Checks that `now` lies in the certificate's time, and gives begin and end of that.
-fn check_validity(
-    source: Source<'_>,
-    certificate: &CertificateDer<'_>,
-    now: WallTime,
-) -> Result<(WallTime, WallTime), CredentialsError> {
-    // `certificates` has parsed it already; were it damaged, the chain check that follows would refuse it.
-    let Ok((_, certificate)) = X509Certificate::from_der(certificate) else { return Ok((now, now)) };
-    let now = now.0.div_euclid(1_000_000);
-    let validity = certificate.validity();
-    let (begin, end) = (validity.not_before.timestamp(), validity.not_after.timestamp());
-    if now < begin {
-        let ahead = Duration::from_secs(begin.abs_diff(now));
-        return Err(CredentialsError::NotYetValid { file: source.name.to_owned(), ahead });
-    }
-    if now > end {
-        return Err(CredentialsError::Expired {
-            file: source.name.to_owned(),
-            ago: Duration::from_secs(now.abs_diff(end)),
-        });
-    }
-    Ok((WallTime(begin.saturating_mul(1_000_000)), WallTime(end.saturating_mul(1_000_000))))
 }
 
 /// Wall time as TLS wants it; times before 1970 count as 1970, where no certificate is valid.

@@ -6,6 +6,7 @@
 
 mod accept;
 mod address;
+mod chain;
 mod complaints;
 pub mod credentials;
 mod limits;
@@ -13,6 +14,7 @@ mod outcome;
 mod pool;
 pub mod quic;
 mod real;
+mod reload;
 mod socket;
 mod stream;
 pub mod tcp;

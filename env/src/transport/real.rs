@@ -12,6 +12,7 @@ use super::accept::Acceptor;
 use super::limits::Over;
 use super::outcome::Stage;
 use super::quic::Quic;
+use super::reload::Current;
 use super::socket::{bind_any, bind_both};
 use super::tcp::dial::{Dialer, Link};
 use super::tcp::listen::listen;
@@ -56,6 +57,7 @@ struct Shared {
     accepting: watch::Sender<Arc<rustls::ServerConfig>>,
     tasks: TaskGroup,
     identity: PeerIdentity,
+    credentials: Arc<Current>,
     options: QuicOptions,
 }
 
@@ -76,6 +78,7 @@ impl RealTransport {
     }
 
     /// A client's transport, for peers with IPv4 and IPv6 addresses. Needs a tokio runtime around it.
+    /// Client credentials from [`Credentials::from_pem_files`] are reloaded when the files change.
     ///
     /// # Errors
     /// [`BindError`] if the system gives no socket.
@@ -83,7 +86,20 @@ impl RealTransport {
         options.check();
         let socket = bind_any(options.socket_buffer_bytes)?;
         let addr = SocketAddr::from(([0, 0, 0, 0], 0));
-        Self::on(socket, None, credentials, options).map_err(|source| BindError::System { addr, source })
+        let transport =
+            Self::on(socket, None, credentials, options).map_err(|source| BindError::System { addr, source })?;
+        let shared = &transport.shared;
+        // A node renews all of its transports itself.
+        if matches!(shared.identity, PeerIdentity::Client(_)) {
+            let weak = Arc::downgrade(shared);
+            let reload = shared.credentials.clone().reload(shared.options.clock.clone(), move |credentials| {
+                if let Some(shared) = weak.upgrade() {
+                    shared.install(credentials);
+                }
+            });
+            shared.tasks.spawn("reload certificates", reload);
+        }
+        Ok(transport)
     }
 
     fn on(
@@ -98,6 +114,7 @@ impl RealTransport {
             accepting: watch::Sender::new(accepting(&credentials, &options)),
             tasks: TaskGroup::new(),
             identity: credentials.identity().clone(),
+            credentials: Current::new(credentials.clone()),
             quic: Quic::on(socket, credentials, options.clone())?,
             options,
         };
@@ -129,9 +146,7 @@ impl RealTransport {
     pub fn renew(&self, credentials: Credentials) {
         let shared = &self.shared;
         assert_eq!(*credentials.identity(), shared.identity, "credentials are renewed for the one who had them");
-        shared.dialer.renew(&credentials);
-        shared.accepting.send_replace(accepting(&credentials, &shared.options));
-        shared.quic.renew(credentials);
+        shared.credentials.replace(credentials, |credentials| shared.install(credentials));
     }
 
     /// The socket's address, with the port that the system chose.
@@ -184,7 +199,9 @@ impl Transport for RealTransport {
         }
         let mut stage = Stage::Connecting;
         let outcome = tokio::time::timeout(limit, self.shared.exchange(to, channel, request, &mut stage)).await;
-        outcome.unwrap_or_else(|_| Err(stage.timed_out(addr, limit)))
+        outcome
+            .unwrap_or_else(|_| Err(stage.timed_out(addr, limit)))
+            .map_err(|error| self.shared.credentials.explain(error, self.shared.options.clock.wall()))
     }
 
     fn is_connected(&self, to: Peer, channel: Channel) -> bool {
@@ -196,6 +213,12 @@ impl Transport for RealTransport {
 }
 
 impl Shared {
+    fn install(&self, credentials: Credentials) {
+        self.dialer.renew(&credentials);
+        self.accepting.send_replace(accepting(&credentials, &self.options));
+        self.quic.renew(credentials);
+    }
+
     fn prefers_tcp(&self, channel: Channel) -> bool {
         self.options.over != Over::Quic && channel == Channel::Client
     }

@@ -347,6 +347,9 @@ fn readable(error: Error) -> Error {
             let presented = presented.join(", ").replace("DnsName(\"", "").replace("\")", "");
             format!("the certificate names {presented}, not {}", expected.to_str())
         }
+        C::UnsupportedSignatureAlgorithmContext { .. } | C::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            "the certificate chain uses an unsupported signature algorithm".to_owned()
+        }
         other => format!("the certificate was rejected: {other}"),
     })
 }

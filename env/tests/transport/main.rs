@@ -4,6 +4,7 @@
 // clippy exempts `#[test]` functions alone; the helpers of a test file are tests as well.
 #![allow(clippy::unwrap_used)]
 
+mod certificates;
 mod quic;
 mod tcp;
 

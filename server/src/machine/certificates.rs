@@ -119,7 +119,7 @@ impl Certificates {
             {
                 warned = Some(now);
                 let (cert, days) = (self.files.cert.display(), left_us / 86_400_000_000);
-                tracing::warn!(%cert, days, "the node certificate or its CA certificate expires soon; replace it");
+                tracing::warn!(%cert, days, "the node certificate or a CA in its chain expires soon; replace it");
             }
             tokio::time::sleep(LOOK_EVERY).await;
             let contents = self.files.clone().contents_apart().await;

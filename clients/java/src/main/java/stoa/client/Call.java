@@ -128,7 +128,17 @@ final class Call {
 
     private void broke(URI node, Throwable error) {
         nodes.failed(node);
-        moveOn(node, new IOException(node + ": " + error, error));
+        moveOn(node, new IOException(node + ": " + describe(error) + transport.certificateNote(), error));
+    }
+
+    /** The JDK exposes a TLS alert only as text. */
+    private static String describe(Throwable error) {
+        for (Throwable cause = error; cause != null; cause = cause.getCause()) {
+            if (String.valueOf(cause.getMessage()).contains("Received fatal alert: handshake_failure")) {
+                return cause + " (the node probably rejected the client certificate)";
+            }
+        }
+        return error.toString();
     }
 
     private synchronized void moveOn(URI node, IOException failure) {

@@ -13,15 +13,15 @@ final class NodeTrust extends X509ExtendedTrustManager {
     /** 2 is the tag of a DNS name. */
     private static final List<Object> ANY_NODE = List.of(2, "node.stoa.internal");
 
-    private final X509TrustManager authority;
+    private final Reloading<X509TrustManager> authority;
 
-    NodeTrust(X509TrustManager authority) {
+    NodeTrust(Reloading<X509TrustManager> authority) {
         this.authority = authority;
     }
 
     @Override
     public void checkServerTrusted(X509Certificate[] chain, String type) throws CertificateException {
-        authority.checkServerTrusted(chain, type);
+        authority.get().checkServerTrusted(chain, type);
         var names = chain[0].getSubjectAlternativeNames();
         if (names == null || !names.contains(ANY_NODE)) {
             throw new CertificateException("the certificate is not valid for " + ANY_NODE.get(1));
@@ -55,6 +55,6 @@ final class NodeTrust extends X509ExtendedTrustManager {
 
     @Override
     public X509Certificate[] getAcceptedIssuers() {
-        return authority.getAcceptedIssuers();
+        return authority.get().getAcceptedIssuers();
     }
 }

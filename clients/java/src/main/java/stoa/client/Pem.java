@@ -1,21 +1,21 @@
 package stoa.client;
 
+import java.io.ByteArrayInputStream;
 import java.io.IOException;
-import java.nio.charset.StandardCharsets;
-import java.nio.file.Files;
+import java.lang.System.Logger.Level;
 import java.nio.file.Path;
 import java.security.GeneralSecurityException;
-import java.security.KeyFactory;
 import java.security.KeyStore;
-import java.security.PrivateKey;
-import java.security.cert.Certificate;
 import java.security.cert.CertificateException;
+import java.security.cert.CertificateExpiredException;
 import java.security.cert.CertificateFactory;
-import java.security.spec.PKCS8EncodedKeySpec;
-import java.util.Base64;
-import java.util.regex.Pattern;
+import java.security.cert.CertificateNotYetValidException;
+import java.security.cert.X509Certificate;
+import java.time.Instant;
+import java.util.Collections;
+import java.util.Map;
+import java.util.WeakHashMap;
 import javax.net.ssl.KeyManager;
-import javax.net.ssl.KeyManagerFactory;
 import javax.net.ssl.SSLContext;
 import javax.net.ssl.TrustManager;
 import javax.net.ssl.TrustManagerFactory;
@@ -24,11 +24,13 @@ import javax.net.ssl.X509TrustManager;
 /**
  * TLS from a cluster's PEM files. These contexts accept any node of the cluster at any address, and nobody else: the
  * certificate must come from the authority and name {@code node.stoa.internal}.
+ *
+ * <p>The files are checked for changes at each handshake, so renewed certificates need no restart.
  */
 public final class Pem {
-    private static final Pattern KEY = Pattern.compile("-----BEGIN PRIVATE KEY-----([A-Za-z0-9+/=\\s]+)-----END");
-    /** The key store never leaves memory. */
-    private static final char[] NO_PASSWORD = {};
+    /** An SSLContext does not expose its key manager. */
+    private static final Map<SSLContext, FileKeyManager> KEY_MANAGERS =
+            Collections.synchronizedMap(new WeakHashMap<>());
 
     private Pem() {}
 
@@ -37,54 +39,69 @@ public final class Pem {
         return trusting(authority, null);
     }
 
-    /** For callers with a certificate. Its key is unencrypted PKCS #8. */
+    /** For callers with a certificate. Its key is unencrypted PKCS #8, PKCS #1 or SEC1. */
     public static SSLContext context(Path authority, Path certificate, Path key)
             throws IOException, GeneralSecurityException {
-        Certificate[] chain = certificates(certificate);
-        KeyStore store = emptyStore();
-        store.setKeyEntry("own", privateKey(key, chain[0].getPublicKey().getAlgorithm()), NO_PASSWORD, chain);
-        var keys = KeyManagerFactory.getInstance(KeyManagerFactory.getDefaultAlgorithm());
-        keys.init(store, NO_PASSWORD);
-        return trusting(authority, keys.getKeyManagers());
-    }
-
-    private static SSLContext trusting(Path authority, KeyManager[] keys) throws IOException, GeneralSecurityException {
-        KeyStore store = emptyStore();
-        for (Certificate certificate : certificates(authority)) {
-            store.setCertificateEntry("authority-" + store.size(), certificate);
-        }
-        var trust = TrustManagerFactory.getInstance("PKIX");
-        trust.init(store);
-        SSLContext context = SSLContext.getInstance("TLSv1.3");
-        context.init(keys, new TrustManager[] {new NodeTrust((X509TrustManager) trust.getTrustManagers()[0])}, null);
+        var keys = new FileKeyManager(certificate, key);
+        SSLContext context = trusting(authority, new KeyManager[] {keys});
+        KEY_MANAGERS.put(context, keys);
         return context;
     }
 
-    private static Certificate[] certificates(Path file) throws IOException, CertificateException {
-        try (var in = Files.newInputStream(file)) {
-            var all = CertificateFactory.getInstance("X.509").generateCertificates(in);
+    /** See {@link FileKeyManager#note}. Empty for any other context. */
+    static String certificateNote(SSLContext context) {
+        FileKeyManager keys = KEY_MANAGERS.get(context);
+        return keys == null ? "" : keys.note();
+    }
+
+    private static SSLContext trusting(Path authority, KeyManager[] keys) throws IOException, GeneralSecurityException {
+        var trust = new Reloading<X509TrustManager>((contents, previous) -> trust(authority, contents[0]), authority);
+        SSLContext context = SSLContext.getInstance("TLSv1.3");
+        context.init(keys, new TrustManager[] {new NodeTrust(trust)}, null);
+        return context;
+    }
+
+    private static X509TrustManager trust(Path file, byte[] pem) throws IOException, GeneralSecurityException {
+        KeyStore store = KeyStore.getInstance("PKCS12");
+        store.load(null, null);
+        X509Certificate[] bundle = certificates(file, pem);
+        for (X509Certificate ca : bundle) {
+            if (ca.getNotAfter().toInstant().isBefore(Instant.now())) {
+                Reloading.LOG.log(
+                        Level.WARNING, file + ": skipping the expired CA certificate " + ca.getSubjectX500Principal());
+            } else {
+                store.setCertificateEntry("authority-" + store.size(), ca);
+            }
+        }
+        if (store.size() == 0) {
+            checkValidity(file, bundle[0]);
+        }
+        var trust = TrustManagerFactory.getInstance("PKIX");
+        trust.init(store);
+        return (X509TrustManager) trust.getTrustManagers()[0];
+    }
+
+    static X509Certificate[] certificates(Path file, byte[] pem) throws CertificateException {
+        try {
+            var all = CertificateFactory.getInstance("X.509").generateCertificates(new ByteArrayInputStream(pem));
             if (all.isEmpty()) {
                 throw new CertificateException("the file is empty");
             }
-            return all.toArray(Certificate[]::new);
+            return all.toArray(X509Certificate[]::new);
         } catch (CertificateException unfit) {
             throw new CertificateException(file + " has no certificate", unfit);
         }
     }
 
-    private static PrivateKey privateKey(Path file, String algorithm) throws IOException, GeneralSecurityException {
-        var found = KEY.matcher(Files.readString(file, StandardCharsets.ISO_8859_1));
-        if (!found.find()) {
-            throw new GeneralSecurityException(
-                    file + " has no PKCS #8 key; convert with `openssl pkcs8 -topk8 -nocrypt`");
+    static void checkValidity(Path file, X509Certificate certificate) throws CertificateException {
+        String name = file + ": the certificate " + certificate.getSubjectX500Principal();
+        Instant start = certificate.getNotBefore().toInstant();
+        Instant end = certificate.getNotAfter().toInstant();
+        if (end.isBefore(Instant.now())) {
+            throw new CertificateExpiredException(name + " expired at " + end);
         }
-        return KeyFactory.getInstance(algorithm)
-                .generatePrivate(new PKCS8EncodedKeySpec(Base64.getMimeDecoder().decode(found.group(1))));
-    }
-
-    private static KeyStore emptyStore() throws IOException, GeneralSecurityException {
-        KeyStore store = KeyStore.getInstance("PKCS12");
-        store.load(null, null);
-        return store;
+        if (start.isAfter(Instant.now())) {
+            throw new CertificateNotYetValidException(name + " is not valid until " + start);
+        }
     }
 }

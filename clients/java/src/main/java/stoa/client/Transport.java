@@ -43,6 +43,10 @@ final class Transport {
         http = (tls == null ? builder : builder.sslContext(tls)).build();
     }
 
+    String certificateNote() {
+        return Pem.certificateNote(http.sslContext());
+    }
+
     Exchange send(HttpRequest request) {
         return new Exchange(http, request);
     }
