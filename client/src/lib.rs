@@ -57,6 +57,7 @@ pub mod budget;
 mod change_source;
 pub mod changes;
 pub mod client;
+mod cluster;
 mod columnar;
 mod connect;
 mod contact;

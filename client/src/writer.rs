@@ -11,7 +11,8 @@ use stoa_protocol::message::{
     Empty, Kind, NewestSessionAnswer, NewestSessionRequest, SessionAnswer, SessionRequest, SessionStep, WriteAnswer,
     WriteRequest,
 };
-use stoa_protocol::operations::Repeat;
+use stoa_protocol::operations::{Encoded, REQUEST_ID, Repeat};
+use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ErrorClass, ErrorCode, FeatureGroup, MapVersion, NodeId, PartitionId, RowBatch, Wire};
 
 use crate::client::{Client, NODE_LIMIT};
@@ -20,6 +21,9 @@ use crate::leaders::{LeaderSearch, Step};
 use crate::peers::{PeerFailure, Peers};
 use crate::retry::Backoff;
 use crate::shared::{Shared, WRITES_MAX};
+
+/// How releases up to 33688c3 reject a request ID, before they execute anything.
+const NO_TAGGED_FIELDS: &str = "bytes are left over after the end";
 
 /// How long a node that owes an answer may leave a ping unanswered, and all else: about as long as its followers wait for it.
 const SILENCE_MAX: Duration = Duration::from_millis(600);
@@ -217,6 +221,18 @@ pub(crate) async fn ask_root<T: Transport, R: Wire, A: Wire>(
     deadline: BootTime,
 ) -> Result<A, LeaderFailure> {
     let again = if kind.repeat() == Repeat::Freely { Again::Freely } else { Again::Never };
+    if kind != Kind::Version {
+        let mut tagged = Tagged::from(Encoded(request.to_bytes()));
+        let id = u128::from(shared.entropy.next_u64()) << 64 | u128::from(shared.entropy.next_u64());
+        tagged.fields.set(REQUEST_ID, Some(&id));
+        let is_unsupported = |refusal: &stoa_protocol::ErrorBody| {
+            refusal.code == ErrorCode::BadRequest && refusal.message.ends_with(NO_TAGGED_FIELDS)
+        };
+        match search_leader(shared, ROOT_PARTITION, kind, &tagged, deadline, again).await {
+            Err(failure) if failure.last.refusal().is_some_and(is_unsupported) => {}
+            outcome => return outcome,
+        }
+    }
     search_leader(shared, ROOT_PARTITION, kind, request, deadline, again).await
 }
 
@@ -274,7 +290,11 @@ async fn search_leader<T: Transport, R: Wire, A: Wire>(
         }
         let sent = shared.now();
         let others = shared.gauges.writes.now().saturating_sub(1) as u32;
-        let usual = if kind == Kind::Write { shared.patience.limit(others, sent) } else { NODE_LIMIT };
+        let usual = match kind {
+            Kind::Write => shared.patience.limit(others, sent),
+            Kind::Lifecycle => crate::cluster::ASSESSMENT_LIMIT,
+            _ => NODE_LIMIT,
+        };
         // Half of the time is left for a successor, should this one be cut off from its followers.
         let left = deadline.since(sent);
         let limit = patience.max(usual.min(left / 2)).min(left);

@@ -5,6 +5,7 @@
 
 mod auth;
 mod changes;
+mod health;
 mod metadata;
 mod placement;
 mod read;
@@ -21,17 +22,18 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use stoa_env::trace::SpanSink;
 use stoa_env::{BootTime, Bounded, Bounds, Channel, Clock, Disk, Entropy, Gauge, TaskGroup, Transport, planted};
 use stoa_protocol::limits::{NODES_MAX, SET_PARTITIONS_MAX, WRITER_SESSIONS_MAX};
 use stoa_protocol::map::NodeInfo;
 use stoa_protocol::message::LogHeight;
-use stoa_protocol::{ClusterId, ErrorBody, ErrorCode, LogIndex, MapVersion, NodeId, PartitionId, ROOT_PARTITION};
-use stoa_raft::root::{RootMachine, RootState};
+use stoa_protocol::{ClusterId, ErrorBody, ErrorCode, LogIndex, MapVersion, NodeId, PartitionId};
+use stoa_raft::root::RootState;
 use stoa_raft::wal::{RecoveredGroup, Wal, WalIdentity, WalOptions};
 use stoa_raft::{NodeBudget, NodeContext, PartitionView, Peers, RaftTiming, Replica, ReplicaEnvironment, Vouched};
 use stoa_store::PartitionReader;
@@ -46,6 +48,7 @@ pub use metadata::listing;
 use metadata::questions::Searched;
 use metadata::tell::Told;
 use metadata::{follow, state_file, versions};
+pub use placement::controller::PlacementOptions;
 pub use placement::repartition::{Fit, RepartitionOptions};
 use placement::{leaders, moves, rebuild, repartition};
 use read::freshness;
@@ -56,7 +59,7 @@ use read::serving::Serving;
 use read::unwritten::Unwritten;
 use replicas::failures::Failure;
 pub use replicas::hosting;
-use replicas::{cuts, failures, lulls, pulses, sweeps, upkeep};
+use replicas::{cuts, lulls, pulses, sweeps, upkeep};
 use requests::ClientRequests;
 use startup::damage::Damage;
 use startup::identity::{Identity, IdentityError};
@@ -64,6 +67,8 @@ use startup::strangers::Neighbours;
 use startup::witness::Witness;
 pub use startup::{bootstrap, identity};
 use startup::{preflight, strangers, witness};
+pub use stoa_cluster::capacity::{CapacityPolicy, ScheduledMinimum};
+pub use stoa_cluster::planner::Policy as PlannerPolicy;
 pub use telemetry::metrics;
 use write::clocks::Clocks;
 pub use write::room::ProcessMemory;
@@ -244,6 +249,10 @@ pub struct Hosted<D: Disk> {
     pub(crate) freshness: Freshness,
     /// Whether it started as a target of a split or merge: to have caught up does not say then that it has its rows.
     pub(crate) was_coming: bool,
+    /// Whether the last health check found it lagging or without a quorum.
+    pub(crate) behind: AtomicBool,
+    /// An estimate of the keys read since the last health check.
+    pub(crate) keys_read: AtomicU64,
 }
 
 impl<D: Disk> Hosted<D> {
@@ -255,6 +264,8 @@ impl<D: Disk> Hosted<D> {
             followed: AtomicU64::new(now.0),
             freshness: Freshness::new(gauges.awaited.clone()),
             was_coming: false,
+            behind: AtomicBool::new(false),
+            keys_read: AtomicU64::new(0),
         }
     }
 
@@ -356,6 +367,8 @@ pub struct Node<D: Disk, T: Transport> {
     /// The copy of the root state on disk.
     pub(crate) written_state: tokio::sync::Mutex<state_file::Written>,
     pub(crate) told: Told,
+    fetch: follow::Fetch,
+    health: health::Health,
     pub(crate) unwritten: Unwritten,
     pub(crate) searched: Searched,
     pub(crate) rights: Rights,
@@ -388,7 +401,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
         for member in &options.root {
             member.addr.into_iter().for_each(|addr| peers.learn_configured(member.node, addr));
         }
-        preflight::check(&peers, &options.root, options.node).await?;
+        // The address of a removed node may belong to another cluster by now.
+        let is_member = |member: &&RootMember| cached.map.nodes.is_empty() || cached.map.node(member.node).is_some();
+        let members: Vec<RootMember> = options.root.iter().filter(is_member).cloned().collect();
+        preflight::check(&peers, &members, options.node).await?;
         let wal_identity = WalIdentity { cluster: options.cluster.0, node: options.node.0 };
         let wal_dir = PathBuf::from("wal");
         if existed && !has_segments(&disk, &wal_dir).await? {
@@ -459,6 +475,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
             pace: pace::Pace::default(),
             written_state: tokio::sync::Mutex::new(state_file::Written::of(cached_version)),
             told,
+            fetch: follow::Fetch::default(),
+            health: health::Health::default(),
             unwritten,
             searched: Searched::default(),
             rights: Rights::default(),
@@ -479,9 +497,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
         node.spawn_vital("tell witnesses", witness::tell(Arc::downgrade(&node)));
         node.spawn_vital("write down sightings", witness::write_down(Arc::downgrade(&node)));
         node.spawn_vital("watch the log", watch_log(Arc::downgrade(&node), node.env.wal.clone()));
-        if node.options.root.iter().any(|member| member.node == node.info.id) {
-            node.start_root().await;
-        }
+        node.host_metadata_replica().boxed().await;
+        node.spawn_vital("host the metadata replica", metadata::replica::host(Arc::downgrade(&node)));
+        node.spawn_vital("check health", health::monitor::run(Arc::downgrade(&node)));
         node.spawn_vital("host partitions", hosting::host_partitions(Arc::downgrade(&node)));
         node.spawn_vital("teach schemas", upkeep::teach_schemas(Arc::downgrade(&node)));
         node.spawn_vital("catch up", upkeep::catch_up(Arc::downgrade(&node)));
@@ -573,7 +591,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// leader. One that was replaced while it was down has none.
     pub(crate) fn has_root(&self) -> bool {
         let works = |root: &Replica<D>| root.trouble().is_none() && root.is_member();
-        self.root_replica().is_some_and(|root| works(&root) && root.leader().is_some())
+        self.root_replica().is_some_and(|root| works(&root) && root.heard_leader().is_some())
     }
 
     /// This node's replica of a partition.
@@ -677,40 +695,3 @@ pub(crate) const HELD_CALLS: Channel = Channel::Client;
 
 /// How often loops look again when nothing told them to.
 pub(crate) const LOOP_PAUSE: Duration = Duration::from_millis(50);
-
-impl<D: Disk, T: Transport> Node<D, T> {
-    /// Starts this node's replica of the root group. If it cannot, the node goes on: it serves its partitions by its copy
-    /// of the root state, and follows the root group as a node does that has no replica of it. For a reason that may pass it is
-    /// tried again.
-    async fn start_root(self: &Arc<Self>) {
-        let Err(failure) = self.try_root().await else { return };
-        tracing::error!("this node's metadata group replica has failed; the node continues to serve its partitions");
-        if failure.may_pass_later() {
-            self.spawn_vital("start the root replica again", failures::start_root_again(Arc::downgrade(self)));
-        }
-        self.fail_replica(ROOT_PARTITION, failure);
-    }
-
-    pub(crate) async fn try_root(self: &Arc<Self>) -> Result<(), Failure> {
-        let (machine, watch) = RootMachine::new(self.options.cluster, self.options.versions.1);
-        // A root replica's number is its node's incarnation, drawn at random with its data directory: a node whose data
-        // is gone can never speak as the replica it was.
-        let id = stoa_protocol::ReplicaId(self.info.incarnation);
-        if let Some(why) = self.damaged(ROOT_PARTITION, false) {
-            return Err(Failure::of_replica(id, why));
-        }
-        let mut recovered = self.recovered_of(ROOT_PARTITION);
-        let replica = match Replica::start(&self.env, ROOT_PARTITION, id, machine, &mut recovered).await {
-            Ok(replica) => replica,
-            Err(error) => {
-                self.keep_recovered(ROOT_PARTITION, recovered);
-                return Err(Failure::of_start(id, &error, self.now()));
-            }
-        };
-        self.forget_recovered(ROOT_PARTITION);
-        *self.root.write().unwrap_or_else(|e| e.into_inner()) = Some(replica);
-        self.spawn_vital("copy the root state", follow::copy(Arc::downgrade(self), watch));
-        self.spawn_vital("form the cluster", bootstrap::form(Arc::downgrade(self)));
-        Ok(())
-    }
-}

@@ -11,24 +11,21 @@ use stoa_env::{Bounds, Disk, Gauge, PeerIdentity, Taken, Transport};
 use stoa_protocol::codec::{Reader, Wire};
 use stoa_protocol::frame::{FRAME_HEADER_BYTES, FrameError, FrameHeader, FramedBody, decode_frame, seal_frame};
 use stoa_protocol::limits::FRAME_BYTES_MAX;
-use stoa_protocol::message::{
-    ANSWER, ApplyRequest, Caller, Empty, KIND_ERROR, Kind, NewestSessionRequest, NodeStatus, VersionAnswer,
-    decode_request,
-};
-use stoa_protocol::operations::{ControlKind, DataKind, NodeKind, Operation, Right, Route, of};
+use stoa_protocol::map::NodeInfo;
+use stoa_protocol::message::{ANSWER, Caller, Empty, KIND_ERROR, Kind, NewestSessionRequest, decode_request};
+use stoa_protocol::operations::{ControlKind, DataKind, NodeKind, Operation, REQUEST_ID, Right, Route, of};
 use stoa_protocol::read::{ReadBody, ReadLevel};
 use stoa_protocol::repartition::NewestSessionsRequest;
 use stoa_protocol::row_block::Form;
 use stoa_protocol::tagged::Tagged;
-use stoa_protocol::versions::FIRST_VERSION;
 use stoa_protocol::{ClusterId, ClusterMap, ErrorBody, ErrorCode, MapVersion, NodeId, ROOT_PARTITION};
-use stoa_raft::root::command::Definitions;
-use stoa_raft::root::{RootCommand, RootMachine, RootState};
+use stoa_raft::root::{RootCommand, RootState};
 use stoa_raft::{NODE_BYTES_MAX, RaftAnswer, RaftCall, answer_bundle, open_envelope, open_message, seal};
 
 use crate::Node;
 use crate::auth::audit::differences;
 use crate::metadata::listing::list;
+use crate::metadata::propose::Attempt;
 use crate::metadata::questions::check_size;
 use crate::write::writes::check_json_defaults;
 
@@ -55,8 +52,6 @@ const CATALOG_REQUEST_BYTES_MAX: usize = 64 << 10;
 
 /// How long they wait. Copies of the catalog are milliseconds old; a version that has not come by then may not exist.
 pub(crate) const BEHIND_LIMIT: Duration = Duration::from_secs(2);
-/// How long a change of the catalog waits for the cluster to be raised to a version that all its nodes speak.
-const RAISE_LIMIT: Duration = Duration::from_secs(5);
 
 const _: () = assert!(FRAME_BYTES_MAX as u64 <= REQUEST_BYTES_MAX, "the largest request must fit");
 
@@ -101,10 +96,9 @@ impl ClientRequests {
     }
 }
 
-/// Decodes a control request, ignoring tagged fields that its type does not read.
-fn decode_control<O: Operation>(body: &[u8]) -> Result<(Caller, O::Request), ErrorBody> {
-    let (caller, tagged) = decode_request::<Tagged<O::Request>>(body)?;
-    Ok((caller, tagged.message))
+/// Decodes a control request and its tagged fields.
+fn decode_control<O: Operation>(body: &[u8]) -> Result<(Caller, Tagged<O::Request>), ErrorBody> {
+    Ok(decode_request(body)?)
 }
 
 fn overloaded(what: &str) -> ErrorBody {
@@ -218,7 +212,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let is_for_caller = matches!(kind.right(), Right::Find | Right::Read | Right::Write | Right::Define);
         let counted = (is_for_caller || matches!(from, PeerIdentity::Client(_))) && kind != Kind::Ping;
         let is_of_catalog = kind == Kind::Map || kind.right() == Right::Find;
-        if is_of_catalog && self.map_version() < header.map_version {
+        if (is_of_catalog || kind == Kind::Health) && self.map_version() < header.map_version {
             // Those that bring definitions are few, and people wait for them.
             let may_be_large = matches!(kind, Kind::Plan | Kind::Definitions);
             if body.len() > CATALOG_REQUEST_BYTES_MAX && !may_be_large {
@@ -258,6 +252,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Waits until this node's copy of the catalog is as new as what the caller has heard of: what one node has accepted,
     /// another must not deny.
     pub(crate) async fn wait_version(&self, version: MapVersion, limit: Duration) -> Result<(), ErrorBody> {
+        if self.map_version() < version {
+            self.fetch_metadata(None);
+        }
         let mut watch = self.state.subscribe();
         let waited = stoa_env::timeout(limit, watch.wait_for(|state| state.map.version >= version)).await;
         match waited {
@@ -276,7 +273,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     async fn answer_node(&self, from: u64, kind: NodeKind, body: Bytes, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
         macro_rules! asked {
             ($kind:ident) => {
-                decode_control::<of::$kind>(&body)?.1
+                decode_control::<of::$kind>(&body)?.1.message
             };
         }
         match kind {
@@ -326,6 +323,15 @@ impl<D: Disk, T: Transport> Node<D, T> {
                     return Err(ErrorBody::new(ErrorCode::NotHere, message));
                 };
                 hosted.replica.can_spare(request.replica, limit).await.map(|()| Vec::new())
+            }
+            NodeKind::Probe => Ok(self.answer_probe(&asked!(Probe)).to_bytes()),
+            NodeKind::Report => {
+                asked!(Report).into_iter().for_each(|summary| self.note_summary(summary));
+                Ok(self.report().to_bytes())
+            }
+            NodeKind::Rebuild => {
+                let asker = NodeInfo { id: NodeId(from), ..asked!(Rebuild) };
+                Box::pin(self.grant_rebuild(&asker)).await.map(|()| Vec::new())
             }
             NodeKind::Hello => self.hello(&asked!(Hello)).map(|answer| answer.to_bytes()),
         }
@@ -401,6 +407,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let limit = Duration::from_micros(header.remaining_us);
         let state = self.state();
         let catalog = &state.catalog;
+        let mut attempt = Attempt { limit, id: None };
         macro_rules! asked {
             ($kind:ident) => {{
                 let (_, who, request) = asked!($kind, for);
@@ -408,7 +415,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }};
             // With the project that the caller names.
             ($kind:ident, for) => {{
-                let (caller, request) = decode_control::<of::$kind>(&body)?;
+                let (caller, Tagged { message: request, fields }) = decode_control::<of::$kind>(&body)?;
+                attempt.id = fields.value(REQUEST_ID)?;
+                // Before the checks: the first attempt may have removed what they look for, even the caller's key.
+                if let Some(response) = attempt.id.and_then(|id| state.outcome(id)) {
+                    return Ok(response[..].into());
+                }
                 let who = self.gate.who(from, &caller, catalog)?;
                 if of::$kind::KIND.right() == Right::Operate {
                     catalog.may_operate(&who)?;
@@ -459,10 +471,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 let (who, request) = asked!(Examples);
                 self.examples(request.group, &who, &state).map(|keys| keys.to_bytes())
             }
-            ControlKind::Register => Box::pin(self.register(asked!(Register), limit)).await,
+            ControlKind::Register => Box::pin(self.register(asked!(Register), attempt)).await,
             ControlKind::Followers => self.tell_followers(asked!(Followers)),
             ControlKind::Release => self.release(asked!(Release)),
-            ControlKind::Repartition => Box::pin(self.repartition(asked!(Repartition), limit)).await,
+            ControlKind::Repartition => Box::pin(self.repartition(asked!(Repartition), attempt)).await,
             ControlKind::Repartitions => {
                 let (_, Empty) = asked!(Repartitions);
                 Ok(self.tell_repartitions())
@@ -473,7 +485,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
             ControlKind::Keys => {
                 let (who, request) = asked!(Keys);
-                self.keys(request, &who, limit).await
+                self.keys(request, &who, attempt).await
             }
             ControlKind::Open => {
                 let (who, Empty) = asked!(Open);
@@ -486,10 +498,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 check_size(&request)?;
                 let changes = differences(catalog, &request.definitions, &request.gone);
                 let Some(changes) = changes else {
-                    return self.change_catalog(RootCommand::Change(request), limit).await.map(|body| body[..].into());
+                    return self
+                        .change_catalog(RootCommand::Change(request), attempt)
+                        .await
+                        .map(|body| body[..].into());
                 };
                 let number = self.audit(&who, "change", changes).await?;
-                let done = self.change_catalog(RootCommand::Change(request), limit).await;
+                let done = self.change_catalog(RootCommand::Change(request), attempt).await;
                 self.audit_outcome(&who, number, &done).await;
                 done
             }
@@ -518,10 +533,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 catalog.may_change(&who, &request.definitions, &[])?;
                 let changes = differences(catalog, &request.definitions, &[]);
                 let Some(changes) = changes else {
-                    return self.define(request, limit).await.map(|body| body[..].into());
+                    return self.define(request, attempt).await.map(|body| body[..].into());
                 };
                 let number = self.audit(&who, "change", changes).await?;
-                let done = self.define(request, limit).await;
+                let done = self.define(request, attempt).await;
                 self.audit_outcome(&who, number, &done).await;
                 done
             }
@@ -531,10 +546,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 let gone = catalog.ids_of(&request);
                 let changes = differences(catalog, [], &gone);
                 let Some(changes) = changes else {
-                    return self.change_catalog(RootCommand::Drop(request), limit).await.map(|body| body[..].into());
+                    return self.change_catalog(RootCommand::Drop(request), attempt).await.map(|body| body[..].into());
                 };
                 let number = self.audit(&who, "change", changes).await?;
-                let done = self.change_catalog(RootCommand::Drop(request), limit).await;
+                let done = self.change_catalog(RootCommand::Drop(request), attempt).await;
                 self.audit_outcome(&who, number, &done).await;
                 done
             }
@@ -542,6 +557,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 let (_, Empty) = asked!(Status);
                 Ok(self.status().to_bytes())
             }
+            ControlKind::Health => {
+                let (_, Empty) = asked!(Health);
+                Box::pin(self.cluster_health()).await.map(|health| health.to_bytes())
+            }
+            ControlKind::Lifecycle => Box::pin(self.lifecycle(asked!(Lifecycle), attempt)).await,
             ControlKind::Memory => {
                 let (who, Empty) = asked!(Memory);
                 let mut memory = self.memory();
@@ -565,9 +585,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 let (who, request) = asked!(Placement);
                 let asked = serde_json::json!({"asked": format!("{request:?}")});
                 let number = self.audit(&who, "placement", asked).await?;
-                let done = self.place(request, limit).await;
+                let done = self.place(request, attempt).await;
                 self.audit_outcome(&who, number, &done).await;
-                done.map(|bytes| bytes.to_vec())
+                done
             }
             ControlKind::Audit => {
                 let (_, request) = asked!(Audit);
@@ -586,7 +606,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// The map, once there is one.
-    fn formed_map<'s>(&self, state: &'s RootState) -> Result<&'s ClusterMap, ErrorBody> {
+    pub(crate) fn formed_map<'s>(&self, state: &'s RootState) -> Result<&'s ClusterMap, ErrorBody> {
         if !state.map.sets.is_empty() {
             return Ok(&state.map);
         }
@@ -597,113 +617,6 @@ impl<D: Disk, T: Transport> Node<D, T> {
             message += &format!("; {trouble}");
         }
         Err(ErrorBody { retry_after_ms: 100, ..ErrorBody::new(ErrorCode::NotFormed, message) })
-    }
-
-    /// Takes definitions into the catalog, and answers once this node's copy has them.
-    async fn define(&self, request: ApplyRequest, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
-        check_json_defaults(&request.definitions)?;
-        self.change_catalog(RootCommand::Define(Definitions { definitions: request.definitions }), limit).await
-    }
-
-    /// Waits until the cluster speaks of a command, if it may come to that soon.
-    pub(crate) async fn wait_raised(&self, command: &RootCommand, limit: Duration) {
-        // A cluster that has just formed, or whose last node has just been upgraded, is raised within a second or two.
-        // Before a node has joined, it counts as one that speaks the first version alone.
-        let joins = |state: &RootState, node| state.spoken_by(node).is_some_and(|(_, high)| high == FIRST_VERSION);
-        let is_final = |state: &RootState| {
-            state.version_ahead().is_none() && !state.map.nodes.iter().any(|node| joins(state, node.id))
-        };
-        let is_ready = |state: &RootState| state.check_version(command).is_ok() || is_final(state);
-        let mut state = self.state.subscribe();
-        let _ = stoa_env::timeout(limit.min(RAISE_LIMIT), state.wait_for(|state| is_ready(state))).await;
-    }
-
-    pub(crate) async fn change_catalog(&self, command: RootCommand, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
-        let end = self.now().plus(limit);
-        self.wait_raised(&command, limit).await;
-        let answer = self.propose_to_root(command, end.since(self.now())).await;
-        answer.map(|bytes| bytes.to_vec()).map_err(|error| self.hint_root(error))
-    }
-
-    /// The version of map and catalog that has all that was taken before this call, as a quorum of the root group confirms it.
-    /// Whoever has heard of it is told of nothing older ([`Node::wait_version`]).
-    async fn newest_version(&self, limit: Duration) -> Result<VersionAnswer, ErrorBody> {
-        let Some(root) = self.root_replica() else {
-            let message = format!("node {} has no metadata replica", self.info.id);
-            return Err(self.hint_root(ErrorBody::new(ErrorCode::NotLeader, message)));
-        };
-        let index = root.barrier(limit).await.map_err(|error| self.hint_root(error))?;
-        root.wait_applied(index, limit).await?;
-        Ok(VersionAnswer { version: root.ask_machine(|machine: &RootMachine| machine.state().map.version).await? })
-    }
-
-    /// For how long a follower may be without a leader before that is worth a word: twice the time that an election takes.
-    fn alone_max(&self) -> Duration {
-        (self.options.timing.lease() + self.options.timing.election_max) * 2
-    }
-
-    /// What this node knows of itself.
-    pub fn status(&self) -> NodeStatus {
-        let state = self.state();
-        let mut replicas = Vec::new();
-        if let Some(root) = self.root_replica() {
-            root.set_caught_up();
-            replicas.push(root.status());
-        }
-        for hosted in self.all_hosted() {
-            let reader = hosted.view.reader();
-            let mut status = hosted.replica.status();
-            // Raft hears of it when all of a long row of entries is applied.
-            status.applied = status.applied.max(reader.applied().min(status.committed));
-            status.rows = reader.rows();
-            status.bytes = reader.memory().total;
-            let alone = hosted.alone_for(self.env.context.clock.boot());
-            let unheard = hosted.replica.quorum_acked().map(|at| self.env.context.clock.boot().since(at));
-            if let Some(unheard) = unheard.filter(|unheard| status.trouble.is_empty() && *unheard > self.alone_max()) {
-                status.trouble = format!(
-                    "is the leader but has had no quorum for {} s; writes are rejected and reads may be that stale",
-                    unheard.as_secs()
-                );
-            }
-            if status.trouble.is_empty() && alone > self.alone_max() {
-                status.trouble =
-                    format!("has had no leader for {} s; reads are served but may be that stale", alone.as_secs());
-            }
-            replicas.push(status);
-        }
-        if let Some(doubt) = self.neighbours.trouble() {
-            // Whatever a replica says of itself, it is not of the cluster that its neighbours are of.
-            replicas.iter_mut().for_each(|replica| replica.trouble.clone_from(&doubt));
-        }
-        for (partition, failure) in self.failures.lock().unwrap_or_else(|e| e.into_inner()).iter() {
-            replicas.push(failed_status(*partition, failure.why.clone()));
-        }
-        if let Some(why) = self.refused.lock().unwrap_or_else(|e| e.into_inner()).clone() {
-            replicas.push(failed_status(ROOT_PARTITION, why));
-        }
-        NodeStatus {
-            node: self.current_info(),
-            build: env!("CARGO_PKG_VERSION").into(),
-            map_version: state.map.version,
-            cluster_version: state.cluster_version,
-            replicas,
-            moves: state.moves.clone(),
-        }
-    }
-}
-
-fn failed_status(partition: stoa_protocol::PartitionId, trouble: String) -> stoa_protocol::message::ReplicaStatus {
-    let zero = stoa_protocol::LogIndex(0);
-    stoa_protocol::message::ReplicaStatus {
-        partition,
-        leader: None,
-        term: 0,
-        last: zero,
-        committed: zero,
-        applied: zero,
-        rows: 0,
-        bytes: 0,
-        trouble,
     }
 }
 

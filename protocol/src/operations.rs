@@ -10,10 +10,11 @@ use crate::codec::{DecodeError, Reader, Wire};
 use crate::drops::{DropAnswer, DropRequest};
 use crate::facts::{ExamplesRequest, FactsAnswer, FactsRequest};
 use crate::fate::{FatesAnswer, FatesRequest};
+use crate::health::{ClusterHealth, ClusterSummary, NodeReport, ProbeAnswer, ProbeRequest};
 use crate::ids::{FeatureGroupId, LogIndex};
 use crate::key::KeyBlock;
 use crate::listing::{ListAnswer, ListRequest};
-use crate::map::ClusterMap;
+use crate::map::{ClusterMap, NodeInfo};
 use crate::message::{
     ApplyAnswer, ApplyRequest, BarrierAnswer, BarrierRequest, ClockAnswer, DigestAnswer, DigestRequest, Empty,
     FollowRequest, GroupRequest, HelloAnswer, HelloRequest, JoinRequest, MoveReport, NewestSessionAnswer,
@@ -21,13 +22,18 @@ use crate::message::{
     SessionRequest, SpareRequest, VersionAnswer, ViewAnswer, ViewRequest, WatchRequest, WitnessAnswer, WitnessRequest,
     WriteAnswer, WriteRequest,
 };
+use crate::placement::LifecycleRequest;
 use crate::pulse::{ClaimRequest, PulseAnswer, PulseRequest};
 use crate::read::ReadRequest;
 use crate::repartition::{
     NewestSessionsRequest, RepartitionReport, RepartitionRequest, RepartitionsAnswer, TransferRequest,
 };
 use crate::search::{LineageAnswer, LineageRequest, SearchAnswer, SearchRequest};
+use crate::tagged::Tag;
 use crate::traffic::TrafficAnswer;
+
+/// A random ID on a request that changes the metadata. A retry with the same ID gets the original response.
+pub const REQUEST_ID: Tag<u128> = Tag::new(1);
 
 /// What somebody must be allowed to do whose request is answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -231,13 +237,17 @@ operations! {
         Repartitions = 69, Empty => RepartitionsAnswer, Find, Freely;
         /// As [`Kind::NewestSession`], of several beginnings.
         NewestSessions = 70, NewestSessionsRequest => NewestSessionAnswer, Write, Freely;
+        /// The health of the cluster, which the node assesses from fresh reports.
+        Health = 71, Empty => ClusterHealth, Look, Freely;
+        /// Drains, undrains or removes a node, or pauses or resumes placement.
+        Lifecycle = 72, LifecycleRequest => VersionAnswer, Operate, Freely;
     }
     /// Requests between nodes. All except `Raft` and `Bundle` may end with tagged fields.
     Node(NodeKind) {
         /// Node to node: a Raft message; its body is the raft crate's.
         Raft = 32, Encoded => Encoded, BeNode, Freely;
-        /// Node to node: joins the cluster: [`JoinRequest`], [`ClusterMap`](crate::map::ClusterMap) back.
-        Join = 33, JoinRequest => ClusterMap, BeNode, Freely;
+        /// Node to node: joins the cluster: [`JoinRequest`], empty body back.
+        Join = 33, JoinRequest => Empty, BeNode, Freely;
         /// Node to node: the root group's state if it is newer than the version given; its body is the raft crate's.
         Watch = 34, WatchRequest => Encoded, BeNode, Freely;
         /// Node to node: the commit index of a partition, confirmed by a quorum: [`BarrierRequest`], [`BarrierAnswer`].
@@ -268,6 +278,12 @@ operations! {
         Transfer = 46, TransferRequest => LogIndex, BeNode, Freely;
         /// Node to node: how far a split or merge has come, for the root group.
         ReportRepartition = 47, RepartitionReport => Empty, BeNode, Freely;
+        /// Node to node: how far the logs of shared partitions are applied.
+        Probe = 48, ProbeRequest => ProbeAnswer, BeNode, Freely;
+        /// Node to node: the node's health, replicas and load.
+        Report = 49, Option<ClusterSummary> => NodeReport, BeNode, Freely;
+        /// Node to node: the sender has an empty data directory, and asks for its replicas to be rebuilt.
+        Rebuild = 50, NodeInfo => Empty, BeNode, Freely;
     }
 }
 

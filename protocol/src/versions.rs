@@ -31,5 +31,8 @@ pub const CATALOG_VERSION: u32 = 6;
 pub const WRITES_VERSION: u32 = 7;
 /// From this cluster version on partitions split and merge.
 pub const REPARTITION_VERSION: u32 = 8;
+/// From this cluster version on nodes can be drained and removed, metadata replicas move, the planner runs, and
+/// administrative commands are deduplicated.
+pub const PLACEMENT_VERSION: u32 = 9;
 /// The cluster versions that this program speaks, the lowest and the highest.
-pub const SPOKEN_VERSIONS: (u32, u32) = (FIRST_VERSION, REPARTITION_VERSION);
+pub const SPOKEN_VERSIONS: (u32, u32) = (FIRST_VERSION, PLACEMENT_VERSION);

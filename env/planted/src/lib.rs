@@ -127,6 +127,16 @@ pub enum Bug {
     PassSourcesEarly,
     /// A merge takes the rows of its first partition alone.
     MergeOneHalf,
+    /// Every node is reported as safe to stop.
+    AnyNodeCanStop,
+    /// A node does not report the peers that it cannot reach.
+    IgnoreBrokenLinks,
+    /// No node is ever declared lost.
+    NeverRepair,
+    /// The planner leaves metadata replicas on draining and lost nodes.
+    MetadataNeverMoves,
+    /// A removed node can rejoin with its old data directory.
+    RemovedNodeRejoins,
 }
 
 /// Whether the named bug is on. Without the feature `planted` it is the constant `false`.

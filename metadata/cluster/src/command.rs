@@ -9,12 +9,15 @@ use stoa_protocol::codec::{DecodeError, Reader, Wire, get_list, put_list};
 use stoa_protocol::drops::DropRequest;
 use stoa_protocol::map::{NodeInfo, ReplicaInfo};
 use stoa_protocol::message::{AbortMove, MoveReport, ReplaceNode, ReplaceReplica};
+use stoa_protocol::placement::LifecycleRequest;
 use stoa_protocol::repartition::RepartitionReport;
 use stoa_protocol::versions::{
-    CATALOG_VERSION, DROP_VERSION, FIRST_VERSION, MOVES_VERSION, REPARTITION_VERSION, WRITES_VERSION,
+    CATALOG_VERSION, DROP_VERSION, FIRST_VERSION, MOVES_VERSION, PLACEMENT_VERSION, REPARTITION_VERSION, WRITES_VERSION,
 };
 
 use super::followers::Register;
+use super::lifecycle::Actions;
+use super::outcomes::Once;
 use super::repartitions::Repartitioning;
 
 /// A command of the root group.
@@ -52,12 +55,19 @@ pub enum RootCommand {
     Repartition(Repartitioning),
     /// A source of one has come further.
     ReportRepartition(RepartitionReport),
+    /// An operator's change to a node or to the planner.
+    Lifecycle(LifecycleRequest),
+    /// Decisions of the planner.
+    Plan(Actions),
+    /// Another command, applied at most once.
+    Once(Once),
 }
 stoa_protocol::wire_enum!(RootCommand {
     1 => Form(x), 2 => Join(x), 3 => CreateSet(x), 4 => Define(x), 5 => RaiseVersion(x),
     6 => ReplaceReplica(x), 7 => ReplaceNode(x), 8 => AbortMove(x), 9 => ReportMove(x), 10 => Drop(x),
     11 => Change(x), 12 => Keys(x), 13 => JoinPool(x), 14 => Register(x), 15 => Repartition(x),
     16 => ReportRepartition(x),
+    17 => Lifecycle(x), 18 => Plan(x), 19 => Once(x),
 });
 
 impl RootCommand {
@@ -69,6 +79,8 @@ impl RootCommand {
             }
             Self::Form(_) | Self::Join(_) | Self::CreateSet(_) | Self::RaiseVersion(_) => FIRST_VERSION,
             Self::Change(_) | Self::Keys(_) | Self::JoinPool(_) => CATALOG_VERSION,
+            Self::Lifecycle(_) | Self::Plan(_) => PLACEMENT_VERSION,
+            Self::Once(once) => once.command.version().max(PLACEMENT_VERSION),
             Self::Drop(_) => DROP_VERSION,
             Self::Register(_) => WRITES_VERSION,
             Self::Repartition(_) | Self::ReportRepartition(_) => REPARTITION_VERSION,

@@ -1,12 +1,19 @@
 //! Cluster metadata: nodes, zones, partition sets, replicas, the catalog and the cluster version, as a deterministic state
 //! machine. It has no I/O, clock or Raft; `stoa-raft` replicates it.
 //!
-//! Start at [`state`] and [`command`].
+//! Start at [`state`] and [`command`]. [`health`], [`planner`] and [`capacity`] are pure functions of this state and node
+//! reports.
 
+pub mod capacity;
 pub mod command;
 pub mod difference;
 pub mod followers;
+pub mod health;
+pub mod lifecycle;
+mod metadata_moves;
 pub mod moves;
+pub mod outcomes;
+pub mod planner;
 mod pools;
 pub mod repartitions;
 pub mod state;

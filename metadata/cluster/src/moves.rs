@@ -27,6 +27,7 @@ use stoa_protocol::map::{PartitionInfo, ReplicaInfo};
 use stoa_protocol::message::{
     AbortMove, MoveInfo, MoveReport, MoveStage, MoveStep, PlacementAnswer, ReplaceNode, ReplaceReplica,
 };
+use stoa_protocol::versions::PLACEMENT_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, MapVersion, NodeId, PartitionId, ROOT_PARTITION, ReplicaId};
 
 use super::refuse;
@@ -79,15 +80,17 @@ impl RootState {
 
     pub(crate) fn replace_replica(&mut self, asked: &ReplaceReplica) -> Result<Vec<u8>, ErrorBody> {
         let ReplaceReplica { partition, replica, to } = *asked;
-        if partition == ROOT_PARTITION {
-            let message = "metadata group replicas are fixed to the nodes listed in the configuration; to rebuild \
-                 one that has lost its data, replace the node";
+        if partition == ROOT_PARTITION && self.cluster_version < PLACEMENT_VERSION {
+            let message = format!(
+                "metadata replicas can only move from cluster version {PLACEMENT_VERSION}; to rebuild one that has \
+                 lost its data, replace the node"
+            );
             return refuse(ErrorCode::BadRequest, message);
         }
-        let Some(info) = self.map.partition(partition) else {
+        let Some(replicas) = self.replicas_of(partition) else {
             return refuse(ErrorCode::NotFound, format!("there is no partition {partition}"));
         };
-        let Some(from) = info.replicas.iter().find(|other| other.id == replica).copied() else {
+        let Some(from) = replicas.iter().find(|other| other.id == replica).copied() else {
             let message = format!("partition {partition} has no replica {replica}: it may have been replaced already");
             return refuse(ErrorCode::NotFound, message);
         };
@@ -108,6 +111,13 @@ impl RootState {
                 ErrorCode::Conflict,
                 format!("partition {partition} is in pool {here}, but node {to} is in pool {there}"),
             );
+        }
+        if to != from.node && !self.placement().is_active(to) {
+            return refuse(ErrorCode::Conflict, format!("node {to} is draining or lost, and cannot receive replicas"));
+        }
+        if partition == ROOT_PARTITION {
+            let (moved, changed) = self.move_metadata_replica(from, to)?;
+            return Ok(self.answer(vec![moved], changed));
         }
         if let Some(at) = self.moves.iter().position(|moved| moved.partition == partition) {
             return self.replace_again(at, from, to);
@@ -182,6 +192,9 @@ impl RootState {
                 self.begin(partition, replica, node);
             }
         }
+        if self.cluster_version >= PLACEMENT_VERSION {
+            self.settle_root();
+        }
         Ok(self.answer(self.moves_to(node), true))
     }
 
@@ -208,19 +221,7 @@ impl RootState {
                 return refuse(ErrorCode::MoveUnderWay, message);
             }
         }
-        let incarnation = |replica: &ReplicaInfo| self.map.node(replica.node).map_or(0, |node| node.incarnation);
-        let root = || self.map.root.iter();
-        if root().any(|r| r.node == node)
-            && let Some(other) = root().find(|r| r.node != node && incarnation(r) != r.id.0)
-        {
-            let message = format!(
-                "the metadata group has lost its replica on node {} and has not recovered yet: replacing node {node} \
-                 as well could lose cluster metadata",
-                other.node
-            );
-            return refuse(ErrorCode::MoveUnderWay, message);
-        }
-        Ok(())
+        self.check_metadata_whole(node)
     }
 
     pub(crate) fn abort_move(&mut self, asked: &AbortMove) -> Result<Vec<u8>, ErrorBody> {
@@ -230,7 +231,7 @@ impl RootState {
             return refuse(ErrorCode::NotFound, message);
         };
         let moved = self.moves[at];
-        if moved.stage != MoveStage::Adding || partition == ROOT_PARTITION {
+        if moved.stage != MoveStage::Adding || partition == ROOT_PARTITION && moved.from.node == moved.to.node {
             let message = format!(
                 "cannot abort: the membership change of partition {partition} has already started; the move will \
                  complete automatically"
@@ -274,23 +275,11 @@ impl RootState {
         Ok(())
     }
 
-    /// A node whose data was lost has come back: the root group's replica on it is another one now.
-    pub(crate) fn settle_root(&mut self) {
-        if self.move_of(ROOT_PARTITION).is_some() {
-            return;
-        }
-        let changed = self.map.root.iter().find_map(|replica| {
-            let incarnation = self.map.node(replica.node)?.incarnation;
-            (incarnation != NO_INCARNATION && incarnation != replica.id.0).then_some((*replica, incarnation))
-        });
-        if let Some((from, incarnation)) = changed {
-            let to = ReplicaInfo { id: ReplicaId(incarnation), node: from.node };
-            self.moves.push(MoveInfo { partition: ROOT_PARTITION, from, to, stage: MoveStage::Adding });
-        }
-    }
-
     /// Begins the next move of a partition if one of its replicas has no data and none is under way.
     fn settle(&mut self, partition: PartitionId) {
+        if partition == ROOT_PARTITION {
+            return self.settle_root();
+        }
         let lost = self.replicas_of(partition).and_then(|all| all.iter().find(|r| self.is_retired(partition, r.id)));
         if let Some(lost) = lost.copied()
             && self.move_of(partition).is_none()
@@ -310,13 +299,11 @@ impl RootState {
         // In the old one's place: the first replica is where leadership should lie.
         *place.expect("the replica that goes is in the map until it has gone") = to;
         self.retired.retain(|gone| *gone != (partition, from.id));
-        match partition {
-            ROOT_PARTITION => {
-                self.root_gone.push(from.id);
-                self.settle_root();
-            }
-            _ => self.settle(partition),
+        // A directory that handed its metadata replica to another node stays valid.
+        if partition == ROOT_PARTITION && (self.cluster_version < PLACEMENT_VERSION || self.has_lost_disk(&from)) {
+            self.root_gone.push(ReplicaId(self.metadata_disk(from.id)));
         }
+        self.settle(partition);
     }
 
     fn begin(&mut self, partition: PartitionId, from: ReplicaInfo, node: NodeId) -> MoveInfo {

@@ -150,11 +150,13 @@ impl RootState {
     /// In each zone of a partition the node of its pool that answers and has the fewest replicas; another zone than its first is to lead.
     fn emptiest_beside(&self, partition: &PartitionInfo, answering: &[NodeId]) -> Vec<NodeId> {
         let placed = || self.map.partitions_in_use().flat_map(|of| &of.replicas);
+        let placement = self.placement();
         let emptiest = |beside: NodeId| {
             let zone = &self.map.node(beside).expect("a replica lies on a known node").zone;
             let nodes =
                 self.nodes_of(self.pool_of(beside)).filter(|of| of.zone == *zone && of.incarnation != NO_INCARNATION);
             let nodes = nodes.map(|of| of.id).filter(|node| *node == beside || answering.contains(node));
+            let nodes = nodes.filter(|node| placement.is_active(*node));
             nodes.min_by_key(|node| placed().filter(|of| of.node == *node).count()).unwrap_or(beside)
         };
         let mut nodes: Vec<NodeId> = nodes_of(partition).into_iter().map(emptiest).collect();

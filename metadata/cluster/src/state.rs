@@ -12,14 +12,16 @@ use stoa_protocol::map::{NodeInfo, PartitionInfo, PartitionSet, ReplicaInfo, SHA
 use stoa_protocol::message::{ApplyAnswer, MoveInfo};
 use stoa_protocol::repartition::Repartition;
 use stoa_protocol::tagged::TaggedFields;
-use stoa_protocol::versions::{CATALOG_VERSION, FIRST_VERSION, MOVES_VERSION};
+use stoa_protocol::versions::{CATALOG_VERSION, FIRST_VERSION, MOVES_VERSION, PLACEMENT_VERSION};
 use stoa_protocol::{
     ClusterId, ClusterMap, ErrorBody, ErrorCode, FeatureGroupId, MapVersion, NodeId, PartitionId, PartitionSetId,
     ROOT_PARTITION, ReplicaId,
 };
 
 use super::command::{CreateSet, FIRST_REPLICA, FIRST_REPLICAS, Form, Join, RootCommand};
+use super::lifecycle::PLACEMENT;
 use super::moves::NO_INCARNATION;
+use super::outcomes::OUTCOMES;
 use super::refuse;
 
 /// The version of the state's bytes.
@@ -158,6 +160,8 @@ impl Wire for RootState {
             state.repartitions = get_list(input, "repartitions")?;
         }
         state.fields = Wire::get(input)?;
+        state.fields.value(PLACEMENT)?;
+        state.fields.value(OUTCOMES)?;
         Ok(state)
     }
 }
@@ -185,7 +189,19 @@ impl RootState {
     /// Carries a command out; on an error the state may be half changed and must be thrown away.
     pub fn apply(&mut self, command: &RootCommand) -> Result<Vec<u8>, ErrorBody> {
         self.check_version(command)?;
+        let response = self.dispatch(command)?;
+        self.prune_placement();
+        Ok(response)
+    }
+
+    fn dispatch(&mut self, command: &RootCommand) -> Result<Vec<u8>, ErrorBody> {
         match command {
+            RootCommand::Once(once) => self.apply_once(once),
+            RootCommand::Lifecycle(request) => self.lifecycle(*request),
+            RootCommand::Plan(plan) => {
+                self.apply_actions(&plan.actions);
+                Ok(Vec::new())
+            }
             RootCommand::Form(form) => self.form(form).map(|()| Vec::new()),
             RootCommand::Join(join) => self.join(join).map(|()| Vec::new()),
             RootCommand::JoinPool((join, pool)) => self.join_pool(join, pool).map(|()| Vec::new()),
@@ -228,6 +244,7 @@ impl RootState {
         let around = |state: &Self| {
             let mut around = Self { catalog: Catalog::default(), next_id: 0, ..state.clone() };
             around.map.version = MapVersion(0);
+            around.fields.set(OUTCOMES, None);
             around
         };
         around(self) == around(other)
@@ -275,6 +292,10 @@ impl RootState {
     }
 
     pub(crate) fn join(&mut self, join: &Join) -> Result<(), ErrorBody> {
+        if self.placement().was_removed(&join.node) {
+            let message = format!("node {} was removed; to add it again, empty its data directory", join.node.id);
+            return refuse(ErrorCode::WrongIdentity, message);
+        }
         let speaks = join.version_min..=join.version_max;
         if !speaks.contains(&self.cluster_version) {
             let message = format!(
@@ -462,6 +483,10 @@ impl RootState {
         if version < self.cluster_version {
             let message = format!("the cluster is at version {}, above {version}", self.cluster_version);
             return refuse(ErrorCode::Conflict, message);
+        }
+        // A new cluster skips all the versions in between.
+        if self.cluster_version == FIRST_VERSION && version >= PLACEMENT_VERSION {
+            self.update_placement(|placement| placement.splits_by_default = true);
         }
         self.cluster_version = version;
         Ok(())

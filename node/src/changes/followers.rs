@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use stoa_catalog::Who;
 use stoa_env::{Bounds, Disk, Gauge, Taken, Transport, planted};
@@ -19,6 +18,7 @@ use stoa_raft::root::followers::Register;
 use stoa_raft::root::{RootCommand, RootState};
 
 use crate::changes::{followed, known_group};
+use crate::metadata::propose::Attempt;
 use crate::{Hosted, Node};
 
 /// Requests for changes at once. Most of them wait, and must not take the places of reads and writes.
@@ -72,7 +72,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     pub(crate) async fn register(
         &self,
         (who, request): (Who, RegisterRequest),
-        limit: Duration,
+        attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         let state = self.state();
         let owns_project = may_manage(&state, &who, request.group)?;
@@ -81,7 +81,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let told = serde_json::json!({"group": group, "name": request.name, "hold_bytes": request.hold_bytes});
         let number = self.audit(&who, "follower", told).await?;
         let command = RootCommand::Register(Register { request, by: who.to_string(), owns_project });
-        let done = self.change_catalog(command, limit).await;
+        let done = self.change_catalog(command, attempt).await;
         self.audit_outcome(&who, number, &done).await;
         done
     }

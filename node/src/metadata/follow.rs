@@ -3,7 +3,7 @@
 //! and know nothing new.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use stoa_env::{Disk, JoinSet, Transport};
@@ -13,17 +13,48 @@ use stoa_protocol::{DecodeError, ErrorCode, NodeId};
 use stoa_raft::root::RootState;
 use stoa_raft::root::difference::apply_difference;
 use stoa_raft::{CallError, Peers};
-use tokio::sync::watch;
+use tokio::sync::{Notify, oneshot, watch};
 
+use crate::health::lock;
 use crate::{HELD_CALLS, LOOP_PAUSE, Node};
 
 /// How long the asker of a watch waits: the watch's own time, and as much for the way.
 const WATCH_CALL_LIMIT: Duration = Duration::from_secs(2);
 
+/// How long new metadata waits to be saved. A stalled disk must not keep a revoked key valid.
+const SAVE_LIMIT: Duration = Duration::from_secs(1);
+
+/// A request to fetch the metadata even though this node has a metadata replica, which may be stuck.
+#[derive(Debug, Default)]
+pub(crate) struct Fetch {
+    wake: Arc<Notify>,
+    /// A node that is known to have a newer version.
+    from: Mutex<Option<NodeId>>,
+}
+
 impl<D: Disk, T: Transport> Node<D, T> {
+    /// Asks the metadata nodes, and `from` if given, for a newer version.
+    pub(crate) fn fetch_metadata(&self, from: Option<NodeId>) {
+        if from.is_some() {
+            *lock(&self.fetch.from) = from;
+        }
+        self.fetch.wake.notify_one();
+    }
+
+    /// A write that takes too long continues in the background. No second one queues behind it.
+    async fn save_state(self: &Arc<Self>, state: Arc<RootState>) {
+        let saved = async {
+            drop(self.written_state.lock().await);
+            let (node, (done, wait)) = (self.clone(), oneshot::channel());
+            self.tasks.spawn("save the metadata", async move { _ = done.send(node.write_state(&state).await) });
+            wait.await
+        };
+        let _saved_later = stoa_env::timeout(SAVE_LIMIT, saved).await;
+    }
+
     /// Takes a newer root state: addresses first, then the copy on disk if the cluster has changed, then everybody who watches. Nothing
     /// else changes the address of a node: what a root state says has been committed.
-    pub(crate) async fn take_state(&self, state: Arc<RootState>) {
+    pub(crate) async fn take_state(self: &Arc<Self>, state: Arc<RootState>) {
         if state.map.version <= self.map_version() {
             return;
         }
@@ -32,7 +63,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         state.map.nodes.iter().filter(|n| n.id != self.info.id).for_each(|n| self.env.peers.learn(n.id, n.addr));
         if !state.has_same_cluster(&self.state()) {
-            self.write_state(&state).await;
+            self.save_state(state.clone()).await;
         }
         self.state.send_if_modified(|known| {
             let newer = state.map.version > known.map.version;
@@ -69,21 +100,27 @@ const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) async fn follow<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     let mut watches: JoinSet<(NodeId, Option<Heard>)> = JoinSet::new();
     let mut asked: BTreeSet<NodeId> = BTreeSet::new();
+    let mut requested = false;
     loop {
         let Some(strong) = node.upgrade() else { return };
-        if !strong.has_root() {
-            for to in strong.root_nodes().into_iter().filter(|id| *id != strong.info.id) {
+        if std::mem::take(&mut requested) || !strong.has_root() || strong.disk_fault().is_some() {
+            let newer = lock(&strong.fetch.from).take();
+            for to in strong.root_nodes().into_iter().chain(newer).filter(|id| *id != strong.info.id) {
                 if asked.insert(to) {
                     watches.spawn(watch_one(strong.env.peers.clone(), to, strong.state()));
                     strong.gauges.watches.note_len(watches.len());
                 }
             }
         }
-        let pause = strong.lull(LOOP_PAUSE);
+        let (pause, wake) = (strong.lull(LOOP_PAUSE), strong.fetch.wake.clone());
         drop(strong);
         let ended = tokio::select! {
             biased;
             Some(ended) = watches.join_next(), if !watches.is_empty() => ended,
+            () = wake.notified() => {
+                requested = true;
+                continue;
+            }
             () = pause => continue,
         };
         let (from, answer) = ended.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));

@@ -2,7 +2,9 @@
 
 pub(crate) mod follow;
 pub mod listing;
+pub(crate) mod propose;
 pub(crate) mod questions;
+pub(crate) mod replica;
 pub(crate) mod state_file;
 pub(crate) mod tell;
 pub(crate) mod versions;

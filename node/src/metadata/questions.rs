@@ -20,6 +20,7 @@ use stoa_raft::COMMAND_BYTES_MAX;
 use stoa_raft::root::{RootCommand, RootState};
 
 use crate::Node;
+use crate::metadata::propose::Attempt;
 use crate::write::writes::check_json_defaults;
 
 /// Definitions that are looked at between two chances for others to run.
@@ -83,7 +84,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Lists, adds or ends the keys of a project, for those who may change it.
-    pub(crate) async fn keys(&self, asked: KeysRequest, who: &Who, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
+    pub(crate) async fn keys(&self, asked: KeysRequest, who: &Who, attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
         let project = match &asked {
             KeysRequest::List(project) | KeysRequest::Add(ApiKey { project, .. }) => project,
             KeysRequest::Remove(of) => &of.project,
@@ -101,9 +102,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
             })),
             KeysRequest::Remove(of) => Some(serde_json::json!({"ended": of.name, "project": of.project})),
         };
-        let Some(told) = told else { return self.change_catalog(RootCommand::Keys(asked), limit).await };
+        let Some(told) = told else { return self.change_catalog(RootCommand::Keys(asked), attempt).await };
         let number = self.audit(who, "key", told).await?;
-        let done = self.change_catalog(RootCommand::Keys(asked), limit).await;
+        let done = self.change_catalog(RootCommand::Keys(asked), attempt).await;
         self.audit_outcome(who, number, &done).await;
         done
     }

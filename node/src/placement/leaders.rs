@@ -9,10 +9,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use stoa_env::{BootTime, Disk, Transport};
+use stoa_protocol::map::PartitionInfo;
 use stoa_protocol::message::{Caller, Kind, encode_request};
 use stoa_protocol::pulse::ClaimRequest;
-use stoa_protocol::{ClusterMap, MapVersion, NodeId, PartitionId};
+use stoa_protocol::{MapVersion, NodeId, PartitionId};
 use stoa_raft::Replica;
+use stoa_raft::root::RootState;
 
 use crate::{HELD_CALLS, LOOP_PAUSE, NODE_CALL_LIMIT, Node};
 
@@ -20,17 +22,22 @@ use crate::{HELD_CALLS, LOOP_PAUSE, NODE_CALL_LIMIT, Node};
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
 /// Partitions that are asked of a node at a time; a third of a thousand take some seconds.
 const CLAIMS_MAX: usize = 32;
-/// How long entries may wait for a sync before the device is taken to hang.
-const SYNC_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Between two attempts of a node that is not well: an election may come of one, and needs its time.
 const HAND_OVER_PAUSE: Duration = Duration::from_secs(3);
 /// Groups that are handed over at once: each is awake for a second afterwards.
 const HAND_OVERS_MAX: usize = 128;
 
 /// The node that should lead each partition: that of its first replica, unless another has two fewer to lead.
-fn homes(map: &ClusterMap) -> BTreeMap<PartitionId, NodeId> {
-    let partitions = map.partitions_in_use().filter(|of| !of.replicas.is_empty());
-    let nodes: Vec<Vec<NodeId>> = partitions.clone().map(|of| of.replicas.iter().map(|at| at.node).collect()).collect();
+/// Draining and lost nodes lead nothing that another can.
+fn homes(state: &RootState) -> BTreeMap<PartitionId, NodeId> {
+    let (partitions, placement) =
+        (state.map.partitions_in_use().filter(|of| !of.replicas.is_empty()), state.placement());
+    let candidates = |partition: &PartitionInfo| {
+        let (active, others): (Vec<_>, Vec<_>) =
+            partition.replicas.iter().map(|replica| replica.node).partition(|node| placement.is_active(*node));
+        if active.is_empty() { others } else { active }
+    };
+    let nodes: Vec<Vec<NodeId>> = partitions.clone().map(candidates).collect();
     partitions.map(|of| of.id).zip(even_out(&nodes)).collect()
 }
 
@@ -59,26 +66,14 @@ struct Looks {
     at_home: (MapVersion, Vec<PartitionId>),
     /// Of those that another node leads: which, and since when.
     followed: BTreeMap<PartitionId, (NodeId, BootTime)>,
-    /// The syncs and bytes of the log when something began to wait for it, and when that was.
-    waiting: Option<([u64; 2], BootTime)>,
 }
 
 impl Looks {
-    /// Why the node should lead nothing, if so.
-    fn trouble<D: Disk, T: Transport>(&mut self, node: &Node<D, T>) -> Option<&'static str> {
-        let (log, now) = (node.env.wal.stats(), node.now());
-        let done = [log.syncs, log.live_bytes];
-        let since = self.waiting.filter(|(then, _)| *then == done).map_or(now, |(_, since)| since);
-        self.waiting = (log.queue_bytes > 0).then_some((done, since));
-        let hangs = self.waiting.is_some() && now.since(since) >= SYNC_WAIT_MAX;
-        log.full.then_some("the disk is full").or(hangs.then_some("the disk is unresponsive"))
-    }
-
     /// What to ask of whom.
     fn claims<D: Disk, T: Transport>(&mut self, node: &Node<D, T>) -> BTreeMap<NodeId, Vec<PartitionId>> {
         let (state, now) = (node.state(), node.now());
         if self.at_home.0 != state.map.version {
-            let here = homes(&state.map).into_iter().filter(|(_, home)| *home == node.info.id);
+            let here = homes(&state).into_iter().filter(|(_, home)| *home == node.info.id);
             self.at_home = (state.map.version, here.map(|(partition, _)| partition).collect());
         }
         let (before, mut claims) = (std::mem::take(&mut self.followed), BTreeMap::<_, Vec<_>>::new());
@@ -108,7 +103,7 @@ pub(crate) async fn place<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     let (mut looks, mut attempts) = (Looks::default(), 0);
     loop {
         let Some(strong) = node.upgrade() else { return };
-        if let Some(trouble) = looks.trouble(&strong) {
+        if let Some(trouble) = strong.disk_fault() {
             if attempts == 0 {
                 tracing::warn!("{trouble}: moving all leaders off this node");
             }
@@ -168,19 +163,25 @@ impl<D: Disk, T: Transport> Node<D, T> {
         hosted.chain(self.root_replica()).filter(|replica| replica.leads()).collect()
     }
 
+    /// Returns whether a transfer to another voter has started.
+    pub(crate) async fn hand_over_one(&self, replica: &Replica<D>, attempt: usize) -> bool {
+        let others = replica.successors(self.info.id);
+        for turn in attempt..attempt + others.len() {
+            let to = others[turn % others.len()];
+            if replica.hand_over(to).await {
+                tracing::info!(partition = replica.partition().0, to = to.0, "leadership transfer started");
+                return true;
+            }
+        }
+        false
+    }
+
     /// Each attempt begins with another voter: one of them may be in no state to lead. A group that was `begun` in its term is left alone: a second
     /// voter would campaign against the first.
     async fn hand_over_once(&self, attempt: usize, begun: &mut BTreeSet<(PartitionId, u64)>) {
         let to_any = async |replica: Arc<Replica<D>>| {
-            let (others, term) = (replica.successors(self.info.id), replica.standing().term);
-            for turn in attempt..attempt + others.len() {
-                let to = others[turn % others.len()];
-                if replica.hand_over(to).await {
-                    tracing::info!(partition = replica.partition().0, to = to.0, "leadership transfer started");
-                    return Some((replica.partition(), term));
-                }
-            }
-            None
+            let term = replica.standing().term;
+            self.hand_over_one(&replica, attempt).await.then_some((replica.partition(), term))
         };
         let mut led = self.led();
         led.retain(|replica| !begun.contains(&(replica.partition(), replica.standing().term)));

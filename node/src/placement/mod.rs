@@ -1,6 +1,9 @@
-//! Replica moves, leader balancing, splits and merges.
+//! Automatic placement, node lifecycle, replica moves, leader balancing, splits and merges.
 
+pub(crate) mod controller;
+mod empty_disk;
 pub(crate) mod leaders;
+mod lifecycle;
 pub(crate) mod moves;
 pub(crate) mod rebuild;
 pub(crate) mod repartition;

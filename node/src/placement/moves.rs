@@ -2,7 +2,6 @@
 //! and tells the root group what is done. Any leader goes on where the last one stopped, so nobody needs to remember.
 
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use bytes::Bytes;
 use stoa_env::{Disk, JoinSet, Transport};
@@ -11,6 +10,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, ROOT_PARTITION, ReplicaId};
 use stoa_raft::root::{RootCommand, RootMachine, RootState};
 use stoa_raft::{CallError, Replica};
 
+use crate::metadata::propose::Attempt;
 use crate::replicas::upkeep::each;
 use crate::{HELD_CALLS, NODE_CALL_LIMIT, Node};
 
@@ -83,6 +83,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let partition = moved.partition;
         let step = match partition {
             ROOT_PARTITION => match self.root_replica() {
+                // A metadata leader that is voted out could not record the end of its own move.
+                Some(root) if root.id() == moved.from.id && self.hand_over_one(&root, 0).await => return,
                 Some(root) => root.drive_move(&moved, NODE_CALL_LIMIT).await,
                 None => return,
             },
@@ -141,13 +143,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Changes where replicas lie, if this node leads the root group.
-    pub(crate) async fn place(&self, request: PlacementRequest, limit: Duration) -> Result<Bytes, ErrorBody> {
+    pub(crate) async fn place(&self, request: PlacementRequest, attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
         let command = match request {
             PlacementRequest::Replica(asked) => RootCommand::ReplaceReplica(asked),
             PlacementRequest::Node(asked) => RootCommand::ReplaceNode(asked),
             PlacementRequest::Abort(asked) => RootCommand::AbortMove(asked),
         };
-        self.propose_to_root(command, limit).await.map_err(|error| self.hint_root(error))
+        self.change_catalog(command, attempt).await
     }
 
     /// A node without a root replica knows at least who has one.

@@ -133,8 +133,14 @@ pub(crate) async fn host_partitions<D: Disk, T: Transport>(node: Weak<Node<D, T>
 /// erases what has been replaced.
 pub(crate) async fn host_placed<D: Disk, T: Transport>(node: &Arc<Node<D, T>>, looks: &mut Looks) {
     let state = node.state();
-    let Some(known) = state.map.node(node.info.id) else { return };
-    if known.incarnation != node.info.incarnation && !planted!(ReuseNodeId) {
+    // Nothing is placed on a removed node, so it stops and erases what it still has.
+    if state.map.node(node.info.id).is_none() && !state.placement().was_removed(&node.info) {
+        return;
+    }
+    if let Some(known) = state.map.node(node.info.id)
+        && known.incarnation != node.info.incarnation
+        && !planted!(ReuseNodeId)
+    {
         // Its data was given up: it joins anew, and then its replicas are built anew.
         if known.incarnation == NO_INCARNATION {
             return;

@@ -185,26 +185,18 @@ impl<D: Disk, T: Transport> Node<D, T> {
         missing.map_or(Ok(infos), Err)
     }
 
-    /// Stops this node if a member knows a cluster that was formed without it, or is not who it should be. A node whose data
-    /// is gone waits.
+    /// Fails if a member knows a cluster that was formed without this node. Stops the node if a member is not who it should be.
     fn check_greeting(&self, member: &RootMember, answer: &HelloAnswer) -> Result<(), String> {
         let (me, mine) = (self.info.id, ReplicaId(self.info.incarnation));
-        let why = if !answer.formed.is_empty() && answer.formed.iter().all(|replica| replica.id != mine) {
-            let members: Vec<String> = answer.formed.iter().map(|replica| replica.node.to_string()).collect();
-            let members = members.join(", ");
+        if !answer.formed.is_empty() && answer.formed.iter().all(|replica| replica.id != mine) {
+            // It forms nothing, and joins once it has fetched the metadata.
+            let why = format!("node {} belongs to a cluster that was formed without this data directory", member.node);
             if answer.formed.iter().any(|replica| replica.node == me) {
-                // It forms nothing, follows the others, and waits to be taken with this data directory.
-                let why =
-                    format!("node {} belongs to a cluster that was formed without this data directory", member.node);
                 self.refuse_data(why.clone());
-                return Err(why);
             }
-            format!(
-                "node {} belongs to a cluster whose metadata group is on nodes {members}, and node {me} is not among \
-                 them; list those nodes under `root` to join that cluster",
-                member.node
-            )
-        } else if answer.node.zone != member.zone || answer.node.id != member.node {
+            return Err(why);
+        }
+        let why = if answer.node.zone != member.zone || answer.node.id != member.node {
             format!(
                 "{} identifies as node {} in zone {}, but the local configuration expects node {} in zone {}",
                 self.env.peers.addr(member.node).map_or_else(|| "a node".to_owned(), |addr| addr.to_string()),
@@ -243,7 +235,7 @@ pub(crate) async fn join<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
             && state.spoken_by(id) == Some(strong.options.versions)
             && (is_early || state.pool_of(id) == pool);
         // A new one would count as shared. One that has joined before must say what it speaks now, or the version is never raised.
-        let waits = is_early && state.map.node(id).is_none();
+        let waits = is_early && state.map.node(id).is_none() || !known && state.placement().was_removed(&strong.info);
         if !known
             && !waits
             && (!state.map.root.is_empty() || !strong.options.root.iter().any(|m| m.node == strong.info.id))

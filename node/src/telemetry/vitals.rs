@@ -1,4 +1,4 @@
-//! How a node is now: whether it serves its share, and the gauges that are looked up when somebody asks for metrics.
+//! The gauges that are looked up when somebody asks for metrics.
 
 use std::cmp::Reverse;
 
@@ -24,23 +24,6 @@ impl Gauges {
 }
 
 impl<D: Disk, T: Transport> Node<D, T> {
-    /// Why it does not serve its share, if so. One that is cut off from the others does: it says how old its answers are.
-    pub fn lack(&self) -> Option<String> {
-        let state = self.state();
-        if state.map.sets.is_empty() {
-            return Some("the cluster has not been formed yet".into());
-        }
-        if state.map.node(self.info.id).is_none_or(|known| known.incarnation != self.info.incarnation) {
-            return Some("it has not joined the cluster".into());
-        }
-        let all = state.map.partitions_in_use();
-        let share = all.filter(|partition| partition.replicas.iter().any(|replica| replica.node == self.info.id));
-        let serves =
-            |id| self.hosted(id).is_some_and(|hosted| hosted.replica.is_caught_up() && !hosted.replica.is_out());
-        let missing = share.clone().filter(|partition| !serves(partition.id)).count();
-        (missing > 0).then(|| format!("{missing} of its {} replicas are not serving", share.count()))
-    }
-
     /// All metrics.
     pub fn gather(&self) -> Vec<MetricFamily> {
         let gauges = Gauges::default();

@@ -17,6 +17,7 @@ use stoa_raft::root::RootState;
 use stoa_raft::root::command::{CreateSet, Form, Join, RootCommand};
 
 use super::cluster::{CLUSTER, Cluster, TestNode, addr, end_of, until};
+use crate::metadata::propose::Attempt;
 use crate::replicas::hosting::{Looks, host_placed};
 use crate::{HELD_CALLS, NODE_CALL_LIMIT};
 
@@ -72,7 +73,7 @@ async fn a_node_without_its_data_is_built_anew_by_one_command_the_root_groups_re
     until("it is refused", || !refusal(&node).is_empty()).await;
     let leader = cluster.root_leader().await;
     let asked = ReplaceNode { node: NodeId(2), incarnation: before };
-    leader.place(PlacementRequest::Node(asked), NODE_CALL_LIMIT).await.unwrap();
+    leader.place(PlacementRequest::Node(asked), Attempt { limit: NODE_CALL_LIMIT, id: None }).await.unwrap();
     until("all has come to its end", || {
         let state = node.state();
         state.moves.is_empty() && state.retired.is_empty() && replicas(&node).len() == 3 && refusal(&node).is_empty()
@@ -102,7 +103,7 @@ async fn a_replica_moves_within_its_zone_and_the_old_one_is_erased_for_good() {
     let id = partition.id;
     let old = cluster.node(1).hosted(id).unwrap();
     let asked = ReplaceReplica { partition: id, replica: from.id, to: NodeId(4) };
-    leader.place(PlacementRequest::Replica(asked), NODE_CALL_LIMIT).await.unwrap();
+    leader.place(PlacementRequest::Replica(asked), Attempt { limit: NODE_CALL_LIMIT, id: None }).await.unwrap();
     until("it has moved", || {
         let here = |node: u64| cluster.node(node).hosted(id).is_some();
         cluster.node(1).state().moves.is_empty() && here(4) && !here(1)

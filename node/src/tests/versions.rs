@@ -15,6 +15,7 @@ use stoa_raft::CallError;
 
 use super::cluster::{CLUSTER, Cluster, TestNode, end_of, until};
 use super::hosting::refusal;
+use crate::metadata::propose::Attempt;
 use crate::{HELD_CALLS, NODE_CALL_LIMIT, NodeError, NodeOptions};
 
 /// A node as a program starts it that speaks up to this version.
@@ -46,7 +47,11 @@ async fn a_cluster_is_raised_once_every_node_speaks_the_next_version_and_not_low
         let nodes: Vec<_> = (1..=3).map(|node| cluster.node(node)).collect();
         async move {
             let leader = nodes.iter().find(|node| node.root_replica().is_some_and(|root| root.leads()));
-            leader.expect("somebody leads").place(asked, NODE_CALL_LIMIT).await.unwrap_err()
+            leader
+                .expect("somebody leads")
+                .place(asked, Attempt { limit: NODE_CALL_LIMIT, id: None })
+                .await
+                .unwrap_err()
         }
     };
     let refused = replace(&cluster).await;
@@ -146,7 +151,8 @@ async fn a_node_whose_data_is_gone_speaks_for_itself_so_that_it_can_be_replaced(
     let node = start(&mut cluster, 2, FIRST_VERSION).await.unwrap();
     until("it is refused", || !refusal(&node).is_empty()).await;
     let asked = || PlacementRequest::Node(ReplaceNode { node: NodeId(2), incarnation: lost });
-    let refused = cluster.root_leader().await.place(asked(), NODE_CALL_LIMIT).await.unwrap_err();
+    let refused =
+        cluster.root_leader().await.place(asked(), Attempt { limit: NODE_CALL_LIMIT, id: None }).await.unwrap_err();
     assert_eq!(refused.code, ErrorCode::WrongVersion);
     assert!(refused.message.contains("2 (up to 1)"), "{}", refused.message);
 
@@ -155,7 +161,7 @@ async fn a_node_whose_data_is_gone_speaks_for_itself_so_that_it_can_be_replaced(
     let node = start(&mut cluster, 2, MOVES_VERSION).await.unwrap();
     until("the cluster is raised", || cluster.node(1).state().cluster_version == MOVES_VERSION).await;
     until("it is refused", || !refusal(&node).is_empty()).await;
-    cluster.root_leader().await.place(asked(), NODE_CALL_LIMIT).await.unwrap();
+    cluster.root_leader().await.place(asked(), Attempt { limit: NODE_CALL_LIMIT, id: None }).await.unwrap();
     until("it is built anew", || {
         let state = node.state();
         state.map.node(NodeId(2)) == Some(node.info()) && state.moves.is_empty() && refusal(&node).is_empty()

@@ -41,10 +41,9 @@ pub(crate) async fn fit<D: Disk, T: Transport>(node: Weak<Node<D, T>>, fit: Fit)
         let may_ask = |partition| {
             strong.hosted(partition).is_some_and(|of| of.replica.leads()) && !begun.contains_key(&partition)
         };
+        let bytes = |partition| strong.bytes_to_copy(partition).filter(|_| state.move_of(partition).is_none());
         let mut sets = state.map.sets.iter().filter(|set| takes_another(&state, set));
-        if let Some((partition, asked)) =
-            sets.find_map(|set| fit.due(set, may_ask, |partition| strong.bytes_to_copy(partition)))
-        {
+        if let Some((partition, asked)) = sets.find_map(|set| fit.due(set, may_ask, bytes)) {
             match strong.ask_repartition(asked).await {
                 Ok(()) => {
                     tracing::info!(?asked, "requested a split or merge because of partition size");
@@ -62,7 +61,7 @@ pub(crate) async fn fit<D: Disk, T: Transport>(node: Weak<Node<D, T>>, fit: Fit)
 fn takes_another(state: &RootState, set: &PartitionSet) -> bool {
     let unended = || state.unended().filter(|of| of.set == set.id);
     let is_free = unended().all(|of| of.has_switched()) && unended().count() < UNENDED_MAX;
-    is_free && !set.is_aside() && state.cluster_version >= REPARTITION_VERSION && state.moves.is_empty()
+    is_free && !set.is_aside() && state.cluster_version >= REPARTITION_VERSION
 }
 
 impl<D: Disk, T: Transport> Node<D, T> {

@@ -33,6 +33,7 @@ pub use fit::Fit;
 pub(crate) use fit::fit;
 pub(crate) use gone::Gone;
 
+use crate::metadata::propose::Attempt;
 use crate::{Hosted, LOOP_PAUSE, NODE_CALL_LIMIT, Node};
 
 /// How long a source may refuse writes before its repartition is given up: less than a write waits by default, and time for two elections.
@@ -121,10 +122,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
     pub(crate) async fn repartition(
         &self,
         (who, asked): (Who, RepartitionRequest),
-        limit: Duration,
+        attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         let number = self.audit(&who, "placement", serde_json::json!({"asked": format!("{asked:?}")})).await?;
-        let done = self.change_catalog(self.repartition_command(asked).await, limit).await;
+        let done = self.change_catalog(self.repartition_command(asked).await, attempt).await;
         self.audit_outcome(&who, number, &done).await;
         done
     }

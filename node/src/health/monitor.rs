@@ -1,0 +1,249 @@
+//! Probes the nodes that this one shares partitions with. Comparing positions detects lag whatever its cause, and
+//! probing every pair detects a broken link between two followers, which Raft would only notice in an election.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Weak;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use stoa_env::{BootTime, Channel, Disk, JoinSet, Transport, planted};
+use stoa_protocol::codec::Wire;
+use stoa_protocol::health::{Cause, ProbeAnswer, ProbeRequest};
+use stoa_protocol::message::{Caller, Kind, encode_request};
+use stoa_protocol::{ErrorCode, MapVersion, NodeId, PartitionId, ROOT_PARTITION, ReplicaId};
+use stoa_raft::root::RootState;
+use stoa_raft::{CallError, Replica};
+
+use super::backlog::Backlog;
+use super::lock;
+use crate::replicas::upkeep::each;
+use crate::{Hosted, Node};
+
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// While something is wrong, so that recovery shows quickly.
+const RECHECK_EVERY: Duration = Duration::from_millis(400);
+const PROBE_LIMIT: Duration = Duration::from_secs(1);
+/// Lag or silence for this long is a fault. With the check interval, a fault shows within 10 s.
+const TOLERATED: Duration = Duration::from_secs(4);
+
+/// The result of the last check.
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    pub replicas: BTreeMap<(PartitionId, ReplicaId), Finding>,
+    pub unreachable: Vec<NodeId>,
+    /// Why the metadata may be out of date.
+    pub stale_metadata: Option<String>,
+    /// Whether this node had no faults, and whether some peer had none.
+    pub healthy: bool,
+    pub has_healthy_peer: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Finding {
+    /// [`Cause::NoQuorum`] or [`Cause::Lagging`], and its duration.
+    pub behind: Option<(Cause, Duration)>,
+    /// Whether it has been level with its peers since it started.
+    pub was_level: bool,
+    pub keys_per_s: u64,
+}
+
+struct Tracked {
+    backlog: Backlog,
+    /// When it was last in contact with a quorum.
+    contact: BootTime,
+    was_level: bool,
+}
+
+struct Monitor {
+    /// The partitions shared with each peer, as of a metadata version.
+    shared: (MapVersion, BTreeMap<NodeId, Vec<PartitionId>>),
+    heard: BTreeMap<NodeId, BootTime>,
+    replicas: BTreeMap<(PartitionId, ReplicaId), Tracked>,
+    metadata: Backlog,
+    metadata_heard: BootTime,
+    checked: BootTime,
+    checks: usize,
+}
+
+pub(crate) async fn run<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+    let Some(now) = node.upgrade().map(|node| node.now()) else { return };
+    let mut monitor = Monitor {
+        shared: Default::default(),
+        heard: BTreeMap::new(),
+        replicas: BTreeMap::new(),
+        metadata: Backlog::default(),
+        metadata_heard: now,
+        checked: now,
+        checks: 0,
+    };
+    let mut logged = Vec::new();
+    while let Some(node) = node.upgrade() {
+        let began = node.now();
+        let answers = monitor.probe(&node).await;
+        let findings = monitor.evaluate(&node, &answers);
+        let reaches_all = findings.unreachable.is_empty();
+        *lock(&node.health.findings) = findings;
+        let mut faults = node.faults();
+        let healthy = faults.is_empty();
+        lock(&node.health.findings).healthy = healthy;
+
+        faults.retain(|fault| matches!(fault.cause, Cause::Removed | Cause::Lagging | Cause::MetadataStale));
+        for fault in faults.iter().filter(|fault| !logged.contains(&fault.cause)) {
+            tracing::warn!(cause = fault.cause.name(), "this node is unhealthy: {fault}");
+        }
+        logged = faults.iter().map(|fault| fault.cause).collect();
+
+        let took = node.now().since(began);
+        let lull = node.lull(CHECK_EVERY.saturating_sub(took));
+        drop(node);
+        if healthy && reaches_all { lull.await } else { stoa_env::sleep(RECHECK_EVERY.saturating_sub(took)).await }
+    }
+}
+
+fn shared_partitions(state: &RootState, me: NodeId) -> BTreeMap<NodeId, Vec<PartitionId>> {
+    let incoming: BTreeMap<_, _> = state.moves.iter().map(|moved| (moved.partition, moved.to.node)).collect();
+    let data = state.map.sets.iter().flat_map(|set| &set.partitions).map(|of| (of.id, &of.replicas));
+    let mut shared: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (partition, replicas) in data.chain([(ROOT_PARTITION, &state.map.root)]) {
+        let nodes = replicas.iter().map(|replica| replica.node).chain(incoming.get(&partition).copied());
+        if nodes.clone().any(|node| node == me) {
+            nodes.filter(|node| *node != me).for_each(|node| shared.entry(node).or_default().push(partition));
+        }
+    }
+    shared
+}
+
+impl Monitor {
+    async fn probe<D: Disk, T: Transport>(
+        &mut self,
+        node: &Node<D, T>,
+    ) -> BTreeMap<NodeId, (ProbeRequest, ProbeAnswer)> {
+        let (state, now) = (node.state(), node.now());
+        if self.shared.0 != state.map.version {
+            self.shared = (state.map.version, shared_partitions(&state, node.info.id));
+        }
+        let mut peers: BTreeSet<NodeId> = self.shared.1.keys().copied().chain(node.root_nodes()).collect();
+        if now.since(self.metadata_heard) >= TOLERATED {
+            // The metadata group may have moved while this node was down. Any node can say where.
+            peers.extend(node.options.root.iter().map(|member| member.node));
+            peers.extend(self.checks.checked_rem(state.map.nodes.len()).map(|turn| state.map.nodes[turn].id));
+        }
+        self.checks += 1;
+        // Pulses have already compared the logs of a node whose groups are all idle.
+        let idle = node.lulls.is_calm();
+        let mut probes = JoinSet::new();
+        for to in peers.into_iter().filter(|to| *to != node.info.id) {
+            let partitions = self.shared.1.get(&to).filter(|_| !idle).cloned().unwrap_or_default();
+            let (peers, request) = (node.env.peers.clone(), ProbeRequest { partitions });
+            probes.spawn(async move {
+                let body = encode_request(&Caller::default(), &request);
+                let answer = match peers.call(to, Channel::Liveness, Kind::Probe, &body, PROBE_LIMIT).await {
+                    Ok(bytes) => ProbeAnswer::from_bytes(&bytes).ok()?,
+                    // An earlier release: it is reachable, and that is all we learn.
+                    Err(CallError::Refused(error)) if error.code == ErrorCode::BadRequest => ProbeAnswer::default(),
+                    Err(_) => return None,
+                };
+                Some((to, (request, answer)))
+            });
+        }
+        let mut answers = BTreeMap::new();
+        each(probes, |answer| answers.extend(answer)).await;
+        answers
+    }
+
+    fn evaluate<D: Disk, T: Transport>(
+        &mut self,
+        node: &Node<D, T>,
+        answers: &BTreeMap<NodeId, (ProbeRequest, ProbeAnswer)>,
+    ) -> Findings {
+        let now = node.now();
+        let elapsed = now.since(std::mem::replace(&mut self.checked, now));
+        let heard = |peer: &NodeId| self.heard.get(peer).filter(|_| !answers.contains_key(peer)).map_or(now, |at| *at);
+        self.heard = self.shared.1.keys().map(|peer| (*peer, heard(peer))).collect();
+        let silent = self.heard.iter().filter(|(_, at)| now.since(**at) >= TOLERATED && !planted!(IgnoreBrokenLinks));
+        let mut findings = Findings {
+            unreachable: silent.map(|(peer, _)| *peer).collect(),
+            stale_metadata: self.check_metadata(node, answers),
+            has_healthy_peer: answers.values().any(|(_, answer)| answer.healthy),
+            ..Findings::default()
+        };
+
+        let mut furthest: BTreeMap<PartitionId, u64> = BTreeMap::new();
+        for (partition, applied) in
+            answers.values().flat_map(|(asked, answer)| asked.partitions.iter().zip(&answer.applied))
+        {
+            furthest.entry(*partition).and_modify(|known| *known = (*known).max(*applied)).or_insert(*applied);
+        }
+        let mut before = std::mem::take(&mut self.replicas);
+        let mut track = |replica: &Replica<D>, applied: u64, followed: Option<BootTime>, keys: u64| {
+            let key = (replica.partition(), replica.id());
+            let new = || Tracked { backlog: Backlog::default(), contact: now, was_level: false };
+            let tracked = self.replicas.entry(key).or_insert(before.remove(&key).unwrap_or_else(new));
+            let contact = if replica.leads() { replica.quorum_acked() } else { followed };
+            tracked.contact = contact.map_or(tracked.contact, |contact| contact.max(tracked.contact));
+            let had_backlog = !tracked.backlog.is_empty();
+            let lag = tracked.backlog.observe(applied, furthest.get(&key.0).copied().unwrap_or(0), now);
+            tracked.was_level |= contact.is_some() && (tracked.backlog.is_empty() || had_backlog && lag.is_zero());
+            let alone = now.since(tracked.contact);
+            let behind = match alone >= TOLERATED.max(node.alone_max()) {
+                true => Some((Cause::NoQuorum, alone)),
+                false => (lag >= TOLERATED).then_some((Cause::Lagging, lag)),
+            };
+            let keys_per_s = (keys as f64 / elapsed.max(RECHECK_EVERY).as_secs_f64()) as u64;
+            findings.replicas.insert(key, Finding { behind, was_level: tracked.was_level, keys_per_s });
+            behind.is_some()
+        };
+        if let Some(root) = node.root_replica() {
+            track(&root, root.status().applied.0, root.heard_leader().map(|_| now), 0);
+        }
+        for hosted in node.all_hosted() {
+            let followed = BootTime(hosted.followed.load(Ordering::Relaxed));
+            let behind =
+                track(&hosted.replica, applied(&hosted), Some(followed), hosted.keys_read.swap(0, Ordering::Relaxed));
+            hosted.behind.store(behind, Ordering::Relaxed);
+        }
+        findings
+    }
+
+    fn check_metadata<D: Disk, T: Transport>(
+        &mut self,
+        node: &Node<D, T>,
+        answers: &BTreeMap<NodeId, (ProbeRequest, ProbeAnswer)>,
+    ) -> Option<String> {
+        let (now, ours) = (node.now(), node.map_version());
+        if node.root_nodes().iter().any(|member| answers.contains_key(member)) {
+            self.metadata_heard = now;
+        }
+        let newest = answers.iter().map(|(peer, (_, answer))| (answer.map_version, *peer)).max();
+        if let Some((_, peer)) = newest.filter(|(version, _)| *version > ours) {
+            node.fetch_metadata(Some(peer));
+        }
+        let lag = self.metadata.observe(ours.0, newest.map_or(0, |(version, _)| version.0), now);
+        match now.since(self.metadata_heard) {
+            _ if ours == MapVersion(0) => None,
+            _ if lag >= TOLERATED => Some(format!("its metadata and permissions are {} s behind", lag.as_secs())),
+            silent => (silent >= TOLERATED).then(|| {
+                format!("no contact with the metadata group for {} s; permissions may be outdated", silent.as_secs())
+            }),
+        }
+    }
+}
+
+fn applied<D: Disk>(hosted: &Hosted<D>) -> u64 {
+    hosted.view.reader().applied().0
+}
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    pub(crate) fn answer_probe(&self, request: &ProbeRequest) -> ProbeAnswer {
+        let position = |partition: &PartitionId| match *partition {
+            ROOT_PARTITION => self.root_replica().map_or(0, |root| root.status().applied.0),
+            partition => self.hosted(partition).map_or(0, |hosted| applied(&hosted)),
+        };
+        let healthy = lock(&self.health.findings).healthy;
+        ProbeAnswer {
+            healthy,
+            map_version: self.map_version(),
+            applied: request.partitions.iter().map(position).collect(),
+        }
+    }
+}

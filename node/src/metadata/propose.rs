@@ -1,0 +1,73 @@
+//! Clients' changes to the metadata.
+
+use std::time::Duration;
+
+use stoa_cluster::outcomes::Once;
+use stoa_env::{Disk, Transport};
+use stoa_protocol::message::{ApplyRequest, VersionAnswer};
+use stoa_protocol::versions::{FIRST_VERSION, PLACEMENT_VERSION};
+use stoa_protocol::{ErrorBody, ErrorCode};
+use stoa_raft::root::command::Definitions;
+use stoa_raft::root::{RootCommand, RootMachine, RootState};
+
+use crate::Node;
+use crate::write::writes::check_json_defaults;
+
+/// How long a change of the catalog waits for the cluster to be raised to a version that all its nodes speak.
+const RAISE_LIMIT: Duration = Duration::from_secs(5);
+
+/// One attempt of a client's request.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Attempt {
+    pub limit: Duration,
+    /// The same in every attempt. Earlier clients send none.
+    pub id: Option<u128>,
+}
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    /// Takes definitions into the catalog, and answers once this node's copy has them.
+    pub(crate) async fn define(&self, request: ApplyRequest, attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
+        check_json_defaults(&request.definitions)?;
+        self.change_catalog(RootCommand::Define(Definitions { definitions: request.definitions }), attempt).await
+    }
+
+    /// Waits until the cluster speaks of a command, if it may come to that soon.
+    pub(crate) async fn wait_raised(&self, command: &RootCommand, limit: Duration) {
+        // A cluster that has just formed, or whose last node has just been upgraded, is raised within a second or two.
+        // Before a node has joined, it counts as one that speaks the first version alone.
+        let joins = |state: &RootState, node| state.spoken_by(node).is_some_and(|(_, high)| high == FIRST_VERSION);
+        let is_final = |state: &RootState| {
+            state.version_ahead().is_none() && !state.map.nodes.iter().any(|node| joins(state, node.id))
+        };
+        let is_ready = |state: &RootState| state.check_version(command).is_ok() || is_final(state);
+        let mut state = self.state.subscribe();
+        let _ = stoa_env::timeout(limit.min(RAISE_LIMIT), state.wait_for(|state| is_ready(state))).await;
+    }
+
+    pub(crate) async fn change_catalog(
+        &self,
+        command: RootCommand,
+        Attempt { limit, id }: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let end = self.now().plus(limit);
+        self.wait_raised(&command, limit).await;
+        let command = match id.filter(|_| self.state().cluster_version >= PLACEMENT_VERSION) {
+            Some(id) => RootCommand::Once(Once { id, command: Box::new(command) }),
+            None => command,
+        };
+        let answer = Box::pin(self.propose_to_root(command, end.since(self.now()))).await;
+        answer.map(|bytes| bytes.to_vec()).map_err(|error| self.hint_root(error))
+    }
+
+    /// The version of map and catalog that has all that was taken before this call, as a quorum of the root group confirms it.
+    /// Whoever has heard of it is told of nothing older ([`Node::wait_version`]).
+    pub(crate) async fn newest_version(&self, limit: Duration) -> Result<VersionAnswer, ErrorBody> {
+        let Some(root) = self.root_replica() else {
+            let message = format!("node {} has no metadata replica", self.info.id);
+            return Err(self.hint_root(ErrorBody::new(ErrorCode::NotLeader, message)));
+        };
+        let index = root.barrier(limit).await.map_err(|error| self.hint_root(error))?;
+        root.wait_applied(index, limit).await?;
+        Ok(VersionAnswer { version: root.ask_machine(|machine: &RootMachine| machine.state().map.version).await? })
+    }
+}

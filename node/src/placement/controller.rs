@@ -1,0 +1,129 @@
+//! Runs the placement planner and the capacity advisor while this node leads the metadata group.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use stoa_cluster::capacity::{Advisor, CapacityPolicy};
+use stoa_cluster::health::Survey;
+use stoa_cluster::lifecycle::{Action, Actions};
+use stoa_cluster::planner::{History, Plan, Policy, plan};
+use stoa_env::{BootTime, Disk, Transport};
+use stoa_protocol::ErrorBody;
+use stoa_protocol::health::ClusterSummary;
+use stoa_protocol::versions::PLACEMENT_VERSION;
+use stoa_raft::root::RootCommand;
+
+use crate::placement::{empty_disk, repartition};
+use crate::{Fit, NODE_CALL_LIMIT, Node};
+
+const RUN_EVERY: Duration = Duration::from_secs(1);
+/// While replicas move, so that free slots are filled quickly.
+const BUSY_RUN_EVERY: Duration = Duration::from_millis(400);
+/// The most that one run adds to a timer. After a longer gap, nothing is known about the time in between.
+const STEP_MAX: Duration = Duration::from_secs(10);
+
+/// The settings of automatic placement. Those of the current metadata leader apply to the whole cluster, except for
+/// the transfer rate and the split size.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct PlacementOptions {
+    /// Repair, drain and balancing.
+    pub planner: Policy,
+    /// Capacity recommendations.
+    pub capacity: CapacityPolicy,
+    /// The size at which the partitions of a new cluster split, unless [`crate::RepartitionOptions::fit`] is set.
+    pub default_split_bytes: Option<u64>,
+    /// Whether this node asks to be rebuilt when it starts with an empty data directory.
+    pub rebuild_empty_disk: bool,
+}
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    /// Starts automatic placement. Call it once on every node.
+    pub fn start_placement(self: &Arc<Self>, options: PlacementOptions) {
+        if let Some(bytes_max) = options.default_split_bytes.filter(|_| self.options.repartition.fit.is_none()) {
+            let fit = Fit { bytes_max, partitions_min: usize::MAX };
+            let (node, mut states) = (Arc::downgrade(self), self.subscribe());
+            self.spawn_vital("split by default", async move {
+                if states.wait_for(|state| state.placement().splits_by_default).await.is_ok() {
+                    repartition::fit(node, fit).await;
+                }
+            });
+        }
+        if options.rebuild_empty_disk {
+            self.spawn_vital("rebuild an empty disk", empty_disk::request_rebuild(Arc::downgrade(self)));
+        }
+        self.spawn_vital("plan placement", run(Arc::downgrade(self), options));
+    }
+
+    /// Whether this node leads the metadata group and has recently heard from a quorum.
+    pub(crate) fn leads_metadata(&self) -> bool {
+        let acked = self.root_replica().filter(|root| root.leads()).and_then(|root| root.quorum_acked());
+        acked.is_some_and(|acked| self.now().since(acked) < self.alone_max())
+    }
+}
+
+#[derive(Default)]
+struct Controller {
+    history: History,
+    advisor: Advisor,
+    last_run: Option<BootTime>,
+}
+
+async fn run<D: Disk, T: Transport>(node: Weak<Node<D, T>>, options: PlacementOptions) {
+    let mut controller = Controller::default();
+    while let Some(node) = node.upgrade() {
+        if !node.leads_metadata() {
+            controller = Controller::default();
+        } else if let Err(error) = Box::pin(controller.step(&node, &options)).await {
+            tracing::debug!(%error, "the placement planner could not run");
+        }
+        let pause = node.lull_of_scan(if node.state().moves.is_empty() { RUN_EVERY } else { BUSY_RUN_EVERY });
+        drop(node);
+        pause.await;
+    }
+}
+
+impl Controller {
+    async fn step<D: Disk, T: Transport>(
+        &mut self,
+        node: &Node<D, T>,
+        options: &PlacementOptions,
+    ) -> Result<(), ErrorBody> {
+        let (state, reports) = node.survey(node.summary()).await?;
+        let now = node.now();
+        let elapsed = self.last_run.replace(now).map_or(Duration::ZERO, |last| now.since(last).min(STEP_MAX));
+        let mut survey = Survey::new(&state, &reports);
+        self.history.observe(&mut survey, elapsed);
+        let Plan { mut actions, mut status } = plan(&survey, &self.history, &options.planner);
+        if state.cluster_version < PLACEMENT_VERSION {
+            actions.clear();
+            status.waiting = vec![format!("automatic placement needs cluster version {PLACEMENT_VERSION}")];
+        }
+        status.capacity = self.advisor.advise(&survey, &options.capacity, elapsed, node.env.context.clock.wall().0);
+        node.note_summary(ClusterSummary { healthy: survey.assess().is_healthy(), planner: status });
+        if !actions.is_empty() {
+            node.propose_to_root(RootCommand::Plan(Actions { actions: actions.clone() }), NODE_CALL_LIMIT).await?;
+            actions.iter().for_each(log);
+            // The next run must see these moves.
+            node.catch_up_as_leader().await?;
+        }
+        Ok(())
+    }
+}
+
+fn log(action: &Action) {
+    match action {
+        Action::Move((request, reason)) => {
+            tracing::info!(
+                partition = request.partition.0,
+                to = request.to.0,
+                reason = reason.name(),
+                "moving a replica"
+            );
+        }
+        Action::Abort(request) => {
+            tracing::warn!(partition = request.partition.0, "aborting a move: its target is unhealthy or draining");
+        }
+        Action::Lost(node) => tracing::warn!(lost = node.0, "a node is lost; its replicas will be rebuilt in its zone"),
+        Action::Returned(node) => tracing::info!(returned = node.0, "a lost node is back in service"),
+    }
+}
