@@ -1,5 +1,8 @@
 // Requests to the node that served the page.
 
+/** The node's URL as the browser sees it, with any proxy sub-path and a trailing slash. Build every URL from it. */
+export const ROOT = new URL("../", import.meta.url).href;
+
 /** A person waits longer than a model does. */
 const DEADLINE_MS = 20_000;
 
@@ -18,7 +21,7 @@ export const session = { who: null, roles: {}, signed_in: false, has_login: fals
 export async function send(path, init = {}) {
   const headers = { "Stoa-Deadline-Ms": String(DEADLINE_MS), ...init.headers };
   const signal = AbortSignal.timeout(DEADLINE_MS + 5000);
-  const answer = await fetch(`/v1/${path}`, { ...init, headers, signal }).catch(() => {
+  const answer = await fetch(`${ROOT}v1/${path}`, { ...init, headers, signal }).catch(() => {
     throw new Problem(0, "Check the network, or open the console on another node.");
   });
   if (answer.ok) return answer;

@@ -1,5 +1,6 @@
 // Every operation of /openapi.json, with a form that sends it.
 
+import { ROOT } from "./api.js";
 import { h } from "./dom.js";
 import { area, field, form, select } from "./forms.js";
 import { badge, code, heading, note, prose, section, table } from "./parts.js";
@@ -14,7 +15,7 @@ let schemas = {};
 
 export async function docsPage() {
   /** @type {OpenApi} */
-  const api = await (await fetch("/openapi.json")).json();
+  const api = await (await fetch(`${ROOT}openapi.json`)).json();
   schemas = api.components.schemas;
   const routes = Object.entries(api.paths).flatMap(([path, methods]) =>
     Object.entries(methods).map(([method, one]) => ({ ...one, path, method: method.toUpperCase() })),
@@ -23,7 +24,7 @@ export async function docsPage() {
   const shapes = Object.entries(schemas).map(([name, schema]) => folded(h("code", "", name), () => members(schema)));
   return [
     heading(
-      h("a", { href: "/openapi.json" }, "openapi.json"),
+      h("a", { href: `${ROOT}openapi.json` }, "openapi.json"),
       "Try the API",
       "Requests run against this cluster with your permissions and can modify live data.",
     ),
@@ -98,10 +99,7 @@ function parameterField({ name, schema, required, example, description }) {
 
 /** @param {Route} route @param {Record<string, string>} values */
 function request({ method, path, parameters = [], requestBody }, values) {
-  const url = new URL(
-    path.replace(/\{(\w+)\}/g, (_, name) => encodeURIComponent(values[name])),
-    location.origin,
-  );
+  const url = new URL(ROOT + path.slice(1).replace(/\{(\w+)\}/g, (_, name) => encodeURIComponent(values[name])));
   const headers = new Headers();
   for (const { name, schema, in: place } of parameters.filter(({ name }) => values[name])) {
     if (place === "header") headers.set(name, values[name]);

@@ -1,6 +1,6 @@
 // A read with keys that have rows, and the code that does the same.
 
-import { ask, post, query } from "./api.js";
+import { ask, post, query, ROOT } from "./api.js";
 import { fill, h } from "./dom.js";
 import { field, form } from "./forms.js";
 import { later } from "./loading.js";
@@ -26,7 +26,7 @@ export async function example(kind, described, feature) {
     else
       fill(
         snippet,
-        code((language === "curl" ? curl : python)(`${location.origin}/v1/${path}/read`, typed(described.keys, keys))),
+        code((language === "curl" ? curl : python)(`${ROOT}v1/${path}/read`, typed(described.keys, keys))),
       );
   }
   /** @param {Row} given */

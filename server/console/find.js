@@ -1,6 +1,6 @@
 // One field over the whole catalog. The node searches; the page holds no more than it shows.
 
-import { ask, query } from "./api.js";
+import { ask, query, ROOT } from "./api.js";
 import { fill, h } from "./dom.js";
 import { count, whole } from "./format.js";
 import { forgetResults, freshness } from "./freshness.js";
@@ -16,7 +16,7 @@ const TYPING_PAUSE_MS = 120;
 
 /** @type {(filter: string, value: string, label?: Child) => HTMLElement} */
 export const filterLink = (filter, value, label = value) =>
-  h("a", { href: `/#/?${query({ q: `${filter}:"${value}"` })}` }, label);
+  h("a", { href: `${ROOT}#/?${query({ q: `${filter}:"${value}"` })}` }, label);
 
 /** @param {URLSearchParams} parameters */
 export function findPage(parameters) {

@@ -1,5 +1,6 @@
 // Lineage as columns of boxes, from sources on the left to models on the right.
 
+import { ROOT } from "./api.js";
 import { h, svg } from "./dom.js";
 
 const KINDS = ["source", "group", "feature", "view", "model"];
@@ -28,7 +29,7 @@ export function lineagePicture(lineage, boxesMax = BOXES_MAX) {
     if (box === boxes[lineage.name]) return svg("g", "self", shape(box));
     if (box.isRest) return svg("a", { href: location.hash, click: unfold }, shape(box));
     if (box.kind === "source" || box.kind === "model") return svg("g", "outside", shape(box));
-    return svg("a", { href: `/#/${box.kind}/${box.name}` }, shape(box));
+    return svg("a", { href: `${ROOT}#/${box.kind}/${box.name}` }, shape(box));
   });
   const picture = svg("svg", { width, height, role: "group", "aria-label": "From sources to models" }, curves, drawn);
   const frame = h("div", { class: "card padded scroll lineage", tabindex: 0 }, picture);

@@ -1,6 +1,6 @@
 // Start here: the address says which page is drawn.
 
-import { ask, Problem, session } from "./api.js";
+import { ask, Problem, ROOT, session } from "./api.js";
 import { clusterPage } from "./cluster.js";
 import { definitionPage } from "./definition.js";
 import { docsPage } from "./docs.js";
@@ -12,6 +12,7 @@ import { changePage, entityPage, projectPage } from "./projects.js";
 import { signInPage, visitor } from "./sign-in.js";
 
 const main = byId("main");
+const isDocs = location.pathname === new URL("docs", ROOT).pathname;
 let visits = 0;
 
 /** @param {string} path @param {URLSearchParams} parameters @returns {Promise<Child>} */
@@ -22,7 +23,7 @@ async function page(path, parameters) {
   });
   Object.assign(session, known);
   fill(byId("visitor"), visitor());
-  if (location.pathname === "/docs") return docsPage();
+  if (isDocs) return docsPage();
   if (!session.who || path === "sign-in") return signInPage();
   if (path === "") return findPage(parameters);
   if (path === "cluster") return clusterPage();
@@ -54,8 +55,8 @@ async function visit() {
 
 /** @param {string} path */
 function markPlace(path) {
-  const here = location.pathname === "/docs" ? "/docs" : `/#/${["cluster", "change", "sign-in"].includes(path) ? path : ""}`;
-  for (const link of document.querySelectorAll("nav a")) link.ariaCurrent = link.getAttribute("href") === here ? "page" : null;
+  const here = isDocs ? "docs" : `#/${["cluster", "change", "sign-in"].includes(path) ? path : ""}`;
+  for (const link of byId("tabs").querySelectorAll("a")) link.ariaCurrent = link.href === ROOT + here ? "page" : null;
 }
 
 /** @param {KeyboardEvent} event */
@@ -65,7 +66,7 @@ function shortcut(event) {
   event.preventDefault();
   const search = document.getElementById("search");
   if (search) search.focus();
-  else location.assign("/#/");
+  else location.assign(`${ROOT}#/`);
 }
 
 /** The system's colors count unless the visitor has chosen the others. */
@@ -87,6 +88,8 @@ function followTheme() {
   show();
 }
 
+// Opened at a sub-path without its trailing slash: add it, so that links do not reload the page.
+if (`${location.origin}${location.pathname}/` === ROOT) history.replaceState(null, "", ROOT + location.hash);
 addEventListener("hashchange", visit);
 addEventListener("keydown", shortcut);
 byId("skip").addEventListener("click", () => main.focus());

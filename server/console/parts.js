@@ -1,5 +1,6 @@
 // What all pages are made of.
 
+import { ROOT } from "./api.js";
 import { byId, fill, h } from "./dom.js";
 import { whole } from "./format.js";
 
@@ -26,7 +27,7 @@ export const note = (...text) => h("p", "muted", text);
 export const empty = (title, text) => h("div", "empty", h("strong", "", title), note(prose(text)));
 
 /** @type {(kind: string, name: string, label?: Child) => HTMLElement} */
-export const link = (kind, name, label = name) => h("a", { href: `/#/${kind}/${name}` }, label);
+export const link = (kind, name, label = name) => h("a", { href: `${ROOT}#/${kind}/${name}` }, label);
 
 /** @param {string} text With commands between backticks. */
 export const prose = (text = "") => text.split("`").map((part, at) => (at % 2 ? h("code", "", part) : part));

@@ -1,6 +1,6 @@
 // Trades a key or token for the cookie of a session.
 
-import { send, session } from "./api.js";
+import { ROOT, send, session } from "./api.js";
 import { h } from "./dom.js";
 import { form, labelled } from "./forms.js";
 import { refresh } from "./loading.js";
@@ -19,9 +19,9 @@ export function signInPage() {
     "div",
     "card padded stack gate",
     heading("Welcome", "Sign in to Stoa"),
-    session.has_login && h("a", { class: "button primary", href: "/login" }, "Use your organization's account"),
+    session.has_login && h("a", { class: "button primary", href: `${ROOT}login` }, "Use your organization's account"),
     form(labelled("API key or token", secret, hint), "Sign in", signIn),
-    session.who && h("a", { href: "/#/" }, `Continue as ${session.who}`),
+    session.who && h("a", { href: `${ROOT}#/` }, `Continue as ${session.who}`),
   );
 }
 
@@ -34,6 +34,6 @@ export function visitor() {
     );
   return [
     h("span", "who muted", session.who),
-    session.signed_in ? button("Sign out", signOut, "quiet") : h("a", { href: "/#/sign-in" }, "Sign in"),
+    session.signed_in ? button("Sign out", signOut, "quiet") : h("a", { href: `${ROOT}#/sign-in` }, "Sign in"),
   ];
 }

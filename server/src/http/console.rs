@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use axum::Router;
-use axum::http::header;
+use axum::http::{HeaderMap, header};
+use axum::response::{IntoResponse, IntoResponseParts, Response};
 use axum::routing::get;
 
 use super::Door;
+use super::front::forwarded_prefix;
 use super::input::tag;
 
 /// Nothing of other hosts, nothing inline, and no text that becomes markup.
@@ -32,7 +34,6 @@ const FILES: &[(&str, &str)] = files![
     "forms.js",
     "freshness.js",
     "icon.svg",
-    "index.html",
     "lineage.js",
     "loading.js",
     "main.js",
@@ -48,23 +49,31 @@ const FILES: &[(&str, &str)] = files![
 ];
 
 pub(super) fn routes() -> Router<Arc<Door>> {
-    FILES.iter().fold(Router::new(), |router, &(name, content)| {
+    let pages = Router::new().route("/", get(page)).route("/docs", get(page));
+    FILES.iter().fold(pages, |router, &(name, content)| {
         let media = match name.rsplit('.').next() {
-            Some("html") => "text/html; charset=utf-8",
             Some("css") => "text/css; charset=utf-8",
             Some("svg") => "image/svg+xml",
             _ => "text/javascript; charset=utf-8",
         };
-        let headers = [
-            (header::CONTENT_TYPE, media),
-            (header::CONTENT_SECURITY_POLICY, POLICY),
-            (header::CACHE_CONTROL, "no-cache"),
-            (header::REFERRER_POLICY, "same-origin"),
-        ];
-        let file = get((headers, [(header::ETAG, tag(xxhash_rust::xxh3::xxh3_64(content.as_bytes())))], content));
-        match name {
-            "index.html" => router.route("/", file.clone()).route("/docs", file),
-            _ => router.route(&format!("/console/{name}"), file),
-        }
+        router.route(&format!("/console/{name}"), get((file_headers(media, content), content)))
     })
+}
+
+/// The page's relative URLs work at `/stoa/` but not at `/stoa`, so they are made absolute if the prefix is known.
+async fn page(headers: HeaderMap) -> Response {
+    let root = forwarded_prefix(&headers).unwrap_or(".");
+    let html = include_str!("../../console/index.html").replace("=\"./", &format!("=\"{root}/"));
+    let vary = [(header::VARY, "accept-encoding, x-forwarded-prefix")];
+    (file_headers("text/html; charset=utf-8", &html), vary, html).into_response()
+}
+
+fn file_headers(media: &'static str, content: &str) -> impl IntoResponseParts + Clone + use<> {
+    let fixed = [
+        (header::CONTENT_TYPE, media),
+        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::CACHE_CONTROL, "no-cache"),
+        (header::REFERRER_POLICY, "same-origin"),
+    ];
+    (fixed, [(header::ETAG, tag(xxhash_rust::xxh3::xxh3_64(content.as_bytes())))])
 }

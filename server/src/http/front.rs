@@ -33,6 +33,8 @@ const PACKED_BYTES_MIN: u64 = 1_400;
 const COUNTED_BYTES_MIN: u64 = 64 << 10;
 /// Bytes of all larger answers that their callers have not taken: four of the largest.
 const ANSWERS_BYTES_MAX: usize = 128 << 20;
+/// Well below the 1,024 bytes at which browsers ignore a cookie's path.
+const PREFIX_BYTES_MAX: usize = 256;
 
 /// What is known of a request beside its bytes.
 pub(super) struct Call {
@@ -81,7 +83,10 @@ impl Front {
             .merge(console::routes());
         let wrong =
             async || Problem::malformed("method not allowed for this path").with(StatusCode::METHOD_NOT_ALLOWED);
-        let none = async || Problem::new(ErrorCode::NotFound, "path not found; see /docs for the available endpoints");
+        let none = async |headers: HeaderMap| {
+            let prefix = forwarded_prefix(&headers).unwrap_or_default();
+            Problem::new(ErrorCode::NotFound, format!("path not found; see {prefix}/docs for the available endpoints"))
+        };
         Self {
             answer_bytes: Arc::new(Semaphore::new(ANSWERS_BYTES_MAX)),
             router: router.method_not_allowed_fallback(wrong).fallback(none).with_state(door.clone()),
@@ -192,6 +197,21 @@ fn deadline(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
         Some(ms) => Ok(Some(Duration::from_millis(ms))),
         None => Err(Problem::malformed(format!("Stoa-Deadline-Ms must be an integer from 1 to {most}"))),
     }
+}
+
+/// The sub-path that a reverse proxy stripped from the request, such as `/stoa`, without a trailing slash.
+///
+/// Any client can send the header, so anything but one plain absolute path is ignored. The result cannot name
+/// another host and needs no escaping in HTML, JSON or a cookie.
+pub(super) fn forwarded_prefix(headers: &HeaderMap) -> Option<&str> {
+    let mut values = headers.get_all("x-forwarded-prefix").into_iter();
+    let (Some(value), None) = (values.next(), values.next()) else { return None };
+    let prefix = value.to_str().ok()?.trim_end_matches('/');
+    let is_plain = |segment: &str| {
+        !matches!(segment, "" | "." | "..")
+            && segment.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~:@".contains(&byte))
+    };
+    (prefix.len() <= PREFIX_BYTES_MAX && prefix.strip_prefix('/')?.split('/').all(is_plain)).then_some(prefix)
 }
 
 /// A browser adds cookies and certificates to what the page of another site sends, and says where that came from. Programs say nothing.

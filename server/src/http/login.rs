@@ -51,7 +51,8 @@ async fn begin(State(door): State<Arc<Door>>, headers: HeaderMap) -> Result<Resp
             .finish();
         Ok(format!("{url}{}{query}", if url.query().is_some() { '&' } else { '?' }))
     });
-    let cookie = door.set_cookie(&format!("{COOKIE}={secret}; Path=/login; SameSite=Lax"), LASTS, &headers);
+    let prefix = configured_prefix(&door);
+    let cookie = door.set_cookie(&format!("{COOKIE}={secret}; Path={prefix}/login; SameSite=Lax"), LASTS, &headers);
     Ok(([(header::SET_COOKIE, cookie)], Redirect::to(&url.await?)).into_response())
 }
 
@@ -64,16 +65,20 @@ struct Back {
 }
 
 async fn end(State(door): State<Arc<Door>>, With(back): With<Back>, headers: HeaderMap) -> Result<Response, Problem> {
+    let prefix = configured_prefix(&door);
     let secret = cookie(&headers, COOKIE).filter(|secret| challenge_of(secret) == back.state).map(str::to_owned);
     let secret = secret.ok_or_else(|| {
-        Problem::unknown_caller("this sign-in has expired or was not started here; start again at /login")
+        Problem::unknown_caller(format!(
+            "this sign-in has expired or was not started here; start again at {prefix}/login"
+        ))
     })?;
     let code =
         back.code.ok_or_else(|| Problem::unknown_caller(format!("the issuer rejected the sign-in: {}", back.error)))?;
     let token = at_issuer(&door, move |oidc, login| trade(oidc, login, &code, &secret)).await?;
     let session = door.sign_in(format!("{TOKEN_MARK}{token}"), &headers).await?;
-    let used = door.set_cookie(&format!("{COOKIE}=; Path=/login"), Duration::ZERO, &headers);
-    Ok((AppendHeaders([(header::SET_COOKIE, session), (header::SET_COOKIE, used)]), Redirect::to("/")).into_response())
+    let used = door.set_cookie(&format!("{COOKIE}=; Path={prefix}/login"), Duration::ZERO, &headers);
+    let home = Redirect::to(&format!("{prefix}/"));
+    Ok((AppendHeaders([(header::SET_COOKIE, session), (header::SET_COOKIE, used)]), home).into_response())
 }
 
 fn trade(oidc: &OidcConfig, login: &LoginConfig, code: &str, verifier: &str) -> anyhow::Result<String> {
@@ -133,6 +138,12 @@ async fn at_issuer(
 
 fn challenge_of(secret: &str) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(digest(secret))
+}
+
+/// The path of `http.login.url`, without a trailing slash. The issuer redirects there, whatever a request header says.
+fn configured_prefix(door: &Door) -> String {
+    let url = door.http.login.as_ref().and_then(|login| login.url.0.parse::<Uri>().ok());
+    url.map(|url| url.path().trim_end_matches('/').to_owned()).unwrap_or_default()
 }
 
 fn way_back(login: &LoginConfig) -> String {

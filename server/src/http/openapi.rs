@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::Router;
-use axum::http::header;
+use axum::http::{HeaderMap, header};
 use axum::routing::get;
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -12,6 +12,7 @@ use utoipa::PartialSchema;
 use utoipa::openapi::OpenApi;
 
 use super::Door;
+use super::front::forwarded_prefix;
 use super::problem::{PROBLEM_JSON, Told};
 
 const PROBLEMS: [(&str, &str); 12] = [
@@ -30,10 +31,19 @@ const PROBLEMS: [(&str, &str); 12] = [
 ];
 
 pub(super) fn routes(api: &OpenApi) -> Router<Arc<Door>> {
-    Router::new().route(
-        "/openapi.json",
-        get(([(header::CONTENT_TYPE, "application/json")], Bytes::from(describe(api).to_string()))),
-    )
+    let document = Bytes::from(describe(api).to_string());
+    let serve = move |headers: HeaderMap| async move {
+        // `servers` defaults to `/`. It is spliced in after the opening brace to avoid serializing per request.
+        let body: Bytes = match forwarded_prefix(&headers) {
+            Some(prefix) => {
+                let start = format!(r#"{{"servers":{},"#, json!([{"url": prefix}]));
+                [start.as_bytes(), &document[1..]].concat().into()
+            }
+            None => document,
+        };
+        ([(header::CONTENT_TYPE, "application/json")], body)
+    };
+    Router::new().route("/openapi.json", get(serve))
 }
 
 fn describe(api: &OpenApi) -> Value {

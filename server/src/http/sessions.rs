@@ -7,6 +7,7 @@ use std::time::Duration;
 use axum::http::{HeaderMap, header};
 use stoa_env::{BootTime, Clock, RealClock};
 
+use super::front::forwarded_prefix;
 use super::input::text;
 use super::problem::Problem;
 use super::{Door, digest, lock};
@@ -53,7 +54,7 @@ impl Door {
             all.remove(&oldest);
         }
         all.insert(digest(&secret), Session { who, principal, until: now.plus(LASTS) });
-        Ok(self.set_cookie(&format!("{COOKIE}={secret}; Path=/; SameSite=Strict"), LASTS, headers))
+        Ok(self.session_cookie(&secret, LASTS, headers))
     }
 
     /// Ends the session of a request; gives `Set-Cookie`.
@@ -61,7 +62,13 @@ impl Door {
         if let Some(secret) = cookie(headers, COOKIE) {
             lock(&self.sessions.0).remove(&digest(secret));
         }
-        self.set_cookie(&format!("{COOKIE}=; Path=/; SameSite=Strict"), Duration::ZERO, headers)
+        self.session_cookie("", Duration::ZERO, headers)
+    }
+
+    /// Limited to the proxy's sub-path, so that other applications on the host neither receive nor replace it.
+    fn session_cookie(&self, secret: &str, lasts: Duration, headers: &HeaderMap) -> String {
+        let path = forwarded_prefix(headers).unwrap_or("/");
+        self.set_cookie(&format!("{COOKIE}={secret}; Path={path}; SameSite=Strict"), lasts, headers)
     }
 
     pub(super) fn set_cookie(&self, cookie: &str, lasts: Duration, headers: &HeaderMap) -> String {
