@@ -9,6 +9,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, PartitionId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::log::COMMAND_BYTES_MAX;
+use crate::throttle::Throttle;
 
 /// Proposals of one group that wait for their commit. More are refused with `Overloaded`.
 pub const PROPOSALS_MAX: usize = 128;
@@ -34,13 +35,18 @@ const _: () = assert!(NODE_BYTES_MAX <= u32::MAX as usize, "permits are counted 
 pub struct NodeBudget {
     bytes: Arc<Semaphore>,
     waking: Arc<Semaphore>,
+    pub(crate) throttle: Throttle,
 }
 
 impl Default for NodeBudget {
     /// For the threads of the runtime that it is made in.
     fn default() -> Self {
         let threads = tokio::runtime::Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
-        Self { bytes: Arc::new(Semaphore::new(NODE_BYTES_MAX)), waking: Arc::new(Semaphore::new(WAKING_MAX * threads)) }
+        Self {
+            bytes: Arc::new(Semaphore::new(NODE_BYTES_MAX)),
+            waking: Arc::new(Semaphore::new(WAKING_MAX * threads)),
+            throttle: Throttle::default(),
+        }
     }
 }
 

@@ -44,6 +44,7 @@ mod state_machine;
 mod storage_suite;
 mod succession;
 mod thawing;
+mod throttle;
 mod transfer;
 mod turns;
 mod types;
