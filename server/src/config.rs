@@ -20,6 +20,7 @@
 
 mod http;
 mod oidc;
+mod variables;
 
 use std::fs::File;
 use std::io::Read;
@@ -318,7 +319,7 @@ pub enum ConfigError {
         /// The operating system's reason.
         source: std::io::Error,
     },
-    /// The file is not a configuration: no YAML, an unknown or missing field, a value of another type.
+    /// The file is not a configuration: no YAML, an unknown or missing field, a value of another type, an unset variable.
     #[error("{path}: {message}")]
     Yaml {
         /// The file.
@@ -488,7 +489,7 @@ pub enum ConfigProblem {
 }
 
 impl Config {
-    /// Reads and checks a file.
+    /// Reads a file, expands the environment variables in it, and checks it.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, ConfigError> {
         let path = path.as_ref();
         let mut text = String::new();
@@ -505,8 +506,10 @@ impl Config {
 
     fn parse(text: &str, base: &Path, path: &Path) -> Result<Self, ConfigError> {
         let options = serde_saphyr::options! { with_snippet: false };
-        let file: ConfigFile = serde_saphyr::from_str_with_options(text, options)
-            .map_err(|error| ConfigError::Yaml { path: path.to_owned(), message: error.to_string() })?;
+        let malformed = |message| ConfigError::Yaml { path: path.to_owned(), message };
+        let text = variables::expand(text, &|name| std::env::var(name)).map_err(malformed)?;
+        let file: ConfigFile =
+            serde_saphyr::from_str_with_options(&text, options).map_err(|error| malformed(error.to_string()))?;
         let invalid = |problem| ConfigError::Invalid { path: path.to_owned(), problem };
         let config = file.resolve(base).map_err(invalid)?;
         config.check().map_err(invalid)?;

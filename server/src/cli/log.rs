@@ -9,6 +9,10 @@ use std::io::Write;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
+use tracing::Level;
+
+use super::log_format::LogFormat;
+
 /// Bytes that may wait to be written: some thousand lines, more than a node says in an hour of health.
 const BYTES_MAX: usize = 1 << 20;
 
@@ -40,7 +44,7 @@ impl Shared {
     }
 
     /// Writes for ever. An error of the writer (nobody will ever read) loses the line and nothing else.
-    fn drain(&self, mut out: impl Write) {
+    fn drain(&self, mut out: impl Write, format: LogFormat) {
         loop {
             let (mut lines, dropped) = {
                 let mut state = self.lock();
@@ -55,8 +59,8 @@ impl Shared {
                 (std::mem::take(&mut state.waiting), std::mem::take(&mut state.dropped))
             };
             if dropped > 0 {
-                let text = format!("{dropped} log lines dropped: standard error was not being read\n");
-                lines.push_back(text.into_bytes());
+                let text = format!("{dropped} log lines dropped: standard error was not being read");
+                lines.push_back(format.line(Level::WARN, &text));
             }
             for line in lines {
                 let _nobody_reads = out.write_all(&line);
@@ -68,14 +72,14 @@ impl Shared {
 
 impl Log {
     /// Begins to write to standard error.
-    pub(crate) fn start() -> Self {
-        Self::to(std::io::stderr())
+    pub(crate) fn start(format: LogFormat) -> Self {
+        Self::to(std::io::stderr(), format)
     }
 
-    fn to(out: impl Write + Send + 'static) -> Self {
+    fn to(out: impl Write + Send + 'static, format: LogFormat) -> Self {
         let shared = Arc::new(Shared { state: Mutex::default(), wake: Condvar::default(), idle: Condvar::default() });
         let writer = shared.clone();
-        std::thread::spawn(move || writer.drain(out));
+        std::thread::spawn(move || writer.drain(out, format));
         Self(shared)
     }
 
@@ -149,7 +153,7 @@ mod tests {
     fn nobody_waits_for_a_reader_and_what_was_dropped_is_counted() {
         const LINES: usize = 5_000;
         let slow = Slow::default();
-        let log = Log::to(slow.clone());
+        let log = Log::to(slow.clone(), LogFormat::Text);
         let line = [[b'x'; 999].as_slice(), b"\n"].concat();
         (0..LINES).for_each(|_| log.put(&line));
         slow.read();

@@ -2,12 +2,17 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use clap::Args;
 use stoa_env::{Clock, QuicTransport, RealClock, Transport};
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::config::Config;
 use crate::machine::RealNode;
+
+/// How long the exit waits for the runtime's threads. A DNS lookup cannot be cancelled and may take much longer.
+const RUNTIME_SHUTDOWN_LIMIT: Duration = Duration::from_secs(1);
 
 /// Run a node until SIGTERM, SIGINT or a fatal error.
 #[derive(Debug, Args)]
@@ -56,7 +61,10 @@ impl NodeCommand {
         if let Some(threads) = config.threads {
             builder.worker_threads(usize::from(threads));
         }
-        builder.enable_all().build()?.block_on(run(config, clock, over))
+        let runtime = builder.enable_all().build()?;
+        let outcome = runtime.block_on(run(config, clock, over));
+        runtime.shutdown_timeout(RUNTIME_SHUTDOWN_LIMIT);
+        outcome
     }
 }
 
@@ -65,14 +73,31 @@ async fn run<T: Transport>(
     clock: Arc<dyn Clock>,
     over: impl FnOnce(&Config, QuicTransport) -> anyhow::Result<T>,
 ) -> anyhow::Result<u8> {
-    let node = RealNode::start(&config, clock, over).await?;
+    // Handlers come first: the kernel discards a signal to PID 1 that has none.
+    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut stop_requested = async || {
+        tokio::select! {
+            biased;
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    };
+    let mut startup = Box::pin(RealNode::start(&config, clock, over));
+    let node = tokio::select! {
+        biased;
+        () = stop_requested() => {
+            tracing::info!("stopped by a signal during startup");
+            // Disk threads may still be writing, so the data directory must stay locked until the process exits.
+            std::mem::forget(startup);
+            return Ok(0);
+        }
+        node = &mut startup => node?,
+    };
     tracing::info!(node = config.node.0, zone = config.zone, listen = %config.listen, "node is serving");
-    let mut term = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
     let fatal = tokio::select! {
         biased;
         why = node.wait_fatal() => Some(why),
-        _ = term.recv() => None,
-        _ = tokio::signal::ctrl_c() => None,
+        () = stop_requested() => None,
     };
     if fatal.is_none() {
         node.hand_over().await;

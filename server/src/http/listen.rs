@@ -35,15 +35,37 @@ const BACKLOG: u32 = 4_096;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long the rest of a refused request is thrown away: a reset would take the refusal from who sends first and reads then.
 const LINGER: Duration = Duration::from_secs(2);
+/// The shortest time between two warnings about the connection limit.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 const NO_TLS: &str = "HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\nThis port requires TLS: use https://\n";
+
+/// File descriptors that HTTP connections must leave to the rest of the node.
+fn reserved_files() -> u64 {
+    FILES_KEPT + QuicOptions::default().inbound_connections_max as u64
+}
 
 /// As many as leave the node its own files and connections, once the process has taken all files that it may.
 pub(super) fn connections_max() -> usize {
     let maximum = getrlimit(Resource::Nofile).maximum;
     let _stays = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let left = files.saturating_sub(FILES_KEPT + QuicOptions::default().inbound_connections_max as u64);
+    let left = files.saturating_sub(reserved_files());
     left.clamp((files / 8).min(128), CONNECTIONS_MAX) as usize
+}
+
+/// Logs that connections are being closed to make room, and which limit is the cause.
+fn warn_of_eviction(connections_max: usize) {
+    if (connections_max as u64) < CONNECTIONS_MAX {
+        tracing::warn!(
+            connections_max,
+            open_files = getrlimit(Resource::Nofile).current,
+            "closing the oldest HTTP connections because of the limit on open files; raise it (LimitNOFILE, ulimit -n) \
+             to {} to allow {CONNECTIONS_MAX} connections",
+            reserved_files() + CONNECTIONS_MAX
+        );
+    } else {
+        tracing::warn!(connections_max, "closing the oldest HTTP connections because the connection limit is reached");
+    }
 }
 
 pub(super) fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
@@ -63,6 +85,7 @@ pub(super) async fn listen(listener: TcpListener, door: Arc<Door>) {
     let files = Arc::new(Semaphore::new(door.connections.max + 1));
     let mut seconds = tokio::time::interval(Duration::from_secs(1));
     seconds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut warned_at = None;
     loop {
         tokio::select! {
             biased;
@@ -71,6 +94,12 @@ pub(super) async fn listen(listener: TcpListener, door: Arc<Door>) {
             Ok(()) = credentials.changed() => tls = accepting(&credentials.borrow_and_update()),
             (file, accepted) = async { (files.clone().acquire_owned().await, listener.accept().await) } => match accepted {
                 Ok((socket, _)) => {
+                    if door.connections.count() >= door.connections.max
+                        && warned_at.is_none_or(|at| clock.boot().since(at) >= WARNING_INTERVAL)
+                    {
+                        warned_at = Some(clock.boot());
+                        warn_of_eviction(door.connections.max);
+                    }
                     let served = serve(socket, tls.clone(), door.connections.add(), front.clone());
                     stoa_env::task::spawn_unwatched(served.map(|()| drop(file)));
                 }

@@ -1,13 +1,14 @@
 //! What memory this process has, and how much it may have.
 //!
-//! The kernel ends a process that goes beyond the limit of its control group, or beyond what the machine has. Both are read at the start;
-//! the budget is [`SHARE`] of the smaller one, unless the configuration says it.
+//! The kernel kills a process that exceeds the machine's memory or its cgroup's `memory.max`, and throttles one that exceeds
+//! `memory.high`. Unless configured, the budget is [`SHARE`] of the lowest of these, which are read again periodically.
 
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Weak;
 use std::time::Duration;
 
-use stoa_env::{Disk, Transport};
+use stoa_env::{Clock, Disk, RealClock, Transport};
 
 use crate::node::{Node, ProcessMemory};
 
@@ -17,20 +18,35 @@ const SHARE: u64 = 80;
 /// How often the process is looked at, unless all groups rest. At the speed of a disk it grows by some 100 MiB meanwhile.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
+/// How often the limits are read: a container can be resized while it runs.
+const LIMITS_INTERVAL: Duration = Duration::from_secs(5);
+
 /// The budget in bytes; 0 if nothing says how much there is.
-pub(super) fn budget(max_mib: Option<u64>) -> u64 {
-    max_mib.map_or_else(|| available(Path::new("/")) / 100 * SHARE, |mib| mib << 20)
+fn budget(max_mib: Option<u64>) -> io::Result<u64> {
+    max_mib.map_or_else(|| Ok(available(Path::new("/"))? / 100 * SHARE), |mib| Ok(mib << 20))
 }
 
-/// Tells a node what its process has, as long as there is one.
-pub(super) async fn watch<D: Disk, T: Transport>(node: Weak<Node<D, T>>, max: u64) {
+/// Reports the process's memory usage and budget to the node until the node is dropped.
+pub(super) async fn watch<D: Disk, T: Transport>(node: Weak<Node<D, T>>, max_mib: Option<u64>) {
+    let (mut max, mut read_at, mut has_warned) = (0, None, false);
     loop {
         let Some(strong) = node.upgrade() else { return };
+        // A transient failure, such as running out of file descriptors, keeps the previous budget.
+        if read_at.is_none_or(|at| RealClock.boot().since(at) >= LIMITS_INTERVAL)
+            && let Ok(new) = budget(max_mib)
+        {
+            if read_at.is_some() && new != max {
+                tracing::info!(old_mib = max >> 20, new_mib = new >> 20, "the memory limit has changed");
+            }
+            (max, read_at) = (new, Some(RealClock.boot()));
+        }
         match std::fs::read_to_string("/proc/self/status") {
             Ok(status) => strong.note_memory(of_process(&status, max)).await,
-            Err(error) => {
-                return tracing::warn!(%error, "cannot determine memory usage; no memory limit is enforced");
+            Err(error) if !has_warned => {
+                tracing::warn!(%error, "cannot determine memory usage; the memory limit is not enforced meanwhile");
+                has_warned = true;
             }
+            Err(_) => {}
         }
         super::heap::fit(strong.room().own, max);
         // Rows that are refused wake no group.
@@ -52,26 +68,29 @@ fn field(text: &str, name: &str) -> Option<u64> {
 }
 
 /// What the machine has, or the control groups that this process is in allow it.
-fn available(root: &Path) -> u64 {
-    let read = |path: PathBuf| std::fs::read_to_string(root.join(path)).ok();
-    let of_machine = read("proc/meminfo".into()).and_then(|text| field(&text, "MemTotal:"));
-    let groups = read("proc/self/cgroup".into()).unwrap_or_default();
+fn available(root: &Path) -> io::Result<u64> {
+    let read = |path: PathBuf| match std::fs::read_to_string(root.join(path)) {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => Ok(String::new()),
+        other => other,
+    };
+    let of_machine = field(&read("proc/meminfo".into())?, "MemTotal:");
+    let groups = read("proc/self/cgroup".into())?;
     let limits = groups.lines().flat_map(|line| {
         // `0::/path` of the second version, `4:memory:/path` of the first.
         let mut parts = line.splitn(3, ':');
         let (controllers, path) = (parts.nth(1).unwrap_or_default(), parts.next().unwrap_or_default());
-        let (dir, file) = match controllers {
-            "" => ("sys/fs/cgroup", "memory.max"),
-            of if of.split(',').any(|name| name == "memory") => ("sys/fs/cgroup/memory", "memory.limit_in_bytes"),
+        let (dir, files): (_, &[&str]) = match controllers {
+            "" => ("sys/fs/cgroup", &["memory.max", "memory.high"]),
+            of if of.split(',').any(|name| name == "memory") => ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"]),
             _ => return Vec::new(),
         };
         // Each group above counts as well. In a container these paths may not be there, and its own group is the root of what it sees.
         let path = Path::new(path.trim_start_matches('/'));
-        path.ancestors().map(|group| Path::new(dir).join(group).join(file)).collect()
+        path.ancestors().flat_map(|group| files.iter().map(move |file| Path::new(dir).join(group).join(file))).collect()
     });
+    let limits = limits.map(read).collect::<io::Result<Vec<_>>>()?;
     // `max` is no number, and no limit.
-    let limits = limits.filter_map(|path| read(path)?.trim().parse().ok());
-    limits.chain(of_machine).min().unwrap_or(0)
+    Ok(limits.iter().filter_map(|text| text.trim().parse().ok()).chain(of_machine).min().unwrap_or(0))
 }
 
 #[cfg(test)]
@@ -85,7 +104,7 @@ mod tests {
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, text).unwrap();
         }
-        available(dir.path())
+        available(dir.path()).unwrap()
     }
 
     #[test]
@@ -97,6 +116,9 @@ mod tests {
         let above = limit("sys/fs/cgroup/kube/memory.max", "9000\n");
         assert_eq!(with(&[machine, group, above, limit("sys/fs/cgroup/kube/pod/node/memory.max", "max\n")]), 9_000);
         assert_eq!(with(&[machine, group, limit("sys/fs/cgroup/memory.max", "5000\n")]), 5_000, "in a container");
+        for (high, expected) in [("8000\n", 8_000), ("9500\n", 9_000), ("max\n", 9_000)] {
+            assert_eq!(with(&[machine, group, above, limit("sys/fs/cgroup/kube/pod/memory.high", high)]), expected);
+        }
         let first = ("proc/self/cgroup", "5:cpu,cpuacct:/a\n4:memory:/a\n1:name=systemd:/a\n");
         let huge = limit("sys/fs/cgroup/memory/memory.limit_in_bytes", "9223372036854771712\n");
         assert_eq!(with(&[machine, first, huge]), 16 << 10);
@@ -107,8 +129,8 @@ mod tests {
     #[test]
     fn this_machine_and_this_process_say_what_they_have() {
         let status = std::fs::read_to_string("/proc/self/status").unwrap();
-        let now = of_process(&status, budget(None));
+        let now = of_process(&status, budget(None).unwrap());
         assert!(now.own > 0 && now.mapped > 0 && now.max > now.own, "{now:?}");
-        assert_eq!(budget(Some(3)), 3 << 20);
+        assert_eq!(budget(Some(3)).unwrap(), 3 << 20);
     }
 }

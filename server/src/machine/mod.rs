@@ -103,8 +103,12 @@ impl<T: Transport> RealNode<T> {
         port.iter().try_for_each(|port| port.serve(node.clone()))?;
         upkeep.spawn("keep the last hour", telemetry::turn(Arc::downgrade(&node)));
         upkeep.spawn("renew certificates", certificates.renew(transport.clone()));
-        upkeep.spawn("watch memory", memory::watch(Arc::downgrade(&node), memory::budget(config.memory.max_mib)));
+        upkeep.spawn("watch memory", memory::watch(Arc::downgrade(&node), config.memory.max_mib));
         upkeep.spawn("look up names", names::watch(Arc::downgrade(&node), config.clone()));
+        if config.advertise.socket().is_none() {
+            node.set_resolved_addr(node.info().addr);
+            upkeep.spawn("resolve the advertised name", names::watch_own(Arc::downgrade(&node), config.clone()));
+        }
         Ok(Self { node, transport, port, _upkeep: upkeep, _data_dir: data_dir })
     }
 

@@ -43,6 +43,23 @@ pub(super) async fn own(config: &Config) -> anyhow::Result<SocketAddr> {
     }
 }
 
+/// Resolves the advertised name periodically and passes changes to the node, which registers them with the cluster.
+pub(super) async fn watch_own<D: Disk, T: Transport>(node: Weak<Node<D, T>>, config: Config) {
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        // During a DNS outage the last address stays in use.
+        let Ok(mut found) = config.advertise.look_up().await else { continue };
+        let Some(node) = node.upgrade() else { return };
+        let old = node.current_info().addr;
+        // DNS servers rotate their records; a different order is not a change.
+        found.sort_by_key(|addr| *addr != old);
+        if let Some(new) = reachable(&found, &config).ok().filter(|new| *new != old) {
+            tracing::info!(name = %config.advertise, %old, %new, "this node's advertised address has changed");
+            node.set_resolved_addr(new);
+        }
+    }
+}
+
 /// Of the addresses of this node's own name, one that others can reach. Many systems give a machine's own name a loopback address.
 fn reachable(found: &[SocketAddr], config: &Config) -> io::Result<SocketAddr> {
     let is_local = config.listen.ip().is_loopback() || config.advertise.socket().is_some();
@@ -54,7 +71,7 @@ fn reachable(found: &[SocketAddr], config: &Config) -> io::Result<SocketAddr> {
         );
         return Err(io::Error::new(io::ErrorKind::AddrNotAvailable, why));
     }
-    Ok(best(&others, config))
+    Ok(if others.contains(&config.listen) { config.listen } else { best(&others, config) })
 }
 
 /// The first members of the root group, with the addresses of those whose names are known.
@@ -117,6 +134,8 @@ mod tests {
         let (own, real) = (addr("127.0.1.1:7001"), addr("10.1.2.3:7001"));
         let named = config("0.0.0.0:7001", "n1:7001");
         assert_eq!(reachable(&[own, real], &named).unwrap(), real);
+        let stale = addr("10.9.9.9:7001");
+        assert_eq!(reachable(&[stale, real], &config("10.1.2.3:7001", "n1:7001")).unwrap(), real);
         let refusal = reachable(&[own], &named).unwrap_err().to_string();
         assert!(refusal.contains("127.0.1.1") && refusal.contains("/etc/hosts"), "{refusal}");
         assert_eq!(reachable(&[own], &config("127.0.0.1:7001", "n1:7001")).unwrap(), own);
