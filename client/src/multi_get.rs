@@ -13,6 +13,7 @@
 //! | the peer is silent and ejected | its sections are also asked elsewhere, outside the budget; of a peer that is ejected too, only after a whole silence |
 //! | a section or request fails | asked elsewhere at once; after all replicas failed, again after a pause |
 //! | the node is overloaded | asked elsewhere within the hedge budget, else after a pause; given up if that would outlast the deadline |
+//! | the replica reports that it lags | its answer is kept as a fallback while the others are asked, each once |
 //! | the replica has moved | asked elsewhere, and a newer map is asked for |
 //! | a node declines mixed sections | they are taken apart, and asked for by partitions; what is under way goes on |
 //! | the request is rejected | the whole read ends with that error |
@@ -20,6 +21,8 @@
 //!
 //! The first good answer of a section wins; later ones are dropped, so rows of one section are never mixed.
 
+mod fresher;
+mod requests;
 mod rounds;
 
 use std::collections::BTreeMap;
@@ -28,10 +31,11 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 use stoa_env::BootTime;
-use stoa_protocol::limits::{DEADLINE_US_MAX, FRAME_BYTES_MAX, READ_SECTIONS_MAX};
+use stoa_protocol::limits::DEADLINE_US_MAX;
 use stoa_protocol::row_block::SectionRows;
 use stoa_protocol::{ErrorBody, ErrorClass, ErrorCode, MapVersion, NodeId, PartitionId};
 
+use self::fresher::Search;
 use self::rounds::round_pause;
 pub use self::rounds::{ROUND_PAUSE, ROUND_PAUSE_MAX};
 use crate::budget::HedgeBudget;
@@ -55,9 +59,6 @@ const _: () = assert!(
 /// When a request that may have to wait for a leader is asked elsewhere too: twice the two round trips between zones that
 /// a leader's confirmation takes through another replica.
 pub const WAITING_HEDGE_DELAY: Duration = Duration::from_millis(20);
-
-/// Bytes of sections in one request and, estimated, in its answer: half a frame, as the estimate may be off by two.
-const REQUEST_BYTES_MAX: usize = FRAME_BYTES_MAX / 2;
 
 /// What the machine reads and changes beside itself, of the client as a whole.
 pub struct World<'a> {
@@ -149,6 +150,8 @@ pub struct MultiGet {
     deadline: BootTime,
     /// Whether nodes may have to wait before they can answer: then their silence says nothing for a while.
     may_wait: bool,
+    /// Whether the `stale` flag of an answer means that its replica lags.
+    reports_lag: bool,
     hedging: Hedging,
     rejection: Option<ErrorBody>,
     map_wanted: Option<MapVersion>,
@@ -175,6 +178,8 @@ struct Section {
     /// When to ask again, after a pause.
     resume: Option<BootTime>,
     last_error: Option<Box<ErrorBody>>,
+    /// Set while a stale answer is held back.
+    search: Option<Box<Search>>,
 }
 
 impl Section {
@@ -190,6 +195,7 @@ impl Section {
             rounds: 0,
             resume: None,
             last_error: None,
+            search: None,
         }
     }
 }
@@ -232,6 +238,7 @@ impl MultiGet {
             assigned: SmallVec::new(),
             deadline,
             may_wait: false,
+            reports_lag: false,
             hedging: Hedging::On,
             rejection: None,
             map_wanted: None,
@@ -318,6 +325,11 @@ impl MultiGet {
         let mut paid = None;
         for (at, result) in sections.into_iter().zip(results) {
             match result {
+                Ok(answer)
+                    if self.reports_lag && (answer.head.stale || self.sections[at as usize].search.is_some()) =>
+                {
+                    self.compare_answer(at as usize, request, answer, now, world);
+                }
                 Ok(answer) => self.answered(at as usize, answer, now, world),
                 Err(error) => self.failed(at as usize, node, error, &mut paid, now, world),
             }
@@ -355,6 +367,7 @@ impl MultiGet {
                 failed: failed.clone(),
                 ..Section::new(part)
             }));
+            self.share_search(at, numbers.clone());
             numbers.filter(|_| resume.is_none()).for_each(|part| self.ask(part, Reason::Retry, now, world));
         }
         self.flush(now, world);
@@ -402,7 +415,7 @@ impl MultiGet {
             }
         }
         for at in 0..self.sections.len() {
-            if self.sections[at].resume.is_some_and(|resume| resume <= now) {
+            if self.sections[at].wake_at().is_some_and(|wake| wake <= now) {
                 self.sections[at].resume = None;
                 self.ask(at, Reason::Retry, now, world);
             }
@@ -435,7 +448,7 @@ impl MultiGet {
             request.hedge_at.map_or(silent_at, |hedge_at| hedge_at.min(silent_at))
         });
         let next = requests.min().unwrap_or(self.deadline);
-        let pauses = self.sections.iter().filter_map(|section| section.resume);
+        let pauses = self.sections.iter().filter_map(Section::wake_at);
         pauses.min().unwrap_or(next).min(next).min(self.deadline)
     }
 
@@ -451,7 +464,8 @@ impl MultiGet {
 
     /// The partitions of the sections that have no answer yet.
     pub(crate) fn awaited(&self) -> impl Iterator<Item = PartitionId> {
-        self.sections.iter().filter(|section| matches!(section.state, State::Open)).map(|section| section.partition)
+        let open = self.sections.iter().filter(|section| matches!(section.state, State::Open));
+        open.filter(|section| section.search.is_none()).map(|section| section.partition)
     }
 
     /// The most attempts that were made at a section.
@@ -465,6 +479,9 @@ impl MultiGet {
         now: BootTime,
         world: &mut World<'_>,
     ) -> Result<(Vec<Option<SectionRows>>, ReadStats), ErrorBody> {
+        if self.open > 0 {
+            (0..self.sections.len()).for_each(|at| self.fall_back(at, now, world));
+        }
         self.abandon(now, world.peers);
         if let Some(error) = self.rejection.take() {
             return Err(error);
@@ -479,7 +496,7 @@ impl MultiGet {
     /// The last error of each section that has no answer.
     pub fn last_errors(&self) -> impl Iterator<Item = &ErrorBody> {
         let open = self.sections.iter().filter(|section| matches!(section.state, State::Open | State::GivenUp));
-        open.filter_map(|section| section.last_error.as_deref())
+        open.filter(|section| section.search.is_none()).filter_map(|section| section.last_error.as_deref())
     }
 
     /// Why a section has no answer.
@@ -577,7 +594,8 @@ impl MultiGet {
         section.failed.push(node);
         let (code, map_version) = (error.code, error.map_version);
         let retry_after = Duration::from_millis(u64::from(error.retry_after_ms));
-        if code.class() == ErrorClass::Reject {
+        let has_fallback = section.search.is_some();
+        if code.class() == ErrorClass::Reject && !has_fallback {
             self.rejection = Some(error);
             return;
         }
@@ -595,7 +613,7 @@ impl MultiGet {
                 self.want_map(MapVersion(seen.0.max(map_version.0.saturating_sub(1))));
             }
             // Another node would not be asked for long either.
-            ErrorCode::QuotaExceeded => {
+            ErrorCode::QuotaExceeded if !has_fallback => {
                 self.turn = self.turn.max(Some((now.plus(retry_after), node)));
                 let pause = jittered(ROUND_PAUSE * 4, world.random).max(retry_after);
                 self.sections[at].resume = Some(now.plus(pause));
@@ -603,6 +621,9 @@ impl MultiGet {
             }
             // Retries of a busy cluster make it busier: one answer is asked again elsewhere for one token.
             ErrorCode::Overloaded if !*paid.get_or_insert_with(|| world.budget.spend()) => {
+                if has_fallback {
+                    return self.fall_back(at, now, world);
+                }
                 if section.asked.is_empty() && now.plus(retry_after) >= self.deadline {
                     // The caller has more of knowing it now.
                     (section.state, section.resume, self.open) = (State::GivenUp, None, self.open - 1);
@@ -624,6 +645,9 @@ impl MultiGet {
         let section = &self.sections[at];
         if !matches!(section.state, State::Open) {
             return;
+        }
+        if section.search.is_some() {
+            return self.ask_fresher(at, reason, now, world);
         }
         if section.attempts == SECTION_ATTEMPTS_MAX {
             if section.asked.is_empty() {
@@ -734,65 +758,6 @@ impl MultiGet {
             self.map_wanted = Some(newer_than);
             self.actions.insert(0, Action::RefreshMap { newer_than });
         }
-    }
-
-    /// Makes requests of what was assigned: one for each node and reason, more only where one would be too large.
-    fn flush(&mut self, now: BootTime, world: &mut World<'_>) {
-        while let Some(((node, reason), sections)) = self.assigned.pop() {
-            let mut rest = &sections[..];
-            while !rest.is_empty() {
-                let (head, tail) = rest.split_at(self.fitting(rest));
-                self.send(node, reason, Numbers::from_slice(head), now, world);
-                rest = tail;
-            }
-        }
-    }
-
-    /// How many of the sections one request can carry; at least one.
-    fn fitting(&self, sections: &[u32]) -> usize {
-        let (mut request, mut answer) = (0, 0);
-        let fits = |at: &&u32| {
-            let weight = self.sections[**at as usize].weight;
-            request += weight.request_bytes;
-            answer += weight.answer_bytes;
-            request <= REQUEST_BYTES_MAX && answer <= REQUEST_BYTES_MAX
-        };
-        sections.iter().take(READ_SECTIONS_MAX).take_while(fits).count().max(1)
-    }
-
-    fn send(&mut self, node: NodeId, reason: Reason, sections: Numbers, now: BootTime, world: &mut World<'_>) {
-        let request = self.requests.len();
-        for &at in &sections {
-            self.sections[at as usize].asked.push(request as u32);
-        }
-        self.stats.requests += 1;
-        match reason {
-            Reason::First => world.budget.earn(),
-            Reason::Retry => self.stats.retries += 1,
-            Reason::Hedge => self.stats.hedges += 1,
-            Reason::Ejected => self.stats.ejected += 1,
-        }
-        let (hedge_at, patient_until) = match self.may_wait {
-            true => (now.plus(WAITING_HEDGE_DELAY), now.plus(self.deadline.since(now) / 2)),
-            false => (now.plus(world.peers.hedge_delay(node, now)), now),
-        };
-        world.peers.on_asked(node);
-        let is_owed = !self.may_wait && reason != Reason::Hedge;
-        if is_owed {
-            world.peers.on_sent(node, now);
-        }
-        self.requests.push(Request {
-            node,
-            sent: now,
-            open: sections.len(),
-            sections,
-            ended: false,
-            lost: false,
-            hedge_at: Some(hedge_at),
-            is_owed,
-            patient_until,
-        });
-        self.actions.insert(0, Action::Send { request, node, reason });
     }
 
     fn abandon(&mut self, now: BootTime, peers: &mut Peers) {

@@ -181,6 +181,12 @@ impl Peers {
         self.peers.get(&node).is_some_and(|peer| peer.ejected.is_some())
     }
 
+    /// Whether the peer is in use, or has just answered again after its ejection.
+    pub(crate) fn is_responding(&self, node: NodeId) -> bool {
+        let ejection = self.peers.get(&node).and_then(|peer| peer.ejected);
+        ejection.is_none_or(|ejection| ejection.place == 0)
+    }
+
     /// Of an ejected peer: its place among all that are. The lowest is asked next.
     pub(crate) fn place_if_ejected(&self, node: NodeId) -> Option<u64> {
         self.peers.get(&node)?.ejected.map(|ejection| ejection.place)

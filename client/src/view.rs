@@ -35,7 +35,7 @@ pub struct ReadOptions {
     /// Read nothing older than this: a position from a write or an earlier read.
     pub at_least: Option<Position>,
     /// How new the answer must be beyond that. By default a replica of the own zone answers with what it has, and says how
-    /// old that may be ([`ViewAnswer::age`]).
+    /// old that may be ([`ViewAnswer::age`]). If it lags or has no quorum, a fresher replica answers where one is reachable.
     pub level: ReadLevel,
     /// Whether another replica is asked beside one that is slow: on, by default.
     pub hedging: Hedging,
@@ -100,6 +100,14 @@ struct Read<'a> {
 }
 
 impl Read<'_> {
+    /// The level that is sent to nodes.
+    fn wire_level(&self) -> ReadLevel {
+        match self.options.level {
+            ReadLevel::Local { max_staleness: None, .. } => ReadLevel::REPORT_LAG,
+            level => level,
+        }
+    }
+
     fn deadline(&self) -> BootTime {
         self.started.plus(self.options.deadline)
     }
@@ -226,6 +234,9 @@ impl<T: Transport> View<T> {
         let sections = split.sections.iter().map(|section| (section.partition, section.weight));
         let mut machine = MultiGet::new(sections, read.deadline());
         machine.set_hedging(read.options.hedging);
+        if read.wire_level() == ReadLevel::REPORT_LAG {
+            machine.expect_lag_reports();
+        }
         if read.options.level != ReadLevel::default() {
             machine.expect_waits();
         }
@@ -270,7 +281,7 @@ impl<T: Transport> View<T> {
                         let message = Message {
                             request,
                             to: read.routes.peer(node).expect("routes name nodes of their own map alone"),
-                            body: self.body(read.options.level, split, sections),
+                            body: self.body(read.wire_level(), split, sections),
                             limit: read.deadline().since(now),
                             may_wait: read.options.level != ReadLevel::default() || sections.iter().any(at_least),
                             sections: sections.len(),

@@ -5,6 +5,9 @@
 #[allow(dead_code)] // each test binary uses a part
 mod support;
 
+#[path = "reads/lagging.rs"]
+mod lagging;
+
 use std::time::Duration;
 
 use stoa_client::{READS_MAX, ReadError, ReadOptions, Rows, RowsError, ValueStatus};

@@ -39,6 +39,13 @@ pub enum ReadLevel {
     },
 }
 
+impl ReadLevel {
+    /// How a client sends an unbounded local read if it wants to hear of lag. Nothing is refused, but a replica that lags or
+    /// has no quorum sets [`SectionHead::stale`]. Earlier nodes treat it as the default level. It is opt-in because earlier
+    /// clients would pass the flag on to the application.
+    pub const REPORT_LAG: Self = Self::Local { max_staleness: None, on_stale: OnStale::Refuse };
+}
+
 impl Default for ReadLevel {
     /// Local, however old: the answer says how old.
     fn default() -> Self {
@@ -309,7 +316,8 @@ pub struct SectionHead {
     /// replica's own clock, from the moment at which it asked the leader for a commit index that a quorum confirmed and
     /// that it has applied. Whole microseconds; `None` if the replica does not know.
     pub age: Option<Duration>,
-    /// Whether the rows may be older than the request allows, so that they are served with this mark alone.
+    /// Whether the rows may be older than the request allows, so that they are served with this mark alone. At
+    /// [`ReadLevel::REPORT_LAG`]: whether the replica lags or has no quorum.
     pub stale: bool,
     /// The place of the block in the answer.
     pub block: u16,

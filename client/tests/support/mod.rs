@@ -15,7 +15,7 @@ use stoa_protocol::frame::{FrameHeader, decode_frame, encode_frame};
 use stoa_protocol::key::{encode_key, partition_hash};
 use stoa_protocol::map::{ClusterMap, NodeInfo, PartitionInfo, PartitionSet, ReplicaInfo};
 use stoa_protocol::message::*;
-use stoa_protocol::read::{MIXED, Reach, ReadRequest, ReadSection, RowStatus, SectionHead, SectionResult};
+use stoa_protocol::read::{MIXED, Reach, ReadLevel, ReadRequest, ReadSection, RowStatus, SectionHead, SectionResult};
 use stoa_protocol::row_block::{AnswerWriter, BlockLayout};
 use stoa_protocol::*;
 
@@ -61,6 +61,8 @@ pub struct State {
     pub hide_from: Option<u64>,
     /// Nodes that never apply any position: they wait for it as long as they may.
     pub behind: Option<u64>,
+    /// Nodes that report lag, and how many entries and seconds they are behind.
+    pub lagging: BTreeMap<u64, u64>,
     /// The schema version that the partitions have learnt; the client opens its views at 1.
     pub schema_version: u32,
     /// Partitions that are at schema 2, in which every Int32 is an Int64.
@@ -418,9 +420,11 @@ impl State {
             }
         }
         rows.finish();
+        let lag = self.lagging.get(&node).copied();
         let reach = |partition: PartitionId| {
             let more = self.is_uneven.then_some(partition.0);
-            Reach::new(partition, LogIndex(self.index + more.unwrap_or(0)), more.map(Duration::from_millis)).unwrap()
+            let age = lag.map(Duration::from_secs).or(more.map(Duration::from_millis));
+            Reach::new(partition, LogIndex(self.index + more.unwrap_or(0) - lag.unwrap_or(0)), age).unwrap()
         };
         // Descending: nothing may rest on their order.
         let reaches: Vec<Reach> = partitions.into_iter().rev().map(reach).collect();
@@ -429,7 +433,7 @@ impl State {
             applied: reaches.last().unwrap().applied(),
             incarnation: 0,
             age: reaches[0].age(),
-            stale: false,
+            stale: lag.is_some() && request.level == ReadLevel::REPORT_LAG,
             block,
             first_row: 0,
             rows: keys.len() as u32,

@@ -1,8 +1,9 @@
 //! Reads whose sections are [mixed](MIXED): the node finds the partition of each key, and answers in the order of the keys. What it learns of
 //! a partition for one read serves the others of the same [stay](stoa_env::Handler::during_stay).
 //!
-//! It is all or nothing. Whatever would have to wait, fail or be marked is declined, and the client asks again, partition by partition.
+//! It is all or nothing. Whatever would have to wait, fail or exceed a staleness bound is declined, and the client asks again, partition by partition.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use stoa_env::{BootTime, Disk, Transport};
@@ -18,6 +19,7 @@ use stoa_store::{Newcomer, SectionSource, Shelf, Stay, read_sections};
 
 use crate::Node;
 use crate::read::reads::Bound;
+use crate::read::sampling::KeySampler;
 use crate::read::serving::{Served, Table};
 use crate::telemetry::metrics::Answered;
 
@@ -59,6 +61,7 @@ struct Seen<'g, D: Disk> {
     served: Option<&'g Served<D>>,
     applied: LogIndex,
     reached: Option<BootTime>,
+    is_behind: bool,
     /// When the shelf was told its time.
     timed: BootTime,
     /// The last section that had a key in it.
@@ -74,6 +77,8 @@ struct Found {
     /// The moment of the oldest partition; `None` if one does not know.
     reached: Option<BootTime>,
     age: Option<Duration>,
+    /// Whether any of the replicas lags or has no quorum.
+    is_behind: bool,
 }
 
 impl<'g, D: Disk> Shelves<'g, '_, D> {
@@ -110,6 +115,7 @@ impl<D: Disk> Stocked<'_, D> {
                     served: None,
                     applied: LogIndex(0),
                     reached: None,
+                    is_behind: false,
                     timed: BootTime(0),
                     section: 0,
                 });
@@ -173,7 +179,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Where the keys of all sections lie, if all their partitions serve here, and are as young as the read asks.
-    fn find_partitions(&self, shelves: &mut Shelves<'_, '_, D>, request: &ReadRequest) -> Option<Vec<Found>> {
+    fn find_partitions(
+        &self,
+        shelves: &mut Shelves<'_, '_, D>,
+        request: &ReadRequest,
+        came: BootTime,
+    ) -> Option<Vec<Found>> {
         let ReadLevel::Local { max_staleness, on_stale } = request.level else { return None };
         // Each key counts with its length, as on the wire.
         let key_bytes = request.sections.iter().map(|of| keys_of(request, of).1.bytes() + 2 * of.keys as usize);
@@ -181,7 +192,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if key_bytes.sum::<usize>() > KEY_BYTES_MAX || !request.sections.iter().all(is_fit) {
             return None;
         }
-        let bound = Bound { max_staleness, on_stale, came: self.now() };
+        let bound = Bound { max_staleness, on_stale, came };
         let find = |section| {
             let (projection, keys) = keys_of(request, section);
             let at = shelves.open(projection.group)?;
@@ -217,6 +228,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             served.hosted.freshness.note_read(now);
             (seen.served, seen.applied, seen.timed) = (Some(served), served.reader.applied(), now);
             seen.reached = served.hosted.reached(&served.reader, seen.applied);
+            seen.is_behind = served.hosted.behind.load(Ordering::Relaxed);
             new.push(Newcomer {
                 reader: &served.reader,
                 number: served.number,
@@ -244,7 +256,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
         request: &ReadRequest,
         form: Form,
     ) -> Option<(FramedBody, Answered)> {
-        let found = self.find_partitions(shelves, request)?;
+        let now = self.now();
+        let found = self.find_partitions(shelves, request, now)?;
+        let mut sampler = KeySampler::new(now);
         let reaches = found.iter().map(|found| found.reaches.len()).sum();
         let (mut answer, mut answered) = (AnswerWriter::new(found.len()).with_reaches(reaches), Answered::default());
         let read = |(section, found): (&ReadSection, Found)| {
@@ -255,8 +269,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 true => stocked.shelf.read(projection, (keys, of_keys), touched, &mut answer)?,
                 false => self.read_nowhere(shelves.state, stocked, (projection, keys), &mut answer)?,
             };
-            let result =
-                SectionResult::Mixed(SectionHead { applied: found.applied, age: found.age, ..head }, found.reaches);
+            let sampled =
+                sampler.advance(keys.len()).filter_map(|key| stocked.partitions[usize::from(of_keys[key])].served);
+            sampled.for_each(|served| KeySampler::record(&served.hosted.keys_read));
+            let stale = found.is_behind && request.level == ReadLevel::REPORT_LAG;
+            let head = SectionHead { applied: found.applied, age: found.age, stale, ..head };
+            let result = SectionResult::Mixed(head, found.reaches);
             answered.note(&result);
             Some(result)
         };
@@ -282,11 +300,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
 impl Found {
     fn of<D: Disk>(stocked: &Stocked<'_, D>, numbers: Vec<u16>, keys: usize, now: BootTime) -> Option<Self> {
         let mut reaches = Vec::with_capacity(numbers.len() - keys);
-        let (mut applied, mut reached) = (LogIndex(u64::MAX), Some(now));
+        let (mut applied, mut reached, mut is_behind) = (LogIndex(u64::MAX), Some(now), false);
         for seen in numbers[keys..].iter().map(|number| &stocked.partitions[usize::from(*number)]) {
             reaches.push(Reach::new(seen.id, seen.applied, seen.reached.map(|reached| now.since(reached)))?);
             (applied, reached) = (applied.min(seen.applied), reached.min(seen.reached));
+            is_behind |= seen.is_behind;
         }
-        Some(Self { numbers, reaches, applied, reached, age: reached.map(|reached| now.since(reached)) })
+        Some(Self { numbers, reaches, applied, reached, is_behind, age: reached.map(|reached| now.since(reached)) })
     }
 }

@@ -6,5 +6,6 @@ pub(crate) mod freshness;
 pub(crate) mod mixed;
 pub mod reads;
 pub(crate) mod rounds;
+pub(crate) mod sampling;
 pub(crate) mod serving;
 pub(crate) mod unwritten;

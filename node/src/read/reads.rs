@@ -7,6 +7,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use stoa_env::{BootTime, Disk, Transport, planted};
@@ -18,6 +19,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, LogIndex};
 use stoa_store::{PartitionReader, SectionSource, read_sections};
 
 use crate::read::rounds::Confirmed;
+use crate::read::sampling::KeySampler;
 use crate::read::serving::Table;
 use crate::telemetry::metrics::Answered;
 use crate::{Hosted, Node};
@@ -57,10 +59,19 @@ pub(crate) struct Ready<'a> {
     pub age: Option<Duration>,
     /// Whether that is older than the read allows.
     pub is_broken: bool,
+    /// Whether the replica lags or has no quorum.
+    pub is_behind: bool,
     /// The partition's time, by which its rows expire.
     pub time_us: i64,
     /// The index that a leader has confirmed, for a strong read.
     pub confirmed: Option<LogIndex>,
+}
+
+impl Ready<'_> {
+    /// The value of [`SectionHead::stale`].
+    pub fn is_stale(&self, level: ReadLevel) -> bool {
+        self.is_broken || (self.is_behind && level == ReadLevel::REPORT_LAG)
+    }
 }
 
 /// The answer to a request as it comes about.
@@ -99,7 +110,8 @@ impl<'a> Answering<'a> {
             let projection = &request.projections[usize::from(section(&same[0]).projection)];
             let heads = read_sections(projection, &sources.collect::<Vec<_>>(), writer);
             for (ready, head) in same.iter().zip(heads) {
-                let head = head.map(|head| SectionHead { age: ready.age, stale: ready.is_broken, ..head });
+                let head =
+                    head.map(|head| SectionHead { age: ready.age, stale: ready.is_stale(request.level), ..head });
                 results[ready.at] = Some(head.map_or_else(SectionResult::Failed, SectionResult::Rows));
             }
         }
@@ -176,6 +188,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     fn read_ready(&self, answering: &mut Answering<'_>, ready: Vec<Ready>) {
+        let mut sampler = KeySampler::new(self.now());
+        for section in ready.iter().map(|ready| &answering.request.sections[ready.at]) {
+            let sampled = sampler.advance(section.keys as usize).filter_map(|_| self.hosted(section.partition));
+            sampled.for_each(|hosted| KeySampler::record(&hosted.keys_read));
+        }
         let unknown = answering.read(ready);
         if !unknown.is_empty() {
             self.read_unwritten(answering, unknown);
@@ -327,6 +344,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             reader,
             age: reached.map(|reached| now.since(reached)),
             is_broken: bound.is_some_and(|bound| bound.is_broken(reached)),
+            is_behind: hosted.behind.load(Ordering::Relaxed),
             time_us: self.time_of(hosted, now),
             confirmed: None,
         }

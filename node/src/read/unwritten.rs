@@ -85,7 +85,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 .collect();
             let heads = read_sections(projection, &sources, &mut answering.writer);
             for ((ready, applied), head) in absent.iter().zip(heads) {
-                let (applied, age, stale) = (*applied, ready.age, ready.is_broken);
+                let (applied, age, stale) = (*applied, ready.age, ready.is_stale(request.level));
                 let head = head.map(|head| SectionHead { applied, incarnation, age, stale, ..head });
                 answering.results[ready.at] = Some(head.map_or_else(SectionResult::Failed, SectionResult::Rows));
             }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -76,6 +77,11 @@ impl Shop {
 
     /// Until node 1 has them.
     async fn write(&self, items: std::ops::Range<i64>, units: i64) {
+        self.write_to(&[1], items, units).await;
+    }
+
+    /// Waits until these nodes have applied the rows.
+    async fn write_to(&self, nodes: &[u64], items: std::ops::Range<i64>, units: i64) {
         let row = |item: i64| WriteRow {
             key: vec![item.into(), "köln".into()],
             event_time: units,
@@ -85,8 +91,11 @@ impl Shop {
         let options = WriterOptions { deadline: Duration::from_secs(30), ..WriterOptions::default() };
         let writer = self.client.group("shop/stock@1").await.unwrap().writer(&["units"], options).unwrap();
         for batch in writer.write_rows(&items.map(row).collect::<Vec<_>>()).await.unwrap() {
-            let (hosted, index) = (self.cluster.node(1).hosted(batch.partition).unwrap(), batch.result.unwrap().index);
-            until("node 1 has applied it", || hosted.view.reader().applied() >= index).await;
+            let index = batch.result.unwrap().index;
+            for node in nodes {
+                let hosted = self.cluster.node(*node).hosted(batch.partition).unwrap();
+                until("the node has applied it", || hosted.view.reader().applied() >= index).await;
+            }
         }
     }
 
@@ -303,4 +312,64 @@ async fn the_thread_for_reads_says_itself_that_a_replica_does_not_serve() {
         let failed = sections.iter().enumerate().filter_map(|(at, section)| Some((at, section.as_ref().err()?.code)));
         assert_eq!((sections.len(), failed.collect()), (PARTITIONS, vec![(3, ErrorCode::Halted)]));
     });
+}
+
+#[tokio::test]
+async fn default_reads_leave_an_isolated_replica_while_another_is_reachable() {
+    let shop = Shop::open().await;
+    shop.write(0..50, 1_000).await;
+    let (node, asked) = (shop.cluster.node(1), rows(0..50));
+    let apart = Split::new(shop.view.plan(), &asked, &shop.client.map(), None).unwrap();
+    let flags = |level| {
+        let answers = shop.turn(&[shop.frame(&asked, level), shop.frame_of(&apart, level)]);
+        Vec::from_iter(answers.into_iter().map(|answer| answer.unwrap().head.stale))
+    };
+    assert_eq!(flags(ReadLevel::REPORT_LAG), [false; 2]);
+    let frame = [shop.frame(&asked, ReadLevel::default())];
+    until("the staleness is known", || shop.turn(&frame).remove(0).unwrap().head.age.is_some()).await;
+
+    (2..=3).for_each(|other| shop.cluster.net.cut(1, other));
+    until("node 1 notices", || node.all_hosted().iter().all(|hosted| hosted.behind.load(Ordering::Relaxed))).await;
+    assert_eq!(flags(ReadLevel::REPORT_LAG), [true; 2]);
+    assert_eq!(flags(ReadLevel::default()), [false; 2], "earlier clients see no change");
+    shop.write_to(&[2, 3], 0..50, 2_000).await;
+
+    // A position makes the client read by partition.
+    for (expected, unreachable) in [(2_007, &[][..]), (1_007, &[2, 3])] {
+        unreachable.iter().for_each(|other| shop.cluster.net.cut(9, *other));
+        for at_least in [None, Some(Position::new())] {
+            let options = ReadOptions { deadline: Duration::from_secs(30), at_least, ..ReadOptions::default() };
+            let answer = shop.view.get(&asked, &options).await.unwrap();
+            assert_eq!((answer.column("units").unwrap().i64(7), answer.is_stale()), (Some(expected), false));
+            assert!(unreachable.is_empty() || answer.age_max() > Some(Duration::from_secs(3)));
+        }
+    }
+}
+
+#[tokio::test]
+async fn every_read_path_counts_keys_for_the_replica_that_holds_them() {
+    let shop = Shop::open().await;
+    shop.write(0..50, 0).await;
+    // All in one partition, and a multiple of the sampling stride.
+    let mut asked = Rows::new(&["item", "store"]);
+    (0..512).for_each(|store| asked.push(&[7_i64.into(), store.to_string().as_str().into()]).unwrap());
+    let apart = Split::new(shop.view.plan(), &asked, &shop.client.map(), None).unwrap();
+    let node = shop.cluster.node(1);
+    // Nothing yields between a read and this check, so the health monitor cannot reset the counters.
+    let check = || {
+        for hosted in node.all_hosted() {
+            let expected = if hosted.replica.partition() == apart.sections[0].partition { 512 } else { 0 };
+            assert_eq!(hosted.keys_read.swap(0, Ordering::Relaxed), expected);
+        }
+    };
+    for frame in [shop.frame(&asked, ReadLevel::default()), shop.frame_of(&apart, ReadLevel::default())] {
+        shop.turn(&[frame]).remove(0).unwrap();
+        check();
+    }
+    let bounded = ReadLevel::Local { max_staleness: Some(Duration::ZERO), on_stale: OnStale::Refuse };
+    for level in [ReadLevel::default(), bounded, ReadLevel::Linearizable { by: ConfirmBy::ReadIndex }] {
+        let body = decode_frame(&shop.frame_of(&apart, level)).unwrap().1;
+        node.read(&ReadBody::decode(&body).unwrap().request, Duration::from_secs(30)).await;
+        check();
+    }
 }

@@ -1,0 +1,160 @@
+//! Looks for a fresher replica after one has reported that it lags.
+//!
+//! The nearest replica is asked first even when it is known to lag. That costs a round trip within the zone, but every read
+//! holds a fallback before it depends on another zone, and the first read after recovery is local again.
+
+use std::cmp::Ordering;
+use std::ops::Range;
+use std::time::Duration;
+
+use stoa_env::BootTime;
+use stoa_protocol::NodeId;
+use stoa_protocol::read::Reach;
+use stoa_protocol::row_block::SectionRows;
+
+use super::{MultiGet, Reason, SECTION_ATTEMPTS_MAX, Section, State, World};
+
+/// The longest search, however long the deadline: enough for a handshake with each of the other replicas. Large reads get
+/// more, in proportion to the time that the stale answer took.
+const SEARCH_MAX: Duration = Duration::from_millis(250);
+
+/// A search ends at least this long before the deadline, because timers fire late.
+const DEADLINE_MARGIN: Duration = Duration::from_millis(2);
+
+pub(super) struct Search {
+    until: BootTime,
+    fallback: Fallback,
+}
+
+enum Fallback {
+    /// The freshest answer so far, and who gave it.
+    Rows(NodeId, SectionRows),
+    /// That of the mixed section that this one was split from.
+    Parent(usize),
+}
+
+impl Section {
+    /// When its pause or its search ends.
+    pub(super) fn wake_at(&self) -> Option<BootTime> {
+        match (&self.search, &self.state) {
+            (Some(search), State::Open) => Some(self.resume.map_or(search.until, |resume| resume.min(search.until))),
+            _ => self.resume,
+        }
+    }
+}
+
+impl MultiGet {
+    /// Declares that requests are sent at [`ReadLevel::REPORT_LAG`](stoa_protocol::read::ReadLevel::REPORT_LAG).
+    pub(crate) fn expect_lag_reports(&mut self) {
+        self.reports_lag = true;
+    }
+
+    /// Takes an answer from a lagging replica, or one that competes with such an answer.
+    #[cold]
+    pub(super) fn compare_answer(
+        &mut self,
+        at: usize,
+        request: usize,
+        mut rows: SectionRows,
+        now: BootTime,
+        world: &mut World<'_>,
+    ) {
+        let (node, took) = (self.requests[request].node, now.since(self.requests[request].sent));
+        // To the application the flag means that its bound was exceeded, and it has set none.
+        let mut lags = std::mem::take(&mut rows.head.stale);
+        let left = self.deadline.since(now);
+        let limit = left.saturating_sub(DEADLINE_MARGIN.max(left / 4)).min(SEARCH_MAX + took * 4);
+        let section = &mut self.sections[at];
+        let until = section.search.as_ref().map_or(now.plus(limit), |search| search.until);
+        let mut best = (node, rows);
+        if let Some(Fallback::Rows(mut loser, kept)) = section.search.take().map(|search| search.fallback) {
+            let order = compare_positions(&best.1, &kept);
+            lags |= order == Some(Ordering::Less);
+            if lags && order != Some(Ordering::Greater) {
+                (best, loser) = ((loser, kept), node);
+            }
+            // Otherwise every read of a partition without a quorum would go to all of its replicas.
+            if world.routes.of(section.partition).first().is_some_and(|nearest| nearest.node != loser) {
+                world.peers.on_unready(loser, section.partition, now);
+            }
+        }
+        if !lags {
+            return self.answered(at, best.1, now, world);
+        }
+        section.search = Some(Box::new(Search { until, fallback: Fallback::Rows(best.0, best.1) }));
+        section.failed.push(node);
+        section.resume = None;
+        match &section.state {
+            State::Open => self.ask_fresher(at, Reason::Retry, now, world),
+            State::Replaced(parts) => {
+                let parts = parts.clone();
+                match self.sections[parts.clone()].iter().any(|part| matches!(part.state, State::GivenUp)) {
+                    true => self.use_fallback(at, now, world),
+                    false => self.share_search(at, parts),
+                }
+            }
+            State::GivenUp | State::Answered(_) => self.use_fallback(at, now, world),
+        }
+    }
+
+    /// Lets the parts of a mixed section continue its search, if it has one.
+    pub(super) fn share_search(&mut self, parent: usize, parts: Range<usize>) {
+        let Some(until) = self.sections[parent].search.as_ref().map(|search| search.until) else { return };
+        for part in self.sections[parts].iter_mut().filter(|part| part.search.is_none()) {
+            part.search = Some(Box::new(Search { until, fallback: Fallback::Parent(parent) }));
+            // The lagging replica may answer again for a single part, so that the others stay fresh.
+            part.failed.clear();
+        }
+    }
+
+    /// Asks the next replica that may be fresher. Falls back when there is none, or no time.
+    pub(super) fn ask_fresher(&mut self, at: usize, reason: Reason, now: BootTime, world: &mut World<'_>) {
+        let section = &self.sections[at];
+        if section.search.as_ref().is_some_and(|search| search.until <= now) || section.attempts == SECTION_ATTEMPTS_MAX
+        {
+            return self.fall_back(at, now, world);
+        }
+        let pending = || section.asked.iter().map(|&request| &self.requests[request as usize]);
+        if pending().any(|request| !request.lost) {
+            return;
+        }
+        let candidates = world.routes.of(section.partition).iter().map(|route| route.node).filter(|node| {
+            !section.failed.contains(node)
+                && pending().all(|request| request.node != *node)
+                && world.peers.is_responding(*node)
+                && !world.peers.is_unready(*node, section.partition, now)
+        });
+        match candidates.min_by_key(|node| (world.peers.is_ejected(*node), section.first != Some(*node))) {
+            Some(node) => self.assign(at, node, reason),
+            None if section.asked.is_empty() => self.fall_back(at, now, world),
+            // Ejected since it was asked, perhaps only for a slow handshake. Later reads skip it.
+            None => {}
+        }
+    }
+
+    /// Ends the search of a section that is still open.
+    pub(super) fn fall_back(&mut self, at: usize, now: BootTime, world: &mut World<'_>) {
+        if matches!(self.sections[at].state, State::Open) {
+            self.use_fallback(at, now, world);
+        }
+    }
+
+    fn use_fallback(&mut self, at: usize, now: BootTime, world: &mut World<'_>) {
+        match self.sections[at].search.take().map(|search| search.fallback) {
+            Some(Fallback::Rows(_, rows)) => self.answered(at, rows, now, world),
+            Some(Fallback::Parent(parent)) => self.use_fallback(parent, now, world),
+            None => {}
+        }
+    }
+}
+
+/// Compares two answers to a section by applied log entries; ages are only upper bounds. `None` if they come from different
+/// logs, as after a split.
+fn compare_positions(one: &SectionRows, other: &SectionRows) -> Option<Ordering> {
+    let same_logs = one.head.incarnation == other.head.incarnation
+        && one.reaches().map(Reach::partition).eq(other.reaches().map(Reach::partition));
+    let applied = |rows: &SectionRows| {
+        (rows.reaches().map(|reach| u128::from(reach.applied().0)).sum::<u128>(), rows.head.applied)
+    };
+    same_logs.then(|| applied(one).cmp(&applied(other)))
+}
