@@ -26,6 +26,7 @@ mod process;
 mod profile;
 mod python;
 mod ranking;
+mod rebuild;
 mod redis;
 mod report;
 mod rows;
@@ -73,6 +74,8 @@ enum What {
     Cluster(cluster::ClusterBench),
     /// Measure concurrent reads and writes, with and without a change stream from the same node.
     Changes(changes::ChangesBench),
+    /// Measure read latency while a node with an empty disk is rebuilt, and the rebuild rate against the load rate.
+    Rebuild(rebuild::RebuildBench),
     /// Compare HTTP reads with the native client, Feast and an echo server; measure native reads under abusive HTTP
     /// traffic.
     Http(http::HttpBench),
@@ -123,6 +126,7 @@ fn main() -> ExitCode {
         What::Start(bench) => bench.run(),
         What::Cluster(bench) => bench.run(),
         What::Changes(bench) => bench.run(),
+        What::Rebuild(bench) => bench.run(),
         What::Http(bench) => bench.run(),
         What::HttpEcho(server) => server.run(),
         What::Python(bench) => bench.run(),

@@ -61,6 +61,7 @@ impl<D: Disk> Replica<D> {
         if self.ended().is_some() {
             return;
         }
+        self.pacing.set_retained(bounds.lagging_max);
         self.incoming.tidy(self.context.clock.boot()).await;
         let (covered, applied, purged) = {
             let metrics = self.metrics();

@@ -18,7 +18,8 @@ use crate::messages::{Appended, Candidacy};
 use crate::snapshots::ChunkInfo;
 use crate::types::{Command, StoaTypes, Vote};
 
-/// Rises with every change of the calls, of openraft's types in them, or of the envelope.
+/// Rises with every change of the calls, of openraft's types in them, or of the envelope. Calls added at the end are
+/// gated by the cluster version instead.
 pub const ENVELOPE_VERSION: u16 = 2;
 
 /// Who means whom.
@@ -70,6 +71,19 @@ pub enum RaftCall {
         /// The sender's vote.
         vote: Vote,
     },
+    /// Part of a snapshot chunk, in order. Requires cluster version 9.
+    SnapshotSlice {
+        /// The transfer.
+        transfer: u64,
+        /// The chunk's number, from 0.
+        number: u32,
+        /// The position in the chunk.
+        offset: u32,
+        /// The bytes from that position.
+        slice: Command,
+    },
+    /// Asks for this many bytes of the receiver's transfer rate limit. Requires cluster version 9.
+    Reserve(u32),
 }
 
 /// The answer to a call.
@@ -81,7 +95,7 @@ pub enum RaftAnswer {
     Vote(VoteResponse<StoaTypes>),
     /// To [`RaftCall::Transfer`].
     Transfer(TransferLeaderResponse<StoaTypes>),
-    /// To [`RaftCall::SnapshotBegin`] and [`RaftCall::SnapshotChunk`].
+    /// To [`RaftCall::SnapshotBegin`], [`RaftCall::SnapshotChunk`] and [`RaftCall::SnapshotSlice`].
     SnapshotGoOn {
         /// The chunk that is wanted next.
         next: u32,
@@ -92,6 +106,8 @@ pub enum RaftAnswer {
     Refused(String),
     /// To [`RaftCall::Append`]: the node's log has no room at the moment, and why. Nothing was taken; ask again soon.
     NoRoom(String),
+    /// To [`RaftCall::Reserve`]: whether the bytes may be sent. If not, ask again.
+    Reserved(bool),
 }
 
 impl RaftAnswer {

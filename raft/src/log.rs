@@ -171,6 +171,12 @@ impl GroupLog {
         self.lock().bytes_after(index)
     }
 
+    /// Bytes of all entries since this log was opened, including purged ones.
+    pub(crate) fn end_offset(&self) -> u64 {
+        let state = self.lock();
+        state.entries.last_key_value().map_or(state.purged_bytes, |(_, slot)| slot.end())
+    }
+
     /// The last entry that need not stay, if of those up to `covered` so many stay as are no more than `entries` and no more
     /// than `bytes`, but one in any case where both allow for any; `None` if all of them may.
     pub fn kept_behind(&self, covered: u64, entries: u64, bytes: u64) -> Option<u64> {

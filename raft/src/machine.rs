@@ -96,6 +96,11 @@ pub trait Machine: Any + Send + Sync {
     /// nobody changes, and need not have looked at all of them yet.
     fn restore(&mut self, chunks: Vec<SnapshotChunk>) -> io::Result<()>;
 
+    /// Verifies one restored chunk that would otherwise be verified by its first reader. Returns false if there was none.
+    fn verify_next_chunk(&mut self) -> bool {
+        false
+    }
+
     /// Takes in some of what the last restoring has left where it lies, about `rows` rows of it, and says whether more is left. An
     /// error is this replica's own, and halts it.
     fn thaw(&mut self, rows: usize) -> io::Result<bool> {

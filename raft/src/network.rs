@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use openraft::EntryPayload;
 use openraft::base::{BoxFuture, BoxStream};
@@ -38,10 +39,12 @@ use crate::couriers::{Couriers, Lane};
 use crate::envelope::{Envelope, RaftAnswer, RaftCall, open_envelope, open_message};
 use crate::log::REPLICATION_BYTES_MAX;
 use crate::messages::Appended;
+use crate::pacing::{Pacing, Schedule};
 use crate::pauses::Pauses;
 use crate::peers::Peers;
 use crate::replica::ReplicaEnvironment;
 use crate::snapshots::SnapshotHandle;
+use crate::throttle::RESERVE_WAIT;
 use crate::types::{Command, Entry, LogId, Member, StoaTypes, Vote, encode_snapshot_meta};
 use crate::vouched::Vouched;
 
@@ -65,6 +68,9 @@ const CHUNK_PAUSE_MAX: Duration = Duration::from_millis(500);
 /// What a call of a transfer may take beside its bytes: a write and a sync at the receiver, on a busy device. One that
 /// went to a node that has died since holds the transfer up for as long.
 const TRANSFER_CALL_LIMIT: Duration = Duration::from_secs(1);
+
+/// Snapshot slices covered by one reservation at the receiver, which costs a round trip.
+const SLICES_RESERVED: usize = 8;
 
 /// The pause before entries are sent again to a node whose log has no room.
 const NO_ROOM_PAUSE: Duration = Duration::from_millis(20);
@@ -103,12 +109,18 @@ pub struct GroupNetwork<T, D> {
     acknowledged: Arc<Acknowledged>,
     appended: Gauge,
     pub(crate) pauses: Pauses,
+    pacing: Arc<Pacing>,
     disk: PhantomData<D>,
 }
 
 impl<T: Transport, D: Disk> GroupNetwork<T, D> {
     /// The ways from the replica `from`.
-    pub fn new(env: &ReplicaEnvironment<D, T>, partition: PartitionId, from: ReplicaId) -> Self {
+    pub(crate) fn new(
+        env: &ReplicaEnvironment<D, T>,
+        partition: PartitionId,
+        from: ReplicaId,
+        pacing: Arc<Pacing>,
+    ) -> Self {
         let (peers, couriers, vouched) = (env.peers.clone(), env.couriers.clone(), env.vouched.clone());
         let (transfers, acknowledged) = Default::default();
         let appended = env.context.bounds.gauge("bytes of entries of an append", REPLICATION_BYTES_MAX as u64);
@@ -122,6 +134,7 @@ impl<T: Transport, D: Disk> GroupNetwork<T, D> {
             acknowledged,
             appended,
             pauses: Pauses::new(),
+            pacing,
             disk: PhantomData,
         }
     }
@@ -180,6 +193,9 @@ pub struct ReplicaLink<T, D> {
     /// Appends in a row that got no answer.
     unanswered: u32,
     pauses: Pauses,
+    pacing: Arc<Pacing>,
+    /// The progress of a learner since its last failed append.
+    catch_up: Option<Schedule>,
     acknowledged: Arc<Acknowledged>,
     /// Counts the bytes of entries of each append.
     appended: Gauge,
@@ -229,6 +245,8 @@ impl<T: Transport, D: Disk> RaftNetworkFactory<StoaTypes> for GroupNetwork<T, D>
             is_refused: false,
             unanswered: 0,
             pauses: self.pauses.clone(),
+            pacing: self.pacing.clone(),
+            catch_up: None,
             vouched: self.vouched.clone(),
             envelope: Envelope { partition: self.partition, to: ReplicaId(target), from: self.from },
             node: member.node(),
@@ -300,16 +318,68 @@ impl<T: Transport, D: Disk> ReplicaLink<T, D> {
             RaftAnswer::SnapshotInstalled(answer) => return Ok(answer),
             other => return Err(lost(format!("unexpected response: {other:?}"))),
         };
+        let mut schedule = self.pacing.schedule(handle.bytes());
         while next < handle.chunks.len() {
-            let chunk = Command::new(handle.read_chunk(next).await.map_err(lost)?);
-            let call = RaftCall::SnapshotChunk { transfer, number: next as u32, chunk };
-            self.call_again(&call).await?;
+            let chunk = handle.read_chunk(next).await.map_err(lost)?;
+            self.send_chunk(transfer, next as u32, chunk, &mut schedule).await?;
             next += 1;
         }
         match self.call(Channel::Snapshot, RaftCall::SnapshotEnd { transfer, vote }, SNAPSHOT_INSTALL_LIMIT).await? {
             RaftAnswer::SnapshotInstalled(answer) => Ok(answer),
             other => Err(lost(format!("unexpected response: {other:?}"))),
         }
+    }
+
+    /// Sends a chunk, in slices if it is subject to the rate limit.
+    async fn send_chunk(
+        &mut self,
+        transfer: u64,
+        number: u32,
+        chunk: Bytes,
+        schedule: &mut Schedule,
+    ) -> Result<(), NetworkError<StoaTypes>> {
+        let (mut offset, mut reserved) = (0, 0);
+        loop {
+            let left = chunk.len() - offset;
+            let is_sliced = self.pacing.throttle.has_flow_control() && self.pacing.applies_to(self.envelope.to);
+            let bytes = if is_sliced { left.min(self.message_bytes(*schedule)) } else { left };
+            let reserve = if offset < reserved { 0 } else { left.min(bytes * SLICES_RESERVED) };
+            reserved = reserved.max(offset + reserve);
+            self.pace(schedule, bytes, reserve).await;
+            let slice = Command::new(chunk.slice(offset..offset + bytes));
+            let call = match bytes == chunk.len() {
+                true => RaftCall::SnapshotChunk { transfer, number, chunk: slice },
+                false => RaftCall::SnapshotSlice { transfer, number, offset: offset as u32, slice },
+            };
+            self.call_again(&call).await?;
+            offset += bytes;
+            if offset == chunk.len() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// The size of the next message to a learner. It grows when round trips keep a transfer behind its schedule.
+    fn message_bytes(&self, schedule: Schedule) -> usize {
+        self.pacing.throttle.slice_bytes().max(self.pacing.overdue(schedule))
+    }
+
+    /// Waits until the receiver has granted `reserve` more bytes and this node may send `bytes`. The wait comes before
+    /// the call, so it does not count toward the call's timeout.
+    async fn pace(&mut self, schedule: &mut Schedule, bytes: usize, reserve: usize) {
+        let (pacing, to) = (self.pacing.clone(), self.envelope.to);
+        let quota = async {
+            if reserve > 0 && pacing.throttle.has_flow_control() {
+                let call = RaftCall::Reserve(reserve as u32);
+                // Errors are left to the call that follows, which has the retry logic.
+                while let Ok(RaftAnswer::Reserved(false)) =
+                    self.call(Channel::Snapshot, call.clone(), RESERVE_WAIT * 2).await
+                {}
+            }
+            pacing.throttle.send(&*pacing.clock, bytes).await;
+        };
+        pacing.wait(to, *schedule, quota).await;
+        schedule.sent += bytes as u64;
     }
 
     /// A call of a transfer, sent again if it or its answer is lost: the receiver takes none twice.
@@ -373,12 +443,20 @@ impl<T: Transport, D: Disk> ReplicaLink<T, D> {
         mut rpc: AppendEntriesRequest<StoaTypes>,
         heartbeat: Duration,
     ) -> Result<AppendResult<StoaTypes>, NetworkError<StoaTypes>> {
-        let (fitting, bytes) = self.window.fitting(&rpc.entries);
+        let is_paced = self.pacing.applies_to(self.envelope.to);
+        let mut schedule = is_paced.then(|| self.catch_up.take().unwrap_or_else(|| self.pacing.schedule(0)));
+        let window = schedule.map_or(self.window, |schedule| Window(self.window.0.min(self.message_bytes(schedule))));
+        let (fitting, bytes) = window.fitting(&rpc.entries);
         rpc.entries.truncate(fitting);
+        if let Some(schedule) = &mut schedule {
+            // Boxed to keep the futures of voters' links small.
+            Box::pin(self.pace(schedule, bytes, bytes)).await;
+        }
         self.appended.note_len(bytes);
         let last = rpc.entries.last().map(|entry| entry.log_id);
         let (term, before) = (rpc.vote.leader_id.term, rpc.prev_log_id);
         let sent = self.knock_and_send(rpc, heartbeat).await;
+        self.catch_up = schedule.filter(|_| sent.as_ref().is_ok_and(RaftAnswer::is_followed));
         self.unanswered = if sent.is_ok() { 0 } else { self.unanswered.saturating_add(1) };
         match sent {
             Ok(RaftAnswer::Append(answer)) => {
@@ -414,7 +492,7 @@ impl<T: Transport, D: Disk> ReplicaLink<T, D> {
 /// How long a call of a transfer may take: its bytes at the slowest rate, and [`TRANSFER_CALL_LIMIT`].
 fn transfer_limit(call: &RaftCall) -> Duration {
     let bytes = match call {
-        RaftCall::SnapshotChunk { chunk, .. } => chunk.bytes.len(),
+        RaftCall::SnapshotChunk { chunk, .. } | RaftCall::SnapshotSlice { slice: chunk, .. } => chunk.bytes.len(),
         RaftCall::SnapshotBegin { meta, chunks, .. } => meta.len() + std::mem::size_of_val(&chunks[..]),
         _ => 0,
     };

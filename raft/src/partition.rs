@@ -228,6 +228,10 @@ impl Machine for PartitionMachine {
         self.partition.tidy(TIDY_ROWS)
     }
 
+    fn verify_next_chunk(&mut self) -> bool {
+        self.partition.verify_next_chunk()
+    }
+
     fn thaw(&mut self, rows: usize) -> io::Result<bool> {
         match self.partition.thaw(rows) {
             Ok(false) => {

@@ -36,6 +36,7 @@ use crate::machine::Machine;
 use crate::messages::Appended;
 use crate::network::GroupNetwork;
 use crate::options::RaftTiming;
+use crate::pacing::Pacing;
 use crate::pauses::Pauses;
 use crate::peers::Peers;
 use crate::rest::Rest;
@@ -97,6 +98,7 @@ pub struct Replica<D: Disk> {
     /// Proposals pass it; it is closed while leadership is handed over, and while one waits to wake the group.
     pub(crate) door: tokio::sync::RwLock<()>,
     pub(crate) pauses: Pauses,
+    pub(crate) pacing: Arc<Pacing>,
     silent_until: BootTime,
     caught_up: AtomicBool,
     /// The last term in which this replica began to hand its leadership over; 0 for none.
@@ -140,7 +142,8 @@ impl<D: Disk> Replica<D> {
         let verdicts = machine.verdicts();
         let machine = StateMachine::open(machine, snapshots.clone(), newest, env.applying.clone()).await?;
         let (restored, builds) = (machine.restored(), machine.builds());
-        let network = GroupNetwork::new(env, partition, id);
+        let pacing = Arc::new(Pacing::new(env, log.clone()));
+        let network = GroupNetwork::new(env, partition, id, pacing.clone());
         let pauses = network.pauses.clone();
         let config = env.timing.openraft_config(partition).validate().map_err(std::io::Error::other)?;
         let now = env.context.clock.boot();
@@ -154,6 +157,7 @@ impl<D: Disk> Replica<D> {
             ))
             .await
             .map_err(|error| std::io::Error::other(format!("cannot start partition {partition}: {error}")))?;
+        pacing.attach(raft.metrics());
         let replica = Arc::new(Self {
             partition,
             id,
@@ -168,6 +172,7 @@ impl<D: Disk> Replica<D> {
             incoming: Incoming::new(snapshots, &env.context.bounds),
             door: tokio::sync::RwLock::default(),
             pauses,
+            pacing,
             silent_until: now.plus(silence),
             caught_up: AtomicBool::new(false),
             handed_over: AtomicU64::new(0),
@@ -179,7 +184,9 @@ impl<D: Disk> Replica<D> {
         });
         replica.tasks.spawn("campaign after silence", campaign_after_silence(Arc::downgrade(&replica)));
         replica.tasks.spawn("watch for a halt", watch_for_halt(Arc::downgrade(&replica)));
-        replica.tasks.spawn("thaw the machine", thaw(Arc::downgrade(&replica), restored, env.thawing.clone()));
+        replica
+            .tasks
+            .spawn("thaw the machine", thaw(Arc::downgrade(&replica), restored, env.thawing.clone(), untouched));
         Ok(replica)
     }
 
@@ -550,11 +557,18 @@ impl<D: Disk> Replica<D> {
             RaftCall::SnapshotBegin { transfer, vote, meta, chunks } => {
                 let meta = decode_snapshot_meta(&meta).map_err(|e| e.to_string())?;
                 let asked = Announcement { transfer, vote, meta, chunks };
-                // These three are boxed: every heartbeat would have room for them.
+                // These are boxed: every heartbeat would have room for them.
                 Box::pin(self.incoming.begin(&self.raft, self.context.clock.boot(), asked)).await?
             }
             RaftCall::SnapshotChunk { transfer, number, chunk } => {
-                Box::pin(self.incoming.chunk(self.context.clock.boot(), transfer, number, chunk.bytes)).await?
+                Box::pin(self.incoming.chunk(self.context.clock.boot(), transfer, number, 0, chunk.bytes)).await?
+            }
+            RaftCall::SnapshotSlice { transfer, number, offset, slice } => {
+                Box::pin(self.incoming.chunk(self.context.clock.boot(), transfer, number, offset, slice.bytes)).await?
+            }
+            RaftCall::Reserve(bytes) => {
+                self.incoming.touch(self.context.clock.boot());
+                RaftAnswer::Reserved(Box::pin(self.pacing.throttle.reserve(&*self.context.clock, bytes as usize)).await)
             }
             RaftCall::SnapshotEnd { transfer, vote } => {
                 Box::pin(self.incoming.install(&self.raft, &self.context, transfer, vote)).await?

@@ -35,6 +35,7 @@ use stoa_protocol::limits::FRAME_BYTES_MAX;
 use stoa_store::ChunkSource;
 use tokio::sync::Mutex;
 
+use crate::checksum::checksum;
 use crate::machine::{SnapshotChunk, SnapshotEnds};
 use crate::types::{LogId, SnapshotMeta, decode_snapshot_meta, encode_snapshot_meta};
 
@@ -410,7 +411,7 @@ impl<D: Disk> SnapshotHandle<D> {
         let path = chunk_path(&self.dir, number);
         let bytes =
             self.disk.read(&path, CHUNK_BYTES_MAX).await.inspect_err(|_| self.rotten.store(true, Ordering::Relaxed))?;
-        if bytes.len() != info.bytes as usize || crc32fast::hash(&bytes) != info.crc {
+        if bytes.len() != info.bytes as usize || checksum(&bytes).await != info.crc {
             self.rotten.store(true, Ordering::Relaxed);
             let message = format!("the snapshot chunk {} is damaged", path.display());
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
@@ -548,7 +549,7 @@ impl<D: Disk> SnapshotWriter<D> {
         if bytes.len() > CHUNK_BYTES_MAX || self.chunks.len() >= CHUNKS_MAX {
             return Err(io::Error::other(format!("a chunk of {} bytes is over the limit", bytes.len())));
         }
-        let info = ChunkInfo { bytes: bytes.len() as u32, crc: crc32fast::hash(&bytes), continued };
+        let info = ChunkInfo { bytes: bytes.len() as u32, crc: checksum(&bytes).await, continued };
         let mut file = self.store.disk.create(&chunk_path(&self.dir, self.chunks.len())).await?;
         file.append(bytes).await?;
         file.sync().await?;

@@ -211,6 +211,10 @@ impl<D: Disk> RaftStateMachine<StoaTypes> for StateMachine<D> {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotHandle<D>) -> Result<(), io::Error> {
         let snapshot = self.snapshots.adopt(snapshot).await?;
         restore(self.machine.as_mut(), &snapshot).await?;
+        // Otherwise the first reads of a new replica would each verify many chunks. An existing replica must not wait.
+        while self.applied.is_none() && self.machine.verify_next_chunk() {
+            stoa_env::sleep(PIECE_PAUSE).await;
+        }
         self.builds.note_written(snapshot.bytes());
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();

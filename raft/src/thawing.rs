@@ -14,9 +14,17 @@ const THAWED_ROWS: usize = 500;
 const COPIED_BYTES: u64 = 512 << 10;
 /// What lies between two pieces: so that they take half of a core at the most.
 const PAUSE: Duration = Duration::from_millis(1);
+/// A new replica is on a node that is serving reads, so it splits each piece into this many steps and yields between them.
+const NEW_REPLICA_STEPS: usize = 4;
 
 /// Does both, the second whenever the machine has been restored.
-pub(crate) async fn thaw<D: Disk>(replica: Weak<Replica<D>>, restored: Arc<Notify>, turns: Arc<Semaphore>) {
+pub(crate) async fn thaw<D: Disk>(
+    replica: Weak<Replica<D>>,
+    restored: Arc<Notify>,
+    turns: Arc<Semaphore>,
+    is_new: bool,
+) {
+    let steps = if is_new { NEW_REPLICA_STEPS } else { 1 };
     // In a turn of its own: the segments go when all replicas have had that, and so before the rows need the memory.
     if let Ok(_turn) = turns.acquire().await {
         while replica.upgrade().is_some_and(|replica| replica.log.copy_recovered(COPIED_BYTES)) {
@@ -26,9 +34,9 @@ pub(crate) async fn thaw<D: Disk>(replica: Weak<Replica<D>>, restored: Arc<Notif
     loop {
         restored.notified().await;
         let Ok(_turn) = turns.acquire().await else { return };
-        loop {
+        for step in (1..=steps).cycle() {
             let Some(strong) = replica.upgrade().filter(|strong| strong.trouble().is_none()) else { return };
-            match strong.between_commands(|machine| machine.thaw(THAWED_ROWS)).await {
+            match strong.between_commands(move |machine| machine.thaw(THAWED_ROWS / steps)).await {
                 Ok(Ok(true)) => {}
                 Ok(Ok(false)) => break,
                 Ok(Err(error)) => {
@@ -40,7 +48,7 @@ pub(crate) async fn thaw<D: Disk>(replica: Weak<Replica<D>>, restored: Arc<Notif
                 Err(fatal) => return drop(strong.halted(fatal.to_string())),
             }
             drop(strong);
-            stoa_env::sleep(PAUSE).await;
+            if step == steps { stoa_env::sleep(PAUSE).await } else { tokio::task::yield_now().await }
         }
     }
 }

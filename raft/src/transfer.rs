@@ -18,6 +18,7 @@ use openraft::raft::{AppendEntriesRequest, AppendError, SnapshotResponse};
 use stoa_env::{BootTime, Bounds, Disk, Gauge, Hold};
 use tokio::sync::{Mutex, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 
+use crate::checksum::checksum;
 use crate::envelope::RaftAnswer;
 use crate::runtime::NodeContext;
 use crate::snapshots::{ChunkInfo, SnapshotStore, SnapshotWriter, reach};
@@ -66,6 +67,8 @@ struct Transfer<D> {
     number: u64,
     writer: SnapshotWriter<D>,
     chunks: Vec<ChunkInfo>,
+    /// The slices received of the next chunk.
+    partial: Vec<u8>,
     touched: BootTime,
 }
 
@@ -109,16 +112,18 @@ impl<D: Disk> Incoming<D> {
         }
         drop_transfer(&mut slot).await?;
         let writer = self.snapshots.create(asked.meta).await.map_err(|e| e.to_string())?;
-        *slot = Some(Transfer { number: asked.transfer, writer, chunks: asked.chunks, touched: now });
+        *slot =
+            Some(Transfer { number: asked.transfer, writer, chunks: asked.chunks, partial: Vec::new(), touched: now });
         Ok(RaftAnswer::SnapshotGoOn { next: 0 })
     }
 
-    /// Takes the next chunk, or one again whose answer was lost.
+    /// Takes the next chunk or a slice of it. Repeating a call whose answer was lost is harmless.
     pub(crate) async fn chunk(
         &self,
         now: BootTime,
         transfer: u64,
         number: u32,
+        offset: u32,
         bytes: Bytes,
     ) -> Result<RaftAnswer, String> {
         let _call = self.calls.enter()?;
@@ -131,8 +136,22 @@ impl<D: Disk> Incoming<D> {
             return Ok(RaftAnswer::SnapshotGoOn { next: written as u32 });
         }
         let info = *incoming.chunks.get(written).ok_or("more chunks than were announced")?;
-        if number as usize != written || bytes.len() != info.bytes as usize || crc32fast::hash(&bytes) != info.crc {
-            return Err(format!("chunk {number} is damaged or out of order (expected chunk {written})"));
+        let invalid = || format!("chunk {number} is damaged or out of order (expected chunk {written})");
+        let (partial, offset, length) = (&mut incoming.partial, offset as usize, info.bytes as usize);
+        if number as usize != written || offset > partial.len() || offset + bytes.len() > length {
+            return Err(invalid());
+        }
+        if bytes.len() < length {
+            partial.reserve_exact(length - partial.len());
+            partial.extend_from_slice(bytes.get(partial.len() - offset..).unwrap_or_default());
+            if partial.len() < length {
+                return Ok(RaftAnswer::SnapshotGoOn { next: number });
+            }
+        }
+        let assembled = std::mem::take(partial);
+        let bytes = if bytes.len() < length { assembled.into() } else { bytes };
+        if checksum(&bytes).await != info.crc {
+            return Err(invalid());
         }
         if let Err(error) = incoming.writer.write_file(bytes, info.continued).await {
             // The file may be there in part, or fill the device: the transfer begins anew.
@@ -161,6 +180,13 @@ impl<D: Disk> Incoming<D> {
         match installing.await {
             Ok(Some(answer)) => answer,
             _ => Err("snapshot installation panicked".into()),
+        }
+    }
+
+    /// Keeps a transfer from expiring while its sender waits for the rate limit.
+    pub(crate) fn touch(&self, now: BootTime) {
+        if let Ok(Some(transfer)) = self.slot.try_lock().as_deref_mut() {
+            transfer.touched = now;
         }
     }
 

@@ -196,6 +196,12 @@ impl Partition {
         Ok(self.is_cold())
     }
 
+    /// Verifies one snapshot chunk ahead of its first reader. Returns false if all have been checked. Damage is
+    /// reported by whatever reads or thaws the chunk.
+    pub fn verify_next_chunk(&self) -> bool {
+        self.groups.values().filter_map(|writer| writer.group.cold.as_ref()).any(|cold| cold.verify_next())
+    }
+
     /// Whether rows still lie in the snapshot that the partition was restored from.
     pub fn is_cold(&self) -> bool {
         self.groups.values().any(|writer| writer.thaw.is_some())

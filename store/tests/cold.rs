@@ -364,3 +364,24 @@ fn the_first_row_of_a_chunk_is_found_when_the_chunk_before_has_been_taken_in() {
     }
     restored.check();
 }
+
+#[test]
+fn chunks_verified_in_advance_are_not_fetched_by_readers() {
+    let fetches = Arc::new(AtomicUsize::new(0));
+    let counted = |chunk| {
+        let fetches = fetches.clone();
+        ChunkSource::mapped(chunk, move || {
+            fetches.fetch_add(1, Ordering::Relaxed);
+            Ok(())
+        })
+    };
+    let chunks = whole(&filled()).into_iter().map(counted);
+    let (restored, reader) = Partition::restore(StoreOptions::default(), chunks).unwrap();
+    fetches.store(0, Ordering::Relaxed);
+    while restored.verify_next_chunk() {
+        assert_eq!(fetches.swap(0, Ordering::Relaxed), 1);
+    }
+    assert_eq!(rounds(&reader, &(0..200).collect::<Vec<_>>()), [Some(1); 200]);
+    assert!(restored.is_cold());
+    assert_eq!(fetches.load(Ordering::Relaxed), 0);
+}

@@ -13,7 +13,7 @@
 use std::sync::{Arc, Weak};
 
 use stoa_env::{Disk, Transport};
-use stoa_protocol::versions::WRITES_VERSION;
+use stoa_protocol::versions::{PLACEMENT_VERSION, WRITES_VERSION};
 use stoa_raft::CutBounds;
 
 use crate::replicas::upkeep::FirstCatchUp;
@@ -48,6 +48,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.hold_logs(&hosted);
         let bounds = self.log_room(&hosted).bounds(self.options.snapshot_log_bytes);
         let version = self.state().cluster_version;
+        if version >= PLACEMENT_VERSION {
+            self.env.enable_flow_control();
+        }
         let logs: Vec<Logged> = hosted.iter().map(|hosted| logged(hosted, version)).collect();
         let over = over_budget(&logs, self.replay_budget(first));
         for (hosted, over) in hosted.iter().zip(over) {

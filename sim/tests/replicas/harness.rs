@@ -119,7 +119,7 @@ pub type Member = Arc<Replica<SimDisk>>;
 
 #[derive(Default)]
 struct State {
-    replicas: BTreeMap<u64, Member>,
+    replicas: BTreeMap<(PartitionId, u64), Member>,
     cut: BTreeSet<u64>,
     bytes_a_second: Option<u64>,
     lose: BTreeMap<&'static str, (u32, u32)>,
@@ -142,10 +142,17 @@ fn name(call: &RaftCall) -> &'static str {
         RaftCall::SnapshotBegin { .. } => "begin",
         RaftCall::SnapshotChunk { .. } => "chunk",
         RaftCall::SnapshotEnd { .. } => "end",
+        RaftCall::SnapshotSlice { .. } => "slice",
+        RaftCall::Reserve(_) => "reserve",
     }
 }
 
 impl Net {
+    /// Makes a replica reachable.
+    pub fn add(&self, member: &Member) {
+        self.state.lock().unwrap().replicas.insert((member.partition(), member.id().0), member.clone());
+    }
+
     /// Takes a node off the network, or back.
     pub fn cut(&self, node: u64, cut: bool) {
         let mut state = self.state.lock().unwrap();
@@ -182,7 +189,7 @@ impl Net {
             if [to, envelope.from.0].iter().any(|node| state.cut.contains(node)) {
                 return None;
             }
-            (state.replicas.get(&to).cloned()?, state.bytes_a_second)
+            (state.replicas.get(&(envelope.partition, to)).cloned()?, state.bytes_a_second)
         };
         if let Some(speed) = speed {
             tokio::time::sleep(Duration::from_micros(request.len() as u64 * 1_000_000 / speed)).await;
@@ -296,7 +303,7 @@ impl Process {
 pub async fn start(disk: &SimDisk, net: &Net, node: u64, options: WalOptions) -> std::io::Result<(Process, Member)> {
     let (process, recovered) = Process::open(disk, net, node, options).await?;
     let member = process.start(node, recovered).await?;
-    net.state.lock().unwrap().replicas.insert(node, member.clone());
+    net.add(&member);
     Ok((process, member))
 }
 

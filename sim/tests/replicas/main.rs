@@ -4,6 +4,7 @@
 
 mod crashes;
 mod harness;
+mod rate_limit;
 mod traps;
 
 use std::path::Path;

@@ -123,6 +123,12 @@ impl Cold {
         Ok(Lookup::Missing)
     }
 
+    /// Verifies the first unchecked chunk and records the result. Returns false if there is none.
+    pub fn verify_next(&self) -> bool {
+        let unseen = self.chunks.iter().position(|chunk| chunk.state.load(Ordering::Acquire) == UNSEEN);
+        unseen.inspect(|at| drop(self.doubted(*at))).is_some()
+    }
+
     /// The chunks of a run that may have a hash: its rows may go over the end of one.
     #[inline]
     fn chunks_of(&self, run: &Range<usize>, hash: u64) -> impl Iterator<Item = usize> {
