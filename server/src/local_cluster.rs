@@ -110,7 +110,10 @@ struct Member {
 pub struct LocalCluster {
     options: LocalClusterOptions,
     dir: tempfile::TempDir,
+    id: ClusterId,
     members: Vec<Member>,
+    /// Their ports stay reserved, because other nodes may still send to them.
+    retired: Vec<Member>,
     node_args: Vec<OsString>,
 }
 
@@ -129,8 +132,11 @@ impl LocalCluster {
             dir.disable_cleanup(true);
             eprintln!("the cluster's files are in {}", dir.path().display());
         }
-        let cluster = Self { members: members(dir.path(), &options)?, dir, options, node_args: Vec::new() };
-        cluster.write_configs(ClusterId(OsEntropy.next_u128()))?;
+        let zones = options.zones.iter().cycle().take(options.zones.len() * options.nodes_per_zone);
+        let members = (1..).zip(zones).map(|(node, zone)| member(dir.path(), &options, node, zone));
+        let (id, members) = (ClusterId(OsEntropy.next_u128()), members.collect::<anyhow::Result<_>>()?);
+        let cluster = Self { id, members, retired: Vec::new(), dir, options, node_args: Vec::new() };
+        cluster.members.iter().try_for_each(|member| cluster.write_config(member, [1, 2, 3]))?;
         Ok(cluster)
     }
 
@@ -179,20 +185,36 @@ impl LocalCluster {
         Ok(())
     }
 
-    fn write_configs(&self, cluster: ClusterId) -> anyhow::Result<()> {
-        let LocalClusterOptions { name, partitions, config, .. } = &self.options;
-        let root = self.members.iter().take(ROOT_MEMBERS);
+    fn write_config(&self, member: &Member, root: [u64; ROOT_MEMBERS]) -> anyhow::Result<()> {
+        let LocalClusterOptions { name, partitions, config, zones, nodes_per_zone, .. } = &self.options;
+        let root = self.retired.iter().chain(&self.members).filter(|member| root.contains(&member.node));
         let root: String =
             root.map(|m| format!("  - {{node: {}, zone: {}, addr: \"{}\"}}\n", m.node, m.zone, m.addr)).collect();
-        for Member { node, zone, addr, config: file, .. } in &self.members {
-            let text = format!(
-                "cluster: {{name: {name}, id: \"{cluster}\"}}\nnode: {node}\nzone: {zone}\nlisten: \"{addr}\"\n\
-                 data_dir: node-{node}\ntls: {{dir: certs, create: true}}\nroot:\n{root}\
-                 bootstrap: {{partitions: {partitions}, nodes: {}}}\n{config}",
-                self.members.len()
-            );
-            std::fs::write(file, text)?;
-        }
+        let (Member { node, zone, addr, config: file, .. }, cluster) = (member, self.id);
+        let text = format!(
+            "cluster: {{name: {name}, id: \"{cluster}\"}}\nnode: {node}\nzone: {zone}\nlisten: \"{addr}\"\n\
+             data_dir: node-{node}\ntls: {{dir: certs, create: true}}\nroot:\n{root}\
+             bootstrap: {{partitions: {partitions}, nodes: {}}}\n{config}",
+            zones.len() * nodes_per_zone
+        );
+        Ok(std::fs::write(file, text)?)
+    }
+
+    /// Starts a new node and returns its ID. Its configuration lists the given nodes, which may be retired, as `root`.
+    pub fn add_node(&mut self, zone: &str, root: [u64; ROOT_MEMBERS]) -> anyhow::Result<u64> {
+        let node = (self.members.len() + self.retired.len()) as u64 + 1;
+        let member = member(self.dir(), &self.options, node, zone)?;
+        self.write_config(&member, root)?;
+        self.members.push(member);
+        self.start_node(node)?;
+        Ok(node)
+    }
+
+    /// Kills a node for good, and drops it from [`Self::nodes`] and [`Self::seeds`]. The other nodes are not told.
+    pub async fn retire(&mut self, node: u64) -> anyhow::Result<()> {
+        self.kill(&[node]).await?;
+        let member = self.members.remove(self.at(node)?);
+        self.retired.push(member);
         Ok(())
     }
 
@@ -417,22 +439,16 @@ pub fn lack_of_room(dir: &Path, nodes: usize) -> String {
     }
 }
 
-fn members(dir: &Path, options: &LocalClusterOptions) -> anyhow::Result<Vec<Member>> {
-    let count = options.zones.len() * options.nodes_per_zone;
-    let member = |at: usize| {
-        let port = Port::free()?;
-        let node = at as u64 + 1;
-        let zone = &options.zones[at % options.zones.len()];
-        Ok(Member {
-            node,
-            zone: zone.clone(),
-            addr: SocketAddr::new(options.place(zone).ip, port.number()),
-            _port: port,
-            config: dir.join(format!("node-{node}.yaml")),
-            log: dir.join(format!("node-{node}.log")),
-            process: None,
-            lifeline: None,
-        })
-    };
-    (0..count).map(member).collect()
+fn member(dir: &Path, options: &LocalClusterOptions, node: u64, zone: &str) -> anyhow::Result<Member> {
+    let port = Port::free()?;
+    Ok(Member {
+        node,
+        zone: zone.to_owned(),
+        addr: SocketAddr::new(options.place(zone).ip, port.number()),
+        _port: port,
+        config: dir.join(format!("node-{node}.yaml")),
+        log: dir.join(format!("node-{node}.log")),
+        process: None,
+        lifeline: None,
+    })
 }

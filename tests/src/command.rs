@@ -1,6 +1,7 @@
 //! The command line against a cluster.
 
 use std::process::Stdio;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use stoa::local_cluster::LocalCluster;
@@ -24,6 +25,11 @@ impl Finished {
     pub fn succeeded(self) -> anyhow::Result<Self> {
         ensure!(self.code == Some(0), "it ended with {:?}\n{}\n{}", self.code, self.out, self.err);
         Ok(self)
+    }
+
+    /// Whether its standard output or standard error contains this text.
+    pub fn says(&self, text: &str) -> bool {
+        self.out.contains(text) || self.err.contains(text)
     }
 
     /// Its standard output as JSON.
@@ -56,9 +62,14 @@ pub async fn run(cluster: &LocalCluster, args: &[&str]) -> anyhow::Result<Finish
 }
 
 /// Runs a command to its end.
-pub async fn finish(mut command: Command) -> anyhow::Result<Finished> {
-    let output = tokio::time::timeout(LIMIT, command.output()).await;
-    let output = output.with_context(|| format!("it did not end within {LIMIT:?}"))??;
+pub async fn finish(command: Command) -> anyhow::Result<Finished> {
+    finish_within(command, LIMIT).await
+}
+
+/// [`finish`] with another time limit.
+pub async fn finish_within(mut command: Command, limit: Duration) -> anyhow::Result<Finished> {
+    let output = tokio::time::timeout(limit, command.output()).await;
+    let output = output.with_context(|| format!("it did not end within {limit:?}"))??;
     Ok(Finished {
         code: output.status.code(),
         out: String::from_utf8(output.stdout)?,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use stoa::definitions::load_definitions;
 use stoa_client::{
-    BatchResult, Client, GroupWriter, OnLostAnswer, ReadOptions, Rows, ValueStatus, WriteRow, WriterOptions,
+    BatchResult, Client, GroupWriter, OnLostAnswer, ReadOptions, Rows, ValueStatus, View, WriteRow, WriterOptions,
 };
 use stoa_env::QuicTransport;
 use stoa_protocol::catalog::FeatureGroup;
@@ -91,7 +91,15 @@ pub async fn read(
     items: &[i64],
     at_least: Option<&Position>,
 ) -> anyhow::Result<BTreeMap<i64, i64>> {
-    let view = client.view(VIEW).await?;
+    read_view(&client.view(VIEW).await?, items, at_least).await
+}
+
+/// [`read`] through a view that is already open.
+pub async fn read_view(
+    view: &View<QuicTransport>,
+    items: &[i64],
+    at_least: Option<&Position>,
+) -> anyhow::Result<BTreeMap<i64, i64>> {
     let options = ReadOptions { deadline: READ_DEADLINE, at_least: at_least.cloned(), ..ReadOptions::default() };
     let mut out = BTreeMap::new();
     for items in items.chunks(READ_ROWS) {

@@ -121,6 +121,20 @@ impl Ledger {
         invented.map_or(Ok(()), |invented| bail!("{what}: {invented}"))
     }
 
+    /// Waits for new writes in every partition, and then until default reads return them many times in a row. A single
+    /// fresh result could come from a hedged request.
+    pub async fn check_fresh(&self, client: &Client<QuicTransport>) -> anyhow::Result<()> {
+        self.progress(&replicas::partitions(client), 5).await?;
+        let promised = self.open().acknowledged.clone();
+        until("fresh default reads", async || {
+            for _ in 0..20 {
+                older(&self.read_all(client).await?, &promised)?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
     /// The first whole answer must already be right: for nodes that have all just started, and know that they lag.
     pub async fn check_first(&self, client: &Client<QuicTransport>, what: &str) -> anyhow::Result<()> {
         let promised = self.open().acknowledged.clone();

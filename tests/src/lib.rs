@@ -12,8 +12,10 @@
 //! | `freezing_disk.rs` | disks that hang |
 //! | `items.rs` | rows that say of themselves what they are |
 //! | `ledger.rs` | writers, what they were promised, and the judgement |
+//! | `operator.rs` | health checks, drains and removals |
 //! | `replicas.rs` | digests, leaders, files: what a cluster holds |
 //! | `small_disk.rs` | disks that a test can fill |
+//! | `traffic.rs` | steady, verified reads and writes |
 //! | `wait.rs` | polling |
 //! | `zones.rs` | zones as network namespaces, and cuts between them |
 
@@ -23,8 +25,10 @@ pub mod direct;
 pub mod freezing_disk;
 pub mod items;
 pub mod ledger;
+pub mod operator;
 pub mod replicas;
 pub mod small_disk;
+pub mod traffic;
 pub mod wait;
 pub mod zones;
 
@@ -74,15 +78,23 @@ pub fn skip_setup(tools: &[&str], why: &str) -> anyhow::Result<()> {
     if tools.iter().all(is_installed) { unsupported(why) } else { skip(why) }
 }
 
-/// Skips an upgrade test. CI builds the first release from Git history, which a source archive does not have.
+/// Skips a test that needs the first release.
+///
+/// # Errors
+/// As [`skip_release`].
+pub fn skip_upgrade() -> anyhow::Result<()> {
+    skip_release("STOA_TEST_RELEASED", "4b9ec45")
+}
+
+/// Skips a test that needs an earlier release. CI builds it from Git history, which a source archive does not have.
 ///
 /// # Errors
 /// As [`skip`], if the history is available.
-pub fn skip_upgrade() -> anyhow::Result<()> {
+pub fn skip_release(variable: &str, commit: &str) -> anyhow::Result<()> {
     let mut git = std::process::Command::new("git");
-    git.args(["cat-file", "-e", "4b9ec45^{commit}"]).current_dir(repository("."));
+    git.args(["cat-file", "-e", &format!("{commit}^{{commit}}")]).current_dir(repository("."));
     match git.output().is_ok_and(|output| output.status.success()) {
-        true => skip("STOA_TEST_RELEASED is not set to the binary of an earlier release"),
-        false => unsupported("STOA_TEST_RELEASED is not set, and this checkout has no history to build it from"),
+        true => skip(&format!("{variable} is not set to the binary of release {commit}")),
+        false => unsupported(&format!("{variable} is not set, and this checkout has no history to build it from")),
     }
 }

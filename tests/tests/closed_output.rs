@@ -6,6 +6,7 @@ use anyhow::ensure;
 use stoa::local_cluster::ZONES;
 use stoa_tests::command::command;
 use stoa_tests::items::{VIEW, catalog, define};
+use stoa_tests::operator::healthy;
 use stoa_tests::replicas::serves;
 use stoa_tests::start;
 use stoa_tests::wait::LIMIT;
@@ -22,12 +23,15 @@ async fn a_command_whose_output_nobody_reads_ends_in_order() -> anyhow::Result<(
     for node in cluster.nodes() {
         serves(&cluster, &client, node).await?;
     }
+    healthy(&cluster).await?;
     let file = cluster.dir().join("items.csv");
     std::fs::write(&file, "item_id,event_time,units\n1,2023-11-14T22:13:20Z,1\n")?;
     let (file, catalog) = (file.display().to_string(), catalog().display().to_string());
-    let commands: [&[&str]; 7] = [
+    let commands: [&[&str]; 9] = [
         &["status"],
         &["status", "--json"],
+        &["node", "list"],
+        &["placement", "status"],
         &["get", VIEW, "item_id=1,2", "--deadline-ms", "20000"],
         &["get", VIEW, "item_id=1,2", "--deadline-ms", "20000", "--json"],
         &["apply", "-f", &catalog],

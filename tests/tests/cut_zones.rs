@@ -1,6 +1,7 @@
 //! Zones are cut from each other, in network namespaces: one zone from both others, in both directions or in one, and two
 //! zones from each other while the third reaches both. Whoever is in the minority acknowledges nothing, the majority takes
 //! writes, leaders stay where they can, and after the end of each cut all replicas are equal.
+//! Every cut is reported, and readers in an isolated zone get fresh rows from the other zones.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,15 +10,18 @@ use anyhow::{Context, bail, ensure};
 use stoa::local_cluster::{LocalCluster, LocalClusterOptions, ZONES};
 use stoa_client::Client;
 use stoa_env::QuicTransport;
+use stoa_protocol::health::Cause;
 use stoa_protocol::{FeatureGroup, PartitionId};
+use stoa_tests::command::run;
 use stoa_tests::direct::Direct;
 use stoa_tests::items::{GROUP, define, partition_of};
 use stoa_tests::ledger::Ledger;
 use stoa_tests::replicas::{leader, partitions, serves, terms};
-use stoa_tests::wait::LIMIT;
+use stoa_tests::wait::{LIMIT, until};
 use stoa_tests::zones::{ZoneNetwork, impossible};
 
 use crate::PROGRAM;
+use crate::faults::{self, ApiKey};
 
 const PARTITIONS: u64 = 4;
 /// Batches that every partition acknowledges in each stage.
@@ -58,6 +62,8 @@ async fn all(network: ZoneNetwork) -> anyhow::Result<()> {
     let options = LocalClusterOptions {
         partitions: PARTITIONS,
         places: network.places(),
+        // Each node listens inside its own namespace.
+        config: "threads: 1\nhttp: {listen: \"0.0.0.0:0\", tls: false}\n".to_owned(),
         ..LocalClusterOptions::new("cut_zones", PROGRAM)
     };
     let cluster = LocalCluster::start(options, LIMIT).await?;
@@ -91,6 +97,7 @@ impl Stage {
         how: &str,
         cut: impl Fn(&ZoneNetwork, &str, &str) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
+        let key = ApiKey::create(&self.cluster, "app").await?;
         let partition = partitions(&self.client).pop_first().context("a cluster has a partition")?;
         let node = leader(&self.client, partition).await?;
         let zone = self.cluster.zone(node)?.to_owned();
@@ -113,7 +120,15 @@ impl Stage {
         self.progress(BATCHES).await?;
         let now = leader(&self.client, partition).await?;
         ensure!(now != node, "node {node} still leads partition {partition} with the highest term");
-        self.heal().await
+        faults::reported(&self.cluster, node, Cause::Unreachable, "unreachable").await?;
+        faults::only_it_can_stop(&self.cluster, node).await?;
+        // It may be the only node that the clients in its zone can reach.
+        faults::readiness(&self.cluster, node, 200, "").await?;
+        self.ledger.check_fresh(&self.cluster.client(&zone).await?).await?;
+        let deleted = key.delete(&self.cluster).await?;
+        ensure!(deleted.says(&format!("node {node}")), "node {node} is isolated and is not named: {deleted:?}");
+        self.heal().await?;
+        key.rejected_by(&self.cluster, node).await
     }
 
     async fn heal(&self) -> anyhow::Result<()> {
@@ -121,6 +136,7 @@ impl Stage {
         for node in self.cluster.nodes() {
             serves(&self.cluster, &self.client, node).await?;
         }
+        faults::recovered(&self.cluster).await?;
         self.progress(BATCHES).await
     }
 
@@ -136,6 +152,20 @@ impl Stage {
         for (partition, term) in &after {
             let risen = term - before.get(partition).copied().unwrap_or(0);
             ensure!(risen <= CALM_TERMS, "partition {partition}: its term has risen by {risen}");
+        }
+        // Every quorum now depends on the node in the middle.
+        until("a reported cut", async || {
+            let status = run(&self.cluster, &["status"]).await?;
+            ensure!(
+                status.code == Some(1) && (status.says("cannot reach") || status.says("unreachable")),
+                "{status:?}"
+            );
+            Ok(())
+        })
+        .await?;
+        faults::cannot_stop(&self.cluster, 2, "no quorum").await?;
+        for zone in ZONES {
+            self.ledger.check_fresh(&self.cluster.client(zone).await?).await?;
         }
         self.heal().await
     }

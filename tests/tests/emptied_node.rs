@@ -1,14 +1,15 @@
 //! A node whose data directory was emptied has forgotten what it promised: it must not come back as itself, and says so.
-//! One command has it built anew.
+//! It is rebuilt automatically while the other replicas are healthy, or by one command if that is turned off.
 
 use anyhow::ensure;
-use stoa::local_cluster::ZONES;
+use stoa::local_cluster::{LocalCluster, LocalClusterOptions, ZONES};
 use stoa_protocol::NodeId;
 use stoa_tests::command::run;
-use stoa_tests::items::{define, read, rows, writer};
-use stoa_tests::replicas::{equal_digests, equal_digests_of, of_rows, serves};
+use stoa_tests::items::{define, position, read, rows, writer};
+use stoa_tests::operator::{healthy, settled};
+use stoa_tests::replicas::{equal_digests, equal_digests_of, of_rows, raised, serves};
 use stoa_tests::start;
-use stoa_tests::wait::until;
+use stoa_tests::wait::{LIMIT, until};
 
 use crate::PROGRAM;
 
@@ -17,7 +18,10 @@ const ITEMS: std::ops::Range<i64> = 0..100;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_without_its_data_serves_nothing_and_is_built_anew_by_one_command() -> anyhow::Result<()> {
-    let mut cluster = start("emptied_node", PROGRAM, PARTITIONS).await?;
+    let mut options =
+        LocalClusterOptions { partitions: PARTITIONS, ..LocalClusterOptions::new("emptied_node", PROGRAM) };
+    options.config += "rebuild_after_s: 0\n";
+    let mut cluster = LocalCluster::start(options, LIMIT).await?;
     let client = cluster.client(ZONES[0]).await?;
     define(&client).await?;
     for batch in writer(&client).await?.write_rows(&rows(ITEMS, 1)).await? {
@@ -39,7 +43,7 @@ async fn a_node_without_its_data_serves_nothing_and_is_built_anew_by_one_command
         })
         .await?;
         let status = run(&cluster, &["status"]).await?;
-        ensure!(status.code == Some(1) && status.out.contains("replicas unhealthy"), "{}", status.out);
+        ensure!(status.code == Some(1) && status.out.contains("data is missing"), "{}", status.out);
         let others = cluster.nodes().into_iter().filter(|other| *other != node).map(NodeId).collect();
         ensure!(equal_digests_of(&client, &others).await? == before, "the others have changed");
         if place == 0 {
@@ -77,5 +81,35 @@ async fn a_node_without_its_data_serves_nothing_and_is_built_anew_by_one_command
         ensure!(refused.code == Some(1) && refused.err.contains(words), "{args:?}: {}", refused.err);
     }
     ensure!(of_rows(&equal_digests(&client).await?) == of_rows(&before), "the replica was built of something else");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_emptied_node_is_rebuilt_automatically_unless_placement_is_paused() -> anyhow::Result<()> {
+    let mut cluster = start("emptied_rebuilt", PROGRAM, PARTITIONS).await?;
+    let client = cluster.client(ZONES[0]).await?;
+    raised(&client).await?;
+    define(&client).await?;
+    position(&client, &writer(&client).await?.write_rows(&rows(ITEMS, 1)).await?)?;
+    let before = of_rows(&equal_digests(&client).await?);
+    healthy(&cluster).await?;
+    run(&cluster, &["placement", "pause"]).await?.succeeded()?;
+    // In the end, no original data directory is left.
+    for node in cluster.nodes() {
+        cluster.kill(&[node]).await?;
+        std::fs::remove_dir_all(cluster.data_dir(node))?;
+        cluster.start_node(node)?;
+        if node == 1 {
+            until("a postponed rebuild", async || {
+                let status = run(&cluster, &["status"]).await?;
+                ensure!(status.code == Some(1) && status.says("rebuilt yet: placement is paused"), "{status:?}");
+                Ok(())
+            })
+            .await?;
+            run(&cluster, &["placement", "resume"]).await?.succeeded()?;
+        }
+        settled(&cluster, "a rebuilt node", |_| Ok(())).await?;
+        ensure!(of_rows(&equal_digests(&client).await?) == before, "node {node} was rebuilt with other rows");
+    }
     Ok(())
 }

@@ -1,11 +1,13 @@
 //! Disks are full. A node whose disk is full hands over what it leads, and every partition takes writes as before. When all
 //! are full, writes are refused by name and reads go on; when there is room again, writes are taken without a restart.
+//! A full node is reported as unhealthy, loses its readers, and still applies revocations.
 
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use stoa::local_cluster::{LocalCluster, LocalClusterOptions};
 use stoa_protocol::ErrorCode;
+use stoa_protocol::health::Cause;
 use stoa_tests::direct::{Direct, DirectError};
 use stoa_tests::items::{GROUP, partition_of};
 use stoa_tests::ledger::Ledger;
@@ -14,6 +16,7 @@ use stoa_tests::small_disk::{SmallDisk, impossible};
 use stoa_tests::wait::{LIMIT, until};
 
 use crate::PROGRAM;
+use crate::faults::{self, ApiKey};
 
 const PARTITIONS: u64 = 4;
 /// Room for the log's reserve of 80 MiB, and a little log.
@@ -30,7 +33,8 @@ async fn a_full_disk_costs_leadership_and_three_cost_writes_until_there_is_room(
     if let Some(why) = impossible() {
         return stoa_tests::skip_setup(&["mount"], &why);
     }
-    let options = LocalClusterOptions { partitions: PARTITIONS, ..LocalClusterOptions::new("full_disk", PROGRAM) };
+    let mut options = LocalClusterOptions { partitions: PARTITIONS, ..LocalClusterOptions::new("full_disk", PROGRAM) };
+    options.config += faults::HTTP;
     let mut cluster = LocalCluster::prepare(options)?;
     // All of them: which one will lead is not known yet.
     let disks = cluster.nodes().into_iter().map(|node| SmallDisk::mount(&cluster.data_dir(node), DISK_MIB));
@@ -38,6 +42,7 @@ async fn a_full_disk_costs_leadership_and_three_cost_writes_until_there_is_room(
     cluster.start_all(LIMIT).await?;
     let (clients, ledger, writers) = Ledger::begin(&cluster, BATCHES).await?;
     let all = partitions(&clients[0]);
+    let key = ApiKey::create(&cluster, "app").await?;
 
     let partition = *all.first().context("a cluster has a partition")?;
     let group = clients[0].group(GROUP).await?.definition().clone();
@@ -56,6 +61,12 @@ async fn a_full_disk_costs_leadership_and_three_cost_writes_until_there_is_room(
     })
     .await?;
     ledger.progress(&all, BATCHES).await?;
+    faults::reported(&cluster, full, Cause::DiskFull, "the disk is full").await?;
+    faults::only_it_can_stop(&cluster, full).await?;
+    faults::readiness(&cluster, full, 503, "the disk is full").await?;
+    ledger.check_fresh(&clients[at(&cluster, full)?]).await?;
+    key.delete(&cluster).await?;
+    key.rejected_by(&cluster, full).await?;
 
     // All are full: nothing is taken, and whoever leads says why.
     for node in cluster.nodes().into_iter().filter(|node| *node != full) {
@@ -77,6 +88,10 @@ async fn a_full_disk_costs_leadership_and_three_cost_writes_until_there_is_room(
             bail!(invented);
         }
     }
+    // A fault of all nodes must not empty the load balancer.
+    for node in cluster.nodes() {
+        faults::readiness(&cluster, node, 200, "").await?;
+    }
 
     disks.iter().try_for_each(SmallDisk::empty)?;
     ledger.progress(&all, BATCHES).await?;
@@ -84,9 +99,21 @@ async fn a_full_disk_costs_leadership_and_three_cost_writes_until_there_is_room(
     for node in cluster.nodes() {
         ensure!(cluster.runs(node)?, "node {node} ended: {}", cluster.log(node)?);
     }
+    faults::recovered(&cluster).await?;
+    key.rejected_by(&cluster, full).await?;
+    revoke_while_down(&mut cluster, full).await?;
     let judged = ledger.judge(&cluster).await;
     cluster.stop().await;
     judged
+}
+
+async fn revoke_while_down(cluster: &mut LocalCluster, node: u64) -> anyhow::Result<()> {
+    let key = ApiKey::create(cluster, "other").await?;
+    cluster.kill(&[node]).await?;
+    let deleted = key.delete(cluster).await?;
+    ensure!(deleted.says(&format!("node {node}")), "node {node} is down and is not named: {deleted:?}");
+    cluster.start_node(node)?;
+    key.rejected_by(cluster, node).await
 }
 
 fn at(cluster: &LocalCluster, node: u64) -> anyhow::Result<usize> {

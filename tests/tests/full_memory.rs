@@ -8,11 +8,14 @@ use stoa::local_cluster::{LocalCluster, LocalClusterOptions, ZONES};
 use stoa_client::{GroupWriter, WriteRow, WriterOptions};
 use stoa_env::QuicTransport;
 use stoa_protocol::Value;
+use stoa_protocol::health::Cause;
 use stoa_tests::command::run;
-use stoa_tests::items::{FIRST_EVENT_US, GROUP, define};
+use stoa_tests::items::{self, FIRST_EVENT_US, GROUP, define};
+use stoa_tests::operator::complete;
 use stoa_tests::wait::{LIMIT, until};
 
 use crate::PROGRAM;
+use crate::faults::{self, ApiKey};
 
 const PARTITIONS: u64 = 2;
 /// The node with little memory.
@@ -32,7 +35,7 @@ async fn rows_are_refused_before_the_memory_ends_and_deletes_make_room() -> anyh
     let options = LocalClusterOptions {
         partitions: PARTITIONS,
         // What was applied leaves the memory soon.
-        config: "threads: 1\nlog: {segment_mib: 4, live_mib_max: 256, replay_mib_max: 8}\n".to_owned(),
+        config: "threads: 1\nlog: {segment_mib: 4, live_mib_max: 256, replay_mib_max: 8}\n".to_owned() + faults::HTTP,
         ..LocalClusterOptions::new("full_memory", PROGRAM)
     };
     let mut cluster = LocalCluster::start(options, LIMIT).await?;
@@ -48,6 +51,7 @@ async fn rows_are_refused_before_the_memory_ends_and_deletes_make_room() -> anyh
     let client = cluster.client(ZONES[0]).await?;
     let options = WriterOptions { deadline: Duration::from_secs(3), ..WriterOptions::default() };
     let writer = client.group(GROUP).await?.writer(&["units", "note"], options)?;
+    let key = ApiKey::create(&cluster, "app").await?;
     let mut refusal = None;
     let mut written = 0;
     while refusal.is_none() {
@@ -60,6 +64,19 @@ async fn rows_are_refused_before_the_memory_ends_and_deletes_make_room() -> anyh
     let status = run(&cluster, &["status"]).await?;
     ensure!(status.out.contains("full: "), "{}", status.out);
     ensure!(cluster.runs(SMALL)?, "{}", cluster.last_words());
+    until("a reported fault", async || {
+        // The node regains some memory whenever it truncates its log.
+        if write(&writer, written - 1, true).await?.is_none() {
+            written += 1;
+        }
+        faults::check_reported(&cluster, SMALL, Cause::MemoryFull, "MiB of memory").await
+    })
+    .await?;
+    // Leaders reject new rows on its behalf, so it does not fall behind: it stays ready and counts for a quorum.
+    faults::readiness(&cluster, SMALL, 200, "").await?;
+    complete(&cluster, "can-stop", 1).await?;
+    key.delete(&cluster).await?;
+    key.rejected_by(&cluster, SMALL).await?;
 
     let read = run(&cluster, &["get", "shop/item@1", "item_id=0", "--json"]).await?;
     ensure!(read.code == Some(0) && read.out.contains("xxxx"), "{}{}", &read.out[..read.out.len().min(300)], read.err);
@@ -68,11 +85,18 @@ async fn rows_are_refused_before_the_memory_ends_and_deletes_make_room() -> anyh
             anyhow::bail!("a delete was refused: {why}");
         }
     }
+    let local = cluster.client(cluster.zone(SMALL)?).await?;
+    until("the deletes in the node's zone", async || {
+        ensure!(items::read(&local, &Vec::from_iter(0..ITEMS), None).await?.values().all(|units| *units == 0));
+        Ok(())
+    })
+    .await?;
     until("room for rows", async || match write(&writer, WRITES_MAX, true).await? {
         None => Ok(()),
         Some(why) => anyhow::bail!(why),
     })
     .await?;
+    faults::recovered(&cluster).await?;
     cluster.stop().await;
     Ok(())
 }

@@ -1,9 +1,11 @@
 //! The disk of a node that leads hangs: nothing that is written to it comes back. Every partition takes writes as before, reads go on
 //! everywhere, and when the disk is back, so is the node. Its leaders go to the others meanwhile, and come back by themselves.
+//! The node is reported as unhealthy, loses its readers, and still applies revocations.
 
 use anyhow::{Context, bail, ensure};
 use stoa::local_cluster::{LocalCluster, LocalClusterOptions};
 use stoa_client::{WriteRow, WriterOptions};
+use stoa_protocol::health::Cause;
 use stoa_tests::freezing_disk::{FreezingDisk, impossible};
 use stoa_tests::items::{GROUP, position, rows};
 use stoa_tests::ledger::Ledger;
@@ -11,6 +13,7 @@ use stoa_tests::replicas::{leader, partitions, serves};
 use stoa_tests::wait::{LIMIT, until};
 
 use crate::PROGRAM;
+use crate::faults::{self, ApiKey};
 
 const PARTITIONS: u64 = 4;
 /// Batches that every partition acknowledges in each stage.
@@ -21,7 +24,9 @@ async fn a_leader_whose_disk_hangs_holds_nobody_up() -> anyhow::Result<()> {
     if let Some(why) = impossible() {
         return stoa_tests::skip_setup(&["mount", "mkfs.ext4", "fsfreeze"], &why);
     }
-    let options = LocalClusterOptions { partitions: PARTITIONS, ..LocalClusterOptions::new("hanging_disk", PROGRAM) };
+    let mut options =
+        LocalClusterOptions { partitions: PARTITIONS, ..LocalClusterOptions::new("hanging_disk", PROGRAM) };
+    options.config += faults::HTTP;
     let mut cluster = LocalCluster::prepare(options)?;
     // All of them: which one will lead is not known yet.
     let nodes = cluster.nodes();
@@ -30,6 +35,7 @@ async fn a_leader_whose_disk_hangs_holds_nobody_up() -> anyhow::Result<()> {
     cluster.start_all(LIMIT).await?;
     let (clients, ledger, writers) = Ledger::begin(&cluster, BATCHES).await?;
     let all = partitions(&clients[0]);
+    let key = ApiKey::create(&cluster, "app").await?;
 
     let leads = leader(&clients[0], *all.first().context("a cluster has a partition")?).await?;
     let disk = &disks[nodes.iter().position(|node| *node == leads).context("it is a node of the cluster")?];
@@ -59,6 +65,12 @@ async fn a_leader_whose_disk_hangs_holds_nobody_up() -> anyhow::Result<()> {
     let once = group.writer(&[], WriterOptions { deadline: LIMIT / 4, ..WriterOptions::default() })?;
     let deletes: Vec<_> = rows(-50..0, 1).into_iter().map(|row| WriteRow { values: None, ..row }).collect();
     position(&new, &once.write_rows(&deletes).await?)?;
+    faults::reported(&cluster, leads, Cause::DiskStalled, "the disk is unresponsive").await?;
+    faults::only_it_can_stop(&cluster, leads).await?;
+    faults::readiness(&cluster, leads, 503, "the disk is unresponsive").await?;
+    ledger.check_fresh(&cluster.client(cluster.zone(leads)?).await?).await?;
+    key.delete(&cluster).await?;
+    key.rejected_by(&cluster, leads).await?;
     disk.thaw()?;
     if !cluster.runs(leads)? {
         cluster.start_node(leads)?;
@@ -73,6 +85,7 @@ async fn a_leader_whose_disk_hangs_holds_nobody_up() -> anyhow::Result<()> {
         until("leaders are even", even).await?;
     }
     writers.abort_all();
+    faults::recovered(&cluster).await?;
     let judged = ledger.judge(&cluster).await;
     cluster.stop().await;
     judged

@@ -5,6 +5,7 @@ use stoa::local_cluster::{LocalCluster, LocalClusterOptions};
 use stoa_client::{ReadOptions, Rows};
 use stoa_protocol::Value;
 use stoa_tests::command::run;
+use stoa_tests::operator::node_command;
 use stoa_tests::wait::{LIMIT, until};
 
 use crate::PROGRAM;
@@ -80,6 +81,12 @@ async fn a_project_in_a_pool_has_its_nodes_for_itself_and_outlives_the_shared_on
     for (who, why) in [("app", "Forbidden"), ("admin", "it contains lab/trial@1, and rows cannot move")] {
         let ended = run(&cluster, &["apply", "lab.yaml", "--principal", who]).await?;
         ensure!(ended.code == Some(1) && ended.err.contains(why), "{ended:?}");
+    }
+
+    // Replicas never leave their pool, although the zone has another node.
+    for node in [1, 4] {
+        let refused = node_command(&cluster, "drain", node).await?;
+        ensure!(refused.code == Some(1) && refused.err.contains("add a node"), "{refused:?}");
     }
 
     let rank = client.view("shop/rank@1").await?;

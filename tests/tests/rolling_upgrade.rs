@@ -1,0 +1,115 @@
+//! A rolling upgrade under load from 33688c3, a release at cluster version 8 that cannot remove nodes. The cluster has
+//! a dead node whose replica was replaced by hand; it blocks version 9 until it is removed.
+
+use anyhow::{Context, ensure};
+use stoa::local_cluster::{LocalCluster, LocalClusterOptions, ZONES};
+use stoa_protocol::NodeId;
+use stoa_tests::command::run;
+use stoa_tests::operator::{complete, decommission, healthy, member, node_command, settled};
+use stoa_tests::replicas::{partitions, raised};
+use stoa_tests::skip_release;
+use stoa_tests::traffic::Traffic;
+use stoa_tests::wait::{LIMIT, until};
+
+use crate::PROGRAM;
+
+const VARIABLE: &str = "STOA_TEST_RELEASED_V8";
+const PARTITIONS: u64 = 4;
+const INITIAL: [u64; 3] = [1, 2, 3];
+const READS_PER_S: u32 = 200;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_with_a_dead_node_is_upgraded_from_33688c3_under_load() -> anyhow::Result<()> {
+    let Some(released) = std::env::var_os(VARIABLE) else {
+        return skip_release(VARIABLE, "33688c3");
+    };
+    let options = LocalClusterOptions::new("rolling_upgrade", &released);
+    let mut cluster = LocalCluster::start(LocalClusterOptions { partitions: PARTITIONS, ..options }, LIMIT).await?;
+    healthy(&cluster).await?;
+    at_version_8(&cluster).await?;
+    let mut traffic = Traffic::start(&cluster, READS_PER_S).await?;
+    let dead = move_to_new_node(&mut cluster, INITIAL[0]).await?;
+    healthy(&cluster).await?;
+    cluster.retire(dead).await?;
+    let spare = move_to_new_node(&mut cluster, dead).await?;
+    traffic.checkpoint("33688c3 with a dead node").await?;
+
+    cluster.set_program(PROGRAM);
+    // `can-stop` needs one upgraded node, so the first restart relies on the status of the replicas.
+    at_version_8(&cluster).await?;
+    upgrade(&mut cluster, spare).await?;
+    // The metadata group cannot remove a node while its members run the old release.
+    let early = node_command(&cluster, "remove", dead).await?;
+    ensure!(early.code == Some(1), "{early:?}");
+    for node in INITIAL {
+        complete(&cluster, "can-stop", node).await?;
+        upgrade(&mut cluster, node).await?;
+        traffic.checkpoint(&format!("node {node} upgraded")).await?;
+    }
+
+    at_version_8(&cluster).await?;
+    let status = run(&cluster, &["status"]).await?;
+    ensure!(status.code == Some(1), "node {dead} is down: {status:?}");
+    complete(&cluster, "remove", dead).await?;
+    healthy(&cluster).await?;
+    raised(&cluster.client(ZONES[0]).await?).await?;
+    traffic.checkpoint("dead node removed").await?;
+
+    decommission(&mut cluster, &INITIAL[..1]).await?;
+    settled(&cluster, "all replicas of the zone on the spare node", |health| {
+        ensure!(health.nodes.len() == 3 && u64::from(member(health, spare)?.replicas) == PARTITIONS + 1);
+        Ok(())
+    })
+    .await?;
+    traffic.checkpoint("initial node drained").await?;
+    traffic.stop().await?;
+    traffic.verify(&cluster).await?;
+
+    cluster.set_program(released);
+    healthy(&cluster).await.context("the old CLI")
+}
+
+/// Adds a node to the first zone, and moves a replica there as the old release requires.
+async fn move_to_new_node(cluster: &mut LocalCluster, from: u64) -> anyhow::Result<u64> {
+    let to = cluster.add_node(ZONES[0], INITIAL)?;
+    let partition = partitions(&cluster.client(ZONES[0]).await?).pop_first().context("no partition")?;
+    until("the new node in every map", async || {
+        let client = cluster.client(ZONES[0]).await?;
+        let map = client.map();
+        map.node(NodeId(to)).context("it has not joined")?;
+        for node in cluster.nodes() {
+            ensure!(client.status(NodeId(node), LIMIT).await?.map_version >= map.version);
+        }
+        Ok(())
+    })
+    .await?;
+    let line = format!("replica replace --partition {partition} --node {from} --to {to} --wait 50");
+    run(cluster, &line.split(' ').collect::<Vec<_>>()).await?.succeeded()?;
+    Ok(to)
+}
+
+async fn upgrade(cluster: &mut LocalCluster, node: u64) -> anyhow::Result<()> {
+    ensure!(cluster.terminate(node, LIMIT).await?.success(), "{}", cluster.last_words());
+    if let Some(at) = INITIAL.iter().position(|initial| *initial == node) {
+        let other = INITIAL[(at + 1) % INITIAL.len()];
+        let refused = node_command(cluster, "can-stop", other).await?;
+        ensure!(refused.code == Some(1), "node {other} may stop while node {node} is down: {refused:?}");
+    }
+    cluster.start_node(node)?;
+    let (client, addr) = (cluster.client(ZONES[0]).await?, cluster.addr(node)?);
+    until("a started node", async || Ok(client.status_at(addr, LIMIT / 12).await.map(drop)?)).await
+}
+
+/// Waits until all running nodes are at cluster version 8 and serve their replicas.
+async fn at_version_8(cluster: &LocalCluster) -> anyhow::Result<()> {
+    let client = cluster.client(ZONES[0]).await?;
+    until("serving nodes at cluster version 8", async || {
+        for node in cluster.nodes() {
+            let status = client.status_at(cluster.addr(node)?, LIMIT).await?;
+            let serves = status.replicas.iter().all(|replica| replica.trouble.is_empty());
+            ensure!(status.cluster_version == 8 && serves, "{status:?}");
+        }
+        Ok(())
+    })
+    .await
+}
