@@ -8,6 +8,7 @@ use stoa_env::QuicTransport;
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::versions::CATALOG_VERSION;
 
+use super::confirm::confirm;
 use super::files::Files;
 use super::{Connect, say};
 use stoa_definitions::{Changes, Delete};
@@ -46,10 +47,13 @@ impl ApplyCommand {
                     (answer.created as usize, answer.unchanged as usize, 0, answer.version)
                 }
             };
+        // Also without changes, so that repeating the command checks again.
+        let unconfirmed = confirm(&client).await;
         if self.json {
             let version = version.0;
             let json = serde_json::json!({
                 "defined": defined, "unchanged": unchanged, "deleted": deleted, "version": version,
+                "unconfirmed_nodes": unconfirmed,
             });
             say(&json.to_string())?;
             return Ok(0);

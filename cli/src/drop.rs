@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use stoa_client::drops::Droppable;
 
+use super::confirm::confirm;
 use super::{Connect, say};
 
 /// How long the catalog may take to answer.
@@ -64,7 +65,9 @@ impl DropCommand {
                 (connect, Droppable::Grant { group: name, to }, told)
             }
         };
-        let answer = connect.client().await?.drop(&what, DROP_DEADLINE).await?;
+        let client = connect.client().await?;
+        let answer = client.drop(&what, DROP_DEADLINE).await?;
+        confirm(&client).await;
         match answer.dropped {
             // A view or a group was there when it was looked up: an attempt whose answer was lost has dropped it.
             0 if matches!(what, Droppable::Grant { .. }) => say(&format!("{told}: nothing to drop"))?,

@@ -7,6 +7,7 @@ use comfy_table::presets::UTF8_FULL_CONDENSED;
 use stoa_protocol::access::{ApiKey, KeyName, KeysRequest, Role};
 use stoa_protocol::text;
 
+use super::confirm::confirm;
 use super::{Connect, say};
 
 const EXAMPLES: &str = "Examples:
@@ -27,8 +28,8 @@ pub enum KeyCommand {
     Adopt(CreateCommand),
     /// List a project's API keys.
     List(ListCommand),
-    /// Revoke all API keys with a name, or one key by its prefix. Takes effect immediately on nodes that can reach the
-    /// metadata group.
+    /// Revoke all API keys with a name, or one key by its prefix. Waits for every node to confirm, and warns about
+    /// those that do not.
     Delete(DeleteCommand),
 }
 
@@ -157,6 +158,7 @@ impl DeleteCommand {
         if gone.is_empty() {
             return Err(anyhow::anyhow!("the project has no API key {}", self.name)).context("nothing was deleted");
         }
+        confirm(&client).await;
         say(&format!("{} deleted", gone.len()))?;
         Ok(0)
     }

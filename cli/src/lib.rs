@@ -2,8 +2,10 @@
 
 mod apply;
 mod audit;
+mod capacity;
 mod certificate;
 mod completions;
+mod confirm;
 mod delete;
 mod demo;
 mod describe;
@@ -20,7 +22,10 @@ mod lineage;
 mod list;
 mod load;
 mod memory;
+mod node;
+mod options;
 mod partition;
+mod placement;
 mod plan;
 mod quotas;
 #[cfg(test)]
@@ -37,7 +42,7 @@ use futures_util::future::LocalBoxFuture;
 
 use crate::dev::DevCommand;
 pub use stoa::cli::Heap;
-use stoa::cli::{Connect, LOG_FILTER, NodeCommand, begin_in_small_pages, keep_code_in_memory, logged_above};
+use stoa::cli::{Connect, LOG_FILTER, begin_in_small_pages, keep_code_in_memory, logged_above};
 
 /// The log filter for three nodes in one terminal, whose lines would bury what a person has to read.
 const DEV_LOG_FILTER: &str = "error,openraft=off";
@@ -55,7 +60,7 @@ pub fn main_of(commit: &str) -> ExitCode {
     let version = if commit.is_empty() { release.to_owned() } else { format!("{release} ({commit})") };
     let cli = Cli::from_arg_matches(&Cli::command().version(&*version.leak()).get_matches())
         .unwrap_or_else(|error| error.exit());
-    let kept = matches!(cli.command, Command::Node(_)).then(keep_code_in_memory);
+    let kept = matches!(&cli.command, Command::Node(node) if node.runs_server()).then(keep_code_in_memory);
     logged_above(cli.log_filter(), || {
         if let Some(Err(error)) = kept {
             tracing::info!(%error, "cannot lock the binary in memory; raise the memlock limit to 256 MiB");
@@ -76,8 +81,8 @@ pub struct Cli {
 enum Command {
     /// Run a three-node development cluster on this machine.
     Dev(DevCommand),
-    /// Run a cluster node.
-    Node(NodeCommand),
+    /// Run a cluster node, or list, drain and remove nodes.
+    Node(node::NodeArgs),
     /// Apply YAML definitions of projects, entities, feature groups, grants and views.
     Apply(apply::ApplyCommand),
     /// Show what `apply` would change.
@@ -110,8 +115,13 @@ enum Command {
     List(list::ListCommand),
     /// Show the schema, statistics and readers of a feature group or view.
     Describe(describe::DescribeCommand),
-    /// Show nodes, zones, partitions, leaders and lag.
+    /// Show cluster health, nodes, partitions and replica moves.
     Status(status::StatusCommand),
+    /// Show, pause and resume automatic replica placement.
+    #[command(subcommand)]
+    Placement(placement::PlacementCommand),
+    /// Show the recommended number of nodes for each pool and zone.
+    Capacity(options::Options),
     /// Replace damaged or lost replicas, individually or for a whole node.
     #[command(subcommand)]
     Replica(replica::ReplicaCommand),
@@ -150,6 +160,8 @@ impl Cli {
             Command::List(command) => finish(Box::pin(command.run())),
             Command::Describe(command) => finish(Box::pin(command.run())),
             Command::Status(command) => finish(Box::pin(command.run())),
+            Command::Placement(command) => finish(Box::pin(command.run())),
+            Command::Capacity(options) => finish(Box::pin(capacity::run(options))),
             Command::Replica(command) => finish(Box::pin(command.run())),
             Command::Partition(command) => finish(Box::pin(command.run())),
             Command::Completions(command) => command.run(),
@@ -165,6 +177,11 @@ fn finish(command: LocalBoxFuture<'_, anyhow::Result<u8>>) -> anyhow::Result<u8>
 /// Prints a result. Nobody reading on (`stoa get … | head -1`) is no fault; output that cannot be written is one.
 pub(crate) fn say(text: &str) -> anyhow::Result<()> {
     say_to(&mut std::io::stdout().lock(), text)
+}
+
+/// Prints progress or a warning to standard error. A failed write does not fail the command.
+pub(crate) fn note(text: &str) {
+    _ = say_to(&mut std::io::stderr().lock(), text);
 }
 
 fn say_to(out: &mut impl std::io::Write, text: &str) -> anyhow::Result<()> {

@@ -1,24 +1,30 @@
 //! `stoa replica`: replicas that are damaged or lost are replaced.
 
+mod move_node;
+
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
-use stoa_client::Client;
-use stoa_env::{Clock, QuicTransport, RealClock};
-use stoa_protocol::message::{AbortMove, MoveInfo, MoveStage, ReplaceNode, ReplaceReplica};
-use stoa_protocol::{ClusterMap, NodeId, PartitionId, ROOT_PARTITION};
+use stoa::operator::{Wait, rejection, stage_name};
+use stoa::survey::Overview;
+use stoa_client::{AdminError, Client};
+use stoa_env::QuicTransport;
+use stoa_protocol::health::Cause;
+use stoa_protocol::message::{AbortMove, MoveInfo, ReplaceNode, ReplaceReplica};
+use stoa_protocol::{ClusterMap, ErrorCode, NodeId, PartitionId, ROOT_PARTITION};
 
+use super::options::connect_waiting;
 use super::{Connect, say};
 
 const DEADLINE: Duration = Duration::from_secs(10);
-/// Between two looks at a move.
-const LOOK_PAUSE: Duration = Duration::from_millis(200);
+/// How long a node has to report its status.
+const STATUS_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Replaces replicas.
 #[derive(Debug, Subcommand)]
 pub enum ReplicaCommand {
-    /// Replace one replica on a node, or all replicas of a node that lost its data.
+    /// Rebuild or move one replica, or all replicas of a node.
     Replace(ReplaceCommand),
     /// Abort a replica move that has not started changing voters.
     Abort(AbortCommand),
@@ -35,9 +41,13 @@ pub struct ReplaceCommand {
     /// ID of the node that holds the replica.
     #[arg(long)]
     node: u64,
-    /// Destination node, in the same zone. Default: rebuild the replica on its current node.
-    #[arg(long, requires = "partition")]
+    /// Destination node, in the same zone. Without --partition, all replicas move and the source node is left drained;
+    /// replicas that are already moving away keep their destination. Default: rebuild on the current node.
+    #[arg(long)]
     to: Option<u64>,
+    /// Discard and rebuild the node's data even if it is intact or already being rebuilt.
+    #[arg(long, conflicts_with_all = ["partition", "to"])]
+    force: bool,
     /// Wait up to this many seconds for completion.
     #[arg(long)]
     wait: Option<u64>,
@@ -67,27 +77,62 @@ impl ReplicaCommand {
 
 impl ReplaceCommand {
     async fn run(self) -> anyhow::Result<u8> {
-        let client = self.connect.client().await?;
-        let node = NodeId(self.node);
-        let map = newest_map(&client).await?;
-        let answer = match self.partition {
-            Some(partition) => {
-                let asked = replica_of(&map, PartitionId(partition), node)?;
-                let to = self.to.map_or(node, NodeId);
-                client.replace_replica(ReplaceReplica { to, ..asked }, DEADLINE).await?
-            }
-            None => {
-                let known = map.node(node).with_context(|| format!("node {node} does not exist"))?;
-                client.replace_node(ReplaceNode { node, incarnation: known.incarnation }, DEADLINE).await?
-            }
+        let (client, mut wait) = connect_waiting(&self.connect, self.wait).await?;
+        let (node, to, partition) = (NodeId(self.node), self.to.map(NodeId), self.partition.map(PartitionId));
+        let done = if let (None, Some(to)) = (partition, to) {
+            move_node::run(&client, node, to, &mut wait).await?
+        } else {
+            let overview = Overview::collect(&client, STATUS_DEADLINE).await;
+            let moves = match partition {
+                Some(partition) => {
+                    let request = replacement(&overview.map, partition, node, to.unwrap_or(node))?;
+                    client.replace_replica(request, DEADLINE).await?.moves
+                }
+                None => rebuild_node(&client, &overview, node, self.force).await?,
+            };
+            moves.iter().try_for_each(|moved| say(&describe(moved)))?;
+            self.wait.is_some() && wait_for_moves(&client, partition, node, &mut wait).await?
         };
-        for moved in &answer.moves {
-            say(&describe(moved))?;
+        let Some(seconds) = self.wait else { return Ok(0) };
+        match done {
+            true => say("done")?,
+            false => say(&format!("not done within {seconds}s; the operation continues in the background"))?,
         }
-        match self.wait {
-            Some(seconds) => wait(&client, self.partition, node, Duration::from_secs(seconds)).await,
-            None => Ok(0),
+        Ok(u8::from(!done))
+    }
+}
+
+/// Gives up a node's data, unless that would undo an automatic rebuild. Returns the moves that it started.
+async fn rebuild_node(
+    client: &Client<QuicTransport>,
+    overview: &Overview,
+    node: NodeId,
+    force: bool,
+) -> anyhow::Result<Vec<MoveInfo>> {
+    let incarnation = overview.map.node(node).with_context(|| format!("node {node} does not exist"))?.incarnation;
+    let has = |cause| overview.node(node).is_some_and(|node| node.faults.iter().any(|fault| fault.cause == cause));
+    let is_registered = match &overview.nodes[&node] {
+        Ok(status) => status.node.incarnation == incarnation,
+        Err(_) => overview.node(node).is_some() && !has(Cause::Unreachable) && !has(Cause::DataMissing),
+    };
+    let is_rebuilding = overview.moves().iter().any(|(moved, _)| moved.from.node == node && moved.to.node == node);
+    // Earlier releases have no automatic rebuild.
+    let is_earlier_release = matches!(overview.health, Err(AdminError::Rejected { .. }));
+    if !force && !is_earlier_release && is_registered && (is_rebuilding || !has(Cause::ReplicaFailed)) {
+        let state = if is_rebuilding { "is already being rebuilt" } else { "has its data and needs no rebuild" };
+        say(&format!("node {node} {state}; use --force to discard its data anyway"))?;
+        return Ok(Vec::new());
+    }
+    match client.replace_node(ReplaceNode { node, incarnation }, DEADLINE).await {
+        // The node has registered a new data directory since the overview.
+        Err(error) if !force && rejection(&error) == Some(ErrorCode::Conflict) => {
+            if client.fetch_map(node, DEADLINE).await?.node(node).is_none_or(|now| now.incarnation == incarnation) {
+                return Err(error.into());
+            }
+            say(&format!("node {node} is already being rebuilt"))?;
+            Ok(Vec::new())
         }
+        answer => Ok(answer?.moves),
     }
 }
 
@@ -95,8 +140,9 @@ impl AbortCommand {
     async fn run(self) -> anyhow::Result<u8> {
         let client = self.connect.client().await?;
         let partition = PartitionId(self.partition);
-        let moves = newest_moves(&client).await?;
-        let Some(moved) = moves.iter().find(|moved| moved.partition == partition) else {
+        let overview = Overview::collect(&client, STATUS_DEADLINE).await;
+        ensure!(overview.nodes.values().any(Result::is_ok), "no node responded");
+        let Some((moved, _)) = overview.moves().into_iter().find(|(moved, _)| moved.partition == partition) else {
             bail!("no move of partition {partition} is in progress");
         };
         client.abort_move(AbortMove { partition, replica: moved.to.id }, DEADLINE).await?;
@@ -105,75 +151,54 @@ impl AbortCommand {
     }
 }
 
-fn replica_of(map: &ClusterMap, partition: PartitionId, node: NodeId) -> anyhow::Result<ReplaceReplica> {
-    if partition == ROOT_PARTITION {
-        bail!("a metadata group replica can only be rebuilt with its whole node; omit --partition");
-    }
-    let info = map.partition(partition).with_context(|| format!("partition {partition} does not exist"))?;
-    let replica = info.replicas.iter().find(|replica| replica.node == node);
-    let nodes: Vec<String> = info.replicas.iter().map(|replica| replica.node.to_string()).collect();
+fn replacement(map: &ClusterMap, partition: PartitionId, node: NodeId, to: NodeId) -> anyhow::Result<ReplaceReplica> {
+    let replicas = match partition {
+        ROOT_PARTITION if to == node => {
+            bail!("a metadata group replica can only be rebuilt with its whole node; omit --partition, or use --to")
+        }
+        ROOT_PARTITION => &map.root,
+        _ => &map.partition(partition).with_context(|| format!("partition {partition} does not exist"))?.replicas,
+    };
+    let replica = replicas.iter().find(|replica| replica.node == node);
+    let nodes: Vec<String> = replicas.iter().map(|replica| replica.node.to_string()).collect();
     let replica = replica.with_context(|| {
         format!("partition {partition} has no replica on node {node}; its replicas are on nodes {}", nodes.join(", "))
     })?;
-    Ok(ReplaceReplica { partition, replica: replica.id, to: node })
+    Ok(ReplaceReplica { partition, replica: replica.id, to })
 }
 
-/// The map of the node that has the newest one: what is named by numbers of an old map would be refused.
-async fn newest_map(client: &Client<QuicTransport>) -> anyhow::Result<ClusterMap> {
-    let mut newest = ClusterMap::clone(&client.map());
-    for node in newest.nodes.clone() {
-        if let Ok(map) = client.fetch_map(node.id, DEADLINE / 5).await
-            && map.version > newest.version
-        {
-            newest = map;
-        }
-    }
-    Ok(newest)
-}
-
-async fn newest_moves(client: &Client<QuicTransport>) -> anyhow::Result<Vec<MoveInfo>> {
-    let mut newest = None;
-    for node in &client.map().nodes {
-        if let Ok(status) = client.status(node.id, DEADLINE / 5).await {
-            let version = status.map_version;
-            if newest.as_ref().is_none_or(|(known, _)| *known < version) {
-                newest = Some((version, status.moves));
-            }
-        }
-    }
-    newest.map(|(_, moves)| moves).context("no node responded")
-}
-
-/// Waits until no move is left of the partition, or of the node.
-async fn wait(
+/// Waits until the partition, or the node, has no move left. Returns false on timeout.
+async fn wait_for_moves(
     client: &Client<QuicTransport>,
-    partition: Option<u64>,
+    partition: Option<PartitionId>,
     node: NodeId,
-    limit: Duration,
-) -> anyhow::Result<u8> {
-    let start = RealClock.boot();
+    wait: &mut Wait,
+) -> anyhow::Result<bool> {
     loop {
-        let moves = newest_moves(client).await?;
-        let ours = |moved: &&MoveInfo| match partition {
-            Some(partition) => moved.partition == PartitionId(partition),
-            None => moved.to.node == node || moved.from.node == node,
-        };
-        let left: Vec<&MoveInfo> = moves.iter().filter(ours).collect();
-        // The data directory counts too: the root group's move begins when the node is back.
-        let map = newest_map(client).await?;
-        let back = partition.is_some() || map.node(node).is_some_and(|known| known.incarnation != 0);
-        if left.is_empty() && back {
-            say("done")?;
-            return Ok(0);
-        }
-        if RealClock.boot().since(start) > limit {
-            for moved in left {
-                say(&describe(moved))?;
+        // The metadata replica's move begins when the node is back, so check that before listing the moves.
+        let map = client.map();
+        let overview = Overview::collect(client, STATUS_DEADLINE).await;
+        let is_registered = |map: &ClusterMap| map.node(node).is_some_and(|known| known.incarnation != 0);
+        let is_back = partition.is_some() || is_registered(&map) && is_registered(&overview.map);
+        let mut left = overview.moves();
+        left.retain(|(moved, _)| {
+            partition.is_none_or(|id| id == moved.partition) && (moved.to.node == node || moved.from.node == node)
+        });
+        let progress = match &overview.health {
+            Err(error) if rejection(error).is_none() || overview.nodes.values().all(Result::is_err) => {
+                format!("retrying: {error}")
             }
-            say(&format!("not done within {limit:?}; the operation continues in the background"))?;
-            return Ok(1);
+            _ if !is_back => format!("waiting for node {node} to rejoin"),
+            _ if left.is_empty() => return Ok(true),
+            _ => {
+                let overall = overview.placement().map(|placement| format!("; {placement}"));
+                format!("moves left: {}{}", left.len(), overall.unwrap_or_default())
+            }
+        };
+        if !wait.again(progress).await {
+            left.iter().try_for_each(|(moved, _)| say(&describe(moved)))?;
+            return Ok(false);
         }
-        tokio::time::sleep(LOOK_PAUSE).await;
     }
 }
 
@@ -189,21 +214,5 @@ pub fn row_of(moved: &MoveInfo) -> [String; 5] {
         partition => partition.to_string(),
     };
     let replica = format!("{} → {}", moved.from.id, moved.to.id);
-    [partition, replica, moved.from.node.to_string(), moved.to.node.to_string(), stage(moved).into()]
-}
-
-/// A move as JSON.
-pub fn json_of(moved: &MoveInfo) -> serde_json::Value {
-    serde_json::json!({
-        "partition": moved.partition.0, "stage": stage(moved),
-        "from": {"replica": moved.from.id.0, "node": moved.from.node.0},
-        "to": {"replica": moved.to.id.0, "node": moved.to.node.0},
-    })
-}
-
-fn stage(moved: &MoveInfo) -> &'static str {
-    match moved.stage {
-        MoveStage::Adding => "catching up",
-        MoveStage::Switching => "changing voters",
-    }
+    [partition, replica, moved.from.node.to_string(), moved.to.node.to_string(), stage_name(moved.stage).into()]
 }

@@ -6,25 +6,28 @@ use std::time::Duration;
 use clap::Args;
 use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
-use stoa_env::{Clock, RealClock};
+use futures_util::future::{join_all, join4};
+use stoa_client::AdminError;
+use stoa_protocol::NodeId;
 use stoa_protocol::access::OpenAnswer;
+use stoa_protocol::health::Cause;
 use stoa_protocol::ids::ROOT_PARTITION;
 use stoa_protocol::map::SHARED_POOL;
 use stoa_protocol::message::RoomAnswer;
-use stoa_protocol::{ClusterMap, NodeId};
+use stoa_protocol::placement::NodeState;
 
-use super::{Connect, memory, quotas, say};
-use stoa::survey::{Nodes, ask, by_partition, lacks, moves, serves};
+use super::{Connect, capacity, memory, note, placement, quotas, say};
+use stoa::operator::{NodeFault, Wait, mib};
+use stoa::survey::{Overview, by_partition, lacks};
 
 const STATUS_DEADLINE: Duration = Duration::from_secs(2);
-/// Between two looks at a cluster that is waited for.
-const LOOK_PAUSE: Duration = Duration::from_millis(200);
 
 const MORE: &str = "Examples:
   stoa status
   stoa status --wait 300 && echo \"the next node may be restarted\"
 
-Exit status: 0 if every node responds and all its assigned replicas are serving; 1 otherwise.";
+Exit status: 0 if every node responds and has no fault, and any one node can stop; 1 otherwise. Drained and lost \
+nodes without replicas do not count.";
 
 /// How full the memory of each node is, of those that say it.
 type Rooms = BTreeMap<NodeId, RoomAnswer>;
@@ -39,7 +42,7 @@ const HEARD_US_MAX: u64 = 5_000_000;
 #[derive(Debug, Args)]
 #[command(after_help = MORE)]
 pub struct StatusCommand {
-    /// Wait up to this many seconds until all replicas are serving, for example between restarts in a rolling upgrade.
+    /// Wait up to this many seconds until the cluster is healthy, for example between restarts in a rolling upgrade.
     #[arg(long, value_name = "SECONDS", default_value_t = 0)]
     wait: u64,
     /// Print JSON.
@@ -53,55 +56,81 @@ pub struct StatusCommand {
 }
 
 impl StatusCommand {
-    /// Runs the command; exit status 1 if a node does not answer, or a replica that it should have does not serve.
+    /// Runs the command; the exit status is 1 unless the cluster is healthy.
     pub async fn run(self) -> anyhow::Result<u8> {
-        let start = RealClock.boot();
-        let is_over = || RealClock.boot().since(start) >= Duration::from_secs(self.wait);
+        let mut wait = Wait::new(Duration::from_secs(self.wait), note);
+        // Any error is retried: a starting cluster may not have created its certificates yet.
         let client = loop {
             match self.connect.client().await {
-                Err(_) if !is_over() => tokio::time::sleep(LOOK_PAUSE).await,
+                Err(error) if !wait.is_over() => _ = wait.again(format!("retrying: {error:#}")).await,
                 found => break found?,
             }
         };
-        let (map, nodes) = loop {
-            let map = client.map();
-            let nodes = ask(&client, &map, STATUS_DEADLINE).await;
-            if serves(&map, &nodes) || is_over() {
-                break (map, nodes);
+        let (overview, rooms, open, memory) = loop {
+            let ids: Vec<NodeId> = client.map().nodes.iter().map(|node| node.id).collect();
+            let answers = join4(
+                Overview::collect(&client, STATUS_DEADLINE),
+                ask_each(&ids, |node| client.room(node, STATUS_DEADLINE)),
+                ask_each(&ids, |node| client.open_projects(node, STATUS_DEADLINE)),
+                ask_each(if self.memory { &ids } else { &[] }, |node| client.memory(node, STATUS_DEADLINE)),
+            )
+            .await;
+            let Some(problem) = answers.0.problem() else { break answers };
+            if !wait.again(format!("waiting: {problem}")).await {
+                break answers;
             }
-            tokio::time::sleep(LOOK_PAUSE).await;
         };
-        let mut rooms = Rooms::new();
-        for node in map.nodes.iter().filter(|info| nodes[&info.id].is_ok()) {
-            // A node of an earlier version has no limit, and does not know the question.
-            if let Ok(room) = client.room(node.id, STATUS_DEADLINE).await {
-                rooms.insert(node.id, room);
-            }
+        // Nodes of earlier releases reject these two requests.
+        let (rooms, open) = (successes(rooms), successes(open));
+        if self.json {
+            say(&json(&overview, &rooms, &memory, &open).to_string())?;
+        } else {
+            let usage = if self.memory { format!("\n{}", memory::text(&memory, &rooms)) } else { String::new() };
+            let (tables, quotas) = (text(&overview, &rooms), quotas::text(open.values()));
+            say(&format!("{tables}{quotas}{}{usage}\n{}", rights(&open), summary(&overview)))?;
         }
-        let mut memory = memory::Answers::new();
-        for node in map.nodes.iter().filter(|_| self.memory) {
-            let answer = client.memory(node.id, STATUS_DEADLINE).await.map_err(|error| error.to_string());
-            memory.insert(node.id, answer);
-        }
-        let mut open = Open::new();
-        for node in map.nodes.iter().filter(|info| nodes[&info.id].is_ok()) {
-            if let Ok(answer) = client.open_projects(node.id, STATUS_DEADLINE).await {
-                open.insert(node.id, answer);
-            }
-        }
-        match (self.json, self.memory) {
-            (true, _) => say(&json(&map, &nodes, &rooms, &memory, &open).to_string())?,
-            (false, false) => {
-                say(&format!("{}{}{}", text(&map, &nodes, &rooms), quotas::text(open.values()), rights(&open)))?;
-            }
-            (false, true) => {
-                let all = text(&map, &nodes, &rooms);
-                let quotas = quotas::text(open.values());
-                say(&format!("{all}{quotas}{}\n{}", rights(&open), memory::text(&memory, &rooms)))?;
-            }
-        }
-        Ok(u8::from(!serves(&map, &nodes) || memory.values().any(Result::is_err)))
+        let in_service = |node| overview.node(node).is_none_or(|node| node.is_in_service());
+        let lacks_memory = memory.iter().any(|(node, answer)| answer.is_err() && in_service(*node));
+        Ok(u8::from(!overview.is_healthy() || lacks_memory))
     }
+}
+
+async fn ask_each<V, F: Future<Output = Result<V, AdminError>>>(
+    nodes: &[NodeId],
+    ask: impl Fn(NodeId) -> F,
+) -> BTreeMap<NodeId, Result<V, String>> {
+    let answers = join_all(nodes.iter().copied().map(ask)).await;
+    nodes.iter().zip(answers).map(|(node, answer)| (*node, answer.map_err(|error| error.to_string()))).collect()
+}
+
+fn successes<V>(answers: BTreeMap<NodeId, Result<V, String>>) -> BTreeMap<NodeId, V> {
+    answers.into_iter().filter_map(|(node, answer)| Some((node, answer.ok()?))).collect()
+}
+
+/// Placement, capacity, every fault, and the verdict.
+fn summary(overview: &Overview) -> String {
+    let mut lines = Vec::from_iter(overview.placement().map(|placement| placement.to_string()));
+    lines.extend(overview.health.iter().filter_map(|health| health.planner.as_ref()).map(capacity::summary));
+    for node in overview.nodes.keys() {
+        lines.extend(overview.faults(*node).iter().map(|fault| format!("node {node}: {fault}")));
+    }
+    let problem = overview.problem().filter(|problem| !lines.contains(problem));
+    lines.extend(problem);
+    lines.push(format!("the cluster is {}", if overview.is_healthy() { "healthy" } else { "unhealthy" }));
+    lines.join("\n")
+}
+
+/// The `state` column: `serving`, or the lifecycle state and the causes of the faults.
+fn state(overview: &Overview, node: NodeId) -> String {
+    let lifecycle = overview.node(node).map(|node| node.state).filter(|state| *state != NodeState::Active);
+    let faults = overview.faults(node);
+    let status = overview.nodes[&node].as_ref().ok().filter(|_| !faults.is_empty());
+    let replicas = status.and_then(|status| lacks(&overview.map, node, status));
+    let causes = faults.iter().map(|fault| fault.cause).filter(|cause| *cause != Cause::Other || replicas.is_none());
+    let mut parts: Vec<&str> = lifecycle.map(NodeState::name).into_iter().chain(causes.map(Cause::name)).collect();
+    parts.dedup();
+    parts.extend(replicas.as_deref());
+    if parts.is_empty() { "serving".into() } else { parts.join(", ") }
 }
 
 /// Which nodes are kept for some projects.
@@ -131,7 +160,8 @@ fn rights(open: &Open) -> String {
     out
 }
 
-fn text(map: &ClusterMap, nodes: &Nodes, rooms: &Rooms) -> String {
+fn text(overview: &Overview, rooms: &Rooms) -> String {
+    let Overview { map, nodes, .. } = overview;
     let title =
         format!("cluster {}, map version {}, {} partitions", map.cluster, map.version, map.partitions_in_use().count());
     let mut table = Table::new();
@@ -146,12 +176,12 @@ fn text(map: &ClusterMap, nodes: &Nodes, rooms: &Rooms) -> String {
                 let rows: u64 = status.replicas.iter().map(|r| r.rows).sum();
                 let bytes: u64 = status.replicas.iter().map(|r| r.bytes).sum();
                 line.extend([status.replicas.len().to_string(), leads.to_string(), rows.to_string()]);
-                line.push(format!("{:.1}", bytes as f64 / f64::from(1 << 20)));
+                line.push(mib(bytes));
                 line.push(rooms.get(&info.id).map_or_else(String::new, memory::fullness));
-                line.push(lacks(map, info.id, status).unwrap_or_else(|| "serving".into()));
             }
-            Err(error) => line.extend([const { String::new() }; 5].into_iter().chain([error.clone()])),
+            Err(_) => line.extend([const { String::new() }; 5]),
         }
+        line.push(state(overview, info.id));
         table.add_row(line);
     }
     let of_nodes = table.to_string();
@@ -176,31 +206,25 @@ fn text(map: &ClusterMap, nodes: &Nodes, rooms: &Rooms) -> String {
         let term = newest.map_or(0, |(_, r)| r.term).to_string();
         table.add_row([name, leader, term, committed.to_string(), each.collect::<Vec<_>>().join(", ")]);
     }
-    let mut text = format!("{title}\n{of_nodes}\n{table}");
-    let moves = moves(nodes);
-    if !moves.is_empty() {
-        let mut table = Table::new();
-        table.load_style(UTF8_FULL_CONDENSED).set_header([
-            "moving partition",
-            "replica",
-            "from node",
-            "to node",
-            "stage",
-        ]);
-        for moved in moves {
-            table.add_row(super::replica::row_of(&moved));
-        }
-        text = format!("{text}\n{table}");
-    }
-    text
+    format!("{title}\n{of_nodes}\n{table}{}", placement::moves_text(&overview.moves()))
 }
 
-fn json(map: &ClusterMap, nodes: &Nodes, rooms: &Rooms, memory: &memory::Answers, open: &Open) -> serde_json::Value {
-    let moves = moves(nodes);
+fn json(overview: &Overview, rooms: &Rooms, memory: &memory::Answers, open: &Open) -> serde_json::Value {
+    let Overview { map, nodes, .. } = overview;
+    let moves = overview.moves().into_iter().map(|(info, moved)| {
+        serde_json::json!({
+            "partition": moved.partition, "stage": moved.stage, "reason": moved.reason, "bytes": moved.bytes,
+            "from": {"replica": info.from.id.0, "node": moved.from},
+            "to": {"replica": info.to.id.0, "node": moved.to},
+        })
+    });
     let nodes = map.nodes.iter().map(|info| {
         let mut value = serde_json::json!({
             "node": info.id.0, "zone": info.zone, "address": info.addr.to_string(),
             "pool": open.get(&info.id).map(|answer| &answer.pool),
+            "state": overview.node(info.id).map(|node| node.state.name()),
+            "stop_blockers": overview.node(info.id).map(|node| &node.stop_blockers),
+            "faults": overview.faults(info.id).iter().map(NodeFault::from).collect::<Vec<_>>(),
         });
         match &nodes[&info.id] {
             Ok(status) => {
@@ -231,7 +255,9 @@ fn json(map: &ClusterMap, nodes: &Nodes, rooms: &Rooms, memory: &memory::Answers
     });
     serde_json::json!({
         "cluster": map.cluster.to_string(), "map_version": map.version.0, "nodes": nodes.collect::<Vec<_>>(),
-        "moves": moves.iter().map(super::replica::json_of).collect::<Vec<_>>(),
+        "moves": moves.collect::<Vec<_>>(),
+        "healthy": overview.is_healthy(), "problem": overview.problem(),
+        "placement": overview.placement(), "capacity": overview.capacity(),
         "quotas": quotas::json(open.values()),
         "open_projects": open.values().min_by_key(|answer| answer.heard_us).map(|answer| answer.total),
     })

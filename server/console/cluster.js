@@ -3,24 +3,35 @@
 import { ask } from "./api.js";
 import { Chart } from "./chart.js";
 import { fill, h } from "./dom.js";
-import { bytes, count, whole } from "./format.js";
+import { bytes, count, span, whole } from "./format.js";
 import { live, renew } from "./loading.js";
 import { badge, choice, heading, note, prose, section, table } from "./parts.js";
 
 const [CLUSTER_EVERY_MS, TRAFFIC_EVERY_MS] = [3000, 10_000];
 const HEALTH = { serves: "healthy", troubled: "unhealthy", down: "down" };
 
+/**
+ * @typedef {ClusterNode & {state: string | null, in_service: boolean, faults: {cause: string, detail: string}[]}} NodeStatus
+ * @typedef {Cluster["moves"][number] & {reason: string | null, bytes: Maybe}} Move
+ * @typedef {{paused: boolean, moves_left: Maybe, bytes_left: Maybe, seconds_left: Maybe, waiting: string[]}} Placement
+ * @typedef {{pool: string, zone: string, nodes: number, wanted: number, reasons: {detail: string}[]}} ZoneCapacity
+ * @typedef {Omit<Cluster, "nodes" | "moves"> & {
+ *   nodes: NodeStatus[], moves: Move[], placement: Placement | null, capacity: {zones: ZoneCapacity[]} | null
+ * }} ClusterStatus
+ */
+
 export function clusterPage() {
   const [title, zones, moves, partitions] = [h("span", "", "Cluster"), h("div", "zones"), h("div"), h("div")];
+  const capacity = h("div");
   const words = h("div", { class: "stack", role: "status" });
   const details = h("details", { toggle: showPartitions }, h("summary", "", "All partitions as a table"), partitions);
-  /** @type {Cluster | undefined} */
+  /** @type {ClusterStatus | undefined} */
   let last;
   function showPartitions() {
     if (last && details.open) renew(partitions, partitionTable(last));
   }
   async function update() {
-    /** @type {Cluster} */
+    /** @type {ClusterStatus} */
     const cluster = await ask("cluster");
     last = cluster;
     fill(title, `Cluster ${cluster.name}, as seen by node ${cluster.asked}`);
@@ -29,8 +40,8 @@ export function clusterPage() {
       zones,
       [...new Set(cluster.nodes.map((node) => node.zone))].sort().map((name) => zone(name, cluster)),
     );
-    const rows = cluster.moves.map((move) => [move.partition, `node ${move.from}`, `node ${move.to}`, move.stage]);
-    renew(moves, rows.length > 0 && section("Replica moves", table(["Partition", "From", "To", "Stage"], rows)));
+    renew(moves, movesSection(cluster));
+    renew(capacity, cluster.capacity && capacitySection(cluster.capacity.zones));
     showPartitions();
   }
   const legend = note("Each tile is a partition replica. Filled tiles are leaders. C is the metadata group (catalog).");
@@ -40,11 +51,12 @@ export function clusterPage() {
     words,
     moves,
     section("Zones and nodes", zones, legend, details),
+    capacity,
     traffic(),
   ];
 }
 
-/** @param {Cluster} cluster */
+/** @param {ClusterStatus} cluster */
 function findings({ findings, nodes, moves }) {
   if (findings.length)
     return findings.map((one) =>
@@ -55,7 +67,7 @@ function findings({ findings, nodes, moves }) {
         h("p", "", prose(one.advice)),
       ),
     );
-  const serving = nodes.filter((node) => node.health === "serves").length;
+  const serving = nodes.filter((node) => node.in_service && node.health === "serves").length;
   const moving = moves.length ? `${count(moves.length, "replica move")} in progress.` : "No replica moves in progress.";
   return h(
     "div",
@@ -65,7 +77,41 @@ function findings({ findings, nodes, moves }) {
   );
 }
 
-/** @param {string} name @param {Cluster} cluster */
+/** @param {ClusterStatus} cluster */
+function movesSection({ moves, placement }) {
+  const { paused, moves_left, bytes_left, seconds_left, waiting = [] } = placement ?? {};
+  if (!moves.length && !paused && !moves_left && !waiting.length) return null;
+  const rows = moves.map((move) => [
+    move.partition,
+    `node ${move.from}`,
+    `node ${move.to}`,
+    move.reason,
+    move.bytes != null && bytes(move.bytes),
+    move.stage,
+  ]);
+  const time = span((seconds_left || 1) * 1e6);
+  return section(
+    "Replica moves",
+    paused && h("p", "", badge("paused", "troubled"), " No repair, drain or balancing move will start."),
+    !!moves_left && h("p", "", `${count(moves_left, "move")} left (${bytes(bytes_left ?? 0)}), about ${time}.`),
+    waiting.map((reason) => note("Waiting: ", prose(reason))),
+    rows.length > 0 && table(["Partition", "From", "To", "Reason", "Size", "Stage"], rows),
+  );
+}
+
+/** @param {ZoneCapacity[]} zones */
+function capacitySection(zones) {
+  const rows = zones.map(({ pool, zone, nodes, wanted, reasons }) => [
+    pool,
+    zone,
+    whole(nodes),
+    wanted > nodes ? badge(whole(wanted), "troubled") : whole(wanted),
+    reasons[0]?.detail,
+  ]);
+  return section("Capacity", table(["Pool", "Zone", "Nodes", "Wanted", "Reason"], rows));
+}
+
+/** @param {string} name @param {ClusterStatus} cluster */
 function zone(name, { nodes, partitions }) {
   return h(
     "div",
@@ -75,7 +121,7 @@ function zone(name, { nodes, partitions }) {
   );
 }
 
-/** @param {ClusterNode} node @param {Partition[]} partitions */
+/** @param {NodeStatus} node @param {Partition[]} partitions */
 function nodeCard(node, partitions) {
   const tiles = partitions.map(({ partition, leader, replicas }, at) => {
     const replica = replicas.find((one) => one.node === node.node);
@@ -83,6 +129,8 @@ function nodeCard(node, partitions) {
     const title = `Partition ${partition}: ${replica.trouble ?? HEALTH[replica.health]}, ${count(replica.rows, "row")}`;
     return h("span", { class: `tile ${replica.health} ${leader === node.node ? "leads" : ""}`, title }, at ? partition : "C");
   });
+  const state = node.state && node.state !== "active" && badge(node.state, "accent");
+  const badges = h("span", "", state, " ", badge(HEALTH[node.health], node.in_service ? node.health : ""));
   const [used, limit] = [node.memory_used_bytes, node.memory_limit_bytes];
   return h(
     "article",
@@ -90,11 +138,11 @@ function nodeCard(node, partitions) {
     h(
       "div",
       "",
-      h("div", "row apart", h("strong", "", `Node ${node.node}`), badge(HEALTH[node.health], node.health)),
+      h("div", "row apart", h("strong", "", `Node ${node.node}`), badges),
       h("small", "muted", [node.address, node.pool, node.version].filter(Boolean).join(" · ")),
     ),
     h("div", "tiles", tiles),
-    node.trouble && h("small", "muted", node.trouble),
+    node.faults.map(({ cause, detail }) => h("small", "muted", h("code", "", cause), " ", prose(detail.replace(`${cause}: `, "")))),
     used != null &&
       h(
         "div",
@@ -111,7 +159,7 @@ function nodeCard(node, partitions) {
   );
 }
 
-/** @param {Cluster} cluster */
+/** @param {ClusterStatus} cluster */
 function partitionTable({ partitions }) {
   const rows = partitions.map(({ partition, leader, replicas }, at) => [
     at ? partition : `${partition} (catalog)`,

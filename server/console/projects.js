@@ -1,13 +1,13 @@
 // Projects with their keys and grants, entities, and the page where changes begin.
 
-import { ask, exported, mayDefine, ownedProjects, post, query, send, session } from "./api.js";
+import { ask, exported, mayDefine, ownedProjects, post, query, session } from "./api.js";
 import { fill, h } from "./dom.js";
 import { filterLink, results } from "./find.js";
 import { action, area, field, form, NAME, select } from "./forms.js";
 import { later, refresh } from "./loading.js";
 import { newView } from "./new-view.js";
 import { badge, button, code, empty, heading, link, longTable, note, section, table } from "./parts.js";
-import { editor, removal, review } from "./review.js";
+import { editor, removal, review, sendChange } from "./review.js";
 
 export function changePage() {
   const projects = Object.entries(session.roles).map(([name, role]) => ({ name, role }));
@@ -94,7 +94,7 @@ function keys(project) {
   /** @param {ApiKey} key */
   function end(key) {
     return form(note(`Requests that use ${key.name} (${key.prefix}) will be rejected.`), "Revoke permanently", async () => {
-      await send(`${path}/${encodeURIComponent(key.prefix)}`, { method: "DELETE" });
+      await sendChange(`${path}/${encodeURIComponent(key.prefix)}`, { method: "DELETE" });
       refresh();
     });
   }

@@ -1,11 +1,29 @@
 // Every change goes the same way: its YAML, what the node says would differ, and only then the button that does it.
 
 import { exported, Problem, send } from "./api.js";
-import { h } from "./dom.js";
+import { byId, h } from "./dom.js";
 import { count } from "./format.js";
 import { area, field, form } from "./forms.js";
 import { later, refresh } from "./loading.js";
-import { code, empty, note, toast } from "./parts.js";
+import { button, code, empty, note, toast } from "./parts.js";
+
+/** Sends a change that can revoke access. A warning about unconfirmed nodes stays until dismissed or outdated.
+ * @param {string} path @param {RequestInit} init */
+export async function sendChange(path, init) {
+  const nodes = (await send(path, init)).headers.get("Stoa-Unconfirmed-Nodes");
+  const dismiss = () => document.getElementById("unconfirmed")?.remove();
+  dismiss();
+  if (!nodes) return;
+  const warning = h(
+    "div",
+    { id: "unconfirmed", class: "notice troubled", role: "alert" },
+    h("strong", "", `Not confirmed by ${nodes.includes(",") ? "nodes" : "node"} ${nodes}`),
+    h("p", "", "The change is saved, but a node may use the previous permissions until it catches up."),
+    button("Dismiss", dismiss),
+  );
+  byId("main").before(warning);
+  warning.scrollIntoView({ block: "center" });
+}
 
 /** @param {string} yaml @param {string} [next] The page to show afterwards. */
 export async function review(yaml, next) {
@@ -14,7 +32,8 @@ export async function review(yaml, next) {
   const plan = await answer.json();
   if (!plan.changes.length) return empty("No changes", "The catalog already matches these definitions.");
   async function apply() {
-    await send("definitions/apply", { method: "POST", body: yaml, headers: { "If-Match": answer.headers.get("ETag") ?? "" } });
+    const headers = { "If-Match": answer.headers.get("ETag") ?? "" };
+    await sendChange("definitions/apply", { method: "POST", body: yaml, headers });
     toast(`Applied ${count(plan.changes.length, "change")}`);
     refresh(next);
   }
@@ -46,7 +65,7 @@ export function removal({ name, yaml, path, warning, next }) {
   /** @param {Record<string, string>} values */
   async function drop({ typed }) {
     if (typed.trim() !== name) throw new Error(`The name does not match ${name}. Nothing was dropped.`);
-    await send(path, { method: "DELETE" });
+    await sendChange(path, { method: "DELETE" });
     toast("Dropped");
     refresh(next);
   }

@@ -12,6 +12,7 @@ pub mod dev;
 mod http;
 pub mod local_cluster;
 mod machine;
+pub mod operator;
 pub mod port;
 pub mod survey;
 mod web;

@@ -1,13 +1,116 @@
-//! What all nodes say of themselves, put together.
+//! Combines the cluster's health with each node's own status, for `stoa status` and the console.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use stoa_client::Client;
+use futures_util::future::{join, join_all};
+use stoa_client::{AdminError, Client};
 use stoa_env::Transport;
+use stoa_protocol::health::{Cause, ClusterHealth, Fault, NodeHealth};
 use stoa_protocol::message::{MoveInfo, NodeStatus, ReplicaStatus};
 use stoa_protocol::{ClusterMap, NodeId, PartitionId, ROOT_PARTITION};
+
+use crate::operator::{Capacity, Move, Placement};
+
+/// Enough to skip the nodes that are down and ask two others.
+const HEALTH_LIMIT: Duration = Duration::from_secs(8);
+
+/// The cluster as one client sees it.
+#[derive(Debug)]
+pub struct Overview {
+    /// The partition map.
+    pub map: Arc<ClusterMap>,
+    /// The status of every node in `map`.
+    pub nodes: Nodes,
+    /// The cluster's own assessment. Earlier releases reject the request.
+    pub health: Result<ClusterHealth, AdminError>,
+}
+
+impl Overview {
+    /// Sends all requests concurrently. Each node has `limit` to respond.
+    pub async fn collect(client: &Client<impl Transport>, limit: Duration) -> Self {
+        let mut map = client.map();
+        let (mut nodes, health) = join(ask(client, &map, limit), client.health(HEALTH_LIMIT)).await;
+        let newest = nodes.values().flatten().map(|status| (status.map_version, status.node.id)).max();
+        if let Some((_, node)) = newest.filter(|(version, _)| *version > map.version)
+            && let Ok(newer) = client.fetch_map(node, limit).await
+        {
+            if newer.nodes != map.nodes {
+                nodes = ask(client, &newer, limit).await;
+            }
+            map = Arc::new(newer);
+        }
+        Self { map, nodes, health }
+    }
+
+    /// Whether the cluster is healthy and this client reaches every node in service.
+    pub fn is_healthy(&self) -> bool {
+        self.problem().is_none()
+    }
+
+    /// The main reason why the cluster is not [healthy](Self::is_healthy).
+    pub fn problem(&self) -> Option<String> {
+        let mut ids: Vec<NodeId> = self.nodes.keys().copied().collect();
+        if let Ok(health) = &self.health {
+            ids = health.nodes.iter().filter(|node| node.is_in_service()).map(|node| node.info.id).collect();
+        }
+        let faults = ids.into_iter().filter_map(|node| Some((node, self.faults(node).into_iter().next()?)));
+        if let Some((node, fault)) = faults.min_by_key(|(_, fault)| fault.cause) {
+            return Some(format!("node {node}: {fault}"));
+        }
+        match &self.health {
+            Ok(health) if health.is_healthy() => None,
+            Ok(health) => {
+                let blocked = |node: &NodeHealth| {
+                    Some(format!("node {} cannot stop: {}", node.info.id, node.stop_blockers.first()?))
+                };
+                Some(health.nodes.iter().find_map(blocked).unwrap_or_else(|| "see `stoa node list`".into()))
+            }
+            Err(AdminError::Rejected { .. }) => None,
+            Err(error) => Some(error.to_string()),
+        }
+    }
+
+    /// The cluster's assessment of a node.
+    pub fn node(&self, node: NodeId) -> Option<&NodeHealth> {
+        self.health.as_ref().ok()?.node(node)
+    }
+
+    /// A node's faults, including that this client cannot reach it. Without an assessment, its status decides.
+    pub fn faults(&self, node: NodeId) -> Vec<Fault> {
+        let mut faults = self.node(node).map(|health| health.faults.clone()).unwrap_or_default();
+        match self.nodes.get(&node) {
+            Some(Ok(status)) if self.health.is_err() => {
+                faults.extend(lacks(&self.map, node, status).map(|detail| Fault::new(Cause::Other, detail)));
+            }
+            Some(Err(why)) if faults.iter().all(|fault| fault.cause != Cause::Unreachable) => {
+                faults.insert(0, Fault::new(Cause::Unreachable, format!("unreachable from here: {why}")));
+            }
+            Some(_) => {}
+            None => faults.push(Fault::new(Cause::NotJoined, "it joined or left during this check")),
+        }
+        faults
+    }
+
+    /// The moves in progress.
+    pub fn moves(&self) -> Vec<(MoveInfo, Move)> {
+        match &self.health {
+            Ok(health) => health.moves.iter().map(|moved| (moved.info, moved.into())).collect(),
+            Err(_) => moves(&self.nodes).iter().map(|info| (*info, info.into())).collect(),
+        }
+    }
+
+    /// The placement status, if there is an assessment.
+    pub fn placement(&self) -> Option<Placement> {
+        self.health.as_ref().ok().map(Placement::from)
+    }
+
+    /// The capacity recommendation, if the planner has reported.
+    pub fn capacity(&self) -> Option<Capacity> {
+        self.health.as_ref().ok()?.planner.as_ref().map(Capacity::from)
+    }
+}
 
 /// What each node has said, or why it has not.
 pub type Nodes = BTreeMap<NodeId, Result<NodeStatus, String>>;
@@ -65,6 +168,7 @@ pub fn serves(map: &ClusterMap, nodes: &Nodes) -> bool {
 mod tests {
     use stoa_protocol::map::{NodeInfo, PartitionInfo, PartitionSet, ReplicaInfo};
     use stoa_protocol::message::ReplicaStatus;
+    use stoa_protocol::placement::NodeState;
     use stoa_protocol::{ClusterId, LogIndex, MapVersion, PartitionSetId, ReplicaId};
 
     use super::*;
@@ -118,5 +222,32 @@ mod tests {
         let nodes = |replicas| Nodes::from([(NODE, Ok(status(replicas)))]);
         assert!(super::serves(&map, &nodes(&[(1, ""), (2, ""), (3, "")])) && !super::serves(&map, &nodes(&[(1, "")])));
         assert!(!super::serves(&map, &Nodes::from([(NODE, Err("no answer".into()))])));
+    }
+
+    #[test]
+    fn health_needs_an_assessment_and_a_response_from_every_node_in_service() {
+        let (info, version) = (status(&[]).node, MapVersion(1));
+        let map = ClusterMap { cluster: ClusterId(1), version, nodes: vec![info.clone()], root: vec![], sets: vec![] };
+        let assessed = |state| {
+            let node = NodeHealth {
+                info: info.clone(),
+                pool: String::new(),
+                state,
+                faults: vec![],
+                stop_blockers: vec![],
+                replicas: 0,
+                has_metadata: false,
+                leaders: 0,
+                bytes: 0,
+                load: Default::default(),
+            };
+            Ok(ClusterHealth { map_version: version, nodes: vec![node], moves: vec![], paused: false, planner: None })
+        };
+        let is_healthy =
+            |status, health| Overview { map: map.clone().into(), nodes: [(NODE, status)].into(), health }.is_healthy();
+        assert!(is_healthy(Ok(status(&[(2, "an incoming replica is catching up")])), assessed(NodeState::Active)));
+        assert!(!is_healthy(Err("timeout".into()), assessed(NodeState::Active)));
+        assert!(is_healthy(Err("timeout".into()), assessed(NodeState::Drained)));
+        assert!(!is_healthy(Ok(status(&[])), Err(AdminError::Deadline { given: Duration::ZERO })));
     }
 }

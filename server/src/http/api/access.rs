@@ -14,6 +14,7 @@ use stoa_protocol::access::{self, AuditChain, AuditRequest, KeyName, KeysRequest
 use stoa_protocol::{ErrorCode, NodeId, text};
 use utoipa::{IntoParams, ToSchema};
 
+use super::confirm::{Unconfirmed, confirm};
 use super::{Answer, given};
 use crate::http::Door;
 use crate::http::input::{At, Sent, With};
@@ -164,8 +165,12 @@ pub(super) async fn create_key(asker: Asker, At(project): At<String>, sent: Sent
 /// Revoke API keys
 #[utoipa::path(delete, path = "/v1/projects/{project}/keys/{key}", tag = "access",
     params(("project" = String, Path, example = "shop"), ("key" = String, Path, description = "The prefix of one API key, or a name shared by several.")),
-    responses((status = 204, description = "Revoked")))]
-pub(super) async fn delete_key(asker: Asker, At((project, name)): At<(String, String)>) -> Result<StatusCode, Problem> {
+    responses((status = 204, description = "Revoked",
+        headers(("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions")))))]
+pub(super) async fn delete_key(
+    asker: Asker,
+    At((project, name)): At<(String, String)>,
+) -> Result<(Unconfirmed, StatusCode), Problem> {
     let gone = asker
         .client
         .keys(&KeysRequest::Remove(KeyName { project, name: crate::api_key::without_secret(name) }))
@@ -173,7 +178,7 @@ pub(super) async fn delete_key(asker: Asker, At((project, name)): At<(String, St
         .keys;
     let first = gone.first().ok_or_else(|| Problem::new(ErrorCode::NotFound, "API key not found in this project"))?;
     asker.inside().wait_until(|state| state.catalog.key(&first.prefix).is_none()).await;
-    Ok(StatusCode::NO_CONTENT)
+    Ok((confirm(&asker).await, StatusCode::NO_CONTENT))
 }
 
 #[derive(Deserialize, IntoParams)]

@@ -16,6 +16,7 @@ use stoa_protocol::about::{DefinitionId, FullName, Subject};
 use stoa_protocol::catalog::Definition;
 use utoipa::{IntoParams, ToSchema};
 
+use super::confirm::{Unconfirmed, confirm};
 use super::find::Kind;
 use super::named::Named;
 use crate::definitions::{Change, Changes, Delete, in_order, parse_definitions, write_definition};
@@ -131,14 +132,15 @@ pub(super) async fn plan(asker: Asker, With(deleting): With<Deleting>, sent: Sen
 #[utoipa::path(post, path = "/v1/definitions/apply", tag = "changes",
     params(Deleting, ("If-Match" = Option<String>, Header, nullable = false, description = "The `ETag` of a plan or export of the same documents.")),
     request_body(content = String, content_type = "text/plain", description = "YAML documents", example = "kind: project\nname: shop\n"),
-    responses((status = 200, description = "The applied changes", body = Plan),
+    responses((status = 200, description = "The applied changes", body = Plan,
+        headers(("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions"))),
         (status = 412, description = "The definitions have changed since the `ETag` was issued", body = Told, content_type = "application/problem+json")))]
 pub(super) async fn apply(
     asker: Asker,
     With(deleting): With<Deleting>,
     headers: HeaderMap,
     sent: Sent,
-) -> Result<Json<Plan>, Problem> {
+) -> Result<(Unconfirmed, Json<Plan>), Problem> {
     let changes = changes(&asker, deleting, sent).await?;
     if headers.get(header::IF_MATCH).is_some_and(|seen| !has_tag(seen, &tag_of(changes.before()))) {
         let problem = Problem::new(
@@ -151,7 +153,7 @@ pub(super) async fn apply(
         let done = asker.client.change(&changes.request(), asker.call.left(DEADLINE_DEFAULT)?).await?;
         asker.inside().catch_up(done.version).await;
     }
-    Ok(Json(Plan::from(&changes)))
+    Ok((confirm(&asker).await, Json(Plan::from(&changes))))
 }
 
 async fn changes(asker: &Asker, deleting: Deleting, sent: Sent) -> Result<Changes, Problem> {
@@ -174,31 +176,42 @@ async fn apart<V: Send + 'static>(work: impl FnOnce() -> V + Send + 'static) -> 
 }
 
 /// Drop a view
-#[utoipa::path(delete, path = "/v1/views/{project}/{name}", tag = "changes", params(Named), responses((status = 204, description = "Dropped")))]
-pub(super) async fn drop_view(asker: Asker, headers: HeaderMap, At(named): At<Named>) -> Result<StatusCode, Problem> {
+#[utoipa::path(delete, path = "/v1/views/{project}/{name}", tag = "changes", params(Named), responses((status = 204, description = "Dropped",
+        headers(("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions")))))]
+pub(super) async fn drop_view(
+    asker: Asker,
+    headers: HeaderMap,
+    At(named): At<Named>,
+) -> Result<(Unconfirmed, StatusCode), Problem> {
     drop(&asker, &headers, Droppable::View(named.full()?.to_string())).await
 }
 
 /// Drop a feature group and its rows
 ///
 /// Fails while a view reads the feature group or a project has a grant on it.
-#[utoipa::path(delete, path = "/v1/groups/{project}/{name}", tag = "changes", params(Named), responses((status = 204, description = "Dropped")))]
-pub(super) async fn drop_group(asker: Asker, headers: HeaderMap, At(named): At<Named>) -> Result<StatusCode, Problem> {
+#[utoipa::path(delete, path = "/v1/groups/{project}/{name}", tag = "changes", params(Named), responses((status = 204, description = "Dropped",
+        headers(("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions")))))]
+pub(super) async fn drop_group(
+    asker: Asker,
+    headers: HeaderMap,
+    At(named): At<Named>,
+) -> Result<(Unconfirmed, StatusCode), Problem> {
     drop(&asker, &headers, Droppable::Group(named.full()?.to_string())).await
 }
 
 /// Revoke a project's grant on a feature group
 #[utoipa::path(delete, path = "/v1/groups/{project}/{name}/grants/{to}", tag = "changes",
-    params(Named, ("to" = String, Path, description = "The project that holds the grant.")), responses((status = 204, description = "Revoked")))]
+    params(Named, ("to" = String, Path, description = "The project that holds the grant.")), responses((status = 204, description = "Revoked",
+        headers(("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions")))))]
 pub(super) async fn drop_grant(
     asker: Asker,
     headers: HeaderMap,
     At((project, name, to)): At<(String, String, String)>,
-) -> Result<StatusCode, Problem> {
+) -> Result<(Unconfirmed, StatusCode), Problem> {
     drop(&asker, &headers, Droppable::Grant { group: Named { project, name }.full()?.to_string(), to }).await
 }
 
-async fn drop(asker: &Asker, headers: &HeaderMap, what: Droppable) -> Result<StatusCode, Problem> {
+async fn drop(asker: &Asker, headers: &HeaderMap, what: Droppable) -> Result<(Unconfirmed, StatusCode), Problem> {
     if headers.contains_key(header::IF_MATCH) {
         return Err(Problem::malformed(
             "If-Match is not supported for a drop; use /v1/definitions/apply?delete=true instead",
@@ -206,5 +219,5 @@ async fn drop(asker: &Asker, headers: &HeaderMap, what: Droppable) -> Result<Sta
     }
     let done = asker.client.drop(&what, asker.call.left(DEADLINE_DEFAULT)?).await?;
     asker.inside().catch_up(done.version).await;
-    Ok(StatusCode::NO_CONTENT)
+    Ok((confirm(asker).await, StatusCode::NO_CONTENT))
 }

@@ -8,8 +8,9 @@ use axum::Json;
 use axum::extract::State;
 use futures_util::future::{join, join_all};
 use serde::Serialize;
+use stoa_protocol::health::{Cause, Fault, NodeHealth};
 use stoa_protocol::map::{NodeInfo, ReplicaInfo};
-use stoa_protocol::message::{MoveStage, ReplicaStatus, RoomAnswer};
+use stoa_protocol::message::{ReplicaStatus, RoomAnswer};
 use stoa_protocol::traffic::{AGES_S, DURATIONS_S, INTERVAL_US, Interval, quantile};
 use stoa_protocol::{ClusterMap, NodeId, PartitionId, ROOT_PARTITION};
 use utoipa::ToSchema;
@@ -17,7 +18,8 @@ use utoipa::ToSchema;
 use super::Answer;
 use crate::http::Door;
 use crate::http::visitors::Asker;
-use crate::survey::{self, Nodes};
+use crate::operator::{Capacity, Move, NodeFault, Placement};
+use crate::survey::{self, Overview};
 
 /// A node that says nothing for so long counts as down.
 const NODE_LIMIT: Duration = Duration::from_secs(1);
@@ -29,10 +31,14 @@ pub struct Cluster {
     name: String,
     /// The node that handled the request.
     asked: u64,
+    /// Whether every node in service responds and has no fault, and any one node can stop.
+    healthy: bool,
     nodes: Vec<Node>,
     /// The first entry is the metadata group, which stores the catalog.
     partitions: Vec<Partition>,
     moves: Vec<Move>,
+    placement: Option<Placement>,
+    capacity: Option<Capacity>,
     /// Detected problems, most severe first.
     findings: Vec<Finding>,
 }
@@ -55,6 +61,12 @@ struct Node {
     health: Health,
     /// Why the node is not serving requests.
     trouble: Option<String>,
+    /// `active`, `draining`, `drained` or `lost`; null if unknown.
+    state: Option<&'static str>,
+    /// False for a drained or lost node without replicas. Its faults do not affect the cluster.
+    in_service: bool,
+    /// Root causes first.
+    faults: Vec<NodeFault>,
     version: Option<String>,
     rows: Option<u64>,
     memory_used_bytes: Option<u64>,
@@ -79,15 +91,6 @@ struct Replica {
     rows: Option<u64>,
 }
 
-/// A replica being moved between nodes.
-#[derive(Serialize, ToSchema)]
-struct Move {
-    partition: u64,
-    from: u64,
-    to: u64,
-    stage: &'static str,
-}
-
 #[derive(Serialize, ToSchema)]
 struct Finding {
     /// Whether the problem is currently causing requests to fail.
@@ -101,35 +104,39 @@ struct Finding {
 #[utoipa::path(get, path = "/v1/cluster", tag = "cluster", responses((status = 200, description = "The current cluster status", body = Cluster)))]
 pub(super) async fn get_cluster(door: State<Arc<Door>>, asker: Asker) -> Answer<Cluster> {
     let (state, client) = (asker.inside().state(), &asker.client);
-    let map = &state.map;
-    let rooms = join_all(ids(map).map(|node| client.room(node, NODE_LIMIT)));
-    let (told, rooms) = join(survey::ask(client, map, NODE_LIMIT), rooms).await;
+    let rooms = join_all(ids(&state.map).map(|node| client.room(node, NODE_LIMIT)));
+    let (overview, rooms) = join(Overview::collect(client, NODE_LIMIT), rooms).await;
+    let mut rooms: BTreeMap<_, _> = ids(&state.map).zip(rooms).collect();
+    let map = &overview.map;
     let nodes: Vec<_> = map
         .nodes
         .iter()
-        .zip(rooms)
-        .map(|(info, room)| node(map, &told, info, state.pool_of(info.id), room.ok()))
+        .map(|info| node(&overview, info, state.pool_of(info.id), rooms.remove(&info.id).and_then(Result::ok)))
         .collect();
     let of_sets = map.partitions_in_use().map(|partition| (partition.id, &partition.replicas));
-    let replicas = survey::by_partition(&told);
+    let replicas = survey::by_partition(&overview.nodes);
     let all = std::iter::once((ROOT_PARTITION, &map.root)).chain(of_sets);
     let partitions: Vec<_> =
         all.map(|(id, placed)| partition(id, placed, replicas.get(&id).map_or(&[], |told| told))).collect();
-    let stage = |stage| if stage == MoveStage::Adding { "catching up" } else { "changing voters" };
-    let moves = survey::moves(&told).into_iter().map(|of| Move {
-        partition: of.partition.0,
-        from: of.from.node.0,
-        to: of.to.node.0,
-        stage: stage(of.stage),
-    });
-    let mut findings: Vec<_> = without_leader(&partitions).chain(nodes.iter().filter_map(finding)).collect();
+    let in_service = nodes.iter().filter(|of| of.in_service);
+    let of_nodes = in_service.filter_map(|of| finding(of, overview.faults(NodeId(of.node)).first()));
+    let mut findings: Vec<_> = without_leader(&partitions).chain(of_nodes).collect();
+    let is_explained = nodes.iter().any(|of| of.in_service && !of.faults.is_empty());
+    findings.extend(overview.problem().filter(|_| !is_explained).map(|problem| Finding {
+        critical: false,
+        what: format!("The cluster is unhealthy: {problem}."),
+        advice: "Do not stop a node until `stoa node can-stop` allows it.".into(),
+    }));
     findings.sort_by_key(|finding| !finding.critical);
     Ok(Json(Cluster {
         name: door.config.cluster_name.clone(),
         asked: door.config.node.0,
         nodes,
         partitions,
-        moves: moves.collect(),
+        healthy: overview.is_healthy(),
+        moves: overview.moves().into_iter().map(|(_, moved)| moved).collect(),
+        placement: overview.placement(),
+        capacity: overview.capacity(),
         findings,
     }))
 }
@@ -138,17 +145,11 @@ fn ids(map: &ClusterMap) -> std::vec::IntoIter<NodeId> {
     map.nodes.iter().map(|node| node.id).collect::<Vec<_>>().into_iter()
 }
 
-fn node(map: &ClusterMap, told: &Nodes, info: &NodeInfo, pool: &str, room: Option<RoomAnswer>) -> Node {
-    let status = told[&info.id].as_ref();
-    let (health, trouble) = match status.map(|status| (survey::lacks(map, info.id, status), &status.replicas)) {
-        Ok((None, _)) => (Health::Serves, None),
-        Ok((Some(lacks), replicas)) => {
-            let first = replicas.iter().find(|replica| !replica.trouble.is_empty());
-            (
-                Health::Troubled,
-                Some(lacks + &first.map(|replica| format!(" (first: {})", replica.trouble)).unwrap_or_default()),
-            )
-        }
+fn node(overview: &Overview, info: &NodeInfo, pool: &str, room: Option<RoomAnswer>) -> Node {
+    let (status, faults) = (overview.nodes[&info.id].as_ref(), overview.faults(info.id));
+    let (health, trouble) = match status {
+        Ok(_) if faults.is_empty() => (Health::Serves, None),
+        Ok(_) => (Health::Troubled, Some(faults.iter().map(Fault::to_string).collect::<Vec<_>>().join("; "))),
         Err(_) => (Health::Down, Some(format!("no response within {} s", NODE_LIMIT.as_secs()))),
     };
     Node {
@@ -158,6 +159,9 @@ fn node(map: &ClusterMap, told: &Nodes, info: &NodeInfo, pool: &str, room: Optio
         address: info.addr.to_string(),
         health,
         trouble,
+        state: overview.node(info.id).map(|node| node.state.name()),
+        in_service: overview.node(info.id).is_none_or(NodeHealth::is_in_service),
+        faults: faults.iter().map(NodeFault::from).collect(),
         version: status.ok().map(|status| status.build.clone()),
         rows: status.ok().map(|status| status.replicas.iter().map(|replica| replica.rows).sum()),
         memory_used_bytes: room.as_ref().map(|room| room.used),
@@ -199,33 +203,50 @@ fn without_leader(partitions: &[Partition]) -> impl Iterator<Item = Finding> {
     of_rows.into_iter().chain(of_root).map(move |what| Finding { critical: true, what, advice: advice.into() })
 }
 
-fn finding(of: &Node) -> Option<Finding> {
+fn finding(of: &Node, fault: Option<&Fault>) -> Option<Finding> {
     let Node { node, zone, .. } = of;
     let full = of.memory_used_bytes.zip(of.memory_limit_bytes).map_or(0.0, |(used, limit)| used as f64 / limit as f64);
-    let (what, advice) = match (of.health, &of.trouble) {
+    let (what, advice) = match (of.health, fault) {
         (Health::Down, _) => (
             format!("Node {node} in zone {zone} is not responding."),
             format!(
-                "Restart it, and do not restart nodes in other zones until it is back. If its data is lost, run \
-                 `stoa replica replace --node {node}`."
+                "Restart it, and do not restart nodes in other zones until it is back. If it is gone for good, run \
+                 `stoa node drain {node}` to rebuild its replicas on another node in its zone."
             ),
         ),
+        (_, Some(fault)) => (format!("Node {node} in zone {zone}: {fault}."), remedy(fault.cause).into()),
         _ if full >= MEMORY_HIGH => (
             format!(
                 "Node {node} is using {:.0} % of its memory; writes are rejected when memory is full.",
                 full * 100.0
             ),
-            "Check usage with `stoa status --memory`. Delete rows, or give the node more memory.".into(),
-        ),
-        (_, Some(trouble)) => (
-            format!("Node {node} in zone {zone}: {trouble}."),
-            "This is normal shortly after startup. If it persists, check the node's log, its disk and its \
-             connectivity to the other zones."
-                .into(),
+            remedy(Cause::MemoryFull).into(),
         ),
         (_, None) => return None,
     };
     Some(Finding { critical: full >= 1.0, what, advice })
+}
+
+fn remedy(cause: Cause) -> &'static str {
+    match cause {
+        Cause::DiskFull => "Free space on its data volume, or enlarge the volume.",
+        Cause::DiskStalled => "Check its data volume. If the disk is failing, drain the node with `stoa node drain`.",
+        Cause::MemoryFull => "Check usage with `stoa status --memory`. Delete rows, or give the node more memory.",
+        Cause::DataMissing => {
+            "Check that the right volume is mounted. By default, an empty one is rebuilt while the other replicas are \
+             healthy."
+        }
+        Cause::Unreachable | Cause::Network | Cause::NoQuorum | Cause::MetadataStale => {
+            "Check that the nodes in the other zones are running, and that UDP traffic between them is allowed."
+        }
+        Cause::ReplicaFailed => "Check the node's log. To rebuild a replica, use `stoa replica replace`.",
+        Cause::Removed => "Stop the process.",
+        Cause::ShuttingDown => "Do not restart nodes in other zones until it is back.",
+        Cause::NotJoined | Cause::CatchingUp | Cause::Lagging | Cause::Other => {
+            "This is normal shortly after startup. If it persists, check the node's log, its disk and its \
+             connectivity to the other zones."
+        }
+    }
 }
 
 #[derive(Serialize, ToSchema)]

@@ -8,17 +8,21 @@
 //! | `find.rs`, `describe.rs`, `facts.rs` | lists, search, lineage; one group or view; what is so of it now |
 //! | `change.rs`, `access.rs` | definitions; sessions, keys, the audit |
 //! | `cluster.rs` | nodes, partitions, the last hour |
+//! | `nodes.rs` | node lifecycle, placement and capacity |
+//! | `confirm.rs` | confirmation of revocations |
 
 mod access;
 mod arrow;
 mod change;
 mod cluster;
+mod confirm;
 mod describe;
 mod facts;
 mod find;
 pub(super) mod given;
 mod json;
 pub(super) mod named;
+mod nodes;
 pub(super) mod read;
 mod write;
 
@@ -61,6 +65,15 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Door>> {
         routes!(access::get_audit),
         routes!(cluster::get_cluster),
         routes!(cluster::get_traffic),
+        routes!(nodes::list_nodes),
+        routes!(nodes::drain_node),
+        routes!(nodes::undrain_node),
+        routes!(nodes::remove_node),
+        routes!(nodes::can_stop_node),
+        routes!(nodes::get_placement),
+        routes!(nodes::pause_placement),
+        routes!(nodes::resume_placement),
+        routes!(nodes::get_capacity),
     ];
     all.into_iter().fold(OpenApiRouter::new(), OpenApiRouter::routes)
 }

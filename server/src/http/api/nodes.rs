@@ -1,0 +1,151 @@
+//! Node lifecycle, placement and capacity. Requests use the caller's client, so the metadata leader checks and audits
+//! the caller, not this node.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::http::StatusCode;
+use serde::Deserialize;
+use stoa_protocol::{ErrorCode, NodeId};
+use utoipa::IntoParams;
+
+use super::Answer;
+use crate::http::input::{At, With};
+use crate::http::problem::Problem;
+use crate::http::visitors::Asker;
+use crate::operator::{self, Capacity, NodeList, NodeProgress, Placement, PlacementState, StopCheck, Wait};
+
+/// The deadline of a request without `Stoa-Deadline-Ms`.
+const DEADLINE_DEFAULT: Duration = Duration::from_secs(30);
+/// Reserved for the last health check, which may have to wait for nodes that are down.
+const LAST_CHECK: Duration = Duration::from_secs(5);
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Path)]
+pub struct NodePath {
+    /// The node ID.
+    node: u64,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct WaitQuery {
+    /// Wait up to this many seconds. The wait ends shortly before the request's deadline; repeat the request to wait
+    /// longer.
+    wait: Option<u64>,
+}
+
+impl WaitQuery {
+    fn start(&self, asker: &Asker) -> Result<Wait, Problem> {
+        within_deadline(asker, Duration::from_secs(self.wait.unwrap_or(0)))
+    }
+}
+
+fn within_deadline(asker: &Asker, limit: Duration) -> Result<Wait, Problem> {
+    let left = asker.call.left(DEADLINE_DEFAULT)?;
+    Ok(Wait::silent(limit.min(left - LAST_CHECK.min(left / 2))))
+}
+
+type Accepted = Result<(StatusCode, Json<NodeProgress>), Problem>;
+
+fn accepted(progress: NodeProgress) -> Accepted {
+    Ok((if progress.done { StatusCode::OK } else { StatusCode::ACCEPTED }, Json(progress)))
+}
+
+/// List nodes
+///
+/// With `wait`, responds once the cluster is healthy and no replica is left to move; check `settled`.
+#[utoipa::path(get, path = "/v1/cluster/nodes", tag = "cluster", params(WaitQuery),
+    responses((status = 200, description = "The state and health of every node", body = NodeList)))]
+pub(super) async fn list_nodes(asker: Asker, With(query): With<WaitQuery>) -> Answer<NodeList> {
+    let mut wait = query.start(&asker)?;
+    Ok(Json(NodeList::from(&operator::settle(&asker.client, &mut wait).await?)))
+}
+
+/// Drain a node
+///
+/// Moves all its replicas to other nodes in its zone. Requires the cluster administrator.
+#[utoipa::path(post, path = "/v1/cluster/nodes/{node}/drain", tag = "cluster", params(NodePath, WaitQuery), responses(
+    (status = 200, description = "The node has no replicas", body = NodeProgress),
+    (status = 202, description = "The drain has not finished", body = NodeProgress)))]
+pub(super) async fn drain_node(asker: Asker, At(path): At<NodePath>, With(query): With<WaitQuery>) -> Accepted {
+    let mut wait = query.start(&asker)?;
+    accepted(operator::drain(&asker.client, NodeId(path.node), &mut wait).await?)
+}
+
+/// Undrain a node
+///
+/// Lets the node receive replicas again. Requires the cluster administrator.
+#[utoipa::path(post, path = "/v1/cluster/nodes/{node}/undrain", tag = "cluster", params(NodePath, WaitQuery), responses(
+    (status = 200, description = "The node is active and healthy", body = NodeProgress),
+    (status = 202, description = "The drain is cancelled, but the node is not healthy yet", body = NodeProgress)))]
+pub(super) async fn undrain_node(asker: Asker, At(path): At<NodePath>, With(query): With<WaitQuery>) -> Accepted {
+    let mut wait = query.start(&asker)?;
+    accepted(operator::undrain(&asker.client, NodeId(path.node), &mut wait).await?)
+}
+
+/// Remove a node
+///
+/// Fails with 409 while the node has replicas. With `wait`, first waits for a draining or lost node to become empty.
+/// Requires the cluster administrator.
+#[utoipa::path(delete, path = "/v1/cluster/nodes/{node}", tag = "cluster", params(NodePath, WaitQuery),
+    responses((status = 200, description = "Removed", body = NodeProgress)))]
+pub(super) async fn remove_node(
+    asker: Asker,
+    At(path): At<NodePath>,
+    With(query): With<WaitQuery>,
+) -> Answer<NodeProgress> {
+    let mut wait = query.start(&asker)?;
+    match operator::remove(&asker.client, NodeId(path.node), &mut wait).await.map_err(Problem::from) {
+        Err(problem) if problem.error.code == ErrorCode::MoveUnderWay => Err(problem.with(StatusCode::CONFLICT)),
+        result => result.map(Json),
+    }
+}
+
+/// Check whether a node can stop
+///
+/// With `wait`, responds once it can. The status is 200 either way; check `can_stop`.
+#[utoipa::path(get, path = "/v1/cluster/nodes/{node}/can-stop", tag = "cluster", params(NodePath, WaitQuery),
+    responses((status = 200, description = "The result of the check", body = StopCheck)))]
+pub(super) async fn can_stop_node(
+    asker: Asker,
+    At(path): At<NodePath>,
+    With(query): With<WaitQuery>,
+) -> Answer<StopCheck> {
+    let mut wait = query.start(&asker)?;
+    Ok(Json(operator::can_stop(&asker.client, NodeId(path.node), &mut wait).await?))
+}
+
+/// Get replica moves
+#[utoipa::path(get, path = "/v1/cluster/placement", tag = "cluster",
+    responses((status = 200, description = "What moves, why, and the time left", body = Placement)))]
+pub(super) async fn get_placement(asker: Asker) -> Answer<Placement> {
+    Ok(Json(Placement::from(&asker.client.health(operator::REQUEST_LIMIT).await?)))
+}
+
+/// Pause automatic placement
+///
+/// Stops repairs, drains and balancing. Moves in progress finish. Requires the cluster administrator.
+#[utoipa::path(post, path = "/v1/cluster/placement/pause", tag = "cluster",
+    responses((status = 200, description = "Paused", body = PlacementState)))]
+pub(super) async fn pause_placement(asker: Asker) -> Answer<PlacementState> {
+    Ok(Json(operator::set_paused(&asker.client, true).await?))
+}
+
+/// Resume automatic placement
+///
+/// Requires the cluster administrator.
+#[utoipa::path(post, path = "/v1/cluster/placement/resume", tag = "cluster",
+    responses((status = 200, description = "Resumed", body = PlacementState)))]
+pub(super) async fn resume_placement(asker: Asker) -> Answer<PlacementState> {
+    Ok(Json(operator::set_paused(&asker.client, false).await?))
+}
+
+/// Get the recommended number of nodes
+#[utoipa::path(get, path = "/v1/cluster/capacity", tag = "cluster",
+    responses((status = 200, description = "The recommendation for each pool and zone", body = Capacity)))]
+pub(super) async fn get_capacity(asker: Asker) -> Answer<Capacity> {
+    let mut wait = within_deadline(&asker, operator::PLANNER_LIMIT)?;
+    Ok(Json(operator::capacity(&asker.client, &mut wait).await??))
+}
