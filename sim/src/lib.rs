@@ -17,6 +17,7 @@ pub mod machine;
 pub mod net;
 pub mod observe;
 pub mod panics;
+pub mod placement;
 pub mod plan;
 pub mod revive;
 pub mod rows;

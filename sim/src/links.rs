@@ -133,6 +133,11 @@ impl Links {
         self.hits.get(&kind).copied().unwrap_or_default()
     }
 
+    /// Whether no message gets through in this direction.
+    pub fn is_cut(&self, from: End<'_>, to: End<'_>) -> bool {
+        self.rules.values().any(|rule| rule.effect == Effect::Cut && rule.meets(from, to))
+    }
+
     /// Decides about one message.
     pub fn fate(&mut self, from: End<'_>, to: End<'_>, chance: &Chance) -> Fate {
         let (min, max) = if from.zone == to.zone { DELAY_IN_ZONE } else { DELAY_BETWEEN_ZONES };

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use stoa_env::task::spawn_unwatched;
 use stoa_env::{Bounds, Clock, PeerIdentity, Process};
-use stoa_node::{Node, NodeOptions, World};
+use stoa_node::{Node, NodeOptions, PlacementOptions, RootMember, World};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -33,6 +33,10 @@ pub enum Crash {
 /// A machine.
 pub struct Machine {
     options: NodeOptions,
+    placement: Option<PlacementOptions>,
+    removed: bool,
+    lost: bool,
+    off: bool,
     seed: u64,
     net: Net,
     trace: Trace,
@@ -187,6 +191,10 @@ impl Machine {
         };
         Self {
             options,
+            placement: None,
+            removed: false,
+            lost: false,
+            off: false,
             seed,
             net: net.clone(),
             trace: trace.clone(),
@@ -242,6 +250,62 @@ impl Machine {
     pub fn set_log_bytes(&mut self, bytes: u64) {
         (self.options.wal.max_live_bytes, self.options.wal.segment_bytes) = (bytes, bytes / 64);
         (self.options.snapshot_log_bytes, self.options.replay_log_bytes) = (bytes / 4, bytes / 4);
+    }
+
+    /// From its next start, the node runs automatic placement with these options.
+    pub fn set_placement(&mut self, options: Option<PlacementOptions>) {
+        self.placement = options;
+    }
+
+    /// From its next start, the node finds the cluster through these nodes.
+    pub fn set_seeds(&mut self, seeds: Vec<RootMember>) {
+        self.options.root = seeds;
+    }
+
+    /// Whether its node is neither removed nor lost.
+    pub fn is_member(&self) -> bool {
+        !self.removed && !self.lost
+    }
+
+    /// Its node was removed from the cluster. The process may still run.
+    pub fn set_removed(&mut self) {
+        self.removed = true;
+    }
+
+    /// Whether it is gone permanently.
+    pub fn is_lost(&self) -> bool {
+        self.lost
+    }
+
+    /// It never starts again. No process runs.
+    pub fn set_lost(&mut self) {
+        assert!(!self.is_up(), "node {} runs", self.id());
+        self.lost = true;
+    }
+
+    /// Whether it is lost or switched off, so that nothing starts it.
+    pub fn is_off(&self) -> bool {
+        self.off || self.lost
+    }
+
+    /// Switches it off, or on again.
+    pub fn set_off(&mut self, off: bool) {
+        match (std::mem::replace(&mut self.off, off), off) {
+            (false, true) => self.crash(Crash::Power),
+            (true, false) => self.start(),
+            _ => {}
+        }
+    }
+
+    /// The space that its log currently holds in reserve.
+    pub fn reserved_bytes(&self) -> u64 {
+        let reserve = self.disk.paths().into_iter().find(|path| path == Path::new(RESERVE));
+        reserve.map_or(0, |path| self.disk.synced_bytes(&path) as u64)
+    }
+
+    /// Whether an append has failed, and the disk still has no space beyond the log's reserve.
+    pub fn is_disk_full(&self) -> bool {
+        self.disk.room_since_full().is_some_and(|room| room + self.reserved_bytes() <= self.options.wal.reserve_bytes)
     }
 
     /// How many processes of the node have begun here.
@@ -373,8 +437,11 @@ impl Machine {
         std::mem::take(&mut self.aim.lock().unwrap_or_else(|e| e.into_inner()).sprung)
     }
 
-    /// Starts a process of the node.
+    /// Starts a process of the node, unless the machine [is off](Self::is_off).
     pub fn start(&mut self) {
+        if self.is_off() {
+            return;
+        }
         assert!(!self.is_up(), "node {} runs already", self.id());
         self.lives += 1;
         let (id, life) = (self.id(), self.lives);
@@ -393,13 +460,16 @@ impl Machine {
             bounds: bounds.clone(),
         };
         let (options, net, trace) = (self.options.clone(), self.net.clone(), self.trace.clone());
-        let (of_node, disk) = (process.clone(), self.disk.clone());
+        let (of_node, disk, placement) = (process.clone(), self.disk.clone(), self.placement.clone());
         process.spawn("node", async move {
             let set = |change: &dyn Fn(&mut Started)| change(&mut started.lock().unwrap_or_else(|e| e.into_inner()));
             let (addr, zone) = (options.advertise, options.zone.clone());
             let why: String = match Node::start(options, world).await {
                 Ok(node) => {
                     trace.note(format_args!("serves n{id}"));
+                    if let Some(placement) = placement {
+                        node.start_placement(placement);
+                    }
                     net.listen(addr, id, &zone, &of_node, node.clone());
                     set(&|started| started.node = Some(node.clone()));
                     node.wait_fatal().await

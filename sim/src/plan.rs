@@ -210,6 +210,8 @@ pub struct Plan {
     pub lease_reads: bool,
     /// What an operator does.
     pub moves: Moves,
+    /// Whether the planner runs, while an administrator adds, drains and removes nodes.
+    pub placement: bool,
     /// What clients do besides.
     pub work: Work,
     /// The timing of replication.
@@ -232,7 +234,7 @@ impl Plan {
         }
         let (clients, pace) = (3 + chance.below(3) as usize, Duration::from_millis(20 + chance.below(60)));
         let (clients, pace) = many_clients(seed).map_or((clients, pace), |many| (many, pace * 3));
-        Self {
+        let plan = Self {
             seed,
             nodes: more_nodes(seed).unwrap_or(*chance.pick(&[3, 3, 4, 6])),
             partitions: 1 + chance.below(4) as u32,
@@ -246,11 +248,35 @@ impl Plan {
             lease_reads: !faults.iter().any(|kind| kind.stops_clocks()),
             faults,
             moves,
+            placement: false,
             fault_pause: None,
             work: Work::draw(seed),
             timing: timing(seed),
             sizes: Sizes::draw(seed),
+        };
+        // Rollback detection needs the same peers before and after.
+        let placement = Chance::new(seed, "placement").hits(350_000) && !plan.faults.contains(&FaultKind::OldDisk);
+        if placement { plan.with_placement() } else { plan }
+    }
+
+    /// Turns the planner on, and adds the faults that only such runs have. A run without faults stays so.
+    fn with_placement(mut self) -> Self {
+        self.placement = true;
+        if self.faults.is_empty() {
+            return self;
         }
+        let chance = Chance::new(self.seed, "placement faults");
+        if chance.hits(700_000) {
+            self.faults.retain(|kind| !kind.damages());
+            self.faults.push(if chance.hits(600_000) { FaultKind::LostNode } else { FaultKind::EmptiedDisk });
+            if self.moves == Moves::InPlaceToo {
+                self.moves = Moves::Between;
+            }
+        }
+        if chance.hits(700_000) {
+            self.faults.push(*chance.pick(&FaultKind::LONG));
+        }
+        self
     }
 
     /// A run without faults.
@@ -265,6 +291,7 @@ impl Plan {
             pace: Duration::from_millis(60),
             faults: Vec::new(),
             moves: Moves::None,
+            placement: false,
             timing: RaftTiming::default(),
             sizes: Sizes::default(),
             ..Self::draw(seed)
@@ -280,7 +307,7 @@ impl Plan {
     pub fn pause_of(&self, kind: FaultKind) -> Duration {
         self.fault_pause.unwrap_or_else(|| {
             let chance = Chance::new(self.seed, &format!("rate of {kind:?}"));
-            Duration::from_secs(*chance.pick(&PAUSES_S))
+            Duration::from_secs(if kind.entry().drawn { *chance.pick(&PAUSES_S) } else { PLACEMENT_PAUSE_S })
         })
     }
 }
@@ -299,6 +326,8 @@ fn many_clients(seed: u64) -> Option<usize> {
 
 /// The longest pauses between two strikes of a kind that a run may have, in seconds.
 const PAUSES_S: [u64; 4] = [2, 4, 8, 16];
+/// The same for the faults of placement runs, which strike once or twice at any point of a run.
+const PLACEMENT_PAUSE_S: u64 = 22;
 /// How likely each kind is to be in a run, in millionths: some runs have no faults, some few kinds, some most of them.
 const DENSITIES_PPM: [u64; 10] = [0, 100_000, 100_000, 200_000, 200_000, 200_000, 350_000, 350_000, 500_000, 700_000];
 
@@ -322,7 +351,7 @@ impl fmt::Display for Plan {
         write!(
             f,
             "seed {}: {} nodes, {} partitions, {} clients, {} keys, {:?} of work at a pace of {:?}, reserve {}, \
-             lease reads {}, moves {:?}, {}, heartbeats each {:?}, elections after {:?} to {:?}, {}, faults (up to {} at once, each with its longest pause) [",
+             lease reads {}, moves {:?}, placement {}, {}, heartbeats each {:?}, elections after {:?} to {:?}, {}, faults (up to {} at once, each with its longest pause) [",
             self.seed,
             self.nodes,
             self.partitions,
@@ -333,6 +362,7 @@ impl fmt::Display for Plan {
             self.reserve,
             self.lease_reads,
             self.moves,
+            self.placement,
             self.work,
             self.timing.heartbeat,
             self.timing.election_min,

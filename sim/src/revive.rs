@@ -10,6 +10,7 @@ use stoa_client::{ConfirmBy, ReadLevel};
 use tokio::time::Instant;
 
 use crate::history::Demand;
+use crate::placement::converge;
 use crate::run::{AUDIT_ROWS, POLL};
 use crate::workload::{CALL_LIMIT, Shared, Worker};
 use crate::world::{SimClient, World, ZONES, now};
@@ -34,12 +35,15 @@ pub(crate) async fn revive(
         world.pass(POLL).await;
     }
     let writable = now() - healed;
+    // A zone that has lost a node cannot serve reads until the planner has repaired it.
+    converge(world, healed).await?;
+    let repaired = if world.plan.placement { now() } else { healed };
     for (number, (zone, client)) in ZONES.iter().zip(clients).enumerate() {
         let mut reader = Worker::open(clients.len() + 1, client, shared, &world.plan).await?;
         // A client whose zone does not answer asks the others, and would hide it.
         let alone = world.keep_in_zone(number);
         while !world.pass_while(reader.read_at(&keys, Demand::Any, ReadLevel::default(), CALL_LIMIT)).await {
-            in_time(healed, || format!("not every partition serves reads from zone {zone}"))?;
+            in_time(repaired, || format!("not every partition serves reads from zone {zone}"))?;
             world.pass(POLL).await;
         }
         world.take_away(alone);
@@ -47,11 +51,11 @@ pub(crate) async fn revive(
     while let Some(why) =
         world.moving().or_else(|| world.behind()).or_else(|| world.leaderless()).or_else(|| world.unequal())
     {
-        in_time(healed, || format!("replicas are not equal: {why}; {}", world.leadership()))?;
+        in_time(repaired, || format!("replicas are not equal: {why}; {}", world.leadership()))?;
         world.pass(POLL).await;
     }
     world.compare();
-    in_time(healed, || "all is well, and too late".into())?;
+    in_time(repaired, || "all is well, and too late".into())?;
     Ok((writable, now() - healed))
 }
 

@@ -28,6 +28,7 @@ use crate::log;
 use crate::net::NetCounts;
 use crate::observe::Judged;
 use crate::panics;
+use crate::placement::{Placement, PlacementCounts};
 use crate::plan::Plan;
 use crate::revive::{LIVENESS_LIMIT, revive};
 use crate::trace::Trace;
@@ -62,6 +63,8 @@ pub struct Outcome {
     pub counts: Counts,
     /// What an operator did.
     pub moves: MoveCounts,
+    /// What automatic placement and its administrator did.
+    pub placement: PlacementCounts,
     /// What became of messages.
     pub net: NetCounts,
     /// Pairs of replicas that were compared at equal positions.
@@ -138,6 +141,7 @@ async fn live(world: &mut World, shared: &Shared, start: Instant) -> Outcome {
         strikes: BTreeMap::new(),
         counts: Counts::default(),
         moves: MoveCounts::default(),
+        placement: PlacementCounts::default(),
         net: NetCounts::default(),
         compared: 0,
         judged: Judged::default(),
@@ -154,6 +158,7 @@ async fn live(world: &mut World, shared: &Shared, start: Instant) -> Outcome {
     outcome.counts = shared.counts();
     outcome.moves = world.desk.counts();
     outcome.broken.extend(world.desk.broken());
+    outcome.placement = world.placement_counts;
     outcome.net = world.net.counts();
     outcome.compared = world.digests.compared;
     outcome.judged = world.observer.judged();
@@ -201,6 +206,10 @@ async fn phases(world: &mut World, shared: &Shared, outcome: &mut Outcome) -> Re
     );
     let operator = spawn_unwatched(operator.work(stop.clone()));
     let repartitioner = begin_repartitioner(world, shared, &stop).await?;
+    if world.plan.placement {
+        let client = connect_as(world, world.plan.clients + 8, ADMINISTRATOR).await?;
+        world.placement = Some(Placement::new(world, client));
+    }
     let least = world.plan.least;
     let enough = || {
         let counts = shared.counts();
@@ -240,7 +249,7 @@ async fn phases(world: &mut World, shared: &Shared, outcome: &mut Outcome) -> Re
             world.pass_while(definer.use_appended(client, number)).await?;
         }
         settle(world).await?;
-        for machine in &world.machines {
+        for machine in world.machines.iter().filter(|machine| machine.is_member()) {
             let what = machine.node().and_then(|node| definer.judge(machine.id(), &node.state()));
             world.broken.extend(what.map(|what| Broken { judge: "the catalog is what was defined", what }));
         }

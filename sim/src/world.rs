@@ -14,6 +14,7 @@ use stoa_node::{NodeOptions, RootMember};
 use stoa_protocol::message::Caller;
 use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_protocol::{ClusterId, NodeId, PartitionId, ROOT_PARTITION};
+use stoa_raft::root::RootState;
 use stoa_raft::wal::WalOptions;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -28,6 +29,7 @@ use crate::links::{Effect, Ends, Links, Rule};
 use crate::machine::{Crash, Machine, Trap};
 use crate::net::{Net, SimTransport};
 use crate::observe::Observer;
+use crate::placement::{self, Placement, PlacementCounts};
 use crate::plan::Plan;
 use crate::trace::Trace;
 use crate::workload::moves::Desk;
@@ -59,6 +61,10 @@ pub struct World {
     pub observer: Observer,
     /// What the operator is told and has done.
     pub desk: Desk,
+    /// Present once a run with automatic placement has formed its cluster.
+    pub(crate) placement: Option<Placement>,
+    /// What automatic placement and its administrator did.
+    pub placement_counts: PlacementCounts,
     /// Promises that were not kept, as far as the world itself sees them.
     pub broken: Vec<Broken>,
     /// How often nodes did what a kind of fault asked them for.
@@ -69,6 +75,7 @@ pub struct World {
     traps: BTreeMap<usize, (FaultKind, Crash)>,
     /// What every client counts that ever came in, whose end nobody may have seen.
     clients: Clients,
+    addrs: Addrs,
     wake: Arc<Notify>,
     start: Instant,
 }
@@ -76,26 +83,27 @@ pub struct World {
 /// Clients by name, and where each counts what it bounds.
 type Clients = Arc<Mutex<Vec<(String, Bounds)>>>;
 
+/// The addresses of the current members, as service discovery would give them to a new client.
+type Addrs = Arc<Mutex<Vec<SocketAddr>>>;
+
 impl World {
     /// A world whose machines are off.
     pub fn new(plan: Plan, trace: Trace, start: Instant) -> Self {
         let net = Net::new(plan.seed, trace.clone());
         spawn_unwatched(net.clone().run());
-        let wake: Arc<Notify> = Arc::default();
-        let machine = |id| Machine::new(options(&plan, id), plan.seed, &net, &trace, start, &wake);
-        let machines: Vec<Machine> = (1..=plan.nodes).map(machine).collect();
         let observer = Observer::new(&plan.timing, trace.clone());
-        machines.iter().for_each(|machine| observer.watch(machine.id(), machine.disk.clone()));
         if plan.faults.iter().any(|kind| kind.stops_clocks()) {
             observer.ignore_leases();
         }
         let judges = observer.clone();
         net.see_answers(Arc::new(move |node, request, answer| judges.answered(node, request, answer)));
-        Self {
+        let mut world = Self {
+            placement: None,
+            placement_counts: PlacementCounts { runs: plan.placement.into(), ..PlacementCounts::default() },
             plan,
             trace,
             net,
-            machines,
+            machines: Vec::new(),
             digests: Digests::default(),
             observer,
             desk: Desk::default(),
@@ -104,8 +112,63 @@ impl World {
             sprung: BTreeMap::new(),
             traps: BTreeMap::new(),
             clients: Clients::default(),
-            wake,
+            addrs: Addrs::default(),
+            wake: Arc::default(),
             start,
+        };
+        world.machines = (1..=world.plan.nodes).map(|id| world.new_machine(id)).collect();
+        world.publish_addrs();
+        world
+    }
+
+    fn new_machine(&self, id: u64) -> Machine {
+        let Self { plan, net, trace, start, wake, .. } = self;
+        let mut machine = Machine::new(options(plan, id), plan.seed, net, trace, *start, wake);
+        machine.set_placement(plan.placement.then(|| placement::options(plan.seed)));
+        self.observer.watch(id, machine.disk.clone());
+        machine
+    }
+
+    fn publish_addrs(&self) {
+        *self.addrs.lock().unwrap_or_else(|e| e.into_inner()) = self.members().map(Machine::addr).collect();
+    }
+
+    /// Starts a new node in a zone, with an ID above all others.
+    pub fn add_machine(&mut self, in_zone: &str) {
+        let last = self.machines.last().map_or(0, Machine::id);
+        let id = (last + 1..=last + 3).find(|id| zone(*id) == in_zone).expect("zones take turns");
+        let mut machine = self.new_machine(id);
+        machine.set_speaks(SPOKEN_VERSIONS.1);
+        machine.set_seeds(self.seeds_for(id));
+        machine.start();
+        self.machines.push(machine);
+        self.placement_counts.joins += 1;
+    }
+
+    /// The `root` list for a node with an empty disk. It stays the initial list while two other nodes on it are
+    /// members, so that one may still be lost. After that it has the oldest other member of each zone that has one.
+    pub fn seeds_for(&self, id: u64) -> Vec<RootMember> {
+        let others = || self.members().map(Machine::id).filter(|other| *other != id);
+        let outdated = others().filter(|other| *other <= 3).count() < 2;
+        let seed = |initial| others().find(|other| outdated && zone(*other) == zone(initial)).unwrap_or(initial);
+        (1..=3).map(seed).map(root_member).collect()
+    }
+
+    /// The machines whose nodes are neither removed nor lost.
+    pub fn members(&self) -> impl Iterator<Item = &Machine> {
+        self.machines.iter().filter(|machine| machine.is_member())
+    }
+
+    /// The newest metadata on any running node.
+    pub fn newest_metadata(&self) -> Option<Arc<RootState>> {
+        self.machines.iter().filter_map(Machine::node).map(|node| node.state()).max_by_key(|state| state.map.version)
+    }
+
+    /// Records a violation, unless this checker has reported one already.
+    pub(crate) fn report(&mut self, judge: &'static str, what: Option<String>) {
+        if let Some(what) = what.filter(|_| self.broken.iter().all(|broken| broken.judge != judge)) {
+            self.trace.note(format_args!("broken, {judge}: {what}"));
+            self.broken.push(Broken { judge, what });
         }
     }
 
@@ -123,6 +186,7 @@ impl World {
             machine.start_if_down();
         }
         finish(self);
+        self.placement.iter_mut().for_each(Placement::finish);
         // Damage that nobody has found yet: an operator who hears of it has the machine built anew.
         let damaged = self.machines.iter().position(|machine| machine.damage().is_some());
         damaged.into_iter().for_each(|at| rebuild(self, at));
@@ -163,7 +227,7 @@ impl World {
 
     /// Where clients come in.
     pub fn door(&self) -> Door {
-        let seeds = self.machines.iter().map(Machine::addr).collect();
+        let seeds = self.addrs.clone();
         let (net, clients) = (self.net.clone(), self.clients.clone());
         Door { net, seeds, seed: self.plan.seed, start: self.start, clients }
     }
@@ -190,6 +254,11 @@ impl World {
                 () = tokio::time::sleep(LOOK_EVERY.min(end - now())) => self.compare(),
             }
             self.supervise();
+            if let Some(mut placement) = self.placement.take() {
+                placement.tick(self);
+                self.placement = Some(placement);
+                self.publish_addrs();
+            }
         }
     }
 
@@ -264,7 +333,7 @@ impl World {
     /// Whether all moves have come to their end: none is planned, no configuration is joint, nobody learns, and every node
     /// has been taken with the data that it has; why not, if not.
     pub fn moving(&self) -> Option<String> {
-        for machine in &self.machines {
+        for machine in self.members() {
             let Some(node) = machine.node() else { return Some(format!("node {} does not run", machine.id())) };
             let state = node.state();
             if let Some(moved) = state.moves.first() {
@@ -303,7 +372,7 @@ impl World {
     /// Whether some node does not know the cluster at the version that all programs speak; which, if so.
     pub fn behind(&self) -> Option<String> {
         let common = self.machines.iter().map(Machine::speaks).min()?;
-        let nodes = self.machines.iter().filter_map(Machine::node);
+        let nodes = self.members().filter_map(Machine::node);
         let mut behind = nodes.filter(|node| node.state().cluster_version < common);
         behind.next().map(|node| {
             let state = node.state();
@@ -338,7 +407,7 @@ impl World {
     /// The group that nobody leads, if there is one; a group that two lead is a judge's matter.
     pub fn leaderless(&self) -> Option<String> {
         let (mut groups, mut led) = (BTreeSet::new(), BTreeSet::new());
-        for node in self.machines.iter().filter_map(Machine::node) {
+        for node in self.members().filter_map(Machine::node) {
             let hosted = node.all_hosted();
             let partitions = hosted.iter().map(|hosted| hosted.replica.standing());
             let root = node.root_replica().map(|root| root.standing());
@@ -352,7 +421,7 @@ impl World {
 
     /// Whether the replicas of the root group and all copies of its state are equal; why not, if not.
     fn root_unequal(&self) -> Option<String> {
-        let nodes: Vec<_> = self.machines.iter().filter_map(Machine::node).collect();
+        let nodes: Vec<_> = self.members().filter_map(Machine::node).collect();
         let roots: Vec<_> = nodes.iter().filter_map(|node| node.root_replica()).collect();
         if let Some(why) = roots.iter().find_map(|root| root.trouble()) {
             return Some(format!("a replica of the root group is in trouble: {why}"));
@@ -367,7 +436,7 @@ impl World {
     /// Whether all replicas of all partitions are here, serve, and hold the same at the same position; why not, if not.
     pub fn unequal(&self) -> Option<String> {
         let mut seen: BTreeMap<PartitionId, Vec<_>> = BTreeMap::new();
-        for machine in &self.machines {
+        for machine in self.members() {
             let Some(node) = machine.node() else { return Some(format!("node {} does not run", machine.id())) };
             if let Some(replica) = node.status().replicas.into_iter().find(|r| !r.trouble.is_empty()) {
                 return Some(format!("node {}, partition {}: {}", machine.id(), replica.partition, replica.trouble));
@@ -383,7 +452,7 @@ impl World {
                 seen.entry(hosted.replica.partition()).or_default().push(hosted.view.digest());
             }
         }
-        let state = self.machines.first()?.node()?.state();
+        let state = self.members().next()?.node()?.state();
         let mapped: BTreeSet<_> = state.map.sets.iter().flat_map(|set| &set.partitions).map(|of| of.id).collect();
         if mapped.is_empty() || !seen.keys().eq(&mapped) {
             return Some(format!("partitions {:?} are hosted, and the map has {mapped:?}", seen.keys()));
@@ -431,7 +500,7 @@ pub fn now() -> Instant {
 }
 
 fn addr(id: u64) -> SocketAddr {
-    SocketAddr::from(([10, 0, 0, id as u8], 7000))
+    SocketAddr::from(([10, 0, (id >> 8) as u8, id as u8], 7000))
 }
 
 /// The zone of a node.
@@ -439,15 +508,18 @@ pub fn zone(id: u64) -> String {
     ZONES[(id as usize - 1) % ZONES.len()].to_owned()
 }
 
+fn root_member(id: u64) -> RootMember {
+    RootMember { node: NodeId(id), zone: zone(id), addr: Some(addr(id)) }
+}
+
 fn options(plan: &Plan, id: u64) -> NodeOptions {
-    let member = |id| RootMember { node: NodeId(id), zone: zone(id), addr: Some(addr(id)) };
     NodeOptions {
         cluster: CLUSTER,
         node: NodeId(id),
         zone: zone(id),
         pool: stoa_protocol::map::SHARED_POOL.to_owned(),
         advertise: addr(id),
-        root: (1..=3).map(member).collect(),
+        root: (1..=3).map(root_member).collect(),
         partitions: plan.partitions,
         nodes_expected: plan.nodes as u32,
         versions: (SPOKEN_VERSIONS.0, if plan.upgrades() { SPOKEN_VERSIONS.0 } else { SPOKEN_VERSIONS.1 }),
@@ -478,7 +550,7 @@ fn options(plan: &Plan, id: u64) -> NodeOptions {
 #[derive(Clone)]
 pub struct Door {
     net: Net,
-    seeds: Vec<SocketAddr>,
+    seeds: Addrs,
     seed: u64,
     start: Instant,
     clients: Clients,
@@ -506,6 +578,7 @@ impl Door {
         let entropy = Arc::new(Chance::new(self.seed, &purpose));
         let bounds = Bounds::default();
         self.clients.lock().unwrap_or_else(|e| e.into_inner()).push((purpose, bounds.clone()));
-        Client::counted(transport, self.seeds.clone(), zone, caller, clock, entropy, bounds).await
+        let seeds = self.seeds.lock().unwrap_or_else(|e| e.into_inner()).clone();
+        Client::counted(transport, seeds, zone, caller, clock, entropy, bounds).await
     }
 }

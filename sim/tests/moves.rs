@@ -45,7 +45,13 @@ fn replicas_move_while_everything_crashes() {
 #[test]
 fn a_machine_that_loses_its_disk_is_built_anew_in_time() {
     for seed in 1..=4 {
-        let plan = Plan { faults: vec![FaultKind::LostDisk], moves: Moves::None, chaos: SHORT, ..Plan::draw(seed) };
+        let plan = Plan {
+            faults: vec![FaultKind::LostDisk],
+            moves: Moves::None,
+            chaos: SHORT,
+            placement: false,
+            ..Plan::draw(seed)
+        };
         let outcome = go(plan);
         assert_eq!(outcome.broken, [], "seed {seed}");
         let moves = outcome.moves;

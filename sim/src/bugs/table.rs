@@ -7,9 +7,10 @@ use stoa_raft::RaftTiming;
 
 use super::worlds::{altering_network, lying_disks, replaying_network, wrong_calendar};
 use super::{PlantedBug, Switch, Way};
+use crate::judges::{can_stop, converges, stays_out};
 use crate::plan::FaultKind::{
-    self, Bridge, CrashProcess, CutPair, CutZone, FailedSync, Hold, Loss, LostDisk, OldDisk, PowerLossOfAll,
-    RollingRestart, RotInLog, RotInSnapshot, SlowDisk, SlowNode, Spikes, Upgrade,
+    self, Bridge, CrashProcess, CutPair, CutZone, FailedSync, Hold, LongCut, LongFullDisk, Loss, LostDisk, LostNode,
+    OldDisk, PowerLossOfAll, RollingRestart, RotInLog, RotInSnapshot, SlowDisk, SlowNode, Spikes, Upgrade,
 };
 use crate::plan::{Least, Moves, Plan, Sizes, Work};
 use crate::scenarios;
@@ -275,6 +276,20 @@ pub const BUGS: &[PlantedBug] = &[
         plan.nodes = 6;
         plan.moves = Moves::Between;
     }),
+    line!(AnyNodeCanStop, "metadata/cluster/src/health.rs", can_stop::NAME, "every node is reported as safe to stop",
+        needs "placement, a disk that stays full", |plan| placed(plan, &[LongFullDisk])),
+    line!(IgnoreBrokenLinks, "node/src/health/monitor.rs", can_stop::NAME, "nodes do not report unreachable peers",
+        needs "placement, a long cut between two followers", |plan| placed(plan, &[LongCut])),
+    line!(NeverRepair, "metadata/cluster/src/planner/mod.rs", converges::NAME, "no node is ever declared lost",
+        needs "placement, a lost node", |plan| {
+        placed(plan, &[LostNode]);
+        // Given time, the administrator would drain the lost node.
+        plan.chaos = Duration::from_secs(2);
+    }),
+    line!(MetadataNeverMoves, "metadata/cluster/src/planner/mod.rs", converges::NAME,
+        "metadata replicas stay on draining and lost nodes", needs "placement", |plan| placed(plan, &[])),
+    line!(RemovedNodeRejoins, "metadata/cluster/src/lifecycle.rs", stays_out::NAME, "a removal is not remembered",
+        needs "placement", |plan| placed(plan, &[])),
     PlantedBug {
         name: "LyingDisks",
         what: "devices answer syncs and do nothing",
@@ -305,6 +320,7 @@ fn short(plan: &mut Plan, faults: &[FaultKind]) {
     plan.faults = faults.to_vec();
     plan.overlap = 1;
     plan.moves = Moves::None;
+    plan.placement = false;
     plan.work = Work::default();
     plan.timing = RaftTiming::default();
     plan.sizes = Sizes::default();
@@ -331,6 +347,13 @@ fn repartitioned(plan: &mut Plan, faults: &[FaultKind]) {
     short(plan, faults);
     plan.pace = Duration::from_millis(10);
     plan.work.repartitions = true;
+}
+
+/// The same with automatic placement, for long enough that health reports must show a fault.
+fn placed(plan: &mut Plan, faults: &[FaultKind]) {
+    short(plan, faults);
+    plan.chaos = Duration::from_secs(15);
+    plan.placement = true;
 }
 
 /// The same with two teams.

@@ -26,6 +26,9 @@ pub struct Overrides {
     /// Disables replica moves.
     #[arg(long)]
     pub no_moves: bool,
+    /// Disables the placement planner and node lifecycle operations.
+    #[arg(long)]
+    pub no_placement: bool,
     /// Comma-separated workloads to run in addition to full-row writes and reads: partial, mortal, catalog, loads,
     /// aging, teams, follower, repartitions; or "none".
     #[arg(long)]
@@ -47,6 +50,7 @@ impl Overrides {
         plan.clients = self.clients.unwrap_or(plan.clients);
         plan.partitions = self.partitions.unwrap_or(plan.partitions);
         plan.overlap = self.overlap.unwrap_or(plan.overlap);
+        plan.placement &= !self.no_placement;
         if self.no_moves {
             plan.moves = Moves::None;
         }
@@ -65,7 +69,7 @@ impl Overrides {
 
     /// The options as they are written.
     pub fn words(&self) -> String {
-        let Self { faults, chaos_s, clients, partitions, overlap, no_moves, work } = self;
+        let Self { faults, chaos_s, clients, partitions, overlap, no_moves, no_placement, work } = self;
         let mut words = String::new();
         let mut push = |name: &str, value: Option<String>| {
             if let Some(value) = value {
@@ -79,6 +83,7 @@ impl Overrides {
         push("overlap", overlap.map(|n| n.to_string()));
         push("work", work.clone());
         words.push_str(if *no_moves { " --no-moves" } else { "" });
+        words.push_str(if *no_placement { " --no-placement" } else { "" });
         words
     }
 }

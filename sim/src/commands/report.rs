@@ -6,14 +6,15 @@ use super::options::Overrides;
 
 /// What came of a run, in a line.
 pub fn summary(outcome: &Outcome) -> String {
-    let Outcome { counts, net, compared, strikes, judged, .. } = outcome;
+    let Outcome { counts, net, compared, strikes, judged, placement, .. } = outcome;
     let alive = match outcome.alive {
         Some((writable, equal)) => format!("healed: writable after {writable:?}, equal after {equal:?}"),
         None => "never healed".into(),
     };
+    let placement = if outcome.plan.placement { format!("placement: {placement}; ") } else { String::new() };
     format!(
         "{:?} simulated; {} writes of {} rows acknowledged, {} reads of {} rows ({}), {} unavailable; {}; {} messages, {} lost, {} cut, {} doubled; {compared} \
-         comparisons of replicas; {judged:?}; {:?}; faults {strikes:?}; {alive}; trace {} lines, hash {:032x}",
+         comparisons of replicas; {judged:?}; {:?}; {placement}faults {strikes:?}; {alive}; trace {} lines, hash {:032x}",
         outcome.simulated,
         counts.writes,
         counts.acknowledged,

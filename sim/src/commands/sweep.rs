@@ -11,6 +11,7 @@ use rustix::time::{ClockId, clock_gettime};
 use serde_json::{Value, json};
 use stoa_sim::faults::TABLE;
 use stoa_sim::judges::bounds::HighWater;
+use stoa_sim::placement::PlacementCounts;
 use stoa_sim::plan::{FaultKind, LEAST, Moves, Plan};
 use stoa_sim::run::{Outcome, Planted, run};
 use stoa_sim::workload::moves::MoveCounts;
@@ -45,6 +46,7 @@ struct Totals {
     works: BTreeMap<&'static str, (u64, u64)>,
     /// What operators did in all runs.
     moves: MoveCounts,
+    placement: PlacementCounts,
     /// Seeds in whose plan replicas are replaced, and none was.
     unmoved: Vec<u64>,
     longest: Duration,
@@ -159,6 +161,7 @@ impl Totals {
             *runs_done += u64::from(drawn && counts.extra.did(name));
         }
         self.moves += outcome.moves;
+        self.placement += outcome.placement;
         if outcome.plan.moves != Moves::None && outcome.moves.begun == 0 {
             self.unmoved.push(seed);
         }
@@ -193,7 +196,7 @@ impl Totals {
             let told = json!({ "numbers": entry.numbers, "drawn": drawn, "runs": runs, "strikes": times });
             (format!("{:?}", entry.kind), told)
         };
-        let faults: serde_json::Map<String, Value> = TABLE.iter().filter(|entry| entry.drawn).map(fault).collect();
+        let faults: serde_json::Map<String, Value> = TABLE.iter().map(fault).collect();
         let work = |(name, &(drawn, runs)): (&&str, &(u64, u64))| {
             ((*name).to_owned(), json!({ "drawn": drawn, "runs": runs }))
         };
@@ -221,6 +224,7 @@ impl Totals {
                 "nodes_given_up": self.moves.given_up,
                 "seeds_without": self.unmoved,
             },
+            "placement": BTreeMap::from_iter(self.placement.named()),
             "longest_recovery_s": self.longest.as_secs_f64(),
             "longest_recovery_seed": self.longest_seed,
             "idle_seeds": self.idle,
@@ -265,8 +269,9 @@ impl fmt::Display for Totals {
             self.unmoved.len(),
             self.unmoved
         )?;
+        writeln!(f, "  placement: {}", self.placement)?;
         writeln!(f, "  {:<18} {:<12} {:>6} {:>6} {:>8}", "fault", "numbers", "drawn", "struck", "times")?;
-        for entry in TABLE.iter().filter(|entry| entry.drawn) {
+        for entry in TABLE {
             let Struck { drawn, runs, times } = self.faults.get(&entry.kind).copied().unwrap_or_default();
             let numbers: Vec<String> = entry.numbers.iter().map(u32::to_string).collect();
             let (kind, numbers) = (format!("{:?}", entry.kind), numbers.join(","));

@@ -86,6 +86,9 @@ struct Device {
     forgets: bool,
     delay: Duration,
     hung: bool,
+    /// Whether an operation has met the current hang, and whether an append has met the current capacity.
+    blocked: bool,
+    refused: bool,
     strikes: Strikes,
     /// Raised with every change of what a power loss would leave.
     durable_changes: u64,
@@ -158,7 +161,19 @@ impl SimDisk {
 
     /// Sets how many bytes all files may hold, `None` for no bound.
     pub fn set_capacity(&self, bytes: Option<u64>) {
-        self.lock().capacity = bytes;
+        let mut device = self.lock();
+        (device.capacity, device.refused) = (bytes, false);
+    }
+
+    /// The free bytes, once an append has failed for lack of space.
+    pub fn room_since_full(&self) -> Option<u64> {
+        let device = self.lock();
+        device.capacity.filter(|_| device.refused).map(|capacity| capacity.saturating_sub(device.used()))
+    }
+
+    /// Whether the disk hangs and an operation has had to wait for it.
+    pub fn has_blocked(&self) -> bool {
+        self.lock().blocked
     }
 
     /// Makes syncs answer without doing anything, or honest again.
@@ -181,6 +196,7 @@ impl SimDisk {
     pub fn set_hung(&self, hung: bool) {
         self.lock().hung = hung;
         if !hung {
+            self.lock().blocked = false;
             self.unhung.notify_waiters();
         }
     }
@@ -348,6 +364,7 @@ impl SimDisk {
             if !self.lock().hung {
                 break;
             }
+            self.lock().blocked = true;
             unhung.await;
         }
         let mut device = self.lock();
@@ -630,6 +647,7 @@ impl DiskFile for SimFile {
             content.now.extend_from_slice(&bytes[..fits]);
             if fits < bytes.len() {
                 device.strikes.full += 1;
+                device.refused = true;
                 return Err(io::Error::new(io::ErrorKind::StorageFull, "the simulated device is full"));
             }
             Ok(())

@@ -33,14 +33,25 @@ pub fn failed_syncs(world: &World, _: FaultKind) -> u64 {
 
 pub fn full(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duration) -> Option<Vec<Step>> {
     let at = some_machine(world, chance, Machine::runs)?;
+    let capacity = world.machines[at].disk.used() + chance.below(64 << 10);
+    Some(limit(world, at, capacity, lasts))
+}
+
+/// So full that cleaning the log is unlikely to help: half of the reserve is gone as soon as it is released.
+pub fn overfull(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duration) -> Option<Vec<Step>> {
+    let at = some_machine(world, chance, |machine| machine.node().is_some_and(|node| !node.all_hosted().is_empty()))?;
+    let capacity = world.machines[at].disk.used() - world.machines[at].reserved_bytes() / 2;
+    Some(limit(world, at, capacity, lasts))
+}
+
+fn limit(world: &mut World, at: usize, capacity: u64, lasts: Duration) -> Vec<Step> {
     world.machines[at].excuse(FULL);
-    let disk = &world.machines[at].disk;
-    disk.set_capacity(Some(disk.used() + chance.below(64 << 10)));
+    world.machines[at].disk.set_capacity(Some(capacity));
     let heal = move |world: &mut World| {
         world.machines[at].disk.set_capacity(None);
         world.machines[at].end_excuse(FULL);
     };
-    Some(vec![Step::new(lasts, heal)])
+    vec![Step::new(lasts, heal)]
 }
 
 pub fn full_appends(world: &World, _: FaultKind) -> u64 {

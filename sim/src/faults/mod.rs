@@ -73,7 +73,7 @@ pub struct Entry {
     pub strike: StrikeFn,
     /// For a kind that lies in wait: it counts as having struck only if this rises while it is active.
     pub effect: Option<EffectFn>,
-    /// Whether plans draw it; one that the product does not promise to bear is there for whoever names it.
+    /// Whether any plan may draw it. The others are added to runs with automatic placement.
     pub drawn: bool,
 }
 
@@ -102,6 +102,8 @@ macro_rules! kinds {
 
 /// Plans draw it.
 const DRAWN: bool = true;
+/// Only runs with automatic placement have it.
+const PLACEMENT: bool = false;
 
 // Name: numbers in the reference list, how long in milliseconds, what strikes, what counts its effect, whether drawn.
 kinds! {
@@ -194,9 +196,22 @@ kinds! {
     WallStrobe: [43], (200, 2_000), clock::wall_strobe, None, DRAWN;
     /// The clock of a machine changes its rate, within the declared drift.
     Drift: [44], (500, 8_000), clock::drift, None, DRAWN;
+    /// A machine and its disk are gone permanently.
+    LostNode: [39], (0, 0), lost_disk::lose_node, None, PLACEMENT;
+    /// A machine restarts with an empty disk, and no operator steps in.
+    EmptiedDisk: [39], (50, 4_000), lost_disk::empty, None, PLACEMENT;
+    /// A node is down for longer than health checks may take to notice.
+    LongOutage: [1, 2], (12_000, 15_000), process::crash, None, PLACEMENT;
+    /// Two followers of a group cannot reach each other for that long.
+    LongCut: [17], (12_000, 15_000), network::cut_followers, Some(network::hits), PLACEMENT;
+    /// A disk is full for that long.
+    LongFullDisk: [34], (12_000, 15_000), disk::overfull, Some(disk::full_appends), PLACEMENT;
 }
 
 impl FaultKind {
+    /// The kinds that outlast the time allowed for detection.
+    pub const LONG: [Self; 3] = [Self::LongOutage, Self::LongCut, Self::LongFullDisk];
+
     /// All kinds that plans draw.
     pub fn all() -> impl Iterator<Item = Self> {
         TABLE.iter().filter(|entry| entry.drawn).map(|entry| entry.kind)
@@ -222,6 +237,8 @@ impl FaultKind {
                 | Self::LostWrite
                 | Self::MisdirectedWrite
                 | Self::LostDisk
+                | Self::LostNode
+                | Self::EmptiedDisk
                 | Self::OldDisk
         )
     }

@@ -45,8 +45,17 @@ pub fn cut_pair(world: &mut World, kind: FaultKind, chance: &Chance, lasts: Dura
     Some(lay(world, lasts, both_ways(kind, &one, &other).to_vec()))
 }
 
+/// Raft does not use this link until the next election.
+pub fn cut_followers(world: &mut World, kind: FaultKind, chance: &Chance, lasts: Duration) -> Option<Vec<Step>> {
+    let node = world.machines[leader(world, chance)?].node()?;
+    let voters = node.all_hosted().iter().find(|hosted| hosted.replica.leads())?.replica.voters();
+    let mut followers =
+        voters.iter().filter(|(_, of)| *of != node.info().id).map(|(_, of)| Ends::Process(format!("n{of}")));
+    Some(lay(world, lasts, both_ways(kind, &followers.next()?, &followers.next()?).to_vec()))
+}
+
 pub fn bridge(world: &mut World, kind: FaultKind, chance: &Chance, lasts: Duration) -> Option<Vec<Step>> {
-    let mut nodes = shuffled((0..world.machines.len()).collect(), chance);
+    let mut nodes = shuffled(in_use(world), chance);
     // The node that stays connected to both halves.
     nodes.pop();
     let (left, right) = nodes.split_at(nodes.len() / 2);
@@ -149,8 +158,13 @@ fn leader(world: &World, chance: &Chance) -> Option<usize> {
 
 /// Two nodes.
 fn pair(world: &World, chance: &Chance) -> (Ends, Ends) {
-    let nodes = shuffled((0..world.machines.len()).collect(), chance);
+    let nodes = shuffled(in_use(world), chance);
     (process(world, nodes[0]), process(world, nodes[1]))
+}
+
+/// The machines that are not switched off.
+fn in_use(world: &World) -> Vec<usize> {
+    (0..world.machines.len()).filter(|at| !world.machines[*at].is_off()).collect()
 }
 
 fn shuffled<T>(mut all: Vec<T>, chance: &Chance) -> Vec<T> {

@@ -56,10 +56,12 @@ pub async fn strike(world: &mut World, enough: &dyn Fn() -> bool) -> Strikes {
             end += LONGER;
             continue;
         }
-        let active = lines.iter().filter(|line| !line.steps.is_empty()).count();
+        let active = lines.iter().filter(|line| line.is_limited() && !line.steps.is_empty()).count();
         let line = lines.iter_mut().find(|line| line.at == next).expect("it was found above");
         match line.steps.is_empty() {
-            true if active < world.plan.overlap && now() < latest => line.begin(world, &mut strikes),
+            true if (active < world.plan.overlap || !line.is_limited()) && now() < latest => {
+                line.begin(world, &mut strikes)
+            }
             true => line.rest(),
             false => line.step(world, &mut strikes),
         }
@@ -74,6 +76,12 @@ impl Line {
         let pause = world.plan.pause_of(kind);
         let at = now() + chance.between(Duration::from_millis(100), pause);
         Self { kind, chance, pause, at, steps: VecDeque::new(), effect: None, is_late: false }
+    }
+
+    /// Whether the plan's overlap limit applies. The faults of placement runs come on top of the others: they are too
+    /// rare to wait for a turn, and too long to take one.
+    fn is_limited(&self) -> bool {
+        self.kind.entry().drawn
     }
 
     /// Strikes, if there is something to strike.

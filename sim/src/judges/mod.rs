@@ -3,9 +3,11 @@
 //! they stand ([`crate::observe`]).
 
 pub mod bounds;
+pub mod can_stop;
 pub mod catalog_grows;
 pub mod changes;
 pub mod committed;
+pub mod converges;
 pub mod deltas;
 pub mod digests;
 pub mod durable_quorum;
@@ -31,6 +33,7 @@ pub mod replica_ids;
 pub mod root_state;
 pub mod rot_found;
 pub mod staleness;
+pub mod stays_out;
 pub mod versions;
 pub mod voter_sets;
 pub mod whole_changes;

@@ -342,7 +342,10 @@ impl Observer {
                 }
             }
         }
-        let versions = machines.iter().map(|machine| Some(machine.node()?.state().map.version));
+        let versions = machines
+            .iter()
+            .filter(|machine| !machine.is_off())
+            .map(|machine| Some(machine.node()?.state().map.version));
         let version = versions.collect::<Option<Vec<MapVersion>>>().and_then(|versions| versions.into_iter().min());
         let lives = machines.iter().map(Machine::life).sum();
         inner.known = Known { looks: inner.known.looks + 1, version, lives };

@@ -74,8 +74,10 @@ impl Ager {
         let on_expired = *chance.pick(&[OnExpired::Expire, OnExpired::ServeLast]);
         // Where a device does not take what a leader would stamp, or clocks stop or jump, time may be behind.
         let holds_time = |kind: &FaultKind| {
-            use FaultKind::{FailedSync, FullDisk, HungDisk, SlowDisk};
-            kind.stops_clocks() || kind.jumps_calendars() || matches!(kind, FailedSync | FullDisk | HungDisk | SlowDisk)
+            use FaultKind::{FailedSync, FullDisk, HungDisk, LongFullDisk, SlowDisk};
+            kind.stops_clocks()
+                || kind.jumps_calendars()
+                || matches!(kind, FailedSync | FullDisk | HungDisk | LongFullDisk | SlowDisk)
         };
         let is_held = plan.faults.iter().any(holds_time);
         let jumps = plan.faults.iter().any(|kind| kind.jumps_calendars());

@@ -42,7 +42,7 @@ impl Follower {
     pub fn new(client: SimClient, shared: Shared, plan: &Plan) -> Self {
         let chance = Chance::new(plan.seed, "follower");
         let hold_bytes = *chance.pick(&HOLD_BYTES);
-        let misses_nothing = hold_bytes == ENOUGH_BYTES && shared.calm && plan.moves == Moves::None;
+        let misses_nothing = hold_bytes == ENOUGH_BYTES && shared.calm && plan.moves == Moves::None && !plan.placement;
         Self { client, shared, chance, hold_bytes, misses_nothing, kept: None }
     }
 

@@ -68,6 +68,11 @@ impl Desk {
         inner.counts.lost += 1;
     }
 
+    /// A node has lost its disk, and the operator is not told.
+    pub fn lose_unattended(&self) {
+        self.lock().counts.lost += 1;
+    }
+
     /// Whether a disk has been lost in this run. Acknowledged rows lie on two disks at the least, so that one may be lost.
     pub fn has_lost(&self) -> bool {
         self.lock().counts.lost > 0
