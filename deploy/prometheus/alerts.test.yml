@@ -1,5 +1,6 @@
 # promtool test rules alerts.test.yml
 # Each alert fires for the node `ill` after its `for` duration, and not for `well`, which is within the threshold.
+# Jobs other than `stoa` are clusters for which the alert must not fire.
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 tests:
@@ -15,7 +16,8 @@ tests:
           - exp_labels: {severity: critical, job: stoa, instance: ill}
             exp_annotations:
               summary: ill is not responding.
-              description: Restore the node, or replace it with `stoa replica replace`, before a second node fails.
+              description: Restore the node before a second one fails. If it is gone for good, drain and remove it.
+              runbook: docs/operations/runbook.md#stoanodedown
 
   - interval: 1m
     input_series:
@@ -29,7 +31,8 @@ tests:
           - exp_labels: {severity: warning, job: stoa, instance: ill}
             exp_annotations:
               summary: ill is not ready.
-              description: Check its /readyz for the reason. Do not stop another node until it is ready.
+              description: Check its /readyz for the reason. Run `stoa node can-stop` before you stop another node.
+              runbook: docs/operations/runbook.md#stoanodenotready
 
   - interval: 1m
     input_series:
@@ -46,6 +49,7 @@ tests:
             exp_annotations:
               summary: Replicas on ill have no contact with a leader.
               description: Restore the other nodes or the network. Do not replace any replicas.
+              runbook: docs/operations/runbook.md#stoanoleader
 
   - interval: 1m
     input_series:
@@ -59,7 +63,8 @@ tests:
           - exp_labels: {severity: warning, job: stoa, instance: ill}
             exp_annotations:
               summary: Replicas on ill have failed, are catching up, or cannot reach their peers.
-              description: Check `stoa status` for the cause, and replace replicas that do not recover.
+              description: Check `stoa node list` for the cause. Drain the node if its replicas keep failing.
+              runbook: docs/operations/runbook.md#stoareplicastroubled
 
   - interval: 1m
     input_series:
@@ -74,6 +79,7 @@ tests:
             exp_annotations:
               summary: A follower of ill is far behind.
               description: Find it in `stoa status`, and check its disk and network.
+              runbook: docs/operations/runbook.md#stoareplicationlags
 
   - interval: 1m
     input_series:
@@ -88,6 +94,7 @@ tests:
             exp_annotations:
               summary: ill applies writes more slowly than they arrive.
               description: Throttle bulk loads with a quota, or give the node more cores.
+              runbook: docs/operations/runbook.md#stoaapplylags
 
   - interval: 1m
     input_series:
@@ -101,7 +108,8 @@ tests:
           - exp_labels: {severity: warning, job: stoa}
             exp_annotations:
               summary: Replicas have been moving for an hour.
-              description: Check `stoa status` for what the moves are waiting on. Restore it or run `stoa replica abort`.
+              description: Check `stoa placement status`. Restore the nodes involved, or raise the transfer rate limit.
+              runbook: docs/operations/runbook.md#stoamovestuck
 
   - interval: 1m
     input_series:
@@ -117,6 +125,7 @@ tests:
             exp_annotations:
               summary: Requests are failing on ill with NoQuorum.
               description: Check `stoa status` for failed nodes, then look for slow disks and deadlines that are too short.
+              runbook: docs/operations/runbook.md#stoarequestsfail
 
   - interval: 1m
     input_series:
@@ -131,6 +140,7 @@ tests:
             exp_annotations:
               summary: ill is returning LogFailed.
               description: Find the cause in the node's log, check its disk, and restart it.
+              runbook: docs/operations/runbook.md#stoahalted
 
   - interval: 1m
     input_series:
@@ -144,7 +154,8 @@ tests:
           - exp_labels: {severity: warning, job: stoa, instance: ill, code: Overloaded}
             exp_annotations:
               summary: ill is overloaded and rejecting requests.
-              description: Set a quota on the busiest project, or give the node more cores.
+              description: Set a quota on the busiest project, or add the nodes that `stoa capacity` recommends.
+              runbook: docs/operations/runbook.md#stoaoverloaded
 
   - interval: 1m
     input_series:
@@ -162,6 +173,7 @@ tests:
             exp_annotations:
               summary: More than 1% of API requests are failing on ill.
               description: Find the route on the dashboard, and the cause in the `detail` field of its responses.
+              runbook: docs/operations/runbook.md#stoahttpfails
 
   - interval: 1m
     input_series:
@@ -180,6 +192,7 @@ tests:
             exp_annotations:
               summary: More than 1% of local reads take over 10 ms on ill.
               description: Find the view on the dashboard, and check that the node has free cores and CAP_SYS_NICE.
+              runbook: docs/operations/runbook.md#stoareadsslow
 
   - interval: 1m
     input_series:
@@ -200,6 +213,7 @@ tests:
             exp_annotations:
               summary: More than 10% of reads on ill may be stale by over 5 s.
               description: Check the network between this node and the other zones.
+              runbook: docs/operations/runbook.md#stoareadsold
 
   - interval: 1m
     input_series:
@@ -218,6 +232,7 @@ tests:
             exp_annotations:
               summary: More than 1% of write-ahead log fsyncs take over 50 ms on ill.
               description: Move other workloads off the disk that holds `data_dir`, or use a faster disk.
+              runbook: docs/operations/runbook.md#stoafsyncslow
 
   - interval: 1m
     input_series:
@@ -234,6 +249,7 @@ tests:
             exp_annotations:
               summary: ill is rejecting writes because its write-ahead log or disk is full.
               description: Free disk space under `data_dir`, or raise `log.live_mib_max`.
+              runbook: docs/operations/runbook.md#stoalogfull
 
   - interval: 1m
     input_series:
@@ -249,7 +265,8 @@ tests:
           - exp_labels: {severity: warning, job: stoa, instance: ill}
             exp_annotations:
               summary: ill uses over 85% of its memory.
-              description: Check `stoa status --memory` for the feature group that is growing, and plan for more memory.
+              description: Check `stoa status --memory` for the feature group that is growing, and add memory or nodes.
+              runbook: docs/operations/runbook.md#stoamemoryhigh
 
   - interval: 1m
     input_series:
@@ -263,7 +280,8 @@ tests:
           - exp_labels: {severity: critical, job: stoa, instance: ill, code: MemoryFull}
             exp_annotations:
               summary: ill is rejecting writes because a node's memory is full.
-              description: Add memory to the node that `stoa status` shows as full, or `stoa drop` an unused feature group.
+              description: Add memory or nodes to the zone of the full node, or `stoa drop` an unused feature group.
+              runbook: docs/operations/runbook.md#stoamemoryfull
 
   - interval: 1m
     input_series:
@@ -278,6 +296,7 @@ tests:
             exp_annotations:
               summary: The node or CA certificate on ill expires within 14 days.
               description: Replace the certificate files. No restart is needed.
+              runbook: docs/operations/runbook.md#stoacertificateends
 
   - interval: 1m
     alert_rule_test:
@@ -289,3 +308,130 @@ tests:
             exp_annotations:
               summary: Prometheus has no Stoa targets.
               description: List the nodes in a scrape job named stoa.
+              runbook: docs/operations/runbook.md#stoanotscraped
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_node_fault{job="stoa", instance="ill", cause="lagging"}', values: 1x90}
+      - {series: 'stoa_node_fault{job="stoa", instance="ill", cause="disk_full"}', values: 0x90}
+      - {series: 'stoa_node_fault{job="stoa", instance="well", cause="catching_up"}', values: 1x90}
+    alert_rule_test:
+      - {alertname: StoaNodeFault, eval_time: 1m, exp_alerts: []}
+      - alertname: StoaNodeFault
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa, instance: ill, cause: lagging}
+            exp_annotations:
+              summary: ill is unhealthy (lagging).
+              description: Check `stoa node list` for details, and look up the cause in the runbook.
+              runbook: docs/operations/runbook.md#stoanodefault
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_cluster_healthy{job="stoa", instance="ill"}', values: 0x90}
+      - {series: 'stoa_cluster_healthy{job="stoa", instance="well"}', values: 0x90}
+      - {series: 'stoa_cluster_healthy{job="other", instance="well"}', values: 1x90}
+      - {series: 'stoa_cluster_healthy{job="other", instance="removed"}', values: 0x90}
+    alert_rule_test:
+      - {alertname: StoaClusterUnhealthy, eval_time: 14m, exp_alerts: []}
+      - alertname: StoaClusterUnhealthy
+        eval_time: 17m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: stoa}
+            exp_annotations:
+              summary: The cluster may not tolerate another failure.
+              description: Stop all maintenance, and fix the faults that `stoa node list` shows.
+              runbook: docs/operations/runbook.md#stoaclusterunhealthy
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_peers_unreachable{job="stoa", instance="ill"}', values: 1x90}
+      - {series: 'stoa_peers_unreachable{job="stoa", instance="well"}', values: 0x90}
+      - {series: 'up{job="stoa", instance="ill"}', values: 1x90}
+      - {series: 'stoa_peers_unreachable{job="other", instance="well"}', values: 1x90}
+      - {series: 'up{job="other", instance="stopped"}', values: 0x90}
+    alert_rule_test:
+      - {alertname: StoaPeersUnreachable, eval_time: 1m, exp_alerts: []}
+      - alertname: StoaPeersUnreachable
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa, instance: ill}
+            exp_annotations:
+              summary: ill cannot reach some of its peers.
+              description: Find the peer in `stoa node list`, and check its address and UDP connectivity.
+              runbook: docs/operations/runbook.md#stoapeersunreachable
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_nodes_lost{job="stoa", instance="ill"}', values: 1x90}
+      - {series: 'stoa_nodes_lost{job="stoa", instance="well"}', values: 1x90}
+      - {series: 'stoa_nodes_lost{job="other", instance="ill"}', values: 0x90}
+    alert_rule_test:
+      - {alertname: StoaNodeLost, eval_time: 1m, exp_alerts: []}
+      - alertname: StoaNodeLost
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa}
+            exp_annotations:
+              summary: A node has been declared lost.
+              description: Restore it, or run `stoa node remove` once its replicas are rebuilt in its zone.
+              runbook: docs/operations/runbook.md#stoanodelost
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_placement_moves_left{job="stoa", instance="ill"}', values: 5x90}
+      - {series: 'stoa_moves{job="stoa", instance="ill"}', values: 0x90}
+      - {series: 'stoa_placement_paused{job="stoa", instance="ill"}', values: 0x90}
+      - {series: 'stoa_placement_moves_left{job="moving", instance="ill"}', values: 5x90}
+      - {series: 'stoa_moves{job="moving", instance="ill"}', values: 1x90}
+      - {series: 'stoa_placement_paused{job="moving", instance="ill"}', values: 0x90}
+      - {series: 'stoa_placement_moves_left{job="paused", instance="ill"}', values: 5x90}
+      - {series: 'stoa_moves{job="paused", instance="ill"}', values: 0x90}
+      - {series: 'stoa_placement_paused{job="paused", instance="ill"}', values: 1x90}
+      - {series: 'stoa_placement_moves_left{job="settled", instance="ill"}', values: 0x90}
+      - {series: 'stoa_moves{job="settled", instance="ill"}', values: 0x90}
+      - {series: 'stoa_placement_paused{job="settled", instance="ill"}', values: 0x90}
+    alert_rule_test:
+      - {alertname: StoaPlacementStuck, eval_time: 14m, exp_alerts: []}
+      - alertname: StoaPlacementStuck
+        eval_time: 17m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa}
+            exp_annotations:
+              summary: Replicas need to move, but no move can start.
+              description: Check `stoa placement status` for the reason. The zone may need another node.
+              runbook: docs/operations/runbook.md#stoaplacementstuck
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_placement_paused{job="stoa", instance="ill"}', values: 1x90}
+      - {series: 'stoa_placement_paused{job="other", instance="ill"}', values: 0x90}
+    alert_rule_test:
+      - {alertname: StoaPlacementPaused, eval_time: 59m, exp_alerts: []}
+      - alertname: StoaPlacementPaused
+        eval_time: 62m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa}
+            exp_annotations:
+              summary: Placement has been paused for an hour, so lost nodes are not repaired.
+              description: Run `stoa placement resume` when maintenance is over.
+              runbook: docs/operations/runbook.md#stoaplacementpaused
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_capacity_wanted_nodes{job="stoa", instance="ill", pool="shared", zone="a"}', values: 3x90}
+      - {series: 'stoa_capacity_nodes{job="stoa", instance="ill", pool="shared", zone="a"}', values: 2x90}
+      - {series: 'stoa_capacity_wanted_nodes{job="stoa", instance="ill", pool="shared", zone="b"}', values: 2x90}
+      - {series: 'stoa_capacity_nodes{job="stoa", instance="ill", pool="shared", zone="b"}', values: 2x90}
+      - {series: 'stoa_capacity_wanted_nodes{job="stoa", instance="ill", pool="shared", zone="c"}', values: 1x90}
+      - {series: 'stoa_capacity_nodes{job="stoa", instance="ill", pool="shared", zone="c"}', values: 2x90}
+    alert_rule_test:
+      - {alertname: StoaCapacityShort, eval_time: 44m, exp_alerts: []}
+      - alertname: StoaCapacityShort
+        eval_time: 47m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa, pool: shared, zone: a}
+            exp_annotations:
+              summary: Pool shared needs more nodes in zone a.
+              description: Check `stoa capacity` for the reason, and add nodes to the zone.
+              runbook: docs/operations/runbook.md#stoacapacityshort

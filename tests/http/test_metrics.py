@@ -14,6 +14,7 @@ from cluster import REPOSITORY, Cluster, until
 PROMETHEUS = REPOSITORY / "deploy/prometheus"
 DASHBOARD = json.loads((REPOSITORY / "deploy/grafana/stoa.json").read_text())
 RULES = [rule for group in yaml.safe_load((PROMETHEUS / "alerts.yml").read_text())["groups"] for rule in group["rules"]]
+RUNBOOK = "docs/operations/runbook.md"
 LEVELS = {"local": {}, "bounded": {"max_staleness_ms": 600_000}, "linearizable": {"linearizable": True}}
 RANK, PRICES = "shop/rank@1", "shop/prices@1"
 MORE = """
@@ -37,8 +38,9 @@ def key(cluster):
 
 @pytest.fixture(scope="module")
 def served(cluster, key):
-    """The text of a node that has been read: views have no series before."""
+    """The metrics of a node after a read and a planner run, both of which add series."""
     read(cluster, key, RANK, [1]).raise_for_status()
+    until("the planner's series", lambda: "stoa_capacity_wanted_nodes{" in scrape(cluster, 1))
     return scrape(cluster, 1)
 
 
@@ -105,6 +107,20 @@ def test_every_alert_fires_when_it_should_and_says_what_to_do():
     promtool("test", "rules", PROMETHEUS / "alerts.test.yml")
 
 
+def test_every_alert_links_to_its_own_runbook_section() -> None:
+    sections = re.findall(r"^### (\w+)\n\n[^#\s]", (REPOSITORY / RUNBOOK).read_text(), re.MULTILINE)
+    assert sorted(sections) == sorted(rule["alert"] for rule in RULES)
+    for rule in RULES:
+        assert rule["annotations"]["runbook"] == f"{RUNBOOK}#{rule['alert'].lower()}"
+
+
+def test_the_runbook_explains_every_fault_cause(served: str) -> None:
+    explained = re.findall(r"^\| `(\w+)` \| .+ \| .+ \|$", (REPOSITORY / RUNBOOK).read_text(), re.MULTILINE)
+    exported = {labels["cause"] for name, labels, _ in samples(served) if name == "stoa_node_fault"}
+    # A node cannot detect these three in itself.
+    assert set(explained) == exported | {"unreachable", "network", "other"}
+
+
 def test_every_query_of_the_dashboard_parses(tmp_path):
     rules = [{"record": f"query_{n}", "expr": query} for n, query in enumerate(dashboard_queries())]
     (tmp_path / "rules.yml").write_text(yaml.safe_dump({"groups": [{"name": "dashboard", "rules": rules}]}))
@@ -119,7 +135,7 @@ def test_the_metrics_labels_and_codes_that_queries_use_are_served(served):
         grouped = " ".join(re.findall(r"(?:by|without) \((.*?)\)", query))
         labels = {*re.findall(r"\w+", grouped), *re.findall(r'(\w+)[=!~]+"', query)}
         assert labels <= {"job", "instance"}.union(*(labels_of[name] for name in metrics)), query
-        for label, values in re.findall(r'(code|level)=~?"(.*?)"', query):
+        for label, values in re.findall(r'(code|level|cause)[=!~]+"(.*?)"', query):
             assert all(f'{label}="{value}"' in served for value in values.split("|")), query
 
 
