@@ -96,7 +96,7 @@ pub struct NodeOptions {
     pub root: Vec<RootMember>,
     /// Partitions of the default set.
     pub partitions: u32,
-    /// Nodes that must have joined before the default set is placed.
+    /// Nodes that must have joined before the default set is placed. With 0, this node never forms a cluster.
     pub nodes_expected: u32,
     /// The lowest and the highest cluster version that this node says it speaks: those of its program
     /// ([`stoa_protocol::versions::SPOKEN_VERSIONS`]), or fewer, to hold an upgrade back.

@@ -324,7 +324,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 };
                 hosted.replica.can_spare(request.replica, limit).await.map(|()| Vec::new())
             }
-            NodeKind::Probe => Ok(self.answer_probe(&asked!(Probe)).to_bytes()),
+            NodeKind::Probe => Ok(self.answer_probe(NodeId(from), &asked!(Probe)).to_bytes()),
             NodeKind::Report => {
                 asked!(Report).into_iter().for_each(|summary| self.note_summary(summary));
                 Ok(self.report().to_bytes())

@@ -261,12 +261,14 @@ pub struct ClusterSummary {
 crate::wire_struct!(ClusterSummary { healthy, planner });
 
 /// Asks a peer how far it has applied the logs of shared partitions.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProbeRequest {
+    /// Where the sender listens. A node that has lost its metadata, and whose seeds are gone, fetches it from there.
+    pub sender: std::net::SocketAddr,
     /// The partitions.
     pub partitions: Vec<PartitionId>,
 }
-crate::wire_struct!(ProbeRequest { partitions: list });
+crate::wire_struct!(ProbeRequest { sender, partitions: list });
 
 /// The response to a [`ProbeRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -20,6 +20,7 @@
 
 mod http;
 mod oidc;
+mod placement;
 mod variables;
 
 use std::fs::File;
@@ -39,6 +40,7 @@ use stoa_raft::{RaftTiming, TimingError};
 
 pub use http::{HttpConfig, LoginConfig, TracesConfig, WebUrl};
 pub use oidc::{KeySource, OidcConfig};
+pub use placement::{CapacityConfig, PlacementConfig, ScheduleEntry};
 
 /// Bytes of a configuration file: a hundred times what one needs.
 const CONFIG_BYTES_MAX: usize = 256 << 10;
@@ -88,8 +90,12 @@ pub struct Config {
     pub root: Vec<RootMember>,
     /// How the default partition set is made.
     pub bootstrap: BootstrapConfig,
-    /// Which sizes partitions should have; they split and merge by command alone, unless given.
+    /// Which sizes partitions should have; without it, see [`PlacementConfig::split_by_size`].
     pub partitions: Option<PartitionsConfig>,
+    /// Automatic repair, drain and balancing.
+    pub placement: PlacementConfig,
+    /// Targets for capacity recommendations.
+    pub capacity: CapacityConfig,
     /// Times of replication.
     pub raft: RaftConfig,
     /// Sizes of the log, and its pace.
@@ -532,8 +538,12 @@ impl Config {
             return Err(ConfigProblem::RootInPool { pool: self.pool.clone() });
         }
         check_range("bootstrap.partitions", self.bootstrap.partitions as u64, 1, SET_PARTITIONS_MAX as u64)?;
-        check_range("bootstrap.nodes", self.bootstrap.nodes as u64, ROOT_MEMBERS as u64, 100_000)?;
+        // 0 turns bootstrapping off.
+        if self.bootstrap.nodes != 0 {
+            check_range("bootstrap.nodes", self.bootstrap.nodes as u64, ROOT_MEMBERS as u64, 100_000)?;
+        }
         self.raft.check()?;
+        self.check_placement()?;
         check_range("log.segment_mib", self.log.segment_mib, 1, 256)?;
         check_range("log.live_mib_max", self.log.live_mib_max, 1, 1 << 30)?;
         check_range("log.replay_mib_max", self.log.replay_mib_max, 1, 1 << 30)?;
@@ -633,6 +643,10 @@ struct ConfigFile {
     bootstrap: BootstrapConfig,
     partitions: Option<PartitionsConfig>,
     #[serde(default)]
+    placement: PlacementConfig,
+    #[serde(default)]
+    capacity: CapacityConfig,
+    #[serde(default)]
     raft: RaftConfig,
     #[serde(default)]
     log: LogConfig,
@@ -720,6 +734,8 @@ impl ConfigFile {
             tls: self.tls.resolve(base)?,
             root: self.root.into_iter().map(member).collect(),
             bootstrap: self.bootstrap,
+            placement: self.placement,
+            capacity: self.capacity,
             raft: self.raft,
             log: self.log,
             memory: self.memory,

@@ -70,7 +70,7 @@ impl RootState {
                 let message = format!("the metadata replica on node {} is already being replaced", moved.from.node);
                 return refuse(ErrorCode::MoveUnderWay, message);
             }
-            _ if to == from.node => {
+            _ if to == from.node && !self.has_lost_disk(&from) => {
                 let message = "a metadata replica cannot be rebuilt in its own data directory; move it to another \
                                node, or restart the node with an empty data directory";
                 return refuse(ErrorCode::BadRequest, message);

@@ -50,9 +50,9 @@ impl RootState {
         let mut busy: Vec<NodeId> = Vec::new();
         let mut active = Vec::new();
         for moved in &self.moves {
-            // One that has begun to change voters is never held up.
+            // One that has begun to change voters is never held up, and neither is the metadata.
             let full = busy.iter().filter(|node| **node == moved.to.node).count() >= MOVES_AT_ONCE;
-            if moved.stage == MoveStage::Switching || !full {
+            if moved.stage == MoveStage::Switching || moved.partition == ROOT_PARTITION || !full {
                 busy.push(moved.to.node);
                 active.push(*moved);
             }

@@ -24,9 +24,14 @@ impl RootState {
         self.map.nodes.iter().filter(move |node| self.pool_of(node.id) == pool)
     }
 
-    /// The zones in which a pool has nodes, sorted.
+    pub(crate) fn active_nodes_of(&self, pool: &str) -> impl Iterator<Item = &NodeInfo> {
+        let placement = self.placement();
+        self.nodes_of(pool).filter(move |node| placement.is_active(node.id))
+    }
+
+    /// The zones in which a pool has active nodes, sorted.
     pub(crate) fn zones_of(&self, pool: &str) -> Vec<String> {
-        self.nodes_of(pool).map(|node| node.zone.clone()).collect::<BTreeSet<_>>().into_iter().collect()
+        self.active_nodes_of(pool).map(|node| node.zone.clone()).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     pub(crate) fn join_pool(&mut self, join: &Join, pool: &str) -> Result<(), ErrorBody> {

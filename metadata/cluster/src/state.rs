@@ -436,7 +436,7 @@ impl RootState {
         let mut replicas: Vec<ReplicaInfo> = Vec::with_capacity(3);
         for zone in 0..FIRST_REPLICAS as usize {
             let zone = &zones[(at + zone) % 3];
-            let nodes: Vec<NodeId> = self.nodes_of(pool).filter(|n| n.zone == *zone).map(|n| n.id).collect();
+            let nodes: Vec<NodeId> = self.active_nodes_of(pool).filter(|n| n.zone == *zone).map(|n| n.id).collect();
             let node = nodes[(at / 3) % nodes.len()];
             replicas.push(ReplicaInfo { id: ReplicaId(FIRST_REPLICA.0 + replicas.len() as u64), node });
         }

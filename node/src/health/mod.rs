@@ -2,6 +2,7 @@
 //! [`survey`] collects the reports of all nodes.
 
 mod backlog;
+mod legacy;
 pub(crate) mod monitor;
 mod report;
 mod status;

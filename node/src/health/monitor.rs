@@ -125,7 +125,10 @@ impl Monitor {
         let mut peers: BTreeSet<NodeId> = self.shared.1.keys().copied().chain(node.root_nodes()).collect();
         if now.since(self.metadata_heard) >= TOLERATED {
             // The metadata group may have moved while this node was down. Any node can say where.
-            peers.extend(node.options.root.iter().map(|member| member.node));
+            // A removed seed cannot: it may have formed a cluster of its own.
+            let removed = state.placement().removed;
+            let seeds = node.options.root.iter().map(|member| member.node);
+            peers.extend(seeds.filter(|seed| removed.iter().all(|(id, _)| id != seed)));
             peers.extend(self.checks.checked_rem(state.map.nodes.len()).map(|turn| state.map.nodes[turn].id));
         }
         self.checks += 1;
@@ -134,7 +137,8 @@ impl Monitor {
         let mut probes = JoinSet::new();
         for to in peers.into_iter().filter(|to| *to != node.info.id) {
             let partitions = self.shared.1.get(&to).filter(|_| !idle).cloned().unwrap_or_default();
-            let (peers, request) = (node.env.peers.clone(), ProbeRequest { partitions });
+            let (peers, request) =
+                (node.env.peers.clone(), ProbeRequest { sender: node.current_info().addr, partitions });
             probes.spawn(async move {
                 let body = encode_request(&Caller::default(), &request);
                 let answer = match peers.call(to, Channel::Liveness, Kind::Probe, &body, PROBE_LIMIT).await {
@@ -234,7 +238,13 @@ fn applied<D: Disk>(hosted: &Hosted<D>) -> u64 {
 }
 
 impl<D: Disk, T: Transport> Node<D, T> {
-    pub(crate) fn answer_probe(&self, request: &ProbeRequest) -> ProbeAnswer {
+    pub(crate) fn answer_probe(&self, from: NodeId, request: &ProbeRequest) -> ProbeAnswer {
+        if self.map_version() == MapVersion(0) && self.env.peers.addr(from).is_none() {
+            self.env.peers.learn(from, request.sender);
+        }
+        if self.map_version() == MapVersion(0) {
+            self.fetch_metadata(Some(from));
+        }
         let position = |partition: &PartitionId| match *partition {
             ROOT_PARTITION => self.root_replica().map_or(0, |root| root.status().applied.0),
             partition => self.hosted(partition).map_or(0, |hosted| applied(&hosted)),

@@ -1,5 +1,6 @@
 //! Collects the reports of all nodes. Any node can, so health is available without a metadata leader.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,10 +9,10 @@ use futures_util::future::{BoxFuture, join_all};
 use stoa_cluster::health::{Reports, Survey};
 use stoa_env::{Disk, Transport};
 use stoa_protocol::codec::Wire;
-use stoa_protocol::health::{Cause, ClusterHealth, ClusterSummary, Fault, NodeReport, ReplicaReport};
-use stoa_protocol::message::{Caller, Empty, Kind, NodeStatus, encode_request};
+use stoa_protocol::health::{ClusterHealth, ClusterSummary};
+use stoa_protocol::message::{Caller, Kind, encode_request};
 use stoa_protocol::tagged::Tagged;
-use stoa_protocol::{ErrorBody, ErrorCode, NodeId, ROOT_PARTITION};
+use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 use stoa_raft::CallError;
 use stoa_raft::root::RootState;
 
@@ -41,40 +42,43 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     /// The reports of all nodes, and metadata that is at least as new. Passes `summary` on to them.
     pub(crate) async fn survey(&self, summary: Option<ClusterSummary>) -> Result<(Arc<RootState>, Reports), ErrorBody> {
-        let (state, body) = (self.state(), encode_request(&Caller::default(), &summary));
-        self.formed_map(&state)?;
-        let nodes: Vec<NodeId> = state.map.nodes.iter().map(|node| node.id).collect();
-        let fetches: Vec<_> = nodes.iter().map(|node| self.fetch_report(&state, *node, &body)).collect();
-        let reports: Reports = nodes.into_iter().zip(join_all(fetches).await).collect();
+        let state = self.state();
+        let nodes: Vec<NodeId> = self.formed_map(&state)?.nodes.iter().map(|node| node.id).collect();
+        let (mut reports, mut legacy) = (Reports::new(), Vec::new());
+        for (node, answer) in self.ask_others(&nodes, Kind::Report, &summary).await {
+            match answer {
+                Err(CallError::Refused(error)) if error.code == ErrorCode::BadRequest => legacy.push(node),
+                answer => _ = reports.insert(node, answer.map_err(|error| error.to_string())),
+            }
+        }
+        if !legacy.is_empty() {
+            self.add_legacy_reports(&state, &legacy, &mut reports).await;
+        }
+        reports.insert(self.info.id, Ok(self.report()));
         let newest = reports.values().flatten().map(|report| report.map_version).max().unwrap_or_default();
         self.wait_version(newest, REPORT_LIMIT).await?;
         Ok((self.state(), reports))
     }
 
     /// Boxed, because a request handler that calls other nodes would otherwise have a recursive type.
-    fn fetch_report<'a>(
-        &'a self,
-        state: &'a RootState,
-        node: NodeId,
-        body: &'a [u8],
-    ) -> BoxFuture<'a, Result<NodeReport, String>> {
-        async move {
-            if node == self.info.id {
-                return Ok(self.report());
+    pub(super) fn ask_others<A: Wire + Send + 'static>(
+        &self,
+        nodes: &[NodeId],
+        kind: Kind,
+        request: &impl Wire,
+    ) -> BoxFuture<'_, BTreeMap<NodeId, Result<A, CallError>>> {
+        let body = bytes::Bytes::from(encode_request(&Caller::default(), request));
+        let ask = |&node: &NodeId| {
+            let body = body.clone();
+            async move {
+                let answer = self.env.peers.call(node, HELD_CALLS, kind, &body, REPORT_LIMIT).await;
+                let decoded = answer.and_then(|bytes| {
+                    Tagged::from_bytes(&bytes).map_err(|error| CallError::BadAnswer { node, why: error.to_string() })
+                });
+                (node, decoded.map(|tagged| tagged.message))
             }
-            let decoded = match self.env.peers.call(node, HELD_CALLS, Kind::Report, body, REPORT_LIMIT).await {
-                Ok(bytes) => Tagged::from_bytes(&bytes).map(|report| report.message),
-                Err(CallError::Refused(error)) if error.code == ErrorCode::BadRequest => {
-                    let body = encode_request(&Caller::default(), &Empty);
-                    let answer = self.env.peers.call(node, HELD_CALLS, Kind::Status, &body, REPORT_LIMIT).await;
-                    NodeStatus::from_bytes(&answer.map_err(|error| error.to_string())?)
-                        .map(|of| from_status(state, &of))
-                }
-                Err(error) => return Err(error.to_string()),
-            };
-            decoded.map_err(|error| error.to_string())
-        }
-        .boxed()
+        };
+        join_all(nodes.iter().filter(|node| **node != self.info.id).map(ask)).map(BTreeMap::from_iter).boxed()
     }
 
     pub(crate) fn note_summary(&self, summary: ClusterSummary) {
@@ -86,30 +90,4 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let summary = lock(&self.health.summary).clone();
         summary.filter(|(_, at)| self.now().since(*at) < SUMMARY_VALID).map(|(summary, _)| summary)
     }
-}
-
-/// The report of a node that runs a release without the health model. Such a node does not detect lag.
-fn from_status(state: &RootState, status: &NodeStatus) -> NodeReport {
-    let mut report =
-        NodeReport { incarnation: status.node.incarnation, map_version: status.map_version, ..NodeReport::default() };
-    let groups =
-        state.map.partitions_in_use().map(|of| (of.id, &of.replicas)).chain([(ROOT_PARTITION, &state.map.root)]);
-    for (partition, replicas) in groups {
-        let Some(assigned) = replicas.iter().find(|replica| replica.node == status.node.id) else { continue };
-        let running = status.replicas.iter().rfind(|replica| replica.partition == partition);
-        let trouble = running.map_or("not started", |replica| &replica.trouble);
-        if !trouble.is_empty() && report.faults.is_empty() {
-            report.faults.push(Fault::new(Cause::Other, format!("partition {partition}: {trouble}")));
-        }
-        report.replicas.extend(running.map(|replica| ReplicaReport {
-            partition,
-            id: assigned.id,
-            in_sync: trouble.is_empty(),
-            leads: replica.leader == Some(status.node.id),
-            bytes: replica.bytes,
-            keys_per_s: 0,
-        }));
-    }
-    report.replicas.sort_by_key(|replica| replica.partition);
-    report
 }

@@ -21,6 +21,9 @@ use crate::{HELD_CALLS, LOOP_PAUSE, Node};
 /// How long the asker of a watch waits: the watch's own time, and as much for the way.
 const WATCH_CALL_LIMIT: Duration = Duration::from_secs(2);
 
+/// Every step of a move sends the whole map. Pausing this long per node bounds what a large cluster fetches per second.
+const PAUSE_PER_NODE: Duration = Duration::from_millis(2);
+
 /// How long new metadata waits to be saved. A stalled disk must not keep a revoked key valid.
 const SAVE_LIMIT: Duration = Duration::from_secs(1);
 
@@ -133,7 +136,13 @@ pub(crate) async fn follow<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
             Ok(None) => continue,
             Ok(Some(state)) => {
                 let Some(strong) = node.upgrade() else { return };
+                let pause =
+                    if state.moves.is_empty() { Duration::ZERO } else { PAUSE_PER_NODE * state.map.nodes.len() as u32 };
                 strong.take_state(Arc::new(state)).await;
+                drop(strong);
+                if pause > LOOP_PAUSE {
+                    stoa_env::sleep(pause).await;
+                }
             }
             Err(error) => {
                 // It would come again at once, as long as it is newer than what is here.

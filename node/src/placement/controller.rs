@@ -39,6 +39,7 @@ pub struct PlacementOptions {
 impl<D: Disk, T: Transport> Node<D, T> {
     /// Starts automatic placement. Call it once on every node.
     pub fn start_placement(self: &Arc<Self>, options: PlacementOptions) {
+        self.env.limit_transfers(options.planner.transfer_bytes_per_s);
         if let Some(bytes_max) = options.default_split_bytes.filter(|_| self.options.repartition.fit.is_none()) {
             let fit = Fit { bytes_max, partitions_min: usize::MAX };
             let (node, mut states) = (Arc::downgrade(self), self.subscribe());

@@ -31,6 +31,10 @@ pub(crate) async fn request_rebuild<D: Disk, T: Transport>(node: Weak<Node<D, T>
             for to in node.root_nodes().into_iter().filter(|to| *to != node.info.id) {
                 match node.env.peers.call(to, HELD_CALLS, Kind::Rebuild, &body, NODE_CALL_LIMIT * 2).await {
                     Ok(_) => break,
+                    // A duplicate must not take over when the real node restarts.
+                    Err(CallError::Refused(why)) if why.code == ErrorCode::WrongIdentity => {
+                        return tracing::error!("{}; this process will not replace it", why.message);
+                    }
                     Err(CallError::Refused(why))
                         if matches!(why.code, ErrorCode::Conflict | ErrorCode::MoveUnderWay) =>
                     {
@@ -61,9 +65,14 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let survey = Survey::new(&state, &reports);
         let health = survey.assess();
         let Some(known) = health.node(asker.id).filter(|_| state.has_other_data(asker)) else { return Ok(()) };
-        let obstacle = if survey.report(asker.id).is_some() {
-            Some(format!("node {} is already running at {}", asker.id, known.info.addr))
-        } else if known.info.zone != asker.zone {
+        // Twice, because a busy node can miss one survey.
+        if survey.report(asker.id).is_some()
+            || Survey::new(&state, &self.survey(None).await?.1).report(asker.id).is_some()
+        {
+            let message = format!("node {} is already running at {}", asker.id, known.info.addr);
+            return Err(ErrorBody::new(ErrorCode::WrongIdentity, message));
+        }
+        let obstacle = if known.info.zone != asker.zone {
             Some(format!("node {} is registered in zone {}", asker.id, known.info.zone))
         } else if survey.placement.was_removed(asker) || state.root_gone.contains(&ReplicaId(asker.incarnation)) {
             Some("its data directory was replaced by another one: empty it first".into())

@@ -116,7 +116,7 @@ pub(crate) async fn form<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     }
 }
 
-async fn form_step<D: Disk, T: Transport>(node: &Arc<Node<D, T>>) -> Result<(), String> {
+pub(crate) async fn form_step<D: Disk, T: Transport>(node: &Arc<Node<D, T>>) -> Result<(), String> {
     let root = node.root_replica().ok_or("this node has no metadata group replica")?;
     let first = node.options.root.iter().map(|m| m.node).min() == Some(node.info.id);
     let state = node.state();
@@ -126,7 +126,7 @@ async fn form_step<D: Disk, T: Transport>(node: &Arc<Node<D, T>>) -> Result<(), 
         if root.leads() {
             return node.write_down(infos, &root.voters()).await;
         }
-        if !first || root.is_formed().await {
+        if !first || node.options.nodes_expected == 0 || root.is_formed().await {
             return Ok(());
         }
         let members: Vec<(ReplicaId, NodeId)> = infos.iter().map(|i| (ReplicaId(i.incarnation), i.id)).collect();

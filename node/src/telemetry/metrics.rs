@@ -178,14 +178,21 @@ impl Metrics {
         }
     }
 
+    /// Keys read since startup, and reads by latency bucket. The latter leaves out linearizable reads, whose latency
+    /// depends on the network.
+    pub fn read_totals(&self) -> (u64, Vec<u64>) {
+        let keys = lock(&self.views).values().map(|view| view.keys.get()).sum();
+        (keys, buckets(&self.durations, |series| series.get_label().iter().all(|label| label.value() != LEVELS[2])))
+    }
+
     /// Ends an interval.
     pub fn turn(&self, end_us: i64) {
         let refusals =
             self.refusals.collect()[0].get_metric().iter().map(|of| of.get_counter().get_value() as u64).sum();
         let sums = Interval {
             end_us,
-            durations: buckets(&self.durations),
-            ages: buckets(&self.ages),
+            durations: buckets(&self.durations, |_| true),
+            ages: buckets(&self.ages, |_| true),
             rows_written: self.rows_written.get(),
             refusals,
         };
@@ -205,10 +212,10 @@ fn lock<V>(mutex: &Mutex<V>) -> MutexGuard<'_, V> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The count of each bucket by itself, over all labels.
-fn buckets(all: &HistogramVec) -> Vec<u64> {
+/// The count of each bucket by itself, over the selected series.
+fn buckets(all: &HistogramVec, selected: impl Fn(&prometheus::proto::Metric) -> bool) -> Vec<u64> {
     let mut sums = Vec::new();
-    for histogram in all.collect()[0].get_metric().iter().map(|of| of.get_histogram()) {
+    for histogram in all.collect()[0].get_metric().iter().filter(|of| selected(of)).map(|of| of.get_histogram()) {
         sums.resize(histogram.get_bucket().len() + 1, 0);
         let so_far =
             histogram.get_bucket().iter().map(|bucket| bucket.cumulative_count()).chain([histogram.get_sample_count()]);
@@ -237,7 +244,7 @@ mod tests {
         let metrics = Metrics::default();
         (0..10 * NAMED_MAX).for_each(|n| read(&metrics, &format!("shop/view@{n}"), 1));
         assert_eq!(metrics.durations.collect()[0].get_metric().len(), NAMED_MAX + 1);
-        assert_eq!(buckets(&metrics.durations)[0], 10 * NAMED_MAX as u64);
+        assert_eq!(buckets(&metrics.durations, |_| true)[0], 10 * NAMED_MAX as u64);
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use prometheus::proto::MetricFamily;
 use prometheus::{Gauge, GaugeVec, Opts, Registry};
 use stoa_env::{Disk, Transport};
+use stoa_protocol::health::{Cause, ClusterSummary};
 
 use crate::Node;
 use crate::telemetry::metrics::{NAMED_MAX, OTHER, register};
@@ -29,6 +30,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let gauges = Gauges::default();
         self.of_replicas(&gauges);
         self.of_memory(&gauges);
+        self.of_health(&gauges);
+        self.of_cluster(&gauges);
         let (log, bounds) = (self.env.wal.stats(), self.bounds());
         gauges.one("stoa_log_bytes", "Size of the write-ahead log files in bytes.", log.live_bytes);
         gauges.one("stoa_log_queued_bytes", "Bytes queued for writing to the write-ahead log disk.", log.queue_bytes);
@@ -106,6 +109,54 @@ impl<D: Disk, T: Transport> Node<D, T> {
             "Longest time since a replica on this node last heard from its leader.",
             alone.as_secs(),
         );
+    }
+
+    fn of_health(&self, gauges: &Gauges) {
+        let (faults, placement) = (self.faults(), self.state().placement());
+        gauges.one("stoa_node_healthy", "1 if this node has no faults, otherwise 0.", faults.is_empty().into());
+        // Only an observer of several nodes can tell the others.
+        let local =
+            Cause::ALL.iter().filter(|cause| !matches!(cause, Cause::Unreachable | Cause::Network | Cause::Other));
+        let present = local.map(|cause| (cause.name(), faults.iter().any(|fault| fault.cause == *cause).into()));
+        gauges.by("cause", "stoa_node_fault", "1 while this node is unhealthy for this cause, otherwise 0.", present);
+        gauges.one(
+            "stoa_peers_unreachable",
+            "Number of nodes that this node shares a partition with and cannot reach.",
+            self.unreachable_peers().len() as u64,
+        );
+        gauges.one(
+            "stoa_placement_paused",
+            "1 while automatic placement is paused, otherwise 0.",
+            placement.paused.into(),
+        );
+        gauges.one("stoa_nodes_lost", "Number of lost nodes that have not been removed.", placement.lost.len() as u64);
+        gauges.one("stoa_nodes_draining", "Number of draining or drained nodes.", placement.draining.len() as u64);
+    }
+
+    /// Every node exports the metadata leader's summary, so that series do not move at a failover.
+    fn of_cluster(&self, gauges: &Gauges) {
+        let summary = self.summary();
+        gauges.one(
+            "stoa_cluster_healthy",
+            "1 if no node in service has a fault and any one node can stop. 0 otherwise, or if this node has had no \
+             assessment from the metadata leader for 30 s.",
+            summary.as_ref().is_some_and(|summary| summary.healthy).into(),
+        );
+        let Some(ClusterSummary { planner, .. }) = summary else { return };
+        gauges.one(
+            "stoa_placement_moves_left",
+            "Estimated number of replica moves left in the cluster.",
+            planner.moves_left.into(),
+        );
+        gauges.one("stoa_placement_left_bytes", "Estimated size of the replica moves left.", planner.bytes_left);
+        let by_zone =
+            |name: &str, help: &str| register(&gauges.0, GaugeVec::new(Opts::new(name, help), &["pool", "zone"]));
+        let nodes = by_zone("stoa_capacity_nodes", "Number of active nodes in each pool and zone.");
+        let wanted = by_zone("stoa_capacity_wanted_nodes", "Recommended number of nodes in each pool and zone.");
+        for zone in &planner.capacity {
+            nodes.with_label_values(&[&zone.pool, &zone.zone]).set(zone.nodes.into());
+            wanted.with_label_values(&[&zone.pool, &zone.zone]).set(zone.wanted.into());
+        }
     }
 
     fn of_memory(&self, gauges: &Gauges) {

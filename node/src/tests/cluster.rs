@@ -14,7 +14,7 @@ use stoa_env::{
 use stoa_protocol::frame::decode_frame;
 use stoa_protocol::message::Kind;
 use stoa_protocol::versions::SPOKEN_VERSIONS;
-use stoa_protocol::{ClusterId, NodeId, PartitionId, ROOT_PARTITION};
+use stoa_protocol::{ClusterId, NodeId, PartitionId, ROOT_PARTITION, ReplicaId};
 use stoa_raft::wal::WalOptions;
 use stoa_raft::{RaftCall, RaftTiming};
 
@@ -56,6 +56,8 @@ struct NetState {
     narrow: BTreeSet<SocketAddr>,
     silenced: BTreeSet<PartitionId>,
     starving: BTreeSet<u64>,
+    withheld: Option<(ReplicaId, PartitionId)>,
+    lost_success: Option<u16>,
     seen: BTreeSet<(Channel, u16)>,
 }
 
@@ -64,7 +66,10 @@ impl NetState {
     fn loses(&self, from: u64, call: &Bytes) -> bool {
         let (envelope, message) = stoa_raft::open_envelope(call).unwrap();
         let is_append = || matches!(stoa_raft::open_message(&message), Ok(RaftCall::Append(_)));
-        self.silenced.contains(&envelope.partition)
+        let has_entries =
+            || matches!(stoa_raft::open_message(&message), Ok(RaftCall::Append(of)) if !of.entries.is_empty());
+        self.withheld == Some((envelope.to, envelope.partition)) && has_entries()
+            || self.silenced.contains(&envelope.partition)
             || self.starving.contains(&from) && envelope.partition != ROOT_PARTITION && is_append()
     }
 }
@@ -111,6 +116,20 @@ impl Net {
     /// Loses the appends and heartbeats that a node sends, but for those of the root group.
     pub(super) fn lose_appends(&self, from: u64) {
         self.lock().starving.insert(from);
+    }
+
+    /// Loses the log entries sent to a replica, but not the heartbeats.
+    pub(super) fn withhold_entries(&self, replica: ReplicaId, partition: PartitionId) {
+        self.lock().withheld = Some((replica, partition));
+    }
+
+    /// Loses the next successful response of a kind.
+    pub(super) fn lose_next_success(&self, kind: Kind) {
+        self.lock().lost_success = Some(kind as u16 | stoa_protocol::message::ANSWER);
+    }
+
+    fn loses_response(&self, response: &Bytes) -> bool {
+        self.lock().lost_success.take_if(|kind| decode_frame(response).is_ok_and(|(of, _)| of.kind == *kind)).is_some()
     }
 
     /// The channels over which requests of a kind went.
@@ -186,7 +205,7 @@ impl Transport for MemoryTransport {
         let from = Arc::new(PeerIdentity::Node(self.me));
         let answering = stoa_env::spawn("handler", node.handle(from, channel, self.sift(request)));
         match tokio::time::timeout(limit, answering).await {
-            Ok(Ok(Some(answer))) if !answer.is_empty() => Ok(answer),
+            Ok(Ok(Some(answer))) if !answer.is_empty() && !self.net.loses_response(&answer) => Ok(answer),
             Ok(_) => Err(TransportError::Broken { addr, reason: "no answer".into() }),
             Err(_) => Err(TransportError::TimedOut { addr, limit }),
         }

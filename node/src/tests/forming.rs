@@ -48,14 +48,14 @@ async fn a_partition_gets_a_leader_though_the_node_that_formed_it_is_lost_betwee
 }
 
 #[tokio::test]
-async fn a_node_that_was_not_among_the_first_members_is_told_so() {
+async fn a_node_that_was_not_among_the_first_members_joins_without_a_metadata_replica() {
     let mut cluster = Cluster::formed(1, 3).await;
     cluster.stop(3).await;
     let mut options = cluster.options(6);
     options.root[2] = crate::RootMember { node: NodeId(6), zone: "c".into(), addr: Some(addr(6)) };
     let node = cluster.start_with(options).await.unwrap();
-    let why = end_of(&node).await;
-    assert!(why.contains("node 6 is not among") && why.contains("nodes 1, 2, 3"), "{why}");
+    until("it has joined", || node.lack().is_none() && node.root_replica().is_none()).await;
+    assert_eq!(node.state().replica_count(NodeId(6)), 0);
 }
 
 #[tokio::test]

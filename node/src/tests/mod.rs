@@ -11,6 +11,7 @@ mod lane_orders;
 mod mixed;
 mod newest;
 mod pace;
+mod placement;
 mod reads;
 mod repartitions;
 mod root;

@@ -86,7 +86,7 @@ impl Default for HttpMetrics {
             connections: now("stoa_http_connections", "Number of open HTTP connections."),
             certificate_end: now(
                 "stoa_certificate_expiry_timestamp_seconds",
-                "Expiry time of the node's certificate or its CA certificate, whichever is earlier.",
+                "Earliest expiry time in the node's certificate chain, including its CA.",
             ),
             registry,
         }

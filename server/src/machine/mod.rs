@@ -6,6 +6,7 @@
 //! - [`issuer`]: the keys by which tokens are checked.
 //! - [`names`]: where this node and its neighbours are.
 //! - [`memory`]: what the process has, and may have.
+//! - [`load`]: its traffic and CPU use.
 //! - [`code`]: the program's pages stay in memory.
 //! - [`heap`]: the allocator, and the size of its pages.
 //! - [`mapping`]: what both ask of the kernel.
@@ -16,6 +17,7 @@ mod code;
 mod data_dir;
 mod heap;
 mod issuer;
+mod load;
 mod mapping;
 mod memory;
 mod names;
@@ -91,6 +93,7 @@ impl<T: Transport> RealNode<T> {
         let sends = over(config, transport.clone())?;
         let world = World { disk, transport: sends, clock, entropy: Arc::new(OsEntropy), bounds };
         let node = Node::start(options(config).await?, world).await?;
+        node.start_placement(config.placement_options());
         data_dir.sign();
         let upkeep = TaskGroup::new();
         if let Some(oidc) = &config.oidc {
@@ -101,6 +104,7 @@ impl<T: Transport> RealNode<T> {
         }
         transport.serve(node.clone());
         port.iter().try_for_each(|port| port.serve(node.clone()))?;
+        upkeep.spawn("sample load", load::watch(Arc::downgrade(&node)));
         upkeep.spawn("keep the last hour", telemetry::turn(Arc::downgrade(&node)));
         upkeep.spawn("renew certificates", certificates.renew(transport.clone()));
         upkeep.spawn("watch memory", memory::watch(Arc::downgrade(&node), config.memory.max_mib));

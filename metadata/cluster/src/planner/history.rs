@@ -3,19 +3,26 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use stoa_protocol::{NodeId, PartitionId};
+use stoa_protocol::message::{MoveInfo, MoveStage};
+use stoa_protocol::{NodeId, PartitionId, ReplicaId};
 
 use crate::health::Survey;
 
 /// The time constant of the load average. Shorter bursts do not move replicas.
 const LOAD_WINDOW: Duration = Duration::from_secs(300);
+/// How long a planned move may be unable to progress before it is aborted.
+const STUCK_AFTER: Duration = Duration::from_secs(30);
+const BACKOFF_MAX: Duration = Duration::from_secs(3_600);
 
 /// Kept in the memory of the metadata leader. A new leader starts again from zero, which can only delay a decision.
 #[derive(Debug, Clone, Default)]
 pub struct History {
     absent: BTreeMap<NodeId, Duration>,
     usable: BTreeMap<NodeId, Duration>,
-    unusable: BTreeMap<NodeId, Duration>,
+    /// Planned moves that cannot progress, by the ID of the new replica.
+    stalled: BTreeMap<ReplicaId, Duration>,
+    /// Running nodes on which moves got stuck: the time since, and how long they are avoided.
+    backoff: BTreeMap<NodeId, (Duration, Duration)>,
     /// Keys per second, and the time that the average covers.
     load: BTreeMap<PartitionId, (f64, Duration)>,
 }
@@ -39,7 +46,33 @@ impl History {
         };
         advance(&mut self.absent, &|node| survey.report(node).is_none());
         advance(&mut self.usable, &|node| survey.is_usable(node));
-        advance(&mut self.unusable, &|node| !survey.is_usable(node));
+        self.observe_moves(survey, elapsed);
+    }
+
+    fn observe_moves(&mut self, survey: &Survey<'_>, elapsed: Duration) {
+        self.backoff.values_mut().for_each(|(since, _)| *since += elapsed);
+        self.backoff.retain(|_, (since, _)| *since < BACKOFF_MAX * 2);
+        let before = std::mem::take(&mut self.stalled);
+        for group in &survey.groups {
+            let planned =
+                |moved: &MoveInfo| moved.stage == MoveStage::Adding && survey.placement.reason(moved.to.id).is_some();
+            let Some(MoveInfo { to, .. }) = group.moving.filter(planned) else { continue };
+            let report = survey.report(to.node);
+            let progresses = report.is_some_and(|report| {
+                let mut senders = group.replicas.iter().filter(|sender| survey.report(sender.node).is_some());
+                report.replica(group.id).is_some_and(|replica| replica.id == to.id)
+                    && !senders.any(|sender| report.unreachable.contains(&sender.node))
+            });
+            if progresses && survey.is_usable(to.node) {
+                continue;
+            }
+            self.stalled.insert(to.id, before.get(&to.id).map_or(Duration::ZERO, |age| *age + elapsed));
+            // Aborting frees a full disk, which would make the node the best target again at once.
+            if self.is_stuck(to.id) && report.is_some() && !self.avoids(to.node) {
+                let delay = self.backoff.get(&to.node).map_or(STUCK_AFTER, |(_, delay)| (*delay * 2).min(BACKOFF_MAX));
+                self.backoff.insert(to.node, (Duration::ZERO, delay));
+            }
+        }
     }
 
     pub(super) fn absent_for(&self, node: NodeId) -> Option<Duration> {
@@ -50,7 +83,11 @@ impl History {
         self.usable.get(&node).copied()
     }
 
-    pub(super) fn unusable_for(&self, node: NodeId) -> Option<Duration> {
-        self.unusable.get(&node).copied()
+    pub(super) fn is_stuck(&self, replica: ReplicaId) -> bool {
+        self.stalled.get(&replica).is_some_and(|stalled| *stalled >= STUCK_AFTER)
+    }
+
+    pub(super) fn avoids(&self, node: NodeId) -> bool {
+        self.backoff.get(&node).is_some_and(|(since, delay)| since < delay)
     }
 }

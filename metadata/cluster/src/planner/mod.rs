@@ -26,8 +26,6 @@ use crate::refuse;
 
 /// Moves in progress above which no more start. Each move updates the metadata three times.
 const MOVES_MAX: usize = 128;
-/// How long the target of a planned move may be unusable before the move is aborted.
-const STUCK_AFTER: Duration = Duration::from_secs(30);
 /// Entries in [`PlannerStatus::waiting`].
 const WAITING_MAX: usize = 32;
 
@@ -71,7 +69,7 @@ pub struct Plan {
 pub fn plan(survey: &Survey<'_>, history: &History, policy: &Policy) -> Plan {
     let busy = survey.state.moves.iter().map(|moved| moved.partition).collect();
     let mut run = Run { survey, history, policy, busy, started: 0, actions: Vec::new(), waiting: BTreeSet::new() };
-    let mut zones = Zone::all(survey);
+    let mut zones = Zone::all(survey, history);
     // Rebuilds in place are all queued at once; only those being executed count towards the limit.
     run.started = zones.iter().map(Zone::active_moves).sum();
     run.review_nodes();
@@ -100,7 +98,7 @@ pub fn plan(survey: &Survey<'_>, history: &History, policy: &Policy) -> Plan {
 /// # Errors
 /// If no other node of its zone is usable, or those nodes lack the memory.
 pub fn check_drain(survey: &Survey<'_>, node: NodeId) -> Result<(), ErrorBody> {
-    let zones = Zone::all(survey);
+    let zones = Zone::all(survey, &History::default());
     let zone = zones.iter().find(|zone| zone.members.contains_key(&node));
     match zone.filter(|_| !survey.placement.draining.contains(&node)).and_then(|zone| zone.shortage(survey, node)) {
         Some(why) => refuse(ErrorCode::Conflict, format!("cannot drain node {node}: {why}; add a node there first")),
@@ -157,9 +155,8 @@ impl<'a> Run<'a> {
     }
 
     fn is_stuck(&self, moved: &MoveInfo) -> bool {
-        let overdue = self.history.unusable_for(moved.to.node).is_some_and(|unusable| unusable >= STUCK_AFTER);
-        let planned = || self.survey.placement.reason(moved.to.id).is_some();
-        moved.stage == MoveStage::Adding && (self.eviction(moved.to.node).is_some() || overdue && planned())
+        moved.stage == MoveStage::Adding
+            && (self.eviction(moved.to.node).is_some() || self.history.is_stuck(moved.to.id))
     }
 
     /// A move whose source has no data cannot be aborted. [`Self::evacuate`] redirects it.

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use stoa_protocol::map::ReplicaInfo;
 use stoa_protocol::{NodeId, ROOT_PARTITION};
 
-use super::Policy;
+use super::{History, Policy};
 use crate::health::{Group, Survey};
 use crate::moves::MOVES_AT_ONCE;
 
@@ -76,7 +76,7 @@ pub(super) struct Zone<'a> {
 }
 
 impl<'a> Zone<'a> {
-    pub fn all(survey: &'a Survey<'a>) -> Vec<Self> {
+    pub fn all(survey: &'a Survey<'a>, history: &History) -> Vec<Self> {
         let mut replicas: BTreeMap<NodeId, Vec<_>> = BTreeMap::new();
         for group in &survey.groups {
             group.final_replicas().for_each(|replica| replicas.entry(replica.node).or_default().push((group, replica)));
@@ -90,7 +90,7 @@ impl<'a> Zone<'a> {
             let limited = report.map(|report| report.load).filter(|load| load.memory_limit_bytes > 0);
             let mut member = Member {
                 shares_load: active && report.is_some(),
-                accepts: active && survey.is_usable(node.id),
+                accepts: active && survey.is_usable(node.id) && !history.avoids(node.id),
                 free_bytes: limited.map_or(u64::MAX, |load| {
                     (load.memory_limit_bytes / 100 * FILL_PERCENT).saturating_sub(load.memory_bytes)
                 }),

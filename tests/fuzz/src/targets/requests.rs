@@ -75,7 +75,7 @@ pub fn run(data: &[u8]) {
         Kind::ReportRepartition => drop(canonical::<stoa_protocol::repartition::RepartitionReport>(body)),
         Kind::Health => drop(canonical::<Empty>(body)),
         Kind::Lifecycle => drop(canonical::<stoa_protocol::placement::LifecycleRequest>(body)),
-        Kind::Probe => drop(canonical::<stoa_protocol::health::ProbeRequest>(body)),
+        Kind::Probe => stable::<stoa_protocol::health::ProbeRequest>(body),
         Kind::Report => drop(canonical::<Option<stoa_protocol::health::ClusterSummary>>(body)),
         Kind::Rebuild => stable::<stoa_protocol::map::NodeInfo>(body),
         Kind::Follow => drop(canonical::<FollowRequest>(body)),

@@ -38,6 +38,7 @@ final class FileKeyManager extends X509ExtendedKeyManager {
 
     private final Reloading<Identity> current;
     private volatile String note = "";
+    private volatile boolean optional;
 
     FileKeyManager(Path certificateFile, Path keyFile) throws IOException, GeneralSecurityException {
         this.certificateFile = certificateFile;
@@ -69,10 +70,18 @@ final class FileKeyManager extends X509ExtendedKeyManager {
         return note;
     }
 
+    /** For a client with a key or token: a certificate from a CA that the server does not ask for is not sent. */
+    void makeOptional() {
+        optional = true;
+    }
+
     /** Does not throw: HttpClient would stall until the node closes the connection. */
     private String choose(Principal[] issuers, String... types) {
         Identity identity = current.get();
         if (!Arrays.asList(types).contains(identity.key.getAlgorithm())) {
+            return null;
+        }
+        if (optional && Arrays.stream(identity.chain).noneMatch(certificate -> issuedBy(certificate, issuers))) {
             return null;
         }
         try {

@@ -54,6 +54,14 @@ public final class Pem {
         return keys == null ? "" : keys.note();
     }
 
+    /** See {@link FileKeyManager#makeOptional}. Does nothing for any other context. */
+    static void makeCertificateOptional(SSLContext context) {
+        FileKeyManager keys = KEY_MANAGERS.get(context);
+        if (keys != null) {
+            keys.makeOptional();
+        }
+    }
+
     private static SSLContext trusting(Path authority, KeyManager[] keys) throws IOException, GeneralSecurityException {
         var trust = new Reloading<X509TrustManager>((contents, previous) -> trust(authority, contents[0]), authority);
         SSLContext context = SSLContext.getInstance("TLSv1.3");

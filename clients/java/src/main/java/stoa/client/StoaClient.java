@@ -38,6 +38,9 @@ public final class StoaClient implements AutoCloseable {
         allocator = from.allocator == null ? new RootAllocator() : from.allocator;
         // A JVM without Arrow's --add-opens fails here, with Arrow's advice, and not in the first read.
         allocator.buffer(1).close();
+        if (token != null) {
+            Pem.makeCertificateOptional(from.tls);
+        }
         transport = new Transport(from.tls);
     }
 

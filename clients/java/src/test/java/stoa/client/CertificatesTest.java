@@ -34,6 +34,15 @@ class CertificatesTest {
     }
 
     @Test
+    void aKeyWorksBesideACertificateFromAnotherCa() throws Exception {
+        var builder = StoaClient.builder().node(System.getenv("STOA_TEST_URLS").split(",")[1], "b");
+        builder.tls(context("ca", "foreign")).key(System.getenv("STOA_TEST_KEY"));
+        try (var client = builder.build()) {
+            read(client);
+        }
+    }
+
+    @Test
     void renewedFilesAreUsedByTheSameClient() throws Exception {
         try (var client = client(context("stranger", "foreign"))) {
             assertFails(StoaException.class, () -> read(client), "PKIX");

@@ -1,0 +1,7 @@
+//! Health, lifecycle, planning and capacity, on the real state machine with modeled nodes.
+
+mod capacity;
+mod health;
+mod lifecycle;
+mod model;
+mod planner;

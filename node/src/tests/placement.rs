@@ -1,0 +1,88 @@
+//! Metadata moves, lag detection, revocation and retried commands.
+
+use stoa_client::Droppable;
+use stoa_protocol::health::Cause;
+use stoa_protocol::message::Kind;
+use stoa_protocol::placement::LifecycleRequest::{Drain, Undrain};
+use stoa_protocol::{NodeId, ROOT_PARTITION};
+
+use super::cluster::{Cluster, until};
+use super::schemas::{LIMIT, apply, client};
+use crate::PlacementOptions;
+
+const SHOP: &str = "
+{kind: project, name: shop}
+---
+{kind: entity, name: item, keys: [{name: id, type: Int64}]}
+---
+{kind: feature_group, project: shop, name: items, version: 1, entity: item, features: [{name: count, type: Int64}]}
+";
+
+#[tokio::test]
+async fn an_emptied_node_is_found_and_rebuilt_although_its_seeds_are_gone() {
+    let mut cluster = Cluster::formed(6, 4).await;
+    cluster.wipe(4).await;
+    let mut options = cluster.options(4);
+    options.root.iter_mut().for_each(|seed| (seed.node.0, seed.addr) = (seed.node.0 + 90, None));
+    let node = cluster.start_with(options).await.unwrap();
+    node.start_placement(PlacementOptions { rebuild_empty_disk: true, ..PlacementOptions::default() });
+    until("it serves again", || node.lack().is_none() && node.all_hosted().len() == 3).await;
+}
+
+#[tokio::test]
+async fn initial_nodes_with_bootstrapping_off_form_no_cluster() {
+    let mut cluster = Cluster::new(1, 0);
+    for node in 1..=3 {
+        cluster.start(node).await;
+    }
+    crate::bootstrap::form_step(&cluster.node(1)).await.unwrap();
+    assert!(!cluster.node(1).root_replica().unwrap().is_formed().await);
+}
+
+#[tokio::test]
+async fn a_metadata_replica_moves_away_and_back_and_survives_a_restart() {
+    let mut cluster = Cluster::formed(1, 4).await;
+    (1..=4).for_each(|node| cluster.node(node).start_placement(PlacementOptions::default()));
+    let client = client(&cluster).await;
+    for node in [1, 4] {
+        client.lifecycle(Drain(NodeId(node)), LIMIT).await.unwrap();
+        let drained = cluster.node(node);
+        until("the node is empty", || drained.root_replica().is_none() && drained.all_hosted().is_empty()).await;
+        client.lifecycle(Undrain(NodeId(node)), LIMIT).await.unwrap();
+    }
+    for node in [1, 2] {
+        cluster.stop(node).await;
+    }
+    cluster.start(1).await;
+    // This needs the vote of the replica that came back.
+    apply(&client, SHOP).await;
+}
+
+#[tokio::test]
+async fn a_node_with_a_stuck_metadata_replica_confirms_changes_and_a_stopped_one_is_named() {
+    let mut cluster = Cluster::formed(1, 4).await;
+    let client = client(&cluster).await;
+    let stuck = cluster.root_leader().await.info().id.0 % 3 + 1;
+    cluster.net.withhold_entries(cluster.node(stuck).root_replica().unwrap().id(), ROOT_PARTITION);
+    cluster.stop(4).await;
+    apply(&client, SHOP).await;
+
+    let unconfirmed = client.unconfirmed_nodes(LIMIT).await.unwrap();
+    assert_eq!(Vec::from_iter(unconfirmed.iter().map(|(node, _)| node.0)), [4], "{unconfirmed:?}");
+    assert_eq!(cluster.node(stuck).state().catalog.groups().count(), 1);
+
+    let is_behind = |fault: &stoa_protocol::health::Fault| matches!(fault.cause, Cause::Lagging | Cause::NoQuorum);
+    until("the lag is a fault", || cluster.node(stuck).faults().iter().any(is_behind)).await;
+    let health = client.health(LIMIT).await.unwrap();
+    assert!(health.node(NodeId(stuck % 3 + 1)).unwrap().stop_blockers.concat().contains("the metadata group"));
+}
+
+#[tokio::test]
+async fn a_command_whose_response_is_lost_reports_what_it_did() {
+    let cluster = Cluster::formed(1, 3).await;
+    let client = client(&cluster).await;
+    apply(&client, SHOP).await;
+    cluster.net.lose_next_success(Kind::Drop);
+    let answer = client.drop(&Droppable::Group("shop/items@1".into()), LIMIT).await.unwrap();
+    assert_eq!(answer.dropped, 1);
+}

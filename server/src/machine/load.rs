@@ -1,0 +1,35 @@
+//! Samples this process's traffic and CPU use for capacity recommendations.
+
+use std::sync::Weak;
+use std::time::Duration;
+
+use rustix::time::{ClockId, clock_gettime};
+use stoa_env::{Clock, Disk, RealClock, Transport};
+use stoa_node::Node;
+use stoa_protocol::health::Load;
+use stoa_protocol::traffic::{DURATIONS_S, quantile};
+
+const SAMPLE_EVERY: Duration = Duration::from_secs(5);
+
+pub(super) async fn watch<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+    let mut previous = None;
+    while let Some(node) = node.upgrade() {
+        let cpu = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
+        let (now, (keys, latencies)) = (RealClock.boot(), node.metrics.read_totals());
+        // This follows the CPU quota of a container, in whole cores.
+        let cores = std::thread::available_parallelism().map_or(0, |cores| cores.get() as u64);
+        let mut load = Load { cpu_limit_millis: cores * 1_000, ..Load::default() };
+        if let Some((then, cpu_then, keys_then, before)) = previous.replace((now, cpu, keys, latencies.clone())) {
+            let per_second = |count: u64| (count as f64 / now.since(then).as_secs_f64()) as u64;
+            let before = before.into_iter().chain(std::iter::repeat(0));
+            let recent: Vec<u64> = latencies.iter().zip(before).map(|(now, then)| now.saturating_sub(then)).collect();
+            load.reads_per_s = per_second(recent.iter().sum());
+            load.read_p99_us = quantile(&recent, &DURATIONS_S, 0.99).map_or(0, |seconds| (seconds * 1e6) as u64);
+            load.keys_per_s = per_second(keys.saturating_sub(keys_then));
+            load.cpu_millis = per_second(cpu.saturating_sub(cpu_then).as_millis() as u64);
+        }
+        node.note_load(load);
+        drop(node);
+        tokio::time::sleep(SAMPLE_EVERY).await;
+    }
+}
