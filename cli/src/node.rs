@@ -7,8 +7,9 @@ use comfy_table::presets::UTF8_FULL_CONDENSED;
 use stoa::cli::NodeCommand;
 use stoa::operator::{self, NodeList, NodeProgress, Wait, mib};
 use stoa_protocol::NodeId;
+use stoa_protocol::placement::NodeState;
 
-use crate::options::WaitOptions;
+use crate::options::{WaitOptions, hint_upgrade};
 
 const EXAMPLES: &str = "Examples:
   stoa node --config node.yaml
@@ -53,7 +54,7 @@ impl NodeArgs {
 
     pub fn run(self) -> anyhow::Result<u8> {
         match self.action {
-            Some(action) => crate::finish(Box::pin(action.run())),
+            Some(action) => crate::finish(Box::pin(action.run())).map_err(hint_upgrade),
             None => self.server.context("specify --config or a subcommand")?.run(),
         }
     }
@@ -75,7 +76,15 @@ impl Action {
                 options.output.print(&list, &text(&list))?;
                 Ok(options.exit_status(list.settled, wait))
             }
-            Self::Drain(of) => report(operator::drain(client, NodeId(of.node), wait).await?, wait),
+            Self::Drain(of) => {
+                let progress = operator::drain(client, NodeId(of.node), wait).await?;
+                let is_drained = progress.state == NodeState::Drained.name();
+                let status = report(progress, wait)?;
+                if is_drained {
+                    crate::note("its audit log does not move; run `stoa audit export` before you remove the node");
+                }
+                Ok(status)
+            }
             Self::Undrain(of) => report(operator::undrain(client, NodeId(of.node), wait).await?, wait),
             Self::Remove(of) => report(operator::remove(client, NodeId(of.node), wait).await?, wait),
             Self::CanStop(of) => {

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use clap::Args;
 use serde::Serialize;
-use stoa::operator::Wait;
+use stoa::operator::{Wait, rejection};
 use stoa_client::{Client, ConnectError};
 use stoa_env::QuicTransport;
+use stoa_protocol::ErrorCode;
 
 use crate::{Connect, note, say};
 
@@ -62,5 +63,15 @@ pub async fn connect_waiting(connect: &Connect, seconds: Option<u64>) -> anyhow:
         if !is_unreachable || !wait.again(format!("retrying: {error:#}")).await {
             return Err(error);
         }
+    }
+}
+
+/// Earlier releases reject health and lifecycle requests as malformed.
+pub fn hint_upgrade(error: anyhow::Error) -> anyhow::Error {
+    match error.downcast_ref().and_then(rejection) {
+        Some(ErrorCode::BadRequest) => {
+            error.context("the cluster may need an upgrade for this command; until then, use `stoa status`")
+        }
+        _ => error,
     }
 }

@@ -11,10 +11,10 @@ use stoa::survey::Overview;
 use stoa_client::{AdminError, Client};
 use stoa_env::QuicTransport;
 use stoa_protocol::health::Cause;
-use stoa_protocol::message::{AbortMove, MoveInfo, ReplaceNode, ReplaceReplica};
-use stoa_protocol::{ClusterMap, ErrorCode, NodeId, PartitionId, ROOT_PARTITION};
+use stoa_protocol::message::{AbortMove, MoveInfo, PlacementAnswer, ReplaceNode, ReplaceReplica};
+use stoa_protocol::{ClusterMap, ErrorCode, MapVersion, NodeId, PartitionId, ROOT_PARTITION};
 
-use super::options::connect_waiting;
+use super::options::{connect_waiting, hint_upgrade};
 use super::{Connect, say};
 
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -80,18 +80,23 @@ impl ReplaceCommand {
         let (client, mut wait) = connect_waiting(&self.connect, self.wait).await?;
         let (node, to, partition) = (NodeId(self.node), self.to.map(NodeId), self.partition.map(PartitionId));
         let done = if let (None, Some(to)) = (partition, to) {
-            move_node::run(&client, node, to, &mut wait).await?
+            move_node::run(&client, node, to, &mut wait).await.map_err(hint_upgrade)?
         } else {
             let overview = Overview::collect(&client, STATUS_DEADLINE).await;
-            let moves = match partition {
+            let PlacementAnswer { version, moves } = match partition {
                 Some(partition) => {
                     let request = replacement(&overview.map, partition, node, to.unwrap_or(node))?;
-                    client.replace_replica(request, DEADLINE).await?.moves
+                    loop {
+                        match client.replace_replica(request, DEADLINE).await {
+                            Ok(answer) => break answer,
+                            Err(error) => wait.retry(error).await?,
+                        }
+                    }
                 }
-                None => rebuild_node(&client, &overview, node, self.force).await?,
+                None => rebuild_node(&client, &overview, node, self.force, &mut wait).await?,
             };
             moves.iter().try_for_each(|moved| say(&describe(moved)))?;
-            self.wait.is_some() && wait_for_moves(&client, partition, node, &mut wait).await?
+            self.wait.is_some() && wait_for_moves(&client, partition, node, version, &mut wait).await?
         };
         let Some(seconds) = self.wait else { return Ok(0) };
         match done {
@@ -108,7 +113,8 @@ async fn rebuild_node(
     overview: &Overview,
     node: NodeId,
     force: bool,
-) -> anyhow::Result<Vec<MoveInfo>> {
+    wait: &mut Wait,
+) -> anyhow::Result<PlacementAnswer> {
     let incarnation = overview.map.node(node).with_context(|| format!("node {node} does not exist"))?.incarnation;
     let has = |cause| overview.node(node).is_some_and(|node| node.faults.iter().any(|fault| fault.cause == cause));
     let is_registered = match &overview.nodes[&node] {
@@ -121,18 +127,21 @@ async fn rebuild_node(
     if !force && !is_earlier_release && is_registered && (is_rebuilding || !has(Cause::ReplicaFailed)) {
         let state = if is_rebuilding { "is already being rebuilt" } else { "has its data and needs no rebuild" };
         say(&format!("node {node} {state}; use --force to discard its data anyway"))?;
-        return Ok(Vec::new());
+        return Ok(PlacementAnswer { version: overview.map.version, moves: Vec::new() });
     }
-    match client.replace_node(ReplaceNode { node, incarnation }, DEADLINE).await {
-        // The node has registered a new data directory since the overview.
-        Err(error) if !force && rejection(&error) == Some(ErrorCode::Conflict) => {
-            if client.fetch_map(node, DEADLINE).await?.node(node).is_none_or(|now| now.incarnation == incarnation) {
-                return Err(error.into());
+    loop {
+        match client.replace_node(ReplaceNode { node, incarnation }, DEADLINE).await {
+            // The node has registered a new data directory since the overview.
+            Err(error) if !force && rejection(&error) == Some(ErrorCode::Conflict) => {
+                if client.fetch_map(node, DEADLINE).await?.node(node).is_none_or(|now| now.incarnation == incarnation) {
+                    return Err(error.into());
+                }
+                say(&format!("node {node} is already being rebuilt"))?;
+                return Ok(PlacementAnswer { version: client.map().version, moves: Vec::new() });
             }
-            say(&format!("node {node} is already being rebuilt"))?;
-            Ok(Vec::new())
+            Err(error) => wait.retry(error).await?,
+            Ok(answer) => return Ok(answer),
         }
-        answer => Ok(answer?.moves),
     }
 }
 
@@ -172,22 +181,24 @@ async fn wait_for_moves(
     client: &Client<QuicTransport>,
     partition: Option<PartitionId>,
     node: NodeId,
+    requested_at: MapVersion,
     wait: &mut Wait,
 ) -> anyhow::Result<bool> {
     loop {
         // The metadata replica's move begins when the node is back, so check that before listing the moves.
         let map = client.map();
         let overview = Overview::collect(client, STATUS_DEADLINE).await;
-        let is_registered = |map: &ClusterMap| map.node(node).is_some_and(|known| known.incarnation != 0);
-        let is_back = partition.is_some() || is_registered(&map) && is_registered(&overview.map);
+        let is_back = partition.is_some() || map.node(node).is_some_and(|known| known.incarnation != 0);
+        let reported = overview.nodes.values().flatten().map(|status| status.map_version).max().unwrap_or_default();
+        let listed_at = overview.health.as_ref().map_or(reported, |health| health.map_version);
+        let is_current = (requested_at..=listed_at).contains(&map.version);
         let mut left = overview.moves();
         left.retain(|(moved, _)| {
             partition.is_none_or(|id| id == moved.partition) && (moved.to.node == node || moved.from.node == node)
         });
         let progress = match &overview.health {
-            Err(error) if rejection(error).is_none() || overview.nodes.values().all(Result::is_err) => {
-                format!("retrying: {error}")
-            }
+            Err(error) if rejection(error).is_none() => format!("retrying: {error}"),
+            _ if !is_current => "waiting for current metadata".into(),
             _ if !is_back => format!("waiting for node {node} to rejoin"),
             _ if left.is_empty() => return Ok(true),
             _ => {

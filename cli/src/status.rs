@@ -15,6 +15,7 @@ use stoa_protocol::ids::ROOT_PARTITION;
 use stoa_protocol::map::SHARED_POOL;
 use stoa_protocol::message::RoomAnswer;
 use stoa_protocol::placement::NodeState;
+use stoa_protocol::versions::PLACEMENT_VERSION;
 
 use super::{Connect, capacity, memory, note, placement, quotas, say};
 use stoa::operator::{NodeFault, Wait, mib};
@@ -87,7 +88,7 @@ impl StatusCommand {
         } else {
             let usage = if self.memory { format!("\n{}", memory::text(&memory, &rooms)) } else { String::new() };
             let (tables, quotas) = (text(&overview, &rooms), quotas::text(open.values()));
-            say(&format!("{tables}{quotas}{}{usage}\n{}", rights(&open), summary(&overview)))?;
+            say(&format!("{tables}{quotas}{}{usage}\n{}", rights(&overview, &open), summary(&overview)))?;
         }
         let in_service = |node| overview.node(node).is_none_or(|node| node.is_in_service());
         let lacks_memory = memory.iter().any(|(node, answer)| answer.is_err() && in_service(*node));
@@ -142,7 +143,7 @@ fn pools(open: &Open) -> String {
 }
 
 /// Pools, whether projects are open, and which nodes may go by rights that were taken away.
-fn rights(open: &Open) -> String {
+fn rights(overview: &Overview, open: &Open) -> String {
     let mut out = pools(open);
     if let Some(answer) = open.values().min_by_key(|answer| answer.heard_us).filter(|answer| answer.total > 0) {
         let OpenAnswer { open, total, projects, .. } = answer;
@@ -151,7 +152,10 @@ fn rights(open: &Open) -> String {
         let named = open.join(", ");
         out += &format!("\nopen to every certificate of the cluster: {total} of {projects} projects ({named}{more})");
     }
-    for (node, answer) in open.iter().filter(|(_, answer)| answer.heard_us > HEARD_US_MAX) {
+    // Nodes of earlier releases do not report stale metadata as a fault.
+    let is_upgraded = overview.nodes.values().flatten().any(|status| status.cluster_version >= PLACEMENT_VERSION);
+    let may_be_stale = |node| !is_upgraded || overview.node(node).is_none_or(|node| !node.faults.is_empty());
+    for (node, answer) in open.iter().filter(|(node, answer)| answer.heard_us > HEARD_US_MAX && may_be_stale(**node)) {
         let seconds = answer.heard_us / 1_000_000;
         out += &format!(
             "\nnode {node} has had no contact with the metadata group for {seconds} s and is using cached permissions"

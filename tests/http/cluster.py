@@ -56,15 +56,29 @@ class Cluster:
         ports = free_ports(6)
         self.seeds = [f"127.0.0.1:{port}" for port in ports[:3]]
         self.ports = dict(zip(NODES, ports[3:], strict=True))
+        self.http = http
         root = ", ".join(f'{{node: {n}, zone: {"abc"[n - 1]}, addr: "{self.seeds[n - 1]}"}}' for n in NODES)
-        for n in NODES:
-            text = (
-                f'cluster: {{name: test, id: "{ports[0]:032x}"}}\nnode: {n}\nzone: {"abc"[n - 1]}\nthreads: 1\n'
-                f'listen: "{self.seeds[n - 1]}"\ndata_dir: node-{n}\ntls: {{dir: certs, create: true}}\n'
-                f"root: [{root}]\nbootstrap: {{partitions: {partitions}, nodes: 3}}\n"
-                f'http: {{listen: "127.0.0.1:{self.ports[n]}", {http}}}\n{config}'
-            )
-            (directory / f"node-{n}.yaml").write_text(text.replace("$URL", self.url(n)))
+        self.config = (
+            f'cluster: {{name: test, id: "{ports[0]:032x}"}}\nthreads: 1\ntls: {{dir: certs, create: true}}\n'
+            f"root: [{root}]\nbootstrap: {{partitions: {partitions}, nodes: 3}}\n{config}"
+        )
+        for node, address in zip(NODES, self.seeds, strict=True):
+            self.configure(node, address)
+
+    def configure(self, node: int, address: str) -> None:
+        text = (
+            f'node: {node}\nzone: {"abc"[(node - 1) % 3]}\nlisten: "{address}"\ndata_dir: node-{node}\n'
+            f'http: {{listen: "127.0.0.1:{self.ports[node]}", {self.http}}}\n{self.config}'
+        )
+        (self.dir / f"node-{node}.yaml").write_text(text.replace("$URL", self.url(node)))
+
+    def add(self, node: int) -> None:
+        """Starts another node and waits until it has joined. Nodes 1, 4 and 7 share a zone."""
+        port, self.ports[node] = free_ports(2)
+        self.seeds.append(f"127.0.0.1:{port}")
+        self.configure(node, self.seeds[-1])
+        self.start(node)
+        until(f"node {node}", lambda: self.ask("GET", "/readyz", node=node).ok)
 
     def __enter__(self) -> Self:
         for node in NODES:
@@ -74,7 +88,7 @@ class Cluster:
             self.stoa("status", "--wait", "90")
             until(
                 "the newest cluster version",
-                lambda: not re.search(r'"cluster_version":[1-6]\b', self.stoa("status", "--wait", "90", "--json")),
+                lambda: not re.search(r'"cluster_version":[1-8]\b', self.stoa("status", "--wait", "90", "--json")),
             )
         except BaseException:
             self.__exit__()
@@ -85,7 +99,7 @@ class Cluster:
         for node in list(self.processes):
             self.kill(node)
         # pytest keeps the directories of its last runs. The nodes' messages stay; their data is half a gigabyte.
-        for node in NODES:
+        for node in self.ports:
             shutil.rmtree(self.dir / f"node-{node}", ignore_errors=True)
 
     def start(self, node: int) -> None:
@@ -100,12 +114,16 @@ class Cluster:
     def url(self, node: int = 1) -> str:
         return f"http://127.0.0.1:{self.ports[node]}"
 
-    def stoa(self, *arguments: str | Path, given: str = "") -> str:
+    def run(self, *arguments: str | Path, given: str = "") -> subprocess.CompletedProcess[str]:
         """The command line, as `admin`."""
         env = {**os.environ, "STOA_SEEDS": ",".join(self.seeds), "STOA_CERTS": str(self.certs)}
-        done = subprocess.run(
+        return subprocess.run(
             [os.environ["STOA_PROGRAM"], *arguments], env=env, input=given, capture_output=True, text=True, check=False
         )
+
+    def stoa(self, *arguments: str | Path, given: str = "") -> str:
+        """The output of a command that must succeed."""
+        done = self.run(*arguments, given=given)
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
 

@@ -69,7 +69,7 @@ def be_patient(case: Case) -> None:
 
 
 def name_real_things(case: Case) -> None:
-    real = {"project": PROJECT, "name": NAME, "to": GRANT["to"], "key": "owner"}
+    real = {"project": PROJECT, "name": NAME, "to": GRANT["to"], "key": "owner", "node": 1}
     case.path_parameters = {name: real[name] for name in case.path_parameters}
 
 

@@ -72,6 +72,10 @@ def test_each_gets_what_the_role_or_the_grant_gives_at_every_node(crm):
                 list(crm.ask("POST", f"{PEOPLE}/read", key, node, json=ONE).json()["rows"][0]["values"].values())
                 == values
             )
+        for key in (owner, ""):
+            for path in ("nodes/1/drain", "nodes/1/undrain", "placement/pause", "placement/resume"):
+                assert crm.ask("POST", f"/v1/cluster/{path}", key, node).status_code == 403, path
+            assert crm.ask("DELETE", "/v1/cluster/nodes/1", key, node).status_code == 403
         for key in (reader, granted, ""):
             for method, path, body in (
                 ("POST", "/v1/views/crm/rich@1/read", ONE),

@@ -16,6 +16,8 @@ pytest.importorskip("schemathesis")
 HERE = Path(__file__).resolve().parent
 # For one that hangs: schemathesis.toml bounds the work.
 RUN_S_MAX = 900
+# No API key may call these, so the run cannot drain its cluster. test_nodes.py covers the node and placement routes.
+ADMIN_ONLY = {"get_audit", "drain_node", "undrain_node", "remove_node", "pause_placement", "resume_placement"}
 
 
 @pytest.fixture(scope="module")
@@ -57,7 +59,7 @@ def test_every_operation_that_is_open_to_keys_was_seen_to_succeed(cluster, run):
     paths = cluster.ask("GET", "/openapi.json").json()["paths"]
     described = {operation["operationId"] for path in paths.values() for operation in path.values()}
     answers = map(json.loads, (cluster.dir / "answers.jsonl").read_text().splitlines())
-    assert {operation for operation, status in answers if operation and status < 300} == described - {"get_audit"}
+    assert {operation for operation, status in answers if operation and status < 300} == described - ADMIN_ONLY
 
 
 def test_the_key_the_view_and_its_row_outlast_the_run(cluster, key, run):

@@ -29,7 +29,8 @@ pub(super) async fn run(
     }
     loop {
         let health = operator::health(client, wait).await?;
-        let progress = NodeProgress::emptying(&health, from);
+        // These moves do not wait for the planner.
+        let progress = NodeProgress { waiting: Vec::new(), ..NodeProgress::emptying(&health, from) };
         if !progress.done {
             start_moves(client, &health, (from, to), wait).await?;
         }
@@ -52,7 +53,8 @@ fn check_target(source: &NodeHealth, target: &NodeHealth) -> anyhow::Result<()> 
         bail!("node {to} cannot receive replicas: {fault}");
     }
     let free = target.load.memory_limit_bytes.saturating_sub(target.load.memory_bytes);
-    let fits = target.load.memory_limit_bytes == 0 || source.bytes <= free;
+    // When the command is repeated, the target already holds part of the data.
+    let fits = source.state == NodeState::Draining || target.load.memory_limit_bytes == 0 || source.bytes <= free;
     ensure!(fits, "node {from} has {} MiB of replicas, but node {to} has {} MiB free", mib(source.bytes), mib(free));
     Ok(())
 }

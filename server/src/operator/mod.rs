@@ -63,7 +63,10 @@ pub async fn submit(
 pub fn is_settled(health: &ClusterHealth) -> bool {
     health.is_healthy()
         && health.moves.is_empty()
-        && health.planner.as_ref().is_some_and(|planner| planner.moves_left == 0)
+        && health
+            .planner
+            .as_ref()
+            .is_some_and(|planner| planner.moves_left == 0 && planner.map_version >= health.map_version)
         && health.nodes.iter().all(|node| node.state == NodeState::Active || node.replicas == 0)
 }
 

@@ -33,12 +33,13 @@ pub struct NodePath {
 pub struct WaitQuery {
     /// Wait up to this many seconds. The wait ends shortly before the request's deadline; repeat the request to wait
     /// longer.
-    wait: Option<u64>,
+    #[param(maximum = 65535)]
+    wait: Option<u16>,
 }
 
 impl WaitQuery {
     fn start(&self, asker: &Asker) -> Result<Wait, Problem> {
-        within_deadline(asker, Duration::from_secs(self.wait.unwrap_or(0)))
+        within_deadline(asker, Duration::from_secs(self.wait.unwrap_or(0).into()))
     }
 }
 
