@@ -20,7 +20,7 @@ pub fn member(health: &ClusterHealth, node: u64) -> anyhow::Result<&NodeHealth> 
 
 /// Waits until `stoa status` exits with 0.
 pub async fn healthy(cluster: &LocalCluster) -> anyhow::Result<()> {
-    until("a healthy cluster", async || run(cluster, &["status"]).await?.succeeded().map(drop)).await
+    run(cluster, &["status", "--wait", "50"]).await?.succeeded().map(drop).context("the cluster is not healthy")
 }
 
 /// Waits until the cluster is healthy, the planner has nothing left to do, and `check` passes.

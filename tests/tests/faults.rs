@@ -88,8 +88,9 @@ pub struct ApiKey {
 impl ApiKey {
     /// Creates it, and waits until every node accepts it.
     pub async fn create(cluster: &LocalCluster, name: &'static str) -> anyhow::Result<Self> {
-        let created = run(cluster, &["key", "create", name, "--project", "shop", "--role", "reader"]).await?;
-        let key = Self { name, secret: created.succeeded()?.out.trim().to_owned() };
+        let args = ["key", "create", name, "--project", "shop", "--role", "reader"];
+        let created = until("a new key", async || run(cluster, &args).await?.succeeded()).await?;
+        let key = Self { name, secret: created.out.trim().to_owned() };
         for node in cluster.nodes() {
             until("an accepted key", async || key.expect(cluster, node, 200)).await?;
         }
@@ -104,7 +105,7 @@ impl ApiKey {
 
     /// Deletes it. Every node that the command does not name as unconfirmed must reject it immediately.
     pub async fn delete(&self, cluster: &LocalCluster) -> anyhow::Result<Finished> {
-        let deleted = run(cluster, &["key", "delete", self.name, "--project", "shop"]).await?;
+        let deleted = run(cluster, &["key", "delete", self.name, "--project", "shop"]).await?.succeeded()?;
         for node in cluster.nodes().into_iter().filter(|node| !deleted.says(&format!("node {node}"))) {
             self.expect(cluster, node, 401).with_context(|| format!("{deleted:?}"))?;
         }

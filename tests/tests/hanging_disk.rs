@@ -65,12 +65,6 @@ async fn a_leader_whose_disk_hangs_holds_nobody_up() -> anyhow::Result<()> {
     let once = group.writer(&[], WriterOptions { deadline: LIMIT / 4, ..WriterOptions::default() })?;
     let deletes: Vec<_> = rows(-50..0, 1).into_iter().map(|row| WriteRow { values: None, ..row }).collect();
     position(&new, &once.write_rows(&deletes).await?)?;
-    faults::reported(&cluster, leads, Cause::DiskStalled, "the disk is unresponsive").await?;
-    faults::only_it_can_stop(&cluster, leads).await?;
-    faults::readiness(&cluster, leads, 503, "the disk is unresponsive").await?;
-    ledger.check_fresh(&cluster.client(cluster.zone(leads)?).await?).await?;
-    key.delete(&cluster).await?;
-    key.rejected_by(&cluster, leads).await?;
     disk.thaw()?;
     if !cluster.runs(leads)? {
         cluster.start_node(leads)?;
@@ -84,6 +78,16 @@ async fn a_leader_whose_disk_hangs_holds_nobody_up() -> anyhow::Result<()> {
         };
         until("leaders are even", even).await?;
     }
+
+    // A node exits once its disk has hung for 30 s, so these checks get a freeze of their own.
+    disk.freeze()?;
+    faults::reported(&cluster, leads, Cause::DiskStalled, "the disk is unresponsive").await?;
+    faults::only_it_can_stop(&cluster, leads).await?;
+    faults::readiness(&cluster, leads, 503, "the disk is unresponsive").await?;
+    ledger.check_fresh(&cluster.client(cluster.zone(leads)?).await?).await?;
+    key.delete(&cluster).await?;
+    key.rejected_by(&cluster, leads).await?;
+    disk.thaw()?;
     writers.abort_all();
     faults::recovered(&cluster).await?;
     let judged = ledger.judge(&cluster).await;

@@ -8,6 +8,7 @@ use anyhow::{Context, ensure};
 use stoa_client::{Client, ReadOptions, Rows, WriteRow, WriterOptions};
 use stoa_env::{Clock, Credentials, QuicTransport, RealClock};
 use stoa_protocol::calendar::DAY_US;
+use stoa_protocol::placement::NodeState::{Active, Drained};
 use stoa_protocol::{KeyValue, Value};
 use stoa_tests::command::finish;
 use stoa_tests::replicas::{equal_digests, raised};
@@ -18,7 +19,7 @@ use tokio::process::{Child, Command};
 use crate::PROGRAM;
 
 /// Where the nodes of these clusters have always been. No other test uses these addresses.
-const NODES: [&str; 3] = ["127.9.9.1:7100", "127.9.9.2:7100", "127.9.9.3:7100"];
+const NODES: [&str; 4] = ["127.9.9.1:7100", "127.9.9.2:7100", "127.9.9.3:7100", "127.9.9.4:7100"];
 static ADDRESSES: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 /// Rows that were written, and how many of the first of them were written again.
 const OFFERS: i64 = 2_400;
@@ -54,21 +55,23 @@ fn key(id: i64) -> Vec<KeyValue> {
     vec![id.into(), format!("Köln {}", id % 7).as_str().into()]
 }
 
-fn start_nodes(dir: &Path) -> anyhow::Result<Vec<Child>> {
-    let start = |node: usize| {
-        let log = std::fs::File::create(dir.join(format!("node-{node}.log")))?;
-        let mut command = Command::new(PROGRAM);
-        command.args(["node", "--config"]).arg(format!("node-{node}.yaml")).current_dir(dir).stdin(Stdio::null());
-        Ok(command.stdout(Stdio::null()).stderr(log).kill_on_drop(true).spawn()?)
-    };
-    (1..=NODES.len()).map(start).collect()
+fn start_node(dir: &Path, node: usize) -> anyhow::Result<Child> {
+    let log = std::fs::File::create(dir.join(format!("node-{node}.log")))?;
+    let mut command = Command::new(PROGRAM);
+    command.args(["node", "--config"]).arg(format!("node-{node}.yaml")).current_dir(dir).stdin(Stdio::null());
+    Ok(command.stdout(Stdio::null()).stderr(log).kill_on_drop(true).spawn()?)
+}
+
+/// The members of a fixture's cluster. The older fixtures have three.
+fn members(dir: &Path) -> impl Iterator<Item = usize> {
+    (1..=NODES.len()).filter(|node| dir.join(format!("node-{node}.yaml")).exists())
 }
 
 async fn connect(dir: &Path) -> anyhow::Result<Client<QuicTransport>> {
     let file = |name: &str| dir.join("certs").join(name);
     let (ca, cert, key) = (file("ca.pem"), file("client-app.pem"), file("client-app.key"));
     let credentials = Credentials::from_pem_files(&ca, &cert, &key, RealClock.wall())?;
-    let seeds = NODES.iter().map(|node| node.parse()).collect::<Result<Vec<_>, _>>()?;
+    let seeds = members(dir).map(|node| NODES[node - 1].parse()).collect::<Result<Vec<_>, _>>()?;
     Ok(Client::connect(seeds, "a", "shop", credentials).await?)
 }
 
@@ -97,7 +100,7 @@ async fn opens(release: &str, more: impl AsyncFnOnce(&Path) -> anyhow::Result<()
     let dir = tempfile::tempdir()?;
     let file = std::fs::File::open(repository("tests/fixtures").join(format!("{release}.tar.zst")))?;
     tar::Archive::new(zstd::Decoder::new(file)?).unpack(dir.path())?;
-    let mut nodes = start_nodes(dir.path())?;
+    let mut nodes = members(dir.path()).map(|node| start_node(dir.path(), node)).collect::<Result<Vec<_>, _>>()?;
     let client = until("the cluster serves", async || {
         for (at, node) in nodes.iter_mut().enumerate() {
             let log = || std::fs::read_to_string(dir.path().join(format!("node-{}.log", at + 1))).unwrap_or_default();
@@ -190,4 +193,32 @@ async fn directories_of_b7a8828_open_and_finish_their_split() -> anyhow::Result<
         Ok(())
     };
     tokio::time::timeout(4 * LIMIT, opens("b7a8828", more)).await?
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn directories_of_version_9_open_with_moved_metadata_and_drained_and_removed_nodes() -> anyhow::Result<()> {
+    let more = async |dir: &Path| {
+        let mut removed = start_node(dir, 5)?;
+        until("a removed node that stays out", async || {
+            let log = std::fs::read_to_string(dir.join("node-5.log"))?;
+            ensure!(log.contains("removed from the cluster"), "{log}");
+            Ok(())
+        })
+        .await?;
+        removed.kill().await?;
+        until("a healthy cluster", async || says(dir, "status", 0, "").await).await?;
+        let client = connect(dir).await?;
+        let health = client.health(LIMIT).await?;
+        let nodes = health.nodes.iter().map(|node| (node.info.id.0, node.state, node.has_metadata));
+        let expected = [(1, Drained, false), (2, Active, true), (3, Active, true), (4, Active, true)];
+        ensure!(nodes.eq(expected) && health.paused, "{health:?}");
+
+        // Everything moves back to the node that gave it up.
+        says(dir, "placement resume", 0, "").await?;
+        says(dir, "node undrain 1", 0, "").await?;
+        until("a drained node", async || says(dir, "node drain 4 --wait 50", 0, "").await).await?;
+        equal_digests(&connect(dir).await?).await?;
+        says(dir, "get crm/pair@1 seller_id=1400 --zone a --deadline-ms 20000", 0, "555555").await
+    };
+    tokio::time::timeout(4 * LIMIT, opens("version-9", more)).await?
 }

@@ -4,6 +4,7 @@
 use anyhow::{Context, ensure};
 use stoa::local_cluster::{LocalCluster, LocalClusterOptions, ZONES};
 use stoa_protocol::NodeId;
+use stoa_protocol::map::ClusterMap;
 use stoa_tests::command::run;
 use stoa_tests::operator::{complete, decommission, healthy, member, node_command, settled};
 use stoa_tests::replicas::{partitions, raised};
@@ -73,19 +74,26 @@ async fn a_cluster_with_a_dead_node_is_upgraded_from_33688c3_under_load() -> any
 async fn move_to_new_node(cluster: &mut LocalCluster, from: u64) -> anyhow::Result<u64> {
     let to = cluster.add_node(ZONES[0], INITIAL)?;
     let partition = partitions(&cluster.client(ZONES[0]).await?).pop_first().context("no partition")?;
-    until("the new node in every map", async || {
-        let client = cluster.client(ZONES[0]).await?;
-        let map = client.map();
-        map.node(NodeId(to)).context("it has not joined")?;
+    in_every_map(cluster, "the new node", |map| map.node(NodeId(to)).is_some()).await?;
+    let line = format!("replica replace --partition {partition} --node {from} --to {to}");
+    run(cluster, &line.split(' ').collect::<Vec<_>>()).await?.succeeded()?;
+    in_every_map(cluster, "the moved replica", |map| {
+        map.partition(partition).is_some_and(|of| of.replicas.iter().any(|replica| replica.node.0 == to))
+    })
+    .await?;
+    Ok(to)
+}
+
+async fn in_every_map(cluster: &LocalCluster, what: &str, has: impl Fn(&ClusterMap) -> bool) -> anyhow::Result<()> {
+    let client = cluster.client(ZONES[0]).await?;
+    until(what, async || {
         for node in cluster.nodes() {
-            ensure!(client.status(NodeId(node), LIMIT).await?.map_version >= map.version);
+            let map = client.fetch_map(NodeId(node), LIMIT).await?;
+            ensure!(has(&map), "node {node} has {map:?}");
         }
         Ok(())
     })
-    .await?;
-    let line = format!("replica replace --partition {partition} --node {from} --to {to} --wait 50");
-    run(cluster, &line.split(' ').collect::<Vec<_>>()).await?.succeeded()?;
-    Ok(to)
+    .await
 }
 
 async fn upgrade(cluster: &mut LocalCluster, node: u64) -> anyhow::Result<()> {
