@@ -28,7 +28,7 @@ use crate::log;
 use crate::net::NetCounts;
 use crate::observe::Judged;
 use crate::panics;
-use crate::placement::{Placement, PlacementCounts};
+use crate::placement::{Placement, PlacementCounts, refresh_map};
 use crate::plan::Plan;
 use crate::revive::{LIVENESS_LIMIT, revive};
 use crate::trace::Trace;
@@ -197,18 +197,16 @@ async fn phases(world: &mut World, shared: &Shared, outcome: &mut Outcome) -> Re
     }
     let others = Others::begin(world, shared, &stop).await?;
     let follower = begin_follower(world, shared, &stop).await?;
-    let operator = Operator::new(
-        // While teams keep each other out, nobody else may.
-        world.client_as(world.plan.clients, ADMINISTRATOR).await.map_err(|e| e.to_string())?,
-        &world.plan,
-        world.desk.clone(),
-        world.trace.clone(),
-    );
+    // While teams keep each other out, nobody else may.
+    let operator_client = world.client_as(world.plan.clients, ADMINISTRATOR).await.map_err(|e| e.to_string())?;
+    let operator = Operator::new(operator_client.clone(), &world.plan, world.desk.clone(), world.trace.clone());
     let operator = spawn_unwatched(operator.work(stop.clone()));
     let repartitioner = begin_repartitioner(world, shared, &stop).await?;
     if world.plan.placement {
         let client = connect_as(world, world.plan.clients + 8, ADMINISTRATOR).await?;
         world.placement = Some(Placement::new(world, client));
+        // Mortal workers leave their first clients idle until the audit.
+        clients.iter().filter(|_| world.plan.work.mortal).cloned().chain([operator_client]).for_each(refresh_map);
     }
     let least = world.plan.least;
     let enough = || {

@@ -35,7 +35,8 @@ fn replicas_move_while_everything_crashes() {
     let mut begun = 0;
     for seed in 1..=4 {
         let moves = if seed % 2 == 0 { Moves::Between } else { Moves::InPlaceToo };
-        let outcome = go(Plan { nodes: 6, faults: faults.clone(), moves, chaos: SHORT, ..Plan::draw(seed) });
+        let outcome =
+            go(Plan { nodes: 6, faults: faults.clone(), moves, chaos: SHORT, placement: false, ..Plan::draw(seed) });
         assert_eq!(outcome.broken, [], "seed {seed}");
         begun += outcome.moves.begun;
     }

@@ -31,6 +31,7 @@ use truth::Truth;
 const CONVERGENCE_LIMIT: Duration = Duration::from_secs(45);
 const HEALTH_EVERY: Duration = Duration::from_millis(700);
 const HEALTH_LIMIT: Duration = Duration::from_secs(5);
+const MAP_EVERY: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(200);
 
 /// The planner's settings for a seed. Temporary faults often outlast these timers.
@@ -154,6 +155,19 @@ impl Placement {
             })),
         }
     }
+}
+
+/// Keeps the map of a client that may be idle up to date. A run can replace every node within seconds, and there is
+/// no DNS through which such a client could find the cluster again.
+pub(crate) fn refresh_map(client: SimClient) {
+    spawn_unwatched(async move {
+        loop {
+            tokio::time::sleep(MAP_EVERY).await;
+            for node in client.map().nodes.iter().rev() {
+                _ = client.fetch_map(node.id, POLL).await;
+            }
+        }
+    });
 }
 
 /// Waits until placement has converged and every removed node has shown that it stays out.
