@@ -8,7 +8,7 @@ use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
 use stoa::operator::{Wait, rejection, stage_name};
 use stoa::survey::Overview;
-use stoa_client::{AdminError, Client};
+use stoa_client::Client;
 use stoa_env::QuicTransport;
 use stoa_protocol::health::Cause;
 use stoa_protocol::message::{AbortMove, MoveInfo, PlacementAnswer, ReplaceNode, ReplaceReplica};
@@ -45,9 +45,6 @@ pub struct ReplaceCommand {
     /// replicas that are already moving away keep their destination. Default: rebuild on the current node.
     #[arg(long)]
     to: Option<u64>,
-    /// Discard and rebuild the node's data even if it is intact or already being rebuilt.
-    #[arg(long, conflicts_with_all = ["partition", "to"])]
-    force: bool,
     /// Wait up to this many seconds for completion.
     #[arg(long)]
     wait: Option<u64>,
@@ -93,7 +90,7 @@ impl ReplaceCommand {
                         }
                     }
                 }
-                None => rebuild_node(&client, &overview, node, self.force, &mut wait).await?,
+                None => rebuild_node(&client, &overview, node, &mut wait).await?,
             };
             moves.iter().try_for_each(|moved| say(&describe(moved)))?;
             self.wait.is_some() && wait_for_moves(&client, partition, node, version, &mut wait).await?
@@ -107,12 +104,11 @@ impl ReplaceCommand {
     }
 }
 
-/// Gives up a node's data, unless that would undo an automatic rebuild. Returns the moves that it started.
+/// Gives up a node's data, unless it is already being rebuilt. Returns the moves that it started.
 async fn rebuild_node(
     client: &Client<QuicTransport>,
     overview: &Overview,
     node: NodeId,
-    force: bool,
     wait: &mut Wait,
 ) -> anyhow::Result<PlacementAnswer> {
     let incarnation = overview.map.node(node).with_context(|| format!("node {node} does not exist"))?.incarnation;
@@ -122,17 +118,14 @@ async fn rebuild_node(
         Err(_) => overview.node(node).is_some() && !has(Cause::Unreachable) && !has(Cause::DataMissing),
     };
     let is_rebuilding = overview.moves().iter().any(|(moved, _)| moved.from.node == node && moved.to.node == node);
-    // Earlier releases have no automatic rebuild.
-    let is_earlier_release = matches!(overview.health, Err(AdminError::Rejected { .. }));
-    if !force && !is_earlier_release && is_registered && (is_rebuilding || !has(Cause::ReplicaFailed)) {
-        let state = if is_rebuilding { "is already being rebuilt" } else { "has its data and needs no rebuild" };
-        say(&format!("node {node} {state}; use --force to discard its data anyway"))?;
+    if is_registered && is_rebuilding && !has(Cause::ReplicaFailed) {
+        say(&format!("node {node} is already being rebuilt"))?;
         return Ok(PlacementAnswer { version: overview.map.version, moves: Vec::new() });
     }
     loop {
         match client.replace_node(ReplaceNode { node, incarnation }, DEADLINE).await {
             // The node has registered a new data directory since the overview.
-            Err(error) if !force && rejection(&error) == Some(ErrorCode::Conflict) => {
+            Err(error) if rejection(&error) == Some(ErrorCode::Conflict) => {
                 if client.fetch_map(node, DEADLINE).await?.node(node).is_none_or(|now| now.incarnation == incarnation) {
                     return Err(error.into());
                 }

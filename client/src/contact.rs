@@ -108,13 +108,9 @@ pub(crate) fn check_map(from: SocketAddr, cluster: ClusterId, body: &[u8]) -> Re
     Ok(map)
 }
 
-/// Looks the seeds up again when no node answers any more: all may have come back under other addresses. Seeds that are addresses
-/// themselves have nothing new to say.
+/// Looks the seeds up again when no node answers any more: all may have come back under other addresses. An IP address may
+/// also lead to a new node.
 pub(crate) async fn keep_contact<T: Transport>(shared: &Shared<T>, seeds: &[Address]) {
-    let named: Vec<&Address> = seeds.iter().filter(|seed| seed.socket().is_none()).collect();
-    if named.is_empty() {
-        return;
-    }
     loop {
         stoa_env::sleep(LOOK_EVERY).await;
         let nodes = shared.routes().nodes();
@@ -126,7 +122,7 @@ pub(crate) async fn keep_contact<T: Transport>(shared: &Shared<T>, seeds: &[Addr
             continue;
         }
         let caller = shared.caller.borrow().clone();
-        for seed in &named {
+        for seed in seeds {
             for addr in seed.look_up().await.unwrap_or_default() {
                 match ask_for_map(&shared.transport, addr, &caller, &*shared.entropy, SEED_LIMIT).await {
                     Ok(map) => shared.take_map(map),

@@ -21,10 +21,19 @@ const MAP_PAUSE: Duration = Duration::from_millis(20);
 /// Time between two attempts to make spare connections: less than a node takes from its start until the next one may end.
 const SPARE_PAUSE: Duration = Duration::from_millis(400);
 
+/// How often an idle client checks for a newer map.
+const IDLE_POLL: Duration = Duration::from_secs(10);
+
 /// The client's one background task; it ends when its task group is dropped.
 pub(crate) async fn housekeep<T: Transport>(shared: Arc<Shared<T>>, seeds: Vec<Address>) {
     // Loops of one task, so that a slow ping does not delay a map.
-    tokio::join!(keep_pinging(&shared), keep_spares(&shared), keep_map(&shared), keep_contact(&shared, &seeds));
+    tokio::join!(
+        keep_pinging(&shared),
+        keep_spares(&shared),
+        keep_map(&shared),
+        poll_version(&shared),
+        keep_contact(&shared, &seeds)
+    );
 }
 
 async fn keep_pinging<T: Transport>(shared: &Shared<T>) {
@@ -68,6 +77,23 @@ fn unconnected<T: Transport>(shared: &Shared<T>) -> Vec<NodeId> {
     let lacks =
         |node: &NodeId| routes.peer(*node).is_some_and(|to| !shared.transport.is_connected(to, Channel::Client));
     stand_ins.into_iter().filter(lacks).collect()
+}
+
+/// Every response carries the map version. Without one, an idle client could outlive all the nodes that it knows.
+async fn poll_version<T: Transport>(shared: &Shared<T>) {
+    loop {
+        stoa_env::sleep(IDLE_POLL).await;
+        let (routes, now) = (shared.routes(), shared.now());
+        let nodes = nodes_in_use_first(shared, &routes);
+        if nodes.iter().any(|node| now.since(shared.nodes().peers.last_heard(*node)) < IDLE_POLL) {
+            continue;
+        }
+        for to in nodes.into_iter().filter_map(|node| routes.peer(node)) {
+            if shared.call(to, Kind::Ping, &shared.body(&Empty), NODE_LIMIT).await.is_ok() {
+                break;
+            }
+        }
+    }
 }
 
 async fn keep_map<T: Transport>(shared: &Shared<T>) {

@@ -167,6 +167,8 @@ pub struct Load {
     pub memory_bytes: u64,
     /// The memory limit, in bytes.
     pub memory_limit_bytes: u64,
+    /// Free space on the file system of the data directory, if known.
+    pub disk_free_bytes: Option<u64>,
 }
 crate::wire_struct!(Load {
     reads_per_s,
@@ -175,7 +177,8 @@ crate::wire_struct!(Load {
     cpu_millis,
     cpu_limit_millis,
     memory_bytes,
-    memory_limit_bytes
+    memory_limit_bytes,
+    disk_free_bytes
 });
 
 /// The health of the cluster, assessed from fresh reports.

@@ -1,6 +1,6 @@
 //! Node lifecycle requests, and the status of the placement planner.
 
-use crate::ids::NodeId;
+use crate::ids::{MapVersion, NodeId};
 use crate::message::MoveInfo;
 
 /// An operator's change to a node or to the planner.
@@ -86,6 +86,8 @@ crate::wire_struct!(MoveProgress { info, reason, bytes });
 /// The result of the planner's last run.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PlannerStatus {
+    /// The version of the metadata that it planned from.
+    pub map_version: MapVersion,
     /// Estimated number of moves left, including those in progress.
     pub moves_left: u32,
     /// Their estimated size.
@@ -97,7 +99,7 @@ pub struct PlannerStatus {
     /// The recommended size of each pool in each zone.
     pub capacity: Vec<ZoneCapacity>,
 }
-crate::wire_struct!(PlannerStatus { moves_left, bytes_left, seconds_left, waiting: list, capacity: list });
+crate::wire_struct!(PlannerStatus { map_version, moves_left, bytes_left, seconds_left, waiting: list, capacity: list });
 
 /// The recommended size of a pool in one zone.
 #[derive(Debug, Clone, PartialEq, Eq)]

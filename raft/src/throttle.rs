@@ -38,6 +38,11 @@ impl<D, T> ReplicaEnvironment<D, T> {
         self.budget.throttle.0.bytes_per_s.store(bytes_per_s, Ordering::Relaxed);
     }
 
+    /// Waits until the limit allows this node to send these bytes.
+    pub fn wait_to_send(&self, bytes: usize) -> impl Future<Output = ()> + Send {
+        self.budget.throttle.send(&*self.context.clock, bytes)
+    }
+
     /// Declares that all nodes understand reservations and snapshot slices. Until then only senders apply their limit,
     /// to whole chunks.
     pub fn enable_flow_control(&self) {

@@ -8,6 +8,7 @@ mod report;
 mod status;
 pub(crate) mod survey;
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use stoa_env::BootTime;
@@ -20,6 +21,7 @@ pub(crate) struct Health {
     /// The log's syncs and size when a write began to wait for it, and when that was.
     log_wait: Mutex<Option<([u64; 2], BootTime)>>,
     load: Mutex<Load>,
+    stopping: AtomicBool,
     /// The metadata leader's latest summary, and when it arrived.
     summary: Mutex<Option<(ClusterSummary, BootTime)>>,
     /// The last assessment for a client, and when it began. Concurrent requests share one.

@@ -31,6 +31,8 @@ const TOLERATED: Duration = Duration::from_secs(4);
 pub(super) struct Findings {
     pub replicas: BTreeMap<(PartitionId, ReplicaId), Finding>,
     pub unreachable: Vec<NodeId>,
+    /// False until peers have been probed: an empty `unreachable` says nothing before that.
+    pub probed: bool,
     /// Why the metadata may be out of date.
     pub stale_metadata: Option<String>,
     /// Whether this node had no faults, and whether some peer had none.
@@ -162,11 +164,12 @@ impl Monitor {
     ) -> Findings {
         let now = node.now();
         let elapsed = now.since(std::mem::replace(&mut self.checked, now));
-        let heard = |peer: &NodeId| self.heard.get(peer).filter(|_| !answers.contains_key(peer)).map_or(now, |at| *at);
-        self.heard = self.shared.1.keys().map(|peer| (*peer, heard(peer))).collect();
-        let silent = self.heard.iter().filter(|(_, at)| now.since(**at) >= TOLERATED && !planted!(IgnoreBrokenLinks));
+        self.heard.extend(answers.keys().map(|peer| (*peer, now)));
+        self.heard.retain(|_, at| now.since(*at) < TOLERATED);
+        let silent = self.shared.1.keys().filter(|peer| !self.heard.contains_key(peer) && !planted!(IgnoreBrokenLinks));
         let mut findings = Findings {
-            unreachable: silent.map(|(peer, _)| *peer).collect(),
+            unreachable: silent.copied().collect(),
+            probed: !self.shared.1.is_empty(),
             stale_metadata: self.check_metadata(node, answers),
             has_healthy_peer: answers.values().any(|(_, answer)| answer.healthy),
             ..Findings::default()

@@ -1,6 +1,7 @@
 //! This node's faults, its readiness and its report.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use stoa_env::{Disk, Transport};
@@ -15,6 +16,7 @@ use crate::Node;
 
 /// How long entries may wait for a sync before the disk counts as stalled.
 const SYNC_WAIT_MAX: Duration = Duration::from_secs(2);
+const DISK_FREE_MIN: u64 = 1 << 20;
 
 impl<D: Disk, T: Transport> Node<D, T> {
     /// Why this node is unhealthy, sorted by cause; empty if it is healthy.
@@ -23,8 +25,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if let Some(fault) = self.membership_fault(&state) {
             return vec![fault];
         }
-        let mut faults: Vec<Fault> = self.disk_fault().into_iter().chain(self.data_faults(&state)).collect();
-        if self.is_leaving.try_lock().is_ok_and(|leaving| *leaving) {
+        // An idle log does not notice that its disk has filled up.
+        let no_space = lock(&self.health.load).disk_free_bytes.is_some_and(|free| free < DISK_FREE_MIN);
+        let disk = self.disk_fault().or_else(|| no_space.then(|| Fault::new(Cause::DiskFull, "the disk is full")));
+        let mut faults: Vec<Fault> = disk.into_iter().chain(self.data_faults(&state)).collect();
+        if self.health.stopping.load(Ordering::Relaxed) {
             faults.push(Fault::new(Cause::ShuttingDown, "it is shutting down"));
         }
         let room = self.room();
@@ -63,12 +68,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     /// This node's health, replicas and load.
     pub fn report(&self) -> NodeReport {
+        let probed = lock(&self.health.findings).probed;
         let describe = |replica: &Replica<D>, bytes| {
             let (partition, id) = (replica.partition(), replica.id());
             (!replica.is_out()).then(|| ReplicaReport {
                 partition,
                 id,
-                in_sync: self.replica_fault(partition, id, Some(replica)).is_none(),
+                in_sync: probed && self.replica_fault(partition, id, Some(replica)).is_none(),
                 leads: replica.leads(),
                 bytes,
                 keys_per_s: self.finding(replica).keys_per_s,
@@ -92,7 +98,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
     }
 
-    /// Records recent traffic and CPU use. The memory fields are ignored; see [`Node::note_memory`].
+    /// Reports this node as shutting down, so that no other is told it can stop.
+    pub fn note_stopping(&self) {
+        self.health.stopping.store(true, Ordering::Relaxed);
+    }
+
+    /// Records recent traffic, CPU use and free disk space. The memory fields are ignored; see [`Node::note_memory`].
     pub fn note_load(&self, load: Load) {
         *lock(&self.health.load) = load;
     }

@@ -51,11 +51,20 @@ impl<D: Disk, T: Transport> Node<D, T> {
     ) -> Result<Vec<u8>, ErrorBody> {
         let end = self.now().plus(limit);
         self.wait_raised(&command, limit).await;
+        self.propose_once(command, Attempt { limit: end.since(self.now()), id }).await
+    }
+
+    /// Proposes a command so that it is applied at most once, however many attempts arrive.
+    pub(crate) async fn propose_once(
+        &self,
+        command: RootCommand,
+        Attempt { limit, id }: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
         let command = match id.filter(|_| self.state().cluster_version >= PLACEMENT_VERSION) {
             Some(id) => RootCommand::Once(Once { id, command: Box::new(command) }),
             None => command,
         };
-        let answer = Box::pin(self.propose_to_root(command, end.since(self.now()))).await;
+        let answer = Box::pin(self.propose_to_root(command, limit)).await;
         answer.map(|bytes| bytes.to_vec()).map_err(|error| self.hint_root(error))
     }
 

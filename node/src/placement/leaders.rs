@@ -145,6 +145,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Hands over what this node leads before it ends, within the limit, so that nobody has to wait for an election. It gives up when
     /// nobody takes anything twice in a row.
     pub async fn hand_over_all(&self, limit: Duration) {
+        self.note_stopping();
         let attempts = async {
             *self.is_leaving.lock().await = true;
             let (mut begun, mut in_vain) = (BTreeSet::new(), 0);

@@ -149,7 +149,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             PlacementRequest::Node(asked) => RootCommand::ReplaceNode(asked),
             PlacementRequest::Abort(asked) => RootCommand::AbortMove(asked),
         };
-        self.change_catalog(command, attempt).await
+        self.propose_once(command, attempt).await
     }
 
     /// A node without a root replica knows at least who has one.

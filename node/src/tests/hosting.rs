@@ -83,7 +83,7 @@ async fn a_node_without_its_data_is_built_anew_by_one_command_the_root_groups_re
     assert!(replicas(&node).iter().zip(&old).all(|(new, old)| new != old), "no number comes back");
     let root = node.root_replica().unwrap();
     assert_eq!(root.members().voters.len(), 1);
-    assert!(root.voters().contains(&(ReplicaId(node.info().incarnation), NodeId(2))));
+    assert!(root.voters().contains(&(node.state().metadata_replica_on(node.info()).unwrap(), NodeId(2))));
     assert!(!root.voters().contains(&(ReplicaId(before), NodeId(2))));
     // And once more at the next start, on what it has now.
     drop((node, root, leader));

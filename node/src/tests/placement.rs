@@ -19,6 +19,14 @@ const SHOP: &str = "
 ";
 
 #[tokio::test]
+async fn an_idle_client_learns_of_new_nodes() {
+    let mut cluster = Cluster::formed(1, 3).await;
+    let client = client(&cluster).await;
+    cluster.start(4).await;
+    until("the client knows node 4", || client.map().node(NodeId(4)).is_some()).await;
+}
+
+#[tokio::test]
 async fn an_emptied_node_is_found_and_rebuilt_although_its_seeds_are_gone() {
     let mut cluster = Cluster::formed(6, 4).await;
     cluster.wipe(4).await;

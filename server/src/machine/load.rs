@@ -1,5 +1,6 @@
-//! Samples this process's traffic and CPU use for capacity recommendations.
+//! Samples this process's traffic, CPU use and free disk space, for placement and capacity recommendations.
 
+use std::path::PathBuf;
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -11,14 +12,22 @@ use stoa_protocol::traffic::{DURATIONS_S, quantile};
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(5);
 
-pub(super) async fn watch<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(super) async fn watch<D: Disk, T: Transport>(node: Weak<Node<D, T>>, data_dir: PathBuf) {
     let mut previous = None;
-    while let Some(node) = node.upgrade() {
+    loop {
+        let dir = data_dir.clone();
+        let space = super::apart("disk space", move || rustix::fs::statvfs(dir).ok()).await.ok().flatten();
+        // Some file systems report no size. Only root may use the reserved blocks.
+        let disk_free_bytes = space.filter(|space| space.f_blocks > 0).map(|space| {
+            let blocks = if rustix::process::geteuid().is_root() { space.f_bfree } else { space.f_bavail };
+            blocks.saturating_mul(space.f_frsize)
+        });
+        let Some(node) = node.upgrade() else { return };
         let cpu = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
         let (now, (keys, latencies)) = (RealClock.boot(), node.metrics.read_totals());
         // This follows the CPU quota of a container, in whole cores.
         let cores = std::thread::available_parallelism().map_or(0, |cores| cores.get() as u64);
-        let mut load = Load { cpu_limit_millis: cores * 1_000, ..Load::default() };
+        let mut load = Load { cpu_limit_millis: cores * 1_000, disk_free_bytes, ..Load::default() };
         if let Some((then, cpu_then, keys_then, before)) = previous.replace((now, cpu, keys, latencies.clone())) {
             let per_second = |count: u64| (count as f64 / now.since(then).as_secs_f64()) as u64;
             let before = before.into_iter().chain(std::iter::repeat(0));

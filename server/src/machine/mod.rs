@@ -104,7 +104,7 @@ impl<T: Transport> RealNode<T> {
         }
         transport.serve(node.clone());
         port.iter().try_for_each(|port| port.serve(node.clone()))?;
-        upkeep.spawn("sample load", load::watch(Arc::downgrade(&node)));
+        upkeep.spawn("sample load", load::watch(Arc::downgrade(&node), config.data_dir.clone()));
         upkeep.spawn("keep the last hour", telemetry::turn(Arc::downgrade(&node)));
         upkeep.spawn("renew certificates", certificates.renew(transport.clone()));
         upkeep.spawn("watch memory", memory::watch(Arc::downgrade(&node), config.memory.max_mib));
@@ -128,6 +128,7 @@ impl<T: Transport> RealNode<T> {
 
     /// Drains its HTTP port, and leaves what the node leads to others, if any of them can take it soon.
     pub async fn hand_over(&self) {
+        self.node.note_stopping();
         if let Some(port) = &self.port {
             port.drain().await;
         }

@@ -79,7 +79,7 @@ pub fn plan(survey: &Survey<'_>, history: &History, policy: &Policy) -> Plan {
     }
     zones.iter_mut().filter(|_| policy.balance).for_each(|zone| run.balance(zone));
 
-    let mut status = PlannerStatus::default();
+    let mut status = PlannerStatus { map_version: survey.state.map.version, ..PlannerStatus::default() };
     for zone in &zones {
         status.moves_left += zone.moves_left;
         status.bytes_left += zone.bytes_left;
@@ -96,7 +96,7 @@ pub fn plan(survey: &Survey<'_>, history: &History, policy: &Policy) -> Plan {
 /// Refuses to drain a node whose replicas have nowhere to go.
 ///
 /// # Errors
-/// If no other node of its zone is usable, or those nodes lack the memory.
+/// If no other node of its zone is usable, or those nodes lack the room.
 pub fn check_drain(survey: &Survey<'_>, node: NodeId) -> Result<(), ErrorBody> {
     let zones = Zone::all(survey, &History::default());
     let zone = zones.iter().find(|zone| zone.members.contains_key(&node));
@@ -208,7 +208,7 @@ impl<'a> Run<'a> {
                 zone.count_move(group);
             }
             let Some(to) = zone.best_target(group, node) else {
-                let wanted = format!("a healthy node with enough free memory in {}", zone.name);
+                let wanted = format!("a healthy node with enough free memory and disk in {}", zone.name);
                 self.waiting.insert(format!("the replicas of node {node} need {wanted}"));
                 continue;
             };

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use stoa_protocol::health::Load;
 use stoa_protocol::map::ReplicaInfo;
 use stoa_protocol::{NodeId, ROOT_PARTITION};
 
@@ -38,6 +39,13 @@ fn raw_weight(group: &Group<'_>) -> Weight {
         true => [(group.bytes + BASE_BYTES) as f64, (group.keys_per_s + BASE_KEYS_PER_S) as f64],
         false => [0.0; 2],
     }
+}
+
+/// The size of the replicas that a node can still take. On disk, a new snapshot is written before the old one is deleted.
+fn room(load: &Load) -> u64 {
+    let limit = (load.memory_limit_bytes > 0).then_some(load.memory_limit_bytes / 100 * FILL_PERCENT);
+    let memory = limit.map_or(u64::MAX, |limit| limit.saturating_sub(load.memory_bytes));
+    load.disk_free_bytes.map_or(memory, |free| memory.min(free / 2))
 }
 
 #[derive(Default)]
@@ -87,13 +95,10 @@ impl<'a> Zone<'a> {
             let new = || Self { name: format!("zone {} of pool {pool}", node.zone), ..Self::default() };
             let zone = zones.entry((pool, &node.zone)).or_insert_with(new);
             let active = survey.placement.is_active(node.id);
-            let limited = report.map(|report| report.load).filter(|load| load.memory_limit_bytes > 0);
             let mut member = Member {
                 shares_load: active && report.is_some(),
                 accepts: active && survey.is_usable(node.id) && !history.avoids(node.id),
-                free_bytes: limited.map_or(u64::MAX, |load| {
-                    (load.memory_limit_bytes / 100 * FILL_PERCENT).saturating_sub(load.memory_bytes)
-                }),
+                free_bytes: report.map_or(0, |report| room(&report.load)),
                 ..Member::default()
             };
             for (group, replica) in replicas.remove(&node.id).unwrap_or_default() {
@@ -188,7 +193,10 @@ impl<'a> Zone<'a> {
             None => Some(format!("there is no other healthy, active node in {}", self.name)),
             Some(free) => (free < needed).then(|| {
                 let (needed, free) = (needed.div_ceil(1 << 20), free >> 20);
-                format!("{needed} MiB must move, but the other nodes in {} have {free} MiB of free memory", self.name)
+                format!(
+                    "{needed} MiB must move, but the other nodes in {} have memory and disk for {free} MiB",
+                    self.name
+                )
             }),
         }
     }

@@ -96,7 +96,9 @@ fn repair_comes_before_drain_and_drain_before_balance() {
     let mut reasons: Vec<_> = model.plan().actions.into_iter().filter_map(reason).collect();
     reasons.dedup();
     assert_eq!(reasons, [MoveReason::Repair, MoveReason::Drain, MoveReason::Balance]);
-    assert_eq!(model.health().moves.iter().filter(|moved| moved.reason == MoveReason::Balance).count(), 4);
+    for moved in model.health().moves {
+        assert_eq!(moved.reason == MoveReason::Balance, moved.info.to.node == NodeId(12), "{moved:?}");
+    }
 }
 
 #[test]
@@ -154,13 +156,16 @@ fn a_rebuild_in_place_is_redirected_when_its_node_is_lost() {
 }
 
 #[test]
-fn moves_respect_memory_limits_and_relieve_a_full_node() {
+fn moves_respect_memory_and_disk_and_relieve_a_full_node() {
     let mut model = Model::new(3, 8);
     model.add([4]);
     model.node(1).faults.push(Fault::new(Cause::MemoryFull, ""));
     model.node(4).load.memory_limit_bytes = 300 * MIB;
     let refusal = check_drain(&Survey::new(&model.state, &model.reports()), NodeId(1)).unwrap_err();
     assert!(refusal.message.contains("800 MiB must move") && refusal.message.contains("270 MiB"), "{refusal}");
+    model.node(4).load.disk_free_bytes = Some(199 * MIB);
+    assert_eq!(model.settle(), 0);
+    model.node(4).load.disk_free_bytes = None;
     assert_eq!(model.settle(), 2);
 }
 

@@ -107,8 +107,20 @@ impl<D: Disk, T: Transport> Copier<'_, D, T> {
                     try_join_all(lacking.map(|(target, _)| self.send(target, command.clone()))).await?;
                 }
                 ExportPart::Rows(at, import) if self.whole[at] != ALL && !is_left_out => {
-                    bytes += import.rows.len();
+                    let size = import.rows.len();
+                    bytes += size;
                     sent.push(self.send(&self.plan.targets[at], self.entry(Transfer::Rows(import))));
+                    // Later rounds race against writes, and the last one blocks them.
+                    if self.whole[at] == LogIndex(0) {
+                        let mut quota = Box::pin(self.node.env.wait_to_send(size));
+                        loop {
+                            tokio::select! {
+                                biased;
+                                Some(done) = sent.next() => { done?; }
+                                () = &mut quota => break,
+                            }
+                        }
+                    }
                     if sent.len() == PIECES_AT_ONCE {
                         sent.next().await.transpose()?;
                     }
