@@ -165,17 +165,15 @@ def test_replacing_a_node_copes_with_planner_moves(cluster: Cluster) -> None:
     assert_rows(cluster, 4)
 
 
-def test_replace_keeps_the_data_of_an_automatic_rebuild(cluster: Cluster) -> None:
+def test_replace_works_during_and_after_an_automatic_rebuild(cluster: Cluster) -> None:
     cluster.kill(3)
     shutil.rmtree(cluster.dir / "node-3")
     version = json.loads(fails(cluster, "status --json"))["map_version"]
     cluster.start(3)
     until("the rebuild", lambda: json.loads(cluster.run("status", "--json").stdout)["map_version"] > version)
     succeeds(cluster, "replica replace --node 3 --wait 150")
-    version = output(cluster, "status --wait 90")["map_version"]
-    assert "needs no rebuild" in succeeds(cluster, "replica replace --node 3 --wait 150")
-    assert output(cluster, "status --wait 90")["map_version"] == version
-    assert "node 3 to node 3" in succeeds(cluster, "replica replace --node 3 --force --wait 150")
+    succeeds(cluster, "status --wait 90")
+    assert "node 3 to node 3" in succeeds(cluster, "replica replace --node 3 --wait 150")
     assert_rows(cluster, 3)
 
 

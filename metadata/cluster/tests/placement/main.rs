@@ -1,5 +1,7 @@
 //! Health, lifecycle, planning and capacity, on the real state machine with modeled nodes.
 
+#![cfg(test)]
+
 mod capacity;
 mod health;
 mod lifecycle;
