@@ -17,6 +17,7 @@ use crate::writer::ask_root;
 
 /// How long one node gets for an assessment. It may have to wait for silent nodes twice.
 pub(crate) const ASSESSMENT_LIMIT: Duration = Duration::from_secs(4);
+const PING_LIMIT: Duration = Duration::from_secs(1);
 /// How long a node gets to confirm a metadata version.
 const CONFIRM_LIMIT: Duration = Duration::from_secs(3);
 
@@ -30,8 +31,7 @@ impl<T: Transport> Client<T> {
         check_deadline(deadline)?;
         let shared = &*self.inner.shared;
         let end = shared.now().plus(deadline);
-        let mut best = Err(AdminError::Deadline { given: deadline });
-        let mut answers = 0;
+        let (mut first, mut failure, mut unreached) = (None, None, None);
         let routes = shared.routes();
         let mut nodes = nodes_in_use_first(shared, &routes);
         // The metadata nodes are in three zones, so a zone outage costs one attempt.
@@ -43,20 +43,22 @@ impl<T: Transport> Client<T> {
             if left.is_zero() {
                 break;
             }
-            let answer =
-                match shared.call_node(node, to, Kind::Ping, &shared.body(&Empty), left.min(NODE_LIMIT * 2)).await {
-                    Ok(_) => self.ask(WHAT, to, Kind::Health, &Empty, left.min(ASSESSMENT_LIMIT)).await,
-                    Err(error) => Err(failed(WHAT, error, deadline - left, 1)),
-                };
+            if let Err(error) = shared.call_node(node, to, Kind::Ping, &shared.body(&Empty), left.min(PING_LIMIT)).await
+            {
+                unreached = Some(failed(WHAT, error, deadline - left, 1));
+                continue;
+            }
+            let answer = self.ask(WHAT, to, Kind::Health, &Empty, left.min(ASSESSMENT_LIMIT)).await;
             match answer.map(|health: Tagged<ClusterHealth>| health.message) {
                 // A node that cannot reach the metadata leader may be the isolated one, so ask a second.
-                Ok(health) if health.planner.is_some() || health.is_healthy() || answers > 0 => return Ok(health),
-                Ok(health) => (best, answers) = (Ok(health), answers + 1),
-                Err(_) if matches!(best, Ok(_) | Err(AdminError::Rejected { .. })) => {}
-                Err(error) => best = Err(error),
+                Ok(health) if health.planner.is_some() || health.is_healthy() || first.is_some() => return Ok(health),
+                Ok(health) => first = Some(health),
+                // The rejection by an earlier release must not hide an upgraded node's temporary error.
+                Err(error @ AdminError::Rejected { .. }) => failure = failure.or(Some(error)),
+                Err(error) => failure = Some(error),
             }
         }
-        best
+        first.ok_or_else(|| failure.or(unreached).unwrap_or(AdminError::Deadline { given: deadline }))
     }
 
     /// Drains, undrains or removes a node, or pauses or resumes placement. It returns once the change is committed;
@@ -80,11 +82,13 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`], if the metadata group does not answer before the deadline.
     pub async fn unconfirmed_nodes(&self, deadline: Duration) -> Result<Vec<(NodeId, String)>, AdminError> {
+        let shared = &*self.inner.shared;
+        let end = shared.now().plus(deadline);
         self.ask_version("metadata version request", Kind::Version, &Empty, deadline).await?;
-        self.inner.shared.wait_for_heard_map(NODE_LIMIT).await;
+        shared.wait_for_heard_map(NODE_LIMIT.min(end.since(shared.now()) / 2)).await;
+        let limit = end.since(shared.now()).clamp(Duration::from_millis(1), CONFIRM_LIMIT);
         // A node answers a map request only once it has the version that the client has heard of.
-        let confirm =
-            |node| async move { self.fetch_map(node, CONFIRM_LIMIT).await.err().map(|why| (node, why.to_string())) };
+        let confirm = |node| async move { self.fetch_map(node, limit).await.err().map(|why| (node, why.to_string())) };
         let nodes: Vec<NodeId> = self.map().nodes.iter().map(|node| node.id).collect();
         Ok(join_all(nodes.into_iter().map(confirm)).await.into_iter().flatten().collect())
     }

@@ -79,6 +79,7 @@ class Cluster:
         self.configure(node, self.seeds[-1])
         self.start(node)
         until(f"node {node}", lambda: self.ask("GET", "/readyz", node=node).ok)
+        self.stoa("status", "--wait", "90")
 
     def __enter__(self) -> Self:
         for node in NODES:

@@ -206,7 +206,7 @@ def test_revocations_name_the_nodes_that_have_not_confirmed(cluster: Cluster, pa
         response = cluster.ask(method, f"/v1/{path}", data=body)
         assert (response.status_code, response.headers[UNCONFIRMED]) == (status, "3")
     hurried = cluster.ask("DELETE", "/v1/views/shop/rank@1", headers={"Stoa-Deadline-Ms": "2900"})
-    assert hurried.status_code == 204 and "3" in hurried.headers[UNCONFIRMED]
+    assert hurried.status_code == 204 and hurried.headers[UNCONFIRMED] == "3"
 
     page.goto("/#/project/shop")
     press(page, "Revoke key", "Revoke permanently")

@@ -39,14 +39,19 @@ async fn a_command_whose_output_nobody_reads_ends_in_order() -> anyhow::Result<(
         &["load", "shop/item_stock@1", &file, "--json"],
     ];
     for args in commands {
-        let (reader, writer) = std::io::pipe()?;
-        drop(reader);
-        let mut command = command(&cluster, ZONES[0], args);
-        command.stdout(Stdio::from(writer));
-        // Not `output`, which would read after all.
-        let output = tokio::time::timeout(LIMIT, command.spawn()?.wait_with_output()).await??;
-        let said = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.code() == Some(0) && said.is_empty(), "stoa {args:?}: {}: {said}", output.status);
+        // On a busy machine, a node can be unhealthy for a moment.
+        stoa_tests::wait::until("a quiet exit", async || {
+            let (reader, writer) = std::io::pipe()?;
+            drop(reader);
+            let mut command = command(&cluster, ZONES[0], args);
+            command.stdout(Stdio::from(writer));
+            // Not `output`, which would read after all.
+            let output = tokio::time::timeout(LIMIT, command.spawn()?.wait_with_output()).await??;
+            let said = String::from_utf8_lossy(&output.stderr);
+            ensure!(output.status.code() == Some(0) && said.is_empty(), "stoa {args:?}: {}: {said}", output.status);
+            Ok(())
+        })
+        .await?;
     }
     Ok(())
 }

@@ -135,7 +135,7 @@ async fn read_as_table(cluster: &LocalCluster) -> anyhow::Result<()> {
 
 async fn show_status(cluster: &LocalCluster, rows: u64) -> anyhow::Result<()> {
     until("a status without trouble", async || {
-        let status = run(cluster, &["status", "--json"]).await?.succeeded()?.json()?;
+        let status = run(cluster, &["status", "--json", "--wait", "50"]).await?.succeeded()?.json()?;
         let nodes = status["nodes"].as_array().context("nodes are a list")?;
         ensure!(nodes.len() == ZONES.len(), "{status}");
         for (node, zone) in nodes.iter().zip(ZONES) {
@@ -148,9 +148,9 @@ async fn show_status(cluster: &LocalCluster, rows: u64) -> anyhow::Result<()> {
         Ok(())
     })
     .await?;
-    let shown = run(cluster, &["status"]).await?.succeeded()?.out;
+    let shown = run(cluster, &["status", "--wait", "50"]).await?.succeeded()?.out;
     ensure!(shown.contains(&format!(" {PARTITIONS} partitions")) && shown.matches(" serving ").count() == 3, "{shown}");
-    let status = run(cluster, &["status", "--memory", "--json"]).await?.succeeded()?.json()?;
+    let status = run(cluster, &["status", "--memory", "--json", "--wait", "50"]).await?.succeeded()?.json()?;
     for node in status["nodes"].as_array().context("nodes are a list")? {
         let memory = &node["memory"];
         let partitions = memory["partitions"].as_array().context("partitions are a list")?;
@@ -158,7 +158,7 @@ async fn show_status(cluster: &LocalCluster, rows: u64) -> anyhow::Result<()> {
         let sum: u64 = partitions.iter().filter_map(|partition| partition["total"].as_u64()).sum();
         ensure!(sum > 0 && memory["all"]["total"] == sum, "{node}");
     }
-    let shown = run(cluster, &["status", "--memory"]).await?.succeeded()?.out;
+    let shown = run(cluster, &["status", "--memory", "--wait", "50"]).await?.succeeded()?.out;
     ensure!(
         shown.matches(HOUSEHOLDS).count() == 3 && shown.matches("shared by feature groups").count() == 3,
         "{shown}"

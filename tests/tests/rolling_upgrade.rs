@@ -43,7 +43,8 @@ async fn a_cluster_with_a_dead_node_is_upgraded_from_33688c3_under_load() -> any
     let early = node_command(&cluster, "remove", dead).await?;
     ensure!(early.code == Some(1), "{early:?}");
     for node in INITIAL {
-        complete(&cluster, "can-stop", node).await?;
+        // It fails at once while the only upgraded node is not answering yet.
+        until("can-stop", async || complete(&cluster, "can-stop", node).await).await?;
         upgrade(&mut cluster, node).await?;
         traffic.checkpoint(&format!("node {node} upgraded")).await?;
     }

@@ -182,12 +182,12 @@ async fn quotas(cluster: &LocalCluster) -> anyhow::Result<()> {
         unanswered.push(without);
     }
     ensure!(unanswered[0] > 20 && unanswered[1] == 0, "{unanswered:?}");
-    let status = stoa(cluster, "admin", &["status", "--json"]).await?.succeeded()?.json()?;
+    let status = stoa(cluster, "admin", &["status", "--json", "--wait", "50"]).await?.succeeded()?.json()?;
     let lab = &status["quotas"][0];
-    let foreign = stoa(cluster, "stranger", &["status", "--json"]).await?.succeeded()?.json()?;
+    let foreign = stoa(cluster, "stranger", &["status", "--json", "--wait", "50"]).await?.succeeded()?.json()?;
     ensure!(foreign["quotas"].as_array().is_some_and(Vec::is_empty), "{foreign}");
     ensure!(lab["project"] == "lab" && lab["refused"].as_u64() > Some(0), "{status}");
-    let shown = stoa(cluster, "admin", &["status"]).await?.succeeded()?.out;
+    let shown = stoa(cluster, "admin", &["status", "--wait", "50"]).await?.succeeded()?.out;
     ensure!(shown.contains("project with a quota") && shown.contains("of 5"), "{shown}");
     Ok(())
 }

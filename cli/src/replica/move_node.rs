@@ -20,7 +20,7 @@ pub(super) async fn run(
     wait: &mut Wait,
 ) -> anyhow::Result<bool> {
     let health = operator::health(client, wait).await?;
-    check_target(find_node(&health, from)?, find_node(&health, to)?)?;
+    check_target(&health, find_node(&health, from)?, find_node(&health, to)?)?;
     client.fetch_map(to, REQUEST_LIMIT).await?;
     start_moves(client, &health, (from, to), wait).await?;
     // Otherwise balancing would move replicas back. Draining first would let the planner choose other targets.
@@ -41,7 +41,7 @@ pub(super) async fn run(
     }
 }
 
-fn check_target(source: &NodeHealth, target: &NodeHealth) -> anyhow::Result<()> {
+fn check_target(health: &ClusterHealth, source: &NodeHealth, target: &NodeHealth) -> anyhow::Result<()> {
     let (from, to) = (source.info.id, target.info.id);
     ensure!(from != to, "--to must name another node; omit it to rebuild node {from} in place");
     for (what, here, there) in [("zone", &source.info.zone, &target.info.zone), ("pool", &source.pool, &target.pool)] {
@@ -52,10 +52,10 @@ fn check_target(source: &NodeHealth, target: &NodeHealth) -> anyhow::Result<()> 
     if let Some(fault) = target.faults.iter().find(|fault| fault.cause <= Cause::MemoryFull) {
         bail!("node {to} cannot receive replicas: {fault}");
     }
-    let free = target.load.memory_limit_bytes.saturating_sub(target.load.memory_bytes);
-    // When the command is repeated, the target already holds part of the data.
-    let fits = source.state == NodeState::Draining || target.load.memory_limit_bytes == 0 || source.bytes <= free;
-    ensure!(fits, "node {from} has {} MiB of replicas, but node {to} has {} MiB free", mib(source.bytes), mib(free));
+    // When the command is repeated, some replicas are already on their way.
+    let moving = health.moves.iter().filter(|moved| moved.info.from.node == from && moved.info.to.node != from);
+    let (needed, room) = (source.bytes.saturating_sub(moving.map(|moved| moved.bytes).sum()), target.load.room());
+    ensure!(needed <= room, "{} MiB must move, but node {to} has memory and disk for {} MiB", mib(needed), mib(room));
     Ok(())
 }
 

@@ -220,6 +220,7 @@ impl Monitor {
         let (now, ours) = (node.now(), node.map_version());
         if node.root_nodes().iter().any(|member| answers.contains_key(member)) {
             self.metadata_heard = now;
+            node.note_heard();
         }
         let newest = answers.iter().map(|(peer, (_, answer))| (answer.map_version, *peer)).max();
         if let Some((_, peer)) = newest.filter(|(version, _)| *version > ours) {

@@ -177,11 +177,8 @@ pub async fn capacity(
 /// The nodes that have not confirmed all committed metadata changes within `limit`. The changes stand either way, so
 /// a failed check lists every node instead of returning an error.
 pub async fn unconfirmed_nodes(client: &Client<impl Transport>, limit: Duration) -> Vec<UnconfirmedNode> {
-    let all = |reason: String| client.map().nodes.iter().map(|node| (node.id, reason.clone())).collect();
-    let nodes = match tokio::time::timeout(limit, client.unconfirmed_nodes(CONFIRM_LIMIT)).await {
-        Ok(Ok(nodes)) => nodes,
-        Ok(Err(error)) => all(error.to_string()),
-        Err(_) => all("the confirmation timed out".into()),
-    };
+    let all = |error: AdminError| client.map().nodes.iter().map(|node| (node.id, error.to_string())).collect();
+    let nodes =
+        client.unconfirmed_nodes(limit.clamp(Duration::from_millis(1), CONFIRM_LIMIT)).await.unwrap_or_else(all);
     nodes.into_iter().map(|(node, reason)| UnconfirmedNode { node: node.0, reason }).collect()
 }

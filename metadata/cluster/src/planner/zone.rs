@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 
-use stoa_protocol::health::Load;
 use stoa_protocol::map::ReplicaInfo;
 use stoa_protocol::{NodeId, ROOT_PARTITION};
 
@@ -21,8 +20,6 @@ const BASE_KEYS_PER_S: u64 = 1_000;
 const TOLERANCE: f64 = 0.05;
 /// The gap between two nodes must exceed the load of the replica by this factor.
 const MARGIN: f64 = 1.3;
-/// The percentage of its memory limit that moves may fill a node to.
-const FILL_PERCENT: u64 = 90;
 
 type Weight = [f64; 2];
 
@@ -39,13 +36,6 @@ fn raw_weight(group: &Group<'_>) -> Weight {
         true => [(group.bytes + BASE_BYTES) as f64, (group.keys_per_s + BASE_KEYS_PER_S) as f64],
         false => [0.0; 2],
     }
-}
-
-/// The size of the replicas that a node can still take. On disk, a new snapshot is written before the old one is deleted.
-fn room(load: &Load) -> u64 {
-    let limit = (load.memory_limit_bytes > 0).then_some(load.memory_limit_bytes / 100 * FILL_PERCENT);
-    let memory = limit.map_or(u64::MAX, |limit| limit.saturating_sub(load.memory_bytes));
-    load.disk_free_bytes.map_or(memory, |free| memory.min(free / 2))
 }
 
 #[derive(Default)]
@@ -98,7 +88,7 @@ impl<'a> Zone<'a> {
             let mut member = Member {
                 shares_load: active && report.is_some(),
                 accepts: active && survey.is_usable(node.id) && !history.avoids(node.id),
-                free_bytes: report.map_or(0, |report| room(&report.load)),
+                free_bytes: report.map_or(0, |report| report.load.room()),
                 ..Member::default()
             };
             for (group, replica) in replicas.remove(&node.id).unwrap_or_default() {
