@@ -22,7 +22,11 @@ async fn a_first_member_without_its_data_learns_from_any_other_that_it_must_form
         }
         let node = cluster.start(wiped).await;
         until("it says why", || refusal(&node).contains(&format!("stoa replica replace --node {wiped}"))).await;
-        assert!(!node.root_replica().unwrap().is_formed().await);
+        // It discards its empty replica once it has the metadata.
+        if let Some(root) = node.root_replica() {
+            assert!(!root.is_formed().await);
+        }
+        until("it follows the existing cluster", || node.state().has_other_data(node.info())).await;
     }
 }
 
