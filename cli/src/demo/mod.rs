@@ -14,7 +14,7 @@ use std::time::Duration;
 use clap::Args;
 use stoa_client::Client;
 use stoa_env::{Clock, QuicTransport, RealClock};
-use stoa_protocol::{ClusterMap, PartitionId};
+use stoa_protocol::PartitionId;
 
 use crate::say;
 use report::Report;
@@ -122,7 +122,7 @@ impl DemoCommand {
         cluster.start_zone(LOST_ZONE)?;
         workload.finish(&mut report).await?;
         let acknowledged = writers.finish(killed, gone, &mut report).await;
-        settle(&admin, &map, &mut report).await;
+        settle(&admin, &mut report).await;
         let (checked, wrong) = truth.compare_acknowledged(&clients, &acknowledged).await?;
         report.values_checked += checked;
         report.values_wrong += wrong;
@@ -131,20 +131,21 @@ impl DemoCommand {
 }
 
 /// Waits until all three replicas of every partition have equal digests at equal positions.
-async fn settle(client: &Client<QuicTransport>, map: &ClusterMap, report: &mut Report) {
+async fn settle(client: &Client<QuicTransport>, report: &mut Report) {
     let start = RealClock.boot();
-    let mut open: Vec<PartitionId> = map.sets.iter().flat_map(|set| &set.partitions).map(|p| p.id).collect();
+    let mut open: Vec<PartitionId> = client.map().partitions_in_use().map(|p| p.id).collect();
     report.partitions = open.len();
     let limit = Duration::from_secs(2);
     while !open.is_empty() && RealClock.boot().since(start) < SETTLE_LIMIT {
         let mut still = Vec::new();
         for id in open {
-            let replicas = map.partition(id).map(|p| p.replicas.clone()).unwrap_or_default();
+            // Balancing moves replicas while the demo runs.
+            let replicas = client.map().partition(id).map(|p| p.replicas.clone()).unwrap_or_default();
             let mut digests = Vec::new();
             for replica in &replicas {
                 digests.push(client.digest(replica.node, id, limit).await.ok());
             }
-            let equal = digests.iter().all(|d| d.is_some() && *d == digests[0]);
+            let equal = !digests.is_empty() && digests.iter().all(|d| d.is_some() && *d == digests[0]);
             match equal {
                 true => report.digests.push((id, digests[0].clone().expect("all of them are there"))),
                 false => still.push(id),
