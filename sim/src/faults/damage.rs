@@ -119,7 +119,10 @@ pub fn old_disk(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duratio
         }
         world.machines[at].start();
     };
-    let look = move |world: &mut World| match is_well(world, at) {
+    // A node without replicas checks with no peer, so it would only notice the rollback when it is given one.
+    let has_replicas =
+        move |world: &World| world.machines[at].node().is_some_and(|node| !node.status().replicas.is_empty());
+    let look = move |world: &mut World| match is_well(world, at) && has_replicas(world) {
         // Others have seen no more of it: it has not answered for anything since.
         true => world.machines[at].clear_damage(),
         false => rebuild(world, at),
