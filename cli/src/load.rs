@@ -1,5 +1,6 @@
 //! `stoa load`: files into a feature group.
 
+mod buckets;
 mod options;
 mod preview;
 mod report;
@@ -14,6 +15,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use stoa_client::Client;
 use stoa_env::{Clock, QuicTransport, RealClock};
 
+use self::buckets::Buckets;
 use self::options::ReadingArgs;
 use self::preview::Previewed;
 use self::report::Ended;
@@ -29,6 +31,7 @@ const MORE: &str = "Examples:
   stoa load shop/household_activity@1 household_activity.parquet
   stoa load crm/orders@1 orders.csv --dry-run
   stoa load crm/orders@1 orders.csv --map \"Customer ID=customer_id\" --dates day-first
+  stoa load crm/orders@1 s3://exports/orders/
 
 Exit status: 0 if every row was written or already present, or was skipped by --on-bad skip; 1 if the load failed or \
 did not start because of invalid rows; 3 if invalid rows were skipped by --on-bad report; 4 if none of the rows is \
@@ -41,7 +44,8 @@ readable afterwards.";
 pub struct LoadCommand {
     /// Feature group, as PROJECT/NAME@VERSION.
     group: String,
-    /// Files (.parquet or .csv) or directories of them. Each is loaded separately, in the order given.
+    /// Files (.parquet or .csv) or directories of them, as local paths or s3://BUCKET/PATH. Each is loaded separately,
+    /// in the order given.
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// Name of the load. The same name, file and options resume a load; a different name loads the file again.
@@ -118,12 +122,13 @@ impl Progress for Bar {
 impl LoadCommand {
     /// Runs the command; the number is the exit status.
     pub async fn run(self) -> anyhow::Result<u8> {
+        let buckets = Buckets::open(&self.files)?;
         let client = self.connect.client().await?;
         let bar = Arc::new(Bar::new());
         if self.dry_run {
-            return self.preview_all(&client, &bar).await;
+            return self.preview_all(&client, &buckets, &bar).await;
         }
-        let ended = self.load_all(&client, &bar).await;
+        let ended = self.load_all(&client, &buckets, &bar).await;
         bar.0.finish_and_clear();
         match self.json {
             _ if !ended.iter().any(Ended::has_report) => {}
@@ -138,11 +143,11 @@ impl LoadCommand {
     }
 
     /// Loads file after file, up to the first that fails. All are checked before the first row of any is written.
-    async fn load_all(&self, client: &Client<QuicTransport>, bar: &Arc<Bar>) -> Vec<Ended> {
+    async fn load_all(&self, client: &Client<QuicTransport>, buckets: &Buckets, bar: &Arc<Bar>) -> Vec<Ended> {
         let mut opened = Vec::with_capacity(self.files.len());
         for file in &self.files {
             let start = RealClock.boot();
-            let load = self.open(client, file, bar).await;
+            let load = self.open(client, buckets, file, bar).await;
             let seconds = RealClock.boot().since(start).as_secs_f64();
             match load {
                 Ok(load) => opened.push((file, load, seconds)),
@@ -179,11 +184,12 @@ impl LoadCommand {
     async fn open(
         &self,
         client: &Client<QuicTransport>,
+        buckets: &Buckets,
         file: &Path,
         bar: &Arc<Bar>,
     ) -> Result<OpenLoad<QuicTransport>, LoadFailure> {
         let request = self.request(file);
-        let mut load = OpenLoad::open(client, &request).await?;
+        let mut load = OpenLoad::open_from(buckets.of(file), client, &request).await?;
         if request.on_bad == OnBad::Abort {
             load.check(bar.clone()).await?;
         }
@@ -205,14 +211,19 @@ impl LoadCommand {
     }
 
     /// Reads all files, also behind one that cannot be loaded, and writes nothing.
-    async fn preview_all(&self, client: &Client<QuicTransport>, bar: &Arc<Bar>) -> anyhow::Result<u8> {
+    async fn preview_all(
+        &self,
+        client: &Client<QuicTransport>,
+        buckets: &Buckets,
+        bar: &Arc<Bar>,
+    ) -> anyhow::Result<u8> {
         let group = client.group(&self.group).await?;
         let group = group.definition();
         let mut files = Vec::with_capacity(self.files.len());
         for file in &self.files {
             let start = RealClock.boot();
             let request = self.request(file);
-            let found = load::preview(group, &request, bar.clone()).await;
+            let found = load::preview_from(buckets.of(file), group, &request, bar.clone()).await;
             let seconds = RealClock.boot().since(start).as_secs_f64();
             files.push(Previewed::new(file, found, request.on_bad, seconds));
         }

@@ -14,6 +14,7 @@
 //! | `ledger.rs` | writers, what they were promised, and the judgement |
 //! | `operator.rs` | health checks, drains and removals |
 //! | `replicas.rs` | digests, leaders, files: what a cluster holds |
+//! | `s3.rs` | an S3 server on loopback |
 //! | `small_disk.rs` | disks that a test can fill |
 //! | `traffic.rs` | steady, verified reads and writes |
 //! | `wait.rs` | polling |
@@ -27,6 +28,7 @@ pub mod items;
 pub mod ledger;
 pub mod operator;
 pub mod replicas;
+pub mod s3;
 pub mod small_disk;
 pub mod traffic;
 pub mod wait;

@@ -1,10 +1,10 @@
 //! What a file is, by its first bytes. Its name decides only where they leave it open: part files have odd extensions, or none.
 
-use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::Path;
 
 use crate::error::LoadError;
+use crate::origin::Origin;
 
 /// A kind of file that can be loaded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,11 +51,11 @@ const HEAD_BYTES: u64 = 4_096;
 
 impl Kind {
     /// What the file is, or what it is instead of one that can be loaded.
-    pub fn of(path: &Path) -> Result<Self, LoadError> {
+    pub fn of(origin: &Origin, path: &Path) -> Result<Self, LoadError> {
         let read = |reason| LoadError::Read { path: path.to_owned(), reason };
         let name = path.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
         let named = |extensions: &[&str]| extensions.iter().any(|extension| name.ends_with(extension));
-        let head = head(File::open(path).map_err(read)?).map_err(read)?;
+        let head = head(origin.stream(path).map_err(read)?).map_err(read)?;
         if (head.starts_with(b"PAR1") && !has_lines(&head))
             || (named(&[".parquet", ".parq", ".pq"]) && !head.starts_with(b"PARE"))
         {
@@ -65,7 +65,7 @@ impl Kind {
         // What is in a packed file decides, but for damage: that is told when it is read.
         let inner = match compression {
             Compression::None => head,
-            packed => packed.unpack(File::open(path).map_err(read)?).and_then(self::head).unwrap_or_default(),
+            packed => packed.unpack(origin.stream(path).map_err(read)?).and_then(self::head).unwrap_or_default(),
         };
         let other = |what: &str, instead: &str| {
             let packed = if compression == Compression::None { "" } else { "a compressed file containing " };
@@ -122,9 +122,9 @@ impl Compression {
     }
 
     /// The bytes in a file, from its beginning.
-    pub fn unpack(self, file: File) -> io::Result<Unpacked> {
+    pub fn unpack(self, file: Box<dyn Read + Send>) -> io::Result<Unpacked> {
         Ok(match self {
-            Self::None => Box::new(file),
+            Self::None => file,
             Self::Gzip => Box::new(flate2::read::MultiGzDecoder::new(BufReader::new(file))),
             Self::Zstd => Box::new(zstd::Decoder::new(file)?),
         })

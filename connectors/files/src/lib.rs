@@ -4,7 +4,7 @@
 //! is read in chunks of rows ([`ColumnChunk`]), in which bad rows stand apart with their reasons.
 //!
 //! It must never know: clusters, partitions, sockets, clocks. The time of a load is an option. Files belong to the user, not to a
-//! node: they are read with `std::fs`, not through the node's `Disk`.
+//! node: they are read with `std::fs` or the caller's [`ObjectReader`], not through the node's `Disk`.
 //!
 //! Start reading at [`SourceFile::open`].
 
@@ -17,8 +17,10 @@ mod error;
 mod filling;
 mod kind;
 mod options;
+mod origin;
 mod parquet_file;
 mod parts;
+mod remote;
 mod row;
 mod source;
 pub mod spelling;
@@ -27,6 +29,7 @@ mod units;
 pub use error::LoadError;
 pub use options::{ColumnMap, LoadOptions, TextOptions, UnknownColumns};
 pub use parquet_file::panic_is_told;
+pub use remote::{ObjectReader, Remote, Version};
 pub use row::{BadRow, ColumnChunk, LoadRow, ROW_BYTES_MAX, variable_bytes};
 pub use source::{CHUNK_ROWS_MAX, Chunk, Chunks, ColumnChunks, SourceColumn, SourceFile};
 pub use spelling::{

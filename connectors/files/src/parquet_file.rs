@@ -8,7 +8,6 @@ mod header;
 mod shared;
 mod survey;
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -31,6 +30,7 @@ use super::ahead::{Ahead, Turn};
 use super::columns::Columns;
 use super::convert::{Faults, Source, constant, convert, fits, laid_out, of_key, spelled};
 use super::error::LoadError;
+use super::origin::File;
 use super::row::{ColumnChunk, RowCheck};
 use super::units::{Role, Units};
 
@@ -122,7 +122,7 @@ pub(super) fn rows(
 ) -> Result<Ahead<ColumnChunk>, LoadError> {
     let header = ParquetHeader::read(path, &file)?;
     let (read, in_file) = (header.read_of(&columns), header.columns.names.len());
-    let file = SharedFile::new(file).map_err(|reason| LoadError::Read { path: path.to_owned(), reason })?;
+    let file = SharedFile::new(file);
     let rows_per_chunk = rows_per_chunk(&header, read.len());
     let (mut groups, mut uuids) = (Vec::new(), Vec::new());
     for some in read.chunks(read.len().div_ceil(GROUPS_MAX).max(1)) {

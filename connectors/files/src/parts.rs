@@ -1,11 +1,11 @@
 //! The files of a directory, as Spark, DuckDB, polars and others write them: part files, perhaps in folders whose names are
 //! columns (`day=2026-12-01`), beside markers and checksums that hold no rows.
 
-use std::fs::{self, DirEntry};
-use std::io;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use crate::error::LoadError;
+use crate::origin::{Entry, Origin};
 
 /// Part files of one directory: ten times what a job with a large cluster writes. All are open to view before the first row is.
 const PARTS_MAX: usize = 100_000;
@@ -15,10 +15,14 @@ const DEPTH_MAX: usize = 32;
 const TABLE_DEPTH_MAX: usize = 8;
 /// How the folder of rows without a value is named.
 const NULL_FOLDER: &str = "__HIVE_DEFAULT_PARTITION__";
+/// The folders that hold the logs of table formats.
+const TABLE_LOGS: [(&str, &str); 2] = [("_delta_log", "Delta"), (".hoodie", "Hudi")];
+const ICEBERG_LOG: &str = "metadata";
 
 /// A file with rows.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub(super) struct PartFile {
+    pub origin: Origin,
     pub path: PathBuf,
     /// Its columns that stand in the names of its folders; `None` is null.
     pub folders: Vec<(String, Option<String>)>,
@@ -26,15 +30,15 @@ pub(super) struct PartFile {
 
 impl PartFile {
     /// A file by itself. Folders on the way to it are columns as well.
-    pub fn single(path: &Path) -> Self {
-        Self { path: path.to_owned(), folders: folders_of(path) }
+    pub fn single(origin: &Origin, path: &Path) -> Self {
+        Self { origin: origin.clone(), path: path.to_owned(), folders: folders_of(path) }
     }
 }
 
 /// The files of a directory in the order of their names, those of nested folders where the folder stands.
-pub(super) fn parts_of(directory: &Path) -> Result<Vec<PartFile>, LoadError> {
+pub(super) fn parts_of(origin: &Origin, directory: &Path) -> Result<Vec<PartFile>, LoadError> {
     let mut parts = Vec::new();
-    collect(directory, 0, &mut parts)?;
+    collect(origin, directory, 0, &mut parts)?;
     if parts.is_empty() {
         return Err(refused(directory, "contains no data files", "specify the directory that contains the part files"));
     }
@@ -42,11 +46,11 @@ pub(super) fn parts_of(directory: &Path) -> Result<Vec<PartFile>, LoadError> {
 }
 
 /// Refuses a path within a table whose own log says which of its files count.
-pub(super) fn check_outside_tables(path: &Path) -> Result<(), LoadError> {
-    let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    let folders = path.ancestors().zip(path.ancestors().skip(1)).take(TABLE_DEPTH_MAX);
+pub(super) fn check_outside_tables(origin: &Origin, path: &Path) -> Result<(), LoadError> {
+    let ancestors = origin.ancestors(path);
+    let folders = ancestors.iter().zip(ancestors.iter().skip(1)).take(TABLE_DEPTH_MAX);
     for (inside, directory) in folders {
-        match table_format(directory) {
+        match table_format(origin, directory) {
             // A folder called metadata is nothing by itself; the files of such a table lie in one beside it.
             Some("Iceberg") if inside.file_name() != Some("data".as_ref()) => {}
             Some(table) => return Err(of_table(directory, table)),
@@ -61,29 +65,32 @@ fn of_table(directory: &Path, table: &str) -> LoadError {
     refused(directory, &what, "export the table as plain Parquet")
 }
 
-fn collect(directory: &Path, depth: usize, parts: &mut Vec<PartFile>) -> Result<(), LoadError> {
-    if let Some(table) = table_format(directory) {
-        return Err(of_table(directory, table));
-    }
+fn collect(origin: &Origin, directory: &Path, depth: usize, parts: &mut Vec<PartFile>) -> Result<(), LoadError> {
     if depth > DEPTH_MAX {
         return Err(refused(directory, "is nested too deeply", "check for a symbolic link loop"));
     }
     let fail = |reason| LoadError::Read { path: directory.to_owned(), reason };
-    let entries: io::Result<Vec<DirEntry>> = fs::read_dir(directory).and_then(Iterator::collect);
-    let mut names: Vec<_> = entries.map_err(fail)?.into_iter().map(|entry| entry.file_name()).collect();
-    names.sort_unstable();
-    for name in names {
+    let mut entries = origin.list(directory).map_err(fail)?;
+    entries.sort_by_cached_key(Entry::name);
+    // Checking the names first saves three requests per folder in object storage.
+    let is_log = |name: OsString| name == ICEBERG_LOG || TABLE_LOGS.iter().any(|(log, _)| name == *log);
+    if entries.iter().map(Entry::name).any(is_log)
+        && let Some(table) = table_format(origin, directory)
+    {
+        return Err(of_table(directory, table));
+    }
+    for entry in entries {
+        let name = entry.name();
         let (path, text) = (directory.join(&name), name.to_string_lossy());
         // A folder may be a column whose name begins with an underscore.
         if text.starts_with('.') || (text.starts_with('_') && !text.contains('=')) || text.ends_with(".crc") {
             continue;
         }
-        let metadata = fs::metadata(&path).map_err(|reason| LoadError::Read { path: path.clone(), reason })?;
-        if metadata.is_dir() {
-            collect(&path, depth + 1, parts)?;
-        } else if metadata.len() > 0 {
+        match entry.bytes().map_err(|reason| LoadError::Read { path: path.clone(), reason })? {
+            None => collect(origin, &path, depth + 1, parts)?,
             // Spark writes an empty file for a part without rows.
-            parts.push(PartFile::single(&path));
+            Some(0) => {}
+            Some(_) => parts.push(PartFile::single(origin, &path)),
         }
         if parts.len() > PARTS_MAX {
             return Err(refused(
@@ -97,13 +104,12 @@ fn collect(directory: &Path, depth: usize, parts: &mut Vec<PartFile>) -> Result<
 }
 
 /// The format of a table whose own log says which of its files count.
-fn table_format(directory: &Path) -> Option<&'static str> {
-    let mut logs = fs::read_dir(directory.join("metadata")).into_iter().flatten().flatten();
-    if logs.any(|entry| entry.file_name().to_string_lossy().ends_with(".metadata.json")) {
+fn table_format(origin: &Origin, directory: &Path) -> Option<&'static str> {
+    let mut logs = origin.list(&directory.join(ICEBERG_LOG)).into_iter().flatten();
+    if logs.any(|entry| entry.name().to_string_lossy().ends_with(".metadata.json")) {
         return Some("Iceberg");
     }
-    let formats = [("_delta_log", "Delta"), (".hoodie", "Hudi")];
-    formats.into_iter().find(|(log, _)| directory.join(log).exists()).map(|(_, format)| format)
+    TABLE_LOGS.into_iter().find(|(log, _)| origin.exists(&directory.join(log))).map(|(_, format)| format)
 }
 
 fn refused(path: &Path, what: &str, instead: &str) -> LoadError {
@@ -138,10 +144,12 @@ fn decoded(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     fn names(directory: &Path) -> Vec<String> {
-        let parts = parts_of(directory).unwrap();
+        let parts = parts_of(&Origin::Local, directory).unwrap();
         parts.iter().map(|part| part.path.strip_prefix(directory).unwrap().display().to_string()).collect()
     }
 
@@ -181,7 +189,7 @@ mod tests {
             dir.path(),
             &["_day=2026-12-01 10%3A00/city=S%C3%A3o%20Paulo/0", "_day=__HIVE_DEFAULT_PARTITION__/city=50%/0"],
         );
-        let parts = parts_of(dir.path()).unwrap();
+        let parts = parts_of(&Origin::Local, dir.path()).unwrap();
         let text = |name: &str, value: Option<&str>| (name.to_owned(), value.map(str::to_owned));
         assert_eq!(parts[0].folders, [text("_day", Some("2026-12-01 10:00")), text("city", Some("São Paulo"))]);
         assert_eq!(parts[1].folders, [text("_day", None), text("city", Some("50%"))]);
@@ -200,7 +208,7 @@ mod tests {
             write(dir.path(), &[log, inside]);
             let part = dir.path().join(inside);
             for path in [part.as_path(), part.parent().unwrap()] {
-                assert_eq!(check_outside_tables(path).is_err(), is_refused, "{}", path.display());
+                assert_eq!(check_outside_tables(&Origin::Local, path).is_err(), is_refused, "{}", path.display());
             }
         }
     }
@@ -214,7 +222,7 @@ mod tests {
         ] {
             let dir = tempfile::tempdir().unwrap();
             write(dir.path(), &[inside]);
-            let message = parts_of(dir.path()).unwrap_err().to_string();
+            let message = parts_of(&Origin::Local, dir.path()).unwrap_err().to_string();
             assert!(message.contains(wanted), "{message}");
         }
     }

@@ -15,7 +15,9 @@ use self::part::{Part, spelled, units_of};
 use super::error::LoadError;
 use super::kind::Kind;
 use super::options::LoadOptions;
+use super::origin::Origin;
 use super::parts::{PartFile, check_outside_tables, parts_of};
+use super::remote::{Remote, RemoteLoad};
 use super::row::RowCheck;
 use super::units::Units;
 
@@ -25,6 +27,7 @@ pub const CHUNK_ROWS_MAX: usize = 65_536;
 /// A feature file, or a directory of them, whose columns fit a group.
 #[derive(Debug)]
 pub struct SourceFile {
+    origin: Origin,
     path: PathBuf,
     /// At least one; all have the same features.
     parts: Vec<Part>,
@@ -40,18 +43,32 @@ impl SourceFile {
     /// column must be there, the event time column if the group has one, and at least one feature. Features that are missing
     /// stay as they are in the store.
     pub fn open(path: impl AsRef<Path>, group: &FeatureGroup, options: LoadOptions) -> Result<Self, LoadError> {
-        let path = path.as_ref().to_owned();
-        let is_directory = path.is_dir();
-        if is_directory || Kind::of(&path)? == Kind::Parquet {
-            check_outside_tables(&path)?;
+        Self::open_from(None, path, group, options)
+    }
+
+    /// Like [`Self::open`]. With `remote`, the path is the URL of an object or a prefix in that storage.
+    pub fn open_from(
+        remote: Option<&Remote>,
+        path: impl AsRef<Path>,
+        group: &FeatureGroup,
+        options: LoadOptions,
+    ) -> Result<Self, LoadError> {
+        let origin = remote.cloned().map(RemoteLoad::new).map_or(Origin::Local, Origin::Remote);
+        origin.checked(Self::inspect(&origin, path.as_ref().to_owned(), group, options))
+    }
+
+    fn inspect(origin: &Origin, path: PathBuf, group: &FeatureGroup, options: LoadOptions) -> Result<Self, LoadError> {
+        let is_directory = origin.is_dir(&path).map_err(|reason| LoadError::Read { path: path.clone(), reason })?;
+        if is_directory || Kind::of(origin, &path)? == Kind::Parquet {
+            check_outside_tables(origin, &path)?;
         }
-        let files = if is_directory { parts_of(&path)? } else { vec![PartFile::single(&path)] };
+        let files = if is_directory { parts_of(origin, &path)? } else { vec![PartFile::single(origin, &path)] };
         let looked = part::look_at_all(files, group, &options)?;
         let units = units_of(&path, &looked, &options)?;
         let (parts, notes) = spelled(&path, looked, &options)?;
         let check = RowCheck::new(group, &parts[0].columns.features, options.load_time_us);
         let rows_total = parts.iter().map(Part::rows_total).sum();
-        Ok(Self { path, parts, units, check, rows_total, notes })
+        Ok(Self { origin: origin.clone(), path, parts, units, check, rows_total, notes })
     }
 
     /// Gives the load another time than the options had: one that goes on keeps that of its beginning.
@@ -124,7 +141,7 @@ impl SourceFile {
         if self.parts[0].file.path == self.path {
             return Vec::new();
         }
-        let mut folders = PartFile::single(&self.path.join("part")).folders;
+        let mut folders = PartFile::single(&self.origin, &self.path.join("part")).folders;
         folders.retain(|(name, _)| self.parts.iter().any(|part| part.reads_folder(name)));
         folders
     }
@@ -132,7 +149,7 @@ impl SourceFile {
     /// Reads the file from its beginning, a directory part by part, on several threads if it is large. What is held of it at a time has a
     /// limit, whatever its size.
     pub fn column_chunks(&self) -> Result<ColumnChunks<'_>, LoadError> {
-        ColumnChunks::new(self)
+        self.origin.checked(ColumnChunks::new(self))
     }
 
     /// The same rows one by one, in chunks of up to `rows_per_chunk` (1 to [`CHUNK_ROWS_MAX`]): for those who look at values.

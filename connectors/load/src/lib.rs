@@ -20,7 +20,7 @@ mod steps;
 pub use batcher::{Batcher, ReadyBatch};
 pub use identity::{LoadIdentity, LoadSession, find_session};
 pub use lanes::{LaneFailure, Lanes};
-pub use preview::{Preview, preview};
+pub use preview::{Preview, preview, preview_from};
 pub use reading::{Input, Item};
 pub use report::{Acknowledged, Fates, LoadReport};
 pub use run::{LoadFailure, LoadRequest, OnBad, OpenLoad, Progress, Silent, check_file, load, open_file, read_file};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use stoa_env::{Clock, RealClock};
-use stoa_files::SourceColumn;
+use stoa_files::{Remote, SourceColumn};
 use stoa_protocol::{FeatureGroup, FeatureType, Storage, Value};
 
 use super::reading::apart;
@@ -34,11 +34,24 @@ pub async fn preview(
     request: &LoadRequest,
     progress: Arc<dyn Progress>,
 ) -> Result<Preview, LoadError> {
+    preview_from(None, group, request, progress).await
+}
+
+/// Like [`preview`]. With `remote`, the file of the request is a URL in that storage.
+///
+/// # Errors
+/// As [`preview`].
+pub async fn preview_from(
+    remote: Option<&Remote>,
+    group: &FeatureGroup,
+    request: &LoadRequest,
+    progress: Arc<dyn Progress>,
+) -> Result<Preview, LoadError> {
     let now_us = RealClock.wall().0;
     let options = request.options(request.at_us.unwrap_or(now_us));
-    let (file, group) = (request.file.clone(), group.clone());
+    let (remote, file, group) = (remote.cloned(), request.file.clone(), group.clone());
     let read = move || {
-        let source = SourceFile::open(&file, &group, options)?;
+        let source = SourceFile::open_from(remote.as_ref(), &file, &group, options)?;
         read_all(&source, &group, now_us, &*progress)
     };
     apart("check the file", read).await?

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use stoa_client::{Client, Group, WriteError};
 use stoa_env::{Clock, RealClock, Transport};
+use stoa_files::Remote;
 use stoa_protocol::map::PartitionSet;
 use stoa_protocol::{FeatureGroup, PartitionId};
 
@@ -161,12 +162,26 @@ impl<T: Transport> OpenLoad<T> {
     /// # Errors
     /// [`LoadFailure`]; nothing was written.
     pub async fn open(client: &Client<T>, request: &LoadRequest) -> Result<Self, LoadFailure> {
+        Self::open_from(None, client, request).await
+    }
+
+    /// Like [`Self::open`]. With `remote`, the file of the request is a URL in that storage.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub async fn open_from(
+        remote: Option<&Remote>,
+        client: &Client<T>,
+        request: &LoadRequest,
+    ) -> Result<Self, LoadFailure> {
         let opened = client.group(&request.group).await.map_err(LoadFailure::Group)?;
         let group = opened.definition();
         let own_now_us = RealClock.wall().0;
         let options = request.options(request.at_us.unwrap_or(own_now_us));
-        let (file, of_group) = (request.file.clone(), group.clone());
-        let source = apart("open the file", move || open_file(&file, &of_group, options));
+        let (remote, file, of_group) = (remote.cloned(), request.file.clone(), group.clone());
+        let source = apart("open the file", move || {
+            with_digest(SourceFile::open_from(remote.as_ref(), &file, &of_group, options)?)
+        });
         let (mut source, file_digest) = source.await??;
         let set = client.map().set(group.set).cloned().ok_or_else(|| LoadError::Partitions {
             group: group.full_name(),
@@ -246,7 +261,10 @@ impl<T: Transport> OpenLoad<T> {
 /// # Errors
 /// If it does not fit the group, or cannot be read.
 pub fn open_file(file: &Path, group: &FeatureGroup, options: LoadOptions) -> Result<(SourceFile, u128), LoadError> {
-    let source = SourceFile::open(file, group, options)?;
+    with_digest(SourceFile::open(file, group, options)?)
+}
+
+fn with_digest(source: SourceFile) -> Result<(SourceFile, u128), LoadError> {
     source.digest().map(|digest| (source, digest))
 }
 

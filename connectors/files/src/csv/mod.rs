@@ -16,7 +16,6 @@ mod text;
 mod western;
 mod widths;
 
-use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -31,6 +30,7 @@ use self::head::{HEAD_BYTES, Head};
 use self::text::TextReader;
 use crate::error::LoadError;
 use crate::kind::Compression;
+use crate::origin::{File, Origin};
 
 /// What the caller knows of a CSV file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -49,6 +49,7 @@ pub struct CsvOptions {
 /// A CSV file of which it is known how it is to be read.
 #[derive(Debug, Clone)]
 pub struct CsvFile {
+    origin: Origin,
     path: PathBuf,
     compression: Compression,
     charset: Charset,
@@ -61,14 +62,19 @@ impl CsvFile {
     /// # Errors
     /// If it cannot be read, or is no text, or leaves open how it is to be read.
     pub fn open(path: &Path, options: &CsvOptions) -> Result<Self, LoadError> {
-        Self::packed(path, Compression::None, options)
+        Self::packed(&Origin::Local, path, Compression::None, options)
     }
 
     /// As [`Self::open`], of a file that may be packed.
-    pub(crate) fn packed(path: &Path, compression: Compression, options: &CsvOptions) -> Result<Self, LoadError> {
+    pub(crate) fn packed(
+        origin: &Origin,
+        path: &Path,
+        compression: Compression,
+        options: &CsvOptions,
+    ) -> Result<Self, LoadError> {
         let read = |reason| LoadError::Read { path: path.to_owned(), reason };
         let wrong = |why| LoadError::Csv { path: path.to_owned(), why };
-        let from_its_beginning = || compression.unpack(File::open(path)?);
+        let from_its_beginning = || compression.unpack(origin.stream(path)?);
         let found = from_its_beginning().and_then(|mut file| charset::find(&mut file, options.encoding.as_deref()));
         let (charset, note) = found.map_err(read)?.map_err(wrong)?;
         let mut text = Vec::new();
@@ -76,7 +82,7 @@ impl CsvFile {
         while text.len() < HEAD_BYTES && reader.read(HEAD_BYTES - text.len(), &mut text).map_err(read)? {}
         let mut head = Head::find(text, options).map_err(wrong)?;
         head.notes.splice(0..0, note);
-        Ok(Self { path: path.to_owned(), compression, charset, head })
+        Ok(Self { origin: origin.clone(), path: path.to_owned(), compression, charset, head })
     }
 
     /// The names of the columns, in the order of the file.
@@ -110,13 +116,13 @@ impl CsvFile {
     /// The records below the header, from the first one on.
     pub fn blocks(&self) -> Result<Blocks, LoadError> {
         let read = |reason| LoadError::Read { path: self.path.clone(), reason };
-        self.blocks_of(File::open(&self.path).map_err(read)?)
+        self.blocks_of(self.origin.open(&self.path).map_err(read)?)
     }
 
     /// As [`Self::blocks`], of the same file, opened by the caller.
     pub(crate) fn blocks_of(&self, file: File) -> Result<Blocks, LoadError> {
         let blocks = || -> io::Result<Blocks> {
-            let reader = TextReader::new(self.compression.unpack(file)?, self.charset)?;
+            let reader = TextReader::new(self.compression.unpack(file.into_stream())?, self.charset)?;
             Blocks::new(&self.path, reader, self.head.dialect, self.head.place as u64, self.head.line)
         };
         blocks().map_err(|reason| LoadError::Read { path: self.path.clone(), reason })

@@ -5,7 +5,6 @@
 //! type that Arrow lacks. So a file is read as if it had no columns but those that are wanted ([`ParquetHeader::only`]).
 
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -18,8 +17,10 @@ use parquet::file::metadata::{FileMetaData, ParquetMetaData, ParquetMetaDataRead
 use parquet::schema::types::{SchemaDescriptor, Type, TypePtr};
 
 use super::guard::guarded;
+use super::shared::SharedFile;
 use crate::columns::{Columns, FileColumns};
 use crate::error::LoadError;
+use crate::origin::File;
 
 /// The key under which pandas says what it has written beside the data.
 const PANDAS: &str = "pandas";
@@ -41,7 +42,8 @@ pub(super) struct Projected {
 impl ParquetHeader {
     pub fn read(path: &Path, file: &File) -> Result<Self, LoadError> {
         guarded(path, || {
-            let metadata = ParquetMetaDataReader::new().parse_and_finish(file).map_err(|error| error.to_string())?;
+            let file = SharedFile::new(file.clone());
+            let metadata = ParquetMetaDataReader::new().parse_and_finish(&file).map_err(|error| error.to_string())?;
             let said = metadata.file_metadata().num_rows();
             let parts: i64 = metadata.row_groups().iter().fold(0, |sum, group| sum.saturating_add(group.num_rows()));
             let rows = u64::try_from(said).ok().filter(|_| said == parts);

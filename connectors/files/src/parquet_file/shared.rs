@@ -1,9 +1,6 @@
 //! A file that several threads read, each at its own place.
 
-use std::fs::File;
 use std::io::{self, BufReader, Read};
-use std::os::unix::fs::FileExt;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use parquet::errors::{ParquetError, Result};
@@ -11,27 +8,28 @@ use parquet::file::reader::{ChunkReader, Length};
 use stoa_protocol::Pool;
 
 use crate::aligned::room;
+use crate::origin::File;
 
 /// Memory of pages that were read, and is there for the next ones.
 const SPARE_BYTES_MAX: usize = 8 << 20;
 
-/// A file whose readers do not move each other, as those of a `File` do.
+/// Adapts a file to the Parquet reader.
 #[derive(Debug, Clone)]
 pub(super) struct SharedFile {
-    file: Arc<File>,
+    file: File,
     bytes: u64,
     pool: Pool,
 }
 
 impl SharedFile {
-    pub fn new(file: File) -> io::Result<Self> {
-        Ok(Self { bytes: file.metadata()?.len(), file: Arc::new(file), pool: Pool::new(SPARE_BYTES_MAX) })
+    pub fn new(file: File) -> Self {
+        Self { bytes: file.stamp.bytes, file, pool: Pool::new(SPARE_BYTES_MAX) }
     }
 }
 
 /// Reads on from a place.
 pub(super) struct From {
-    file: Arc<File>,
+    file: File,
     place: u64,
 }
 
@@ -66,7 +64,9 @@ impl ChunkReader for SharedFile {
         }
         let mut page = self.pool.piece(length);
         let room = room(&mut page, length);
-        self.file.read_exact_at(&mut page[room.clone()], start)?;
+        if self.file.read_at(&mut page[room.clone()], start)? < length {
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
+        }
         Ok(self.pool.lend(page).slice(room))
     }
 }

@@ -1,6 +1,5 @@
 //! The values of a Parquet file that leave open how they are read: numbers that stand for times, texts that stand for something else.
 
-use std::fs::File;
 use std::path::Path;
 
 use arrow_array::Array;
@@ -12,9 +11,11 @@ use stoa_protocol::Unit;
 
 use super::ParquetHeader;
 use super::guard::guarded;
+use super::shared::SharedFile;
 use crate::columns::Columns;
 use crate::convert::{note_numbers, note_texts};
 use crate::error::LoadError;
+use crate::origin::File;
 use crate::spelling::{Stated, Survey, UnitSurvey};
 use crate::units::{ReadColumn, UnitSurveys, read_columns};
 
@@ -101,7 +102,7 @@ impl ParquetHeader {
         rows_before: u64,
         survey: &mut Survey,
     ) -> Result<(), String> {
-        let file = file.try_clone().map_err(|error| error.to_string())?;
+        let file = SharedFile::new(file.clone());
         let builder = ParquetRecordBatchReaderBuilder::new_with_metadata(file, self.only(&[column.column])?.reader);
         let reader = builder.with_batch_size(ROWS).build().map_err(|error| error.to_string())?;
         let mut line = rows_before + 1;

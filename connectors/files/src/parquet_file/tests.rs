@@ -212,7 +212,7 @@ fn texts_that_repeat_are_counted_as_often_as_they_come() {
     let texts: ArrayRef = Arc::new(StringArray::from_iter_values((0..4_000).map(|_| "x".repeat(4_096))));
     let dir = tempfile::tempdir().unwrap();
     let path = write(&dir, "f.parquet", parquet(vec![("id", ids), ("a", texts)]));
-    let header = super::ParquetHeader::read(&path, &std::fs::File::open(&path).unwrap()).unwrap();
+    let header = super::ParquetHeader::read(&path, &crate::origin::Origin::Local.open(&path).unwrap()).unwrap();
     assert!(std::fs::metadata(&path).unwrap().len() < 1 << 20);
     let rows = super::rows_per_chunk(&header, 2);
     assert!((512..=1_024).contains(&rows), "{rows}");

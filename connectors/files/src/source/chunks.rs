@@ -68,7 +68,7 @@ impl Iterator for ColumnChunks<'_> {
     type Item = Result<ColumnChunk, LoadError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let next = self.next_chunk();
+        let next = self.next_chunk().or_else(|error| self.source.origin.checked(Err(error)));
         if !matches!(next, Ok(Some(_))) {
             self.rows = None;
         }

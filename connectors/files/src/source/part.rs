@@ -1,11 +1,8 @@
 //! One file of a load: what it has, and the way to its rows.
 
 use std::collections::BTreeSet;
-use std::fs::File;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::SystemTime;
 
 use stoa_protocol::FeatureGroup;
 use xxhash_rust::xxh3::Xxh3Default;
@@ -17,6 +14,7 @@ use crate::csv::{CsvFile, CsvOptions, Quotes, Table, TableSurvey};
 use crate::error::LoadError;
 use crate::kind::{Compression, Kind};
 use crate::options::LoadOptions;
+use crate::origin::{File, Stamp};
 use crate::parquet_file::{self, Look, ParquetHeader, check_types};
 use crate::parts::PartFile;
 use crate::row::{ColumnChunk, RowCheck};
@@ -41,13 +39,6 @@ pub(super) struct Part<T = Arc<Table>> {
 enum Contents<T> {
     Parquet { rows: u64 },
     Csv(Box<(CsvFile, T)>),
-}
-
-/// What a file looks like from outside. A file is opened more than once in a load; two looks tell if it was replaced.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Stamp {
-    bytes: u64,
-    modified: Option<SystemTime>,
 }
 
 /// Looks at the columns of all files, and at every value of those that are text.
@@ -172,8 +163,9 @@ impl Part<TableSurvey> {
         lines_before: u64,
     ) -> Result<Self, LoadError> {
         let path = &file.path;
-        let (opened, stamp) = open(path)?;
-        let kind = Kind::of(path)?;
+        let opened = open(&file)?;
+        let stamp = opened.stamp;
+        let kind = Kind::of(&file.origin, path)?;
         if stamp.bytes == 0 {
             return Err(LoadError::Damaged { path: path.clone(), kind: kind.name(), why: "it is empty".into() });
         }
@@ -254,6 +246,8 @@ impl Part {
 
     /// Refuses a file that is not the one that was opened any more: what was read of it may be of both.
     pub fn check_unchanged(&self) -> Result<(), LoadError> {
+        let PartFile { origin, path, .. } = &self.file;
+        origin.check_version(path).map_err(|reason| LoadError::Read { path: path.clone(), reason })?;
         self.reopen().map(drop)
     }
 
@@ -277,7 +271,7 @@ impl Part {
 
     /// XXH3-128 over its bytes.
     pub fn digest(&self) -> Result<u128, LoadError> {
-        let digest = digest_of(self.reopen()?, &self.file.path)?;
+        let digest = self.file.origin.checked(digest_of(self.reopen()?, &self.file.path))?;
         self.reopen()?;
         Ok(digest)
     }
@@ -285,8 +279,8 @@ impl Part {
 
 impl<T> Part<T> {
     fn reopen(&self) -> Result<File, LoadError> {
-        let (file, stamp) = open(&self.file.path)?;
-        if stamp != self.stamp {
+        let file = open(&self.file)?;
+        if file.stamp != self.stamp {
             return Err(LoadError::Changed { path: self.file.path.clone() });
         }
         Ok(file)
@@ -310,7 +304,7 @@ fn open_csv(
     });
     let required = required.collect();
     let (delimiter, encoding) = (options.text.delimiter, options.text.encoding.clone());
-    CsvFile::packed(&file.path, compression, &CsvOptions { wanted, required, delimiter, encoding })
+    CsvFile::packed(&file.origin, &file.path, compression, &CsvOptions { wanted, required, delimiter, encoding })
 }
 
 /// A survey of a CSV file that has seen no record yet.
@@ -356,11 +350,8 @@ fn survey_csv(csv: CsvFile, empty: &TableSurvey, bytes: u64) -> Result<(CsvFile,
     Ok((csv, found))
 }
 
-fn open(path: &Path) -> Result<(File, Stamp), LoadError> {
-    let fail = |reason| LoadError::Read { path: path.to_owned(), reason };
-    let file = File::open(path).map_err(fail)?;
-    let metadata = file.metadata().map_err(fail)?;
-    Ok((file, Stamp { bytes: metadata.len(), modified: metadata.modified().ok() }))
+fn open(file: &PartFile) -> Result<File, LoadError> {
+    file.origin.open(&file.path).map_err(|reason| LoadError::Read { path: file.path.clone(), reason })
 }
 
 /// XXH3-128 over the bytes of a file. What costs time is to have them from the system, which several threads do side by side.
@@ -368,13 +359,13 @@ fn digest_of(file: File, path: &Path) -> Result<u128, LoadError> {
     /// What a thread reads in one go.
     const BLOCK_BYTES: usize = 256 << 10;
     let failed = |path: &Path, reason| LoadError::Read { path: path.to_owned(), reason };
-    let bytes = file.metadata().map_err(|reason| failed(path, reason))?.len();
+    let bytes = file.stamp.bytes;
     let (hash, spare) = (Arc::new(Mutex::new(Xxh3Default::new())), Mutex::new(Vec::new()));
     let (summed, path) = (hash.clone(), path.to_owned());
     let blocks = Ahead::new(bytes, 1, move |turn| {
         let mut block: Vec<u8> = locked(&spare).pop().unwrap_or_default();
         let room = room(&mut block, BLOCK_BYTES);
-        let read = match read_at(&file, &mut block[room.clone()], turn.number * BLOCK_BYTES as u64) {
+        let read = match file.read_sequential(&mut block[room.clone()], turn.number * BLOCK_BYTES as u64) {
             Ok(read) => read,
             Err(reason) => return Some(Err(failed(&path, reason))),
         };
@@ -390,18 +381,4 @@ fn digest_of(file: File, path: &Path) -> Result<u128, LoadError> {
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Reads until the buffer is full or the file ends.
-fn read_at(file: &File, buffer: &mut [u8], offset: u64) -> std::io::Result<usize> {
-    let mut read = 0;
-    while read < buffer.len() {
-        match file.read_at(&mut buffer[read..], offset + read as u64) {
-            Ok(0) => break,
-            Ok(bytes) => read += bytes,
-            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(read)
 }
