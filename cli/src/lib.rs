@@ -2,6 +2,7 @@
 
 mod apply;
 mod audit;
+mod backup;
 mod capacity;
 mod certificate;
 mod completions;
@@ -11,6 +12,7 @@ mod demo;
 mod describe;
 mod dev;
 mod drop;
+mod dump;
 mod export;
 mod facts;
 mod failure;
@@ -28,9 +30,11 @@ mod partition;
 mod placement;
 mod plan;
 mod quotas;
+mod recover;
 #[cfg(test)]
 mod reference;
 mod replica;
+mod restore;
 mod search;
 mod status;
 mod values;
@@ -93,6 +97,12 @@ enum Command {
     Import(import::ImportCommand),
     /// Load a Parquet or CSV file into a feature group.
     Load(load::LoadCommand),
+    /// Write the rows of a feature group to a Parquet file.
+    Dump(dump::DumpCommand),
+    /// Back up the catalog, access rules and rows, or list, verify and prune backups.
+    Backup(backup::BackupCommand),
+    /// Restore everything, one project or one feature group from a backup.
+    Restore(restore::RestoreCommand),
     /// Read a feature view.
     Get(get::GetCommand),
     /// Delete rows of a feature group by their keys.
@@ -125,6 +135,8 @@ enum Command {
     /// Replace damaged or lost replicas, individually or for a whole node.
     #[command(subcommand)]
     Replica(replica::ReplicaCommand),
+    /// Recover from the permanent loss of two of three replicas. Shows what may be lost first.
+    Recover(recover::RecoverCommand),
     /// List, split and merge partitions.
     #[command(subcommand)]
     Partition(partition::PartitionCommand),
@@ -154,6 +166,9 @@ impl Cli {
             Command::Search(command) => finish(Box::pin(command.run())),
             Command::Lineage(command) => finish(Box::pin(command.run())),
             Command::Load(command) => finish(Box::pin(command.run())),
+            Command::Dump(command) => finish(Box::pin(command.run())),
+            Command::Backup(command) => finish(Box::pin(command.run())),
+            Command::Restore(command) => finish(Box::pin(command.run())),
             Command::Get(command) => finish(Box::pin(command.run())),
             Command::Delete(command) => finish(Box::pin(command.run())),
             Command::Drop(command) => finish(Box::pin(command.run())),
@@ -162,6 +177,7 @@ impl Cli {
             Command::Status(command) => finish(Box::pin(command.run())),
             Command::Placement(command) => finish(Box::pin(command.run())).map_err(options::hint_upgrade),
             Command::Capacity(options) => finish(Box::pin(capacity::run(options))).map_err(options::hint_upgrade),
+            Command::Recover(command) => finish(Box::pin(command.run())).map_err(options::hint_upgrade),
             Command::Replica(command) => finish(Box::pin(command.run())),
             Command::Partition(command) => finish(Box::pin(command.run())),
             Command::Completions(command) => command.run(),

@@ -4,11 +4,13 @@
 //! It has no sockets, files or configuration of its own. Start at [`Node::start`] and [`requests`].
 
 mod auth;
+mod backup;
 mod changes;
 mod health;
 mod metadata;
 mod placement;
 mod read;
+mod recovery;
 mod replicas;
 pub mod requests;
 mod startup;
@@ -249,6 +251,8 @@ pub struct Hosted<D: Disk> {
     pub(crate) freshness: Freshness,
     /// Whether it started as a target of a split or merge: to have caught up does not say then that it has its rows.
     pub(crate) was_coming: bool,
+    /// The incarnation of its partition set when it started.
+    pub(crate) incarnation: u32,
     /// Whether the last health check found it lagging or without a quorum.
     pub(crate) behind: AtomicBool,
     /// An estimate of the keys read since the last health check.
@@ -264,6 +268,7 @@ impl<D: Disk> Hosted<D> {
             followed: AtomicU64::new(now.0),
             freshness: Freshness::new(gauges.awaited.clone()),
             was_coming: false,
+            incarnation: 0,
             behind: AtomicBool::new(false),
             keys_read: AtomicU64::new(0),
         }
@@ -369,6 +374,8 @@ pub struct Node<D: Disk, T: Transport> {
     pub(crate) told: Told,
     fetch: follow::Fetch,
     health: health::Health,
+    recovery: recovery::Recovery,
+    bulk_audit: backup::BulkAudit,
     pub(crate) unwritten: Unwritten,
     pub(crate) searched: Searched,
     pub(crate) rights: Rights,
@@ -397,6 +404,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let peers = Peers::new(transport, options.cluster);
         // Where the others were is known from the last time; the configuration may be older than that.
         let cached = state_file::load_state(&disk, options.cluster).await?;
+        peers.epochs().enter(cached.map.version.epoch());
         cached.map.nodes.iter().for_each(|node| peers.learn(node.id, node.addr));
         for member in &options.root {
             member.addr.into_iter().for_each(|addr| peers.learn_configured(member.node, addr));
@@ -477,6 +485,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
             told,
             fetch: follow::Fetch::default(),
             health: health::Health::default(),
+            recovery: recovery::Recovery::default(),
+            bulk_audit: backup::BulkAudit::default(),
             unwritten,
             searched: Searched::default(),
             rights: Rights::default(),

@@ -20,7 +20,7 @@ use stoa_protocol::row_block::Form;
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ClusterId, ClusterMap, ErrorBody, ErrorCode, MapVersion, NodeId, ROOT_PARTITION};
 use stoa_raft::root::{RootCommand, RootState};
-use stoa_raft::{NODE_BYTES_MAX, RaftAnswer, RaftCall, answer_bundle, open_envelope, open_message, seal};
+use stoa_raft::{Epochs, NODE_BYTES_MAX, RaftAnswer, RaftCall, answer_bundle, open_envelope, open_message, seal};
 
 use crate::Node;
 use crate::auth::audit::differences;
@@ -135,6 +135,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
         answer: Result<FramedBody, ErrorBody>,
     ) -> Bytes {
         match answer {
+            // Reads on the fast path have not passed `check_epoch`.
+            Ok(_) if header.kind == Kind::Read as u16 && self.is_outdated(header) => {
+                self.error_frame(header.request_id, Epochs::outdated(format_args!("node {}", self.info.id)))
+            }
             Ok(answer) if answer.len() + FRAME_HEADER_BYTES > FRAME_BYTES_MAX => {
                 let message =
                     format!("the response of {} bytes exceeds the frame size limit; request less data", answer.len());
@@ -206,6 +210,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 format!("the request is for cluster {}, but this is cluster {}", header.cluster, self.options.cluster);
             return Err(ErrorBody::new(ErrorCode::WrongCluster, message));
         }
+        self.check_epoch(from, kind, header)?;
         let limit = Duration::from_micros(header.remaining_us);
         // Pings tell whether a node is there, and are answered at once; other nodes come by few connections, which bound
         // what they can cost, and nobody is served without them. What they ask for callers of their HTTP ports counts.
@@ -240,6 +245,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
             Route::Data(DataKind::Read) => self.answer_read(from, &body, limit).await,
             Route::Data(DataKind::Changes) => Box::pin(self.answer_changes(from, &body, limit)).await,
+            Route::Data(DataKind::Scan) => Box::pin(self.answer_scan(from, &body)).await,
             Route::Data(DataKind::Write) => self.answer_write(from, header, &body).await,
             Route::Data(DataKind::Traced) => {
                 Err(ErrorBody::new(ErrorCode::Forbidden, "traced requests cannot be nested"))
@@ -332,6 +338,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
             NodeKind::Rebuild => {
                 let asker = NodeInfo { id: NodeId(from), ..asked!(Rebuild) };
                 Box::pin(self.grant_rebuild(&asker)).await.map(|()| Vec::new())
+            }
+            NodeKind::Inspect => Ok(self.answer_inspect(NodeId(from), asked!(Inspect)).await.to_bytes()),
+            NodeKind::Epoch => {
+                let Empty = asked!(Epoch);
+                Ok(self.has_checked_epoch().to_bytes())
             }
             NodeKind::Hello => self.hello(&asked!(Hello)).map(|answer| answer.to_bytes()),
         }
@@ -561,7 +572,14 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 let (_, Empty) = asked!(Health);
                 Box::pin(self.cluster_health()).await.map(|health| health.to_bytes())
             }
+            ControlKind::Recover => self.recover(asked!(Recover)).await.map(|plan| plan.to_bytes()),
             ControlKind::Lifecycle => Box::pin(self.lifecycle(asked!(Lifecycle), attempt)).await,
+            ControlKind::CommitIndex => {
+                self.commit_index(asked!(CommitIndex).1, limit).await.map(|index| index.to_bytes())
+            }
+            ControlKind::ExportCatalog => Box::pin(self.export_catalog(asked!(ExportCatalog))).await,
+            ControlKind::Backup => Box::pin(self.backup_command(asked!(Backup), attempt)).await,
+            ControlKind::Restore => Box::pin(self.restore_rows(asked!(Restore), limit)).await.map(|()| Vec::new()),
             ControlKind::Memory => {
                 let (who, Empty) = asked!(Memory);
                 let mut memory = self.memory();

@@ -9,6 +9,7 @@
 
 pub mod about;
 pub mod access;
+pub mod backup;
 pub mod batch;
 pub mod calendar;
 pub mod catalog;
@@ -42,10 +43,13 @@ pub mod position;
 pub mod pulse;
 pub mod quota;
 pub mod read;
+pub mod recovery;
 pub mod repartition;
 pub mod row_block;
+pub mod scan;
 pub mod search;
 pub mod storage;
+pub mod stored_rows;
 pub mod tagged;
 pub mod text;
 pub mod traffic;

@@ -3,6 +3,7 @@
 //! from it; a right to a project is checked where it is known which project a request is about.
 
 use crate::access::{AuditAnswer, AuditRequest, KeysAnswer, KeysRequest, OpenAnswer};
+use crate::backup::{BackupCommand, CatalogExport, ExportRequest, RestoreRows};
 use crate::catalog::FeatureGroup;
 use crate::change::{ChangeAnswer, ChangeRequest, DefinitionsAnswer, DefinitionsRequest};
 use crate::change_stream::{ChangesAnswer, ChangesRequest, FollowersAnswer, RegisterRequest, ReleaseRequest};
@@ -11,7 +12,7 @@ use crate::drops::{DropAnswer, DropRequest};
 use crate::facts::{ExamplesRequest, FactsAnswer, FactsRequest};
 use crate::fate::{FatesAnswer, FatesRequest};
 use crate::health::{ClusterHealth, ClusterSummary, NodeReport, ProbeAnswer, ProbeRequest};
-use crate::ids::{FeatureGroupId, LogIndex};
+use crate::ids::{FeatureGroupId, LogIndex, PartitionId};
 use crate::key::KeyBlock;
 use crate::listing::{ListAnswer, ListRequest};
 use crate::map::{ClusterMap, NodeInfo};
@@ -25,9 +26,11 @@ use crate::message::{
 use crate::placement::LifecycleRequest;
 use crate::pulse::{ClaimRequest, PulseAnswer, PulseRequest};
 use crate::read::ReadRequest;
+use crate::recovery::{Inventory, RecoverRequest, RecoveryPlan};
 use crate::repartition::{
     NewestSessionsRequest, RepartitionReport, RepartitionRequest, RepartitionsAnswer, TransferRequest,
 };
+use crate::scan::{ScanPage, ScanRequest};
 use crate::search::{LineageAnswer, LineageRequest, SearchAnswer, SearchRequest};
 use crate::tagged::Tag;
 use crate::traffic::TrafficAnswer;
@@ -165,6 +168,8 @@ operations! {
         Traced = 31, Encoded => Encoded, Nothing, InSession;
         /// The batches of a group that a node's replicas have applied after some indices.
         Changes = 64, ChangesRequest => ChangesAnswer, Read, Freely;
+        /// The next rows of a partition.
+        Scan = 73, ScanRequest => ScanPage, Read, Freely;
     }
     /// Other requests from clients. They may end with [tagged fields](crate::tagged).
     Control(ControlKind) {
@@ -241,6 +246,16 @@ operations! {
         Health = 71, Empty => ClusterHealth, Look, Freely;
         /// Drains, undrains or removes a node, or pauses or resumes placement.
         Lifecycle = 72, LifecycleRequest => VersionAnswer, Operate, Freely;
+        /// An index that covers every write that a partition has acknowledged, confirmed by a quorum.
+        CommitIndex = 74, PartitionId => LogIndex, Look, Freely;
+        /// The catalog with access rules and API key hashes, for a backup.
+        ExportCatalog = 75, ExportRequest => CatalogExport, Find, Freely;
+        /// Records a backup, or restores definitions.
+        Backup = 76, BackupCommand => Empty, Operate, Freely;
+        /// Restores rows.
+        Restore = 77, RestoreRows => Empty, Operate, Freely;
+        /// Plans or applies a recovery from the permanent loss of a quorum.
+        Recover = 80, RecoverRequest => RecoveryPlan, Operate, Freely;
     }
     /// Requests between nodes. All except `Raft` and `Bundle` may end with tagged fields.
     Node(NodeKind) {
@@ -284,6 +299,10 @@ operations! {
         Report = 49, Option<ClusterSummary> => NodeReport, BeNode, Freely;
         /// Node to node: the sender has an empty data directory, and asks for its replicas to be rebuilt.
         Rebuild = 50, NodeInfo => Empty, BeNode, Freely;
+        /// Node to node: what the node holds as of this metadata version, for a recovery plan.
+        Inspect = 51, crate::MapVersion => Inventory, BeNode, Freely;
+        /// Node to node: whether the node has checked since its start that it has not missed a recovery.
+        Epoch = 52, Empty => bool, BeNode, Freely;
     }
 }
 

@@ -32,10 +32,13 @@ impl<D: Disk> Replica<D> {
 }
 
 fn first_entry(members: &[(ReplicaId, NodeId)]) -> Entry {
-    let nodes: BTreeMap<u64, Member> = members.iter().map(|(id, node)| (id.0, Member { node: node.0 })).collect();
+    Entry { log_id: log_id(0, 0), payload: EntryPayload::Membership(membership_of(members.iter().copied())) }
+}
+
+pub(crate) fn membership_of(voters: impl Iterator<Item = (ReplicaId, NodeId)>) -> Membership<u64, Member> {
+    let nodes: BTreeMap<u64, Member> = voters.map(|(id, node)| (id.0, Member { node: node.0 })).collect();
     let voters: BTreeSet<u64> = nodes.keys().copied().collect();
-    let membership = Membership::new(vec![voters], nodes).expect("each voter has its node");
-    Entry { log_id: log_id(0, 0), payload: EntryPayload::Membership(membership) }
+    Membership::new(vec![voters], nodes).expect("each voter has its node")
 }
 
 #[cfg(test)]

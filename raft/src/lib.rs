@@ -15,7 +15,9 @@ mod checksum;
 mod couriers;
 mod cuts;
 mod envelope;
+mod epochs;
 mod first_entry;
+mod force;
 mod life;
 mod log;
 #[cfg(test)]
@@ -60,6 +62,8 @@ pub use changes::Scan;
 pub use couriers::Couriers;
 pub use cuts::CutBounds;
 pub use envelope::{Envelope, RaftAnswer, RaftCall, open_envelope, open_message, seal};
+pub use epochs::Epochs;
+pub use force::ForcedMembership;
 pub use life::Life;
 pub use log::{COMMAND_BYTES_MAX, GroupLog, LogSize};
 pub use machine::{ApplyError, Machine, SnapshotChunk, SnapshotEnds, SnapshotPart};

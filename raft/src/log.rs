@@ -219,17 +219,25 @@ impl GroupLog {
 
     /// Of a log that Raft has left: writes this entry if there never was one, and waits until all that is here is durable.
     pub(crate) async fn begin_with(&self, first: Entry) -> Result<(), WalError> {
-        let vote = {
-            let mut state = self.lock();
-            let Some(vote) = state.vote else { return Ok(()) };
-            if state.last().is_none() {
-                let payload = entry_payload(&first);
-                let bytes = payload.bytes();
-                self.wal.append_parts(self.partition.0, vec![(first.log_id.index, payload)], |_| {})?;
-                state.insert(first, bytes);
-            }
-            vote
-        };
+        let Ends { vote, last, .. } = self.ends(None);
+        if vote.is_some() && last.is_none() {
+            self.push(first)?;
+        }
+        self.sync().await
+    }
+
+    /// Appends an entry while Raft is not running.
+    pub(crate) fn push(&self, entry: Entry) -> Result<(), WalError> {
+        let payload = entry_payload(&entry);
+        let bytes = payload.bytes();
+        self.wal.append_parts(self.partition.0, vec![(entry.log_id.index, payload)], |_| {})?;
+        self.lock().insert(entry, bytes);
+        Ok(())
+    }
+
+    /// Waits until the whole log is durable, while Raft is not running.
+    pub(crate) async fn sync(&self) -> Result<(), WalError> {
+        let Some(vote) = self.lock().vote else { return Ok(()) };
         // Nothing overtakes in the queue.
         self.wal.save_vote(self.partition.0, encode_vote(&vote)).await
     }

@@ -16,6 +16,8 @@ use stoa_protocol::message::{ANSWER, KIND_ERROR, Kind};
 use stoa_protocol::{ClusterId, ErrorBody, ErrorCode, MapVersion, NodeId};
 use tokio::sync::watch;
 
+use crate::epochs::Epochs;
+
 const _: () =
     assert!(FRAME_BYTES_MAX <= stoa_env::FRAME_BYTES_MAX, "the transport carries every frame of the protocol");
 
@@ -47,6 +49,7 @@ pub struct Peers<T> {
     cluster: ClusterId,
     book: Arc<RwLock<BTreeMap<NodeId, Place>>>,
     next_request: Arc<AtomicU64>,
+    epochs: Arc<Epochs>,
     /// Wakes those who wait for a node's next answer.
     awaited: Arc<Mutex<BTreeMap<NodeId, watch::Sender<()>>>>,
 }
@@ -85,6 +88,7 @@ impl<T: Clone> Clone for Peers<T> {
             book: self.book.clone(),
             awaited: self.awaited.clone(),
             next_request: self.next_request.clone(),
+            epochs: self.epochs.clone(),
         }
     }
 }
@@ -98,7 +102,22 @@ impl<T: Transport> Peers<T> {
             book: Arc::default(),
             awaited: Arc::default(),
             next_request: Arc::new(AtomicU64::new(1)),
+            epochs: Arc::default(),
         }
+    }
+
+    /// The recovery epochs of this node and its peers.
+    #[inline]
+    pub fn epochs(&self) -> &Epochs {
+        &self.epochs
+    }
+
+    /// Reaches one node at this address, without changing where other callers look for it.
+    #[must_use]
+    pub fn at(&self, node: NodeId, addr: SocketAddr) -> Self {
+        let peers = Self { book: Arc::default(), ..self.clone() };
+        peers.learn(node, addr);
+        peers
     }
 
     /// Learns where a node listens, as the cluster has it; a later address replaces an earlier one.
@@ -173,6 +192,9 @@ impl<T: Transport> Peers<T> {
         limit: Duration,
     ) -> Result<Bytes, CallError> {
         let addr = self.addr(node).ok_or(CallError::UnknownNode(node))?;
+        if self.epochs.node_ahead().is_some() && !kind.crosses_epochs() {
+            return Err(Epochs::outdated("this node").into());
+        }
         if body.len() + FRAME_HEADER_BYTES > FRAME_BYTES_MAX {
             return Err(TransportError::TooLarge { addr, bytes: body.len(), limit: FRAME_BYTES_MAX }.into());
         }
@@ -181,7 +203,7 @@ impl<T: Transport> Peers<T> {
             kind: kind as u16,
             request_id,
             cluster: self.cluster,
-            map_version: MapVersion(0),
+            map_version: MapVersion::of_epoch(self.epochs.own()),
             remaining_us: u64::try_from(limit.as_micros()).unwrap_or(u64::MAX).min(DEADLINE_US_MAX),
         };
         let frame = seal_frame(&header, body);
@@ -201,6 +223,10 @@ impl<T: Transport> Peers<T> {
         }
         if header.request_id != request_id && !planted!(CountStaleAcks) {
             return Err(bad(format!("it is for request {}, not {request_id}", header.request_id)));
+        }
+        self.epochs.observe(node, header.map_version.epoch());
+        if header.map_version.epoch() < self.epochs.own() && !kind.crosses_epochs() {
+            return Err(Epochs::outdated(format_args!("node {node}")).into());
         }
         if header.kind == KIND_ERROR {
             return Err(ErrorBody::from_bytes(&body).map_err(|e| bad(e.to_string()))?.into());

@@ -31,6 +31,7 @@ use tokio::sync::{Notify, Semaphore};
 use crate::budget::{GroupBudget, NodeBudget};
 use crate::couriers::Couriers;
 use crate::envelope::{RaftAnswer, RaftCall};
+use crate::force::ForcedMembership;
 use crate::log::{GroupLog, LogSize};
 use crate::machine::Machine;
 use crate::messages::Appended;
@@ -119,8 +120,20 @@ impl<D: Disk> Replica<D> {
         machine: impl Machine,
         recovered: &mut RecoveredGroup,
     ) -> std::io::Result<Arc<Self>> {
+        Self::start_with(env, partition, id, machine, recovered, None).await
+    }
+
+    /// As [`start`](Self::start), with the membership that a recovery has decided, if any.
+    pub async fn start_with<T: Transport>(
+        env: &ReplicaEnvironment<D, T>,
+        partition: PartitionId,
+        id: ReplicaId,
+        machine: impl Machine,
+        recovered: &mut RecoveredGroup,
+        forced: Option<ForcedMembership>,
+    ) -> std::io::Result<Arc<Self>> {
         let log = GroupLog::new(partition, env.wal.clone(), recovered.clone())?;
-        let started = Self::start_on(env, partition, id, Box::new(machine), log.clone()).await;
+        let started = Self::start_on(env, partition, id, Box::new(machine), log.clone(), forced).await;
         if started.is_err() {
             *recovered = log.recovered();
         }
@@ -133,11 +146,15 @@ impl<D: Disk> Replica<D> {
         id: ReplicaId,
         machine: Box<dyn Machine>,
         mut log: GroupLog,
+        forced: Option<ForcedMembership>,
     ) -> std::io::Result<Arc<Self>> {
-        let (snapshots, newest) =
+        let (snapshots, mut newest) =
             SnapshotStore::open(env.disk.clone(), Path::new(&env.snapshot_dir), partition, &env.context.bounds).await?;
         let covered = newest.as_ref().map(|handle| &handle.meta);
         check_seam(&env.disk, snapshots.dir(), partition, id, &mut log, covered).await?;
+        if let Some(forced) = forced {
+            Box::pin(forced.apply(id, &mut log, &snapshots, &mut newest)).await?;
+        }
         let untouched = log.is_untouched(id) && newest.is_none();
         let verdicts = machine.verdicts();
         let machine = StateMachine::open(machine, snapshots.clone(), newest, env.applying.clone()).await?;

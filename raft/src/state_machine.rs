@@ -96,6 +96,11 @@ impl<D: Disk> StateMachine<D> {
         self.builds.clone()
     }
 
+    /// The index of the first entry that has not been applied.
+    pub fn next_index(&self) -> u64 {
+        self.applied.map_or(0, |id| id.index + 1)
+    }
+
     /// The machine, between two commands.
     pub fn machine(&self) -> &dyn Machine {
         self.machine.as_ref()

@@ -1,6 +1,8 @@
 //! All scenarios as one program, so that they run side by side: most of them wait for elections and time limits, and cargo runs the
 //! programs of tests one after the other. A scenario therefore changes nothing that belongs to the whole process.
 
+mod backup;
+mod backup_faults;
 mod bad_configuration;
 mod bad_peers;
 mod bad_requests;
@@ -13,6 +15,7 @@ mod crash_loop;
 mod cut_zones;
 mod damaged_files;
 mod definitions_in_files;
+mod dump;
 mod emptied_node;
 mod faults;
 mod few_files;
@@ -25,6 +28,7 @@ mod http_port;
 mod keys_and_values;
 mod leader_killed;
 mod live_facts;
+mod load_s3;
 mod locked_code;
 mod new_addresses;
 mod next_command;
@@ -35,11 +39,13 @@ mod power_off;
 mod readme;
 mod real_writers;
 mod rebuilt_replica;
+mod recovery;
 mod released_data;
 mod renewed_certificates;
 mod repartitions;
 mod rolling_restart;
 mod rolling_upgrade;
+mod scan;
 mod tokens;
 mod two_of_three_killed;
 mod two_programs;

@@ -12,6 +12,7 @@
 //! - `search.rs`, `lineage.rs`: what people ask.
 //! - [`changes`]: what one catalog has that another has not, as bytes.
 
+mod backup;
 pub mod catalog;
 pub mod change;
 pub mod changes;
@@ -20,6 +21,7 @@ mod drops;
 mod keys;
 mod lineage;
 mod pools;
+mod recovery;
 pub mod rights;
 mod search;
 #[cfg(test)]

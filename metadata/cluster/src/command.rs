@@ -3,6 +3,7 @@
 use stoa_catalog::version_of;
 use stoa_protocol::ReplicaId;
 use stoa_protocol::access::KeysRequest;
+use stoa_protocol::backup::BackupCommand;
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::change::ChangeRequest;
 use stoa_protocol::codec::{DecodeError, Reader, Wire, get_list, put_list};
@@ -12,7 +13,8 @@ use stoa_protocol::message::{AbortMove, MoveReport, ReplaceNode, ReplaceReplica}
 use stoa_protocol::placement::LifecycleRequest;
 use stoa_protocol::repartition::RepartitionReport;
 use stoa_protocol::versions::{
-    CATALOG_VERSION, DROP_VERSION, FIRST_VERSION, MOVES_VERSION, PLACEMENT_VERSION, REPARTITION_VERSION, WRITES_VERSION,
+    BACKUP_VERSION, CATALOG_VERSION, DROP_VERSION, FIRST_VERSION, MOVES_VERSION, PLACEMENT_VERSION,
+    REPARTITION_VERSION, WRITES_VERSION,
 };
 
 use super::followers::Register;
@@ -61,6 +63,10 @@ pub enum RootCommand {
     Plan(Actions),
     /// Another command, applied at most once.
     Once(Once),
+    /// Continues without nodes whose loss has cost a quorum.
+    Recover(crate::recovery::Recover),
+    /// Records a backup, or restores definitions.
+    Backup(BackupCommand),
 }
 stoa_protocol::wire_enum!(RootCommand {
     1 => Form(x), 2 => Join(x), 3 => CreateSet(x), 4 => Define(x), 5 => RaiseVersion(x),
@@ -68,6 +74,8 @@ stoa_protocol::wire_enum!(RootCommand {
     11 => Change(x), 12 => Keys(x), 13 => JoinPool(x), 14 => Register(x), 15 => Repartition(x),
     16 => ReportRepartition(x),
     17 => Lifecycle(x), 18 => Plan(x), 19 => Once(x),
+    20 => Backup(x),
+    24 => Recover(x),
 });
 
 impl RootCommand {
@@ -81,6 +89,8 @@ impl RootCommand {
             Self::Change(_) | Self::Keys(_) | Self::JoinPool(_) => CATALOG_VERSION,
             Self::Lifecycle(_) | Self::Plan(_) => PLACEMENT_VERSION,
             Self::Once(once) => once.command.version().max(PLACEMENT_VERSION),
+            Self::Backup(_) => BACKUP_VERSION,
+            Self::Recover(_) => BACKUP_VERSION,
             Self::Drop(_) => DROP_VERSION,
             Self::Register(_) => WRITES_VERSION,
             Self::Repartition(_) | Self::ReportRepartition(_) => REPARTITION_VERSION,

@@ -4,6 +4,7 @@
 //! Start at [`state`] and [`command`]. [`health`], [`planner`] and [`capacity`] are pure functions of this state and node
 //! reports.
 
+pub mod backups;
 pub mod capacity;
 pub mod command;
 pub mod difference;
@@ -15,6 +16,7 @@ pub mod moves;
 pub mod outcomes;
 pub mod planner;
 mod pools;
+pub mod recovery;
 pub mod repartitions;
 pub mod state;
 

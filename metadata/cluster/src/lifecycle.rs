@@ -80,7 +80,7 @@ pub struct Actions {
 }
 stoa_protocol::wire_struct!(Actions { actions: list });
 
-fn set_member(nodes: &mut Vec<NodeId>, node: NodeId, member: bool) {
+pub(crate) fn set_member(nodes: &mut Vec<NodeId>, node: NodeId, member: bool) {
     match (nodes.binary_search(&node), member) {
         (Err(at), true) => nodes.insert(at, node),
         (Ok(at), false) => _ = nodes.remove(at),
@@ -117,7 +117,7 @@ impl RootState {
         self.nodes_of(self.pool_of(node.id)).filter(|other| other.zone == node.zone).map(|other| other.id).collect()
     }
 
-    fn known_node(&self, node: NodeId) -> Result<&NodeInfo, ErrorBody> {
+    pub(crate) fn known_node(&self, node: NodeId) -> Result<&NodeInfo, ErrorBody> {
         self.map.node(node).ok_or_else(|| ErrorBody::new(ErrorCode::NotFound, format!("there is no node {node}")))
     }
 

@@ -167,7 +167,13 @@ impl RootState {
             return refuse(ErrorCode::Conflict, message);
         }
         self.check_others_whole(node)?;
-        let at = self.map.nodes.binary_search_by_key(&node, |n| n.id).expect("just found");
+        self.give_up_data(node);
+        Ok(self.answer(self.moves_to(node), true))
+    }
+
+    /// Retires all replicas of a known node, and starts to rebuild them in place.
+    pub(crate) fn give_up_data(&mut self, node: NodeId) {
+        let at = self.map.nodes.binary_search_by_key(&node, |n| n.id).expect("the node is known");
         self.map.nodes[at].incarnation = NO_INCARNATION;
         self.moves.retain(|m| m.partition != ROOT_PARTITION || m.to.node != node || m.stage == MoveStage::Switching);
         for at in 0..self.moves.len() {
@@ -195,7 +201,6 @@ impl RootState {
         if self.cluster_version >= PLACEMENT_VERSION {
             self.settle_root();
         }
-        Ok(self.answer(self.moves_to(node), true))
     }
 
     /// Refuses to give up the data of a second node before what was lost with a first one is whole again: what was

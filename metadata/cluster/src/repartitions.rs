@@ -165,7 +165,7 @@ impl RootState {
     }
 
     /// Says whether it was under way.
-    fn abort_repartition(&mut self, id: PartitionSetId) -> Result<bool, ErrorBody> {
+    pub(crate) fn abort_repartition(&mut self, id: PartitionSetId) -> Result<bool, ErrorBody> {
         match self.repartition(id).map(Repartition::has_switched) {
             None if self.was_given_up(id) => Ok(false),
             None => refuse(ErrorCode::NotFound, format!("there is no split or merge {id}")),
@@ -221,7 +221,7 @@ impl RootState {
         aside.partitions = set.partitions.splice(first..first + repartition.sources.len(), targets).collect();
     }
 
-    fn end_repartition(&mut self, id: PartitionSetId) {
+    pub(crate) fn end_repartition(&mut self, id: PartitionSetId) {
         self.remove_aside(id);
         // From the front alone: positions are followed through all that come after theirs.
         while self.repartitions.len() > REMEMBERED_MAX && self.repartitions[0].stage() == Stage::Ended {

@@ -23,6 +23,7 @@ use super::lifecycle::PLACEMENT;
 use super::moves::NO_INCARNATION;
 use super::outcomes::OUTCOMES;
 use super::refuse;
+use crate::backups::BACKUPS;
 
 /// The version of the state's bytes.
 const FORMAT: u16 = 5;
@@ -120,6 +121,11 @@ impl RootState {
     }
 }
 
+/// A placeholder address, in the IPv6 discard prefix, for a node whose address another node has taken.
+pub fn nowhere(node: NodeId) -> std::net::SocketAddr {
+    (std::net::Ipv6Addr::from_bits((0x100_u128 << 112) | u128::from(node.0)), 9).into()
+}
+
 impl Wire for RootState {
     fn put(&self, out: &mut Vec<u8>) {
         self.clone().pieces().for_each(|piece| out.extend_from_slice(&piece));
@@ -162,6 +168,8 @@ impl Wire for RootState {
         state.fields = Wire::get(input)?;
         state.fields.value(PLACEMENT)?;
         state.fields.value(OUTCOMES)?;
+        state.fields.value(crate::recovery::RECOVERIES)?;
+        state.fields.value(BACKUPS)?;
         Ok(state)
     }
 }
@@ -197,6 +205,8 @@ impl RootState {
     fn dispatch(&mut self, command: &RootCommand) -> Result<Vec<u8>, ErrorBody> {
         match command {
             RootCommand::Once(once) => self.apply_once(once),
+            RootCommand::Recover(command) => self.recover(command).map(|()| Vec::new()),
+            RootCommand::Backup(command) => self.apply_backup(command).map(|()| Vec::new()),
             RootCommand::Lifecycle(request) => self.lifecycle(*request),
             RootCommand::Plan(plan) => {
                 self.apply_actions(&plan.actions);
@@ -245,12 +255,13 @@ impl RootState {
             let mut around = Self { catalog: Catalog::default(), next_id: 0, ..state.clone() };
             around.map.version = MapVersion(0);
             around.fields.set(OUTCOMES, None);
+            around.fields.set(BACKUPS, None);
             around
         };
         around(self) == around(other)
     }
 
-    fn catalog_and_around(&mut self) -> (&mut Catalog, Around<'_>) {
+    pub(crate) fn catalog_and_around(&mut self) -> (&mut Catalog, Around<'_>) {
         let Self { catalog, cluster_version, next_id, map, .. } = self;
         let shared = map.sets.first().map(|set| (SHARED_POOL, set.id));
         let pools = map.sets.iter().skip(1).filter(|set| !set.is_aside());
@@ -495,7 +506,12 @@ impl RootState {
     /// The seed of a partition's index: equal on all its replicas, and of another partition's it says nothing.
     pub fn index_seed(&self, partition: PartitionId) -> Option<u64> {
         let set = self.map.sets.iter().find(|set| set.partitions.iter().any(|p| p.id == partition))?;
-        let (_, seed) = self.seeds.iter().find(|(id, _)| *id == set.id)?;
+        self.index_seed_in(set.id, partition)
+    }
+
+    /// The same for a partition that a set has or once had.
+    pub fn index_seed_in(&self, set: PartitionSetId, partition: PartitionId) -> Option<u64> {
+        let (_, seed) = self.seeds.iter().find(|(id, _)| *id == set)?;
         Some(xxhash_rust::xxh3::xxh3_64_with_seed(&partition.0.to_le_bytes(), *seed))
     }
 

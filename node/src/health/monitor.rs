@@ -243,6 +243,7 @@ fn applied<D: Disk>(hosted: &Hosted<D>) -> u64 {
 
 impl<D: Disk, T: Transport> Node<D, T> {
     pub(crate) fn answer_probe(&self, from: NodeId, request: &ProbeRequest) -> ProbeAnswer {
+        self.note_sender(from, request.sender);
         if self.map_version() == MapVersion(0) && self.env.peers.addr(from).is_none() {
             self.env.peers.learn(from, request.sender);
         }

@@ -61,6 +61,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if state.map.version <= self.map_version() {
             return;
         }
+        if state.fences(&self.info, &self.state()) {
+            return self.fence(state.map.version.epoch()).await;
+        }
         if let Some(why) = self.cannot_speak(&state) {
             return self.fail(why);
         }
@@ -71,6 +74,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.state.send_if_modified(|known| {
             let newer = state.map.version > known.map.version;
             if newer {
+                self.env.peers.epochs().enter(state.map.version.epoch());
                 self.told.history().note(&state);
                 *known = state;
             }
@@ -106,9 +110,10 @@ pub(crate) async fn follow<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     let mut requested = false;
     loop {
         let Some(strong) = node.upgrade() else { return };
-        if std::mem::take(&mut requested) || !strong.has_root() || strong.disk_fault().is_some() {
+        let ahead = strong.env.peers.epochs().node_ahead();
+        if std::mem::take(&mut requested) || ahead.is_some() || !strong.has_root() || strong.disk_fault().is_some() {
             let newer = lock(&strong.fetch.from).take();
-            for to in strong.root_nodes().into_iter().chain(newer).filter(|id| *id != strong.info.id) {
+            for to in strong.root_nodes().into_iter().chain(newer).chain(ahead).filter(|id| *id != strong.info.id) {
                 if asked.insert(to) {
                     watches.spawn(watch_one(strong.env.peers.clone(), to, strong.state()));
                     strong.gauges.watches.note_len(watches.len());

@@ -12,6 +12,7 @@ use stoa_raft::{Life, Replica};
 
 use crate::Node;
 use crate::metadata::follow;
+use crate::recovery::restart::forced_membership;
 use crate::replicas::failures::Failure;
 use crate::startup::bootstrap;
 
@@ -90,11 +91,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         let (machine, watch) = RootMachine::new(self.options.cluster, self.options.versions.1);
         let mut recovered = self.recovered_of(ROOT_PARTITION);
-        let replica =
-            Replica::start(&self.env, ROOT_PARTITION, id, machine, &mut recovered).await.map_err(|error| {
-                self.keep_recovered(ROOT_PARTITION, recovered);
-                Failure::of_start(id, &error, self.now())
-            })?;
+        let forced = forced_membership(&self.state(), ROOT_PARTITION, id);
+        let started = Replica::start_with(&self.env, ROOT_PARTITION, id, machine, &mut recovered, forced).await;
+        let replica = started.map_err(|error| {
+            self.keep_recovered(ROOT_PARTITION, recovered);
+            Failure::of_start(id, &error, self.now())
+        })?;
         self.forget_recovered(ROOT_PARTITION);
         *self.root.write().unwrap_or_else(|e| e.into_inner()) = Some(replica);
         self.spawn_vital("copy the root state", follow::copy(Arc::downgrade(self), watch));

@@ -54,7 +54,7 @@ pub(crate) async fn request_rebuild<D: Disk, T: Transport>(node: Weak<Node<D, T>
 
 impl<D: Disk, T: Transport> Node<D, T> {
     /// A directory that holds replicas may be a volume mounted by mistake, and is left to the operator.
-    fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.all_hosted().is_empty() && lock(&self.recovered).keys().all(|group| *group == ROOT_PARTITION.0)
     }
 

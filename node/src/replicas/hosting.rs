@@ -35,6 +35,7 @@ use stoa_raft::{Life, PartitionMachine, Replica};
 use stoa_store::{LaneOrders, StoreOptions};
 
 use crate::placement::repartition::Gone;
+use crate::recovery::restart::forced_membership;
 use crate::replicas::failures::Failure;
 use crate::replicas::upkeep::each;
 use crate::{HELD_CALLS, Hosted, Node};
@@ -156,8 +157,10 @@ pub(crate) async fn host_placed<D: Disk, T: Transport>(node: &Arc<Node<D, T>>, l
     }
     node.accept_data();
     looks.asking = false;
+    let served = node.stop_earlier_incarnations(&state).await;
     // Other nodes start their replicas at about the same time, and a vote that is asked for too early costs an election.
     looks.forms_left = if start_plain(node, &state, looks).await { 0 } else { FORMS_MAX };
+    node.resume_reads(served);
     for set in &state.map.sets {
         for partition in &set.partitions {
             host_one(node, &state, set, partition, looks).await;
@@ -494,7 +497,12 @@ async fn start_one<D: Disk, T: Transport>(
     let states = node.state.subscribe();
     let machine = machine.in_cluster(move || states.borrow().cluster_version);
     let mut recovered = node.recovered_of(partition);
-    let started = Replica::start(&node.env, partition, replica, machine, &mut recovered).await;
+    let forced = forced_membership(state, partition, replica);
+    let started = Replica::start_with(&node.env, partition, replica, machine, &mut recovered, forced).await;
     let replica = started.inspect_err(|_| node.keep_recovered(partition, recovered))?;
-    Ok(Hosted { was_coming: state.is_coming(partition), ..Hosted::new(replica, view, node.now(), &node.gauges) })
+    Ok(Hosted {
+        was_coming: state.is_coming(partition),
+        incarnation,
+        ..Hosted::new(replica, view, node.now(), &node.gauges)
+    })
 }

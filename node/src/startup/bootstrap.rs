@@ -10,12 +10,12 @@
 //! A crash at any point is safe: forming again with other incarnations is refused by Raft and by the root state.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv6Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use stoa_cluster::state::nowhere;
 use stoa_env::{Channel, Disk, JoinSet, Transport, planted};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::map::{NodeInfo, ReplicaInfo, SHARED_POOL};
@@ -360,10 +360,4 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let join = stoa_raft::root::command::Join { node, version_min, version_max };
         self.propose_to_root(RootCommand::Join(join), limit / 2).await.map(drop)
     }
-}
-
-/// An address of a node where nobody is: those that begin so are for what is to be thrown away.
-fn nowhere(node: NodeId) -> SocketAddr {
-    let bits = (0x100_u128 << 112) | u128::from(node.0);
-    SocketAddr::from((Ipv6Addr::from_bits(bits), 9))
 }

@@ -270,12 +270,17 @@ impl<D: Disk, T: Transport> Node<D, T> {
         each(asked, |(to, height, answer)| self.take_witness(to, height, answer)).await;
         let old = self.witness.lock().old.clone();
         if let Some(why) = old {
-            if let Err(error) = write_whole(&self.env.disk, OLD_FILE, why.clone().into_bytes()).await {
-                tracing::error!(%error, "cannot mark the data directory as outdated");
-            }
-            self.fail(why);
+            self.stop_as_outdated(why).await;
         }
         witnesses.iter().all(|node| self.env.vouched.by(*node))
+    }
+
+    /// Stops the node, and marks its data directory so that it does not start again.
+    pub(crate) async fn stop_as_outdated(&self, why: String) {
+        if let Err(error) = write_whole(&self.env.disk, OLD_FILE, why.clone().into_bytes()).await {
+            tracing::error!(%error, "cannot mark the data directory as outdated");
+        }
+        self.fail(why);
     }
 
     /// What a witness said to the height that it was told.
@@ -321,6 +326,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
 /// Tells witnesses how far this node's log reaches: at once after the start, and whenever it has risen.
 pub(crate) async fn tell<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+    // Raft exchanges no messages until witnesses have responded, so this holds it back too.
+    if let Some(node) = node.upgrade() {
+        node.check_for_missed_recovery().await;
+    }
     loop {
         let Some(strong) = node.upgrade() else { return };
         let all_vouch = strong.tell_witnesses().await;

@@ -36,6 +36,11 @@ impl RootMachine {
         (Self { state, speaks, publish }, watch)
     }
 
+    /// A detached machine with this state.
+    pub(crate) fn of(state: &RootState) -> Self {
+        Self { state: state.clone(), ..Self::new(state.map.cluster, stoa_protocol::versions::SPOKEN_VERSIONS.1).0 }
+    }
+
     /// The state as it was applied.
     pub fn state(&self) -> &RootState {
         &self.state

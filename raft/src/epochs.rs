@@ -1,0 +1,46 @@
+//! This node's [recovery epoch](stoa_protocol::recovery), and the latest one that another node has responded from.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
+
+/// Both only rise.
+#[derive(Debug, Default)]
+pub struct Epochs {
+    own: AtomicU64,
+    seen: AtomicU64,
+    seen_at: AtomicU64,
+}
+
+impl Epochs {
+    /// The epoch of this node's metadata.
+    #[inline]
+    pub fn own(&self) -> u64 {
+        self.own.load(Ordering::Acquire)
+    }
+
+    /// Records the epoch of this node's metadata.
+    pub fn enter(&self, epoch: u64) {
+        self.own.fetch_max(epoch, Ordering::AcqRel);
+    }
+
+    /// Records the epoch of another node.
+    pub fn observe(&self, node: NodeId, epoch: u64) {
+        if epoch > self.own() {
+            self.seen_at.store(node.0, Ordering::Release);
+            self.seen.fetch_max(epoch, Ordering::AcqRel);
+        }
+    }
+
+    /// A node that knows of a recovery which this node's metadata lacks.
+    #[inline]
+    pub fn node_ahead(&self) -> Option<NodeId> {
+        (self.seen.load(Ordering::Acquire) > self.own()).then(|| NodeId(self.seen_at.load(Ordering::Acquire)))
+    }
+
+    /// The error for a message that must not pass between epochs. A remaining member catches up, so it can be retried.
+    pub fn outdated(node: impl std::fmt::Display) -> ErrorBody {
+        let message = format!("{node} has metadata from before the cluster was recovered with `stoa recover`");
+        ErrorBody::new(ErrorCode::NotReady, message)
+    }
+}
