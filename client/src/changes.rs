@@ -18,6 +18,7 @@ use stoa_protocol::{
 use crate::change_source::{ChangeSource, Step};
 use crate::client::{Client, OPEN_DEADLINE};
 use crate::error::{AdminError, CallError};
+use crate::scan::{Scan, ScanError};
 
 /// How long an answer is waited for: the node's own wait, and twice that for the way.
 const CALL_LIMIT: Duration = Duration::from_millis(3 * CHANGES_WAIT_MS_MAX as u64);
@@ -36,6 +37,9 @@ pub enum After {
     Now,
     /// Behind what [`Changes::position`] gave.
     Position(ChangePosition),
+    /// With the existing rows and tombstones from a [scan](crate::scan), as batches with index 0, and then with every
+    /// change since the scan began. Register a consumer first, so that the logs are retained meanwhile.
+    Snapshot,
 }
 
 /// What a stream tells.
@@ -48,7 +52,7 @@ pub enum Change {
         /// Its place and its rows.
         batch: LoggedBatch,
     },
-    /// These entries have been cut from the log. Whatever batches of the group were among them will not come.
+    /// These entries were compacted, or they restored rows from a backup. Their changes are not delivered.
     Gap {
         /// Whose log.
         partition: PartitionId,
@@ -76,6 +80,17 @@ pub enum ChangesError {
     Unavailable(Vec<PartitionId>),
 }
 
+impl From<ScanError> for ChangesError {
+    fn from(error: ScanError) -> Self {
+        match error {
+            ScanError::Group(error) => Self::Group(error),
+            ScanError::Invalid(error) => Self::Position(error),
+            ScanError::Rejected(error) => Self::Rejected(error),
+            ScanError::Unavailable(partition, _) => Self::Unavailable(vec![partition]),
+        }
+    }
+}
+
 /// The changes of one group.
 pub struct Changes<T: Transport> {
     client: Client<T>,
@@ -90,6 +105,8 @@ pub struct Changes<T: Transport> {
     asked: BTreeSet<NodeId>,
     /// Splits and merges that it has heard of and not passed, oldest first.
     ahead: Vec<Repartition>,
+    /// The scan of [`After::Snapshot`] until it ends, and what is left of its last page.
+    snapshot: Option<Box<(Scan<T>, Vec<Change>)>>,
 }
 
 struct Called {
@@ -111,6 +128,10 @@ impl<T: Transport> Client<T> {
         let set = map.set(definition.set).ok_or(ChangesError::Unavailable(Vec::new()))?;
         let mut start = ChangePosition::start(map.cluster, definition.id, set);
         let is_known = after != After::Now;
+        let snapshot = match after {
+            After::Snapshot => Some(Box::new((Box::pin(self.scan(group)).await?, Vec::new()))),
+            _ => None,
+        };
         let position = match after {
             After::Position(given) if given.check_fits(&start).is_ok() => given,
             After::Position(given)
@@ -124,16 +145,25 @@ impl<T: Transport> Client<T> {
                 all.iter().for_each(|repartition| _ = start.pass(repartition));
                 given.check_leads_to(&start, &all).map(|()| given)?
             }
-            After::Start if !set.is_as_made() => {
+            After::Start | After::Snapshot if !set.is_as_made() => {
                 start.rewind(&self.repartitions().await?);
                 start
             }
-            After::Start | After::Now => start,
+            After::Start | After::Snapshot | After::Now => start,
         };
         let sources = position.ranges.iter().map(|range| ChangeSource::new(is_known.then_some(range.index))).collect();
         let (arrived, calls, asked) = (VecDeque::new(), JoinSet::new(), BTreeSet::new());
-        let mut changes =
-            Changes { client: self.clone(), definition, position, sources, arrived, calls, asked, ahead: Vec::new() };
+        let mut changes = Changes {
+            client: self.clone(),
+            definition,
+            position,
+            sources,
+            arrived,
+            calls,
+            asked,
+            ahead: Vec::new(),
+            snapshot,
+        };
         changes.find_present().await?;
         Ok(changes)
     }
@@ -145,6 +175,11 @@ impl<T: Transport> Changes<T> {
     /// # Errors
     /// [`ChangesError`]; `Unavailable` in the place of `None` if some partitions are [stalled](Self::stalled).
     pub async fn next(&mut self, wait: Duration) -> Result<Option<Change>, ChangesError> {
+        if self.is_in_snapshot()
+            && let Some(change) = Box::pin(self.next_of_snapshot()).await?
+        {
+            return Ok(Some(change));
+        }
         let (began, mut is_over) = (self.now(), false);
         loop {
             if let Some(change) = self.take().await? {
@@ -160,6 +195,30 @@ impl<T: Transport> Changes<T> {
             self.fetch(wait.saturating_sub(self.now().since(began))).await?;
             is_over = self.now().since(began) >= wait;
         }
+    }
+
+    /// Whether the scan of [`After::Snapshot`] is still running. Until it ends, [`Changes::next`] waits for each page
+    /// regardless of `wait`, and [`Changes::position`] is that of [`After::Start`].
+    pub fn is_in_snapshot(&self) -> bool {
+        self.snapshot.is_some()
+    }
+
+    async fn next_of_snapshot(&mut self) -> Result<Option<Change>, ChangesError> {
+        let Some((scan, changes)) = self.snapshot.as_deref_mut() else { return Ok(None) };
+        while changes.is_empty() {
+            let Some(page) = scan.next().await? else {
+                self.position = scan.position().clone();
+                self.sources = self.position.ranges.iter().map(|range| ChangeSource::new(Some(range.index))).collect();
+                self.snapshot = None;
+                return Ok(None);
+            };
+            self.definition.clone_from(scan.definition());
+            for rows in page.rows.to_batches(&self.definition, page.time_us)? {
+                let batch = LoggedBatch { index: LogIndex(0), stamp_us: page.time_us, rows };
+                changes.push(Change::Batch { partition: page.partition, batch });
+            }
+        }
+        Ok(changes.pop())
     }
 
     /// The place behind all that [`Changes::next`] has given. It also moves while other groups are written and this one is not.

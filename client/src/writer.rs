@@ -293,6 +293,7 @@ async fn search_leader<T: Transport, R: Wire, A: Wire>(
         let usual = match kind {
             Kind::Write => shared.patience.limit(others, sent),
             Kind::Lifecycle => crate::cluster::ASSESSMENT_LIMIT,
+            Kind::Restore | Kind::Backup => crate::backup::ATTEMPT_LIMIT,
             _ => NODE_LIMIT,
         };
         // Half of the time is left for a successor, should this one be cut off from its followers.
@@ -387,7 +388,7 @@ async fn knock<T: Transport>(shared: &Shared<T>, (node, to): (NodeId, Peer), unt
 
 /// Calls a node, and pings it whenever it has answered nobody for a while: a leader that commits slowly answers pings, a dead one does not. What may be
 /// sent again does not wait for a silent node until the limit. Returns what came of the call, and whether the node was heard to the end.
-async fn call_watched<T: Transport>(
+pub(crate) async fn call_watched<T: Transport>(
     shared: &Shared<T>,
     (node, to): (NodeId, Peer),
     kind: Kind,

@@ -34,5 +34,7 @@ pub const REPARTITION_VERSION: u32 = 8;
 /// From this cluster version on nodes can be drained and removed, metadata replicas move, the planner runs, and
 /// administrative commands are deduplicated.
 pub const PLACEMENT_VERSION: u32 = 9;
+/// From this cluster version on backups are recorded and restored, and a lost quorum can be recovered.
+pub const BACKUP_VERSION: u32 = 10;
 /// The cluster versions that this program speaks, the lowest and the highest.
-pub const SPOKEN_VERSIONS: (u32, u32) = (FIRST_VERSION, PLACEMENT_VERSION);
+pub const SPOKEN_VERSIONS: (u32, u32) = (FIRST_VERSION, BACKUP_VERSION);

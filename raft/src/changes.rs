@@ -77,6 +77,8 @@ impl<D: Disk> Replica<D> {
                     batch.retain_features(|at| group.features.get(usize::from(at)).is_some_and(|of| !of.dropped));
                 Ok(Some(LoggedBatch { index, stamp_us, rows }))
             }
+            // Restored rows are not a batch. Consumers see a gap, and repair it with a scan.
+            Command::Restore { group: restored, .. } if restored == group.id => Err(PartitionChanges::Gone(index)),
             _ => Ok(None),
         }
     }

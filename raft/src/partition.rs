@@ -14,8 +14,8 @@ use stoa_store::{Command, Outcome, Partition, PartitionReader, RestoreError, Sna
 use crate::machine::{ApplyError, Machine, SnapshotChunk, SnapshotEnds, SnapshotPart};
 use crate::partition_time::PartitionTime;
 use stoa_protocol::versions::{
-    EVOLUTION_VERSION, EXPIRY_VERSION, FILE_COLUMNS_VERSION, FIRST_VERSION, REPARTITION_VERSION, STORAGE_VERSION,
-    VALUE_TIMES_VERSION, WRITES_VERSION,
+    BACKUP_VERSION, EVOLUTION_VERSION, EXPIRY_VERSION, FILE_COLUMNS_VERSION, FIRST_VERSION, REPARTITION_VERSION,
+    STORAGE_VERSION, VALUE_TIMES_VERSION, WRITES_VERSION,
 };
 
 /// Rows that are looked at in one go while it is quiet: commands that come meanwhile wait for a millisecond or two.
@@ -39,6 +39,7 @@ pub struct PartitionMachine {
 /// The cluster version from which on a command may be proposed: an earlier program cannot read it.
 fn version_of(command: &Command) -> u32 {
     match command {
+        Command::Restore { .. } => BACKUP_VERSION,
         Command::Transfer { .. } => REPARTITION_VERSION,
         Command::Stamp { .. } | Command::Sweep(_) => EXPIRY_VERSION,
         Command::Define(_) | Command::Write { .. } => VALUE_TIMES_VERSION,

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use stoa_protocol::limits::SWEEP_ROWS_MAX;
 use stoa_protocol::message::SessionStep;
-use stoa_protocol::{DecodeError, FeatureGroup, Reader, RowBatch, Wire};
+use stoa_protocol::stored_rows::StoredRows;
+use stoa_protocol::{DecodeError, FeatureGroup, FeatureGroupId, Reader, RowBatch, Wire};
 
 use crate::sweep::Sweep;
 use crate::transfer::Transfer;
@@ -15,6 +16,7 @@ const KIND_WRITE: u8 = 2;
 const KIND_STAMP: u8 = 3;
 const KIND_SWEEP: u8 = 4;
 const KIND_TRANSFER: u8 = 5;
+const KIND_RESTORE: u8 = 6;
 const FLAG_STEP: u8 = 1;
 const FLAG_VALUES: u8 = 2;
 const WRITE_HEADER_BYTES: usize = 40;
@@ -23,7 +25,7 @@ const WRITE_HEADER_BYTES: usize = 40;
 ///
 /// ```text
 ///  0  u8   version, 1
-///  1  u8   kind: 0 noop, 1 define, 2 write, 3 stamp, 4 sweep, 5 transfer
+///  1  u8   kind: 0 noop, 1 define, 2 write, 3 stamp, 4 sweep, 5 transfer, 6 restore
 ///  2  u8   flags: 1 the write has a step of a writer session; 2 of a define or a write, that each value has its own time
 ///  3  5 zeros
 ///  8  define: the feature group
@@ -31,6 +33,7 @@ const WRITE_HEADER_BYTES: usize = 40;
 ///     stamp:  i64 stamp
 ///     sweep:  i64 stamp, u64 feature group, u64 first hash, u64 last hash, u32 rows at the most
 ///     transfer:  i64 stamp, u8 which, then what that has
+///     restore:   i64 stamp, u64 feature group, stored rows (cluster version 10)
 /// ```
 ///
 /// Stamp and sweep belong to cluster version 3, as do definitions with a time to live; flag 2 belongs to version 5, transfers to 8. An entry is
@@ -74,6 +77,15 @@ pub enum Command {
         stamp_us: i64,
         /// The step.
         transfer: Transfer,
+    },
+    /// Rows from a backup, to be merged with the existing ones by event time.
+    Restore {
+        /// The leader's time when it proposed the command, in microseconds since 1970.
+        stamp_us: i64,
+        /// The feature group.
+        group: FeatureGroupId,
+        /// The rows, in the partition's current schema.
+        rows: StoredRows,
     },
 }
 
@@ -127,6 +139,11 @@ impl Command {
             Self::Sweep(sweep) => {
                 put_head(KIND_SWEEP, 0, &mut out);
                 sweep.put(&mut out);
+            }
+            Self::Restore { stamp_us, group, rows } => {
+                put_head(KIND_RESTORE, 0, &mut out);
+                (*stamp_us, *group).put(&mut out);
+                rows.put(&mut out);
             }
             Self::Transfer { stamp_us, transfer } => {
                 put_head(KIND_TRANSFER, 0, &mut out);
@@ -193,7 +210,11 @@ impl Command {
                 let (stamp_us, transfer) = Wire::get(&mut input)?;
                 input.finish().map(|()| Self::Transfer { stamp_us, transfer })
             }
-            other => Err(DecodeError::invalid("a command's kind", other, "0 to 5")),
+            KIND_RESTORE => {
+                let ((stamp_us, group), rows) = Wire::get(&mut input)?;
+                input.finish().map(|()| Self::Restore { stamp_us, group, rows })
+            }
+            other => Err(DecodeError::invalid("a command's kind", other, "0 to 6")),
         }
     }
 }

@@ -56,6 +56,8 @@ pub use outcome::Outcome;
 pub use partition::Partition;
 pub use reader::{PartitionReader, SectionSource, read_sections};
 pub use shelf::{Newcomer, Shelf, Stay};
-pub use snapshot::{ChunkSource, Export, ExportPart, RestoreError, SnapshotBase, SnapshotPart, SnapshotSource};
+pub use snapshot::{
+    ChunkSource, Export, ExportPart, RestoreError, Scanned, SnapshotBase, SnapshotPart, SnapshotSource, scan_order,
+};
 pub use sweep::{Sweep, SweepLook};
 pub use transfer::{Finish, Import, Round, Transfer};

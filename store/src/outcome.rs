@@ -16,7 +16,7 @@ pub enum Outcome {
     Wrote(WriteAnswer),
     /// So many rows and tombstones were removed.
     Swept(u32),
-    /// A [command of a split or merge](crate::Transfer) was carried out, with this answer.
+    /// A [command of a split or merge](crate::Transfer), or a restore, was carried out, with this answer.
     Transferred(LogIndex),
     /// The command changed nothing but the partition's time. The reason follows from the log alone, so it may be
     /// answered.

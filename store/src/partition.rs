@@ -1,5 +1,6 @@
 //! One partition: the single writer that turns commands into columns.
 
+mod restore;
 mod transfer;
 
 use std::collections::BTreeMap;
@@ -101,6 +102,10 @@ impl Partition {
                 let writer = self.groups.get_mut(&sweep.group).filter(|_| self.transfers.leaving.is_none());
                 let removed = writer.map_or(0, |writer| writer.sweep(&mut self.space, sweep, index));
                 Outcome::Swept(removed)
+            }
+            Command::Restore { stamp_us, group, rows } => {
+                self.raise_time(*stamp_us);
+                self.restore_rows(index, *group, rows).map_or_else(Outcome::Refused, |()| Outcome::Transferred(index))
             }
             Command::Transfer { stamp_us, transfer } => {
                 self.raise_time(*stamp_us);
@@ -228,6 +233,7 @@ impl Partition {
     fn thaw_for(&mut self, command: &Command) -> Result<(), RestoreError> {
         match command {
             Command::Transfer { transfer: Transfer::Rows(import), .. } => self.thaw_imported(import),
+            Command::Restore { group, rows, .. } => self.thaw_restored(*group, rows),
             Command::Noop | Command::Stamp { .. } | Command::Transfer { .. } => Ok(()),
             Command::Define(group) | Command::DefineByRow(group) if self.changes_schema(group) => {
                 self.thaw_to(group.id, u64::MAX)

@@ -18,15 +18,14 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use stoa_protocol::limits::{GROUP_FEATURES_MAX, VALUE_BYTES_MAX};
-use stoa_protocol::{DecodeError, FeatureGroup, Reader, Wire};
+pub(crate) use stoa_protocol::stored_rows::times::visit_times;
+use stoa_protocol::stored_rows::times::{MORE, TO_LAST, put_runs};
+use stoa_protocol::{FeatureGroup, Wire};
 
 use crate::memory::vec_bytes;
 
 /// The place of an event among those of its key: event time, then the sequence of its source.
 pub(crate) type Stamp = (i64, u64);
-
-const MORE: u16 = 1 << 15;
-const TO_LAST: u16 = 1 << 14;
 
 /// The longest string there is: every feature is of another event.
 const TIMES_BYTES_MAX: usize = 2 + GROUP_FEATURES_MAX * (size_of::<i64>() + size_of::<u64>() + 2);
@@ -121,24 +120,7 @@ impl Features {
 
     /// Appends them as runs.
     fn put(&self, out: &mut Vec<u8>) {
-        let mut begun: Option<(u16, u16)> = None;
-        let put = |(first, last): (u16, u16), more: u16, out: &mut Vec<u8>| {
-            (first | more | if last > first { TO_LAST } else { 0 }).put(out);
-            if last > first {
-                last.put(out);
-            }
-        };
-        for feature in self.iter().map(|feature| feature as u16) {
-            begun = match begun {
-                Some((first, last)) if last + 1 == feature => Some((first, feature)),
-                Some(run) => {
-                    put(run, MORE, out);
-                    Some((feature, feature))
-                }
-                None => Some((feature, feature)),
-            };
-        }
-        begun.into_iter().for_each(|run| put(run, 0, out));
+        put_runs(self.iter(), out);
     }
 }
 
@@ -253,50 +235,6 @@ impl Times {
             event_time.put(out);
             sequence.put(out);
             of.put(out);
-        }
-    }
-}
-
-/// Goes through the string of a row of so many features: runs of features by their event, `None` for those that were never
-/// written. Gives the number of the first feature from which on none was ever written.
-pub(crate) fn visit_times(
-    bytes: &[u8],
-    features: usize,
-    mut visit: impl FnMut(Option<Stamp>, RangeInclusive<u16>),
-) -> Result<u16, DecodeError> {
-    let mut input = Reader::new(bytes);
-    let head = u16::get(&mut input)?;
-    let known = head & !MORE;
-    if head & MORE != 0 {
-        visit_runs(&mut input, features, |run| visit(None, run))?;
-    }
-    let mut last = None;
-    while input.left() > 0 {
-        let event = Some((i64::get(&mut input)?, u64::get(&mut input)?));
-        if event <= last {
-            return Err(DecodeError::invalid("the event order of a row's values", "not ascending", "ascending"));
-        }
-        last = event;
-        visit_runs(&mut input, features, |run| visit(event, run))?;
-    }
-    Ok(known)
-}
-
-fn visit_runs(
-    input: &mut Reader<'_>,
-    features: usize,
-    mut visit: impl FnMut(RangeInclusive<u16>),
-) -> Result<(), DecodeError> {
-    loop {
-        let head = u16::get(input)?;
-        let first = head & !(MORE | TO_LAST);
-        let last = if head & TO_LAST != 0 { u16::get(input)? } else { first };
-        if last < first || usize::from(last) >= features {
-            return Err(DecodeError::invalid("a run of features", last, format!("up to {features} features")));
-        }
-        visit(first..=last);
-        if head & MORE == 0 {
-            return Ok(());
         }
     }
 }

@@ -75,7 +75,8 @@ impl Who {
         names.iter().map(move |name| if is_borrowed(name) { "" } else { name })
     }
 
-    fn is_administrator(&self) -> bool {
+    /// Whether this is the administrator or a node.
+    pub fn is_administrator(&self) -> bool {
         matches!(self, Self::Node) || matches!(self, Self::Principal(name) if name == ADMINISTRATOR)
     }
 }
@@ -232,7 +233,7 @@ impl Catalog {
         if self.role(who, &group.project).is_none() {
             return self.forbid(
                 who,
-                &format!("consume the change stream of feature group {}", group.full_name()),
+                &format!("read all rows or consume the change stream of feature group {}", group.full_name()),
                 &group.project,
             );
         }

@@ -43,7 +43,11 @@ impl Catalog {
 }
 
 /// The view by numbers, but for its own.
-fn resolve(catalog: &Catalog, definition: &ViewDefinition, cluster_version: u32) -> Result<FeatureView, ErrorBody> {
+pub(crate) fn resolve(
+    catalog: &Catalog,
+    definition: &ViewDefinition,
+    cluster_version: u32,
+) -> Result<FeatureView, ErrorBody> {
     let name = format!("{}/{}@{}", definition.project, definition.name, definition.version);
     let entities: Result<Vec<Given<'_>>, ErrorBody> = definition
         .entities

@@ -1,6 +1,7 @@
 //! Requests for the changes of a group. Any replica answers out of its log; a request that finds nothing waits for the next entry.
 
 pub(crate) mod followers;
+mod scan;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -49,7 +50,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
             let answer = ChangesAnswer { partitions: partitions.collect() };
             let is_news = !pass_over(&mut request, &answer) || request.after.iter().any(|of| is_at_end(&state, *of));
             if is_news || scan.is_spent() || self.now() >= end {
-                return self.hand_out((from, &caller, &who), &state, group, &answer, body.len());
+                let rows = answer.partitions.iter().map(rows_of).sum();
+                return self.hand_out((from, &caller, &who), &state, group, (&answer, rows), body.len());
             }
             self.wait_for_entries(&request, end.since(self.now())).await;
         }
@@ -113,10 +115,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
         (from, caller, who): (&PeerIdentity, &Caller, &Who),
         state: &RootState,
         group: &FeatureGroup,
-        answer: &ChangesAnswer,
+        (answer, rows): (&impl Wire, usize),
         asked_bytes: usize,
     ) -> Result<FramedBody, ErrorBody> {
-        let (rows, mut body) = (answer.partitions.iter().map(rows_of).sum(), FramedBody::with_capacity(0));
+        let mut body = FramedBody::with_capacity(0);
         if rows == 0 {
             self.gate.charge(&state.catalog, who, caller.behalf().0, 0, asked_bytes)?;
             answer.put(body.out());

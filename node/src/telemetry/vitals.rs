@@ -32,6 +32,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.of_memory(&gauges);
         self.of_health(&gauges);
         self.of_cluster(&gauges);
+        self.of_backups(&gauges);
         let (log, bounds) = (self.env.wal.stats(), self.bounds());
         gauges.one("stoa_log_bytes", "Size of the write-ahead log files in bytes.", log.live_bytes);
         gauges.one("stoa_log_queued_bytes", "Bytes queued for writing to the write-ahead log disk.", log.queue_bytes);
@@ -131,6 +132,15 @@ impl<D: Disk, T: Transport> Node<D, T> {
         );
         gauges.one("stoa_nodes_lost", "Number of lost nodes that have not been removed.", placement.lost.len() as u64);
         gauges.one("stoa_nodes_draining", "Number of draining or drained nodes.", placement.draining.len() as u64);
+    }
+
+    fn of_backups(&self, gauges: &Gauges) {
+        let (backups, now_us) = (self.state().backups(), self.env.context.clock.wall().0);
+        let help = "Time since the last complete backup of the whole cluster began. +Inf if there has been none.";
+        let age = backups.last_us.map_or(f64::INFINITY, |us| now_us.saturating_sub(us).max(0) as f64 / 1e6);
+        register(&gauges.0, prometheus::Gauge::new("stoa_backup_age_seconds", help)).set(age);
+        let help = "Number of feature groups whose restore has started and not finished.";
+        gauges.one("stoa_restore_pending_groups", help, backups.restoring.len() as u64);
     }
 
     /// Every node exports the metadata leader's summary, so that series do not move at a failover.

@@ -122,9 +122,21 @@ impl RowBatchBuilder {
 
     /// Adds a row of the batch that this one is [like](Self::like).
     pub(super) fn push_from(&mut self, batch: &RowBatch, row: usize) {
+        let event = (batch.event_time(row), batch.sequence(row));
+        self.push_encoded(batch.key(row), event, batch.op(row), |at| batch.value(at, row));
+    }
+
+    /// Adds a row whose values are already encoded.
+    pub(crate) fn push_encoded<'v>(
+        &mut self,
+        key: &[u8],
+        (event_time, sequence): (i64, u64),
+        op: RowOp,
+        value: impl Fn(usize) -> Option<&'v [u8]>,
+    ) {
         let (place, mut variable_bytes) = (self.rows(), 0);
         for (at, column) in self.columns.iter_mut().enumerate() {
-            let value = batch.value(at, row);
+            let value = value(at);
             match value {
                 Some(bytes) => column.values.extend_from_slice(bytes),
                 None => column.encode(&Value::Null).expect("a Null fits every type"),
@@ -135,7 +147,7 @@ impl RowBatchBuilder {
                 variable_bytes += value.map_or(0, <[u8]>::len);
             }
         }
-        self.push_row(batch.key(row), batch.event_time(row), batch.sequence(row), batch.op(row), variable_bytes);
+        self.push_row(key, event_time, sequence, op, variable_bytes);
     }
 
     fn of_columns(group: FeatureGroupId, schema_version: u32, columns: Vec<BuilderColumn>) -> Self {

@@ -28,7 +28,7 @@ impl Partition {
         writer.thaw_each(&mut self.space, &keys)
     }
 
-    fn import(&mut self, index: LogIndex, import: &Import) -> Result<(), ErrorBody> {
+    pub(super) fn import(&mut self, index: LogIndex, import: &Import) -> Result<(), ErrorBody> {
         let Import { group, schema_version, .. } = *import;
         let Some(writer) =
             self.groups.get_mut(&group).filter(|of| of.group.definition.schema_version == schema_version)

@@ -19,7 +19,7 @@ const RUN_CHUNK_BYTES_CLOSED: usize = FILE_BYTES - (256 << 10);
 const ROWS_AT: usize = HEAD_BYTES + ROWS_HEAD_BYTES;
 
 /// Takes rows by hash and key, and gives chunks.
-pub(super) struct ChunkWriter {
+pub(crate) struct ChunkWriter {
     group: FeatureGroupId,
     layout: Layout,
     /// Room for the heads, then the rows: the chunk is sealed where it is.

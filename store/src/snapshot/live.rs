@@ -44,6 +44,18 @@ impl LiveRows {
         Self { segments, ..Self::changed(writer, space, Changed::default()) }
     }
 
+    /// The segment of a hash, and enough further segments for `rows` rows.
+    pub fn starting_at(writer: &GroupWriter, space: &Space, hash: u64, rows: usize) -> Self {
+        let (mut segments, mut from, mut found) = (Vec::new(), Some(hash), 0);
+        while let Some((place, next)) = from.filter(|_| found < rows).map(|hash| writer.index.place_from(hash)) {
+            found += if segments.is_empty() { 0 } else { writer.group.index.rows(place).count() };
+            segments.push((place, next.map_or(u64::MAX, |next| next - 1)));
+            from = next;
+        }
+        segments.reverse();
+        Self { segments, ..Self::changed(writer, space, Changed::default()) }
+    }
+
     /// Those that have changed.
     pub fn changed(writer: &GroupWriter, space: &Space, changed: Changed) -> Self {
         Self {

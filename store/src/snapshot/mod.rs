@@ -11,14 +11,17 @@ mod merge;
 mod removed;
 mod restore;
 mod rows;
+mod scan;
 mod source;
 mod table;
 
 pub(crate) use chunk::{ChunkKind, Layout, ROWS_HEAD_BYTES, chunk_of_rows, payload_of, row_checksum};
 pub use chunk_source::ChunkSource;
+pub(crate) use chunk_writer::ChunkWriter;
 pub use export::{Export, ExportPart};
 pub(crate) use merge::RUNS_MAX;
 pub use restore::RestoreError;
+pub use scan::{Scanned, scan_order};
 pub use source::{SnapshotPart, SnapshotSource};
 pub use table::SnapshotBase;
 pub(crate) use table::{ChunkEntry, GroupTable, KNOWS_ALL, depth_of};

@@ -30,7 +30,12 @@ pub(super) struct SortedRows {
 impl SortedRows {
     /// All rows of a group.
     pub fn all(writer: &GroupWriter, space: &Space) -> Self {
-        let (live, removed) = (LiveRows::all(writer, space), RemovedKeys::new(space.seed, Vec::new()));
+        Self::with_cold(LiveRows::all(writer, space), writer, space)
+    }
+
+    /// These rows in memory, and all that are still in the snapshot.
+    pub fn with_cold(live: LiveRows, writer: &GroupWriter, space: &Space) -> Self {
+        let removed = RemovedKeys::new(space.seed, Vec::new());
         let cold = writer.thaw.as_ref().map(|thaw| thaw.rest());
         Self { live, cold, removed, version: RowBuffer::default(), key: Vec::new() }
     }

@@ -1,0 +1,150 @@
+//! The calls of backup and restore, other than [scans](crate::scan).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use stoa_env::Transport;
+use stoa_protocol::backup::{BackupCommand, CatalogExport, ExportRequest, RestoreRows};
+use stoa_protocol::codec::put_bytes;
+use stoa_protocol::limits::BATCH_BYTES_MAX;
+use stoa_protocol::map::PartitionSet;
+use stoa_protocol::message::{Empty, Kind};
+use stoa_protocol::scan::key_hasher;
+use stoa_protocol::stored_rows::{RowHeader, StoredRow, StoredRows};
+use stoa_protocol::{DecodeError, ErrorClass, FeatureGroup};
+
+use crate::admin::failed;
+use crate::client::{Client, OPEN_DEADLINE};
+use crate::error::{AdminError, WriteError};
+use crate::writer::{Again, ask_root};
+
+/// How long a responsive leader gets before a request is sent again.
+pub(crate) const ATTEMPT_LIMIT: Duration = Duration::from_secs(10);
+const DEADLINE: Duration = Duration::from_secs(20);
+/// How long calls are retried without progress.
+const PATIENCE: Duration = Duration::from_secs(60);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// The size of a request, which takes about a millisecond to apply, and how many one call has in flight.
+const REQUEST_BYTES: usize = 256 << 10;
+const REQUEST_ROWS: usize = 2_048;
+const REQUESTS_AT_ONCE: usize = 4;
+
+impl<T: Transport> Client<T> {
+    /// The catalog, or one project of it, including every change that was acknowledged before this call.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected unless the caller is an operator or owns the project.
+    pub async fn export_catalog(&self, project: Option<&str>) -> Result<CatalogExport, AdminError> {
+        let end = self.inner.shared.now().plus(PATIENCE);
+        loop {
+            match self.try_export(project).await {
+                Err(AdminError::NotDone { .. }) if self.inner.shared.now() < end => stoa_env::sleep(RETRY_PAUSE).await,
+                done => return done,
+            }
+        }
+    }
+
+    async fn try_export(&self, project: Option<&str>) -> Result<CatalogExport, AdminError> {
+        let shared = &self.inner.shared;
+        let newest = ask_root(shared, Kind::Version, &Empty, shared.now().plus(DEADLINE)).await;
+        let newest: stoa_protocol::message::VersionAnswer =
+            newest.map_err(|failure| failed("catalog export", failure.last, DEADLINE, failure.attempts))?;
+        shared.hear_of_map(newest.version);
+        let fetch = |after| async move {
+            let request = ExportRequest { project: project.map(str::to_owned), after };
+            let page = self.fetch_heard::<_, CatalogExport>(Kind::ExportCatalog, &request).await;
+            page.map_err(|error| failed("catalog export", error, OPEN_DEADLINE, 1))
+        };
+        let mut export = fetch(None).await?;
+        while export.next.is_some() {
+            let page = fetch(export.next).await?;
+            export.entries.extend(page.entries);
+            export.next = page.next;
+        }
+        Ok(export)
+    }
+
+    /// Records a backup, or restores definitions.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected unless the caller is an operator.
+    pub async fn backup_command(&self, command: &BackupCommand) -> Result<(), AdminError> {
+        let shared = &self.inner.shared;
+        let done = ask_root(shared, Kind::Backup, command, shared.now().plus(PATIENCE)).await;
+        done.map(|Empty| ()).map_err(|failure| failed("metadata update", failure.last, PATIENCE, failure.attempts))
+    }
+
+    /// Merges scanned rows with distinct keys into a feature group, following failovers, splits and merges. For each
+    /// value the newer event wins, and the existing value wins a tie, so the call can be repeated.
+    ///
+    /// # Errors
+    /// [`WriteError`]: rejected unless the caller is an operator. Some rows may have been written.
+    pub async fn restore_rows(&self, group: &FeatureGroup, rows: &StoredRows) -> Result<(), WriteError> {
+        let shared = &self.inner.shared;
+        let route = |rows: &StoredRows| {
+            let routes = shared.routes();
+            let set = routes.map().set(group.set).ok_or_else(|| WriteError::NoPartition {
+                what: format!("no partition set {}", group.set),
+                map_version: routes.map().version.0,
+            })?;
+            requests(group, set, rows).map_err(WriteError::Name)
+        };
+        let send = |request: RestoreRows| async move {
+            (self.ask_leader(request.partition, Kind::Restore, &request, DEADLINE, Again::Freely).await, request)
+        };
+        let (mut queue, mut sent, mut progress) = (route(rows)?, FuturesUnordered::new(), shared.now());
+        loop {
+            while sent.len() < REQUESTS_AT_ONCE
+                && let Some(request) = queue.pop()
+            {
+                sent.push(send(request));
+            }
+            match sent.next().await {
+                None => return Ok(()),
+                Some((Ok(Empty), _)) => progress = shared.now(),
+                Some((Err(error), _))
+                    if error.class() == ErrorClass::Reject || shared.now().since(progress) > PATIENCE =>
+                {
+                    return Err(error);
+                }
+                Some((Err(_), request)) => {
+                    stoa_env::sleep(RETRY_PAUSE).await;
+                    queue.extend(route(&request.rows)?);
+                }
+            }
+        }
+    }
+}
+
+/// Divides rows by partition and size.
+fn requests(group: &FeatureGroup, set: &PartitionSet, rows: &StoredRows) -> Result<Vec<RestoreRows>, DecodeError> {
+    let (hash_of, layout) = (key_hasher(&group.entity), rows.layout());
+    let (mut open, mut full) = (BTreeMap::<_, (Vec<u8>, usize)>::new(), Vec::new());
+    for row in rows.iter() {
+        let owner = set.partition_of(hash_of(RowHeader::parse(row)?.key));
+        let partition = owner.ok_or_else(|| DecodeError::invalid("the partition map", "incomplete", "every key"))?.id;
+        // Partial updates can grow a row beyond the size of a log entry.
+        if row.len() > BATCH_BYTES_MAX {
+            for part in StoredRow::decode(row, layout)?.split(BATCH_BYTES_MAX / 2) {
+                let mut bytes = Vec::new();
+                part.encode(layout, &mut bytes);
+                full.push((partition, bytes));
+            }
+            continue;
+        }
+        let (bytes, count) = open.entry(partition).or_default();
+        if *count == REQUEST_ROWS || (*count > 0 && bytes.len() + 4 + row.len() > REQUEST_BYTES) {
+            full.push((partition, std::mem::replace(bytes, Vec::with_capacity(bytes.len()))));
+            *count = 0;
+        }
+        put_bytes(row, bytes);
+        *count += 1;
+    }
+    full.extend(open.into_iter().map(|(partition, (bytes, _))| (partition, bytes)));
+    let request = |(partition, bytes): (_, Vec<u8>)| {
+        Ok(RestoreRows { partition, group: group.id, rows: StoredRows::new(layout.clone(), bytes.into())? })
+    };
+    full.into_iter().map(request).collect()
+}

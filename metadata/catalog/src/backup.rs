@@ -1,0 +1,123 @@
+//! Exports the catalog for a backup, and restores its entries.
+
+use stoa_protocol::about::{DefinitionId, Subject};
+use stoa_protocol::access::KeysRequest;
+use stoa_protocol::backup::CatalogEntry;
+use stoa_protocol::catalog::{Definition, GrantDefinition, GroupDefinition, ViewDefinition};
+use stoa_protocol::versions::FIRST_VERSION;
+use stoa_protocol::{ErrorBody, ErrorCode, ViewId};
+
+use crate::lineage::subject_of;
+use crate::views::resolve;
+use crate::{ADMINISTRATOR, Around, Catalog, KnownView, Who, bad, refuse};
+
+impl Catalog {
+    /// Checks the permission to back up one project, or everything.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Forbidden`], unless the caller is an operator or owns the project.
+    pub fn may_back_up(&self, who: &Who, project: Option<&str>) -> Result<(), ErrorBody> {
+        match project {
+            Some(project) => self.may_define(who, project).or_else(|_| self.forbid(who, &format!("back up project {project}"), project)),
+            None => self.may_operate(who).or_else(|_| {
+                let message = format!(
+                    "{who} may not back up the whole cluster or restore into it; only {ADMINISTRATOR} may. An owner can \
+                     back up a project with --project"
+                );
+                refuse(ErrorCode::Forbidden, message)
+            }),
+        }
+    }
+
+    /// The entry for one of [`Catalog::definitions`]. Grants and annotations have none: they are part of others.
+    pub fn export(&self, definition: Definition) -> Option<CatalogEntry> {
+        let DefinitionId::Of(subject) = definition.id() else { return None };
+        let about = self.about(&subject).cloned();
+        let mut entry = CatalogEntry { definition, group: None, about, grants: Vec::new(), keys: Vec::new() };
+        match subject {
+            Subject::Project(name) => entry.keys.extend(self.keys_of(&name).cloned()),
+            Subject::Group(name) => {
+                let group = &self.group_named(&name.project, &name.name, name.version)?.group;
+                (entry.group, entry.grants) = (Some(group.id), self.grants_of(group).cloned().collect());
+            }
+            Subject::Entity(_) | Subject::View(_) => {}
+        }
+        Some(entry)
+    }
+
+    /// Creates or replaces a definition. A replaced feature group gets a new ID, and so starts without rows.
+    ///
+    /// # Errors
+    /// The entry is invalid, refers to something missing, or would break a view. Discard the catalog after an error.
+    pub fn restore(&mut self, entry: &CatalogEntry, around: &mut Around<'_>) -> Result<(), ErrorBody> {
+        let mut readers = Vec::new();
+        match &entry.definition {
+            // Not `define`: earlier releases accepted longer descriptions.
+            Definition::Project(project) => {
+                stoa_protocol::codec::check_name("the name of a project", &project.name)?;
+                self.put_project(project.clone());
+            }
+            Definition::Group(group) => readers = self.replace_group(group, around)?,
+            Definition::View(view) => self.replace_view(view, around)?,
+            other => _ = self.define(std::slice::from_ref(other), around)?,
+        }
+        self.define(&Vec::from_iter(entry.about.clone().map(Definition::About)), around)?;
+        for key in &entry.keys {
+            if self.key(&key.prefix) != Some(key) {
+                self.change_keys(&KeysRequest::Add(key.clone()))?;
+            }
+        }
+        // Not `define`: a grant may still name a feature that was dropped.
+        for grant in &entry.grants {
+            self.need_project(&grant.to)?;
+            self.find_group(&grant.project, &grant.group, grant.version)?;
+            self.put_grant(grant.clone());
+        }
+        for view in readers {
+            self.replace_view(&view, around).or_else(|error| {
+                let (name, why) = (Definition::View(view).id(), error.message);
+                refuse(ErrorCode::Conflict, format!("{name} does not fit the restored schema; drop it first ({why})"))
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Returns the views that read the replaced group.
+    fn replace_group(
+        &mut self,
+        group: &GroupDefinition,
+        around: &mut Around<'_>,
+    ) -> Result<Vec<ViewDefinition>, ErrorBody> {
+        let existing = self.group_named(&group.project, &group.name, group.version).map(|known| known.group.id);
+        let old = existing.and_then(|id| self.forget_group(id));
+        self.define(&[Definition::Group(group.clone())], around)?;
+        let Some(old) = old else { return Ok(Vec::new()) };
+
+        // Annotations and grants stay, except for features that no longer exist.
+        if let Some(mut about) = self.about(&subject_of(&old.group)).cloned() {
+            about.features.retain(|said| group.features.iter().any(|feature| feature.name == said.name));
+            self.put_about(about);
+        }
+        for mut grant in self.grants_of(&old.group).cloned().collect::<Vec<GrantDefinition>>() {
+            self.remove_grant(&grant);
+            grant.features.retain(|name| group.features.iter().any(|feature| feature.is_called(name)));
+            if !grant.features.is_empty() {
+                self.put_grant(grant);
+            }
+        }
+        Ok(self.readers(old.group.id).map(|known| known.definition.clone()).collect())
+    }
+
+    fn replace_view(&mut self, definition: &ViewDefinition, around: &mut Around<'_>) -> Result<(), ErrorBody> {
+        self.need_project(&definition.project)?;
+        // The rules of the first release, which accept every view that any release has accepted.
+        let mut view = resolve(self, definition, FIRST_VERSION)?;
+        view.id = ViewId(around.issue_id());
+        view.check().or_else(bad)?;
+        if let Some(old) = self.view_named(&view.project, &view.name, view.version).map(|known| known.view.id) {
+            self.forget_view(old);
+        }
+        self.put_view(KnownView { definition: definition.clone(), view });
+        Ok(())
+    }
+}

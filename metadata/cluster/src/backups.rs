@@ -1,0 +1,73 @@
+//! The time of the last backup, and the restores in progress.
+
+use std::collections::BTreeSet;
+
+use stoa_protocol::backup::{BackupCommand, RestoreCatalog};
+use stoa_protocol::catalog::Definition;
+use stoa_protocol::tagged::Tag;
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
+
+use crate::{RootState, refuse};
+
+pub(crate) const BACKUPS: Tag<Backups> = Tag::new(3);
+
+/// Restored feature groups get IDs at least this far above their old ones. A cluster that replaces a lost one may have
+/// its name, and must reject the old cluster's stream positions, including those of groups newer than the backup.
+const ID_MARGIN: u64 = 1 << 24;
+/// Larger IDs in a backup are ignored, so that IDs stay exact in JSON.
+const ID_MAX: u64 = 1 << 48;
+
+/// What the cluster knows about backups.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Backups {
+    /// When the newest complete backup of the whole cluster began, in microseconds since 1970.
+    pub last_us: Option<i64>,
+    /// Feature groups whose restore has not finished, each with the ID of its backup.
+    pub restoring: Vec<(FeatureGroupId, u64)>,
+}
+stoa_protocol::wire_struct!(Backups { last_us, restoring: list });
+
+impl RootState {
+    /// The last backup and the restores in progress.
+    pub fn backups(&self) -> Backups {
+        let mut backups: Backups = self.fields.value(BACKUPS).ok().flatten().unwrap_or_default();
+        backups.restoring.retain(|(group, _)| self.catalog.group(*group).is_some());
+        backups
+    }
+
+    pub(crate) fn apply_backup(&mut self, command: &BackupCommand) -> Result<(), ErrorBody> {
+        let mut backups = self.backups();
+        match command {
+            BackupCommand::Completed(started_us) => backups.last_us = backups.last_us.max(Some(*started_us)),
+            BackupCommand::RestoreCatalog(restore) => self.restore_catalog(restore, &mut backups)?,
+            BackupCommand::FinishRestore(finish) => {
+                let finished = BTreeSet::from_iter(&finish.groups);
+                backups.restoring.retain(|(group, _)| !finished.contains(group));
+            }
+        }
+        self.fields.set(BACKUPS, Some(&backups));
+        Ok(())
+    }
+
+    fn restore_catalog(&mut self, restore: &RestoreCatalog, backups: &mut Backups) -> Result<(), ErrorBody> {
+        for entry in &restore.entries {
+            let id = entry.definition.id();
+            if !restore.overwrite && self.catalog.definition(&id).is_some() {
+                return refuse(ErrorCode::Conflict, format!("{id} was created during the restore"));
+            }
+            if let Some(old) = entry.group.filter(|old| old.0 < ID_MAX) {
+                // The backup's random ID also separates clusters that were restored from different backups.
+                self.next_id = self.next_id.max(old.0 + ID_MARGIN + restore.backup % ID_MARGIN);
+            }
+            self.place_pools(&Vec::from_iter(entry.about.clone().map(Definition::About)))?;
+            let (catalog, mut around) = self.catalog_and_around();
+            catalog.restore(entry, &mut around)?;
+            if let Definition::Group(group) = &entry.definition {
+                let created = catalog.find_group(&group.project, &group.name, group.version)?;
+                backups.restoring.push((created.id, restore.backup));
+            }
+        }
+        self.prune_followers();
+        Ok(())
+    }
+}

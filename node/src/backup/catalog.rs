@@ -1,0 +1,80 @@
+//! Exports and restores the catalog.
+
+use serde_json::json;
+use stoa_catalog::Who;
+use stoa_env::{Disk, Transport};
+use stoa_protocol::about::DefinitionId;
+use stoa_protocol::backup::{BackupCommand, CatalogExport, ExportRequest};
+use stoa_protocol::{ErrorBody, ErrorCode, Wire};
+use stoa_raft::root::RootCommand;
+
+use crate::Node;
+use crate::metadata::propose::Attempt;
+use crate::write::writes::check_json_defaults;
+
+/// A page ends after this many bytes or examined definitions, so that reads do not wait for it.
+const PAGE_BYTES: usize = 256 << 10;
+const PAGE_DEFINITIONS: u32 = 256;
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    pub(crate) async fn export_catalog(&self, (who, request): (Who, ExportRequest)) -> Result<Vec<u8>, ErrorBody> {
+        let (current, only) = (self.state(), request.project.as_deref());
+        current.catalog.may_back_up(&who, only)?;
+        if let Some(project) = only.filter(|project| current.catalog.project(project).is_none()) {
+            return Err(ErrorBody::new(ErrorCode::NotFound, format!("there is no project {project}")));
+        }
+        self.audit_bulk(&who, "export catalog", only.unwrap_or("*")).await?;
+        let (version, skip) = request.after.unwrap_or((current.map.version, 0));
+        let state = Some(current).filter(|state| state.map.version == version);
+        let state = state.or_else(|| self.told.history().get(version).cloned()).ok_or_else(|| {
+            ErrorBody::new(ErrorCode::NotReady, format!("catalog version {version} is not available on this node"))
+        })?;
+        let mut export = CatalogExport {
+            entries: Vec::new(),
+            next: None,
+            restoring: if skip == 0 { state.backups().restoring } else { Vec::new() },
+            is_administrator: who.is_administrator(),
+            now_us: self.env.context.clock.wall().0,
+        };
+        let mut bytes = 0;
+        for (examined, definition) in (0..).zip(state.catalog.definitions_from(skip as usize)) {
+            if bytes >= PAGE_BYTES || examined == PAGE_DEFINITIONS {
+                export.next = Some((version, skip + examined));
+                break;
+            }
+            if let DefinitionId::Of(subject) = definition.id()
+                && only.zip(subject.project()).is_none_or(|(only, project)| only == project)
+                && let Some(entry) = state.catalog.export(definition)
+            {
+                bytes += entry.to_bytes().len();
+                export.entries.push(entry);
+            }
+        }
+        Ok(export.to_bytes())
+    }
+
+    pub(crate) async fn backup_command(
+        &self,
+        (who, mut command): (Who, BackupCommand),
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let (what, details) = match &mut command {
+            BackupCommand::Completed(started_us) => {
+                // A time in the future would silence the alert until then.
+                *started_us = self.env.context.clock.wall().0.min(*started_us);
+                ("backup complete", json!({"started_us": started_us}))
+            }
+            BackupCommand::RestoreCatalog(restore) => {
+                let definitions = restore.entries.iter().map(|entry| &entry.definition);
+                definitions.clone().try_for_each(|one| check_json_defaults(std::slice::from_ref(one)))?;
+                let names: Vec<String> = definitions.map(|definition| definition.id().to_string()).collect();
+                ("restore catalog", json!({"definitions": names, "overwrite": restore.overwrite}))
+            }
+            BackupCommand::FinishRestore(finish) => ("restore complete", json!({"groups": finish.groups.len()})),
+        };
+        let number = self.audit(&who, what, details).await?;
+        let done = self.change_catalog(RootCommand::Backup(command), attempt).await;
+        self.audit_outcome(&who, number, &done).await;
+        done
+    }
+}

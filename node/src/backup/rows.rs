@@ -1,0 +1,81 @@
+//! Validates restored rows and proposes them.
+
+use std::time::Duration;
+
+use stoa_catalog::Who;
+use stoa_env::{Disk, Transport};
+use stoa_protocol::backup::RestoreRows;
+use stoa_protocol::key::check_key;
+use stoa_protocol::limits::BATCH_ROWS_MAX;
+use stoa_protocol::scan::{HashRange, key_hasher};
+use stoa_protocol::stored_rows::{RowHeader, StoredRows};
+use stoa_protocol::versions::BACKUP_VERSION;
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, text};
+use stoa_store::Command;
+
+use crate::Node;
+use crate::changes::known_group;
+use crate::replicas::upkeep::teach;
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    pub(crate) async fn restore_rows(
+        &self,
+        (who, request): (Who, RestoreRows),
+        limit: Duration,
+    ) -> Result<(), ErrorBody> {
+        let RestoreRows { partition, group, rows } = request;
+        let (hosted, state, end) = (self.hosted_leader(partition)?, self.state(), self.now().plus(limit));
+        let group = known_group(&state, group)?;
+        if state.cluster_version < BACKUP_VERSION {
+            let message = format!("a restore needs cluster version {BACKUP_VERSION}; upgrade every node first");
+            return Err(ErrorBody::new(ErrorCode::WrongVersion, message));
+        }
+        hosted.check_whole()?;
+        let hashes = state.map.set(group.set).and_then(|set| {
+            let at = set.partitions.iter().position(|of| of.id == partition)?;
+            Some(HashRange { first: set.partitions[at].first_hash, last: set.last_hash(at) })
+        });
+        let hashes = hashes.ok_or_else(|| {
+            ErrorBody::new(ErrorCode::NotHere, format!("partition {partition} has no rows of {}", group.full_name()))
+        })?;
+        self.audit_bulk(&who, "restore", &group.project).await?;
+        self.keep_pace(&hosted, rows.bytes().len(), limit).await;
+        if !hosted.view.definitions().iter().any(|of| of.id == group.id && of.schema_version >= group.schema_version) {
+            teach(&hosted, group, state.cluster_version, end.since(self.now())).await?;
+        }
+
+        let stamp = self.first_stamp(&hosted, end.since(self.now())).await;
+        check(&rows, group, hashes, stamp.events_until_us)?;
+        self.check_room_for_rows(&hosted)?;
+        let reader = hosted.view.reader();
+        if let Some(max) = reader.logical_bytes_max().filter(|max| reader.memory().logical_bytes > *max) {
+            let message = format!("partition {partition} is over its limit of {max} bytes; raise it or add partitions");
+            return Err(ErrorBody::new(ErrorCode::TooLarge, message));
+        }
+        let entry = Command::Restore { stamp_us: stamp.us, group: group.id, rows: rows.convert(group)? }.encode();
+        let outcome = hosted.replica.propose(entry, end.since(self.now())).await?.outcome;
+        outcome.ok_or_else(|| ErrorBody::new(ErrorCode::OutcomeUnknown, "the entry carried no command"))?.map(drop)
+    }
+}
+
+fn check(rows: &StoredRows, group: &FeatureGroup, hashes: HashRange, event_time_max: i64) -> Result<(), ErrorBody> {
+    if rows.count() > BATCH_ROWS_MAX {
+        return Err(ErrorBody::new(ErrorCode::TooLarge, format!("a request can restore up to {BATCH_ROWS_MAX} rows")));
+    }
+    let (types, hash_of) = (group.entity.key_types(), key_hasher(&group.entity));
+    for row in rows.iter() {
+        let RowHeader { key, event: (event_time, _), .. } = RowHeader::parse(row)?;
+        check_key(&types, key).map_err(|error| ErrorBody::new(ErrorCode::BadKey, error.to_string()))?;
+        if !hashes.contains(hash_of(key)) {
+            return Err(ErrorBody::new(ErrorCode::BadKey, "a restored row belongs to another partition"));
+        }
+        if event_time > event_time_max {
+            let message = format!(
+                "a restored row has the event time {}; check this cluster's clocks",
+                text::timestamp(event_time)
+            );
+            return Err(ErrorBody::new(ErrorCode::EventInFuture, message));
+        }
+    }
+    Ok(rows.check(|json| serde_json::from_slice::<serde::de::IgnoredAny>(json).is_ok())?)
+}

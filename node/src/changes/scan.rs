@@ -1,0 +1,100 @@
+//! Scan requests. They have the permissions, quotas and audit records of change streams.
+
+use std::time::Duration;
+
+use stoa_env::{Disk, PeerIdentity, Transport};
+use stoa_protocol::frame::FramedBody;
+use stoa_protocol::message::decode_request;
+use stoa_protocol::scan::{BOOKMARKS_MAX, ScanPage, ScanRequest, key_hasher};
+use stoa_protocol::stored_rows::{RowLayout, StoredRows};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, LogIndex, PartitionId, Wire};
+use stoa_raft::PartitionMachine;
+use stoa_raft::root::RootState;
+use stoa_store::{Scanned, scan_order};
+
+use super::known_group;
+use crate::Node;
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    /// An index that covers every acknowledged write to the partition's keys.
+    pub(crate) async fn commit_index(&self, partition: PartitionId, limit: Duration) -> Result<LogIndex, ErrorBody> {
+        let hosted = self.hosted_leader(partition)?;
+        let index = hosted.replica.barrier(limit).await?;
+        hosted.replica.wait_applied(index, limit).await?;
+        hosted.check_whole().map(|()| index)
+    }
+
+    pub(crate) async fn answer_scan(&self, from: &PeerIdentity, body: &[u8]) -> Result<FramedBody, ErrorBody> {
+        let (caller, request) = decode_request::<ScanRequest>(body)?;
+        let (_place, state) = (self.followers.take_place()?, self.state());
+        let who = self.gate.who(from, &caller, &state.catalog)?;
+        let group = known_group(&state, request.group)?;
+        if request.for_backup {
+            state.catalog.may_back_up(&who, Some(&group.project))?;
+            self.audit_bulk(&who, "backup", &group.project).await?;
+        } else {
+            state.catalog.may_follow(&who, group)?;
+        }
+        let is_exempt = request.for_backup && state.catalog.may_operate(&who).is_ok();
+        let page = self.scan(&state, group, request).await?;
+        if !is_exempt {
+            return self.hand_out((from, &caller, &who), &state, group, (&page, page.rows.count().max(1)), body.len());
+        }
+        let mut answer = FramedBody::with_capacity(page.rows.bytes().len() + (32 << 10));
+        page.put(answer.out());
+        Ok(answer)
+    }
+
+    async fn scan(&self, state: &RootState, group: &FeatureGroup, request: ScanRequest) -> Result<ScanPage, ErrorBody> {
+        let ScanRequest { partition, at_least, .. } = request;
+        let refusal = |code, why: &str| ErrorBody::new(code, format!("cannot scan partition {partition}: {why}"));
+        let incarnation = state.map.set(group.set).map(|set| set.incarnation);
+        if incarnation > Some(request.incarnation) {
+            return Err(refusal(ErrorCode::Conflict, "the cluster was recovered after the scan began; start it again"));
+        }
+        if request.bookmarks.len() > BOOKMARKS_MAX {
+            return Err(refusal(ErrorCode::TooLarge, "it was split or merged too often; start the scan again"));
+        }
+        let hosted = self.hosted(partition).filter(|hosted| !hosted.replica.is_out());
+        let hosted = hosted.ok_or_else(|| refusal(ErrorCode::NotHere, "this node has no replica"))?;
+        let reader = hosted.view.reader();
+        // The target of a split or merge opens once it has every write of its sources.
+        let is_current = at_least.map_or(reader.opened().is_some(), |index| reader.applied() >= index);
+        if !is_current || !hosted.replica.is_caught_up() || incarnation != Some(request.incarnation) {
+            return Err(refusal(ErrorCode::NotCaughtUp, "this replica is catching up"));
+        }
+
+        let (id, schema_version, wanted) = (group.id, group.schema_version, unread(state, group, &request));
+        let after = request.bookmarks.into_iter().find(|of| of.partition == partition).map(|of| of.key);
+        let read = move |machine: &PartitionMachine| {
+            // A newer schema may have features that the caller may not read.
+            if machine.partition().group(id).is_some_and(|of| of.schema_version > schema_version || of.has_ended()) {
+                return Err(ErrorBody::new(ErrorCode::SchemaNotReady, "this node's catalog is behind"));
+            }
+            let scanned = machine.partition().scan(id, after.as_deref(), wanted);
+            scanned.map_err(|error| ErrorBody::new(ErrorCode::ReplicaOut, error.to_string()))
+        };
+        let (rows, bookmark) = match hosted.replica.ask_machine(read).await?? {
+            Some(Scanned { rows, bookmark }) => (rows.convert(group)?, bookmark),
+            None => (StoredRows::new(RowLayout::new(group, 0), Default::default())?, None),
+        };
+        Ok(ScanPage { partition, schema_version, time_us: hosted.view.time_us(self.now()), rows, bookmark })
+    }
+}
+
+/// Accepts the keys that the caller has not read from another partition before a split or merge.
+fn unread(state: &RootState, group: &FeatureGroup, request: &ScanRequest) -> impl Fn(&[u8]) -> bool + Send + use<> {
+    let others = request.bookmarks.iter().filter(|bookmark| bookmark.partition != request.partition);
+    let read: Vec<_> = others
+        .filter_map(|bookmark| {
+            let seed = state.index_seed_in(group.set, bookmark.partition)?;
+            Some((seed, scan_order(seed, &bookmark.key).0, bookmark.clone()))
+        })
+        .collect();
+    let (hash_of, remaining) = (key_hasher(&group.entity), request.hashes);
+    move |key| {
+        let hash = hash_of(key);
+        let mut covering = read.iter().filter(|(_, _, bookmark)| bookmark.hashes.contains(hash));
+        remaining.contains(hash) && covering.all(|(seed, at, bookmark)| scan_order(*seed, key) > (*at, &bookmark.key))
+    }
+}

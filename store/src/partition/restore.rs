@@ -1,0 +1,79 @@
+//! Applies rows from a backup. A new key gets the row unchanged; an existing row is merged with it by event time.
+
+use bytes::Bytes;
+use stoa_protocol::codec::put_bytes;
+use stoa_protocol::stored_rows::{RowHeader, RowLayout, StoredRow, StoredRows};
+use stoa_protocol::{DecodeError, ErrorBody, ErrorCode, FeatureGroupId, LogIndex, PartitionId};
+
+use super::Partition;
+use crate::RestoreError;
+use crate::group_writer::GroupWriter;
+use crate::index::index_hash;
+use crate::row::RowBuffer;
+use crate::snapshot::{ChunkWriter, Layout};
+use crate::transfer::{Import, Round};
+
+impl Partition {
+    pub(super) fn thaw_restored(&mut self, group: FeatureGroupId, rows: &StoredRows) -> Result<(), RestoreError> {
+        let Some(writer) = self.groups.get_mut(&group) else { return Ok(()) };
+        let keys: Vec<&[u8]> = rows.iter().flat_map(RowHeader::parse).map(|row| row.key).collect();
+        writer.thaw_each(&mut self.space, &keys)
+    }
+
+    pub(super) fn restore_rows(
+        &mut self,
+        index: LogIndex,
+        group: FeatureGroupId,
+        rows: &StoredRows,
+    ) -> Result<(), ErrorBody> {
+        self.transfers.refusal().map_or(Ok(()), Err)?;
+        let Some(writer) = self.groups.get(&group).filter(|of| rows.layout().matches(&of.group.definition)) else {
+            let message = format!("the schema of feature group {group} changed while rows were being restored");
+            return Err(ErrorBody::new(ErrorCode::SchemaNotReady, message));
+        };
+        let import = Import {
+            // Only splits and merges have rounds.
+            round: Round { source: PartitionId(0), as_of: index },
+            group,
+            schema_version: writer.group.definition.schema_version,
+            known: rows.layout().known(),
+            rows: self.merged(writer, rows)?,
+        };
+        self.import(index, &import)?;
+        self.groups.get_mut(&group).expect("it was found above").latest.written_us = Some(self.time_us);
+        Ok(())
+    }
+
+    /// The new state of each key that changes.
+    fn merged(&self, writer: &GroupWriter, rows: &StoredRows) -> Result<Bytes, DecodeError> {
+        let (group, arena) = (&writer.group, self.space.arena.shared());
+        let layout = RowLayout::new(&group.definition, writer.whole.known);
+        let is_forgotten =
+            |deleted_us: Option<i64>| deleted_us.is_some_and(|us| group.definition.forgets_delete(us, self.time_us));
+        let mut encoder = ChunkWriter::new(group.definition.id, Layout::Ranges, 0);
+        let (mut version, mut out) = (RowBuffer::default(), Vec::with_capacity(rows.bytes().len()));
+        for row in rows.iter() {
+            let RowHeader { key, deleted_us, .. } = RowHeader::parse(row)?;
+            if is_forgotten(deleted_us) {
+                continue;
+            }
+            let hash = index_hash(self.space.seed, key);
+            let found = writer.index.find(hash, |existing| group.is_key(existing, key, arena));
+            found.iter().for_each(|found| group.load(found.row, &mut version));
+            if found.is_none() || is_forgotten(version.tombstone(&group.plan)) {
+                put_bytes(row, &mut out);
+                continue;
+            }
+            encoder.put((hash, key), &group.plan, &version, |value, out| arena.read(value, out));
+            let merge = |_: &[u8], existing: &[u8]| -> Result<(), DecodeError> {
+                if existing != row || layout.known() != rows.layout().known() {
+                    let restored = StoredRow::decode(row, rows.layout())?;
+                    StoredRow::decode(existing, &layout)?.merge(restored).encode(rows.layout(), &mut out);
+                }
+                Ok(())
+            };
+            encoder.take_row(merge).transpose()?;
+        }
+        Ok(out.into())
+    }
+}
