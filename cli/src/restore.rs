@@ -1,0 +1,113 @@
+//! `stoa restore`: restores everything, one project or one feature group from a backup.
+
+use anyhow::bail;
+use clap::Args;
+use serde_json::json;
+use stoa_backup::{Action, Error, OnExisting, RestoreOptions, Selection, restore};
+use stoa_protocol::about::FullName;
+use stoa_protocol::text::timestamp;
+
+use crate::backup::source::{Access, select_project};
+use crate::backup::{explain, time};
+use crate::{Connect, say};
+
+const MORE: &str = "Examples:
+  stoa restore /mnt/backups/stoa
+  stoa restore s3://backups/stoa --key-file backup.key --project shop --dry-run
+  stoa restore s3://backups/stoa --backup 12 --group shop/prices@1 --overwrite
+
+Every file is verified before anything is written. If a restore is interrupted, run the same command again.";
+
+#[derive(Debug, Args)]
+#[command(after_help = MORE, mut_arg("project", select_project("Restore only this project")))]
+pub struct RestoreCommand {
+    /// Directory or s3://BUCKET/PATH that `stoa backup` wrote to.
+    source: String,
+    /// Number of the backup. [default: the newest]
+    #[arg(long, value_name = "NUMBER")]
+    backup: Option<u64>,
+    /// Restore only this feature group, as PROJECT/NAME@VERSION.
+    #[arg(long, conflicts_with = "project")]
+    group: Option<String>,
+    /// Replace existing definitions. A replaced feature group loses all its current rows.
+    #[arg(long)]
+    overwrite: bool,
+    /// Keep existing definitions and rows, and add the backup's rows. For each value, the newer event wins.
+    #[arg(long, conflicts_with = "overwrite")]
+    merge: bool,
+    /// Put restored projects into the shared node pool instead of their original pool.
+    #[arg(long)]
+    ignore_pools: bool,
+    /// Verify the backup and show what would be restored, without writing anything.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    access: Access,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+impl RestoreCommand {
+    pub async fn run(mut self) -> anyhow::Result<u8> {
+        let selection = match (&self.group, std::mem::take(&mut self.connect.project)) {
+            (Some(group), _) => Selection::Group(FullName::parse("the name of a feature group", group)?),
+            (None, project) if project.is_empty() => Selection::All,
+            (None, project) => Selection::Project(project),
+        };
+        let on_existing = match (self.overwrite, self.merge) {
+            (true, _) => OnExisting::Overwrite,
+            (_, true) => OnExisting::Merge,
+            _ => OnExisting::Refuse,
+        };
+        let options = RestoreOptions { selection, on_existing, ignore_pools: self.ignore_pools, dry_run: self.dry_run };
+        let repository = self.access.open(&self.source)?;
+        let manifest = match repository.find(self.backup).await {
+            Err(error @ Error::Damaged { .. }) => {
+                bail!("{error}; see `stoa backup list`, and choose one with --backup")
+            }
+            found => found?,
+        };
+        let client = self.connect.client().await?;
+        let report = restore(&client, &repository, &manifest, &options).await.map_err(|error| match error {
+            Error::Group { .. } => {
+                explain(error).context("the restore is incomplete; run the same command to finish it")
+            }
+            other => explain(other),
+        })?;
+        drop(repository);
+
+        if self.access.json {
+            let entry = |(id, action): &(_, Action)| {
+                let reason = if let Action::Skip(why) = action { Some(why) } else { None };
+                json!({"definition": format!("{id}"), "action": verb(action), "reason": reason})
+            };
+            let json = json!({
+                "backup": manifest.number,
+                "started": timestamp(manifest.started_us),
+                "dry_run": self.dry_run,
+                "definitions": report.actions.iter().map(entry).collect::<Vec<_>>(),
+                "rows": report.rows,
+                "tombstones": report.tombstones,
+            });
+            return say(&json.to_string()).map(|()| 0);
+        }
+        for (id, action) in &report.actions {
+            let reason = if let Action::Skip(why) = action { format!(": {why}") } else { String::new() };
+            say(&format!("{:7} {id}{reason}", verb(action)))?;
+        }
+        let done = if self.dry_run { "Would restore" } else { "Restored" };
+        say(&format!("{done} {} rows from backup {} of {}.", report.rows, manifest.number, time(manifest.started_us)))?;
+        Ok(0)
+    }
+}
+
+fn verb(action: &Action) -> &'static str {
+    match action {
+        Action::Create => "create",
+        Action::Replace => "replace",
+        Action::Merge => "merge",
+        Action::Resume => "resume",
+        Action::Keep => "keep",
+        Action::Skip(_) => "skip",
+    }
+}

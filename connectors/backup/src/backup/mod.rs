@@ -1,0 +1,247 @@
+//! Takes a backup. Full, incremental and resumed backups are one operation: scan every row, and write those that are
+//! not in the previous backup or in the files of an interrupted one.
+
+mod claim;
+mod group;
+mod known_rows;
+mod plan;
+
+use std::collections::btree_map::{BTreeMap, Entry};
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use stoa_client::{ChangePosition, Client, ScanError};
+use stoa_env::{Clock, Entropy, OsEntropy, RealClock, Transport};
+use stoa_protocol::about::{DefinitionId, Subject};
+use stoa_protocol::backup::{BackupCommand, CatalogExport};
+use stoa_protocol::{ClusterId, FeatureGroupId, PartitionSetId};
+use tokio::sync::Mutex;
+
+use self::claim::Claim;
+use self::group::Copier;
+use crate::manifest::{DataFile, GroupData, Manifest, SavedCatalog, UsedFile, catalog_name, group_hash, number_of};
+use crate::repository::Contents;
+use crate::{Error, JOBS, Phase, Repository};
+
+/// Feature groups that are created during a backup are scanned in another round.
+const ROUNDS_MAX: usize = 16;
+
+/// What to back up, and how.
+#[derive(Debug, Clone, Default)]
+pub struct BackupOptions {
+    /// Only this project, instead of the whole cluster.
+    pub project: Option<String>,
+    /// Write every row again, and share no file with earlier backups.
+    pub full: bool,
+    /// The most bytes per second to read from the cluster.
+    pub bytes_per_s: Option<u64>,
+}
+
+/// Takes a backup that holds every write acknowledged before this call.
+///
+/// # Errors
+/// [`Error`]. The backup is then incomplete, and the next one reuses its files.
+pub async fn back_up<T: Transport>(
+    client: &Client<T>,
+    repository: &Repository,
+    options: &BackupOptions,
+) -> Result<Manifest, Error> {
+    let catalog = client.export_catalog(options.project.as_deref()).await?;
+    let before = repository.contents().await?;
+    check_destination(repository, &before, client.map().cluster, &catalog, options).await?;
+    let (claim, contents) = Claim::take(repository, &before).await?;
+    let work = async {
+        let earlier = if options.full { Earlier::default() } else { Earlier::find(repository, &contents).await? };
+        repository.progress.start(Phase::Scanning, earlier.rows);
+        let run = Run {
+            client,
+            options,
+            copier: Copier::new(client, repository, claim.number, options.bytes_per_s),
+            earlier,
+            positions: Mutex::default(),
+        };
+        let manifest = run.copy_all(repository, claim.number, catalog).await?;
+        read_back(repository, &manifest).await.map(|()| manifest)
+    };
+    let manifest = tokio::select! {
+        biased;
+        manifest = work => manifest?,
+        never = claim.keep_alive() => match never {},
+    };
+    claim.publish(&manifest).await?;
+    if options.project.is_none()
+        && let Err(error) = client.backup_command(&BackupCommand::Completed(manifest.started_us)).await
+    {
+        repository
+            .progress
+            .warn(&format!("the backup is complete, but stoa_backup_age_seconds was not reset: {error}"));
+    }
+    Ok(manifest)
+}
+
+/// Retention would delete the good backups in a destination that is being used for something else.
+async fn check_destination(
+    repository: &Repository,
+    contents: &Contents,
+    cluster: ClusterId,
+    catalog: &CatalogExport,
+    options: &BackupOptions,
+) -> Result<(), Error> {
+    let scope = |project: &Option<String>| {
+        project.as_ref().map_or("the whole cluster".into(), |name| format!("project {name}"))
+    };
+    for &number in contents.complete.iter().rev() {
+        let last = match repository.manifest(number).await {
+            Err(Error::Damaged { .. }) => continue,
+            last => last?,
+        };
+        let why = if last.cluster != cluster {
+            format!("holds backups of another cluster ({}); use another destination", last.cluster)
+        } else if last.project != options.project {
+            let (theirs, ours) = (scope(&last.project), scope(&options.project));
+            format!("holds backups of {theirs}; use another destination for {ours}")
+        } else if groups_of(catalog).next().is_none() && !last.groups.is_empty() {
+            "holds feature groups, but the cluster has none; restore it first, or use another destination".into()
+        } else {
+            break;
+        };
+        return Err(Error::Refused(format!("{} {why}", repository.storage)));
+    }
+    Ok(())
+}
+
+fn groups_of(catalog: &CatalogExport) -> impl Iterator<Item = (FeatureGroupId, String)> {
+    catalog.entries.iter().filter_map(|entry| match entry.definition.id() {
+        DefinitionId::Of(Subject::Group(name)) => Some((entry.group?, name.to_string())),
+        _ => None,
+    })
+}
+
+/// The files that a backup may reuse. Pruning never deletes these.
+#[derive(Default)]
+struct Earlier {
+    /// By [`group_hash`].
+    files: BTreeMap<u64, Vec<UsedFile>>,
+    rows: Option<u64>,
+}
+
+impl Earlier {
+    /// Those of the newest complete backup, and those that were written after it.
+    async fn find(repository: &Repository, contents: &Contents) -> Result<Self, Error> {
+        let (mut earlier, newest) = (Self::default(), contents.complete.last().copied());
+        if let Some(number) = newest {
+            match repository.manifest(number).await {
+                Ok(last) => {
+                    earlier.rows = Some(last.totals().rows.saturating_add(last.totals().tombstones));
+                    let files = |group: GroupData| (group_hash(&group.name), plan::reusable(group.files));
+                    earlier.files = last.groups.into_iter().map(files).collect();
+                }
+                Err(error @ Error::Damaged { .. }) => {
+                    repository.progress.warn(&format!("{error}; taking a full backup"))
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        for (name, &bytes) in &contents.data {
+            if let Some(file) = DataFile::parse(name).filter(|file| Some(file.backup) > newest) {
+                earlier.files.entry(file.group).or_default().push(UsedFile { file, bytes, live: file.rows });
+            }
+        }
+        Ok(earlier)
+    }
+}
+
+struct Run<'a, T: Transport> {
+    client: &'a Client<T>,
+    options: &'a BackupOptions,
+    copier: Copier<'a, T>,
+    earlier: Earlier,
+    /// For each partition set, a position after every write acknowledged before the current round.
+    positions: Mutex<BTreeMap<PartitionSetId, ChangePosition>>,
+}
+
+impl<T: Transport> Run<'_, T> {
+    async fn copy_all(
+        &self,
+        repository: &Repository,
+        number: u64,
+        mut catalog: CatalogExport,
+    ) -> Result<Manifest, Error> {
+        let (started_us, started) = (catalog.now_us, RealClock.boot());
+        let mut copied = BTreeMap::new();
+        // The catalog is saved last, so that its schemas are at least as new as every row.
+        for round in 0.. {
+            if let Some((_, name)) = groups_of(&catalog).find(|(id, _)| catalog.restoring.iter().any(|of| of.0 == *id))
+            {
+                let why = "run `stoa restore` again to finish it, or drop the feature group";
+                return Err(Error::Refused(format!("{name} is only partly restored; {why}")));
+            }
+            let missing: Vec<_> = groups_of(&catalog).filter(|(id, _)| !copied.contains_key(id)).collect();
+            if missing.is_empty() {
+                break;
+            }
+            if round == ROUNDS_MAX {
+                return Err(Error::Refused(
+                    "feature groups are being created faster than they can be backed up".into(),
+                ));
+            }
+            self.positions.lock().await.clear();
+            let mut groups = stream::iter(missing).map(|(id, name)| self.copy_group(id, name)).buffer_unordered(JOBS);
+            while let Some(group) = groups.try_next().await? {
+                copied.extend(group.map(|group| (group.0.position.group, group)));
+            }
+            catalog = self.client.export_catalog(self.options.project.as_deref()).await?;
+        }
+        let (groups, masks): (_, Vec<u64>) = groups_of(&catalog).filter_map(|(id, _)| copied.remove(&id)).unzip();
+        let catalog_bytes = repository.write(&catalog_name(number), SavedCatalog { entries: catalog.entries }).await?;
+        Ok(Manifest {
+            number,
+            id: OsEntropy.next_u64(),
+            cluster: self.client.map().cluster,
+            project: self.options.project.clone(),
+            started_us,
+            finished_us: started_us + RealClock.boot().since(started).as_micros() as i64,
+            metadata_bytes: catalog_bytes + masks.iter().sum::<u64>(),
+            groups,
+        })
+    }
+
+    /// `None` if the feature group was dropped meanwhile.
+    async fn copy_group(&self, id: FeatureGroupId, name: String) -> Result<Option<(GroupData, u64)>, Error> {
+        let copy = async {
+            let opened =
+                self.client.group(&name).await.map_err(|source| Error::Group { group: name.clone(), source })?;
+            let group = opened.definition();
+            if group.id != id {
+                return Ok(None);
+            }
+            let position = match self.positions.lock().await.entry(group.set) {
+                Entry::Occupied(known) => known.get().clone(),
+                Entry::Vacant(new) => {
+                    let position = self.client.committed_position(group).await;
+                    new.insert(position.map_err(|source| Error::Scan { group: name.clone(), source })?).clone()
+                }
+            };
+            let earlier = self.earlier.files.get(&group_hash(&name)).map_or(&[][..], Vec::as_slice);
+            self.copier.copy(group, &position, earlier).await.map(Some)
+        };
+        match copy.await {
+            Err(error @ (Error::Group { .. } | Error::Scan { source: ScanError::Rejected(_), .. })) => {
+                let catalog = self.client.export_catalog(self.options.project.as_deref()).await?;
+                if groups_of(&catalog).any(|(existing, _)| existing == id) { Err(error) } else { Ok(None) }
+            }
+            copied => copied,
+        }
+    }
+}
+
+/// Catches storage that has acknowledged a file and then lost it, for example in a crash.
+async fn read_back(repository: &Repository, manifest: &Manifest) -> Result<(), Error> {
+    let present = repository.contents().await?.data;
+    if let Some(name) = manifest.files().find(|name| !present.contains_key(name)) {
+        return Err(repository.missing(&name));
+    }
+    let written: Vec<String> = manifest.files().filter(|name| number_of(name) == Some(manifest.number)).collect();
+    repository.progress.start(Phase::Verifying, Some(written.len() as u64));
+    let checks = stream::iter(&written).map(|name| repository.check(name)).buffer_unordered(JOBS);
+    checks.map_ok(|()| repository.progress.advance(1)).try_collect().await
+}

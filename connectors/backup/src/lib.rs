@@ -1,0 +1,45 @@
+//! Backup and restore of a cluster's catalog, access rules and rows.
+//!
+//! A [`Repository`] holds numbered backups that share data files. [`back_up`] adds one, and [`restore`] reads one. This
+//! crate reaches the cluster only through the client. `docs/internals/backup.md` describes the format; start reading at
+//! `manifest.rs`.
+
+mod backup;
+mod envelope;
+mod error;
+mod manifest;
+mod progress;
+mod repository;
+mod restore;
+mod retention;
+mod verify;
+
+pub use backup::{BackupOptions, back_up};
+pub use envelope::Key;
+pub use error::Error;
+pub use manifest::{Manifest, Totals};
+pub use progress::{Phase, Progress, Silent};
+pub use repository::{Listed, Repository};
+pub use restore::{Action, OnExisting, RestoreOptions, RestoreReport, Selection, restore};
+pub use retention::{Pruned, Retention};
+
+/// Files or key ranges that are processed at a time. Each holds a few buffers of one data file's size.
+const JOBS: usize = 4;
+
+/// Runs CPU-bound work where it does not delay the client's timers.
+#[allow(clippy::disallowed_methods, reason = "this runs in a command, never in a node or the simulator")]
+async fn compute<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(done) => done,
+        Err(error) => std::panic::resume_unwind(error.into_panic()),
+    }
+}
+
+#[cfg(test)]
+fn seeded() -> proptest::test_runner::Config {
+    proptest::test_runner::Config {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        cases: 2_000,
+        ..Default::default()
+    }
+}

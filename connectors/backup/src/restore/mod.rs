@@ -1,0 +1,166 @@
+//! Restores a backup: plans, verifies every file it needs, and only then writes definitions and rows.
+
+mod plan;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use stoa_client::Client;
+use stoa_env::Transport;
+use stoa_protocol::about::{DefinitionId, FullName};
+use stoa_protocol::backup::{BackupCommand, CatalogEntry, FinishRestore, RestoreCatalog};
+use stoa_protocol::placement::NodeState;
+use stoa_protocol::{FeatureGroupId, Wire};
+
+pub use self::plan::Action;
+use self::plan::Target;
+use crate::error::first_few;
+use crate::verify::SavedGroup;
+use crate::{Error, JOBS, Manifest, Phase, Repository};
+
+/// The size of one catalog request, unless a single definition is larger.
+const REQUEST_BYTES: usize = 256 << 10;
+const HEALTH_DEADLINE: Duration = Duration::from_secs(20);
+
+/// What to restore.
+#[derive(Debug, Clone, Default)]
+pub enum Selection {
+    /// Everything in the backup.
+    #[default]
+    All,
+    /// A project with its feature groups and views, and any entities that are missing.
+    Project(String),
+    /// A feature group, and its project and entity if they are missing.
+    Group(FullName),
+}
+
+/// What to do with definitions that are already in the cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum OnExisting {
+    /// Restore nothing, unless they equal the backup's and have no rows of their own.
+    #[default]
+    Refuse,
+    /// Replace them. Feature groups lose their current rows.
+    Overwrite,
+    /// Keep them. For each value, the newer event wins.
+    Merge,
+}
+
+/// How to restore.
+#[derive(Debug, Clone, Default)]
+pub struct RestoreOptions {
+    /// What to restore.
+    pub selection: Selection,
+    /// What to do with existing definitions.
+    pub on_existing: OnExisting,
+    /// Put new projects into the shared pool.
+    pub ignore_pools: bool,
+    /// Plan and verify, but write nothing.
+    pub dry_run: bool,
+}
+
+/// What a restore did, or would do.
+#[derive(Debug)]
+pub struct RestoreReport {
+    /// Each selected definition.
+    pub actions: Vec<(DefinitionId, Action)>,
+    /// The rows read from the backup.
+    pub rows: u64,
+    /// The tombstones read from the backup.
+    pub tombstones: u64,
+}
+
+/// Restores a backup into a cluster of any size.
+///
+/// # Errors
+/// [`Error`]. Conflicts and damaged files are found before anything is written. After any other error, the same call
+/// finishes the restore.
+pub async fn restore<T: Transport>(
+    client: &Client<T>,
+    repository: &Repository,
+    manifest: &Manifest,
+    options: &RestoreOptions,
+) -> Result<RestoreReport, Error> {
+    let saved = repository.catalog(manifest).await?;
+    let target = Target { catalog: client.export_catalog(None).await?, pools: pools(client).await? };
+    let plan = plan::plan(manifest.id, &saved, &target, options)?;
+    let entries = |wanted: &[Action]| -> Vec<CatalogEntry> {
+        plan.steps.iter().filter(|(_, action)| wanted.contains(action)).map(|(entry, _)| entry.clone()).collect()
+    };
+    let filled = entries(&[Action::Create, Action::Replace, Action::Merge, Action::Resume]);
+    let groups = repository.groups(manifest, &filled)?;
+    let damage = repository.verify_groups(manifest, &groups).await?;
+    if !damage.is_empty() {
+        let damage: Vec<String> = damage.iter().map(Error::to_string).collect();
+        return Err(Error::Refused(format!("nothing was restored:\n  {}", first_few(&damage, "\n  "))));
+    }
+    plan.skipped_grants.iter().for_each(|grant| repository.progress.warn(&format!("skipping the {grant}")));
+    let report = RestoreReport {
+        actions: plan.steps.iter().map(|(entry, action)| (entry.definition.id(), action.clone())).collect(),
+        rows: groups.iter().map(|group| group.data.rows).sum(),
+        tombstones: groups.iter().map(|group| group.data.tombstones).sum(),
+    };
+    if options.dry_run {
+        return Ok(report);
+    }
+
+    for request in catalog_requests(manifest.id, &plan.steps) {
+        client.backup_command(&BackupCommand::RestoreCatalog(request)).await?;
+    }
+    repository.progress.start(Phase::Restoring, Some(report.rows + report.tombstones));
+    let mut finished = Vec::new();
+    for group in &groups {
+        finished.push(restore_rows(client, repository, manifest, group).await?);
+    }
+    // All at once, so that an interrupted restore has no finished feature group that would count as a conflict.
+    client.backup_command(&BackupCommand::FinishRestore(FinishRestore { groups: finished })).await?;
+    Ok(report)
+}
+
+/// The pools that can hold a project.
+async fn pools<T: Transport>(client: &Client<T>) -> Result<BTreeSet<String>, Error> {
+    let mut zones = BTreeMap::<_, BTreeSet<_>>::new();
+    for node in client.health(HEALTH_DEADLINE).await?.nodes {
+        zones.entry(node.pool).or_default().extend((node.state == NodeState::Active).then_some(node.info.zone));
+    }
+    Ok(zones.into_iter().filter(|(_, zones)| zones.len() >= 3).map(|(pool, _)| pool).collect())
+}
+
+/// Only what the plan replaces may be overwritten: the cluster refuses a definition that has appeared since.
+fn catalog_requests(backup: u64, steps: &[(CatalogEntry, Action)]) -> Vec<RestoreCatalog> {
+    let (mut requests, mut bytes) = (Vec::<RestoreCatalog>::new(), 0);
+    for (entry, action) in steps.iter().filter(|(_, action)| matches!(action, Action::Create | Action::Replace)) {
+        let (overwrite, size) = (*action == Action::Replace, entry.to_bytes().len());
+        bytes += size;
+        match requests.last_mut() {
+            Some(last) if last.overwrite == overwrite && bytes <= REQUEST_BYTES => last.entries.push(entry.clone()),
+            _ => {
+                requests.push(RestoreCatalog { backup, overwrite, entries: vec![entry.clone()] });
+                bytes = size;
+            }
+        }
+    }
+    requests
+}
+
+async fn restore_rows<T: Transport>(
+    client: &Client<T>,
+    repository: &Repository,
+    manifest: &Manifest,
+    saved: &SavedGroup<'_>,
+) -> Result<FeatureGroupId, Error> {
+    let failed = |source| Error::Group { group: saved.data.name.clone(), source };
+    let group = client.group(&saved.data.name).await.map_err(failed)?;
+    let mut parts = repository.parts(manifest, saved.data).await?;
+    // Consecutive files belong to one partition. A random order spreads the load.
+    parts.sort_by_key(|(used, _)| used.file.random);
+    let writes = stream::iter(&parts).map(async |part| {
+        let rows = repository.live_rows(part).await?;
+        client.restore_rows(group.definition(), &rows).await.map_err(failed)?;
+        repository.progress.advance(rows.count() as u64);
+        Ok::<_, Error>(())
+    });
+    writes.buffer_unordered(JOBS).try_collect::<()>().await?;
+    Ok(group.definition().id)
+}

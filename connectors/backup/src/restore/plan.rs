@@ -1,0 +1,235 @@
+//! Decides what happens to each definition, by rehearsing the restore on a copy of the target's catalog.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use stoa_catalog::{Around, Catalog};
+use stoa_protocol::about::{DefinitionId, Subject};
+use stoa_protocol::backup::{CatalogEntry, CatalogExport};
+use stoa_protocol::catalog::{Definition, GrantDefinition};
+use stoa_protocol::evolution::evolve;
+use stoa_protocol::map::SHARED_POOL;
+use stoa_protocol::versions::SPOKEN_VERSIONS;
+use stoa_protocol::{ErrorBody, PartitionSetId};
+
+use super::{OnExisting, RestoreOptions, Selection};
+use crate::Error;
+use crate::error::first_few;
+
+/// What a restore does with a definition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Action {
+    /// It is missing in the cluster.
+    Create,
+    /// It is overwritten. A feature group loses its current rows.
+    Replace,
+    /// The feature group stays, and the backup's rows are merged into it.
+    Merge,
+    /// An earlier restore of the same backup created the feature group and did not finish.
+    Resume,
+    /// The cluster's definition stays.
+    Keep,
+    /// It needs something that is neither selected nor in the cluster.
+    Skip(String),
+}
+
+#[derive(Default)]
+pub(super) struct Plan {
+    /// In the order in which to apply them.
+    pub steps: Vec<(CatalogEntry, Action)>,
+    /// Grants that are left out.
+    pub skipped_grants: Vec<String>,
+}
+
+/// The cluster to restore into.
+pub(super) struct Target {
+    pub catalog: CatalogExport,
+    /// The pools that have nodes in three zones.
+    pub pools: BTreeSet<String>,
+}
+
+pub(super) fn plan(
+    backup: u64,
+    saved: &[CatalogEntry],
+    target: &Target,
+    options: &RestoreOptions,
+) -> Result<Plan, Error> {
+    let existing: BTreeMap<_, _> = target.catalog.entries.iter().map(|entry| (entry.definition.id(), entry)).collect();
+    let mut rehearsal = Rehearsal::new(target)?;
+    let (mut plan, mut conflicts) = (Plan::default(), Vec::new());
+    for mut entry in select(saved, &options.selection)? {
+        let id = entry.definition.id();
+        if let Some(about) = entry.about.as_mut().filter(|_| options.ignore_pools) {
+            about.pool = None;
+        }
+        entry.about.take_if(|about| about.is_empty());
+        let action = match existing.get(&id) {
+            None => Ok(Action::Create),
+            Some(old) if old.group.is_some_and(|group| target.catalog.restoring.contains(&(group, backup))) => {
+                Ok(Action::Resume)
+            }
+            Some(old) => resolve(&entry, old, options),
+        };
+        let action = action.and_then(|action| {
+            if !matches!(action, Action::Create | Action::Replace) {
+                return Ok(action);
+            }
+            check_placement(&entry, target)?;
+            if action == Action::Create && matches!(entry.definition, Definition::Project(_)) {
+                entry.grants.extend(rehearsal.grants_to(saved, &options.selection));
+            }
+            for grant in entry.grants.extract_if(.., |grant| {
+                rehearsal.catalog.project(&grant.to).is_none()
+                    && id != DefinitionId::Of(Subject::Project(grant.to.clone()))
+            }) {
+                plan.skipped_grants.push(format!("{}: that project does not exist", DefinitionId::Grant(grant)));
+            }
+            match (rehearsal.apply(&entry), &entry.definition) {
+                (Ok(()), _) => Ok(action),
+                // It may read another project's features.
+                (Err(error), Definition::View(view)) if view.features.iter().any(|of| of.project != view.project) => {
+                    Ok(Action::Skip(error.message))
+                }
+                (Err(error), Definition::View(_)) if options.on_existing == OnExisting::Merge => {
+                    Ok(Action::Skip(error.message))
+                }
+                (Err(error), _) => Err(format!("cannot be restored: {}", error.message)),
+            }
+        });
+        match action {
+            Ok(action) => plan.steps.push((entry, action)),
+            Err(why) => conflicts.push(format!("{id} {why}")),
+        }
+    }
+    if conflicts.is_empty() {
+        return Ok(plan);
+    }
+    let hint = match options.on_existing == OnExisting::Refuse && conflicts.iter().any(|why| why.contains(EXISTS)) {
+        true => "\nUse --overwrite to replace what exists, or --merge to keep it and add the backup's rows.",
+        false => "",
+    };
+    Err(Error::Refused(format!("nothing was restored:\n  {}{hint}", first_few(&conflicts, "\n  "))))
+}
+
+const EXISTS: &str = "already exists";
+
+/// The selected entries and those that they need.
+fn select(saved: &[CatalogEntry], selection: &Selection) -> Result<Vec<CatalogEntry>, Error> {
+    let is_selected = |entry: &&CatalogEntry| selection.includes(&entry.definition.id());
+    let mut needed = BTreeSet::new();
+    for entry in saved.iter().filter(is_selected) {
+        match &entry.definition {
+            Definition::Group(group) => {
+                needed.extend([Subject::Project(group.project.clone()), Subject::Entity(group.entity.clone())]);
+            }
+            Definition::View(view) => needed.extend(view.entities.iter().map(|of| Subject::Entity(of.entity.clone()))),
+            _ => {}
+        }
+    }
+    let wanted = match selection {
+        Selection::All => return Ok(saved.to_vec()),
+        Selection::Project(name) => Subject::Project(name.clone()),
+        Selection::Group(name) => Subject::Group(name.clone()),
+    };
+    let subjects = saved.iter().filter_map(|entry| subject(entry.definition.id()));
+    if !subjects.clone().any(|subject| subject == wanted) {
+        let alike = subjects.filter(|subject| std::mem::discriminant(subject) == std::mem::discriminant(&wanted));
+        let alike: Vec<String> = alike.map(|subject| subject.to_string()).collect();
+        return Err(Error::Refused(format!("the backup has no {wanted}; it has: {}", first_few(&alike, ", "))));
+    }
+    let is_needed = |entry: &CatalogEntry| subject(entry.definition.id()).is_some_and(|of| needed.contains(&of));
+    Ok(saved.iter().filter(|entry| is_selected(entry) || is_needed(entry)).cloned().collect())
+}
+
+fn subject(id: DefinitionId) -> Option<Subject> {
+    if let DefinitionId::Of(subject) = id { Some(subject) } else { None }
+}
+
+impl Selection {
+    fn includes(&self, id: &DefinitionId) -> bool {
+        match (self, id) {
+            (Self::All, _) => true,
+            (Self::Project(name), DefinitionId::Of(subject)) => subject.project() == Some(name),
+            (Self::Group(name), DefinitionId::Of(Subject::Group(group))) => name == group,
+            _ => false,
+        }
+    }
+}
+
+/// What to do with a definition whose name is taken.
+fn resolve(saved: &CatalogEntry, old: &CatalogEntry, options: &RestoreOptions) -> Result<Action, String> {
+    match (&saved.definition, &old.definition, options.on_existing) {
+        // Other projects may use an entity, so it is never replaced.
+        (Definition::Entity(ours), Definition::Entity(theirs), _) => {
+            let is_same = (&ours.keys, ours.partition_by) == (&theirs.keys, theirs.partition_by);
+            if is_same { Ok(Action::Keep) } else { Err("has different keys in the cluster".into()) }
+        }
+        _ if !options.selection.includes(&saved.definition.id()) => Ok(Action::Keep),
+        (Definition::Group(ours), Definition::Group(theirs), OnExisting::Merge) => {
+            let shared = &theirs.features[..theirs.features.len().min(ours.features.len())];
+            match evolve(&ours.features, shared, 2) {
+                Err(why) => Err(format!("has a schema that does not extend the backup's: {why}")),
+                Ok(_) if ours.entity != theirs.entity => Err("has another entity in the cluster".into()),
+                Ok(_) => Ok(Action::Merge),
+            }
+        }
+        (_, _, OnExisting::Merge) => Ok(Action::Keep),
+        (Definition::Group(_), _, OnExisting::Refuse) => Err(EXISTS.into()),
+        (Definition::Group(_), _, OnExisting::Overwrite) => Ok(Action::Replace),
+        _ if (&saved.definition, &saved.about) == (&old.definition, &old.about)
+            && saved.keys.iter().all(|key| old.keys.contains(key)) =>
+        {
+            Ok(Action::Keep)
+        }
+        (_, _, OnExisting::Overwrite) => Ok(Action::Replace),
+        (_, _, OnExisting::Refuse) => Err(format!("{EXISTS} and differs from the backup")),
+    }
+}
+
+fn check_placement(entry: &CatalogEntry, target: &Target) -> Result<(), String> {
+    let Some(about) = &entry.about else { return Ok(()) };
+    if about.access.is_some() && !target.catalog.is_administrator {
+        return Err("has access rules, so only the administrator can restore it".into());
+    }
+    match about.pool.as_ref().filter(|pool| !target.pools.contains(*pool)) {
+        Some(pool) => Err(format!("needs pool {pool} in three zones; start its nodes, or use --ignore-pools")),
+        None => Ok(()),
+    }
+}
+
+/// The target's catalog, with the steps so far.
+struct Rehearsal<'a> {
+    catalog: Catalog,
+    sets: BTreeMap<&'a str, PartitionSetId>,
+    next_id: u64,
+}
+
+impl<'a> Rehearsal<'a> {
+    fn new(target: &'a Target) -> Result<Self, Error> {
+        let used = target.catalog.entries.iter().filter_map(|entry| entry.about.as_ref()?.pool.as_deref());
+        let pools = target.pools.iter().map(String::as_str).chain(used).chain([SHARED_POOL]);
+        let sets = pools.zip((1..).map(PartitionSetId)).collect();
+        let mut rehearsal = Self { catalog: Catalog::default(), sets, next_id: 1 };
+        for entry in &target.catalog.entries {
+            rehearsal.apply(entry).map_err(|error| {
+                Error::Refused(format!("cannot read {} of the cluster: {}", entry.definition.id(), error.message))
+            })?;
+        }
+        Ok(rehearsal)
+    }
+
+    fn apply(&mut self, entry: &CatalogEntry) -> Result<(), ErrorBody> {
+        let mut around =
+            Around { cluster_version: SPOKEN_VERSIONS.1, sets: self.sets.clone(), next_id: &mut self.next_id };
+        let mut changed = self.catalog.clone();
+        changed.restore(entry, &mut around).map(|()| self.catalog = changed)
+    }
+
+    /// The grants that a project had received from feature groups which are in the cluster and not being restored.
+    fn grants_to(&self, saved: &[CatalogEntry], selection: &Selection) -> Vec<GrantDefinition> {
+        let Selection::Project(name) = selection else { return Vec::new() };
+        let received = saved.iter().flat_map(|entry| &entry.grants).filter(|grant| grant.to == *name);
+        let exists =
+            |grant: &&GrantDefinition| self.catalog.group_named(&grant.project, &grant.group, grant.version).is_some();
+        received.filter(exists).cloned().collect()
+    }
+}
