@@ -33,6 +33,14 @@ pub fn bytes_read(process: u32) -> anyhow::Result<u64> {
     of_device(process, "read_bytes: ")
 }
 
+/// The peak resident memory of a running process.
+pub fn peak_bytes(process: u32) -> anyhow::Result<u64> {
+    let text = std::fs::read_to_string(format!("/proc/{process}/status"))?;
+    let line = text.lines().find_map(|line| line.strip_prefix("VmHWM:"));
+    let kib = line.and_then(|line| line.split_ascii_whitespace().next()).context("the process status has no VmHWM")?;
+    Ok(kib.parse::<u64>()? << 10)
+}
+
 fn of_device(id: u32, name: &str) -> anyhow::Result<u64> {
     let text = std::fs::read_to_string(format!("/proc/{id}/io")).with_context(|| format!("/proc/{id}/io"))?;
     let bytes = text.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok());

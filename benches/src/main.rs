@@ -5,6 +5,7 @@
 //! Every figure of [`store`] is printed beside a limit that was measured in the same run, on the same rows.
 
 mod against;
+mod backup;
 mod bars;
 mod catalog;
 mod changes;
@@ -22,6 +23,7 @@ mod machine;
 mod measure;
 mod micro;
 mod peers;
+mod phases;
 mod process;
 mod profile;
 mod python;
@@ -76,6 +78,8 @@ enum What {
     Changes(changes::ChangesBench),
     /// Measure read latency while a node with an empty disk is rebuilt, and the rebuild rate against the load rate.
     Rebuild(rebuild::RebuildBench),
+    /// Measure `stoa backup` and `stoa restore` against `stoa load`, and read latency while they run.
+    Backup(backup::BackupBench),
     /// Compare HTTP reads with the native client, Feast and an echo server; measure native reads under abusive HTTP
     /// traffic.
     Http(http::HttpBench),
@@ -127,6 +131,7 @@ fn main() -> ExitCode {
         What::Cluster(bench) => bench.run(),
         What::Changes(bench) => bench.run(),
         What::Rebuild(bench) => bench.run(),
+        What::Backup(bench) => bench.run(),
         What::Http(bench) => bench.run(),
         What::HttpEcho(server) => server.run(),
         What::Python(bench) => bench.run(),

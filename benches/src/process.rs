@@ -1,9 +1,10 @@
 //! What this program owes to whoever started it: it ends what it started, and a reader who has seen enough is no fault.
 
 use std::io::Write;
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use anyhow::bail;
+use anyhow::{Context, bail};
 use stoa_env::{BootTime, Clock, RealClock};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -20,6 +21,13 @@ pub async fn interruptible<R>(work: impl Future<Output = anyhow::Result<R>>) -> 
         _ = term.recv() => bail!("told to end"),
         _ = hang_up.recv() => bail!("the terminal has gone"),
     }
+}
+
+/// The absolute path of the given `stoa` binary, or of the one next to this binary.
+pub fn stoa_program(given: Option<&Path>) -> anyhow::Result<PathBuf> {
+    let beside = std::env::current_exe()?.with_file_name("stoa");
+    let program = given.unwrap_or(&beside).canonicalize();
+    program.context("the program to start: build it with `cargo build --release -p stoa`")
 }
 
 /// Tells how far a long run is, with the seconds since it began.

@@ -6,29 +6,25 @@
 #![allow(clippy::disallowed_methods)] // measures real time
 
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use clap::Args;
-use stoa_client::ReadOptions;
 use stoa_protocol::message::ReplicaStatus;
 use stoa_protocol::{NodeId, ROOT_PARTITION};
-use tokio::sync::watch;
 
-use crate::fixture::{BenchTransport, Fixture, FixtureOptions};
+use crate::fixture::{Fixture, FixtureOptions};
 use crate::health::{Behind, wait_until};
-use crate::load::{Pace, Schedule, Summary, open_loop_until};
 use crate::machine::{self, Cores, Place};
+use crate::phases::{PHASE_LIMIT, Phases, read_options};
 use crate::process::interruptible;
 use crate::scene::Scene;
-use crate::workload::{Keys, Reads, Shape};
+use crate::workload::{Keys, Shape};
 
 const SHAPE: Shape = Shape { rows: 100, floats: 8, array: false };
 /// The target for p99 during the rebuild, relative to p99 before it.
 const RATIO_MAX: f64 = 3.0;
 const START_LIMIT: Duration = Duration::from_secs(60);
-const REBUILD_LIMIT: Duration = Duration::from_secs(3_600);
 const CALL_LIMIT: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(200);
 
@@ -76,59 +72,33 @@ impl RebuildBench {
     async fn measure(&self, fixture: &mut Fixture, scene: &Scene, cores: &Cores) -> anyhow::Result<bool> {
         let place = if self.all_cores { Place::All } else { Place::First };
         let pin = |fixture: &Fixture| fixture.processes()?.into_iter().try_for_each(|id| cores.place(id, place));
-        let options = ReadOptions { deadline: CALL_LIMIT, ..ReadOptions::default() };
-        let reads = |zone| scene.reads(zone, Keys::Uniform(self.rows), options.clone());
-        let reads = [Arc::new(reads(0).await?), Arc::new(reads(1).await?)];
-        let idle = async |seconds| {
-            tokio::time::sleep(Duration::from_secs(seconds)).await;
-            anyhow::Ok(())
-        };
+        let reads = |zone| scene.reads(zone, Keys::Uniform(self.rows), read_options());
+        let clients = [("rebuilt zone", reads(0).await?), ("other zone", reads(1).await?)];
+        let idle = Duration::from_secs(self.seconds);
         pin(fixture)?;
-        let _warm_up = self.read_during(&reads, idle(1)).await?;
-        let before = self.read_during(&reads, idle(self.seconds)).await?;
+        let mut phases = Phases::start(clients, self.rate, idle).await;
 
         let node = fixture.node_in("a")?;
         fixture.cluster.kill(&[node]).await?;
         std::fs::remove_dir_all(fixture.cluster.data_dir(node))?;
         fixture.start_node(node)?;
         let started = until(scene, node, START_LIMIT, |replicas| !replicas.is_empty());
-        let waiting = self.read_during(&reads, started).await.context("the rebuild did not start")?;
+        phases.during("waiting", started).await.context("the rebuild did not start")?;
         pin(fixture)?;
         let start = Instant::now();
-        let rebuilt = until(scene, node, REBUILD_LIMIT, |replicas| {
+        let rebuilt = until(scene, node, PHASE_LIMIT, |replicas| {
             replicas.iter().filter(|of| of.trouble.is_empty()).map(|of| of.rows).sum::<u64>() >= self.rows
         });
-        let during = self.read_during(&reads, rebuilt).await.context("the rebuild did not finish")?;
+        phases.during("during", rebuilt).await.context("the rebuild did not finish")?;
         let seconds = start.elapsed().as_secs_f64();
-        let after = self.read_during(&reads, idle(self.seconds)).await?;
+        phases.during("after", tokio::time::sleep(idle)).await;
         wait_until(fixture, Behind::Nothing, START_LIMIT).await?;
 
-        let are_reads_good =
-            print_reads(&[("before", before), ("waiting", waiting), ("during", during), ("after", after)]);
+        phases.print();
         let (rate, load_rate) = (self.rows as f64 / seconds, scene.load_rate());
         println!("load     {load_rate:.0} rows/s ({:.1} s)", scene.load_time.as_secs_f64());
         println!("rebuild  {rate:.0} rows/s ({seconds:.1} s), {:.2} x the load rate", rate / load_rate);
-        Ok(are_reads_good && rate >= load_rate)
-    }
-
-    /// The clients take turns to read until the phase ends.
-    async fn read_during(
-        &self,
-        reads: &[Arc<Reads<BenchTransport>>; 2],
-        phase: impl Future<Output = anyhow::Result<()>>,
-    ) -> anyhow::Result<[Summary; 2]> {
-        let (stop, stopped) = watch::channel(false);
-        let schedule = Schedule { rate: self.rate, warm_up: Duration::ZERO, measured: REBUILD_LIMIT };
-        let read = async |client: u32| {
-            tokio::time::sleep(Duration::from_millis(500) * client / self.rate).await;
-            open_loop_until(reads[client as usize].clone(), schedule, Pace::Exact, stopped.clone()).await
-        };
-        let (a, b, outcome) = tokio::join!(read(0), read(1), async {
-            let outcome = phase.await;
-            stop.send_replace(true);
-            outcome
-        });
-        outcome.map(|()| [a, b])
+        Ok(phases.failed() == 0 && phases.ratio("during") <= RATIO_MAX && rate >= load_rate)
     }
 }
 
@@ -150,24 +120,4 @@ async fn until(
         }
     }
     bail!("timed out after {limit:?}")
-}
-
-/// Prints each phase relative to the first. Returns whether the reads meet the target.
-fn print_reads(phases: &[(&str, [Summary; 2])]) -> bool {
-    println!("client        phase       reads  failed   p50 ms   p99 ms   max ms  p99 ratio");
-    let mut is_met = true;
-    for (client, name) in ["rebuilt zone", "other zone"].into_iter().enumerate() {
-        for (phase, summaries) in phases {
-            let of = &summaries[client];
-            let (reads, failed) = (of.answered, of.failed + of.dropped + of.wrong);
-            let [p50, p99, max] = [of.p50, of.p99, of.max].map(|time| time.as_secs_f64() * 1e3);
-            let ratio = of.p99.div_duration_f64(phases[0].1[client].p99);
-            println!("{name:<13} {phase:<8} {reads:>8} {failed:>7} {p50:>8.2} {p99:>8.2} {max:>8.2} {ratio:>10.2}");
-            if let Some(why) = of.void.as_ref().or(of.first_failure.as_ref()) {
-                println!("  {why}");
-            }
-            is_met &= failed == 0 && of.void.is_none() && (*phase != "during" || ratio <= RATIO_MAX);
-        }
-    }
-    is_met
 }

@@ -131,7 +131,8 @@ impl Scene {
     }
 }
 
-async fn quiet(nodes: &[u32]) -> anyhow::Result<()> {
+/// Waits until these processes are nearly idle, or the time is over.
+pub async fn quiet(nodes: &[u32]) -> anyhow::Result<()> {
     let all = || nodes.iter().map(|node| cpu::of_process(*node)).sum::<anyhow::Result<Duration>>();
     for _ in 0..QUIET_LOOKS {
         let before = all()?;

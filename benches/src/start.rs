@@ -14,6 +14,7 @@ use stoa_env::{Clock, RealClock};
 
 use crate::load::median_and_spread;
 use crate::machine::{self, Cores};
+use crate::process::stoa_program;
 
 /// From the start to the first answer.
 const BAR: Duration = Duration::from_secs(3);
@@ -35,9 +36,7 @@ pub struct StartBench {
 impl StartBench {
     /// Runs it and prints the figures.
     pub fn run(&self) -> anyhow::Result<ExitCode> {
-        let beside = || anyhow::Ok(std::env::current_exe()?.with_file_name("stoa"));
-        let program = self.program.clone().map_or_else(beside, Ok)?.canonicalize();
-        let program = program.context("the program to start: build it with `cargo build --release -p stoa`")?;
+        let program = stoa_program(self.program.as_deref())?;
         let (mut first, mut again) = (Vec::new(), Vec::new());
         for _ in 0..self.repetitions {
             let dir = tempfile::tempdir()?;

@@ -14,11 +14,12 @@ use crate::fixture::BenchTransport;
 use crate::load::{Outcome, Service};
 use crate::rows::{Picks, Zipf, key_value, value};
 
-/// The project, and the name of its entity, its group and its view.
-const PROJECT: &str = "shop";
-const NAME: &str = "bench_rows";
+/// The project.
+pub const PROJECT: &str = "shop";
+/// The default name of its entity, feature group and view.
+pub const NAME: &str = "bench_rows";
 /// The key's column.
-const KEY: &str = "id";
+pub const KEY: &str = "id";
 /// The version of all rows that are loaded, and their event time. Rows that are written later have later ones.
 pub const VERSION: i64 = 1;
 /// How long definitions may take.
@@ -101,10 +102,15 @@ impl Shape {
 
     /// Defines the group and the view.
     pub async fn define<T: Transport>(&self, client: &Client<T>) -> anyhow::Result<()> {
+        self.define_as(client, NAME).await
+    }
+
+    /// Defines them under another name.
+    pub async fn define_as<T: Transport>(&self, client: &Client<T>, name: &str) -> anyhow::Result<()> {
         let features = self.features();
         let in_view = |feature: &Feature| ViewFeatureDefinition {
             project: PROJECT.into(),
-            group: NAME.into(),
+            group: name.into(),
             version: 1,
             feature: feature.name.clone(),
             of: None,
@@ -112,17 +118,17 @@ impl Shape {
         };
         let view = ViewDefinition {
             project: PROJECT.into(),
-            name: NAME.into(),
+            name: name.into(),
             version: 1,
-            entities: vec![NAME.into()],
+            entities: vec![name.into()],
             features: features.iter().map(in_view).collect(),
             description: String::new(),
         };
         let group = GroupDefinition {
             project: PROJECT.into(),
-            name: NAME.into(),
+            name: name.into(),
             version: 1,
-            entity: NAME.into(),
+            entity: name.into(),
             event_time: None,
             event_time_unit: None,
             ttl: None,
@@ -131,7 +137,7 @@ impl Shape {
             description: String::new(),
         };
         let keys = vec![KeyColumn { name: KEY.into(), ty: KeyType::Int64 }];
-        let entity = Entity { name: NAME.into(), keys, partition_by: 1, description: String::new() };
+        let entity = Entity { name: name.into(), keys, partition_by: 1, description: String::new() };
         let project = ProjectDefinition { name: PROJECT.into(), description: String::new() };
         let definitions = vec![
             Definition::Project(project),
@@ -229,7 +235,18 @@ impl Keys {
 impl<T: Transport> Reads<T> {
     /// Reads of this shape by these options. An answer that takes longer than their deadline is a failed one.
     pub async fn new(client: &Client<T>, shape: Shape, keys: Keys, options: ReadOptions) -> anyhow::Result<Self> {
-        let view = client.view(&format!("{PROJECT}/{NAME}@1")).await?;
+        Self::of(client, NAME, shape, keys, options).await
+    }
+
+    /// Reads of a view from [`Shape::define_as`].
+    pub async fn of(
+        client: &Client<T>,
+        name: &str,
+        shape: Shape,
+        keys: Keys,
+        options: ReadOptions,
+    ) -> anyhow::Result<Self> {
+        let view = client.view(&format!("{PROJECT}/{name}@1")).await?;
         Ok(Self { view, shape, keys, options })
     }
 

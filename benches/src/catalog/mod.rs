@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use clap::Args;
 use serde_json::json;
 use stoa::local_cluster::{LocalCluster, LocalClusterOptions, ZONES};
@@ -28,6 +28,7 @@ use stoa_protocol::versions::CATALOG_VERSION;
 use stoa_protocol::{FeatureType, KeyType, MapVersion, NodeId};
 
 use crate::machine::{self, Cores};
+use crate::process::stoa_program;
 
 const LIMIT: Duration = Duration::from_secs(60);
 /// Between two changes: teams are many, and people.
@@ -140,9 +141,7 @@ impl CatalogBench {
     }
 
     async fn measure(&self) -> anyhow::Result<[f64; 6]> {
-        let beside = || anyhow::Ok(std::env::current_exe()?.with_file_name("stoa"));
-        let program = self.program.clone().map_or_else(beside, Ok)?.canonicalize();
-        let program = program.context("the program to start: build it with `cargo build --release -p stoa`")?;
+        let program = stoa_program(self.program.as_deref())?;
         let options = LocalClusterOptions { partitions: 16, ..LocalClusterOptions::new("catalog", program) };
         let mut cluster = LocalCluster::start(options, LIMIT).await?;
         let client = cluster.client(ZONES[0]).await?;

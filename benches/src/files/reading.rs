@@ -7,7 +7,7 @@ use std::process::{Command, ExitCode};
 use std::sync::Arc;
 use std::time::Instant;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use clap::Args;
 use serde::{Deserialize, Serialize};
 use stoa::load::{Batcher, Item, LoadOptions, Silent, check_file, open_file, read_file};
@@ -87,17 +87,9 @@ impl LoadOnce {
             check_seconds: (checked - opened).as_secs_f64(),
             cpu_seconds: ((cpu_ended - cpu_checked) + (cpu_opened - cpu_before)).as_secs_f64(),
             batch_bytes,
-            peak_bytes: peak_bytes()?,
+            peak_bytes: cpu::peak_bytes(std::process::id())?,
         })
     }
-}
-
-/// The most that was resident of this process.
-fn peak_bytes() -> anyhow::Result<u64> {
-    let text = std::fs::read_to_string("/proc/self/status")?;
-    let line = text.lines().find_map(|line| line.strip_prefix("VmHWM:"));
-    let kib = line.and_then(|line| line.split_ascii_whitespace().next()).context("/proc/self/status has a VmHWM")?;
-    Ok(kib.parse::<u64>()? << 10)
 }
 
 /// A reading by this program.
