@@ -435,3 +435,50 @@ tests:
               summary: Pool shared needs more nodes in zone a.
               description: Check `stoa capacity` for the reason, and add nodes to the zone.
               runbook: docs/operations/runbook.md#stoacapacityshort
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_backup_age_seconds{job="stoa", instance="ill"}', values: 93660+60x90}
+      - {series: 'stoa_backup_age_seconds{job="daily", instance="well"}', values: 86400+60x90}
+      - {series: 'stoa_backup_age_seconds{job="daily", instance="lagging"}', values: 172800+60x90}
+    alert_rule_test:
+      - {alertname: StoaBackupOld, eval_time: 59m, exp_alerts: []}
+      - alertname: StoaBackupOld
+        eval_time: 62m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa}
+            exp_annotations:
+              summary: The cluster has no complete backup from the last 26 hours.
+              description: Check the job that runs `stoa backup`, or schedule one.
+              runbook: docs/operations/runbook.md#stoabackupold
+
+  # The first backup completes after 70 minutes.
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_backup_age_seconds{job="stoa", instance="ill"}', values: Inf+0x69 60+60x20}
+    alert_rule_test:
+      - {alertname: StoaBackupOld, eval_time: 71m, exp_alerts: []}
+      - alertname: StoaBackupOld
+        eval_time: 62m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa}
+            exp_annotations:
+              summary: The cluster has no complete backup from the last 26 hours.
+              description: Check the job that runs `stoa backup`, or schedule one.
+              runbook: docs/operations/runbook.md#stoabackupold
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_restore_pending_groups{job="stoa", instance="ill"}', values: 2x90}
+      - {series: 'stoa_restore_pending_groups{job="finished", instance="well"}', values: 2x50 0x40}
+      - {series: 'stoa_restore_pending_groups{job="finished", instance="lagging"}', values: 2x90}
+    alert_rule_test:
+      - {alertname: StoaRestoreUnfinished, eval_time: 59m, exp_alerts: []}
+      - alertname: StoaRestoreUnfinished
+        eval_time: 62m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa}
+            exp_annotations:
+              summary: A restore has been unfinished for an hour, so reads may miss rows.
+              description: If `stoa restore` is no longer running, run the same command again.
+              runbook: docs/operations/runbook.md#stoarestoreunfinished

@@ -238,6 +238,26 @@ groups:
           description: Replace the certificate files. No restart is needed.
           runbook: docs/operations/runbook.md#stoacertificateends
 
+      # For daily backups. The age is +Inf until the first one. A lagging node may not know of the newest, hence `min`.
+      - alert: StoaBackupOld
+        expr: min without (instance) (stoa_backup_age_seconds) > 26 * 3600
+        for: 60m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster has no complete backup from the last 26 hours."
+          description: Check the job that runs `stoa backup`, or schedule one.
+          runbook: docs/operations/runbook.md#stoabackupold
+
+      # Keep `for` above the time that a restore takes.
+      - alert: StoaRestoreUnfinished
+        expr: min without (instance) (stoa_restore_pending_groups) > 0
+        for: 60m
+        labels: {severity: warning}
+        annotations:
+          summary: "A restore has been unfinished for an hour, so reads may miss rows."
+          description: If `stoa restore` is no longer running, run the same command again.
+          runbook: docs/operations/runbook.md#stoarestoreunfinished
+
       - alert: StoaNotScraped
         expr: absent(up{job="stoa"})
         for: 5m
