@@ -1,7 +1,7 @@
 //! Tells a calling program what kind of error ended a command, so that it need not parse the message.
 
 use serde_json::json;
-use stoa_client::{AdminError, CallError, ConnectError, ReadError, WriteError};
+use stoa_client::{AdminError, CallError, ConnectError, ReadError, ScanError, WriteError};
 use stoa_load::LoadFailure;
 use stoa_protocol::{ErrorClass, ErrorCode};
 
@@ -37,6 +37,8 @@ fn classify(error: &(dyn std::error::Error + 'static)) -> Option<(ErrorClass, Op
             }
             _ => (error.class(), None),
         }
+    } else if let Some(error) = error.downcast_ref::<ScanError>() {
+        (error.class(), error.code())
     } else if let Some(error) = error.downcast_ref::<ReadError>() {
         match error {
             ReadError::Rejected { error: body, .. } => (error.class(), Some(body.code)),

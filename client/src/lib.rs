@@ -20,6 +20,7 @@
 //! | `repartitions.rs` | splits and merges |
 //! | `definitions.rs` | definitions as files have them, search, lineage |
 //! | `changes.rs`, `change_source.rs`, `followers.rs` | the change stream; which replica tells it; for whom logs are held |
+//! | `scan.rs`, `arrow.rs` | scans; scanned and changed rows in Arrow's layout |
 //!
 //! Start reading at [`Client`] and [`multi_get`].
 //!
@@ -53,6 +54,7 @@
 mod admin;
 mod admission;
 pub mod answer;
+pub mod arrow;
 mod backup;
 pub mod budget;
 mod change_source;

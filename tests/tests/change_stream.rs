@@ -24,7 +24,7 @@ const FOLLOWER: &str = "history";
 /// Batches that are more than a log keeps by itself.
 const MANY: usize = 100;
 
-async fn start(name: &str, partitions: u64) -> anyhow::Result<(LocalCluster, Client)> {
+pub async fn start(name: &str, partitions: u64) -> anyhow::Result<(LocalCluster, Client)> {
     let options = LocalClusterOptions::new(name, PROGRAM);
     let config = "log: {replay_mib_max: 1}\n".into();
     let cluster = LocalCluster::start(LocalClusterOptions { partitions, config, ..options }, LIMIT).await?;
@@ -158,7 +158,7 @@ async fn what_is_released_or_beyond_the_size_goes_and_is_told_as_a_gap() -> anyh
     gap(&client, &written, LogIndex(last.0 + 1)).await.map(drop)
 }
 
-const CLOSED: &str = "kind: project
+pub const CLOSED: &str = "kind: project
 name: shop
 access: {owners: [app], readers: [plain, anna, bert], personal: [anna, bert], audit_reads: 1}
 quota: {rows_per_s: 2}
@@ -176,20 +176,20 @@ event_time: event_time
 features: [{name: units, type: Int64}, {name: note, type: String, personal: true}]
 ";
 
-async fn administer(cluster: &LocalCluster, args: &[&str]) -> anyhow::Result<String> {
+pub async fn administer(cluster: &LocalCluster, args: &[&str]) -> anyhow::Result<String> {
     let mut command = command(cluster, ZONES[0], args);
     command.env("STOA_PRINCIPAL", "admin");
     Ok(finish(command).await?.succeeded()?.out)
 }
 
-async fn client_of(cluster: &LocalCluster, who: &str) -> anyhow::Result<Client> {
+pub async fn client_of(cluster: &LocalCluster, who: &str) -> anyhow::Result<Client> {
     if who != "admin" {
         administer(cluster, &["certificate", who]).await?;
     }
     Ok(Client::connect(cluster.seeds(), ZONES[0], "shop", stoa_client::credentials(cluster.certs(), who)?).await?)
 }
 
-fn is_refused<V, E: ToString>(result: Result<V, E>, words: &str) -> bool {
+pub fn is_refused<V, E: ToString>(result: Result<V, E>, words: &str) -> bool {
     result.is_err_and(|error| error.to_string().contains(words))
 }
 
@@ -240,7 +240,7 @@ async fn changes_have_the_rights_the_quota_and_the_audit_of_reads() -> anyhow::R
 }
 
 /// How many requests were refused for a quota.
-async fn over_quota(client: &Client) -> anyhow::Result<u64> {
+pub async fn over_quota(client: &Client) -> anyhow::Result<u64> {
     let mut refused = 0;
     for node in &client.map().nodes {
         refused += client.open_projects(node.id, LIMIT).await?.quotas.iter().map(|quota| quota.refused).sum::<u64>();

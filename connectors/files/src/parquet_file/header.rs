@@ -52,7 +52,9 @@ impl ParquetHeader {
             let fields = metadata.file_metadata().schema_descr().root_schema().get_fields();
             let names: Vec<String> = fields.iter().map(|field| field.name().to_owned()).collect();
             let (index, left_out) = pandas_index(&metadata);
-            let added = (0..names.len()).filter(|at| index.contains(&names[*at])).collect();
+            // `stoa dump` writes `_event_time` for a feature group that has no column for it.
+            let added =
+                (0..names.len()).filter(|at| index.contains(&names[*at]) || names[*at] == "_event_time").collect();
             Ok(Self { metadata, columns: FileColumns { names, added, left_out, folders: 0, is_text: false }, rows })
         })
     }
