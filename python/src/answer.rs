@@ -1,21 +1,18 @@
 //! What a read gave. Each form is made when it is asked for, in memory that numpy then owns.
 
 use numpy::ndarray::Array2;
-use numpy::{IntoPyArray, PyArray1, PyArray2};
+use numpy::{IntoPyArray, PyArray2};
 use pyo3::prelude::*;
 use stoa_client::{Column, ValueStatus, ViewAnswer};
 use stoa_protocol::FeatureType as T;
 
-use crate::arrow::{Batch, Span};
+use crate::arrow::{Batch, Buffers};
 
 #[pyclass(frozen)]
 pub struct Answer {
     /// One for each multi-get; never none.
     pub parts: Vec<ViewAnswer>,
 }
-
-/// Rows, types, bytes, and where each buffer lies in them.
-type Buffers<'py> = (usize, Vec<String>, Bound<'py, PyArray1<u8>>, Vec<Span>);
 
 #[pymethods]
 impl Answer {

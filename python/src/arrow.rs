@@ -1,7 +1,9 @@
-//! The columns of an answer as buffers of Arrow, in one allocation that pyarrow takes as it is.
+//! Columns as buffers of Arrow, in one allocation that pyarrow takes as it is.
 
+use numpy::{IntoPyArray, PyArray1};
+use pyo3::prelude::*;
+use stoa_client::arrow::{ArrowBatch, ArrowColumn, ArrowValues};
 use stoa_client::{Columnar, ViewAnswer};
-use stoa_protocol::value::array_items;
 use stoa_protocol::{FeatureType, Width};
 
 /// That of the widest value, a decimal.
@@ -9,6 +11,23 @@ const ALIGNMENT: usize = 16;
 
 /// Start and length.
 pub type Span = (usize, usize);
+
+/// Rows, types, bytes, and where each buffer lies in them.
+pub type Buffers<'py> = (usize, Vec<String>, Bound<'py, PyArray1<u8>>, Vec<Span>);
+
+/// The same after the names of the columns.
+pub type NamedBuffers<'py> = (Vec<String>, Buffers<'py>);
+
+pub fn named_buffers(py: Python<'_>, rows: ArrowBatch) -> NamedBuffers<'_> {
+    let (count, mut batch, mut names, mut types) = (rows.rows(), Batch::default(), Vec::new(), Vec::new());
+    for (name, column) in rows.into_columns() {
+        batch.buffer(|out| out.extend_from_slice(&column.validity));
+        batch.values(&column);
+        names.push(name);
+        types.push(column.ty.to_string());
+    }
+    (names, (count, types, batch.body.into_pyarray(py), batch.spans))
+}
 
 /// For each column its validity, empty if all is valid, and then the buffers of its type. Items of lists have no validity.
 #[derive(Default)]
@@ -22,42 +41,24 @@ impl Batch {
         let (mut batch, whole) = (Self::default(), Columnar::new(answer));
         for column in answer.columns() {
             batch.buffer(|out| _ = whole.put_validity(column, out));
-            let values = (0..answer.rows()).map(|row| column.value(row).unwrap_or_default());
-            match column.ty() {
-                FeatureType::Array(item) => {
-                    let lists = values.map(|list| array_items(item, list).flatten());
-                    batch.offsets(lists.clone().map(Iterator::count));
-                    batch.values(item.as_feature_type(), &lists.flatten().collect::<Vec<_>>());
-                }
-                ty if ty == FeatureType::Bool || ty.width() == Width::Variable => {
-                    batch.values(ty, &values.collect::<Vec<_>>());
-                }
-                _ => batch.buffer(|out| whole.put_values(column, out)),
+            let ty = column.ty();
+            if ty == FeatureType::Bool || ty.width() == Width::Variable {
+                let mut values = ArrowColumn::new(ty);
+                (0..answer.rows()).for_each(|row| values.push(column.value(row)));
+                batch.values(&values);
+            } else {
+                batch.buffer(|out| whole.put_values(column, out));
             }
         }
         batch
     }
 
-    fn values(&mut self, ty: FeatureType, all: &[&[u8]]) {
-        if ty.width() == Width::Variable {
-            self.offsets(all.iter().map(|value| value.len()));
+    fn values(&mut self, column: &ArrowColumn) {
+        column.offsets.iter().for_each(|offsets| self.buffer(|out| out.extend_from_slice(offsets)));
+        match &column.values {
+            ArrowValues::Bytes(bytes) => self.buffer(|out| out.extend_from_slice(bytes)),
+            ArrowValues::Items(items) => self.values(items),
         }
-        let byte = |eight: &[&[u8]]| eight.iter().rfold(0, |bits, value| bits << 1 | u8::from(*value == [1]));
-        self.buffer(|out| match ty {
-            FeatureType::Bool => out.extend(all.chunks(8).map(byte)),
-            _ => all.iter().for_each(|value| out.extend_from_slice(value)),
-        });
-    }
-
-    /// 4,096 values of 64 KiB are far from the end of 32 bits.
-    fn offsets(&mut self, lengths: impl Iterator<Item = usize>) {
-        let mut end = 0;
-        self.buffer(|out| {
-            for length in std::iter::once(0).chain(lengths) {
-                end += length as i32;
-                out.extend_from_slice(&end.to_le_bytes());
-            }
-        });
     }
 
     fn buffer(&mut self, fill: impl FnOnce(&mut Vec<u8>)) {

@@ -2,19 +2,24 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use pyo3::prelude::*;
-use stoa_client::Client;
+use stoa_client::{After, Client};
 use stoa_env::{Address, RealTransport};
 use stoa_protocol::catalog::{KeyGiven, ViewFeature, ViewRole};
 use stoa_protocol::limits::VIEW_FEATURES_MAX;
 use stoa_protocol::message::ViewAnswer as ViewDefinition;
-use stoa_protocol::{FeatureGroup, FeatureView, KeyColumn, ViewId};
+use stoa_protocol::{FeatureGroup, FeatureView, KeyColumn, ViewId, Wire};
 
 use crate::engine::{Engine, OfProcess};
-use crate::error::{invalid, of_connect, of_read, of_write};
+use crate::error::{invalid, of_admin, of_changes, of_connect, of_read, of_scan, of_write};
 use crate::group::Group;
+use crate::streams::{Changes, Scan};
 use crate::view::View;
+
+/// For registering a consumer and acknowledging its changes. It covers an election.
+const CONSUMER_DEADLINE: Duration = Duration::from_secs(10);
 
 #[pyclass(frozen)]
 pub struct Connection {
@@ -31,6 +36,12 @@ struct Settings {
     project: String,
     api_key: Option<String>,
     token: Option<String>,
+}
+
+#[derive(FromPyObject)]
+enum Start {
+    Named(String),
+    Position(Vec<u8>),
 }
 
 #[pymethods]
@@ -70,6 +81,44 @@ impl Connection {
         Ok(Group { group: group.into(), engine: self.engine.clone().into() })
     }
 
+    fn scan(&self, py: Python<'_>, group: &str, cursor: Option<&[u8]>) -> PyResult<Scan> {
+        let scan = match cursor {
+            Some(cursor) => self.engine.wait(py, self.client.resume_scan(group, decode("cursor", cursor)?))?,
+            None => self.engine.wait(py, self.client.scan(group))?,
+        };
+        Ok(Scan::new(scan.map_err(of_scan)?, self.engine.clone()))
+    }
+
+    fn changes(&self, py: Python<'_>, group: &str, after: Start) -> PyResult<Changes> {
+        let after = match after {
+            Start::Position(bytes) => After::Position(decode("position", &bytes)?),
+            Start::Named(name) if name == "now" => After::Now,
+            Start::Named(name) if name == "start" => After::Start,
+            Start::Named(name) if name == "snapshot" => After::Snapshot,
+            Start::Named(name) => {
+                return Err(invalid(format!(
+                    r#"after is {name:?}; expected "now", "start", "snapshot" or a position"#
+                )));
+            }
+        };
+        let changes = self.engine.wait(py, self.client.changes(group, after))?.map_err(of_changes)?;
+        Ok(Changes::new(changes, self.engine.clone()))
+    }
+
+    fn register_consumer(&self, py: Python<'_>, group: &str, name: &str, retain_bytes: u64) -> PyResult<()> {
+        let call = self.client.register_follower(group, name, retain_bytes, CONSUMER_DEADLINE);
+        self.engine.wait(py, call)?.map_err(of_admin)
+    }
+
+    fn remove_consumer(&self, py: Python<'_>, group: &str, name: &str) -> PyResult<()> {
+        self.engine.wait(py, self.client.remove_follower(group, name, CONSUMER_DEADLINE))?.map_err(of_admin)
+    }
+
+    fn acknowledge(&self, py: Python<'_>, name: &str, position: &[u8]) -> PyResult<()> {
+        let position = decode("position", position)?;
+        self.engine.wait(py, self.client.release_changes(name, &position, CONSUMER_DEADLINE))?.map_err(of_admin)
+    }
+
     /// A view that no catalog has, so that rights are checked by its features. Keys and features of part N are called `N.NAME`.
     fn join(&self, parts: Vec<(Py<Group>, Vec<String>)>) -> PyResult<View> {
         let count: usize = parts.iter().map(|(_, features)| features.len()).sum();
@@ -91,6 +140,10 @@ impl Connection {
         let view = self.client.view_of(&ViewDefinition { view, groups }).map_err(of_read)?;
         Ok(View { view: view.into(), engine: self.engine.clone().into() })
     }
+}
+
+fn decode<T: Wire>(what: &str, bytes: &[u8]) -> PyResult<T> {
+    T::from_bytes(bytes).map_err(|error| invalid(format!("invalid {what}: {error}")))
 }
 
 fn add_part(view: &mut FeatureView, group: &FeatureGroup, features: &[String]) -> PyResult<()> {

@@ -1,7 +1,7 @@
 //! Who drives a connection. A thread that waits for a call drives it itself, since waking another one costs as much as a read.
 //! A keeper thread does so between calls, for the pings, and while calls of asyncio are under way.
 
-use std::ops::Deref;
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::thread::{self, Thread};
 use std::time::Duration;
@@ -82,6 +82,12 @@ impl<T> Deref for OfProcess<T> {
 
     fn deref(&self) -> &T {
         self.value.as_ref().expect("only drop takes it")
+    }
+}
+
+impl<T> DerefMut for OfProcess<T> {
+    fn deref_mut(&mut self) -> &mut T {
+        self.value.as_mut().expect("only drop takes it")
     }
 }
 

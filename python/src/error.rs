@@ -1,7 +1,7 @@
 //! Errors of the client as the exceptions of `stoa.errors`.
 
 use pyo3::prelude::*;
-use stoa_client::{CallError, ConnectError, ReadError, WriteError};
+use stoa_client::{AdminError, CallError, ChangesError, ConnectError, ReadError, ScanError, WriteError};
 use stoa_protocol::{ErrorClass, ErrorCode};
 
 pub fn invalid(message: impl ToString) -> PyErr {
@@ -33,6 +33,23 @@ pub fn of_write(error: WriteError) -> PyErr {
         _ => error.code(),
     };
     of_class(error.class(), code, error)
+}
+
+pub fn of_scan(error: ScanError) -> PyErr {
+    of_class(error.class(), error.code(), error)
+}
+
+pub fn of_admin(error: AdminError) -> PyErr {
+    of_scan(error.into())
+}
+
+pub fn of_changes(error: ChangesError) -> PyErr {
+    match error {
+        ChangesError::Group(error) => of_admin(error),
+        ChangesError::Position(_) => invalid(error),
+        ChangesError::Rejected(ref call) => of_class(ErrorClass::Reject, code_of(call), &error),
+        ChangesError::Unavailable(_) => exception("Unavailable", None, error),
+    }
 }
 
 fn code_of(call: &CallError) -> Option<ErrorCode> {

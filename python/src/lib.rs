@@ -10,6 +10,7 @@ mod engine;
 mod error;
 mod group;
 mod mailbox;
+mod streams;
 mod values;
 mod view;
 
@@ -17,6 +18,9 @@ mod view;
 mod _native {
     #[pymodule_export]
     use crate::{answer::Answer, connection::Connection, group::Group, mailbox::Mailbox, view::View};
+
+    #[pymodule_export]
+    use crate::streams::{Changes, Scan};
 
     #[pymodule_export]
     const VERSION: &str = env!("CARGO_PKG_VERSION");

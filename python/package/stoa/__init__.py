@@ -12,6 +12,7 @@ from ._client import Client, connect
 from ._group import Group
 from ._local import LocalClient, local
 from ._reports import Applied, BadRow, Change, Plan, WriteReport
+from ._streams import ChangeBatch, Changes, Gap, Scan
 from ._view import View
 from .definitions import (
     Access,
@@ -38,6 +39,8 @@ __all__ = [
     "BadRow",
     "BadRows",
     "Change",
+    "ChangeBatch",
+    "Changes",
     "Client",
     "Conflict",
     "Deprecated",
@@ -47,6 +50,7 @@ __all__ = [
     "FeatureGroup",
     "FeatureView",
     "Forbidden",
+    "Gap",
     "Grant",
     "Group",
     "InvalidInput",
@@ -57,6 +61,7 @@ __all__ = [
     "Project",
     "Quota",
     "Role",
+    "Scan",
     "Status",
     "StoaError",
     "Unavailable",

@@ -1,4 +1,4 @@
-"""Tables of pyarrow around the buffers of an answer. Imported on first use: a service that wants numpy does without."""
+"""Tables of pyarrow around native buffers. Imported on first use: a service that wants numpy does without."""
 
 from collections.abc import Iterator
 from functools import cache
@@ -15,13 +15,15 @@ _TIME = pa.timestamp("us", "UTC")
 
 
 def table(answer: _native.Answer) -> pa.Table:
-    names, parts = [name for name, _ in answer.columns()], []
-    for rows, kinds, body, spans in answer.buffers():
-        whole = pa.py_buffer(body)
-        buffers = iter([whole.slice(start, length) for start, length in spans])
-        parts.append(pa.table([_array(type_of(kind), rows, next(buffers) or None, buffers) for kind in kinds], names))
+    names = [name for name, _ in answer.columns()]
+    parts = [pa.table(_arrays(buffers), names) for buffers in answer.buffers()]
     # A feature may have been widened between two parts.
     return parts[0] if len(parts) == 1 else pa.concat_tables(parts, promote_options="permissive")
+
+
+def record_batch(named: "_native.NamedBuffers") -> pa.RecordBatch:
+    names, buffers = named
+    return pa.RecordBatch.from_arrays(_arrays(buffers), names)
 
 
 def with_details(values: pa.Table, answer: _native.Answer, statuses: dict[str, list[str]]) -> pa.Table:
@@ -55,6 +57,13 @@ def type_of(kind: str) -> pa.DataType:
     if kind.startswith("Decimal128("):
         return pa.decimal128(38, int(kind.split("(")[1][:-1]))
     return _TIME if kind == "Timestamp" else pa.type_for_alias({"Json": "string", "Date": "date32"}.get(kind, kind))
+
+
+def _arrays(columns: "_native.Buffers") -> list[pa.Array]:
+    rows, kinds, body, spans = columns
+    whole = pa.py_buffer(body)
+    buffers = iter([whole.slice(start, length) for start, length in spans])
+    return [_array(type_of(kind), rows, next(buffers) or None, buffers) for kind in kinds]
 
 
 def _array(kind: pa.DataType, rows: int, validity: pa.Buffer | None, buffers: Iterator[pa.Buffer]) -> pa.Array:

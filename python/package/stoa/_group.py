@@ -1,4 +1,4 @@
-"""Writing to a feature group."""
+"""Writing to a feature group, and reading all of it."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ from ._keys import key_lists, microseconds
 from ._link import Handle
 from ._progress import Meter, Progress
 from ._reports import BadRow, WriteReport
+from ._streams import Changes, Scan
 from .definitions import Unit
 from .errors import BadRows, InvalidInput
 
@@ -48,7 +49,7 @@ class WriteOptions(TypedDict, total=False):
 
 
 class Group(Handle[_native.Group]):
-    """A feature group opened for writing. `keys` and `features` map names to types, in order."""
+    """An open feature group. `keys` and `features` map names to types, in order."""
 
     @property
     def entity(self) -> str:
@@ -81,6 +82,29 @@ class Group(Handle[_native.Group]):
         lists, time = key_lists(keys, self.keys), microseconds(at or datetime.now(timezone.utc))
         if newer := self._put([], lists, [(time, 0, None)] * len(lists[0])):
             warnings.warn(f"{self.name}: {newer} rows have newer events and were kept; use a later `at`", stacklevel=2)
+
+    def scan(self, *, cursor: bytes | None = None) -> Scan:
+        """Iterates over all rows as Arrow record batches, each row once and in no particular order.
+
+        The scan includes every write acknowledged before it began. `cursor` is a saved `Scan.cursor` to resume from.
+        """
+        return Scan(self._link, self._link.connection().scan(self.name, cursor))
+
+    def changes(self, after: Literal["now", "start", "snapshot"] | bytes = "now") -> Changes:
+        """Opens the change stream at a saved position, now, at the start of the logs, or with all existing rows."""
+        return Changes(self._link, self._link.connection().changes(self.name, after))
+
+    def register_consumer(self, name: str, *, retain_bytes: int = 256 << 20) -> None:
+        """Retains up to `retain_bytes` of changes per node until the consumer acknowledges them."""
+        self._link.connection().register_consumer(self.name, name, retain_bytes)
+
+    def acknowledge(self, name: str, position: bytes) -> None:
+        """Tells the cluster that a registered consumer no longer needs the changes up to a position."""
+        self._link.connection().acknowledge(name, position)
+
+    def remove_consumer(self, name: str) -> None:
+        """Removes a consumer's registration, if it has one."""
+        self._link.connection().remove_consumer(self.name, name)
 
     def _put(
         self, features: list[str], keys: list[list[Any]], events: Sequence[tuple[int, int, list[Any] | None]]
