@@ -35,12 +35,12 @@ async fn start(name: &str, partitions: u64, config: &str) -> anyhow::Result<(Loc
     Ok((cluster, client))
 }
 
-async fn in_use(client: &Client) -> anyhow::Result<Vec<PartitionId>> {
+pub async fn in_use(client: &Client) -> anyhow::Result<Vec<PartitionId>> {
     client.repartitions().await?;
     Ok(client.map().partitions_in_use().map(|of| of.id).collect())
 }
 
-async fn change(cluster: &LocalCluster, what: &str, partition: PartitionId) -> anyhow::Result<()> {
+pub async fn change(cluster: &LocalCluster, what: &str, partition: PartitionId) -> anyhow::Result<()> {
     let said = run(cluster, &["partition", what, &partition.to_string(), "--wait", "50"]).await?.succeeded()?.out;
     ensure!(said.starts_with(&format!("the {what} of {partition} ")) && said.ends_with("done\n"), "{said}");
     Ok(())
