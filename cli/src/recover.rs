@@ -171,7 +171,7 @@ fn warnings(plan: &RecoveryPlan) -> Vec<String> {
     }
     for (remedy, what) in [
         (Remedy::RecreateEmpty, "ALL ROWS are lost in the partitions with no survivor"),
-        (Remedy::Incomplete, "Rows of any age may be missing where a split or merge had not reached the survivor"),
+        (Remedy::Incomplete, "Rows of any age may be missing in the partitions whose survivor was still being filled"),
     ] {
         let ids: Vec<_> =
             partitions(plan).filter(|of| of.remedy == remedy).map(|of| of.partition.to_string()).collect();

@@ -31,16 +31,18 @@ impl<T: Transport> Client<T> {
         nodes.sort_by_key(|node| request.lost.contains(node));
         let mut first_error = None;
         for node in nodes {
-            let result = match self.fetch_map(node, CONTACT_LIMIT).await {
-                Ok(_) => self.ask_coordinator(node, request, deadline).await,
-                Err(error) => Err(error),
+            // A node whose metadata is older than this client's is skipped like one that is down.
+            let error = match self.fetch_map(node, CONTACT_LIMIT).await {
+                Ok(_) => match self.ask_coordinator(node, request, deadline).await {
+                    Err(error) if !is_postponed(&error) => error,
+                    result => return result,
+                },
+                Err(error) => error,
             };
-            match result {
-                Err(error) if error.class() != ErrorClass::Reject && !is_postponed(&error) => {
-                    first_error.get_or_insert(error);
-                }
-                result => return result,
+            if error.class() == ErrorClass::Reject {
+                return Err(error);
             }
+            first_error.get_or_insert(error);
         }
         Err(first_error.unwrap_or_else(|| failed(WHAT, nobody_asked("no node is known".into()), Duration::ZERO, 0)))
     }

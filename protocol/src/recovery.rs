@@ -97,7 +97,7 @@ crate::wire_struct!(LostQuorum { partition, survivor, remedy });
 pub enum Remedy {
     /// It continues from the survivor. The metadata group can also continue from any node's copy.
     Continue,
-    /// It continues from a survivor that had not received all rows of a split or merge.
+    /// It continues from a survivor that had not received all rows of a move, rebuild, split or merge.
     Incomplete,
     /// It has no survivor, and is recreated without rows.
     RecreateEmpty,

@@ -13,7 +13,7 @@ use stoa_protocol::{FeatureGroupId, NodeId, Position};
 use stoa_tests::command::run;
 use stoa_tests::direct::Direct;
 use stoa_tests::items::{GROUP, define, partition_of, position, read, rows, writer};
-use stoa_tests::operator::{complete, healthy, settled};
+use stoa_tests::operator::{complete, healthy, settled, start_drain};
 use stoa_tests::replicas::{equal_digests, leader, partitions, raised};
 use stoa_tests::start;
 use stoa_tests::wait::{LIMIT, until};
@@ -222,6 +222,44 @@ async fn a_running_survivor_keeps_its_uncommitted_entries_and_refills_emptied_no
     cluster.start_node(survivor)?;
     equal_digests(&client).await?;
     reads(&client, |_, found| found == units + 1).await
+}
+
+/// Node 3 is replaced while it is down, and returns after nodes 1 and 2 are lost. It has never heard of its successor.
+async fn recover_with_a_replaced_node(name: &str, seed: u64) -> anyhow::Result<()> {
+    let mut cluster = start(name, PROGRAM, 2).await?;
+    let client = filled(&cluster).await?;
+    cluster.terminate(3, LIMIT).await?;
+    let successor = cluster.add_node("c", [1, 2, 3])?;
+    start_drain(&cluster, 3).await?;
+    complete(&cluster, "drain", 3).await?;
+    client.fetch_map(NodeId(1), LIMIT).await?;
+    write(&client, 2).await?;
+    equal_digests(&client).await?;
+    cluster.kill(&[1, 2]).await?;
+    cluster.start_node(3)?;
+    let seed = cluster.addr(seed)?.to_string();
+    until("a plan that continues from the successor", async || {
+        let plan = run(&cluster, &["recover", "--json", "--lost", "1,2", "--seeds", &seed]).await?.json()?;
+        ensure!(plan["partitions"][0]["survivor"]["node"] == successor, "{plan}");
+        Ok(())
+    })
+    .await?;
+    for zone in ["a", "b"] {
+        cluster.add_node(zone, [1, 2, successor])?;
+    }
+    recover(&cluster, &["1,2", "--yes"]).await?;
+    reads(&client, |_, units| units == 2).await?;
+    healthy(&cluster).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replaced_node_that_is_asked_first_defers_to_its_successor() -> anyhow::Result<()> {
+    recover_with_a_replaced_node("recover_ask_replaced", 3).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replaced_node_fetches_the_metadata_from_a_coordinator_that_it_does_not_know() -> anyhow::Result<()> {
+    recover_with_a_replaced_node("recover_ask_successor", 4).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

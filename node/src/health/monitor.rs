@@ -61,6 +61,8 @@ struct Monitor {
     shared: (MapVersion, BTreeMap<NodeId, Vec<PartitionId>>),
     heard: BTreeMap<NodeId, BootTime>,
     replicas: BTreeMap<(PartitionId, ReplicaId), Tracked>,
+    /// The recovery epoch that `replicas` belongs to.
+    epoch: u64,
     metadata: Backlog,
     metadata_heard: BootTime,
     checked: BootTime,
@@ -73,6 +75,7 @@ pub(crate) async fn run<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
         shared: Default::default(),
         heard: BTreeMap::new(),
         replicas: BTreeMap::new(),
+        epoch: 0,
         metadata: Backlog::default(),
         metadata_heard: now,
         checked: now,
@@ -175,9 +178,14 @@ impl Monitor {
             ..Findings::default()
         };
 
+        // A recovery shortens logs, so a position from before it may never be reached.
+        let epoch = node.map_version().epoch();
+        if std::mem::replace(&mut self.epoch, epoch) != epoch {
+            self.replicas.clear();
+        }
+        let comparable = answers.values().filter(|(_, answer)| answer.map_version.epoch() == epoch);
         let mut furthest: BTreeMap<PartitionId, u64> = BTreeMap::new();
-        for (partition, applied) in
-            answers.values().flat_map(|(asked, answer)| asked.partitions.iter().zip(&answer.applied))
+        for (partition, applied) in comparable.flat_map(|(asked, answer)| asked.partitions.iter().zip(&answer.applied))
         {
             furthest.entry(*partition).and_modify(|known| *known = (*known).max(*applied)).or_insert(*applied);
         }
@@ -250,14 +258,17 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if self.map_version() == MapVersion(0) {
             self.fetch_metadata(Some(from));
         }
+        let state = self.state();
+        // After a recovery, the replica of the old metadata group runs for a moment longer.
+        let root = || self.root_replica().filter(|root| !state.is_obsolete_metadata_replica(&self.info, root.id()));
         let position = |partition: &PartitionId| match *partition {
-            ROOT_PARTITION => self.root_replica().map_or(0, |root| root.status().applied.0),
+            ROOT_PARTITION => root().map_or(0, |root| root.status().applied.0),
             partition => self.hosted(partition).map_or(0, |hosted| applied(&hosted)),
         };
         let healthy = lock(&self.health.findings).healthy;
         ProbeAnswer {
             healthy,
-            map_version: self.map_version(),
+            map_version: state.map.version,
             applied: request.partitions.iter().map(position).collect(),
         }
     }

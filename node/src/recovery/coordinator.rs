@@ -44,6 +44,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.check_lost(lost)?;
         let outsiders = self.inspect_outsiders(lost).await?;
         let state = self.state();
+        self.check_newest(&state, &outsiders)?;
         if is_repeated(&state, lost, &outsiders) {
             return Ok(RecoveryPlan { applied: true, epoch: state.map.version.epoch(), ..RecoveryPlan::default() });
         }
@@ -87,6 +88,16 @@ impl<D: Disk, T: Transport> Node<D, T> {
             None if lost.is_empty() => refuse(ErrorCode::BadRequest, "specify the nodes that are lost"),
             None => Ok(()),
         }
+    }
+
+    /// A node that joined while this one was down looks like an outsider, but may have the most recent replicas.
+    fn check_newest(&self, state: &RootState, outsiders: &[Inventory]) -> Result<(), ErrorBody> {
+        let newer = outsiders.iter().filter(|of| of.map_version > state.map.version);
+        // A member rather than an empty node that has a copy of its metadata.
+        let Some(Inventory { node, .. }) = newer.max_by_key(|of| (of.map_version, !of.is_empty)) else { return Ok(()) };
+        self.env.peers.learn(node.id, node.addr);
+        self.fetch_metadata(Some(node.id));
+        refuse(ErrorCode::NotReady, format!("node {} has newer metadata than node {}", node.id, self.info.id))
     }
 
     /// The metadata to continue from. Redirects unless this node is the only one that may coordinate.

@@ -31,6 +31,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Responds to a coordinator, if possible with the same metadata.
     pub(crate) async fn answer_inspect(&self, from: NodeId, version: MapVersion) -> Inventory {
         if self.map_version() < version {
+            // The coordinator may have joined, or changed its address, while this node was down.
+            if let Some(addr) = lock(&self.recovery.unregistered).get(&from) {
+                self.env.peers.learn(from, *addr);
+            }
             self.fetch_metadata(Some(from));
             let _coordinator_retries = self.wait_version(version, INSPECT_LIMIT / 3).await;
         }

@@ -13,6 +13,7 @@ mod newest;
 mod pace;
 mod placement;
 mod reads;
+mod recovery;
 mod repartitions;
 mod root;
 mod schemas;

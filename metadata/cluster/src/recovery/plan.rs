@@ -57,7 +57,7 @@ impl<'a> Situation<'a> {
                 command.switching.extend(votes.then_some(partition));
                 continue;
             }
-            let remedy = self.remedy(partition, survivor);
+            let remedy = self.remedy(partition, replicas, survivor);
             let seed = survivor.map(|survivor| survivor.replica);
             let voters = replicas.iter().filter(|_| remedy != Remedy::Discard).map(|old| {
                 match self.kept(partition, *old, seed) {
@@ -120,7 +120,17 @@ impl<'a> Situation<'a> {
         self.running(partition, old).filter(|_| !self.state.is_retired(partition, old.id)).map(|_| old)
     }
 
-    fn remedy(&self, partition: PartitionId, survivor: Option<&Survivor>) -> Remedy {
+    /// Whether a running replica has ever caught up. A new one has only the start of the log until it becomes a voter.
+    fn has_filled_replica(&self, partition: PartitionId, replicas: &[ReplicaInfo]) -> bool {
+        let moved = self.state.move_of(partition);
+        let placed = replicas.iter().copied().chain(moved.map(|moved| moved.to));
+        placed.filter_map(|replica| self.running(partition, replica)).any(|of| {
+            let is_switching = moved.is_some_and(|moved| moved.stage == MoveStage::Switching);
+            is_switching || of.voters.contains(&of.replica) || of.outgoing.contains(&of.replica)
+        })
+    }
+
+    fn remedy(&self, partition: PartitionId, replicas: &[ReplicaInfo], survivor: Option<&Survivor>) -> Remedy {
         let state = self.state;
         let awaits_rows = || {
             state.repartitions.iter().any(|of| of.has_target(partition))
@@ -131,6 +141,7 @@ impl<'a> Situation<'a> {
             _ if state.map.partitions_in_use().all(|of| of.id != partition) => Remedy::Discard,
             None => Remedy::RecreateEmpty,
             Some(survivor) if !survivor.opened && awaits_rows() => Remedy::Incomplete,
+            Some(_) if !self.has_filled_replica(partition, replicas) => Remedy::Incomplete,
             Some(_) => Remedy::Continue,
         }
     }

@@ -125,6 +125,20 @@ fn the_target_of_a_move_is_the_seed_if_its_log_has_a_later_term() {
 }
 
 #[test]
+fn a_survivor_that_was_still_being_filled_is_incomplete() {
+    let (mut state, to) = moving();
+    assert_eq!(recover(&state, &[1, 2, 3], |_| {}).1, [Remedy::Incomplete]);
+    let report = MoveReport { partition: PARTITION, replica: to.id, step: MoveStep::CaughtUp };
+    apply(&mut state, &RootCommand::ReportMove(report));
+    assert_eq!(recover(&state, &[1, 2, 3], |_| {}).1, [Remedy::Continue]);
+
+    // The seed of a recovery is lost after it has sent only the start of its log.
+    let first_voters = cluster().map.partition(PARTITION).unwrap().replicas.clone();
+    let (after, _) = recover(&cluster(), &[1, 2], |_| {});
+    assert_eq!(recover(&after, &[1, 2, 3], |of| of.voters.clone_from(&first_voters)).1, [Remedy::Incomplete]);
+}
+
+#[test]
 fn a_move_that_can_no_longer_be_aborted_needs_a_quorum_of_its_new_voters() {
     let (mut state, to) = moving();
     assert_eq!(recover(&state, &[2, 4], |_| {}).1, []);
