@@ -17,8 +17,8 @@ use stoa_protocol::{
 };
 use stoa_raft::root::RootState;
 
-use super::requests::node;
-use super::{Seed, read_answers};
+use super::requests::{catalog_entries, node};
+use super::{Seed, read_answers, stored_rows};
 use crate::round_trip::{canonical, stable};
 use crate::{Input, sample};
 
@@ -38,8 +38,8 @@ pub fn run(data: &[u8]) {
         Kind::Ping | Kind::Claim | Kind::JoinPool | Kind::Move | Kind::Spare => drop(canonical::<Empty>(body)),
         Kind::Pulse => drop(canonical::<stoa_protocol::pulse::PulseAnswer>(body)),
         Kind::Map => map(body),
-        Kind::Recover => stable::<stoa_protocol::recovery::RecoveryPlan>(body),
-        Kind::Inspect => stable::<stoa_protocol::recovery::Inventory>(body),
+        Kind::Recover => drop(stable::<stoa_protocol::recovery::RecoveryPlan>(body)),
+        Kind::Inspect => drop(stable::<stoa_protocol::recovery::Inventory>(body)),
         Kind::Epoch => drop(canonical::<bool>(body)),
         Kind::Join | Kind::Rebuild => drop(canonical::<Empty>(body)),
         Kind::Scan => drop(stable::<stoa_protocol::scan::ScanPage>(body)),
@@ -180,6 +180,13 @@ pub fn seeds() -> Vec<Seed> {
     let hello = HelloAnswer { node: node(2), formed: vec![replica] };
     let error = ErrorBody { leader: Some(NodeId(2)), ..ErrorBody::new(ErrorCode::NotLeader, "ask node 2") };
     let longest = ErrorBody::new(ErrorCode::BadKey, "é".repeat(ERROR_MESSAGE_BYTES_MAX));
+    let export = stoa_protocol::backup::CatalogExport {
+        entries: catalog_entries(),
+        next: Some((version, 3)),
+        restoring: vec![(FeatureGroupId(7), 5)],
+        is_administrator: true,
+        now_us: 8,
+    };
     vec![
         ("map", seed(Kind::Map, map.to_bytes())),
         ("view", seed(Kind::View, ViewAnswer { view, groups: vec![sample::product()] }.to_bytes())),
@@ -199,6 +206,8 @@ pub fn seeds() -> Vec<Seed> {
         ("barrier", seed(Kind::Barrier, BarrierAnswer { committed: vec![Some(LogIndex(3)), None] }.to_bytes())),
         ("hello", seed(Kind::Hello, hello.to_bytes())),
         ("witness", seed(Kind::Witness, WitnessAnswer { seen: LogHeight { segment: 1, offset: 2 } }.to_bytes())),
+        ("scan", seed(Kind::Scan, stored_rows::page(7).to_bytes())),
+        ("export", seed(Kind::ExportCatalog, export.to_bytes())),
         ("error", [&[ERROR][..], &error.to_bytes()].concat()),
         ("longest", [&[ERROR][..], &longest.to_bytes()].concat()),
     ]

@@ -120,7 +120,7 @@ impl Pair {
                 check_answer(answer, batch, index);
             }
             (Outcome::Swept(removed), Command::Sweep(sweep)) => assert!(*removed <= sweep.rows_max),
-            (Outcome::Transferred(_), Command::Transfer { .. }) => {}
+            (Outcome::Transferred(_), Command::Transfer { .. } | Command::Restore { .. }) => {}
             (Outcome::Refused(error), _) => assert!(!error.message.is_empty()),
             other => panic!("{other:?}"),
         }
@@ -171,7 +171,14 @@ pub fn seeds() -> Vec<Seed> {
     let made = [made(1, 3), made(2, 4), vec![2, 1], made(1, 9), vec![3, 0, 10], made(1, 11)].concat();
     let all = each.concat();
     let copied = copied().iter().flat_map(bytes).collect();
-    names.into_iter().zip(each).chain([("all", all), ("made", made), ("copied", copied)]).collect()
+    let rows = super::stored_rows::page(9).rows;
+    let restored =
+        [each[3].clone(), bytes(&Command::Restore { stamp_us: 105, group: FeatureGroupId(9), rows })].concat();
+    names
+        .into_iter()
+        .zip(each)
+        .chain([("all", all), ("made", made), ("copied", copied), ("restored", restored)])
+        .collect()
 }
 
 /// The commands that bring the rows of the sample to another partition, and that seal that one.

@@ -15,6 +15,7 @@ pub mod root_states;
 pub mod row_batches;
 pub mod schemas;
 pub mod snapshots;
+pub mod stored_rows;
 pub mod tcp_messages;
 pub mod texts;
 pub mod values;
@@ -56,6 +57,7 @@ targets!(
     row_batches,
     schemas,
     snapshots,
+    stored_rows,
     tcp_messages,
     texts,
     values,

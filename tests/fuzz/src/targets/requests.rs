@@ -3,7 +3,8 @@
 use std::fmt::Debug;
 
 use stoa_protocol::about::{DefinitionId, FullName, Subject};
-use stoa_protocol::access::{AuditChain, AuditRequest, KeysRequest};
+use stoa_protocol::access::{ApiKey, AuditChain, AuditRequest, KeysRequest, Role};
+use stoa_protocol::backup::{BackupCommand, CatalogEntry, ExportRequest, RestoreCatalog, RestoreRows};
 use stoa_protocol::change::{ChangeRequest, DefinitionsRequest, Seen};
 use stoa_protocol::drops::{DropRequest, GrantDrop};
 use stoa_protocol::facts::FactsRequest;
@@ -14,12 +15,13 @@ use stoa_protocol::listing::{ItemKind, ListRequest};
 use stoa_protocol::map::NodeInfo;
 use stoa_protocol::message::*;
 use stoa_protocol::read::{ConfirmBy, OnStale, Projection, ReadBody, ReadLevel, ReadRequest, ReadSection};
+use stoa_protocol::scan::{HashRange, ScanRequest};
 use stoa_protocol::search::{LineageRequest, SearchRequest};
 use stoa_protocol::{
     ClusterId, FeatureGroupId, KeyValue, LogIndex, MapVersion, NodeId, PartitionId, ReplicaId, RowBatch, Wire,
 };
 
-use super::{Seed, raft_messages, schemas};
+use super::{Seed, raft_messages, schemas, stored_rows};
 use crate::{Input, round_trip, sample};
 
 /// A byte of kind, then the body.
@@ -73,11 +75,11 @@ pub fn run(data: &[u8]) {
         Kind::Repartitions => drop(canonical::<Empty>(body)),
         Kind::Transfer => drop(canonical::<stoa_protocol::repartition::TransferRequest>(body)),
         Kind::ReportRepartition => drop(canonical::<stoa_protocol::repartition::RepartitionReport>(body)),
-        Kind::Scan => drop(canonical::<stoa_protocol::scan::ScanRequest>(body)),
+        Kind::Scan => drop(canonical::<ScanRequest>(body)),
         Kind::CommitIndex => drop(canonical::<stoa_protocol::PartitionId>(body)),
-        Kind::ExportCatalog => drop(canonical::<stoa_protocol::backup::ExportRequest>(body)),
-        Kind::Backup => drop(canonical::<stoa_protocol::backup::BackupCommand>(body)),
-        Kind::Restore => drop(canonical::<stoa_protocol::backup::RestoreRows>(body)),
+        Kind::ExportCatalog => drop(canonical::<ExportRequest>(body)),
+        Kind::Backup => drop(canonical::<BackupCommand>(body)),
+        Kind::Restore => drop(canonical::<RestoreRows>(body)),
         Kind::Health => drop(canonical::<Empty>(body)),
         Kind::Lifecycle => drop(canonical::<stoa_protocol::placement::LifecycleRequest>(body)),
         Kind::Probe => stable::<stoa_protocol::health::ProbeRequest>(body),
@@ -169,6 +171,17 @@ pub fn seeds() -> Vec<Seed> {
     let search =
         SearchRequest { text: "basket size".into(), tag: Some("money".into()), limit: 9, ..Default::default() };
     let fates = FatesRequest { partition, group: FeatureGroupId(7), keys: read_request(local).keys };
+    let scan = ScanRequest {
+        group: FeatureGroupId(7),
+        incarnation: 1,
+        partition,
+        at_least: Some(LogIndex(4)),
+        hashes: HashRange::ALL,
+        bookmarks: vec![stored_rows::bookmark()],
+        for_backup: false,
+    };
+    let restore_catalog = RestoreCatalog { backup: 5, overwrite: true, entries: catalog_entries() };
+    let restore = RestoreRows { partition, group: FeatureGroupId(7), rows: stored_rows::page(7).rows };
     vec![
         ("ping", seed(Kind::Ping, &Empty)),
         ("view", seed(Kind::View, &ViewRequest { project: name().0, name: name().1, version: 1 })),
@@ -213,7 +226,20 @@ pub fn seeds() -> Vec<Seed> {
         ("keys", seed(Kind::Keys, &KeysRequest::List("shop".into()))),
         ("audit", seed(Kind::Audit, &AuditRequest { chain: AuditChain::Reads, from: 7 })),
         ("follow", seed(Kind::Follow, &FollowRequest { known: MapVersion(8), piece: Some((MapVersion(9), 4)) })),
+        ("scan", seed(Kind::Scan, &scan)),
+        ("export", seed(Kind::ExportCatalog, &ExportRequest { project: Some("shop".into()), after: None })),
+        ("restore_catalog", seed(Kind::Backup, &BackupCommand::RestoreCatalog(restore_catalog))),
+        ("restore", seed(Kind::Restore, &restore)),
     ]
+}
+
+/// Each kind of definition as a backup has it.
+pub(super) fn catalog_entries() -> Vec<CatalogEntry> {
+    let (prefix, name, project) = ("abcdefgh".into(), "ranker".into(), "shop".into());
+    let key = ApiKey { prefix, name, project, role: Role::Reader, hash: vec![7; 32], expires_us: Some(9) };
+    let entry =
+        |definition| CatalogEntry { definition, group: None, about: None, grants: vec![], keys: vec![key.clone()] };
+    schemas::definitions().into_iter().map(entry).collect()
 }
 
 /// A node.
