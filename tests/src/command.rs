@@ -1,11 +1,11 @@
 //! The command line against a cluster.
 
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use stoa::local_cluster::LocalCluster;
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 
 use crate::wait::LIMIT;
 
@@ -68,7 +68,16 @@ pub async fn finish(command: Command) -> anyhow::Result<Finished> {
 
 /// [`finish`] with another time limit.
 pub async fn finish_within(mut command: Command, limit: Duration) -> anyhow::Result<Finished> {
-    let output = tokio::time::timeout(limit, command.output()).await;
+    collect(command.output(), limit).await
+}
+
+/// Waits for a command that is already running.
+pub async fn wait_for(child: Child) -> anyhow::Result<Finished> {
+    collect(child.wait_with_output(), LIMIT).await
+}
+
+async fn collect(output: impl Future<Output = std::io::Result<Output>>, limit: Duration) -> anyhow::Result<Finished> {
+    let output = tokio::time::timeout(limit, output).await;
     let output = output.with_context(|| format!("it did not end within {limit:?}"))??;
     Ok(Finished {
         code: output.status.code(),

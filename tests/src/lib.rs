@@ -16,6 +16,7 @@
 //! | `replicas.rs` | digests, leaders, files: what a cluster holds |
 //! | `s3.rs` | an S3 server on loopback |
 //! | `small_disk.rs` | disks that a test can fill |
+//! | `stored.rs` | all rows of a feature group, for comparisons |
 //! | `traffic.rs` | steady, verified reads and writes |
 //! | `wait.rs` | polling |
 //! | `zones.rs` | zones as network namespaces, and cuts between them |
@@ -30,6 +31,7 @@ pub mod operator;
 pub mod replicas;
 pub mod s3;
 pub mod small_disk;
+pub mod stored;
 pub mod traffic;
 pub mod wait;
 pub mod zones;

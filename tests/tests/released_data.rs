@@ -10,10 +10,11 @@ use stoa_env::{Clock, Credentials, QuicTransport, RealClock};
 use stoa_protocol::calendar::DAY_US;
 use stoa_protocol::placement::NodeState::{Active, Drained};
 use stoa_protocol::{KeyValue, Value};
-use stoa_tests::command::finish;
+use stoa_tests::command::{finish, run};
 use stoa_tests::replicas::{equal_digests, raised};
-use stoa_tests::repository;
+use stoa_tests::stored::{administrator, ensure_same};
 use stoa_tests::wait::{LIMIT, until};
+use stoa_tests::{repository, start};
 use tokio::process::{Child, Command};
 
 use crate::PROGRAM;
@@ -141,9 +142,43 @@ async fn opens(release: &str, more: impl AsyncFnOnce(&Path) -> anyhow::Result<()
     Ok(())
 }
 
+/// Backs the cluster up, and restores it into a new one.
+async fn survives_a_backup(dir: &Path, groups: &[&str]) -> anyhow::Result<()> {
+    says(dir, "backup saved", 0, "is complete").await?;
+    let target = start("released_restored", PROGRAM, 3).await?;
+    let restored = administrator(target.seeds(), &target.certs()).await?;
+    raised(&restored).await?;
+    run(&target, &["restore", &dir.join("saved").display().to_string()]).await?.succeeded()?;
+    let original = administrator(vec![NODES[0].parse()?], &dir.join("certs")).await?;
+    for group in groups {
+        ensure_same(&original, &restored, group).await?;
+    }
+    ensure!(read(&restored, 0..READ_ROWS).await? == read(&original, 0..READ_ROWS).await?);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_format_1_restores() -> anyhow::Result<()> {
+    let cluster = start("released_backup", PROGRAM, 1).await?;
+    let file = std::fs::File::open(repository("tests/fixtures/backup-1.tar.zst"))?;
+    tar::Archive::new(zstd::Decoder::new(file)?).unpack(cluster.dir())?;
+    let client = cluster.client("a").await?;
+    raised(&client).await?;
+    run(&cluster, &["restore", "backup-1", "--key-file", "backup-1/key"]).await?.succeeded()?;
+    for first in (0..OFFERS).step_by(READ_ROWS as usize) {
+        ensure!(read(&client, first..first + READ_ROWS).await?.into_iter().eq((first..first + READ_ROWS).map(offer)));
+    }
+    for (member, age) in [(1, "4711"), (1400, "555555"), (1500, "666666")] {
+        let key = format!("seller_id={member}");
+        ensure!(run(&cluster, &["get", "crm/pair@1", &key, "--deadline-ms", "20000"]).await?.says(age));
+    }
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn directories_of_4b9ec45_open_whole() -> anyhow::Result<()> {
-    tokio::time::timeout(4 * LIMIT, opens("4b9ec45", async |_| Ok(()))).await?
+    let more = async |dir: &Path| survives_a_backup(dir, &["shop/offers@1"]).await;
+    tokio::time::timeout(4 * LIMIT, opens("4b9ec45", more)).await?
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -190,7 +225,7 @@ async fn directories_of_b7a8828_open_and_finish_their_split() -> anyhow::Result<
         let client = connect(dir).await?;
         let found = read(&client, READ_ROWS..2 * READ_ROWS).await?;
         ensure!((READ_ROWS..).zip(found).all(|(id, found)| found == offer(id)), "the split has changed offers");
-        Ok(())
+        survives_a_backup(dir, &["shop/offers@1", "crm/profile@1"]).await
     };
     tokio::time::timeout(4 * LIMIT, opens("b7a8828", more)).await?
 }
@@ -221,4 +256,15 @@ async fn directories_of_version_9_open_with_moved_metadata_and_drained_and_remov
         says(dir, "get crm/pair@1 seller_id=1400 --zone a --deadline-ms 20000", 0, "555555").await
     };
     tokio::time::timeout(4 * LIMIT, opens("version-9", more)).await?
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn directories_of_version_10_open_with_restored_rows_and_a_recovered_quorum() -> anyhow::Result<()> {
+    let more = async |dir: &Path| {
+        for (member, age) in [(1, "4711"), (1400, "555555"), (1500, "666666")] {
+            says(dir, &format!("get crm/pair@1 seller_id={member} --deadline-ms 20000"), 0, age).await?;
+        }
+        until("a healthy cluster", async || says(dir, "status", 0, "").await).await
+    };
+    tokio::time::timeout(4 * LIMIT, opens("version-10", more)).await?
 }
