@@ -4,7 +4,7 @@ pub(crate) mod source;
 
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use clap::{Args, Subcommand, value_parser};
 use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use stoa_backup::{BackupOptions, Listed, Manifest, Pruned, Retention, back_up};
 use stoa_protocol::text::timestamp;
 
-use self::source::{Access, select_project};
+use self::source::{Access, select_project, take_project};
 use crate::{Connect, note, options, say};
 
 /// The exit status when the backup is complete, but old ones could not be deleted.
@@ -40,6 +40,9 @@ pub struct BackupCommand {
     /// Write every row again instead of sharing files with earlier backups.
     #[arg(long)]
     full: bool,
+    /// Complete the backup even if it has less than a tenth of the previous one's rows.
+    #[arg(long)]
+    allow_shrink: bool,
     /// Read at most this many MiB of rows per second from the cluster.
     #[arg(long, value_name = "MIB", value_parser = value_parser!(u32).range(1..))]
     max_rate: Option<u32>,
@@ -63,7 +66,7 @@ enum Action {
         #[arg(long, value_name = "NUMBER")]
         backup: Option<u64>,
     },
-    /// Delete old backups and unused files. The newest backup is always kept.
+    /// Delete old backups and unused files. The newest backup is verified first, and always kept.
     Prune {
         #[command(flatten)]
         location: Location,
@@ -105,8 +108,9 @@ impl BackupCommand {
         let dest = self.dest.context("specify a destination")?;
         let repository = self.access.open(&dest)?;
         let options = BackupOptions {
-            project: Some(std::mem::take(&mut self.connect.project)).filter(|name| !name.is_empty()),
+            project: take_project(&mut self.connect),
             full: self.full,
+            allow_shrink: self.allow_shrink,
             bytes_per_s: self.max_rate.map(|mib| u64::from(mib) << 20),
         };
         let client = self.connect.client().await?;
@@ -161,6 +165,9 @@ impl Action {
                 (json, text, !damage.is_empty())
             }
             Self::Prune { keep, .. } => {
+                if let Some(damage) = repository.verify(&repository.find(None).await?).await?.first() {
+                    bail!("nothing was deleted, because the newest backup cannot be restored: {damage}");
+                }
                 let pruned = repository.prune(keep.retention()).await?;
                 (json!({"pruned": pruned.backups, "freed_bytes": pruned.bytes}), pruned_text(&pruned), false)
             }

@@ -7,7 +7,7 @@ use stoa_backup::{Action, Error, OnExisting, RestoreOptions, Selection, restore}
 use stoa_protocol::about::FullName;
 use stoa_protocol::text::timestamp;
 
-use crate::backup::source::{Access, select_project};
+use crate::backup::source::{Access, select_project, take_project};
 use crate::backup::{explain, time};
 use crate::{Connect, say};
 
@@ -49,10 +49,10 @@ pub struct RestoreCommand {
 
 impl RestoreCommand {
     pub async fn run(mut self) -> anyhow::Result<u8> {
-        let selection = match (&self.group, std::mem::take(&mut self.connect.project)) {
+        let selection = match (&self.group, take_project(&mut self.connect)) {
             (Some(group), _) => Selection::Group(FullName::parse("the name of a feature group", group)?),
-            (None, project) if project.is_empty() => Selection::All,
-            (None, project) => Selection::Project(project),
+            (None, None) => Selection::All,
+            (None, Some(project)) => Selection::Project(project),
         };
         let on_existing = match (self.overwrite, self.merge) {
             (true, _) => OnExisting::Overwrite,
@@ -68,12 +68,7 @@ impl RestoreCommand {
             found => found?,
         };
         let client = self.connect.client().await?;
-        let report = restore(&client, &repository, &manifest, &options).await.map_err(|error| match error {
-            Error::Group { .. } => {
-                explain(error).context("the restore is incomplete; run the same command to finish it")
-            }
-            other => explain(other),
-        })?;
+        let report = restore(&client, &repository, &manifest, &options).await.map_err(explain)?;
         drop(repository);
 
         if self.access.json {

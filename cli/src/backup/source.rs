@@ -6,12 +6,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context;
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Arg, Args};
 use indicatif::{ProgressBar, ProgressStyle};
 use stoa_backup::{Key, Phase, Progress, Repository};
 use stoa_storage::Storage;
 
-use crate::note;
+use crate::{Connect, note};
+
+/// The value of `--project` that selects every project.
+const ALL: &str = "*";
 
 /// How often progress is logged when standard error is not a terminal.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -37,9 +41,15 @@ impl Access {
     }
 }
 
-/// Makes `--project` select what is copied. `STOA_PROJECT` is ignored, so that it cannot silently narrow a backup.
+/// Makes `--project` select what is copied. `STOA_PROJECT` is ignored, so that it cannot silently narrow a backup. An
+/// empty value is rejected, so that an unset shell variable cannot widen a restore.
 pub fn select_project(help: &'static str) -> impl FnOnce(Arg) -> Arg {
-    move |arg| arg.env(None).hide_default_value(true).help(help)
+    move |arg| arg.env(None).default_value(ALL).value_parser(NonEmptyStringValueParser::new()).help(help)
+}
+
+/// Takes the selected project out of the connection options.
+pub fn take_project(connect: &mut Connect) -> Option<String> {
+    Some(std::mem::take(&mut connect.project)).filter(|name| name != ALL)
 }
 
 struct Display {

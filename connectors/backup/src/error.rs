@@ -29,6 +29,15 @@ pub enum Error {
     /// The request is unsafe or impossible.
     #[error("{0}")]
     Refused(String),
+    /// A restore failed after it had begun to write.
+    #[error("the restore is incomplete; run the command again with --backup {backup} to finish it")]
+    Incomplete {
+        /// The number of the backup.
+        backup: u64,
+        /// The cause.
+        #[source]
+        cause: Box<Error>,
+    },
     /// A catalog request failed.
     #[error(transparent)]
     Catalog(#[from] AdminError),

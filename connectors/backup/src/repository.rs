@@ -81,17 +81,15 @@ impl Repository {
         // data always comes with a claim or a manifest.
         let data = self.objects(DATA).await?;
         let mut running: BTreeMap<_, _> = self.objects(RUNNING).await?.into_iter().collect();
-        let (mut complete, mut settled) = (Vec::new(), 0);
-        for (number, object) in self.objects(BACKUPS).await? {
-            settled = number;
-            if object.bytes != INTERRUPTED.len() as u64 {
-                complete.push(number);
-            }
-        }
-        running.retain(|number, _| *number > settled);
+        let ended: BTreeMap<_, _> = self.objects(BACKUPS).await?.into_iter().collect();
+        let manifests = ended.iter().filter(|(_, object)| object.bytes != INTERRUPTED.len() as u64);
+        let mut complete: Vec<u64> = manifests.map(|(number, _)| *number).collect();
         // Without this, losing the newest manifest would silently restore an older backup.
-        let unexplained = data.iter().map(|(number, _)| *number).filter(|number| !running.contains_key(number)).max();
-        complete.extend(unexplained.filter(|number| *number > settled));
+        let is_unexplained = |number: &u64| !running.contains_key(number) && !ended.contains_key(number);
+        let unexplained = data.iter().map(|(number, _)| *number).filter(is_unexplained).max();
+        complete.extend(unexplained.filter(|number| Some(number) > complete.last()));
+        let settled = ended.last_key_value().map_or(0, |(number, _)| *number);
+        running.retain(|number, _| *number > settled);
         let data = data.into_iter().map(|(_, object)| (object.name, object.bytes)).collect();
         Ok(Contents { data, running, complete, settled })
     }

@@ -28,7 +28,7 @@ impl<'a> Claim<'a> {
         let busy = |number| Error::Refused(format!("backup {number} is running in {storage}; wait for it or stop it"));
         if let Some((&number, claim)) = before.running.last_key_value() {
             let beat = storage.get(&claim.name).await?;
-            stoa_env::sleep(SILENCE.saturating_sub(claim.modified.elapsed().unwrap_or_default())).await;
+            stoa_env::sleep(SILENCE).await;
             if storage.get(&claim.name).await?.is_some_and(|later| Some(later) != beat) {
                 return Err(busy(number));
             }

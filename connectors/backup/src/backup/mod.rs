@@ -34,6 +34,8 @@ pub struct BackupOptions {
     pub full: bool,
     /// The most bytes per second to read from the cluster.
     pub bytes_per_s: Option<u64>,
+    /// Complete the backup even if it has less than a tenth of the previous one's rows.
+    pub allow_shrink: bool,
 }
 
 /// Takes a backup that holds every write acknowledged before this call.
@@ -47,7 +49,8 @@ pub async fn back_up<T: Transport>(
 ) -> Result<Manifest, Error> {
     let catalog = client.export_catalog(options.project.as_deref()).await?;
     let before = repository.contents().await?;
-    check_destination(repository, &before, client.map().cluster, &catalog, options).await?;
+    let last_rows = check_destination(repository, &before, client.map().cluster, options).await?;
+    check_restored(&catalog)?;
     let (claim, contents) = Claim::take(repository, &before).await?;
     let work = async {
         let earlier = if options.full { Earlier::default() } else { Earlier::find(repository, &contents).await? };
@@ -60,6 +63,14 @@ pub async fn back_up<T: Transport>(
             positions: Mutex::default(),
         };
         let manifest = run.copy_all(repository, claim.number, catalog).await?;
+        // A replacement cluster that has not been restored yet would otherwise push out the good backups.
+        let rows = manifest.totals().rows;
+        if rows.saturating_mul(10) < last_rows && !options.allow_shrink {
+            return Err(Error::Refused(format!(
+                "the cluster has {rows} rows, but the last backup has {last_rows}; restore the cluster first, or use \
+                 --allow-shrink if this is intended"
+            )));
+        }
         read_back(repository, &manifest).await.map(|()| manifest)
     };
     let manifest = tokio::select! {
@@ -78,14 +89,14 @@ pub async fn back_up<T: Transport>(
     Ok(manifest)
 }
 
-/// Retention would delete the good backups in a destination that is being used for something else.
+/// Retention would delete the good backups in a destination that is being used for something else. Returns the rows of
+/// the last backup.
 async fn check_destination(
     repository: &Repository,
     contents: &Contents,
     cluster: ClusterId,
-    catalog: &CatalogExport,
     options: &BackupOptions,
-) -> Result<(), Error> {
+) -> Result<u64, Error> {
     let scope = |project: &Option<String>| {
         project.as_ref().map_or("the whole cluster".into(), |name| format!("project {name}"))
     };
@@ -99,14 +110,20 @@ async fn check_destination(
         } else if last.project != options.project {
             let (theirs, ours) = (scope(&last.project), scope(&options.project));
             format!("holds backups of {theirs}; use another destination for {ours}")
-        } else if groups_of(catalog).next().is_none() && !last.groups.is_empty() {
-            "holds feature groups, but the cluster has none; restore it first, or use another destination".into()
         } else {
-            break;
+            return Ok(last.totals().rows);
         };
         return Err(Error::Refused(format!("{} {why}", repository.storage)));
     }
-    Ok(())
+    Ok(0)
+}
+
+fn check_restored(catalog: &CatalogExport) -> Result<(), Error> {
+    let Some((_, name)) = groups_of(catalog).find(|(id, _)| catalog.restoring.iter().any(|of| of.0 == *id)) else {
+        return Ok(());
+    };
+    let remedy = "run `stoa restore` again to finish it, or drop the feature group";
+    Err(Error::Refused(format!("{name} is only partly restored; {remedy}")))
 }
 
 fn groups_of(catalog: &CatalogExport) -> impl Iterator<Item = (FeatureGroupId, String)> {
@@ -170,11 +187,7 @@ impl<T: Transport> Run<'_, T> {
         let mut copied = BTreeMap::new();
         // The catalog is saved last, so that its schemas are at least as new as every row.
         for round in 0.. {
-            if let Some((_, name)) = groups_of(&catalog).find(|(id, _)| catalog.restoring.iter().any(|of| of.0 == *id))
-            {
-                let why = "run `stoa restore` again to finish it, or drop the feature group";
-                return Err(Error::Refused(format!("{name} is only partly restored; {why}")));
-            }
+            check_restored(&catalog)?;
             let missing: Vec<_> = groups_of(&catalog).filter(|(id, _)| !copied.contains_key(id)).collect();
             if missing.is_empty() {
                 break;

@@ -74,14 +74,19 @@ pub struct RestoreReport {
 /// Restores a backup into a cluster of any size.
 ///
 /// # Errors
-/// [`Error`]. Conflicts and damaged files are found before anything is written. After any other error, the same call
-/// finishes the restore.
+/// [`Error`]. Conflicts and damaged files are found before anything is written. After [`Error::Incomplete`], the
+/// same call finishes the restore.
 pub async fn restore<T: Transport>(
     client: &Client<T>,
     repository: &Repository,
     manifest: &Manifest,
     options: &RestoreOptions,
 ) -> Result<RestoreReport, Error> {
+    // A project's backup also lists entities that it does not use.
+    let options = &match (&options.selection, manifest.project.clone()) {
+        (Selection::All, Some(name)) => RestoreOptions { selection: Selection::Project(name), ..options.clone() },
+        _ => options.clone(),
+    };
     let saved = repository.catalog(manifest).await?;
     let target = Target { catalog: client.export_catalog(None).await?, pools: pools(client).await? };
     let plan = plan::plan(manifest.id, &saved, &target, options)?;
@@ -105,16 +110,20 @@ pub async fn restore<T: Transport>(
         return Ok(report);
     }
 
-    for request in catalog_requests(manifest.id, &plan.steps) {
-        client.backup_command(&BackupCommand::RestoreCatalog(request)).await?;
-    }
-    repository.progress.start(Phase::Restoring, Some(report.rows + report.tombstones));
-    let mut finished = Vec::new();
-    for group in &groups {
-        finished.push(restore_rows(client, repository, manifest, group).await?);
-    }
-    // All at once, so that an interrupted restore has no finished feature group that would count as a conflict.
-    client.backup_command(&BackupCommand::FinishRestore(FinishRestore { groups: finished })).await?;
+    let write = async {
+        for request in catalog_requests(manifest.id, &plan.steps) {
+            client.backup_command(&BackupCommand::RestoreCatalog(request)).await?;
+        }
+        repository.progress.start(Phase::Restoring, Some(report.rows + report.tombstones));
+        let mut finished = Vec::new();
+        for group in &groups {
+            finished.push(restore_rows(client, repository, manifest, group).await?);
+        }
+        // All at once, so that an interrupted restore has no finished feature group that would count as a conflict.
+        client.backup_command(&BackupCommand::FinishRestore(FinishRestore { groups: finished })).await?;
+        Ok(())
+    };
+    write.await.map_err(|cause| Error::Incomplete { backup: manifest.number, cause: Box::new(cause) })?;
     Ok(report)
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use stoa_catalog::{Around, Catalog};
-use stoa_protocol::about::{DefinitionId, Subject};
+use stoa_protocol::about::{About, DefinitionId, Subject};
 use stoa_protocol::backup::{CatalogEntry, CatalogExport};
 use stoa_protocol::catalog::{Definition, GrantDefinition};
 use stoa_protocol::evolution::evolve;
@@ -55,6 +55,8 @@ pub(super) fn plan(
 ) -> Result<Plan, Error> {
     let existing: BTreeMap<_, _> = target.catalog.entries.iter().map(|entry| (entry.definition.id(), entry)).collect();
     let mut rehearsal = Rehearsal::new(target)?;
+    let abouts = saved.iter().filter_map(|entry| entry.about.as_ref());
+    let closed = abouts.filter(|about| about.access.is_some()).map(|about| &about.subject).collect();
     let (mut plan, mut conflicts) = (Plan::default(), Vec::new());
     for mut entry in select(saved, &options.selection)? {
         let id = entry.definition.id();
@@ -67,9 +69,15 @@ pub(super) fn plan(
             Some(old) if old.group.is_some_and(|group| target.catalog.restoring.contains(&(group, backup))) => {
                 Ok(Action::Resume)
             }
-            Some(old) => resolve(&entry, old, options),
+            Some(old) => resolve(&entry, old, options).map_err(|why| {
+                match target.catalog.restoring.iter().any(|(group, _)| Some(*group) == old.group) {
+                    true => format!("{why}, partly restored from another backup; finish that restore with --backup"),
+                    false => why,
+                }
+            }),
         };
         let action = action.and_then(|action| {
+            rehearsal.check_protection(&entry, &action, &closed)?;
             if !matches!(action, Action::Create | Action::Replace) {
                 return Ok(action);
             }
@@ -222,6 +230,30 @@ impl<'a> Rehearsal<'a> {
             Around { cluster_version: SPOKEN_VERSIONS.1, sets: self.sets.clone(), next_id: &mut self.next_id };
         let mut changed = self.catalog.clone();
         changed.restore(entry, &mut around).map(|()| self.catalog = changed)
+    }
+
+    /// Rows must not end up with less protection than they had because the cluster's definitions are kept.
+    fn check_protection(
+        &self,
+        entry: &CatalogEntry,
+        action: &Action,
+        closed: &BTreeSet<&Subject>,
+    ) -> Result<(), String> {
+        let Definition::Group(group) = &entry.definition else { return Ok(()) };
+        let project = Subject::Project(group.project.clone());
+        if closed.contains(&project) && self.catalog.about(&project).is_none_or(|about| about.access.is_none()) {
+            return Err(format!("was closed, but {project} is open in the cluster; give it access rules first"));
+        }
+        let Some(saved) = entry.about.as_ref().filter(|_| *action == Action::Merge) else { return Ok(()) };
+        let personal = |about: &About| -> BTreeSet<String> {
+            about.features.iter().filter(|of| of.personal == Some(true)).map(|of| of.name.clone()).collect()
+        };
+        match personal(saved).difference(&self.catalog.about(&saved.subject).map(personal).unwrap_or_default()).next() {
+            Some(name) => {
+                Err(format!("has {name} marked as personal only in the backup; mark it in the cluster first"))
+            }
+            None => Ok(()),
+        }
     }
 
     /// The grants that a project had received from feature groups which are in the cluster and not being restored.
