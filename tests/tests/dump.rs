@@ -207,8 +207,10 @@ async fn a_dump_that_fails_or_is_interrupted_leaves_the_directory_as_it_was() ->
     // With this quota, a dump waits after its first page.
     let slow = "kind: project\nname: shop\nquota: {rows_per_s: 1}\n";
     client.apply(parse_definitions("slow", slow)?, LIMIT).await?;
+    ensure!(client.unconfirmed_nodes(LIMIT).await?.is_empty());
     for signal in [Signal::INT, Signal::TERM] {
-        let dump = command(&cluster, ZONES[0], &["dump", GROUP, "out/old.parquet", "--overwrite"]).spawn()?;
+        let args = ["dump", GROUP, "out/old.parquet", "--overwrite", "--project", "shop"];
+        let dump = command(&cluster, ZONES[0], &args).spawn()?;
         until("a temporary file", async || (names_in(&directory)?.len() == 2).then_some(()).context("none")).await?;
         kill_process(dump.id().and_then(|id| Pid::from_raw(id as i32)).context("it runs")?, signal)?;
         let output = tokio::time::timeout(LIMIT, dump.wait_with_output()).await??;
