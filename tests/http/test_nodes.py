@@ -130,6 +130,8 @@ def test_a_node_is_retired_through_its_own_http_api(cluster: Cluster, page: Page
     until("the drain", lambda: cluster.ask("POST", "/v1/cluster/nodes/1/drain?wait=20").status_code == 200)
     expect(card).to_contain_text("drained")
     assert api(cluster, "DELETE", "/nodes/1")["state"] == "removed"
+    # Another node learns of the removal a moment after the response.
+    until("the removal on node 4", lambda: len(api(cluster, "GET", "/nodes", node=4)["nodes"]) == 3)
     listed = api(cluster, "GET", "/nodes?wait=20", node=4)
     assert listed["settled"] and [node["node"] for node in listed["nodes"]] == [2, 3, 4]
 
