@@ -1,0 +1,168 @@
+//! Sources: Kafka topics whose records `stoa ingest` writes to a feature group.
+
+use std::fmt;
+
+use crate::about::FullName;
+
+/// A source in the catalog. It contains no addresses or credentials: those are options of the workers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SourceDefinition {
+    /// The project that owns it.
+    pub project: String,
+    /// Its name.
+    pub name: String,
+    /// A description for people.
+    pub description: String,
+    /// The Kafka topic.
+    pub topic: String,
+    /// The feature group that it writes, in the same project.
+    pub group: FullName,
+    /// The format of record values.
+    pub format: RecordFormat,
+    /// The format of record keys.
+    pub key_format: KeyFormat,
+    /// The Avro schema or `.proto` file of records that do not name one in a schema registry.
+    pub schema: Option<String>,
+    /// The Protobuf message type in `schema`. Defaults to the first one.
+    pub message: Option<String>,
+    /// Key columns and features, each with its [path](crate::field_path). Other columns are matched by name.
+    pub fields: Vec<(String, String)>,
+    /// The path of the event time. Defaults to the group's event time column, or else the record's timestamp.
+    pub event_time: Option<String>,
+    /// Where the first run starts.
+    pub start: StartPosition,
+    /// Which records delete their row.
+    pub deletes: Deletes,
+    /// The topic for unusable records. Defaults to `TOPIC.dlq`.
+    pub dead_letter_topic: Option<String>,
+    /// Skips Hopsworks messages with another `featureGroupId` header, since a project's groups share one topic.
+    pub hopsworks_group_id: Option<u64>,
+}
+crate::wire_struct!(SourceDefinition {
+    project,
+    name,
+    description,
+    topic,
+    group,
+    format,
+    key_format,
+    schema,
+    message,
+    fields: list,
+    event_time,
+    start,
+    deletes,
+    dead_letter_topic,
+    hopsworks_group_id,
+});
+
+impl SourceDefinition {
+    /// A source of the group's project with default options.
+    pub fn new(name: &str, topic: &str, format: RecordFormat, group: FullName) -> Self {
+        Self {
+            project: group.project.clone(),
+            name: name.to_owned(),
+            description: String::new(),
+            topic: topic.to_owned(),
+            group,
+            format,
+            key_format: KeyFormat::Auto,
+            schema: None,
+            message: None,
+            fields: Vec::new(),
+            event_time: None,
+            start: StartPosition::Earliest,
+            deletes: Deletes::Tombstones,
+            dead_letter_topic: None,
+            hopsworks_group_id: None,
+        }
+    }
+
+    /// `project/name`.
+    pub fn full_name(&self) -> String {
+        format!("{}/{}", self.project, self.name)
+    }
+
+    /// The topic for unusable records.
+    pub fn dead_letter_topic(&self) -> String {
+        self.dead_letter_topic.clone().unwrap_or_else(|| format!("{}.dlq", self.topic))
+    }
+}
+
+/// How record values are encoded. All but `Hopsworks` may have the header of a schema registry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RecordFormat {
+    /// A JSON object.
+    Json,
+    /// An Avro record.
+    Avro,
+    /// A Protobuf message.
+    Protobuf,
+    /// A Debezium change event, in JSON, Avro or Protobuf.
+    Debezium,
+    /// The Avro messages and headers that Hopsworks clients produce.
+    Hopsworks,
+}
+crate::wire_enum!(RecordFormat { 1 => Json, 2 => Avro, 3 => Protobuf, 4 => Debezium, 5 => Hopsworks });
+
+/// How record keys are encoded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeyFormat {
+    /// Detected for each record.
+    Auto,
+    /// UTF-8 text.
+    String,
+    /// JSON.
+    Json,
+    /// A big-endian integer, as Kafka's Java serializers write it.
+    Integer,
+    /// Avro, Protobuf or JSON with the header of a schema registry.
+    Registry,
+    /// Raw bytes.
+    Bytes,
+}
+crate::wire_enum!(KeyFormat { 0 => Auto, 1 => String, 2 => Json, 3 => Integer, 4 => Registry, 5 => Bytes });
+
+/// Where a source starts reading.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StartPosition {
+    /// At the oldest retained record.
+    Earliest,
+    /// At the end of the topic, when a worker first runs the source.
+    Latest,
+    /// At the first record with this timestamp or a later one, in microseconds since 1970.
+    Time(i64),
+}
+crate::wire_enum!(StartPosition { 0 => Earliest, 1 => Latest, 2 => Time(x) });
+
+impl fmt::Display for StartPosition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Earliest => f.write_str("earliest"),
+            Self::Latest => f.write_str("latest"),
+            Self::Time(us) => write!(f, "{}", crate::text::timestamp(*us)),
+        }
+    }
+}
+
+/// Which records delete their row.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Deletes {
+    /// Records without a value, and the delete events of Debezium and Hopsworks.
+    Tombstones,
+    /// None: those records are skipped.
+    Ignore,
+    /// Those records, and also records with a marker field.
+    When(DeleteMarker),
+}
+crate::wire_enum!(Deletes { 0 => Tombstones, 1 => Ignore, 2 => When(x) });
+
+/// A field that marks a record as a delete.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DeleteMarker {
+    /// The path of the field.
+    pub field: String,
+    /// Its value in a delete, as text: `true`, `1`, `DELETED`.
+    pub equals: String,
+}
+crate::wire_struct!(DeleteMarker { field, equals });
