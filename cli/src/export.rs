@@ -12,7 +12,7 @@ use super::{Connect, say};
 use stoa_definitions::write_definition;
 
 /// Export the catalog as files for `stoa apply`, for example to keep in Git: one directory per project and one file per
-/// feature group, view and entity.
+/// feature group, view, source and entity.
 #[derive(Debug, Args)]
 pub struct ExportCommand {
     /// Output directory, created if missing. Files with the same names are overwritten.
@@ -68,6 +68,7 @@ fn files(definitions: &[Definition], only: Option<&str>) -> BTreeMap<PathBuf, Ve
                     Subject::Group(name) => {
                         Path::new(&name.project).join(format!("groups/{}@{}.yaml", name.name, name.version))
                     }
+                    Subject::Source(name) => format!("{}.yaml", name.replacen('/', "/sources/", 1)).into(),
                     Subject::View(name) => {
                         Path::new(&name.project).join(format!("views/{}@{}.yaml", name.name, name.version))
                     }

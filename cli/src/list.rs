@@ -11,7 +11,7 @@ const EXAMPLES: &str = "Examples:
   stoa list
   stoa list shop/ --kind view";
 
-/// List projects, entities, feature groups and views. Use `stoa describe` for details.
+/// List projects, entities, feature groups, views and sources. Use `stoa describe` for details.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct ListCommand {
@@ -33,6 +33,7 @@ enum Kind {
     Entity,
     Group,
     View,
+    Source,
 }
 
 impl From<Kind> for ItemKind {
@@ -42,6 +43,7 @@ impl From<Kind> for ItemKind {
             Kind::Entity => Self::Entity,
             Kind::Group => Self::Group,
             Kind::View => Self::View,
+            Kind::Source => Self::Source,
         }
     }
 }
@@ -76,6 +78,7 @@ fn kind_name(kind: ItemKind) -> &'static str {
         ItemKind::Entity => "entity",
         ItemKind::Group => "group",
         ItemKind::View => "view",
+        ItemKind::Source => "source",
     }
 }
 
@@ -85,7 +88,7 @@ fn table(items: &[CatalogItem]) -> Table {
     for item in items {
         let keys: Vec<String> = item.keys.iter().map(|key| format!("{} {}", key.name, key.ty)).collect();
         let features = match item.kind {
-            ItemKind::Project | ItemKind::Entity => String::new(),
+            ItemKind::Project | ItemKind::Entity | ItemKind::Source => String::new(),
             ItemKind::Group | ItemKind::View => item.features.to_string(),
         };
         let kind = kind_name(item.kind).to_owned();
@@ -108,13 +111,17 @@ fn json(item: &CatalogItem) -> serde_json::Value {
         "name": item.name,
         "description": item.description,
     });
-    if item.kind != ItemKind::Project {
+    if !matches!(item.kind, ItemKind::Project | ItemKind::Source) {
         json["keys"] = keys.collect();
     }
     match item.kind {
         ItemKind::Project | ItemKind::Entity => {}
         ItemKind::Group => json["entity"] = item.of.first().cloned().into(),
         ItemKind::View => json["groups"] = item.of.clone().into(),
+        ItemKind::Source => {
+            json["topic"] = item.of.first().cloned().into();
+            json["group"] = item.of.last().cloned().into();
+        }
     }
     if matches!(item.kind, ItemKind::Group | ItemKind::View) {
         json["features"] = item.features.into();

@@ -62,6 +62,7 @@ enum Kind {
     Group,
     View,
     Feature,
+    Source,
 }
 
 impl From<Kind> for FoundKind {
@@ -72,6 +73,7 @@ impl From<Kind> for FoundKind {
             Kind::Group => Self::Group,
             Kind::View => Self::View,
             Kind::Feature => Self::Feature,
+            Kind::Source => Self::Source,
         }
     }
 }
@@ -171,6 +173,7 @@ fn kind_name(kind: FoundKind) -> &'static str {
         FoundKind::Group => "group",
         FoundKind::View => "view",
         FoundKind::Feature => "feature",
+        FoundKind::Source => "source",
     }
 }
 

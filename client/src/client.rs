@@ -9,6 +9,9 @@ use stoa_protocol::catalog::parse_full_name;
 use stoa_protocol::message::{
     Caller, Empty, GroupRequest, Kind, VersionAnswer, ViewAnswer as ViewDefinition, ViewRequest,
 };
+use stoa_protocol::operations::{CLIENT_VERSION, Encoded};
+use stoa_protocol::tagged::Tagged;
+use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_protocol::{ClusterMap, ErrorClass, FeatureGroup, Wire};
 
 use crate::contact::first_contact;
@@ -19,6 +22,7 @@ use crate::retry::Backoff;
 use crate::routes::Routes;
 use crate::shared::Shared;
 use crate::view::View;
+use crate::writer::rejects_tagged_fields;
 use crate::writer::{Group, ask_root};
 
 /// Time for the first contact with a cluster, over all seeds.
@@ -215,6 +219,18 @@ impl<T: Transport> Client<T> {
 
     /// The same, from a node that knows what this client has heard of so far.
     pub(crate) async fn fetch_heard<R: Wire, A: Wire>(&self, kind: Kind, request: &R) -> Result<A, CallError> {
+        if matches!(kind, Kind::List | Kind::Definitions | Kind::Search | Kind::ExportCatalog) {
+            let mut tagged = Tagged::from(Encoded(request.to_bytes()));
+            tagged.fields.set(CLIENT_VERSION, Some(&SPOKEN_VERSIONS.1));
+            match self.ask_any_node(kind, &tagged).await {
+                Err(error) if rejects_tagged_fields(&error) => {}
+                outcome => return outcome,
+            }
+        }
+        self.ask_any_node(kind, request).await
+    }
+
+    async fn ask_any_node<R: Wire, A: Wire>(&self, kind: Kind, request: &R) -> Result<A, CallError> {
         let shared = &*self.inner.shared;
         let deadline = shared.now().plus(OPEN_DEADLINE);
         let body = shared.body(request);

@@ -92,6 +92,7 @@ pub mod rows;
 pub mod scan;
 mod session_place;
 mod shared;
+mod sources;
 pub mod split;
 mod turns;
 pub mod view;

@@ -225,15 +225,19 @@ pub(crate) async fn ask_root<T: Transport, R: Wire, A: Wire>(
         let mut tagged = Tagged::from(Encoded(request.to_bytes()));
         let id = u128::from(shared.entropy.next_u64()) << 64 | u128::from(shared.entropy.next_u64());
         tagged.fields.set(REQUEST_ID, Some(&id));
-        let is_unsupported = |refusal: &stoa_protocol::ErrorBody| {
-            refusal.code == ErrorCode::BadRequest && refusal.message.ends_with(NO_TAGGED_FIELDS)
-        };
         match search_leader(shared, ROOT_PARTITION, kind, &tagged, deadline, again).await {
-            Err(failure) if failure.last.refusal().is_some_and(is_unsupported) => {}
+            Err(failure) if rejects_tagged_fields(&failure.last) => {}
             outcome => return outcome,
         }
     }
     search_leader(shared, ROOT_PARTITION, kind, request, deadline, again).await
+}
+
+/// Whether the error is from a release that predates tagged fields.
+pub(crate) fn rejects_tagged_fields(error: &CallError) -> bool {
+    error
+        .refusal()
+        .is_some_and(|refusal| refusal.code == ErrorCode::BadRequest && refusal.message.ends_with(NO_TAGGED_FIELDS))
 }
 
 /// Asks the leader of a partition, whoever it is, until the deadline. A request whose outcome is open is sent again only

@@ -13,7 +13,9 @@ use stoa_protocol::frame::{FRAME_HEADER_BYTES, FrameError, FrameHeader, FramedBo
 use stoa_protocol::limits::FRAME_BYTES_MAX;
 use stoa_protocol::map::NodeInfo;
 use stoa_protocol::message::{ANSWER, Caller, Empty, KIND_ERROR, Kind, NewestSessionRequest, decode_request};
-use stoa_protocol::operations::{ControlKind, DataKind, NodeKind, Operation, REQUEST_ID, Right, Route, of};
+use stoa_protocol::operations::{
+    CLIENT_VERSION, ControlKind, DataKind, NodeKind, Operation, REQUEST_ID, Right, Route, of,
+};
 use stoa_protocol::read::{ReadBody, ReadLevel};
 use stoa_protocol::repartition::NewestSessionsRequest;
 use stoa_protocol::row_block::Form;
@@ -25,6 +27,7 @@ use stoa_raft::{Epochs, NODE_BYTES_MAX, RaftAnswer, RaftCall, answer_bundle, ope
 use crate::Node;
 use crate::auth::audit::differences;
 use crate::metadata::listing::list;
+use crate::metadata::older_clients::ListsSources;
 use crate::metadata::propose::Attempt;
 use crate::metadata::questions::check_size;
 use crate::write::writes::check_json_defaults;
@@ -439,6 +442,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 (caller.project, who, request)
             }};
         }
+        macro_rules! client_version {
+            ($kind:ident) => {
+                decode_control::<of::$kind>(&body)?.1.fields.value(CLIENT_VERSION)?
+            };
+        }
         let answer = match kind {
             ControlKind::Ping => Ok(Vec::new()),
             ControlKind::Map => {
@@ -455,11 +463,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
             ControlKind::List => {
                 let (who, request) = asked!(List);
-                Ok(list(&state, &request, &who).to_bytes())
+                Ok(list(&state, &request, &who).encode_for(client_version!(List)))
             }
             ControlKind::Definitions => {
                 let (who, request) = asked!(Definitions);
-                self.definitions(&request, &who).await.map(|answer| answer.to_bytes())
+                Ok(self.definitions(&request, &who).await?.encode_for(client_version!(Definitions)))
             }
             ControlKind::Plan => {
                 let (who, request) = asked!(Plan);
@@ -468,7 +476,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
             ControlKind::Search => {
                 let (who, request) = asked!(Search);
-                self.search(request, who, limit).await.map(|answer| answer.to_bytes())
+                Ok(self.search(request, who, limit).await?.encode_for(client_version!(Search)))
             }
             ControlKind::Lineage => {
                 let (who, request) = asked!(Lineage);
@@ -577,7 +585,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
             ControlKind::CommitIndex => {
                 self.commit_index(asked!(CommitIndex).1, limit).await.map(|index| index.to_bytes())
             }
-            ControlKind::ExportCatalog => Box::pin(self.export_catalog(asked!(ExportCatalog))).await,
+            ControlKind::ExportCatalog => {
+                let export = Box::pin(self.export_catalog(asked!(ExportCatalog))).await?;
+                Ok(export.encode_for(client_version!(ExportCatalog)))
+            }
+            ControlKind::Sources => Box::pin(self.source_status(asked!(Sources), limit)).await,
+            ControlKind::ReportSources => Box::pin(self.report_sources(asked!(ReportSources), limit)).await,
+            ControlKind::ControlSource => Box::pin(self.control_source(asked!(ControlSource), attempt)).await,
             ControlKind::Backup => Box::pin(self.backup_command(asked!(Backup), attempt)).await,
             ControlKind::Restore => Box::pin(self.restore_rows(asked!(Restore), limit)).await.map(|()| Vec::new()),
             ControlKind::Memory => {

@@ -57,8 +57,10 @@ pub enum Subject {
     Group(FullName),
     /// A version of a feature view.
     View(FullName),
+    /// A source, as `project/name`.
+    Source(String),
 }
-crate::wire_enum!(Subject { 1 => Project(x), 2 => Entity(x), 3 => Group(x), 4 => View(x) });
+crate::wire_enum!(Subject { 1 => Project(x), 2 => Entity(x), 3 => Group(x), 4 => View(x), 5 => Source(x) });
 
 impl Subject {
     /// The project whose it is; entities are everybody's.
@@ -67,6 +69,7 @@ impl Subject {
             Self::Project(name) => Some(name),
             Self::Entity(_) => None,
             Self::Group(name) | Self::View(name) => Some(&name.project),
+            Self::Source(name) => name.split('/').next(),
         }
     }
 }
@@ -78,6 +81,7 @@ impl fmt::Display for Subject {
             Self::Entity(name) => write!(f, "entity {name}"),
             Self::Group(name) => write!(f, "group {name}"),
             Self::View(name) => write!(f, "view {name}"),
+            Self::Source(name) => write!(f, "source {name}"),
         }
     }
 }
@@ -210,6 +214,9 @@ impl About {
 
     /// Checks lengths and counts, and that each thing is said of what has it.
     pub fn check(&self) -> Result<(), DecodeError> {
+        if matches!(self.subject, Subject::Source(_)) {
+            return Err(DecodeError::invalid("the metadata", format!("for {}", self.subject), "none on a source"));
+        }
         check_texts("an owner", [&self.owner], 0, ABOUT_TEXT_BYTES_MAX, 1)?;
         check_texts("a tag", &self.tags, 1, TAG_BYTES_MAX, TAGS_MAX)?;
         check_texts("a source", &self.sources, 1, ABOUT_TEXT_BYTES_MAX, TAGS_MAX)?;
@@ -293,6 +300,13 @@ pub enum DefinitionId {
 }
 crate::wire_enum!(DefinitionId { 1 => Of(x), 2 => Grant(x), 3 => About(x) });
 
+impl DefinitionId {
+    /// Whether it refers to a source, which releases before cluster version 11 cannot decode.
+    pub fn is_source(&self) -> bool {
+        matches!(self, Self::Of(Subject::Source(_)) | Self::About(Subject::Source(_)))
+    }
+}
+
 impl fmt::Display for DefinitionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -319,6 +333,7 @@ impl Definition {
             Self::Entity(x) => Subject::Entity(x.name.clone()),
             Self::Group(x) => Subject::Group(name(&x.project, &x.name, x.version)),
             Self::View(x) => Subject::View(name(&x.project, &x.name, x.version)),
+            Self::Source(x) => Subject::Source(x.full_name()),
             Self::Grant(grant) => return DefinitionId::Grant(grant.clone()),
             Self::About(about) => return DefinitionId::About(about.subject.clone()),
         })

@@ -3,13 +3,15 @@
 use crate::about::About;
 use crate::access::ApiKey;
 use crate::catalog::{Definition, GrantDefinition};
+use crate::source::StartPosition;
+use crate::source_status::Checkpoint;
 use crate::stored_rows::StoredRows;
 use crate::{FeatureGroupId, MapVersion, PartitionId};
 
 /// A definition together with its permissions. It is restored atomically, so it never exists without them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CatalogEntry {
-    /// A project, entity, feature group or view.
+    /// A project, entity, feature group, view or source.
     pub definition: Definition,
     /// The ID of a feature group in the cluster that exported it.
     pub group: Option<FeatureGroupId>,
@@ -57,8 +59,12 @@ pub enum BackupCommand {
     RestoreCatalog(RestoreCatalog),
     /// Removes those marks.
     FinishRestore(FinishRestore),
+    /// Starts a new epoch of a source, at the checkpoints of a backup.
+    RestoreSource(RestoreSource),
 }
-crate::wire_enum!(BackupCommand { 1 => Completed(x), 2 => RestoreCatalog(x), 3 => FinishRestore(x) });
+crate::wire_enum!(BackupCommand {
+    1 => Completed(x), 2 => RestoreCatalog(x), 3 => FinishRestore(x), 4 => RestoreSource(x),
+});
 
 /// Definitions to restore, all or none.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,6 +77,22 @@ pub struct RestoreCatalog {
     pub entries: Vec<CatalogEntry>,
 }
 crate::wire_struct!(RestoreCatalog { backup, overwrite, entries: list });
+
+/// The state of a source in a backup.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RestoreSource {
+    /// `project/name`.
+    pub name: String,
+    /// Where it starts if there are no checkpoints.
+    pub start: StartPosition,
+    /// Whether it is paused.
+    pub paused: bool,
+    /// When the checkpoints were read, in microseconds since 1970. The delay counts from then until a worker reports.
+    pub taken_us: i64,
+    /// One per Kafka partition.
+    pub checkpoints: Vec<Checkpoint>,
+}
+crate::wire_struct!(RestoreSource { name, start, paused, taken_us, checkpoints: list });
 
 /// The end of a restore.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -366,7 +366,6 @@ pub(crate) fn check_description(text: &str) -> Result<(), DecodeError> {
 
 /// A definition by names.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::large_enum_variant, reason = "lists of them are short-lived, and as many say something as define it")]
 pub enum Definition {
     /// A team's space.
     Project(ProjectDefinition),
@@ -380,8 +379,12 @@ pub enum Definition {
     View(ViewDefinition),
     /// What people are told of something that stands in the catalog.
     About(crate::about::About),
+    /// A Kafka topic that is written to a feature group.
+    Source(crate::source::SourceDefinition),
 }
-crate::wire_enum!(Definition { 1 => Project(x), 2 => Entity(x), 3 => Group(x), 4 => Grant(x), 5 => View(x), 6 => About(x) });
+crate::wire_enum!(Definition {
+    1 => Project(x), 2 => Entity(x), 3 => Group(x), 4 => Grant(x), 5 => View(x), 6 => About(x), 7 => Source(x),
+});
 
 impl Definition {
     /// Whether it has features with more than name, type, description and storage ([`Feature::has_more`]).

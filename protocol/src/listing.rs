@@ -34,8 +34,10 @@ pub enum ItemKind {
     Group,
     /// A version of a feature view.
     View,
+    /// A source.
+    Source,
 }
-crate::wire_enum!(ItemKind { 1 => Project, 2 => Entity, 3 => Group, 4 => View });
+crate::wire_enum!(ItemKind { 1 => Project, 2 => Entity, 3 => Group, 4 => View, 5 => Source });
 
 /// What there is to say of an item in a line.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,7 +48,7 @@ pub struct CatalogItem {
     pub name: String,
     /// The key columns: those of an entity, of a group's entity, or those that a reader of the view gives.
     pub keys: Vec<KeyColumn>,
-    /// What it is built on: the entity of a group, the groups that a view reads.
+    /// What it is built on: the entity of a group, the groups that a view reads, the topic and group of a source.
     pub of: Vec<String>,
     /// Features of a group or view.
     pub features: u32,

@@ -32,11 +32,15 @@ use crate::repartition::{
 };
 use crate::scan::{ScanPage, ScanRequest};
 use crate::search::{LineageAnswer, LineageRequest, SearchAnswer, SearchRequest};
+use crate::source_status::{ReportAnswer, SourceControl, SourcesAnswer, SourcesRequest, WorkerReport};
 use crate::tagged::Tag;
 use crate::traffic::TrafficAnswer;
 
 /// A random ID on a request that changes the metadata. A retry with the same ID gets the original response.
 pub const REQUEST_ID: Tag<u128> = Tag::new(1);
+
+/// The newest cluster version that the client supports. Lists of the catalog omit the kinds that it cannot decode.
+pub const CLIENT_VERSION: Tag<u32> = Tag::new(2);
 
 /// What somebody must be allowed to do whose request is answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -256,6 +260,12 @@ operations! {
         Restore = 77, RestoreRows => Empty, Operate, Freely;
         /// Plans or applies a recovery from the permanent loss of a quorum.
         Recover = 80, RecoverRequest => RecoveryPlan, Operate, Freely;
+        /// The status and checkpoints of sources, from the leader of the metadata group.
+        Sources = 81, SourcesRequest => SourcesAnswer, Find, Freely;
+        /// Records the progress of an ingestion worker.
+        ReportSources = 82, WorkerReport => ReportAnswer, Write, Freely;
+        /// Pauses, resumes or rewinds a source.
+        ControlSource = 83, SourceControl => VersionAnswer, Write, Freely;
     }
     /// Requests between nodes. All except `Raft` and `Bundle` may end with tagged fields.
     Node(NodeKind) {

@@ -20,8 +20,10 @@ pub enum FoundKind {
     View,
     /// A feature of a group.
     Feature,
+    /// A source.
+    Source,
 }
-crate::wire_enum!(FoundKind { 1 => Project, 2 => Entity, 3 => Group, 4 => View, 5 => Feature });
+crate::wire_enum!(FoundKind { 1 => Project, 2 => Entity, 3 => Group, 4 => View, 5 => Feature, 6 => Source });
 
 /// Searches the catalog.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -82,7 +84,7 @@ crate::wire_struct!(SearchAnswer { found: list, total });
 /// Asks what something is made of, and what is made of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LineageRequest {
-    /// A group or a view.
+    /// A group, a view or a source.
     pub of: Subject,
     /// One of its features; absent: all.
     pub feature: Option<String>,
@@ -92,9 +94,9 @@ crate::wire_struct!(LineageRequest { of, feature });
 /// One thing is made of another, or reads it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Link {
-    /// What is read: `source …`, `group …`, `view …`, or a feature of these.
+    /// What is read: `topic …`, `source …`, `group …`, `view …`, or a feature of these.
     pub from: String,
-    /// What reads it: `group …`, `view …` or `model …`.
+    /// What reads it: `source …`, `group …`, `view …` or `model …`.
     pub to: String,
 }
 crate::wire_struct!(Link { from, to });

@@ -7,6 +7,16 @@ use crate::{FeatureGroupId, MapVersion};
 pub const REPORT_INTERVAL_US: i64 = 5_000_000;
 /// A report older than this no longer describes a running worker, in microseconds.
 pub const REPORT_EXPIRY_US: i64 = 20_000_000;
+/// Kafka partitions of one source, so that its status fits a frame. A source with more is stopped.
+pub const SOURCE_PARTITIONS_MAX: usize = 4_096;
+/// Checkpoints of all sources, which every metadata snapshot contains. A source that would exceed this is stopped.
+pub const CHECKPOINTS_MAX: usize = 65_536;
+/// Workers listed for one source. The checkpoints of further workers are still stored.
+pub const SOURCE_WORKERS_MAX: usize = 128;
+/// Longer worker names are truncated, because each checkpoint stores one.
+pub const WORKER_NAME_BYTES_MAX: usize = 128;
+/// Longer problems and stop reasons are truncated.
+pub const PROBLEM_BYTES_MAX: usize = 1_024;
 
 /// A source and how far it has come.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,6 +52,79 @@ crate::wire_struct!(SourceStatus {
     partitions: list,
     workers: list,
 });
+
+impl SourceStatus {
+    /// Its state. `Stopped` takes precedence over `Paused`, and both over the others.
+    pub fn state(&self) -> SourceState {
+        match self {
+            Self { stopped: Some(_), .. } => SourceState::Stopped,
+            Self { paused: true, .. } => SourceState::Paused,
+            _ if self.workers.is_empty() => SourceState::NoWorker,
+            _ if self.problem().is_some() => SourceState::Stalled,
+            _ => SourceState::Running,
+        }
+    }
+
+    /// Why it was stopped, or else the first problem that a worker reports.
+    pub fn problem(&self) -> Option<&str> {
+        self.stopped.as_deref().or_else(|| self.workers.iter().find_map(|worker| worker.problem.as_deref()))
+    }
+
+    /// The records that remain to be read, as last reported.
+    pub fn lag(&self) -> u64 {
+        self.sum(PartitionStatus::lag)
+    }
+
+    /// The largest [delay](PartitionStatus::delay_us) of a partition; 0 without partitions.
+    pub fn delay_us(&self, now_us: i64) -> i64 {
+        self.partitions.iter().map(|partition| partition.delay_us(now_us)).max().unwrap_or(0)
+    }
+
+    /// The records read in this epoch.
+    pub fn records(&self) -> u64 {
+        self.sum(|partition| partition.progress.checkpoint.records)
+    }
+
+    /// How many of those went to the dead-letter topic.
+    pub fn dead_letters(&self) -> u64 {
+        self.sum(|partition| partition.progress.checkpoint.dead_letters)
+    }
+
+    fn sum(&self, count: impl Fn(&PartitionStatus) -> u64) -> u64 {
+        self.partitions.iter().map(count).fold(0, u64::saturating_add)
+    }
+}
+
+/// What a source is doing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SourceState {
+    /// Workers run it and report no problem.
+    Running,
+    /// A user paused it.
+    Paused,
+    /// It needs a user's decision before it continues.
+    Stopped,
+    /// A worker reports a problem, and keeps retrying.
+    Stalled,
+    /// No worker has reported recently.
+    NoWorker,
+}
+
+impl SourceState {
+    /// All states.
+    pub const ALL: [Self; 5] = [Self::Running, Self::Paused, Self::Stopped, Self::Stalled, Self::NoWorker];
+
+    /// Its name in JSON and metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Running => "running",
+            Self::Paused => "paused",
+            Self::Stopped => "stopped",
+            Self::Stalled => "stalled",
+            Self::NoWorker => "no_worker",
+        }
+    }
+}
 
 /// A position in a Kafka partition. Every earlier record has been written, skipped or dead-lettered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -82,6 +165,19 @@ pub struct PartitionStatus {
     pub reported_us: i64,
 }
 crate::wire_struct!(PartitionStatus { progress, worker, reported_us });
+
+impl PartitionStatus {
+    /// The offsets between the checkpoint and the end of the partition.
+    pub fn lag(&self) -> u64 {
+        self.progress.end_offset.saturating_sub(self.progress.checkpoint.next_offset).try_into().unwrap_or(0)
+    }
+
+    /// The reported delay in microseconds, plus the age of the report once it has expired.
+    pub fn delay_us(&self, now_us: i64) -> i64 {
+        let age_us = now_us.saturating_sub(self.reported_us);
+        self.progress.delay_us.max(0).saturating_add(if age_us > REPORT_EXPIRY_US { age_us } else { 0 })
+    }
+}
 
 /// The last report of a worker about a source.
 #[derive(Debug, Clone, PartialEq, Eq)]

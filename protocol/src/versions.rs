@@ -36,5 +36,7 @@ pub const REPARTITION_VERSION: u32 = 8;
 pub const PLACEMENT_VERSION: u32 = 9;
 /// From this cluster version on backups are recorded and restored, and a lost quorum can be recovered.
 pub const BACKUP_VERSION: u32 = 10;
+/// From this cluster version on the catalog has Kafka sources, and the metadata group stores their checkpoints.
+pub const SOURCES_VERSION: u32 = 11;
 /// The cluster versions that this program speaks, the lowest and the highest.
-pub const SPOKEN_VERSIONS: (u32, u32) = (FIRST_VERSION, BACKUP_VERSION);
+pub const SPOKEN_VERSIONS: (u32, u32) = (FIRST_VERSION, SOURCES_VERSION);

@@ -121,15 +121,15 @@ impl<D: Disk> Replica<D> {
 
 fn replay(mut machine: RootMachine, commands: impl Iterator<Item = bytes::Bytes>, committed: &RootState) -> RootState {
     let version = committed.map.version;
-    let mut newest = (machine.state().map.version >= version).then(|| machine.state().clone());
+    let mut newest = (machine.state().map.version >= version).then(|| machine.state().versioned());
     for command in commands {
         let is_unreadable = machine.apply(LogIndex(0), &command).is_err_and(|error| !error.is_deterministic());
         // An uncommitted recovery is replaced by the one that is being planned.
         if is_unreadable || machine.state().map.version.epoch() > version.epoch() {
             break;
         }
-        if newest.is_some() || machine.state() == committed {
-            newest = Some(machine.state().clone());
+        if newest.is_some() || machine.state().versioned() == *committed {
+            newest = Some(machine.state().versioned());
         }
     }
     newest.unwrap_or_else(|| committed.clone())

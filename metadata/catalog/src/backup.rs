@@ -40,12 +40,13 @@ impl Catalog {
                 let group = &self.group_named(&name.project, &name.name, name.version)?.group;
                 (entry.group, entry.grants) = (Some(group.id), self.grants_of(group).cloned().collect());
             }
-            Subject::Entity(_) | Subject::View(_) => {}
+            Subject::Entity(_) | Subject::View(_) | Subject::Source(_) => {}
         }
         Some(entry)
     }
 
-    /// Creates or replaces a definition. A replaced feature group gets a new ID, and so starts without rows.
+    /// Creates or replaces a definition. A replaced feature group gets a new ID, and so starts without rows. Its
+    /// sources get new epochs.
     ///
     /// # Errors
     /// The entry is invalid, refers to something missing, or would break a view. Discard the catalog after an error.
@@ -93,6 +94,15 @@ impl Catalog {
         self.define(&[Definition::Group(group.clone())], around)?;
         let Some(old) = old else { return Ok(Vec::new()) };
 
+        for source in self.sources_of(old.group.id).map(|known| known.definition.clone()).collect::<Vec<_>>() {
+            self.define_source(&source, around).or_else(|error| {
+                let (name, why) = (source.full_name(), error.message);
+                refuse(
+                    ErrorCode::Conflict,
+                    format!("source {name} does not fit the restored schema; drop it first ({why})"),
+                )
+            })?;
+        }
         // Annotations and grants stay, except for features that no longer exist.
         if let Some(mut about) = self.about(&subject_of(&old.group)).cloned() {
             about.features.retain(|said| group.features.iter().any(|feature| feature.name == said.name));

@@ -18,6 +18,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, ViewId};
 use crate::lineage::{subject_of, subject_of_view};
 use crate::named;
 use crate::rights::Who;
+use crate::sources::KnownSource;
 
 /// A version of a feature group: what was defined, and what became of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,6 +56,10 @@ pub struct Catalog {
     pub(crate) closed: OrdMap<String, Arc<About>>,
     /// What projects may use, of those that have a quota.
     pub(crate) quotas: OrdMap<String, Quota>,
+    /// Sources by `project/name`.
+    pub(crate) sources: OrdMap<String, Arc<KnownSource>>,
+    /// Their names by epoch.
+    pub(crate) source_epochs: OrdMap<u64, String>,
     /// The numbers of groups and views by their names.
     group_ids: OrdMap<FullName, FeatureGroupId>,
     view_ids: OrdMap<FullName, ViewId>,
@@ -386,6 +391,20 @@ impl Catalog {
             catalog.keys = keys.collect();
         }
         Ok(catalog)
+    }
+
+    /// The encoding of the sources, which [`Self::pieces`] omits.
+    pub fn source_pieces(self) -> impl Iterator<Item = Vec<u8>> + Send {
+        pieces(self.sources.into_iter().map(|(_, item)| item))
+    }
+
+    /// Adds the sources of [`Self::source_pieces`].
+    ///
+    /// # Errors
+    /// If the input is malformed.
+    pub fn read_sources(&mut self, input: &mut Reader<'_>) -> Result<(), DecodeError> {
+        get_list(input, "sources")?.into_iter().for_each(|item: KnownSource| self.put_source(item));
+        Ok(())
     }
 }
 

@@ -42,8 +42,10 @@ impl Catalog {
         let groups = self.groups().skip(groups).map(|known| Definition::Group(known.definition.clone()));
         let grants = self.grants().skip(grants).cloned().map(Definition::Grant);
         let views = self.views().skip(views).map(|known| Definition::View(known.definition.clone()));
+        let sources = self.sources().skip(left).map(|known| Definition::Source(known.definition.clone()));
+        let left = left.saturating_sub(self.sources.len());
         let abouts = self.abouts.values().skip(left).map(|about| Definition::About(about.as_ref().clone()));
-        projects.chain(entities).chain(groups).chain(grants).chain(views).chain(abouts)
+        projects.chain(entities).chain(groups).chain(grants).chain(views).chain(sources).chain(abouts)
     }
 
     /// One definition, as it was given.
@@ -59,6 +61,7 @@ impl Catalog {
                 let known = self.view_named(&name.project, &name.name, name.version)?;
                 Some(Definition::View(known.definition.clone()))
             }
+            DefinitionId::Of(Subject::Source(name)) => Some(Definition::Source(self.source(name)?.definition.clone())),
             DefinitionId::Grant(grant) => self.has_grant(grant).then(|| Definition::Grant(grant.clone())),
             DefinitionId::About(subject) => self.about(subject).cloned().map(Definition::About),
         }
@@ -97,19 +100,19 @@ impl Catalog {
             let message = format!("{} was modified concurrently; review it and try again", other.0);
             return refuse(ErrorCode::Conflict, message);
         }
-        // Views go first and projects last: nothing is to be read by what goes with it.
+        // Views and sources go first and projects last: nothing is to be read by what goes with it.
         let mut gone: Vec<&DefinitionId> = asked.gone.iter().collect();
         gone.sort_by_key(|id| match id {
-            DefinitionId::Of(Subject::View(_)) => 0,
+            DefinitionId::Of(Subject::View(_) | Subject::Source(_)) => 0,
             DefinitionId::About(_) => 1,
             DefinitionId::Grant(_) => 2,
             DefinitionId::Of(Subject::Group(_)) => 3,
             DefinitionId::Of(Subject::Entity(_)) => 4,
             DefinitionId::Of(Subject::Project(_)) => 5,
         });
-        let views = gone.partition_point(|id| matches!(id, DefinitionId::Of(Subject::View(_))));
+        let first = gone.partition_point(|id| matches!(id, DefinitionId::Of(Subject::View(_) | Subject::Source(_))));
         let mut changed = Changed::default();
-        for id in &gone[..views] {
+        for id in &gone[..first] {
             changed.gone += u32::from(self.remove(id)?);
         }
         let definitions = match planted!(HalfChange) {
@@ -117,7 +120,7 @@ impl Catalog {
             false => &asked.definitions[..],
         };
         (changed.changed, changed.unchanged) = self.define(definitions, around)?;
-        for id in &gone[views..] {
+        for id in &gone[first..] {
             changed.gone += u32::from(self.remove(id)?);
         }
         for id in gone {
@@ -159,6 +162,7 @@ impl Catalog {
                 need_none(id, "is used by", of.collect())?;
                 self.remove_entity(name);
             }
+            DefinitionId::Of(Subject::Source(name)) => self.remove_source(name),
             DefinitionId::Grant(grant) => {
                 self.remove_grant(grant);
                 self.need_granted(grant)?;

@@ -10,6 +10,7 @@ use stoa_protocol::catalog::{Entity, GrantDefinition, ProjectDefinition};
 use stoa_protocol::{FeatureGroupId, ViewId};
 
 use crate::catalog::{Catalog, KnownGroup, KnownView};
+use crate::sources::KnownSource;
 
 /// Something that the catalog holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,9 +29,12 @@ pub enum Item {
     About(Arc<About>),
     /// A key.
     Key(Arc<ApiKey>),
+    /// A source.
+    Source(Arc<KnownSource>),
 }
 stoa_protocol::wire_enum!(Item {
     1 => Project(x), 2 => Entity(x), 3 => Group(x), 4 => View(x), 5 => Grant(x), 6 => About(x), 7 => Key(x),
+    8 => Source(x),
 });
 
 /// What names an item.
@@ -50,9 +54,12 @@ pub enum ItemId {
     About(Subject),
     /// A key, by its prefix.
     Key(String),
+    /// A source, by `project/name`.
+    Source(String),
 }
 stoa_protocol::wire_enum!(ItemId {
     1 => Project(x), 2 => Entity(x), 3 => Group(x), 4 => View(x), 5 => Grant(x), 6 => About(x), 7 => Key(x),
+    8 => Source(x),
 });
 
 /// One difference.
@@ -71,6 +78,7 @@ impl Catalog {
         // What is gone first: another one may have its name.
         let gone = gone(&before.groups, &self.groups, |id| ItemId::Group(*id))
             .chain(gone(&before.views, &self.views, |id| ItemId::View(*id)))
+            .chain(gone(&before.sources, &self.sources, |name| ItemId::Source(name.clone())))
             .chain(gone(&before.abouts, &self.abouts, |subject| ItemId::About(subject.clone())))
             .chain(gone(&before.keys, &self.keys, |prefix| ItemId::Key(prefix.clone())))
             .chain(gone(&before.projects, &self.projects, |name| ItemId::Project(name.clone())))
@@ -79,6 +87,7 @@ impl Catalog {
             .chain(there(&before.entities, &self.entities, Item::Entity))
             .chain(there(&before.groups, &self.groups, Item::Group))
             .chain(there(&before.views, &self.views, Item::View))
+            .chain(there(&before.sources, &self.sources, Item::Source))
             .chain(there(&before.abouts, &self.abouts, Item::About))
             .chain(there(&before.keys, &self.keys, Item::Key));
         let grants = before.grants.diff(&self.grants).map(|difference| match difference {
@@ -97,6 +106,8 @@ impl Catalog {
             Change::Put(Item::View(view)) => self.put_view(view),
             Change::Put(Item::Grant(grant)) => self.put_grant(grant),
             Change::Put(Item::About(about)) => self.put_about(about),
+            Change::Put(Item::Source(source)) => self.put_source(source),
+            Change::Remove(ItemId::Source(name)) => self.remove_source(&name),
             Change::Put(Item::Key(key)) => _ = self.keys.insert(key.prefix.clone(), key),
             Change::Remove(ItemId::About(subject)) => self.put_about(About::nothing(subject)),
             Change::Remove(ItemId::Key(prefix)) => _ = self.keys.remove(&prefix),

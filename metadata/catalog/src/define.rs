@@ -13,7 +13,7 @@ use stoa_protocol::evolution::evolve;
 use stoa_protocol::limits::{DESCRIPTION_BYTES_MAX, GROUP_FEATURES_MAX_BEFORE_5};
 use stoa_protocol::versions::{
     CATALOG_VERSION, EVOLUTION_VERSION, EXPIRY_VERSION, FILE_COLUMNS_VERSION, FIRST_VERSION, ROLES_VERSION,
-    STORAGE_VERSION, WIDE_VERSION,
+    SOURCES_VERSION, STORAGE_VERSION, WIDE_VERSION,
 };
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
@@ -29,6 +29,7 @@ pub const CATALOG_ITEMS_MAX_BEFORE_6: usize = 10_000;
 /// The cluster version from which on a definition may be proposed: an earlier program cannot read it.
 pub fn version_of(definition: &Definition) -> u32 {
     match definition {
+        _ if definition.id().is_source() => SOURCES_VERSION,
         Definition::About(_) => CATALOG_VERSION,
         Definition::View(view) if view.has_roles() => ROLES_VERSION,
         Definition::Group(_) if definition.has_units() => FILE_COLUMNS_VERSION,
@@ -59,8 +60,15 @@ impl Catalog {
                 Definition::Grant(grant) => self.define_grant(grant)?,
                 Definition::View(view) => self.define_view(view, around)?,
                 Definition::About(about) => self.define_about(about)?,
+                Definition::Source(source) => self.define_source(source, around)?,
             };
             *if new { &mut created } else { &mut unchanged } += 1;
+        }
+        // Last, so that one change can drop a feature and remove it from a source's `fields`.
+        for definition in definitions {
+            if let Definition::Group(group) = definition {
+                self.need_source_fields(self.find_group(&group.project, &group.name, group.version)?)?;
+            }
         }
         pools.keys().try_for_each(|project| self.need_in_pool(project, around))?;
         let items_max = match around.cluster_version >= CATALOG_VERSION {

@@ -57,6 +57,13 @@ impl Catalog {
         if !views.is_empty() {
             why.push(format!("is read by views ({}): drop these first", named(views.iter().map(String::as_str))));
         }
+        let sources: Vec<String> = self.sources_of(id).map(|source| source.definition.full_name()).collect();
+        if !sources.is_empty() {
+            why.push(format!(
+                "is written by sources ({}): drop these first",
+                named(sources.iter().map(String::as_str))
+            ));
+        }
         if !granted.is_empty() {
             why.push(format!("is granted to projects ({}): drop the grants first", named(granted)));
         }

@@ -9,6 +9,7 @@
 //! - [`drops`]: what leaves it; [`change`]: several changes at once.
 //! - [`rights`]: who may do what; `keys.rs`: keys that stand for a role.
 //! - `pools.rs`: on which nodes the rows of a project lie.
+//! - `sources.rs`: Kafka sources; `source_progress.rs`: their checkpoints.
 //! - `search.rs`, `lineage.rs`: what people ask.
 //! - [`changes`]: what one catalog has that another has not, as bytes.
 
@@ -26,6 +27,8 @@ pub mod rights;
 mod search;
 #[cfg(test)]
 mod shop;
+mod source_progress;
+mod sources;
 mod views;
 mod write;
 
@@ -36,6 +39,8 @@ pub use define::{CATALOG_ITEMS_MAX, CATALOG_ITEMS_MAX_BEFORE_6, version_of};
 pub use pools::pools_named;
 pub use rights::{ADMINISTRATOR, Sight, Who};
 pub use search::SearchIndex;
+pub use source_progress::SourceProgress;
+pub use sources::KnownSource;
 pub use write::write_definition;
 
 use std::collections::BTreeMap;

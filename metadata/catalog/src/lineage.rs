@@ -11,6 +11,7 @@ use crate::catalog::Catalog;
 use crate::define::no_feature;
 use crate::refuse;
 use crate::rights::Who;
+use crate::sources::KnownSource;
 
 impl Catalog {
     /// The way of a group's or view's features, or of one of them, in both directions.
@@ -27,9 +28,17 @@ impl Catalog {
             Subject::View(name) => {
                 let FullName { project, name, version } = name.clone();
                 let view = self.open_view(who, &ViewRequest { project, name, version })?.view;
-                self.of_view(&view, asked.feature.as_deref())
+                self.of_view(&view, asked.feature.as_deref(), who)
             }
-            other => refuse(ErrorCode::BadRequest, format!("{other} is not a feature group or view")),
+            Subject::Source(name) => {
+                let source = self.open_source(who, name)?;
+                let group = &source.definition.group;
+                let group = self.find_group(&group.project, &group.name, group.version)?;
+                let [from_topic, to_group] = source_links(source);
+                let below = [to_group].into_iter().chain(self.of_group(group, None, who)?.below).collect();
+                Ok(LineageAnswer { name: from_topic.to.clone(), above: vec![from_topic], below })
+            }
+            other => refuse(ErrorCode::BadRequest, format!("{other} is not a feature group, view or source")),
         }
     }
 
@@ -39,7 +48,7 @@ impl Catalog {
             Some(feature) => Some(group.feature(feature).map_or_else(|| no_feature(group, feature), Ok)?),
         };
         let name = place.map_or_else(|| group_name(group), |place| feature_name(group, place));
-        let mut above = self.sources_of(group);
+        let mut above = self.origins_of(group, who);
         above.extend(place.map(|_| Link { from: group_name(group), to: name.clone() }));
         let reads = |view: &FeatureView| {
             let mut read = view.features.iter().filter(|read| read.group == group.id);
@@ -55,7 +64,7 @@ impl Catalog {
         Ok(LineageAnswer { name, above, below })
     }
 
-    fn of_view(&self, view: &FeatureView, feature: Option<&str>) -> Result<LineageAnswer, ErrorBody> {
+    fn of_view(&self, view: &FeatureView, feature: Option<&str>, who: &Who) -> Result<LineageAnswer, ErrorBody> {
         if let Some(missing) = feature.filter(|name| !view.features.iter().any(|feature| feature.name == *name)) {
             let known = crate::named(view.features.iter().map(|feature| feature.name.as_str()));
             let message = format!("view {} has no feature {missing}; it has: {known}", view.full_name());
@@ -65,7 +74,7 @@ impl Catalog {
         for read in view.features.iter().filter(|read| feature.is_none_or(|name| read.name == name)) {
             let Some(group) = self.group(read.group).map(|known| &known.group) else { continue };
             let from = feature_name(group, read.feature);
-            above.extend(self.sources_of(group));
+            above.extend(self.origins_of(group, who));
             above.insert(Link { from: group_name(group), to: from.clone() });
             above.insert(Link { from, to: view_name(view) });
         }
@@ -73,9 +82,11 @@ impl Catalog {
         Ok(LineageAnswer { name: view_name(view), above, below: self.models_of(view) })
     }
 
-    fn sources_of(&self, group: &FeatureGroup) -> Vec<Link> {
+    fn origins_of(&self, group: &FeatureGroup, who: &Who) -> Vec<Link> {
         let sources = self.about(&subject_of(group)).map_or(&[][..], |about| &about.sources);
-        sources.iter().map(|source| Link { from: format!("source {source}"), to: group_name(group) }).collect()
+        let annotated = sources.iter().map(|source| Link { from: format!("source {source}"), to: group_name(group) });
+        let defined = self.sources_of(group.id).filter(|source| self.sees_source(who, source));
+        annotated.chain(defined.flat_map(source_links)).collect()
     }
 
     fn models_of(&self, view: &FeatureView) -> Vec<Link> {
@@ -94,6 +105,14 @@ pub(crate) fn subject_of(group: &FeatureGroup) -> Subject {
 pub(crate) fn subject_of_view(view: &FeatureView) -> Subject {
     let (project, name) = (view.project.clone(), view.name.clone());
     Subject::View(stoa_protocol::about::FullName { project, name, version: view.version })
+}
+
+fn source_links(KnownSource { definition, .. }: &KnownSource) -> [Link; 2] {
+    let name = format!("source {}", definition.full_name());
+    [
+        Link { from: format!("topic {}", definition.topic), to: name.clone() },
+        Link { from: name, to: format!("group {}", definition.group) },
+    ]
 }
 
 fn group_name(group: &FeatureGroup) -> String {

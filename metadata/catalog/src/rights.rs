@@ -129,6 +129,9 @@ impl Catalog {
             Subject::Entity(_) => true,
             Subject::Project(project) => who.is_administrator() || self.role(who, project).is_some(),
             Subject::View(name) => who.is_administrator() || self.role(who, &name.project).is_some(),
+            Subject::Source(_) => {
+                who.is_administrator() || subject.project().is_some_and(|of| self.role(who, of).is_some())
+            }
             Subject::Group(name) => {
                 let group = self.group_named(&name.project, &name.name, name.version);
                 group.is_none_or(|known| self.sight(who, &known.group) != Sight::Nothing)

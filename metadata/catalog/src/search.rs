@@ -78,6 +78,8 @@ impl SearchIndex {
                 Change::Put(Item::Entity(entity)) => Subject::Entity(entity.name.clone()),
                 Change::Put(Item::Group(known)) => subject_of(&known.group),
                 Change::Put(Item::View(known)) => subject_of_view(&known.view),
+                Change::Put(Item::Source(known)) => Subject::Source(known.definition.full_name()),
+                Change::Remove(ItemId::Source(name)) => Subject::Source(name),
                 Change::Put(Item::About(about)) => about.subject.clone(),
                 Change::Remove(ItemId::Project(name)) => Subject::Project(name),
                 Change::Remove(ItemId::Entity(name)) => Subject::Entity(name),
@@ -137,6 +139,11 @@ impl SearchIndex {
             Subject::View(name) => {
                 let Some(known) = catalog.view_named(&name.project, &name.name, name.version) else { return };
                 self.add(of, None, &said(&name.name, &[&name.project], &known.view.description));
+            }
+            Subject::Source(name) => {
+                let Some(source) = catalog.source(name).map(|known| &known.definition) else { return };
+                let place = [&source.project, &source.topic, &source.group.name].map(String::as_str);
+                self.add(of, None, &said(&source.name, &place, &source.description));
             }
             Subject::Group(name) => {
                 let Some(known) = &of.group else { return };
@@ -318,6 +325,9 @@ impl SearchIndex {
                 let models = about.map_or(0, |about| about.models.len());
                 found(FoundKind::View, name.to_string(), &view.description, "", models)
             }
+            Subject::Source(name) => {
+                found(FoundKind::Source, name.clone(), &catalog.source(name)?.definition.description, "", 0)
+            }
             Subject::Group(name) => {
                 let group: &FeatureGroup = &document.of.group.as_ref()?.group;
                 let readers = || catalog.readers(group.id).map(|known| &known.view);
@@ -373,6 +383,7 @@ impl<'a> Filter<'a> {
             Subject::Project(_) => (FoundKind::Project, None),
             Subject::Entity(name) => (FoundKind::Entity, Some(name)),
             Subject::View(_) => (FoundKind::View, None),
+            Subject::Source(_) => (FoundKind::Source, None),
             Subject::Group(_) => {
                 (feature.map_or(FoundKind::Group, |_| FoundKind::Feature), group.map(|group| &group.entity.name))
             }

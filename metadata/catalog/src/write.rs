@@ -6,6 +6,7 @@ use stoa_protocol::catalog::{
     ViewEntity,
 };
 use stoa_protocol::limits::LATE_HORIZON_US_DEFAULT;
+use stoa_protocol::source::{Deletes, KeyFormat, SourceDefinition, StartPosition};
 use stoa_protocol::text;
 use stoa_protocol::value::Value;
 
@@ -28,6 +29,7 @@ pub fn write_definition(definition: &Definition, about: Option<&About>) -> Strin
             line(&mut out, "to", &scalar(to));
         }
         Definition::View(view) => write_view(&mut out, view, about),
+        Definition::Source(source) => write_source(&mut out, source),
         Definition::About(about) => said(&mut out, "", Some(about)),
     }
     out
@@ -126,6 +128,40 @@ fn write_view_entity(entity: &ViewEntity) -> String {
         fields.push(format!("keys: {{{}}}", keys.join(", ")));
     }
     format!("{{{}}}", fields.join(", "))
+}
+
+fn write_source(out: &mut String, source: &SourceDefinition) {
+    line(out, "kind", "source");
+    line(out, "project", &scalar(&source.project));
+    line(out, "name", &scalar(&source.name));
+    said(out, &source.description, None);
+    line(out, "topic", &scalar(&source.topic));
+    line(out, "format", source.format.name());
+    line(out, "group", &source.group.to_string());
+    let deletes = match &source.deletes {
+        Deletes::Tombstones => None,
+        Deletes::Ignore => Some("ignore".to_owned()),
+        Deletes::When(marker) => {
+            Some(format!("{{field: {}, equals: {}}}", scalar(&marker.field), quoted(&marker.equals)))
+        }
+    };
+    let options = [
+        ("key_format", (source.key_format != KeyFormat::Auto).then(|| source.key_format.name().to_owned())),
+        ("schema", source.schema.as_deref().map(quoted)),
+        ("message", source.message.as_deref().map(scalar)),
+        ("event_time", source.event_time.as_deref().map(scalar)),
+        ("start", (source.start != StartPosition::Earliest).then(|| scalar(&source.start.to_string()))),
+        ("deletes", deletes),
+        ("dead_letter_topic", source.dead_letter_topic.as_deref().map(scalar)),
+        ("hopsworks_group_id", source.hopsworks_group_id.map(|id| id.to_string())),
+    ];
+    for (name, value) in options {
+        value.inspect(|value| line(out, name, value));
+    }
+    if !source.fields.is_empty() {
+        out.push_str("fields:\n");
+        source.fields.iter().for_each(|(column, path)| line(out, &format!("  {}", scalar(column)), &scalar(path)));
+    }
 }
 
 fn full_name(out: &mut String, project: &str, name: &str, version: u32) {

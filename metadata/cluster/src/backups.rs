@@ -40,6 +40,7 @@ impl RootState {
         match command {
             BackupCommand::Completed(started_us) => backups.last_us = backups.last_us.max(Some(*started_us)),
             BackupCommand::RestoreCatalog(restore) => self.restore_catalog(restore, &mut backups)?,
+            BackupCommand::RestoreSource(source) => self.restore_source(source)?,
             BackupCommand::FinishRestore(finish) => {
                 let finished = BTreeSet::from_iter(&finish.groups);
                 backups.restoring.retain(|(group, _)| !finished.contains(group));

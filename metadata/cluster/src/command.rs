@@ -2,6 +2,7 @@
 
 use stoa_catalog::version_of;
 use stoa_protocol::ReplicaId;
+use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::access::KeysRequest;
 use stoa_protocol::backup::BackupCommand;
 use stoa_protocol::catalog::Definition;
@@ -12,15 +13,17 @@ use stoa_protocol::map::{NodeInfo, ReplicaInfo};
 use stoa_protocol::message::{AbortMove, MoveReport, ReplaceNode, ReplaceReplica};
 use stoa_protocol::placement::LifecycleRequest;
 use stoa_protocol::repartition::RepartitionReport;
+use stoa_protocol::source_status::SourceControl;
 use stoa_protocol::versions::{
     BACKUP_VERSION, CATALOG_VERSION, DROP_VERSION, FIRST_VERSION, MOVES_VERSION, PLACEMENT_VERSION,
-    REPARTITION_VERSION, WRITES_VERSION,
+    REPARTITION_VERSION, SOURCES_VERSION, WRITES_VERSION,
 };
 
 use super::followers::Register;
 use super::lifecycle::Actions;
 use super::outcomes::Once;
 use super::repartitions::Repartitioning;
+use super::sources::StampedReport;
 
 /// A command of the root group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,6 +70,12 @@ pub enum RootCommand {
     Recover(crate::recovery::Recover),
     /// Records a backup, or restores definitions.
     Backup(BackupCommand),
+    /// Records the progress of an ingestion worker, without raising the version.
+    ReportSources(StampedReport),
+    /// Stops the source with this epoch, for this reason.
+    StopSource((u64, String)),
+    /// Pauses, resumes or rewinds a source.
+    ControlSource(SourceControl),
 }
 stoa_protocol::wire_enum!(RootCommand {
     1 => Form(x), 2 => Join(x), 3 => CreateSet(x), 4 => Define(x), 5 => RaiseVersion(x),
@@ -76,12 +85,16 @@ stoa_protocol::wire_enum!(RootCommand {
     17 => Lifecycle(x), 18 => Plan(x), 19 => Once(x),
     20 => Backup(x),
     24 => Recover(x),
+    25 => ReportSources(x), 26 => StopSource(x), 27 => ControlSource(x),
 });
 
 impl RootCommand {
     /// The cluster version from which on it may be proposed: an earlier program cannot read it.
     pub fn version(&self) -> u32 {
         match self {
+            Self::ReportSources(_) | Self::StopSource(_) | Self::ControlSource(_) => SOURCES_VERSION,
+            Self::Change(change) if names_source(change) => SOURCES_VERSION,
+            Self::Backup(command) if restores_source(command) => SOURCES_VERSION,
             Self::Define(Definitions { definitions }) => {
                 definitions.iter().map(version_of).max().unwrap_or(FIRST_VERSION)
             }
@@ -96,6 +109,22 @@ impl RootCommand {
             Self::Repartition(_) | Self::ReportRepartition(_) => REPARTITION_VERSION,
             Self::ReplaceReplica(_) | Self::ReplaceNode(_) | Self::AbortMove(_) | Self::ReportMove(_) => MOVES_VERSION,
         }
+    }
+}
+
+fn names_source(change: &ChangeRequest) -> bool {
+    change.definitions.iter().any(|definition| definition.id().is_source())
+        || change.gone.iter().chain(change.seen.iter().map(|seen| &seen.id)).any(DefinitionId::is_source)
+}
+
+fn restores_source(command: &BackupCommand) -> bool {
+    match command {
+        BackupCommand::RestoreSource(_) => true,
+        BackupCommand::RestoreCatalog(restore) => restore.entries.iter().any(|entry| {
+            entry.definition.id().is_source()
+                || entry.about.as_ref().is_some_and(|about| matches!(about.subject, Subject::Source(_)))
+        }),
+        BackupCommand::Completed(_) | BackupCommand::FinishRestore(_) => false,
     }
 }
 

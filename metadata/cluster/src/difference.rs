@@ -22,7 +22,7 @@ pub const REMEMBERED_MAX: usize = 64;
 
 /// The bytes that turn `before` into `after`, in pieces, so that the caller can yield between them.
 pub fn pieces<'a>(before: &'a RootState, after: &'a RootState) -> impl Iterator<Item = Vec<u8>> + 'a {
-    let around = RootState { catalog: Catalog::default(), ..after.clone() };
+    let around = RootState { catalog: Catalog::default(), ..after.versioned() };
     let mut out = Vec::new();
     put_bytes(&around.to_bytes(), &mut out);
     let mut changes = after.catalog.changes_since(&before.catalog).fuse();

@@ -18,6 +18,7 @@ pub mod planner;
 mod pools;
 pub mod recovery;
 pub mod repartitions;
+pub mod sources;
 pub mod state;
 
 use stoa_protocol::{ErrorBody, ErrorCode};

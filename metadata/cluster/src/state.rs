@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stoa_catalog::{Around, Catalog, Changed};
+use stoa_catalog::{Around, Catalog, Changed, SourceProgress};
 use stoa_protocol::change::ChangeAnswer;
 use stoa_protocol::change_stream::Follower;
 use stoa_protocol::codec::{DecodeError, Reader, Wire, check_name, get_list, put_list};
@@ -26,7 +26,9 @@ use super::refuse;
 use crate::backups::BACKUPS;
 
 /// The version of the state's bytes.
-const FORMAT: u16 = 5;
+const FORMAT: u16 = 6;
+/// Bytes of this version have no sources.
+const FORMAT_WITHOUT_SOURCES: u16 = 5;
 /// Bytes of this version have no splits and merges.
 const FORMAT_WITHOUT_REPARTITIONS: u16 = 4;
 /// Bytes of this version have no followers of changes.
@@ -68,6 +70,9 @@ pub struct RootState {
     pub followers: Vec<Follower>,
     /// Splits and merges that are under way, and the last that are done; by their numbers.
     pub repartitions: Vec<Repartition>,
+    /// The checkpoints of sources. They change without a new version, and are empty in a node's
+    /// [copy](Self::versioned).
+    pub progress: SourceProgress,
     /// Optional fields. New metadata goes here and needs no new format number.
     pub fields: TaggedFields,
 }
@@ -78,14 +83,18 @@ impl RootState {
         let (mut head, mut tail) = (Vec::new(), Vec::new());
         self.put_around(&mut head, &mut tail);
         let with_abouts = self.format() > FORMAT_WITHOUT_ABOUTS;
-        std::iter::once(head).chain(self.catalog.pieces(with_abouts)).chain(std::iter::once(tail))
+        let sources = (self.format() > FORMAT_WITHOUT_SOURCES)
+            .then(|| self.catalog.clone().source_pieces().chain(self.progress.pieces()));
+        let catalog = self.catalog.pieces(with_abouts).chain(sources.into_iter().flatten());
+        std::iter::once(head).chain(catalog).chain(std::iter::once(tail))
     }
 
     /// A program of an earlier version reads the format that it knows for as long as the cluster has it.
     fn format(&self) -> u16 {
         let moved = !(self.moves.is_empty() && self.retired.is_empty() && self.root_gone.is_empty());
         match self.cluster_version {
-            _ if !self.repartitions.is_empty() => FORMAT,
+            _ if self.catalog.sources().next().is_some() => FORMAT,
+            _ if !self.repartitions.is_empty() => FORMAT_WITHOUT_SOURCES,
             _ if !self.followers.is_empty() => FORMAT_WITHOUT_REPARTITIONS,
             CATALOG_VERSION.. => FORMAT_WITHOUT_FOLLOWERS,
             MOVES_VERSION.. => FORMAT_WITHOUT_ABOUTS,
@@ -136,11 +145,19 @@ impl Wire for RootState {
         if !(FORMAT_WITHOUT_MOVES..=FORMAT).contains(&format) {
             return Err(DecodeError::invalid("the cluster metadata format", format, format_args!("up to {FORMAT}")));
         }
+        let (map, cluster_version, versions) = (Wire::get(input)?, Wire::get(input)?, get_list(input, "versions")?);
+        let mut catalog = Catalog::read(input, format > FORMAT_WITHOUT_ABOUTS)?;
+        let mut progress = SourceProgress::default();
+        if format > FORMAT_WITHOUT_SOURCES {
+            catalog.read_sources(input)?;
+            progress = SourceProgress::read(input)?;
+        }
         let mut state = Self {
-            map: Wire::get(input)?,
-            cluster_version: Wire::get(input)?,
-            versions: get_list(input, "versions")?,
-            catalog: Catalog::read(input, format > FORMAT_WITHOUT_ABOUTS)?,
+            map,
+            cluster_version,
+            versions,
+            catalog,
+            progress,
             seeds: get_list(input, "seeds")?,
             next_id: Wire::get(input)?,
             moves: vec![],
@@ -182,6 +199,7 @@ impl RootState {
             cluster_version: FIRST_VERSION,
             versions: vec![],
             catalog: Catalog::default(),
+            progress: SourceProgress::default(),
             seeds: vec![],
             next_id: ROOT_PARTITION.0 + 1,
             moves: vec![],
@@ -199,6 +217,7 @@ impl RootState {
         self.check_version(command)?;
         let response = self.dispatch(command)?;
         self.prune_placement();
+        self.progress.prune(&self.catalog);
         Ok(response)
     }
 
@@ -207,6 +226,12 @@ impl RootState {
             RootCommand::Once(once) => self.apply_once(once),
             RootCommand::Recover(command) => self.recover(command).map(|()| Vec::new()),
             RootCommand::Backup(command) => self.apply_backup(command).map(|()| Vec::new()),
+            RootCommand::ReportSources(report) => Ok(self.record_progress(report)),
+            RootCommand::StopSource((epoch, reason)) => {
+                self.catalog.stop_source(*epoch, reason);
+                Ok(Vec::new())
+            }
+            RootCommand::ControlSource(control) => self.control_source(control),
             RootCommand::Lifecycle(request) => self.lifecycle(*request),
             RootCommand::Plan(plan) => {
                 self.apply_actions(&plan.actions);
@@ -252,7 +277,7 @@ impl RootState {
     /// Whether all but the catalog is as it is in another state.
     pub fn has_same_cluster(&self, other: &Self) -> bool {
         let around = |state: &Self| {
-            let mut around = Self { catalog: Catalog::default(), next_id: 0, ..state.clone() };
+            let mut around = Self { catalog: Catalog::default(), next_id: 0, ..state.versioned() };
             around.map.version = MapVersion(0);
             around.fields.set(OUTCOMES, None);
             around.fields.set(BACKUPS, None);

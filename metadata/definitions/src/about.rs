@@ -28,6 +28,7 @@ pub(super) fn about(notes: &mut Notes<'_>, node: &Node, definition: &Definition)
             let names = group.features.iter().map(|feature| feature.name.as_str());
             about_features(notes, node, &names.collect::<Vec<_>>())
         }
+        (Subject::Source(_), _) => return None,
         _ => Some(Vec::new()),
     };
     let mut fields = Fields::known(notes, node, String::new())?;

@@ -231,12 +231,13 @@ fn project_defined(definition: &Definition) -> Option<&str> {
     }
 }
 
-/// The project whose a group, a grant or a view is, or what is said of it.
+/// The project whose a group, a grant, a view or a source is, or what is said of it.
 fn of_project(definition: &Definition) -> Option<&str> {
     match definition {
         Definition::Group(group) => Some(&group.project),
         Definition::Grant(grant) => Some(&grant.project),
         Definition::View(view) => Some(&view.project),
+        Definition::Source(source) => Some(&source.project),
         Definition::About(About { subject: subject @ (Subject::Group(_) | Subject::View(_)), .. }) => subject.project(),
         Definition::Project(_) | Definition::Entity(_) | Definition::About(_) => None,
     }

@@ -86,7 +86,7 @@ fn rank(definition: &Definition) -> u8 {
         DefinitionId::Of(Subject::Entity(_)) => 1,
         DefinitionId::Of(Subject::Group(_)) => 2,
         DefinitionId::Grant(_) => 3,
-        DefinitionId::Of(Subject::View(_)) => 4,
+        DefinitionId::Of(Subject::View(_) | Subject::Source(_)) => 4,
         DefinitionId::About(_) => 5,
     }
 }

@@ -20,9 +20,10 @@ use stoa_protocol::value::Value;
 use super::about::{OF_ALL, OF_FEATURES, OF_GROUPS, OF_PROJECTS};
 use super::fields::{Fields, Notes};
 use super::node::{Content, Node};
+use super::sources::source;
 use super::views::view;
 
-const KINDS: &str = "project, entity, feature_group, grant or feature_view";
+const KINDS: &str = "project, entity, feature_group, grant, feature_view or source";
 
 /// The definition of one document; `None` if it has errors, which are in `notes` then.
 pub(super) fn definition(notes: &mut Notes<'_>, node: &Node) -> Option<Definition> {
@@ -41,6 +42,7 @@ pub(super) fn definition(notes: &mut Notes<'_>, node: &Node) -> Option<Definitio
         Content::Text(kind) if kind == "feature_group" => group(notes, node).map(Definition::Group),
         Content::Text(kind) if kind == "grant" => grant(notes, node).map(Definition::Grant),
         Content::Text(kind) if kind == "feature_view" => view(notes, node).map(Definition::View),
+        Content::Text(kind) if kind == "source" => source(notes, node).map(Definition::Source),
         _ => {
             notes.add(
                 kind.spot,

@@ -1,5 +1,5 @@
-//! Definitions as people write them: files of YAML documents, each one a project, an entity, a feature group, a grant or
-//! a feature view. Parsing knows no cluster: that a name exists, or that a definition does not contradict an older one,
+//! Definitions as people write them: files of YAML documents, each one a project, an entity, a feature group, a grant,
+//! a feature view or a source. Parsing knows no cluster: that a name exists, or that a definition does not contradict an older one,
 //! is the root group's to say.
 //!
 //! All errors of a file are found at once, each with its document, line and field, what was wrong and what would be
@@ -16,6 +16,7 @@ pub mod import;
 mod kinds;
 mod node;
 mod parse;
+mod sources;
 #[cfg(test)]
 mod tests;
 mod views;
@@ -25,4 +26,5 @@ pub use error::{DefinitionError, DefinitionErrors};
 pub use files::in_order;
 pub use files::load_files;
 pub use parse::{DEFINITIONS_BYTES_MAX, DOCUMENTS_MAX, load_definitions, parse_definitions};
+pub use sources::parse_start;
 pub use stoa_catalog::write_definition;

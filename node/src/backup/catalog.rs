@@ -17,7 +17,10 @@ const PAGE_BYTES: usize = 256 << 10;
 const PAGE_DEFINITIONS: u32 = 256;
 
 impl<D: Disk, T: Transport> Node<D, T> {
-    pub(crate) async fn export_catalog(&self, (who, request): (Who, ExportRequest)) -> Result<Vec<u8>, ErrorBody> {
+    pub(crate) async fn export_catalog(
+        &self,
+        (who, request): (Who, ExportRequest),
+    ) -> Result<CatalogExport, ErrorBody> {
         let (current, only) = (self.state(), request.project.as_deref());
         current.catalog.may_back_up(&who, only)?;
         if let Some(project) = only.filter(|project| current.catalog.project(project).is_none()) {
@@ -50,7 +53,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 export.entries.push(entry);
             }
         }
-        Ok(export.to_bytes())
+        Ok(export)
     }
 
     pub(crate) async fn backup_command(
@@ -70,6 +73,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 let names: Vec<String> = definitions.map(|definition| definition.id().to_string()).collect();
                 ("restore catalog", json!({"definitions": names, "overwrite": restore.overwrite}))
             }
+            BackupCommand::RestoreSource(source) => ("restore source", json!({"source": source.name})),
             BackupCommand::FinishRestore(finish) => ("restore complete", json!({"groups": finish.groups.len()})),
         };
         let number = self.audit(&who, what, details).await?;

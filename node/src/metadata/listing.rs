@@ -6,6 +6,7 @@ use stoa_protocol::about::Subject;
 use stoa_protocol::catalog::{Entity, ProjectDefinition};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::listing::{CatalogItem, ItemKind, LIST_BYTES_MAX, ListAnswer, ListRequest};
+use stoa_protocol::source::SourceDefinition;
 use stoa_raft::root::RootState;
 
 /// Something of the catalog.
@@ -14,6 +15,7 @@ enum Known<'a> {
     Entity(&'a Entity),
     Group(&'a FeatureGroup),
     View(&'a KnownView),
+    Source(&'a SourceDefinition),
 }
 
 /// The items behind the one that the asker has, as many as an answer takes.
@@ -25,7 +27,9 @@ pub fn list(state: &RootState, request: &ListRequest, who: &Who) -> ListAnswer {
     let groups =
         catalog.groups().map(|KnownGroup { group, .. }| (ItemKind::Group, group.full_name(), Known::Group(group)));
     let views = catalog.views().map(|known| (ItemKind::View, known.view.full_name(), Known::View(known)));
-    let all = projects.chain(entities).chain(groups).chain(views);
+    let sources = catalog.sources().map(|known| &known.definition);
+    let sources = sources.map(|source| (ItemKind::Source, source.full_name(), Known::Source(source)));
+    let all = projects.chain(entities).chain(groups).chain(views).chain(sources);
     let mut rest: Vec<_> = all.filter(|(kind, name, _)| is_after(*kind, name)).collect();
     rest.sort_unstable_by(|a, b| (a.0, &a.1).cmp(&(b.0, &b.1)));
     let mut rest = rest.into_iter().filter_map(|(_, name, known)| item(catalog, who, name, &known)).peekable();
@@ -71,6 +75,10 @@ fn item(catalog: &Catalog, who: &Who, name: String, known: &Known<'_>) -> Option
             features: view.features.len() as u32,
             ..plain(ItemKind::View, name, &view.description)
         },
-        Known::View(_) => return None,
+        Known::Source(source) if catalog.sees(who, &Subject::Source(name.clone())) => CatalogItem {
+            of: vec![source.topic.clone(), source.group.to_string()],
+            ..plain(ItemKind::Source, name, &source.description)
+        },
+        Known::View(_) | Known::Source(_) => return None,
     })
 }

@@ -2,9 +2,11 @@
 
 pub(crate) mod follow;
 pub mod listing;
+pub(crate) mod older_clients;
 pub(crate) mod propose;
 pub(crate) mod questions;
 pub(crate) mod replica;
+mod sources;
 pub(crate) mod state_file;
 pub(crate) mod tell;
 pub(crate) mod versions;

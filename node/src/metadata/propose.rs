@@ -71,12 +71,21 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// The version of map and catalog that has all that was taken before this call, as a quorum of the root group confirms it.
     /// Whoever has heard of it is told of nothing older ([`Node::wait_version`]).
     pub(crate) async fn newest_version(&self, limit: Duration) -> Result<VersionAnswer, ErrorBody> {
+        self.read_metadata(limit, |machine| VersionAnswer { version: machine.state().map.version }).await
+    }
+
+    /// A linearizable read of the metadata group's state machine. It fails unless this node is the leader.
+    pub(crate) async fn read_metadata<V: Send + 'static>(
+        &self,
+        limit: Duration,
+        read: fn(&RootMachine) -> V,
+    ) -> Result<V, ErrorBody> {
         let Some(root) = self.root_replica() else {
             let message = format!("node {} has no metadata replica", self.info.id);
             return Err(self.hint_root(ErrorBody::new(ErrorCode::NotLeader, message)));
         };
         let index = root.barrier(limit).await.map_err(|error| self.hint_root(error))?;
         root.wait_applied(index, limit).await?;
-        Ok(VersionAnswer { version: root.ask_machine(|machine: &RootMachine| machine.state().map.version).await? })
+        root.ask_machine(read).await
     }
 }

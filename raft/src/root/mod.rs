@@ -54,7 +54,7 @@ impl RootMachine {
     }
 
     fn publish(&self) {
-        self.publish.send_replace(Arc::new(self.state.clone()));
+        self.publish.send_replace(Arc::new(self.state.versioned()));
     }
 }
 
@@ -62,6 +62,10 @@ impl Machine for RootMachine {
     fn apply(&mut self, _index: LogIndex, command: &Bytes) -> Result<Bytes, ApplyError> {
         let command = RootCommand::from_bytes(command).map_err(ApplyError::Unreadable)?;
         self.understands(command.version()).map_err(ApplyError::Unreadable)?;
+        if let RootCommand::ReportSources(report) = &command {
+            // Reports are frequent and cannot fail, so the state is not copied, versioned or published.
+            return Ok(self.state.record_progress(report).into());
+        }
         // Commands are taken whole or not at all: they change a copy, which shares the catalog with this one.
         let mut next = self.state.clone();
         let answer = next.apply(&command)?;

@@ -26,14 +26,16 @@ pub enum Kind {
     Group,
     View,
     Feature,
+    Source,
 }
 
-const KINDS: [(Kind, FoundKind); 5] = [
+const KINDS: [(Kind, FoundKind); 6] = [
     (Kind::Project, FoundKind::Project),
     (Kind::Entity, FoundKind::Entity),
     (Kind::Group, FoundKind::Group),
     (Kind::View, FoundKind::View),
     (Kind::Feature, FoundKind::Feature),
+    (Kind::Source, FoundKind::Source),
 ];
 
 #[derive(Deserialize, IntoParams)]
@@ -59,7 +61,7 @@ struct Item {
     kind: Kind,
     name: String,
     keys: Vec<Key>,
-    /// A feature group's entity, or a view's feature groups.
+    /// A feature group's entity, a view's feature groups, or a source's topic and feature group.
     of: Vec<String>,
     features: u32,
     description: String,
@@ -67,7 +69,7 @@ struct Item {
 
 /// List the catalog
 ///
-/// Returns the projects, entities, feature groups and views visible to the caller, in that order and sorted by name.
+/// Returns the projects, entities, feature groups, views and sources visible to the caller, in that order and sorted by name.
 #[utoipa::path(get, path = "/v1/catalog", tag = "catalog", params(Page),
     responses((status = 200, description = "A page of catalog entries", body = Items, headers(("ETag" = String))), (status = 304, description = "Not modified (`If-None-Match` matches)")))]
 pub(super) async fn list_catalog(asker: Asker, With(page): With<Page>) -> Result<Response, Problem> {
@@ -84,6 +86,7 @@ pub(super) async fn list_catalog(asker: Asker, With(page): With<Page>) -> Result
             ItemKind::Entity => Kind::Entity,
             ItemKind::Group => Kind::Group,
             ItemKind::View => Kind::View,
+            ItemKind::Source => Kind::Source,
         };
         Item { kind, name, keys: Key::all(&keys), of, features, description }
     };
@@ -170,7 +173,7 @@ pub struct OfFeature {
     feature: Option<String>,
 }
 
-/// Each name starts with `source`, `group`, `feature`, `view` or `model`, followed by a space.
+/// Each name starts with `topic`, `source`, `group`, `feature`, `view` or `model`, followed by a space.
 #[derive(Serialize, ToSchema)]
 pub struct Lineage {
     /// The requested object.

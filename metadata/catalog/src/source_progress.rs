@@ -1,0 +1,163 @@
+//! The checkpoints and worker reports of all sources, by epoch.
+//!
+//! They change with every report, so they are not part of the versioned [`Catalog`]. Only the replicas of the metadata
+//! group have them. A copy takes constant time, and a report takes time in proportion to its size.
+
+use imbl::OrdMap;
+use stoa_protocol::backup::RestoreSource;
+use stoa_protocol::codec::{DecodeError, Reader, Wire, get_list, put_list};
+use stoa_protocol::source_status::{
+    CHECKPOINTS_MAX, PartitionProgress, PartitionStatus, REPORT_EXPIRY_US, ReportKind, SOURCE_PARTITIONS_MAX,
+    SOURCE_WORKERS_MAX, SourceReport, SourceStatus, WorkerStatus,
+};
+use stoa_protocol::{ErrorBody, ErrorCode};
+
+use crate::{Catalog, KnownSource, refuse};
+
+/// The progress of all sources.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct SourceProgress {
+    epochs: OrdMap<u64, Epoch>,
+    /// The number of partitions in all epochs.
+    checkpoints: usize,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+struct Epoch {
+    partitions: OrdMap<i32, PartitionStatus>,
+    workers: OrdMap<String, WorkerStatus>,
+}
+
+impl SourceProgress {
+    /// The status of a source.
+    pub fn status(&self, source: &KnownSource, now_us: i64) -> SourceStatus {
+        let KnownSource { definition, group, epoch, start, paused, stopped } = source.clone();
+        let progress = self.epochs.get(&epoch).cloned().unwrap_or_default();
+        let partitions = progress.partitions.values().cloned().collect();
+        let workers = progress.workers.values().filter(|worker| is_current(worker, now_us)).cloned().collect();
+        SourceStatus { definition, group, epoch, start, paused, stopped, may_run: false, partitions, workers }
+    }
+
+    /// Records a report about a current epoch. Its checkpoints are ignored if they exceed the [limits](Self::check_room).
+    pub fn record(&mut self, worker: &str, report: &SourceReport, now_us: i64) {
+        let has_room = self.check_room(report.epoch, &report.partitions).is_ok();
+        let epoch = self.epochs.entry(report.epoch).or_default();
+        // Only the first `Start` decides where the epoch starts, and no progress counts before it.
+        if has_room && (report.kind == ReportKind::Start) == epoch.partitions.is_empty() {
+            for &progress in &report.partitions {
+                let status = PartitionStatus { progress, worker: worker.to_owned(), reported_us: now_us };
+                self.checkpoints += usize::from(epoch.advance(status));
+            }
+        }
+        let problem = match report.kind {
+            ReportKind::Leave => return drop(epoch.workers.remove(worker)),
+            // The catalog has the reason, until a user clears it.
+            ReportKind::Stop => None,
+            ReportKind::Start | ReportKind::Progress => report.problem.clone(),
+        };
+        epoch.note_worker(WorkerStatus { name: worker.to_owned(), problem, reported_us: now_us });
+    }
+
+    /// Gives a new epoch the checkpoints of a backup.
+    ///
+    /// # Errors
+    /// [`ErrorCode::TooLarge`].
+    pub fn restore(&mut self, epoch: u64, backup: &RestoreSource) -> Result<(), ErrorBody> {
+        let checkpoints = backup.checkpoints.iter();
+        let partitions: Vec<_> = checkpoints
+            .map(|&checkpoint| PartitionProgress { checkpoint, end_offset: checkpoint.next_offset, delay_us: 0 })
+            .collect();
+        self.check_room(epoch, &partitions)?;
+        let epoch = self.epochs.entry(epoch).or_default();
+        for progress in partitions {
+            let status = PartitionStatus { progress, worker: String::new(), reported_us: backup.taken_us };
+            self.checkpoints += usize::from(epoch.advance(status));
+        }
+        Ok(())
+    }
+
+    /// Checks that an epoch can store checkpoints for these partitions.
+    ///
+    /// # Errors
+    /// [`ErrorCode::TooLarge`].
+    pub fn check_room(&self, epoch: u64, partitions: &[PartitionProgress]) -> Result<(), ErrorBody> {
+        let known = self.epochs.get(&epoch).map(|epoch| epoch.partitions.clone()).unwrap_or_default();
+        let new = partitions.iter().filter(|progress| !known.contains_key(&progress.checkpoint.partition)).count();
+        if known.len() + new > SOURCE_PARTITIONS_MAX {
+            let message = format!("the topic has more than {SOURCE_PARTITIONS_MAX} partitions, the limit for a source");
+            return refuse(ErrorCode::TooLarge, message);
+        }
+        if self.checkpoints + new > CHECKPOINTS_MAX {
+            let message =
+                format!("all sources together are limited to {CHECKPOINTS_MAX} Kafka partitions; drop a source");
+            return refuse(ErrorCode::TooLarge, message);
+        }
+        Ok(())
+    }
+
+    /// Discards the epochs that have ended.
+    pub fn prune(&mut self, catalog: &Catalog) {
+        let ended = self.epochs.keys().copied().filter(|epoch| catalog.source_with_epoch(*epoch).is_none());
+        for epoch in ended.collect::<Vec<_>>() {
+            self.checkpoints -= self.epochs.remove(&epoch).map_or(0, |epoch| epoch.partitions.len());
+        }
+    }
+
+    /// The encoding, one epoch at a time.
+    pub fn pieces(self) -> impl Iterator<Item = Vec<u8>> + Send {
+        let count = (self.epochs.len() as u32).to_bytes();
+        std::iter::once(count).chain(self.epochs.into_iter().map(|epoch| epoch.to_bytes()))
+    }
+
+    /// Decodes [`Self::pieces`].
+    ///
+    /// # Errors
+    /// If the input is malformed.
+    pub fn read(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let epochs: OrdMap<u64, Epoch> = get_list::<(u64, Epoch)>(input, "source epochs")?.into_iter().collect();
+        Ok(Self { checkpoints: epochs.values().map(|epoch| epoch.partitions.len()).sum(), epochs })
+    }
+}
+
+impl Epoch {
+    /// Stores a checkpoint unless it moves backwards. Returns whether the partition is new.
+    fn advance(&mut self, status: PartitionStatus) -> bool {
+        let checkpoint = status.progress.checkpoint;
+        let stored = self.partitions.get(&checkpoint.partition).map(|known| known.progress.checkpoint.next_offset);
+        if stored.is_none_or(|stored| checkpoint.next_offset >= stored) {
+            self.partitions.insert(checkpoint.partition, status);
+        }
+        stored.is_none()
+    }
+
+    fn note_worker(&mut self, worker: WorkerStatus) {
+        if !self.workers.contains_key(&worker.name) {
+            let current = self.workers.clone().into_iter().filter(|(_, known)| is_current(known, worker.reported_us));
+            self.workers = current.collect();
+            if self.workers.len() >= SOURCE_WORKERS_MAX {
+                return;
+            }
+        }
+        self.workers.insert(worker.name.clone(), worker);
+    }
+}
+
+impl Wire for Epoch {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_list(&Vec::from_iter(self.partitions.values().cloned()), out);
+        put_list(&Vec::from_iter(self.workers.values().cloned()), out);
+    }
+
+    fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let partitions = get_list::<PartitionStatus>(input, "checkpoints")?.into_iter();
+        let workers = get_list::<WorkerStatus>(input, "workers")?.into_iter();
+        Ok(Self {
+            partitions: partitions.map(|status| (status.progress.checkpoint.partition, status)).collect(),
+            workers: workers.map(|worker| (worker.name.clone(), worker)).collect(),
+        })
+    }
+}
+
+fn is_current(worker: &WorkerStatus, now_us: i64) -> bool {
+    now_us.saturating_sub(worker.reported_us) <= REPORT_EXPIRY_US
+}

@@ -1,0 +1,200 @@
+//! The fields of a Kafka source.
+
+use stoa_files::parse_value;
+use stoa_protocol::about::FullName;
+use stoa_protocol::source::{DeleteMarker, Deletes, KeyFormat, RecordFormat, SourceDefinition, StartPosition};
+use stoa_protocol::{DecodeError, FeatureType, Value};
+
+use super::fields::{Fields, Notes};
+use super::node::{Content, Node};
+
+const KNOWN: [&str; 16] = [
+    "kind",
+    "project",
+    "name",
+    "description",
+    "topic",
+    "format",
+    "group",
+    "key_format",
+    "schema",
+    "message",
+    "fields",
+    "event_time",
+    "start",
+    "deletes",
+    "dead_letter_topic",
+    "hopsworks_group_id",
+];
+/// Prefixes of the connection settings that other systems put into such a definition.
+const CONNECTION: [&str; 10] =
+    ["broker", "bootstrap", "user", "password", "sasl", "ssl", "tls", "security", "schema_registry", "registry"];
+const PATH: &str = "a field path, such as price.amount or $key";
+const START: &str = "earliest, latest or a time such as 2027-03-01T12:00:00Z";
+
+/// Parses `earliest`, `latest` or a time.
+///
+/// # Errors
+/// If the text is none of these.
+pub fn parse_start(text: &str) -> Result<StartPosition, DecodeError> {
+    match (text, parse_value(FeatureType::Timestamp, text)) {
+        ("earliest", _) => Ok(StartPosition::Earliest),
+        ("latest", _) => Ok(StartPosition::Latest),
+        // Kafka gives negative timestamps other meanings.
+        (_, Ok(Value::Timestamp(us @ 0..))) => Ok(StartPosition::Time(us)),
+        _ => Err(DecodeError::invalid("the position", format!("{text:?}"), START)),
+    }
+}
+
+pub(super) fn source(notes: &mut Notes<'_>, node: &Node) -> Option<SourceDefinition> {
+    let node = without_connection(notes, node);
+    let mut fields = Fields::of(notes, &node, String::new(), &KNOWN)?;
+    let project = fields.name("project", "the name of a project");
+    let name = fields.name("name", "the name of a source");
+    let description = fields.description();
+    let topic = fields.text("topic", "the name of a Kafka topic");
+    let group = group(&mut fields, project.as_deref());
+    let format = choice(&mut fields, "format", &RecordFormat::ALL, RecordFormat::name);
+    let key_format = match fields.has("key_format") {
+        true => choice(&mut fields, "key_format", &KeyFormat::ALL, KeyFormat::name),
+        false => Some(KeyFormat::Auto),
+    };
+    let schema = match fields.value("schema") {
+        Some(node @ Node { content: Content::Mapping(_), .. }) => Some(Some(json(node))),
+        _ => optional(&mut fields, "schema", "an Avro schema or the text of a .proto file"),
+    };
+    let message = optional(&mut fields, "message", "the name of a Protobuf message type");
+    let paths = paths(&mut fields);
+    let event_time = optional(&mut fields, "event_time", PATH);
+    let start = fields.optional_text("start", START);
+    let start = start.and_then(|text| fields.checked("start", parse_start(text.unwrap_or("earliest"))));
+    let deletes = deletes(&mut fields);
+    let dead_letter_topic = optional(&mut fields, "dead_letter_topic", "the name of a Kafka topic");
+    let hopsworks_group_id = hopsworks_group_id(&mut fields);
+    let source = SourceDefinition {
+        project: project?,
+        name: name?,
+        description: description?,
+        topic: topic?.to_owned(),
+        group: group?,
+        format: format?,
+        key_format: key_format?,
+        schema: schema?,
+        message: message?,
+        fields: paths?,
+        event_time: event_time?,
+        start: start?,
+        deletes: deletes?,
+        dead_letter_topic: dead_letter_topic?,
+        hopsworks_group_id: hopsworks_group_id?,
+    };
+    match source.check() {
+        Ok(()) => Some(source),
+        Err((option, error)) => fields.checked(option, Err(error)),
+    }
+}
+
+/// Reports connection settings without their values, and returns the other fields.
+fn without_connection(notes: &mut Notes<'_>, node: &Node) -> Node {
+    let mut rest = node.clone();
+    if let Content::Mapping(fields) = &mut rest.content {
+        fields.retain(|(name, spot, _)| {
+            let is_connection = CONNECTION.iter().any(|prefix| name.replace(['.', '-'], "_").starts_with(prefix));
+            if is_connection {
+                let right = "connection settings are options of `stoa ingest`";
+                notes.add(*spot, name, "the catalog holds no addresses or secrets", right);
+            }
+            !is_connection
+        });
+    }
+    rest
+}
+
+fn group(fields: &mut Fields<'_, '_, '_>, project: Option<&str>) -> Option<FullName> {
+    let text = fields.text("group", "a feature group, such as shop/prices@1")?;
+    let name = if text.contains('/') { text.to_owned() } else { format!("{}/{text}", project?) };
+    fields.checked("group", FullName::parse("the feature group", &name))
+}
+
+fn choice<T: Copy>(fields: &mut Fields<'_, '_, '_>, field: &str, all: &[T], name: fn(T) -> &'static str) -> Option<T> {
+    let right = format!("one of {}", all.iter().copied().map(name).collect::<Vec<_>>().join(", "));
+    let text = fields.text(field, &right)?;
+    let found = all.iter().copied().find(|one| name(*one) == text);
+    fields.checked(field, found.ok_or_else(|| DecodeError::invalid("the format", format!("{text:?}"), right)))
+}
+
+fn optional(fields: &mut Fields<'_, '_, '_>, name: &str, right: &str) -> Option<Option<String>> {
+    fields.optional_text(name, right).map(|text| text.map(str::to_owned))
+}
+
+fn paths(fields: &mut Fields<'_, '_, '_>) -> Option<Vec<(String, String)>> {
+    let Some(node) = fields.value("fields") else { return Some(Vec::new()) };
+    let Content::Mapping(columns) = &node.content else {
+        let right = "expected a mapping from columns to paths, such as {price: offer.amount}";
+        fields.wrong("fields", format!("found {}", node.describe()), right);
+        return None;
+    };
+    let mut fields = Fields::known(fields.notes, node, "fields".into())?;
+    let paths = columns.iter().map(|(column, _, _)| {
+        let path = fields.text(column, PATH)?;
+        fields.checked(column, stoa_protocol::field_path::FieldPath::parse(path))?;
+        Some((column.clone(), path.to_owned()))
+    });
+    // Collected twice, so that the first error does not hide the others.
+    paths.collect::<Vec<_>>().into_iter().collect()
+}
+
+fn deletes(fields: &mut Fields<'_, '_, '_>) -> Option<Deletes> {
+    let Some(node) = fields.value("deletes") else { return Some(Deletes::Tombstones) };
+    match &node.content {
+        Content::Text(text) if text == "tombstones" => Some(Deletes::Tombstones),
+        Content::Text(text) if text == "ignore" => Some(Deletes::Ignore),
+        Content::Mapping(_) => {
+            let mut fields = Fields::of(fields.notes, node, "deletes".into(), &["field", "equals"])?;
+            let field = fields.text("field", PATH);
+            let equals = match fields.value("equals").map(|node| &node.content) {
+                Some(Content::Bool(value)) => value.to_string(),
+                Some(Content::Integer(value)) => value.to_string(),
+                _ => fields.text("equals", "a string, an integer or a boolean")?.to_owned(),
+            };
+            Some(Deletes::When(DeleteMarker { field: field?.to_owned(), equals }))
+        }
+        _ => {
+            let right = "expected tombstones, ignore or {field: PATH, equals: VALUE}";
+            fields.wrong("deletes", format!("found {}", node.describe()), right);
+            None
+        }
+    }
+}
+
+fn hopsworks_group_id(fields: &mut Fields<'_, '_, '_>) -> Option<Option<u64>> {
+    let Some(node) = fields.value("hopsworks_group_id") else { return Some(None) };
+    if let Content::Integer(id) = node.content
+        && let Ok(id) = u64::try_from(id)
+    {
+        return Some(Some(id));
+    }
+    fields.wrong(
+        "hopsworks_group_id",
+        format!("found {}", node.describe()),
+        "expected the ID of a Hopsworks feature group",
+    );
+    None
+}
+
+/// A YAML value as JSON, with keys in their original order.
+fn json(node: &Node) -> String {
+    let string = |text: &str| serde_json::Value::from(text).to_string();
+    match &node.content {
+        Content::Null => "null".into(),
+        Content::Bool(value) => value.to_string(),
+        Content::Integer(value) => value.to_string(),
+        Content::Float(value) => serde_json::Value::from(*value).to_string(),
+        Content::Text(text) => string(text),
+        Content::List(items) => format!("[{}]", items.iter().map(json).collect::<Vec<_>>().join(",")),
+        Content::Mapping(fields) => {
+            let fields = fields.iter().map(|(name, _, value)| format!("{}:{}", string(name), json(value)));
+            format!("{{{}}}", fields.collect::<Vec<_>>().join(","))
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! The status, progress reports and control of Kafka sources. Only the metadata group's replicas have the checkpoints,
+//! so its leader serves these requests.
+
+use std::time::Duration;
+
+use stoa_catalog::{Catalog, KnownSource, SourceProgress, Who};
+use stoa_cluster::sources::StampedReport;
+use stoa_env::{Disk, Transport};
+use stoa_protocol::source_status::{
+    PROBLEM_BYTES_MAX, ReportAnswer, ReportKind, SourceAction, SourceControl, SourceStatus, SourcesAnswer,
+    SourcesRequest, WORKER_NAME_BYTES_MAX, WorkerReport,
+};
+use stoa_protocol::{ErrorBody, MapVersion, Wire};
+use stoa_raft::root::{RootCommand, RootMachine};
+
+use crate::Node;
+use crate::metadata::propose::Attempt;
+
+/// A page of the status ends after this many bytes. One source adds at most 4 MiB.
+const PAGE_BYTES: usize = 1 << 20;
+
+/// The sources and their progress at one log index.
+struct Sources {
+    version: MapVersion,
+    catalog: Catalog,
+    progress: SourceProgress,
+}
+
+impl Sources {
+    fn of(machine: &RootMachine) -> Self {
+        let state = machine.state();
+        Self { version: state.map.version, catalog: state.catalog.clone(), progress: state.progress.clone() }
+    }
+}
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    /// The status of all sources if this node leads the metadata group. It contacts no other node.
+    pub async fn local_sources(&self) -> Option<SourcesAnswer> {
+        let root = self.root_replica().filter(|root| root.leads())?;
+        let Sources { version, catalog, progress } = root.ask_machine(Sources::of).await.ok()?;
+        let now_us = self.env.context.clock.wall().0;
+        let sources = catalog.sources().map(|source| progress.status(source, now_us)).collect();
+        Some(SourcesAnswer { version, now_us, sources, next: None })
+    }
+
+    pub(crate) async fn source_status(
+        &self,
+        (who, request): (Who, SourcesRequest),
+        limit: Duration,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let Sources { version, catalog, progress } = self.read_metadata(limit, Sources::of).await?;
+        let is_wanted = |source: &&KnownSource| {
+            catalog.sees_source(&who, source) && Some(source.definition.full_name()) > request.after
+        };
+        let wanted = match &request.name {
+            Some(name) => vec![catalog.open_source(&who, name)?],
+            None => catalog.sources().filter(is_wanted).collect(),
+        };
+        let now_us = self.env.context.clock.wall().0;
+        let (mut page, mut bytes) = (SourcesAnswer { version, now_us, sources: Vec::new(), next: None }, 0);
+        for source in wanted {
+            if bytes >= PAGE_BYTES {
+                page.next = page.sources.last().map(|last| last.definition.full_name());
+                break;
+            }
+            let may_run = catalog.may_write(&who, source.group).is_ok();
+            let status = SourceStatus { may_run, ..progress.status(source, now_us) };
+            bytes += status.to_bytes().len();
+            page.sources.push(status);
+        }
+        Ok(page.to_bytes())
+    }
+
+    pub(crate) async fn report_sources(
+        &self,
+        (who, mut report): (Who, WorkerReport),
+        limit: Duration,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let Sources { version, catalog, progress } = self.read_metadata(limit, Sources::of).await?;
+        let now_us = self.env.context.clock.wall().0;
+        truncate(&mut report.worker, WORKER_NAME_BYTES_MAX);
+        report.sources.retain(|report| {
+            catalog.source_with_epoch(report.epoch).is_some_and(|source| catalog.may_write(&who, source.group).is_ok())
+        });
+        if report.sources.is_empty() {
+            return Ok(ReportAnswer { version, now_us }.to_bytes());
+        }
+        for source in &mut report.sources {
+            if let Err(error) = progress.check_room(source.epoch, &source.partitions) {
+                (source.kind, source.problem, source.partitions) = (ReportKind::Stop, Some(error.message), Vec::new());
+            }
+            source.problem.iter_mut().for_each(|problem| truncate(problem, PROBLEM_BYTES_MAX));
+        }
+        // Stops go first, so that the response has the version that includes them.
+        let attempt = Attempt { limit, id: None };
+        for source in report.sources.iter().filter(|source| source.kind == ReportKind::Stop) {
+            let reason = source.problem.clone().unwrap_or_else(|| format!("stopped by worker {}", report.worker));
+            self.propose_once(RootCommand::StopSource((source.epoch, reason)), attempt).await?;
+        }
+        self.propose_once(RootCommand::ReportSources(StampedReport { now_us, report }), attempt).await
+    }
+
+    pub(crate) async fn control_source(
+        &self,
+        (who, control): (Who, SourceControl),
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let Sources { catalog, .. } = self.read_metadata(attempt.limit, Sources::of).await?;
+        catalog.may_write(&who, catalog.open_source(&who, &control.name)?.group)?;
+        let details = match control.action {
+            SourceAction::Pause => serde_json::json!({"paused": control.name}),
+            SourceAction::Resume => serde_json::json!({"resumed": control.name}),
+            SourceAction::Rewind(to) => serde_json::json!({"rewound": control.name, "to": to.to_string()}),
+        };
+        let number = self.audit(&who, "source", details).await?;
+        let done = self.propose_once(RootCommand::ControlSource(control), attempt).await;
+        self.audit_outcome(&who, number, &done).await;
+        done
+    }
+}
+
+fn truncate(text: &mut String, bytes_max: usize) {
+    text.truncate((0..=bytes_max).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0));
+}
