@@ -1,22 +1,27 @@
-//! `stoa describe`: what the catalog says of a group or view, and what is so of it now.
+//! `stoa describe`: what the catalog says of a group, view or source, and what is so of it now.
 
-use anyhow::bail;
+use anyhow::{Context, bail};
 use clap::Args;
 use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
+use stoa::operator::REQUEST_LIMIT;
+use stoa::operator::sources::SourceSummary;
 use stoa_client::plan::ViewPlan;
 use stoa_client::{AdminError, Client, Facts, WriteError};
+use stoa_definitions::write_definition;
 use stoa_env::{Clock, QuicTransport, RealClock};
 use stoa_protocol::about::FullName;
+use stoa_protocol::catalog::Definition;
 use stoa_protocol::facts::RowFacts;
 use stoa_protocol::{ErrorCode, Feature, FeatureGroup, OnExpired, Storage, Value};
 
+use super::source::{NOT_A_SOURCE, is_source_name};
 use super::{Connect, facts, say, values};
 
-/// Show the features, row count, freshness and readers of a feature group or view.
+/// Show the features, row count, freshness and readers of a feature group or view, or the definition of a source.
 #[derive(Debug, Args)]
 pub struct DescribeCommand {
-    /// Feature group or view, as PROJECT/NAME@VERSION.
+    /// Feature group or view, as PROJECT/NAME@VERSION, or a source, as PROJECT/NAME.
     name: String,
     /// Show the view if a feature group has the same name.
     #[arg(long)]
@@ -34,6 +39,9 @@ impl DescribeCommand {
         let client = self.connect.client().await?;
         if self.view {
             return self.show_view(&client, client.view(&self.name).await?.plan()).await;
+        }
+        if is_source_name(&self.name) {
+            return self.show_source(&client).await;
         }
         let of_group = match client.group(&self.name).await {
             Ok(group) => return self.show_group(&client, group.definition()).await,
@@ -59,6 +67,17 @@ impl DescribeCommand {
             facts::add_rows_json(&mut as_json, &found, now_us);
         }
         say(&if self.json { as_json.to_string() } else { as_text })?;
+        Ok(0)
+    }
+
+    async fn show_source(&self, client: &Client<QuicTransport>) -> anyhow::Result<u8> {
+        let answer = client.sources(Some(&self.name), REQUEST_LIMIT).await.context(NOT_A_SOURCE)?;
+        for source in &answer.sources {
+            let definition = write_definition(&Definition::Source(source.definition.clone()), None);
+            let mut json = serde_json::to_value(SourceSummary::new(source, answer.now_us))?;
+            json["definition"] = definition.trim_end().into();
+            say(&if self.json { json.to_string() } else { definition.trim_end().to_owned() })?;
+        }
         Ok(0)
     }
 

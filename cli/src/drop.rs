@@ -1,4 +1,4 @@
-//! `stoa drop`: views, groups and grants leave the catalog.
+//! `stoa drop`: views, groups, sources and grants leave the catalog.
 
 use std::time::Duration;
 
@@ -14,9 +14,10 @@ const DROP_DEADLINE: Duration = Duration::from_secs(10);
 const EXAMPLES: &str = "Examples:
   stoa drop view shop/rank_products@1
   stoa drop group shop/household_activity@1
+  stoa drop source shop/prices
   stoa drop grant customers/household_profile@1 --to shop";
 
-/// Remove a view, feature group or grant from the catalog. If it is still in use, the command fails and lists its
+/// Remove a view, feature group, source or grant from the catalog. If it is still in use, the command fails and lists its
 /// readers.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -34,10 +35,17 @@ enum What {
         #[command(flatten)]
         connect: Connect,
     },
-    /// Drop a version of a feature group. Drop its views and grants first. Its rows become inaccessible immediately,
+    /// Drop a version of a feature group. Drop its views, sources and grants first. Its rows become inaccessible immediately,
     /// and their memory is freed within seconds to minutes.
     Group {
         /// Feature group, as PROJECT/NAME@VERSION.
+        name: String,
+        #[command(flatten)]
+        connect: Connect,
+    },
+    /// Drop a source and its checkpoints. The rows that it wrote stay.
+    Source {
+        /// Source, as PROJECT/NAME.
         name: String,
         #[command(flatten)]
         connect: Connect,
@@ -60,6 +68,7 @@ impl DropCommand {
         let (connect, what, told) = match self.what {
             What::View { name, connect } => (connect, Droppable::View(name.clone()), format!("view {name}")),
             What::Group { name, connect } => (connect, Droppable::Group(name.clone()), format!("group {name}")),
+            What::Source { name, connect } => (connect, Droppable::Source(name.clone()), format!("source {name}")),
             What::Grant { name, to, connect } => {
                 let told = format!("the grants of {name} to {to}");
                 (connect, Droppable::Grant { group: name, to }, told)

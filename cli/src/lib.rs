@@ -36,6 +36,7 @@ mod reference;
 mod replica;
 mod restore;
 mod search;
+mod source;
 mod status;
 mod values;
 
@@ -87,7 +88,7 @@ enum Command {
     Dev(DevCommand),
     /// Run a cluster node, or list, drain and remove nodes.
     Node(node::NodeArgs),
-    /// Apply YAML definitions of projects, entities, feature groups, grants and views.
+    /// Apply YAML definitions of projects, entities, feature groups, grants, views and sources.
     Apply(apply::ApplyCommand),
     /// Show what `apply` would change.
     Plan(plan::PlanCommand),
@@ -97,6 +98,9 @@ enum Command {
     Import(import::ImportCommand),
     /// Load a Parquet or CSV file into a feature group.
     Load(load::LoadCommand),
+    /// Show, pause, resume and rewind Kafka sources, and handle their dead letters.
+    #[command(subcommand)]
+    Source(source::SourceCommand),
     /// Write the rows of a feature group to a Parquet file.
     Dump(dump::DumpCommand),
     /// Back up the catalog, access rules and rows, or list, verify and prune backups.
@@ -107,7 +111,7 @@ enum Command {
     Get(get::GetCommand),
     /// Delete rows of a feature group by their keys.
     Delete(delete::DeleteCommand),
-    /// Remove a feature view, feature group or grant from the catalog.
+    /// Remove a feature view, feature group, source or grant from the catalog.
     Drop(drop::DropCommand),
     /// Create, list and delete API keys.
     #[command(subcommand)]
@@ -117,13 +121,13 @@ enum Command {
     Audit(audit::AuditCommand),
     /// Create a client certificate for a local cluster.
     Certificate(certificate::CertificateCommand),
-    /// Search features, feature groups, views, entities and projects.
+    /// Search features, feature groups, views, sources, entities and projects.
     Search(search::SearchCommand),
     /// Show the lineage of features, from their sources to the models that read them.
     Lineage(lineage::LineageCommand),
-    /// List projects, entities, feature groups and views.
+    /// List projects, entities, feature groups, views and sources.
     List(list::ListCommand),
-    /// Show the schema, statistics and readers of a feature group or view.
+    /// Show the schema, statistics and readers of a feature group or view, or the definition of a source.
     Describe(describe::DescribeCommand),
     /// Show cluster health, nodes, partitions and replica moves.
     Status(status::StatusCommand),
@@ -166,6 +170,7 @@ impl Cli {
             Command::Search(command) => finish(Box::pin(command.run())),
             Command::Lineage(command) => finish(Box::pin(command.run())),
             Command::Load(command) => finish(Box::pin(command.run())),
+            Command::Source(command) => command.run(),
             Command::Dump(command) => finish(Box::pin(command.run())),
             Command::Backup(command) => finish(Box::pin(command.run())),
             Command::Restore(command) => finish(Box::pin(command.run())),

@@ -2,22 +2,24 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::bail;
+use anyhow::{Context, bail};
 use clap::Args;
 use stoa_protocol::about::{FullName, Subject};
-use stoa_protocol::search::{LineageRequest, Link};
+use stoa_protocol::search::{LineageAnswer, LineageRequest, Link};
 
+use super::source::{NOT_A_SOURCE, is_source_name};
 use super::{Connect, say};
 
 const EXAMPLES: &str = "Examples:
   stoa lineage shop/baskets@1.basket_size
   stoa lineage shop/rank_products@1";
 
-/// Trace a feature group, view or feature upstream to its sources and downstream to the models that read it.
+/// Trace a source, feature group, view or feature upstream to its sources and downstream to the models that read it.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct LineageCommand {
-    /// Feature group or view, as PROJECT/NAME@VERSION. Append `.FEATURE` to select one feature.
+    /// Feature group or view, as PROJECT/NAME@VERSION. Append `.FEATURE` to select one feature. Or a source, as
+    /// PROJECT/NAME.
     #[arg(value_name = "NAME")]
     name: String,
     /// Print JSON.
@@ -30,22 +32,7 @@ pub struct LineageCommand {
 impl LineageCommand {
     /// Runs the command.
     pub async fn run(self) -> anyhow::Result<u8> {
-        let (name, feature) = match self.name.split_once('.') {
-            Some((name, feature)) => (name, Some(feature.to_owned())),
-            None => (self.name.as_str(), None),
-        };
-        let name = FullName::parse("a group or view", name)?;
-        let client = self.connect.client().await?;
-        // A view may be called as a group is; the group is meant then.
-        let of = |of: fn(FullName) -> Subject| LineageRequest { of: of(name.clone()), feature: feature.clone() };
-        let answer = match client.lineage(&of(Subject::Group)).await {
-            Ok(answer) => answer,
-            Err(of_group) => match client.lineage(&of(Subject::View)).await {
-                Ok(answer) => answer,
-                // Each says what there is, or whom to ask.
-                Err(of_view) => bail!("{of_group}\n{of_view}"),
-            },
-        };
+        let answer = self.fetch().await?;
         if self.json {
             let links = |links: &[Link]| -> serde_json::Value {
                 links.iter().map(|link| serde_json::json!({"from": link.from, "to": link.to})).collect()
@@ -61,6 +48,29 @@ impl LineageCommand {
         tree("read by", &answer.name, &answer.below, &|link| &link.from, &|link| &link.to, &mut out);
         say(&out.join("\n"))?;
         Ok(0)
+    }
+
+    async fn fetch(&self) -> anyhow::Result<LineageAnswer> {
+        if is_source_name(&self.name) {
+            let request = LineageRequest { of: Subject::Source(self.name.clone()), feature: None };
+            return self.connect.client().await?.lineage(&request).await.context(NOT_A_SOURCE);
+        }
+        let (name, feature) = match self.name.split_once('.') {
+            Some((name, feature)) => (name, Some(feature.to_owned())),
+            None => (self.name.as_str(), None),
+        };
+        let name = FullName::parse("a group or view", name)?;
+        let client = self.connect.client().await?;
+        // A view may be called as a group is; the group is meant then.
+        let of = |of: fn(FullName) -> Subject| LineageRequest { of: of(name.clone()), feature: feature.clone() };
+        Ok(match client.lineage(&of(Subject::Group)).await {
+            Ok(answer) => answer,
+            Err(of_group) => match client.lineage(&of(Subject::View)).await {
+                Ok(answer) => answer,
+                // Each says what there is, or whom to ask.
+                Err(of_view) => bail!("{of_group}\n{of_view}"),
+            },
+        })
     }
 }
 

@@ -1,4 +1,4 @@
-//! The options shared by `stoa node`, `stoa placement` and `stoa capacity`.
+//! The options shared by `stoa node`, `stoa placement`, `stoa source` and `stoa capacity`.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -66,7 +66,7 @@ pub async fn connect_waiting(connect: &Connect, seconds: Option<u64>) -> anyhow:
     }
 }
 
-/// Earlier releases reject health and lifecycle requests as malformed.
+/// Earlier releases reject health, lifecycle and source requests as malformed.
 pub fn hint_upgrade(error: anyhow::Error) -> anyhow::Error {
     match error.downcast_ref().and_then(rejection) {
         Some(ErrorCode::BadRequest) => {

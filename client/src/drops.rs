@@ -1,11 +1,13 @@
-//! Views, groups and grants leave the catalog.
+//! Views, groups, sources and grants leave the catalog.
 
 use std::time::Duration;
 
 use stoa_env::Transport;
-use stoa_protocol::catalog::{FeatureGroup, parse_full_name};
+use stoa_protocol::catalog::{Definition, FeatureGroup, parse_full_name};
+use stoa_protocol::change::{ChangeRequest, Seen};
 use stoa_protocol::drops::{DropAnswer, DropRequest, GrantDrop};
 use stoa_protocol::message::{GroupRequest, Kind, ViewAnswer, ViewRequest};
+use stoa_protocol::{FeatureGroupId, Wire};
 
 use crate::admin::{check_deadline, failed};
 use crate::client::Client;
@@ -19,6 +21,8 @@ pub enum Droppable {
     View(String),
     /// A version of a feature group, whose rows are out of reach then: refused while views read it or projects are granted it.
     Group(String),
+    /// A source, as `project/name`, with its checkpoints.
+    Source(String),
     /// All that a project was granted of a group: refused while its views read the group.
     Grant {
         /// The group.
@@ -38,7 +42,18 @@ impl<T: Transport> Client<T> {
         check_deadline(deadline)?;
         let shared = &*self.inner.shared;
         let started = shared.now();
-        let request = self.find(what).await?;
+        let request = match what {
+            Droppable::View(name) => {
+                let (project, name, version) = parse_full_name(NAME, name)?;
+                let found: ViewAnswer = self.find(Kind::View, &ViewRequest { project, name, version }).await?;
+                DropRequest::View(found.view.id)
+            }
+            Droppable::Group(name) => DropRequest::Group(self.find_group(name).await?),
+            Droppable::Grant { group, to } => {
+                DropRequest::Grant(GrantDrop { group: self.find_group(group).await?, to: to.clone() })
+            }
+            Droppable::Source(name) => return self.drop_source(name, deadline).await,
+        };
         let result = ask_root(shared, Kind::Drop, &request, started.plus(deadline)).await;
         let answer: DropAnswer =
             result.map_err(|failure| failed(DROP, failure.last, shared.now().since(started), failure.attempts))?;
@@ -46,27 +61,27 @@ impl<T: Transport> Client<T> {
         Ok(answer)
     }
 
-    /// The number of what has the name.
-    async fn find(&self, what: &Droppable) -> Result<DropRequest, AdminError> {
+    /// A source has no permanent ID, so the change is conditional on its definition.
+    async fn drop_source(&self, name: &str, deadline: Duration) -> Result<DropAnswer, AdminError> {
+        let found = self.sources(Some(name), deadline).await?.sources.into_iter();
+        let found = found.map(|source| Definition::Source(source.definition));
+        let seen: Vec<Seen> = found.map(|source| Seen { id: source.id(), fingerprint: source.fingerprint() }).collect();
+        let gone = seen.iter().map(|seen| seen.id.clone()).collect();
+        let answer = self.change(&ChangeRequest { definitions: Vec::new(), gone, seen }, deadline).await?;
+        Ok(DropAnswer { version: answer.version, dropped: answer.gone })
+    }
+
+    async fn find_group(&self, name: &str) -> Result<FeatureGroupId, AdminError> {
+        let (project, name, version) = parse_full_name(NAME, name)?;
+        let found: FeatureGroup = self.find(Kind::Group, &GroupRequest { project, name, version }).await?;
+        Ok(found.id)
+    }
+
+    async fn find<R: Wire, A: Wire>(&self, kind: Kind, request: &R) -> Result<A, AdminError> {
         let started = self.inner.shared.now();
-        let refused = |error| failed(DROP, error, self.inner.shared.now().since(started), 1);
-        let (name, is_view) = match what {
-            Droppable::View(name) => (name, true),
-            Droppable::Group(name) | Droppable::Grant { group: name, .. } => (name, false),
-        };
-        let (project, name, version) = parse_full_name("the name of the object to drop", name)?;
-        if is_view {
-            let found: ViewAnswer =
-                self.fetch(Kind::View, &ViewRequest { project, name, version }).await.map_err(refused)?;
-            return Ok(DropRequest::View(found.view.id));
-        }
-        let found: FeatureGroup =
-            self.fetch(Kind::Group, &GroupRequest { project, name, version }).await.map_err(refused)?;
-        Ok(match what {
-            Droppable::Grant { to, .. } => DropRequest::Grant(GrantDrop { group: found.id, to: to.clone() }),
-            _ => DropRequest::Group(found.id),
-        })
+        self.fetch(kind, request).await.map_err(|error| failed(DROP, error, self.inner.shared.now().since(started), 1))
     }
 }
 
 const DROP: &str = "drop request";
+const NAME: &str = "the name of the object to drop";

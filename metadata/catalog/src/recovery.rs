@@ -2,6 +2,7 @@
 
 use stoa_protocol::catalog::{Feature, FeatureGroup, GroupDefinition};
 
+use crate::sources::check_fields;
 use crate::{Catalog, KnownGroup};
 
 impl Catalog {
@@ -23,6 +24,14 @@ impl Catalog {
         });
         for view in views.map(|view| view.id).collect::<Vec<_>>() {
             self.remove_view(view);
+        }
+        // The same holds for a source that maps the feature. Whether it was changed or dropped is unknown.
+        let unfit = self.sources_of(group.id).filter(|source| check_fields(&source.definition, group).is_err());
+        for epoch in unfit.map(|source| source.epoch).collect::<Vec<_>>() {
+            self.stop_source(
+                epoch,
+                "a recovery lost a change to this source; apply its definition again and resume it",
+            );
         }
         self.put_group(KnownGroup { definition, group: group.clone() });
     }

@@ -1,12 +1,20 @@
 //! The commands that change the state and checkpoints of Kafka sources.
 
+use std::collections::BTreeSet;
+
 use stoa_catalog::SourceProgress;
 use stoa_protocol::backup::RestoreSource;
 use stoa_protocol::message::VersionAnswer;
+use stoa_protocol::source::StartPosition;
 use stoa_protocol::source_status::{ReportAnswer, SourceAction, SourceControl, WorkerReport};
-use stoa_protocol::{ErrorBody, MapVersion, Wire};
+use stoa_protocol::{ErrorBody, MapVersion, PartitionId, ROOT_PARTITION, Wire};
 
 use crate::RootState;
+
+const CHECKPOINTS_LOST: &str = "a recovery lost the checkpoints, and starting at `latest` again would skip records; \
+    rewind the source to a time before the failure, or resume it to skip them";
+const ROWS_LOST: &str = "a recovery may have lost rows that the checkpoints cover; rewind the source to a time before \
+    the failure, or resume it to accept the loss";
 
 /// A worker's report, with the time at which the leader received it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,5 +56,27 @@ impl RootState {
         // The previous epoch must not count toward the limit.
         self.progress.prune(&self.catalog);
         self.progress.restore(epoch, backup)
+    }
+
+    /// Keeps sources from silently skipping records after these Raft groups have lost their quorum.
+    pub(crate) fn recover_sources(&mut self, affected: &BTreeSet<PartitionId>) -> Result<(), ErrorBody> {
+        for source in self.catalog.sources().cloned().collect::<Vec<_>>() {
+            let set = self.catalog.group(source.group).map(|known| known.group.set);
+            let may_lack_rows = self.map.sets.iter().any(|of| {
+                Some(self.repartition(of.id).map_or(of.id, |repartition| repartition.set)) == set
+                    && of.partitions.iter().any(|partition| affected.contains(&partition.id))
+            });
+            let (catalog, mut around) = self.catalog_and_around();
+            if affected.contains(&ROOT_PARTITION) {
+                // The new metadata group starts without checkpoints. A new epoch makes running workers start over.
+                let name = source.definition.full_name();
+                let epoch = catalog.control_source(&name, SourceAction::Rewind(source.start), &mut around)?;
+                let skips = (source.start == StartPosition::Latest).then_some(CHECKPOINTS_LOST);
+                skips.or(source.stopped.as_deref()).inspect(|reason| catalog.stop_source(epoch, reason));
+            } else if may_lack_rows {
+                catalog.stop_source(source.epoch, ROWS_LOST);
+            }
+        }
+        Ok(())
     }
 }

@@ -84,9 +84,9 @@ impl Connect {
         })
     }
 
-    /// What the command does not say is that of the cluster of `stoa dev` in the directory `dev`, if there is one. Who names
-    /// certificates means another cluster, and its nodes as well.
-    fn find(&self, dev: &Path) -> anyhow::Result<Found> {
+    /// Resolves the defaults. They come from the `stoa dev` cluster in the directory `dev`, if there is one and
+    /// `--certs` is not given.
+    pub fn find(&self, dev: &Path) -> anyhow::Result<Found> {
         let place = if self.certs.is_none() { dev::Place::open(dev)? } else { None };
         let certs = self.certs.clone().or_else(|| place.as_ref().map(dev::Place::certs));
         let (mut seeds, mut zone) = (self.seeds.clone(), self.zone.clone());
@@ -130,11 +130,15 @@ fn nobody_listens(addr: SocketAddr) -> bool {
 
 /// Where a command's cluster is.
 #[derive(Debug, PartialEq)]
-struct Found {
-    seeds: Vec<Address>,
-    zone: String,
-    certs: PathBuf,
-    is_dev: bool,
+pub struct Found {
+    /// The seed nodes.
+    pub seeds: Vec<Address>,
+    /// The zone that the command runs in; may be empty.
+    pub zone: String,
+    /// The directory with the certificates.
+    pub certs: PathBuf,
+    /// Whether the defaults came from a `stoa dev` cluster.
+    pub is_dev: bool,
 }
 
 #[cfg(test)]

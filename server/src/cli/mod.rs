@@ -16,7 +16,7 @@ use std::time::Duration;
 use tracing::Level;
 
 pub use crate::machine::{Heap, begin_in_small_pages, keep_code_in_memory};
-pub use connect::Connect;
+pub use connect::{Connect, Found};
 pub use keys::parse_key;
 use log::Log;
 use log_format::{JsonEvents, LogFormat};

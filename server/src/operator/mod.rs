@@ -2,6 +2,7 @@
 //! permissions of the client that it is given.
 
 mod json;
+pub mod sources;
 mod wait;
 
 use std::time::Duration;

@@ -129,6 +129,7 @@ impl RootState {
             moved.stage = MoveStage::Switching;
         }
         command.schemas.iter().for_each(|group| self.catalog.adopt_schema(group));
+        self.recover_sources(&affected)?;
         self.raise_incarnations(&affected);
         self.stop_repartitions(&affected)?;
         self.exchange_nodes(command, &mut record.fenced)?;
