@@ -179,11 +179,15 @@ impl<D: Disk> Replica<D> {
         (AwaitsHeartbeat(self), may_rest)
     }
 
-    /// After Raft has answered another replica, and so has set its timer anew.
-    pub(crate) fn note_answer(&self, answer: &RaftAnswer) {
+    /// After Raft has answered another replica, and so has set its timer anew. `leader_commit` is that of an append.
+    pub(crate) fn note_answer(&self, answer: &RaftAnswer, leader_commit: Option<u64>) {
         self.with_rest(|rest, now| {
             self.wake_if_moved(rest, now);
             if answer.is_followed() {
+                // A follower that gets heartbeats but no entries must wake too: an idle node does not check for lag.
+                if rest.state().is_some_and(|(_, settled)| leader_commit > Some(settled.at.index)) {
+                    rest.wake(now);
+                }
                 rest.on_heartbeat(now);
             } else if let RaftAnswer::Transfer(_) = answer {
                 rest.on_handover(now);

@@ -510,8 +510,12 @@ impl<D: Disk> Replica<D> {
 
     /// Answers a call of another replica.
     pub async fn handle(&self, call: RaftCall) -> RaftAnswer {
+        let leader_commit = match &call {
+            RaftCall::Append(append) => append.leader_commit.map(|id| id.index),
+            _ => None,
+        };
         let answer = self.context.run(self.handle_inner(call)).await.unwrap_or_else(RaftAnswer::Refused);
-        self.note_answer(&answer);
+        self.note_answer(&answer, leader_commit);
         answer
     }
 

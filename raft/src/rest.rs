@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A leader leaves `Offers` out on a crowded node, and after a long rest, unless a call waits for a heartbeat: one write a minute is not worth a second of heartbeats.
-//! All go back to `Awake` when the log or the term moves, or when nobody is heard any more. Rest decides when elections begin and
+//! All go back to `Awake` when the log, the leader's commit index or the term moves, or when nobody is heard any more. Rest decides when elections begin and
 //! heartbeats are sent, and nothing of who may win or what is committed: it gives no lease.
 
 use stoa_env::BootTime;

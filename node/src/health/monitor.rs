@@ -137,7 +137,7 @@ impl Monitor {
             peers.extend(self.checks.checked_rem(state.map.nodes.len()).map(|turn| state.map.nodes[turn].id));
         }
         self.checks += 1;
-        // Pulses have already compared the logs of a node whose groups are all idle.
+        // A quiescent replica wakes when it falls behind, so an idle node need not compare positions.
         let idle = node.lulls.is_calm();
         let mut probes = JoinSet::new();
         for to in peers.into_iter().filter(|to| *to != node.info.id) {

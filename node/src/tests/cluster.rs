@@ -12,11 +12,12 @@ use stoa_env::{
     TransportError, WallTime,
 };
 use stoa_protocol::frame::decode_frame;
+use stoa_protocol::health::Cause;
 use stoa_protocol::message::Kind;
 use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_protocol::{ClusterId, NodeId, PartitionId, ROOT_PARTITION, ReplicaId};
 use stoa_raft::wal::WalOptions;
-use stoa_raft::{RaftCall, RaftTiming};
+use stoa_raft::{RaftCall, RaftTiming, Replica};
 
 use crate::{Node, NodeError, NodeOptions, RootMember, World};
 
@@ -47,6 +48,11 @@ pub(super) async fn end_of(node: &TestNode) -> String {
     tokio::time::timeout(PATIENCE, node.wait_fatal()).await.expect("the node goes on as if nothing were wrong")
 }
 
+/// Whether the node reports a lagging replica.
+pub(super) fn lags(node: &TestNode) -> bool {
+    node.faults().iter().any(|fault| fault.cause == Cause::Lagging)
+}
+
 #[derive(Default)]
 struct NetState {
     nodes: BTreeMap<SocketAddr, Weak<TestNode>>,
@@ -66,9 +72,13 @@ impl NetState {
     fn loses(&self, from: u64, call: &Bytes) -> bool {
         let (envelope, message) = stoa_raft::open_envelope(call).unwrap();
         let is_append = || matches!(stoa_raft::open_message(&message), Ok(RaftCall::Append(_)));
-        let has_entries =
-            || matches!(stoa_raft::open_message(&message), Ok(RaftCall::Append(of)) if !of.entries.is_empty());
+        let has_entries = || match stoa_raft::open_message(&message) {
+            Ok(RaftCall::Append(append)) => !append.entries.is_empty(),
+            call => matches!(call, Ok(RaftCall::SnapshotBegin { .. })),
+        };
+        let campaigns = || matches!(stoa_raft::open_message(&message), Ok(RaftCall::PreVote(_) | RaftCall::Vote(_)));
         self.withheld == Some((envelope.to, envelope.partition)) && has_entries()
+            || self.withheld == Some((envelope.from, envelope.partition)) && campaigns()
             || self.silenced.contains(&envelope.partition)
             || self.starving.contains(&from) && envelope.partition != ROOT_PARTITION && is_append()
     }
@@ -118,7 +128,7 @@ impl Net {
         self.lock().starving.insert(from);
     }
 
-    /// Loses the log entries sent to a replica, but not the heartbeats.
+    /// Loses the log entries and snapshots sent to a follower, but not the heartbeats. It cannot win an election either.
     pub(super) fn withhold_entries(&self, replica: ReplicaId, partition: PartitionId) {
         self.lock().withheld = Some((replica, partition));
     }
@@ -355,6 +365,28 @@ impl Cluster {
     /// A running node.
     pub(super) fn node(&self, node: u64) -> Arc<TestNode> {
         self.nodes[&node].clone()
+    }
+
+    /// Waits for a healthy, idle node whose `replica` is a follower, and withholds entries from that replica.
+    ///
+    /// A replica that has never been seen level with its peers would report that it is catching up, not that it lags.
+    pub(super) async fn stall_quiescent_follower(
+        &self,
+        replica: impl Fn(&TestNode) -> Option<Arc<Replica<RealDisk>>>,
+    ) -> Arc<TestNode> {
+        let find = || {
+            let mut idle = self.nodes.values().filter(|node| node.lulls.is_calm() && node.faults().is_empty());
+            idle.find_map(|node| Some((node, replica(node).filter(|replica| replica.rests() && !replica.leads())?)))
+        };
+        let mut found = None;
+        until("a follower is quiescent", || {
+            found = find();
+            found.is_some()
+        })
+        .await;
+        let (node, follower) = found.expect("the wait has ended");
+        self.net.withhold_entries(follower.id(), follower.partition());
+        node.clone()
     }
 
     /// The running node that leads the root group.

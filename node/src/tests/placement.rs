@@ -1,13 +1,12 @@
 //! Metadata moves, lag detection, revocation and retried commands.
 
-use stoa_client::Droppable;
-use stoa_protocol::health::Cause;
+use stoa_client::{Droppable, WriterOptions};
 use stoa_protocol::message::Kind;
 use stoa_protocol::placement::LifecycleRequest::{Drain, Undrain};
-use stoa_protocol::{NodeId, ROOT_PARTITION};
+use stoa_protocol::{NodeId, Value};
 
-use super::cluster::{Cluster, until};
-use super::schemas::{LIMIT, apply, client};
+use super::cluster::{Cluster, lags, until};
+use super::schemas::{LIMIT, apply, client, write};
 use crate::PlacementOptions;
 
 const SHOP: &str = "
@@ -70,8 +69,7 @@ async fn a_metadata_replica_moves_away_and_back_and_survives_a_restart() {
 async fn a_node_with_a_stuck_metadata_replica_confirms_changes_and_a_stopped_one_is_named() {
     let mut cluster = Cluster::formed(1, 4).await;
     let client = client(&cluster).await;
-    let stuck = cluster.root_leader().await.info().id.0 % 3 + 1;
-    cluster.net.withhold_entries(cluster.node(stuck).root_replica().unwrap().id(), ROOT_PARTITION);
+    let stuck = cluster.stall_quiescent_follower(|node| node.root_replica()).await.info().id.0;
     cluster.stop(4).await;
     apply(&client, SHOP).await;
 
@@ -79,10 +77,21 @@ async fn a_node_with_a_stuck_metadata_replica_confirms_changes_and_a_stopped_one
     assert_eq!(Vec::from_iter(unconfirmed.iter().map(|(node, _)| node.0)), [4], "{unconfirmed:?}");
     assert_eq!(cluster.node(stuck).state().catalog.groups().count(), 1);
 
-    let is_behind = |fault: &stoa_protocol::health::Fault| matches!(fault.cause, Cause::Lagging | Cause::NoQuorum);
-    until("the lag is a fault", || cluster.node(stuck).faults().iter().any(is_behind)).await;
+    until("the lag is a fault", || lags(&cluster.node(stuck))).await;
     let health = client.health(LIMIT).await.unwrap();
     assert!(health.node(NodeId(stuck % 3 + 1)).unwrap().stop_blockers.concat().contains("the metadata group"));
+}
+
+#[tokio::test]
+async fn a_quiescent_replica_that_gets_heartbeats_but_no_entries_reports_lag() {
+    let cluster = Cluster::formed(1, 3).await;
+    let client = client(&cluster).await;
+    apply(&client, SHOP).await;
+    let group = client.group("shop/items@1").await.unwrap();
+    let writer = group.writer(&["count"], WriterOptions { deadline: LIMIT, ..Default::default() }).unwrap();
+    let stuck = cluster.stall_quiescent_follower(|node| Some(node.all_hosted().pop()?.replica.clone())).await;
+    write(&writer, &client, 1, 1, vec![Value::Null]).await;
+    until("the lag is a fault", || lags(&stuck)).await;
 }
 
 #[tokio::test]

@@ -1,11 +1,10 @@
 //! Health after `stoa recover`.
 
 use stoa_client::WriterOptions;
-use stoa_protocol::health::Cause;
 use stoa_protocol::recovery::RecoverRequest;
 use stoa_protocol::{NodeId, ReplicaId, Value};
 
-use super::cluster::{Cluster, until};
+use super::cluster::{Cluster, lags, until};
 use super::schemas::{CATALOG, LIMIT, apply, client, write};
 
 #[tokio::test]
@@ -13,17 +12,14 @@ async fn log_positions_from_before_a_recovery_do_not_count_as_lag() {
     let mut cluster = Cluster::formed(3, 3).await;
     let client = client(&cluster).await;
     apply(&client, CATALOG).await;
-    let survivor = cluster.root_leader().await;
-    let follower = survivor.all_hosted().into_iter().find(|hosted| !hosted.replica.leads()).unwrap();
-    let partition = follower.replica.partition();
-    cluster.net.withhold_entries(follower.replica.id(), partition);
-    drop(follower);
+    let partition = client.map().sets[0].partitions[0].id;
+    let survivor = cluster.stall_quiescent_follower(|node| Some(node.hosted(partition)?.replica.clone())).await;
     let group = client.group("shop/row@1").await.unwrap();
     let writer = group.writer(&["number"], WriterOptions { deadline: LIMIT, ..Default::default() }).unwrap();
     for id in 0..60 {
         write(&writer, &client, id, 1, vec![Value::Null]).await;
     }
-    until("the survivor lags", || survivor.faults().iter().any(|fault| fault.cause == Cause::Lagging)).await;
+    until("the survivor lags", || lags(&survivor)).await;
 
     let lost: Vec<u64> = (1..=3).filter(|node| *node != survivor.info().id.0).collect();
     for &node in &lost {
