@@ -369,7 +369,14 @@ async fn every_read_path_counts_keys_for_the_replica_that_holds_them() {
     let bounded = ReadLevel::Local { max_staleness: Some(Duration::ZERO), on_stale: OnStale::Refuse };
     for level in [ReadLevel::default(), bounded, ReadLevel::Linearizable { by: ConfirmBy::ReadIndex }] {
         let body = decode_frame(&shop.frame_of(&apart, level)).unwrap().1;
-        node.read(&ReadBody::decode(&body).unwrap().request, Duration::from_secs(30)).await;
+        let (request, limit) = (ReadBody::decode(&body).unwrap().request, Duration::from_secs(30));
+        // A read that no leader confirms in time fails, and counts no keys.
+        let served = async {
+            while node.read(&request, limit).await.1.failure.is_some() {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(limit, served).await.unwrap();
         check();
     }
 }
