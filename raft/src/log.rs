@@ -235,6 +235,11 @@ impl GroupLog {
         Ok(())
     }
 
+    /// Waits until the entries appended so far are durable. Raft may be running.
+    pub(crate) async fn flush(&self) -> Result<(), WalError> {
+        self.wal.flush(self.partition.0).await
+    }
+
     /// Waits until the whole log is durable, while Raft is not running.
     pub(crate) async fn sync(&self) -> Result<(), WalError> {
         let Some(vote) = self.lock().vote else { return Ok(()) };

@@ -6,6 +6,7 @@ use stoa_protocol::ReplicaId;
 use crate::envelope::{RaftAnswer, RaftCall};
 use crate::messages::Appended;
 use crate::standing::LogPlace;
+use crate::types::decode_snapshot_meta;
 
 /// What a replica has promised to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,6 +35,11 @@ impl Promise {
                 append.entries.last().map(|entry| Self::Entries(place(&entry.log_id)))
             }
             (RaftCall::Append(_), RaftAnswer::Append(Appended::UpTo(Some(id)))) => Some(Self::Entries(place(id))),
+            (RaftCall::SnapshotBegin { vote, meta, .. }, RaftAnswer::SnapshotInstalled(answer))
+                if answer.vote == *vote =>
+            {
+                decode_snapshot_meta(meta).ok()?.last_log_id.map(|id| Self::Entries(place(&id)))
+            }
             _ => None,
         }
     }

@@ -175,6 +175,7 @@ impl<D: Disk> Replica<D> {
             .await
             .map_err(|error| std::io::Error::other(format!("cannot start partition {partition}: {error}")))?;
         pacing.attach(raft.metrics());
+        let incoming = Incoming::new(snapshots, log.clone(), &env.context.bounds);
         let replica = Arc::new(Self {
             partition,
             id,
@@ -186,7 +187,7 @@ impl<D: Disk> Replica<D> {
             timing: env.timing,
             rest: Mutex::new(Rest::new(env.timing, now)),
             woken: Notify::new(),
-            incoming: Incoming::new(snapshots, &env.context.bounds),
+            incoming,
             door: tokio::sync::RwLock::default(),
             pauses,
             pacing,

@@ -4,7 +4,7 @@
 //!   before the first byte of a snapshot of that term is.
 //! - The same snapshot again (equal meta data, lengths and checksums) goes on where it stopped: a sender that is
 //!   interrupted does not begin anew.
-//! - A snapshot that is applied already is answered with success.
+//! - A snapshot that is applied already is answered with success, once the log is durable.
 //! - While it is installed, a new begin waits; then it finds the snapshot applied. The install goes on if its caller has
 //!   given up. A few calls wait, and more are refused: senders that are in earnest send them again.
 
@@ -20,6 +20,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 
 use crate::checksum::checksum;
 use crate::envelope::RaftAnswer;
+use crate::log::GroupLog;
 use crate::runtime::NodeContext;
 use crate::snapshots::{ChunkInfo, SnapshotStore, SnapshotWriter, reach};
 use crate::state_machine::StateMachine;
@@ -37,6 +38,7 @@ type Raft<D> = openraft::Raft<StoaTypes, StateMachine<D>>;
 /// The place for the one transfer.
 pub(crate) struct Incoming<D> {
     snapshots: SnapshotStore<D>,
+    log: GroupLog,
     slot: Arc<Mutex<Option<Transfer<D>>>>,
     calls: Calls,
 }
@@ -81,8 +83,8 @@ pub(crate) struct Announcement {
 }
 
 impl<D: Disk> Incoming<D> {
-    pub(crate) fn new(snapshots: SnapshotStore<D>, bounds: &Bounds) -> Self {
-        Self { snapshots, slot: Arc::default(), calls: Calls::new(bounds) }
+    pub(crate) fn new(snapshots: SnapshotStore<D>, log: GroupLog, bounds: &Bounds) -> Self {
+        Self { snapshots, log, slot: Arc::default(), calls: Calls::new(bounds) }
     }
 
     /// Answers where the sender should go on, or that there is no need to.
@@ -103,6 +105,9 @@ impl<D: Disk> Incoming<D> {
         let applied = raft.metrics().borrow_watched().last_applied;
         if reach(applied.as_ref()) >= reach(asked.meta.last_log_id.as_ref()) {
             drop_transfer(&mut slot).await?;
+            drop(slot);
+            // A follower applies what the other voters have committed without waiting for its own disk.
+            self.log.flush().await.map_err(|e| e.to_string())?;
             return Ok(RaftAnswer::SnapshotInstalled(SnapshotResponse { vote: asked.vote }));
         }
         let same = |t: &&mut Transfer<D>| *t.writer.meta() == asked.meta && t.chunks == asked.chunks;

@@ -179,6 +179,11 @@ impl Wal {
         self.handle.queue.put(group, Request::Append(entries), Completion::new(done))
     }
 
+    /// Waits until all entries appended so far are durable.
+    pub(crate) async fn flush(&self, group: u64) -> Result<(), WalError> {
+        self.ask(group, Request::Append(Vec::new())).await
+    }
+
     /// Saves the group's vote. It is durable when this returns; never refused for want of space in the queue.
     ///
     /// # Errors

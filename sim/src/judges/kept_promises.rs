@@ -1,5 +1,5 @@
 //! A promise is on disk before it is given: at the moment at which a replica answers that it votes for a candidate, or that
-//! it has taken entries, a loss of power would leave it the vote and the entries.
+//! it has taken entries or needs no snapshot of them, a loss of power would leave it the vote and the entries.
 
 use stoa_raft::Promise;
 

@@ -400,7 +400,7 @@ impl Observer {
         let Ok((_, answer)) = open_envelope(answer) else { return };
         // Most answers bind nobody, and requests are the larger part.
         let Ok(answer) = open_message::<RaftAnswer>(&answer) else { return };
-        if !matches!(answer, RaftAnswer::Append(_) | RaftAnswer::Vote(_)) {
+        if !matches!(answer, RaftAnswer::Append(_) | RaftAnswer::Vote(_) | RaftAnswer::SnapshotInstalled(_)) {
             return;
         }
         let Ok((envelope, request)) = open_envelope(request) else { return };

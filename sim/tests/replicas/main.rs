@@ -245,6 +245,29 @@ fn an_interrupted_transfer_goes_on_where_it_stopped() {
 }
 
 #[test]
+fn a_follower_does_not_acknowledge_a_snapshot_of_entries_that_it_has_applied_but_not_synced() {
+    let (disks, net) = (disks(3), Net::default());
+    life(async {
+        let all = group(&disks, &net, &wal_options()).await;
+        let leader = leader(&all);
+        let (process, hung) = all.iter().find(|(_, member)| !member.leads()).unwrap();
+        write(&leader, "one").await;
+        until("all have the first entry", || leader.followers_lack() == 0).await;
+        process.disk.set_hung(true);
+        write(&leader, "two").await;
+        applied(hung, 2).await;
+        cut(&leader).await;
+        until("a snapshot is offered", || net.calls("begin") > 0).await;
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        assert_eq!(leader.followers_lack(), 1, "the entry is only in the follower's memory");
+
+        process.disk.set_hung(false);
+        until("the follower acknowledges the snapshot", || leader.followers_lack() == 0).await;
+        assert_eq!(net.calls("chunk"), 0, "it needs none of the snapshot's data");
+    });
+}
+
+#[test]
 fn entries_kept_behind_a_snapshot_do_not_ask_for_another() {
     let (disks, net) = (disks(1), Net::default());
     life(async {
