@@ -588,11 +588,15 @@ impl<T: Transport, D: Disk> RaftNetworkV2<StoaTypes> for ReplicaLink<T, D> {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<StoaTypes>, StreamingError<StoaTypes>> {
-        tokio::select! {
+        let answer = tokio::select! {
             biased;
-            closed = cancel => Err(StreamingError::Closed(closed)),
-            sent = self.send_snapshot(vote, snapshot.snapshot) => Ok(sent?),
+            closed = cancel => return Err(StreamingError::Closed(closed)),
+            sent = self.send_snapshot(vote, snapshot.snapshot) => sent?,
+        };
+        if let Some(last) = snapshot.meta.last_log_id.filter(|_| answer.vote == vote) {
+            self.acknowledged.note(self.envelope.to, vote.leader_id.term, last.index);
         }
+        Ok(answer)
     }
 }
 

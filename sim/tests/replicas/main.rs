@@ -268,6 +268,32 @@ fn a_follower_does_not_acknowledge_a_snapshot_of_entries_that_it_has_applied_but
 }
 
 #[test]
+fn a_follower_that_loses_a_snapshot_it_has_acknowledged_does_not_halt_the_leader() {
+    let (disks, net) = (disks(3), Net::default());
+    life(async {
+        let all = group(&disks, &net, &wal_options()).await;
+        let leader = leader(&all);
+        let (process, late) = all.iter().find(|(_, member)| !member.leads()).unwrap();
+        let node = late.id().0;
+        net.cut(node, true);
+        write(&leader, "one").await;
+        cut(&leader).await;
+        let rolled_back = process.disk.copy();
+        // Only the response to the snapshot tells the leader what the follower has.
+        net.lose("heartbeat", 0, u32::MAX);
+        net.cut(node, false);
+        until("the follower acknowledges the snapshot", || leader.followers_lack() == 0).await;
+
+        late.shutdown().await;
+        let _restarted = start(&rolled_back, &net, node, wal_options()).await.unwrap();
+        net.lose("heartbeat", 0, 0);
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        assert_eq!(leader.trouble(), None);
+        write(&leader, "two").await;
+    });
+}
+
+#[test]
 fn entries_kept_behind_a_snapshot_do_not_ask_for_another() {
     let (disks, net) = (disks(1), Net::default());
     life(async {
