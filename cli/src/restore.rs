@@ -3,7 +3,7 @@
 use anyhow::bail;
 use clap::Args;
 use serde_json::json;
-use stoa_backup::{Action, Error, OnExisting, RestoreOptions, Selection, restore};
+use stoa_backup::{Action, Error, OnExisting, Replay, RestoreOptions, Selection, SourceOutcome, restore};
 use stoa_protocol::about::FullName;
 use stoa_protocol::text::timestamp;
 
@@ -81,6 +81,7 @@ impl RestoreCommand {
                 "started": timestamp(manifest.started_us),
                 "dry_run": self.dry_run,
                 "definitions": report.actions.iter().map(entry).collect::<Vec<_>>(),
+                "sources": report.sources.iter().map(source_json).collect::<Vec<_>>(),
                 "rows": report.rows,
                 "tombstones": report.tombstones,
             });
@@ -92,8 +93,31 @@ impl RestoreCommand {
         }
         let done = if self.dry_run { "Would restore" } else { "Restored" };
         say(&format!("{done} {} rows from backup {} of {}.", report.rows, manifest.number, time(manifest.started_us)))?;
+        for source in &report.sources {
+            say(&describe_source(source))?;
+        }
         Ok(0)
     }
+}
+
+fn source_json(SourceOutcome { name, replay, paused }: &SourceOutcome) -> serde_json::Value {
+    let from = match replay {
+        Replay::Checkpoints => Some("checkpoints".to_owned()),
+        Replay::Start(start) => Some(start.to_string()),
+        Replay::Unchanged => None,
+    };
+    json!({"name": name, "replay_from": from, "paused": paused})
+}
+
+fn describe_source(SourceOutcome { name, replay, paused }: &SourceOutcome) -> String {
+    let replay = match replay {
+        Replay::Checkpoints => "replays from the backup's checkpoints".to_owned(),
+        Replay::Start(start) => format!("replays from {start}, because the backup has no checkpoints for it"),
+        Replay::Unchanged => "keeps its position".to_owned(),
+    };
+    let pause =
+        if *paused { format!(" It is paused; continue with `stoa source resume {name}`.") } else { String::new() };
+    format!("Source {name} {replay}.{pause}")
 }
 
 fn verb(action: &Action) -> &'static str {

@@ -31,6 +31,7 @@ pub mod operator;
 pub mod replicas;
 pub mod s3;
 pub mod small_disk;
+pub mod source_reports;
 pub mod stored;
 pub mod traffic;
 pub mod wait;

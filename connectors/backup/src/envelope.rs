@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! 0  7 bytes   "STOABAK"
-//! 7  u8        format version, 1
+//! 7  u8        format version, 1 or 2
 //! 8  u8        cipher: 0 none, 1 AES-256-GCM
 //! 9  32 bytes  salt, only with a cipher
 //!    ...       a zstd frame, encrypted and followed by a 16-byte tag if there is a cipher
@@ -22,7 +22,10 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 use crate::Error;
 
 const MAGIC: &[u8; 7] = b"STOABAK";
-const VERSION: u8 = 1;
+/// The format of every file that earlier releases can read.
+pub(crate) const FIRST_FORMAT: u8 = 1;
+/// The format of a catalog that has sources.
+pub(crate) const SOURCES_FORMAT: u8 = 2;
 const SALT_BYTES: usize = 32;
 const ZSTD_LEVEL: i32 = 1;
 /// Limits the memory that a crafted file can claim. Only a catalog near its own limits comes close.
@@ -73,11 +76,11 @@ fn checksum(name: &str, bytes: &[u8]) -> [u8; 16] {
     xxh3_128_with_seed(bytes, xxh3_64(name.as_bytes())).to_le_bytes()
 }
 
-pub(crate) fn seal(name: &str, content: &[u8], key: Option<&Key>) -> Vec<u8> {
+pub(crate) fn seal(format: u8, name: &str, content: &[u8], key: Option<&Key>) -> Vec<u8> {
     let mut body = zstd::bulk::compress(content, ZSTD_LEVEL).expect("compressing into memory cannot fail");
     let mut file = Vec::with_capacity(body.len() + 128);
     file.extend_from_slice(MAGIC);
-    file.extend([VERSION, key.is_some().into()]);
+    file.extend([format, key.is_some().into()]);
     if let Some(key) = key {
         let mut salt = [0; SALT_BYTES];
         SystemRandom::new().fill(&mut salt).expect("the kernel provides random bytes");
@@ -104,7 +107,7 @@ pub(crate) fn open(name: &str, mut file: Vec<u8>, key: Option<&Key>) -> Result<V
     let length = check(name, &file)?;
     let header = file[..length].split_first_chunk_mut::<9>().filter(|(header, _)| header.starts_with(MAGIC));
     let (&mut [.., version, cipher], rest) = header.ok_or_else(|| damaged("it has no header"))?;
-    if version != VERSION {
+    if !(FIRST_FORMAT..=SOURCES_FORMAT).contains(&version) {
         return Err(unreadable(&format!("has format version {version}; read it with a newer release of Stoa")));
     }
     let compressed = match (cipher, key) {
@@ -136,7 +139,7 @@ mod tests {
     #[test]
     fn every_flipped_bit_truncation_and_rename_is_reported_as_damage() {
         for key in [None, Some(&Key([1; 32]))] {
-            let file = seal("a", CONTENT, key);
+            let file = seal(FIRST_FORMAT, "a", CONTENT, key);
             assert_eq!(open("a", file.clone(), key).unwrap(), CONTENT);
             assert_eq!(file.windows(CONTENT.len()).any(|bytes| bytes == CONTENT), key.is_none());
             assert!(matches!(open("b", file.clone(), key), Err(Fault::Damaged(_))));
@@ -156,12 +159,12 @@ mod tests {
             other => panic!("{other:?}"),
         };
         let (key, other) = (Key([1; 32]), Key([2; 32]));
-        assert!(problem(seal("a", CONTENT, Some(&key)), Some(&other)).contains("wrong encryption key"));
-        assert!(problem(seal("a", CONTENT, Some(&key)), None).contains("--key-file"));
-        assert!(problem(seal("a", CONTENT, None), Some(&key)).contains("not encrypted"));
-        let mut newer = b"STOABAK\x02\0".to_vec();
+        assert!(problem(seal(FIRST_FORMAT, "a", CONTENT, Some(&key)), Some(&other)).contains("wrong encryption key"));
+        assert!(problem(seal(FIRST_FORMAT, "a", CONTENT, Some(&key)), None).contains("--key-file"));
+        assert!(problem(seal(FIRST_FORMAT, "a", CONTENT, None), Some(&key)).contains("not encrypted"));
+        let mut newer = b"STOABAK\x03\0".to_vec();
         newer.extend(checksum("a", &newer));
-        assert!(problem(newer, None).contains("format version 2"));
+        assert!(problem(newer, None).contains("format version 3"));
     }
 
     proptest::proptest! {
@@ -170,7 +173,7 @@ mod tests {
         #[test]
         fn arbitrary_bytes_under_a_valid_checksum_never_panic(edits: Vec<(u8, u8)>, length: u8, is_encrypted: bool) {
             let key = is_encrypted.then_some(&Key([1; 32]));
-            let mut file = seal("a", CONTENT, key);
+            let mut file = seal(FIRST_FORMAT, "a", CONTENT, key);
             file.truncate(usize::from(length).clamp(1, file.len() - 16));
             let size = file.len();
             edits.into_iter().take(2).for_each(|(at, byte)| file[usize::from(at) % size] = byte);

@@ -12,6 +12,7 @@ mod progress;
 mod repository;
 mod restore;
 mod retention;
+mod sources;
 mod verify;
 
 pub use backup::{BackupOptions, back_up};
@@ -20,7 +21,7 @@ pub use error::Error;
 pub use manifest::{Manifest, Totals};
 pub use progress::{Phase, Progress, Silent};
 pub use repository::{Listed, Repository};
-pub use restore::{Action, OnExisting, RestoreOptions, RestoreReport, Selection, restore};
+pub use restore::{Action, OnExisting, Replay, RestoreOptions, RestoreReport, Selection, SourceOutcome, restore};
 pub use retention::{Pruned, Retention};
 
 /// Files or key ranges that are processed at a time. Each holds a few buffers of one data file's size.

@@ -3,10 +3,13 @@
 //! A backup is a set of immutable data files, some written by earlier backups, and for each file a mask of the rows that
 //! belong to it. It is complete once its manifest exists.
 
-use stoa_protocol::backup::CatalogEntry;
+use stoa_protocol::backup::{CatalogEntry, RestoreSource};
 use stoa_protocol::change_position::ChangePosition;
+use stoa_protocol::codec::{DecodeError, Reader, get_list, put_list};
 use stoa_protocol::scan::HashRange;
-use stoa_protocol::{ClusterId, wire_struct};
+use stoa_protocol::{ClusterId, Wire, wire_struct};
+
+use crate::envelope::{FIRST_FORMAT, SOURCES_FORMAT};
 
 pub(crate) const BACKUPS: &str = "backups";
 pub(crate) const RUNNING: &str = "running";
@@ -175,13 +178,34 @@ pub(crate) fn catalog_name(backup: u64) -> String {
 #[derive(Debug)]
 pub(crate) struct SavedCatalog {
     pub entries: Vec<CatalogEntry>,
+    /// The position of each source among the entries, from before any row was scanned.
+    pub sources: Vec<RestoreSource>,
 }
-wire_struct!(SavedCatalog { entries: list });
+
+impl SavedCatalog {
+    pub fn format(&self) -> u8 {
+        if self.sources.is_empty() { FIRST_FORMAT } else { SOURCES_FORMAT }
+    }
+}
+
+impl Wire for SavedCatalog {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_list(&self.entries, out);
+        if self.format() == SOURCES_FORMAT {
+            put_list(&self.sources, out);
+        }
+    }
+
+    fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let entries = get_list(input, "entries")?;
+        Ok(Self { entries, sources: if input.left() == 0 { Vec::new() } else { get_list(input, "sources")? } })
+    }
+}
 
 #[cfg(test)]
 mod tests {
     use stoa_protocol::change_position::RangePosition;
-    use stoa_protocol::{FeatureGroupId, LogIndex, PartitionId, Wire};
+    use stoa_protocol::{FeatureGroupId, LogIndex, PartitionId};
 
     use super::*;
 

@@ -8,7 +8,7 @@ use stoa_protocol::Wire;
 use stoa_protocol::stored_rows::StoredRows;
 use stoa_storage::{Object, Storage};
 
-use crate::envelope::{self, Fault, Key};
+use crate::envelope::{self, FIRST_FORMAT, Fault, Key};
 use crate::manifest::{BACKUPS, DATA, DataFile, Manifest, RUNNING, number_of, numbered};
 use crate::{Error, JOBS, Progress, compute};
 
@@ -135,19 +135,33 @@ impl Repository {
 
     /// Returns the size of the file.
     pub(crate) async fn write(&self, name: &str, value: impl Wire + Send + 'static) -> Result<u64, Error> {
-        let file = self.seal(name, value).await?;
+        self.write_as(FIRST_FORMAT, name, value).await
+    }
+
+    pub(crate) async fn write_as(
+        &self,
+        format: u8,
+        name: &str,
+        value: impl Wire + Send + 'static,
+    ) -> Result<u64, Error> {
+        let file = self.seal(format, name, value).await?;
         let size = file.len() as u64;
         self.storage.put(name, file).await?;
         Ok(size)
     }
 
-    pub(crate) async fn seal(&self, name: &str, value: impl Wire + Send + 'static) -> Result<bytes::Bytes, Error> {
+    pub(crate) async fn seal(
+        &self,
+        format: u8,
+        name: &str,
+        value: impl Wire + Send + 'static,
+    ) -> Result<bytes::Bytes, Error> {
         let (key, name) = (self.key.clone(), name.to_owned());
         compute(move || match value.to_bytes() {
             content if content.len() as u64 > envelope::CONTENT_BYTES_MAX => {
                 Err(Error::Refused(format!("{name} would exceed 2 GiB; back up each project separately")))
             }
-            content => Ok(envelope::seal(&name, &content, key.as_ref()).into()),
+            content => Ok(envelope::seal(format, &name, &content, key.as_ref()).into()),
         })
         .await
     }

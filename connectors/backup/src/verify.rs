@@ -26,14 +26,14 @@ impl Repository {
     /// The storage fails or the key is wrong.
     pub async fn verify(&self, manifest: &Manifest) -> Result<Vec<Error>, Error> {
         match self.catalog(manifest).await {
-            Ok(entries) => self.verify_groups(manifest, &self.groups(manifest, &entries)?).await,
+            Ok(saved) => self.verify_groups(manifest, &self.groups(manifest, &saved.entries)?).await,
             Err(error @ Error::Damaged { .. }) => Ok(vec![error]),
             Err(error) => Err(error),
         }
     }
 
-    pub(crate) async fn catalog(&self, manifest: &Manifest) -> Result<Vec<CatalogEntry>, Error> {
-        Ok(self.read::<SavedCatalog>(&catalog_name(manifest.number)).await?.entries)
+    pub(crate) async fn catalog(&self, manifest: &Manifest) -> Result<SavedCatalog, Error> {
+        self.read(&catalog_name(manifest.number)).await
     }
 
     /// The feature groups among `entries`.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use stoa_env::{Entropy, OsEntropy};
 
+use crate::envelope::FIRST_FORMAT;
 use crate::manifest::{BACKUPS, Manifest, RUNNING, numbered};
 use crate::repository::{Contents, INTERRUPTED};
 use crate::{Error, Repository};
@@ -62,7 +63,7 @@ impl<'a> Claim<'a> {
     /// Completes the backup.
     pub async fn publish(self, manifest: &Manifest) -> Result<(), Error> {
         let (storage, name) = (&self.repository.storage, numbered(BACKUPS, self.number));
-        if !storage.put_new(&name, self.repository.seal(&name, manifest.clone()).await?).await? {
+        if !storage.put_new(&name, self.repository.seal(FIRST_FORMAT, &name, manifest.clone()).await?).await? {
             return Err(self.superseded());
         }
         // A leftover claim is ignored, and deleted by the next backup.

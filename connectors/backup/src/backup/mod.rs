@@ -5,6 +5,7 @@ mod claim;
 mod group;
 mod known_rows;
 mod plan;
+mod sources;
 
 use std::collections::btree_map::{BTreeMap, Entry};
 
@@ -20,6 +21,7 @@ use self::claim::Claim;
 use self::group::Copier;
 use crate::manifest::{DataFile, GroupData, Manifest, SavedCatalog, UsedFile, catalog_name, group_hash, number_of};
 use crate::repository::Contents;
+use crate::sources::statuses;
 use crate::{Error, JOBS, Phase, Repository};
 
 /// Feature groups that are created during a backup are scanned in another round.
@@ -184,6 +186,8 @@ impl<T: Transport> Run<'_, T> {
         mut catalog: CatalogExport,
     ) -> Result<Manifest, Error> {
         let (started_us, started) = (catalog.now_us, RealClock.boot());
+        // Checkpoints come first, so that the scans hold every record before them.
+        let before = statuses(self.client, &catalog).await?;
         let mut copied = BTreeMap::new();
         // The catalog is saved last, so that its schemas are at least as new as every row.
         for round in 0.. {
@@ -205,7 +209,10 @@ impl<T: Transport> Run<'_, T> {
             catalog = self.client.export_catalog(self.options.project.as_deref()).await?;
         }
         let (groups, masks): (_, Vec<u64>) = groups_of(&catalog).filter_map(|(id, _)| copied.remove(&id)).unzip();
-        let catalog_bytes = repository.write(&catalog_name(number), SavedCatalog { entries: catalog.entries }).await?;
+        let after = statuses(self.client, &catalog).await?;
+        let sources = sources::saved(repository, &catalog, [&before, &after], started_us);
+        let saved = SavedCatalog { entries: catalog.entries, sources };
+        let catalog_bytes = repository.write_as(saved.format(), &catalog_name(number), saved).await?;
         Ok(Manifest {
             number,
             id: OsEntropy.next_u64(),

@@ -1,6 +1,7 @@
 //! Restores a backup: plans, verifies every file it needs, and only then writes definitions and rows.
 
 mod plan;
+mod sources;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,12 +11,16 @@ use stoa_client::Client;
 use stoa_env::Transport;
 use stoa_protocol::about::{DefinitionId, FullName};
 use stoa_protocol::backup::{BackupCommand, CatalogEntry, FinishRestore, RestoreCatalog};
+use stoa_protocol::catalog::Definition;
 use stoa_protocol::placement::NodeState;
 use stoa_protocol::{FeatureGroupId, Wire};
 
 pub use self::plan::Action;
 use self::plan::Target;
+pub use self::sources::{Replay, SourceOutcome};
+use self::sources::{Sources, placeholder};
 use crate::error::first_few;
+use crate::sources::statuses;
 use crate::verify::SavedGroup;
 use crate::{Error, JOBS, Manifest, Phase, Repository};
 
@@ -29,9 +34,9 @@ pub enum Selection {
     /// Everything in the backup.
     #[default]
     All,
-    /// A project with its feature groups and views, and any entities that are missing.
+    /// A project with its feature groups, views and sources, and any entities that are missing.
     Project(String),
-    /// A feature group, and its project and entity if they are missing.
+    /// A feature group, and its project, entity and sources if they are missing.
     Group(FullName),
 }
 
@@ -65,6 +70,8 @@ pub struct RestoreOptions {
 pub struct RestoreReport {
     /// Each selected definition.
     pub actions: Vec<(DefinitionId, Action)>,
+    /// The sources of the restored feature groups.
+    pub sources: Vec<SourceOutcome>,
     /// The rows read from the backup.
     pub rows: u64,
     /// The tombstones read from the backup.
@@ -89,7 +96,7 @@ pub async fn restore<T: Transport>(
     };
     let saved = repository.catalog(manifest).await?;
     let target = Target { catalog: client.export_catalog(None).await?, pools: pools(client).await? };
-    let plan = plan::plan(manifest.id, &saved, &target, options)?;
+    let plan = plan::plan(manifest, &saved.entries, &target, options)?;
     let entries = |wanted: &[Action]| -> Vec<CatalogEntry> {
         plan.steps.iter().filter(|(_, action)| wanted.contains(action)).map(|(entry, _)| entry.clone()).collect()
     };
@@ -101,8 +108,12 @@ pub async fn restore<T: Transport>(
         return Err(Error::Refused(format!("nothing was restored:\n  {}", first_few(&damage, "\n  "))));
     }
     plan.skipped_grants.iter().for_each(|grant| repository.progress.warn(&format!("skipping the {grant}")));
+    let current = statuses(client, &target.catalog).await?;
+    let sources = Sources::plan(manifest, &saved, &plan.steps, &current);
+    sources.check_version(client).await?;
     let report = RestoreReport {
         actions: plan.steps.iter().map(|(entry, action)| (entry.definition.id(), action.clone())).collect(),
+        sources: sources.outcomes(),
         rows: groups.iter().map(|group| group.data.rows).sum(),
         tombstones: groups.iter().map(|group| group.data.tombstones).sum(),
     };
@@ -111,14 +122,17 @@ pub async fn restore<T: Transport>(
     }
 
     let write = async {
-        for request in catalog_requests(manifest.id, &plan.steps) {
+        sources.pause_existing(client).await?;
+        for request in catalog_requests(manifest, &plan.steps) {
             client.backup_command(&BackupCommand::RestoreCatalog(request)).await?;
         }
+        sources.hold(client).await?;
         repository.progress.start(Phase::Restoring, Some(report.rows + report.tombstones));
         let mut finished = Vec::new();
         for group in &groups {
             finished.push(restore_rows(client, repository, manifest, group).await?);
         }
+        sources.release(client).await?;
         // All at once, so that an interrupted restore has no finished feature group that would count as a conflict.
         client.backup_command(&BackupCommand::FinishRestore(FinishRestore { groups: finished })).await?;
         Ok(())
@@ -137,15 +151,19 @@ async fn pools<T: Transport>(client: &Client<T>) -> Result<BTreeSet<String>, Err
 }
 
 /// Only what the plan replaces may be overwritten: the cluster refuses a definition that has appeared since.
-fn catalog_requests(backup: u64, steps: &[(CatalogEntry, Action)]) -> Vec<RestoreCatalog> {
+fn catalog_requests(manifest: &Manifest, steps: &[(CatalogEntry, Action)]) -> Vec<RestoreCatalog> {
     let (mut requests, mut bytes) = (Vec::<RestoreCatalog>::new(), 0);
     for (entry, action) in steps.iter().filter(|(_, action)| matches!(action, Action::Create | Action::Replace)) {
+        let mut entry = entry.clone();
+        if let Definition::Source(source) = &mut entry.definition {
+            source.start = placeholder(manifest);
+        }
         let (overwrite, size) = (*action == Action::Replace, entry.to_bytes().len());
         bytes += size;
         match requests.last_mut() {
-            Some(last) if last.overwrite == overwrite && bytes <= REQUEST_BYTES => last.entries.push(entry.clone()),
+            Some(last) if last.overwrite == overwrite && bytes <= REQUEST_BYTES => last.entries.push(entry),
             _ => {
-                requests.push(RestoreCatalog { backup, overwrite, entries: vec![entry.clone()] });
+                requests.push(RestoreCatalog { backup: manifest.id, overwrite, entries: vec![entry] });
                 bytes = size;
             }
         }

@@ -11,9 +11,10 @@ use stoa_protocol::map::SHARED_POOL;
 use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_protocol::{ErrorBody, PartitionSetId};
 
+use super::sources::placeholder;
 use super::{OnExisting, RestoreOptions, Selection};
-use crate::Error;
 use crate::error::first_few;
+use crate::{Error, Manifest};
 
 /// What a restore does with a definition.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,7 +49,7 @@ pub(super) struct Target {
 }
 
 pub(super) fn plan(
-    backup: u64,
+    manifest: &Manifest,
     saved: &[CatalogEntry],
     target: &Target,
     options: &RestoreOptions,
@@ -66,8 +67,12 @@ pub(super) fn plan(
         entry.about.take_if(|about| about.is_empty());
         let action = match existing.get(&id) {
             None => Ok(Action::Create),
-            Some(old) if old.group.is_some_and(|group| target.catalog.restoring.contains(&(group, backup))) => {
+            Some(old) if old.group.is_some_and(|group| target.catalog.restoring.contains(&(group, manifest.id))) => {
                 Ok(Action::Resume)
+            }
+            // An interrupted restore left it half defined.
+            Some(CatalogEntry { definition: Definition::Source(old), .. }) if old.start == placeholder(manifest) => {
+                Ok(Action::Replace)
             }
             Some(old) => resolve(&entry, old, options).map_err(|why| {
                 match target.catalog.restoring.iter().any(|(group, _)| Some(*group) == old.group) {
@@ -97,7 +102,9 @@ pub(super) fn plan(
                 (Err(error), Definition::View(view)) if view.features.iter().any(|of| of.project != view.project) => {
                     Ok(Action::Skip(error.message))
                 }
-                (Err(error), Definition::View(_)) if options.on_existing == OnExisting::Merge => {
+                (Err(error), Definition::View(_) | Definition::Source(_))
+                    if options.on_existing == OnExisting::Merge =>
+                {
                     Ok(Action::Skip(error.message))
                 }
                 (Err(error), _) => Err(format!("cannot be restored: {}", error.message)),
@@ -131,6 +138,13 @@ fn select(saved: &[CatalogEntry], selection: &Selection) -> Result<Vec<CatalogEn
             }
             Definition::View(view) => needed.extend(view.entities.iter().map(|of| Subject::Entity(of.entity.clone()))),
             _ => {}
+        }
+    }
+    for entry in saved {
+        if let Definition::Source(source) = &entry.definition
+            && selection.includes(&DefinitionId::Of(Subject::Group(source.group.clone())))
+        {
+            needed.insert(Subject::Source(source.full_name()));
         }
     }
     let wanted = match selection {
