@@ -9,6 +9,7 @@ import { ago, short, span, whole } from "./format.js";
 import { lineagePicture } from "./lineage.js";
 import { later, live, renew } from "./loading.js";
 import { badge, heading, link, longTable, note, pairs, section, table } from "./parts.js";
+import { sourcesOfGroup } from "./sources.js";
 
 const FACTS_EVERY_MS = 10_000;
 
@@ -34,6 +35,7 @@ export async function definitionPage(kind, name, featureName = "") {
       definitionActions(kind, described, feature),
     ),
     section("Statistics", liveFacts(kind, path, featureName)),
+    kind === "group" && sourcesOfGroup(name),
     section(
       "Lineage",
       later(async () => lineagePicture(await lineage())),

@@ -7,7 +7,7 @@ import { forgetResults, freshness } from "./freshness.js";
 import { failure, skeleton } from "./loading.js";
 import { badge, button, choice, empty, heading, link, pairs } from "./parts.js";
 
-const KINDS = { "": "All", feature: "Features", group: "Feature groups", view: "Views", project: "Projects" };
+const KINDS = { "": "All", feature: "Features", group: "Feature groups", view: "Views", source: "Sources", project: "Projects" };
 const FILTER = /\b(project|owner|tag|entity|type):(?:"([^"]*)"|(\S+))/g;
 const FIRST = 30;
 /** The most that the node gives. */

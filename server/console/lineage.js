@@ -1,9 +1,9 @@
-// Lineage as columns of boxes, from sources on the left to models on the right.
+// Lineage as columns of boxes, from topics and sources on the left to models on the right.
 
 import { ROOT } from "./api.js";
 import { h, svg } from "./dom.js";
 
-const KINDS = ["source", "group", "feature", "view", "model"];
+const KINDS = ["topic", "source", "group", "feature", "view", "model"];
 const [HEIGHT, GAP_X, GAP_Y, LETTER, LETTERS_MAX] = [50, 56, 12, 7.3, 32];
 /** A longer column ends in one box for all the rest, which unfolds it. */
 const BOXES_MAX = 7;
@@ -17,6 +17,9 @@ export function lineagePicture(lineage, boxesMax = BOXES_MAX) {
     [...new Set([lineage.name, ...links.flatMap(({ from, to }) => [from, to])])],
     boxesMax,
   );
+  // A source without a topic is only an annotation of a feature group, and has no page.
+  const kafkaSources = links.filter(({ from }) => from.startsWith("topic ")).map(({ to }) => boxes[to]);
+  const isOutside = (/** @type {Box} */ box) => ["topic", "source", "model"].includes(box.kind) && !kafkaSources.includes(box);
   const curves = [...new Set(links.map(({ from, to }) => curve(boxes[from], boxes[to])))].map((d) => svg("path", { d }));
   /** @param {Event} event */
   function unfold(event) {
@@ -28,7 +31,7 @@ export function lineagePicture(lineage, boxesMax = BOXES_MAX) {
   const drawn = [...new Set(Object.values(boxes))].map((box) => {
     if (box === boxes[lineage.name]) return svg("g", "self", shape(box));
     if (box.isRest) return svg("a", { href: location.hash, click: unfold }, shape(box));
-    if (box.kind === "source" || box.kind === "model") return svg("g", "outside", shape(box));
+    if (isOutside(box)) return svg("g", "outside", shape(box));
     return svg("a", { href: `${ROOT}#/${box.kind}/${box.name}` }, shape(box));
   });
   const picture = svg("svg", { width, height, role: "group", "aria-label": "From sources to models" }, curves, drawn);

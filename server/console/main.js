@@ -10,6 +10,7 @@ import { failure, skeleton } from "./loading.js";
 import { heading } from "./parts.js";
 import { changePage, entityPage, projectPage } from "./projects.js";
 import { signInPage, visitor } from "./sign-in.js";
+import { sourcePage, sourcesPage } from "./sources.js";
 
 const main = byId("main");
 const isDocs = location.pathname === new URL("docs", ROOT).pathname;
@@ -27,11 +28,13 @@ async function page(path, parameters) {
   if (!session.who || path === "sign-in") return signInPage();
   if (path === "") return findPage(parameters);
   if (path === "cluster") return clusterPage();
+  if (path === "sources") return sourcesPage();
   if (path === "change") return changePage();
   // Names go into the addresses of requests, so nothing but names gets past here.
-  const [, kind, name, feature] = /^(\w+)\/(\w+(?:\/\w+@\d+)?)(?:\.(\w+))?$/.exec(path.replace("%40", "@")) ?? [];
+  const [, kind, name, feature] = /^(\w+)\/(\w+(?:\/\w+(?:@\d+)?)?)(?:\.(\w+))?$/.exec(path.replace("%40", "@")) ?? [];
   if (kind === "group" || kind === "view") return definitionPage(kind, name);
   if (kind === "feature") return definitionPage("group", name, feature);
+  if (kind === "source") return sourcePage(name);
   if (kind === "project") return projectPage(name);
   if (kind === "entity") return entityPage(name);
   throw new Problem(404, "The console has no page at this address.");
@@ -55,7 +58,8 @@ async function visit() {
 
 /** @param {string} path */
 function markPlace(path) {
-  const here = isDocs ? "docs" : `#/${["cluster", "change", "sign-in"].includes(path) ? path : ""}`;
+  const tab = path.startsWith("source/") ? "sources" : path;
+  const here = isDocs ? "docs" : `#/${["sources", "cluster", "change", "sign-in"].includes(tab) ? tab : ""}`;
   for (const link of byId("tabs").querySelectorAll("a")) link.ariaCurrent = link.href === ROOT + here ? "page" : null;
 }
 

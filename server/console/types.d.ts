@@ -54,6 +54,19 @@ type Cluster = {
   findings: { what: string; advice: string; critical: boolean }[];
   moves: { partition: number; from: number; to: number; stage: string }[];
 };
+type Progress = { lag: number; delay_seconds: number };
+type Source = Progress & {
+  name: string;
+  topic: string;
+  group: string;
+  state: "running" | "paused" | "stopped" | "stalled" | "no_worker";
+  problem: string | null;
+  records: number;
+  dead_letters: number;
+  dead_letter_topic: string;
+  workers: { name: string; problem: string | null }[];
+  partitions: (Progress & { partition: number; offset: number; end_offset: number; worker: string })[];
+};
 type Point = { end_us: number; [measure: string]: Maybe };
 type Traffic = { interval_s: number; points: Point[]; nodes_missing: number[] };
 type Schema = {

@@ -9,6 +9,7 @@ from typing import Any
 PROJECT = "lab"
 # Of the group and of the view.
 NAME = "items@1"
+SOURCE = "items"
 FEATURES = {
     "title": ("String", "Wool scarf"),
     "price": ("Decimal128(2)", "24.90"),
@@ -34,6 +35,10 @@ def view(name: str) -> dict[str, Any]:
     return {**named("feature_view", name), "entities": ["item"], "features": features}
 
 
+def source(name: str) -> dict[str, Any]:
+    return {"kind": "source", "project": PROJECT, "name": name, "topic": "items", "format": "json", "group": NAME}
+
+
 def named(kind: str, name: str) -> dict[str, Any]:
     return {"kind": kind, "project": PROJECT, "name": name, "version": 1, "owner": "team", "tags": ["web"]}
 
@@ -47,6 +52,7 @@ CATALOG = "\n---\n".join(
         {"kind": "entity", "name": "item", "keys": [{"name": "id", "type": "Int64"}]},
         {**group("items"), "ttl": "30d", "freshness": "15m", "sources": ["kafka:items"]},
         {**view("items"), "models": ["ranker@3"]},
+        source(SOURCE),
         GRANT,
     )
 )

@@ -14,7 +14,7 @@ import schemathesis
 from schemathesis import Case, HookContext, Response
 from schemathesis.core.parameters import ParameterLocation as Part
 
-from schema_catalog import GRANT, NAME, PROJECT, group, row, view
+from schema_catalog import GRANT, NAME, PROJECT, SOURCE, group, row, source, view
 
 KEY = os.environ["STOA_API_KEY"]
 DEADLINE, PATIENT_MS = "Stoa-Deadline-Ms", 30_000
@@ -69,7 +69,7 @@ def be_patient(case: Case) -> None:
 
 
 def name_real_things(case: Case) -> None:
-    real = {"project": PROJECT, "name": NAME, "to": GRANT["to"], "key": "owner", "node": 1}
+    real = {"project": PROJECT, "name": NAME, "source": SOURCE, "to": GRANT["to"], "key": "owner", "node": 1}
     case.path_parameters = {name: real[name] for name in case.path_parameters}
 
 
@@ -83,6 +83,8 @@ def give_real_data(case: Case, operation: str) -> None:
         case.body = {"rows": [row(2)]}
     elif operation == "delete_rows":
         case.body = {"keys": {"id": [2]}}
+    elif operation == "rewind_source":
+        case.body = {"to": "earliest"}
     elif operation in ("plan", "apply"):
         case.body = json.dumps(view(next(spare_names)))
 
@@ -96,6 +98,9 @@ def spare_the_fixtures(case: Case, operation: str) -> None:
     elif operation in ("drop_view", "drop_group") and path["name"] == NAME:
         make("/v1/definitions/apply", view(spare) if operation == "drop_view" else group(spare))
         path["name"] = f"{spare}@1"
+    elif operation == "drop_source" and path["source"] == SOURCE:
+        make("/v1/definitions/apply", source(spare))
+        path["source"] = spare
     elif operation == "drop_grant" and path["name"] == NAME:
         make("/v1/definitions/apply", group(spare), {**GRANT, "group": f"{spare}@1"})
         path["name"] = f"{spare}@1"

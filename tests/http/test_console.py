@@ -32,6 +32,7 @@ features:
   - {{name: points, type: Int64, description: {json.dumps(MARKUP)}, tags: [a, b]}}
   - {{name: email, type: String, personal: true}}
 """
+SOURCE = "{kind: source, project: shop, name: feed, topic: shop.products, format: json, group: shop/products@1}"
 expect.set_options(timeout=60_000)
 
 
@@ -48,6 +49,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with Cluster(tmp_path_factory.mktemp("console"), http="guests: true") as cluster:
         cluster.load_example()
         cluster.apply(CRM)
+        cluster.apply(SOURCE)
         rows = [{"handle": ODD_KEY, "id": LARGE - 2, "points": LARGE, "email": "anna@example.com"}]
         cluster.ask(
             "POST", "/v1/groups/crm/people@1/write", cluster.key("crm", "owner"), json={"rows": rows}
@@ -205,6 +207,43 @@ def test_a_change_does_not_overwrite_a_quicker_one(page: Page, cluster: Cluster)
     expect(page.get_by_role("alert")).to_contain_text("changed while you edited")
 
 
+def test_a_source_is_reached_from_its_group_and_shows_its_state(page: Page, cluster: Cluster) -> None:
+    page.goto("/#/group/shop/products@1")
+    expect(region(page, "Sources")).to_contain_text("shop/feedno worker")
+    expect(region(page, "Lineage")).to_contain_text("topicshop.products")
+    region(page, "Lineage").get_by_role("link", name="shop/feed").click()
+    notice = page.get_by_role("main").get_by_role("status")
+    expect(notice).to_contain_text("stoa ingest")
+    expect(region(page, "Lineage").get_by_role("link", name="shop/rank@1")).to_be_visible()
+    cluster.ask("POST", "/v1/sources/shop/feed/pause").raise_for_status()
+    expect(notice).to_contain_text("stoa source resume")
+    page.get_by_role("link", name="Sources").click()
+    expect(page.get_by_role("row", name="shop/feed")).to_contain_text("paused")
+
+
+def test_what_a_worker_reports_is_shown_as_text(page: Page, cluster: Cluster) -> None:
+    partition = {"partition": 0, "offset": 900, "end_offset": 2100, "lag": 1200, "delay_seconds": 0.25}
+    source = cluster.ask("GET", "/v1/sources/shop/feed").json() | {
+        "state": "stalled",
+        "problem": MARKUP,
+        "lag": 1200,
+        "delay_seconds": 180.0,
+        "dead_letters": 3,
+        "workers": [{"name": MARKUP, "problem": MARKUP}],
+        "partitions": [partition | {"worker": MARKUP}],
+    }
+    page.route("**/v1/sources", lambda route: route.fulfill(json={"sources": [source]}))
+    page.route("**/v1/sources/shop/feed", lambda route: route.fulfill(json=source))
+    page.goto("/#/sources")
+    cells = ["shop/feed", f"stalled{MARKUP}", "shop.products", "shop/products@1", "1,200", "3 min behind", "3"]
+    expect(page.get_by_role("cell")).to_have_text(cells)
+    page.get_by_role("link", name="shop/feed").click()
+    cells = ["0", "900", "2,100", "1,200", "250 ms behind", MARKUP]
+    expect(region(page, "Partitions").get_by_role("cell")).to_have_text(cells)
+    expect(region(page, "Workers").get_by_role("cell")).to_have_text([MARKUP, MARKUP])
+    expect(page.get_by_role("main").get_by_role("status")).to_contain_text(MARKUP)
+
+
 def test_every_operation_has_a_form_and_reads_can_be_tried(page: Page, cluster: Cluster) -> None:
     page.goto("/docs")
     for path, more in (("row", {"keys": "product_id=1"}), ("read", {"Body": '{"keys": {"product_id": 1}}'})):
@@ -233,6 +272,7 @@ def test_pages_fit_and_axe_finds_no_serious_fault(page: Page, theme: str, width:
         assert page.evaluate("document.documentElement.scrollWidth") <= width, page.url
 
     titles = {"docs": "Try", "#/": "Find", "#/sign-in": "Sign", "#/cluster": "Cluster", "#/change": "Projects"}
+    titles |= {"#/sources": "Sources", "#/source/shop/feed": "feed"}
     for address, title in {**titles, "#/view/shop/rank@1": "rank"}.items():
         page.goto(f"/{address}")
         expect(page.locator("h1")).to_contain_text(title)

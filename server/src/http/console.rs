@@ -45,6 +45,7 @@ const FILES: &[(&str, &str)] = files![
     "review.js",
     "sign-in.js",
     "snippets.js",
+    "sources.js",
     "yaml.js",
 ];
 

@@ -19,6 +19,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::confirm::{Unconfirmed, confirm};
 use super::find::Kind;
 use super::named::Named;
+use super::sources::SourcePath;
 use crate::definitions::{Change, Changes, Delete, in_order, parse_definitions, write_definition};
 use crate::http::input::{At, Sent, With, has_tag, tag};
 use crate::http::problem::{Problem, Told};
@@ -51,7 +52,12 @@ pub(super) async fn get_definitions(asker: Asker, With(which): With<Which>) -> R
         (Some(Kind::Entity), Some(name)) => Some(Subject::Entity(name)),
         (Some(Kind::Group), Some(name)) => Some(Subject::Group(FullName::parse("the name", &name)?)),
         (Some(Kind::View), Some(name)) => Some(Subject::View(FullName::parse("the name", &name)?)),
-        _ => return Err(Problem::unfit("specify both kind (project, entity, group or view) and name, or neither")),
+        (Some(Kind::Source), Some(name)) => Some(Subject::Source(name)),
+        _ => {
+            return Err(Problem::unfit(
+                "specify both kind (project, entity, group, view or source) and name, or neither",
+            ));
+        }
     };
     let only: Vec<_> =
         subject.iter().flat_map(|of| [DefinitionId::Of(of.clone()), DefinitionId::About(of.clone())]).collect();
@@ -93,7 +99,7 @@ fn tag_of(documents: impl IntoIterator<Item: AsRef<str>>) -> String {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct Deleting {
-    /// In the projects that the body defines, delete the feature groups, grants and views that it omits.
+    /// In the projects that the body defines, delete the feature groups, grants, views and sources that it omits.
     delete: Option<bool>,
     /// Like `delete`, even if a project with several feature groups would lose all of them.
     delete_all: Option<bool>,
@@ -188,7 +194,7 @@ pub(super) async fn drop_view(
 
 /// Drop a feature group and its rows
 ///
-/// Fails while a view reads the feature group or a project has a grant on it.
+/// Fails while a view reads the feature group, a source writes it, or a project has a grant on it.
 #[utoipa::path(delete, path = "/v1/groups/{project}/{name}", tag = "changes", params(Named), responses((status = 204, description = "Dropped",
         headers(("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions")))))]
 pub(super) async fn drop_group(
@@ -197,6 +203,17 @@ pub(super) async fn drop_group(
     At(named): At<Named>,
 ) -> Result<(Unconfirmed, StatusCode), Problem> {
     drop(&asker, &headers, Droppable::Group(named.full()?.to_string())).await
+}
+
+/// Drop a source and its checkpoints
+#[utoipa::path(delete, path = "/v1/sources/{project}/{source}", tag = "changes", params(SourcePath), responses((status = 204, description = "Dropped",
+        headers(("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions")))))]
+pub(super) async fn drop_source(
+    asker: Asker,
+    headers: HeaderMap,
+    At(path): At<SourcePath>,
+) -> Result<(Unconfirmed, StatusCode), Problem> {
+    drop(&asker, &headers, Droppable::Source(path.full())).await
 }
 
 /// Revoke a project's grant on a feature group

@@ -12,6 +12,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::Answer;
 use super::describe::Key;
 use super::named::Named;
+use super::sources::SourcePath;
 use crate::http::input::{At, With, seal, tag, unseal};
 use crate::http::problem::Problem;
 use crate::http::visitors::Asker;
@@ -202,6 +203,13 @@ pub(super) async fn group_lineage(asker: Asker, At(named): At<Named>, With(of): 
     responses((status = 200, description = "Lineage links", body = Lineage)))]
 pub(super) async fn view_lineage(asker: Asker, At(named): At<Named>, With(of): With<OfFeature>) -> Answer<Lineage> {
     lineage(&asker, Subject::View(named.full()?), of).await
+}
+
+/// Get a source's lineage
+#[utoipa::path(get, path = "/v1/sources/{project}/{source}/lineage", tag = "catalog", params(SourcePath),
+    responses((status = 200, description = "Lineage links", body = Lineage)))]
+pub(super) async fn source_lineage(asker: Asker, At(path): At<SourcePath>) -> Answer<Lineage> {
+    lineage(&asker, Subject::Source(path.full()), OfFeature { feature: None }).await
 }
 
 async fn lineage(asker: &Asker, of: Subject, OfFeature { feature }: OfFeature) -> Answer<Lineage> {

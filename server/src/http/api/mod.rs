@@ -9,6 +9,7 @@
 //! | `change.rs`, `access.rs` | definitions; sessions, keys, the audit |
 //! | `cluster.rs` | nodes, partitions, the last hour |
 //! | `nodes.rs` | node lifecycle, placement and capacity |
+//! | `sources.rs` | status and control of Kafka sources |
 //! | `confirm.rs` | confirmation of revocations |
 
 mod access;
@@ -24,6 +25,7 @@ mod json;
 pub(super) mod named;
 mod nodes;
 pub(super) mod read;
+mod sources;
 mod write;
 
 use std::sync::Arc;
@@ -49,6 +51,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Door>> {
         routes!(find::search),
         routes!(find::view_lineage),
         routes!(find::group_lineage),
+        routes!(find::source_lineage),
         routes!(describe::get_view, change::drop_view),
         routes!(describe::get_group, change::drop_group),
         routes!(facts::view_facts),
@@ -59,6 +62,11 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Door>> {
         routes!(change::plan),
         routes!(change::apply),
         routes!(change::drop_grant),
+        routes!(sources::list_sources),
+        routes!(sources::get_source, change::drop_source),
+        routes!(sources::pause_source),
+        routes!(sources::resume_source),
+        routes!(sources::rewind_source),
         routes!(access::get_session, access::sign_in, access::sign_out),
         routes!(access::list_keys, access::create_key),
         routes!(access::delete_key),

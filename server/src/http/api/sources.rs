@@ -1,0 +1,98 @@
+//! The status and control of Kafka sources. Requests use the caller's client, so the metadata leader checks and audits
+//! the caller.
+
+use axum::Json;
+use serde::Deserialize;
+use stoa_protocol::ErrorCode;
+use stoa_protocol::source_status::{SourceAction, SourceControl};
+use utoipa::{IntoParams, ToSchema};
+
+use super::Answer;
+use crate::definitions::parse_start;
+use crate::http::input::{At, Sent};
+use crate::http::problem::Problem;
+use crate::http::visitors::Asker;
+use crate::operator::REQUEST_LIMIT;
+use crate::operator::sources::{SourceList, SourceSummary};
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Path)]
+pub struct SourcePath {
+    /// The project name.
+    #[param(pattern = "^[a-z][a-z0-9_]*$", example = "shop")]
+    project: String,
+    /// The source name.
+    #[param(pattern = "^[a-z][a-z0-9_]*$")]
+    source: String,
+}
+
+impl SourcePath {
+    pub fn full(&self) -> String {
+        format!("{}/{}", self.project, self.source)
+    }
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(examples(json!({"to": "2026-12-24T17:00:00Z"})))]
+pub struct RewindRequest {
+    /// `earliest`, `latest` or a time.
+    to: String,
+}
+
+/// List sources
+#[utoipa::path(get, path = "/v1/sources", tag = "sources",
+    responses((status = 200, description = "The status of each source that the caller may see", body = SourceList)))]
+pub(super) async fn list_sources(asker: Asker) -> Answer<SourceList> {
+    Ok(Json(SourceList::from(&asker.client.sources(None, asker.call.left(REQUEST_LIMIT)?).await?)))
+}
+
+/// Get a source's status
+#[utoipa::path(get, path = "/v1/sources/{project}/{source}", tag = "sources", params(SourcePath),
+    responses((status = 200, description = "The source's status", body = SourceSummary)))]
+pub(super) async fn get_source(asker: Asker, At(path): At<SourcePath>) -> Answer<SourceSummary> {
+    status(&asker, &path.full()).await
+}
+
+/// Pause a source
+///
+/// Requires permission to write its feature group.
+#[utoipa::path(post, path = "/v1/sources/{project}/{source}/pause", tag = "sources", params(SourcePath),
+    responses((status = 200, description = "The source's new status", body = SourceSummary)))]
+pub(super) async fn pause_source(asker: Asker, At(path): At<SourcePath>) -> Answer<SourceSummary> {
+    control(&asker, &path, SourceAction::Pause).await
+}
+
+/// Resume a source
+///
+/// Continues a paused or stopped source at its checkpoints. Requires permission to write its feature group.
+#[utoipa::path(post, path = "/v1/sources/{project}/{source}/resume", tag = "sources", params(SourcePath),
+    responses((status = 200, description = "The source's new status", body = SourceSummary)))]
+pub(super) async fn resume_source(asker: Asker, At(path): At<SourcePath>) -> Answer<SourceSummary> {
+    control(&asker, &path, SourceAction::Resume).await
+}
+
+/// Rewind a source
+///
+/// Discards the checkpoints. A later position skips records, and replaying records older than the feature group's
+/// `late_horizon` can bring deleted rows back. A paused source stays paused. Requires permission to write its feature
+/// group.
+#[utoipa::path(post, path = "/v1/sources/{project}/{source}/rewind", tag = "sources", params(SourcePath),
+    request_body = RewindRequest,
+    responses((status = 200, description = "The source's new status", body = SourceSummary)))]
+pub(super) async fn rewind_source(asker: Asker, At(path): At<SourcePath>, sent: Sent) -> Answer<SourceSummary> {
+    let RewindRequest { to } = sent.json()?;
+    control(&asker, &path, SourceAction::Rewind(parse_start(&to)?)).await
+}
+
+async fn control(asker: &Asker, path: &SourcePath, action: SourceAction) -> Answer<SourceSummary> {
+    let control = SourceControl { name: path.full(), action };
+    asker.client.control_source(&control, asker.call.left(REQUEST_LIMIT)?).await?;
+    status(asker, &control.name).await
+}
+
+async fn status(asker: &Asker, name: &str) -> Answer<SourceSummary> {
+    let answer = asker.client.sources(Some(name), asker.call.left(REQUEST_LIMIT)?).await?;
+    let source = answer.sources.first().map(|source| Json(SourceSummary::new(source, answer.now_us)));
+    source.ok_or_else(|| Problem::new(ErrorCode::NotFound, format!("there is no source {name}")))
+}
