@@ -482,3 +482,110 @@ tests:
               summary: A restore has been unfinished for an hour, so reads may miss rows.
               description: If `stoa restore` is no longer running, run the same command again.
               runbook: docs/operations/runbook.md#stoarestoreunfinished
+
+  # In the source tests, the metadata leader changes from `old` to `new`, and neither has a sample at 2m.
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_source_state{job="stoa", instance="old", source="shop/ill", state="stopped"}', values: 1 1 stale}
+      - {series: 'stoa_source_state{job="stoa", instance="new", source="shop/ill", state="stopped"}', values: _x3 1x20}
+      - {series: 'stoa_source_state{job="stoa", instance="new", source="shop/brief", state="stopped"}', values: _x3 1 0x20}
+      - {series: 'stoa_source_state{job="stoa", instance="old", source="shop/paused", state="paused"}', values: 1x20}
+    alert_rule_test:
+      - {alertname: StoaSourceStopped, eval_time: 2m, exp_alerts: []}
+      - alertname: StoaSourceStopped
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: stoa, source: shop/ill}
+            exp_annotations:
+              summary: Source shop/ill has stopped.
+              description: Find the cause in `stoa source status`, fix it, and resume or rewind the source.
+              runbook: docs/operations/runbook.md#stoasourcestopped
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_source_state{job="stoa", instance="old", source="shop/ill", state="stalled"}', values: 1 1 stale}
+      - {series: 'stoa_source_state{job="stoa", instance="new", source="shop/ill", state="stalled"}', values: _x3 1x20}
+      - {series: 'stoa_source_state{job="stoa", instance="new", source="shop/brief", state="stalled"}', values: _x3 1 0x20}
+      - {series: 'stoa_source_state{job="stoa", instance="old", source="shop/paused", state="paused"}', values: 1x20}
+    alert_rule_test:
+      - {alertname: StoaSourceStalled, eval_time: 9m, exp_alerts: []}
+      - alertname: StoaSourceStalled
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa, source: shop/ill}
+            exp_annotations:
+              summary: The workers of source shop/ill cannot make progress.
+              description: Find the cause in `stoa source status`. The workers continue once it is fixed.
+              runbook: docs/operations/runbook.md#stoasourcestalled
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_source_state{job="stoa", instance="old", source="shop/ill", state="no_worker"}', values: 1 1 stale}
+      - {series: 'stoa_source_state{job="stoa", instance="new", source="shop/ill", state="no_worker"}', values: _x3 1x20}
+      - {series: 'stoa_source_state{job="stoa", instance="new", source="shop/brief", state="no_worker"}', values: _x3 1 0x20}
+      - {series: 'stoa_source_state{job="stoa", instance="old", source="shop/paused", state="paused"}', values: 1x20}
+    alert_rule_test:
+      - {alertname: StoaSourceNoWorker, eval_time: 4m, exp_alerts: []}
+      - alertname: StoaSourceNoWorker
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: stoa, source: shop/ill}
+            exp_annotations:
+              summary: No worker is running source shop/ill.
+              description: Start `stoa ingest` with permission to write the source's feature group.
+              runbook: docs/operations/runbook.md#stoasourcenoworker
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_source_delay_seconds{job="stoa", instance="old", source="shop/ill"}', values: 400 400 stale}
+      - {series: 'stoa_source_delay_seconds{job="stoa", instance="new", source="shop/ill"}', values: _x3 400x20}
+      - {series: 'stoa_source_state{job="stoa", instance="old", source="shop/ill", state="running"}', values: 1 1 stale}
+      - {series: 'stoa_source_state{job="stoa", instance="new", source="shop/ill", state="running"}', values: _x3 1x20}
+      - {series: 'stoa_source_delay_seconds{job="stoa", instance="new", source="shop/well"}', values: _x3 200x20}
+      - {series: 'stoa_source_state{job="stoa", instance="new", source="shop/well", state="running"}', values: _x3 1x20}
+      - {series: 'stoa_source_delay_seconds{job="stoa", instance="new", source="shop/paused"}', values: _x3 400x20}
+      - {series: 'stoa_source_state{job="stoa", instance="new", source="shop/paused", state="running"}', values: _x3 0x20}
+      - {series: 'stoa_source_state{job="stoa", instance="new", source="shop/paused", state="paused"}', values: _x3 1x20}
+    alert_rule_test:
+      - {alertname: StoaSourceDelayed, eval_time: 9m, exp_alerts: []}
+      - alertname: StoaSourceDelayed
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa, source: shop/ill}
+            exp_annotations:
+              summary: Source shop/ill is more than 5 minutes behind its topic.
+              description: Check `stoa source status` for the partitions that lag, and add workers or raise the project's quota.
+              runbook: docs/operations/runbook.md#stoasourcedelayed
+      - alertname: StoaSourceDelayed
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa, source: shop/ill}
+            exp_annotations:
+              summary: Source shop/ill is more than 5 minutes behind its topic.
+              description: Check `stoa source status` for the partitions that lag, and add workers or raise the project's quota.
+              runbook: docs/operations/runbook.md#stoasourcedelayed
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_source_dead_letters_total{job="stoa", instance="old", source="shop/ill"}', values: 7 7 stale}
+      - {series: 'stoa_source_dead_letters_total{job="stoa", instance="new", source="shop/ill"}', values: _x3 8x40}
+      - {series: 'stoa_source_dead_letters_total{job="stoa", instance="old", source="shop/well"}', values: 7 7 stale}
+      - {series: 'stoa_source_dead_letters_total{job="stoa", instance="new", source="shop/well"}', values: _x3 7x40}
+      - {series: 'stoa_source_dead_letters_total{job="stoa", instance="new", source="shop/rewound"}', values: _x3 7 0x40}
+      - {series: 'stoa_source_dead_letters_total{job="stoa", instance="new", source="shop/created"}', values: _x10 0 5x30}
+    alert_rule_test:
+      - {alertname: StoaSourceDeadLetters, eval_time: 10m, exp_alerts: []}
+      - alertname: StoaSourceDeadLetters
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa, source: shop/ill}
+            exp_annotations:
+              summary: Source shop/ill is sending records to its dead-letter topic.
+              description: Read the reasons in the dead-letter topic, and fix the producer or the source's definition.
+              runbook: docs/operations/runbook.md#stoasourcedeadletters
+          - exp_labels: {severity: warning, job: stoa, source: shop/created}
+            exp_annotations:
+              summary: Source shop/created is sending records to its dead-letter topic.
+              description: Read the reasons in the dead-letter topic, and fix the producer or the source's definition.
+              runbook: docs/operations/runbook.md#stoasourcedeadletters
+      - {alertname: StoaSourceDeadLetters, eval_time: 30m, exp_alerts: []}

@@ -258,6 +258,58 @@ groups:
           description: If `stoa restore` is no longer running, run the same command again.
           runbook: docs/operations/runbook.md#stoarestoreunfinished
 
+      # Only the metadata leader exports the source metrics. `max_over_time` bridges the gap when the leader changes.
+      - alert: StoaSourceStopped
+        expr: max without (instance, state) (max_over_time(stoa_source_state{state="stopped"}[2m])) > 0
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: "Source {{ $labels.source }} has stopped."
+          description: Find the cause in `stoa source status`, fix it, and resume or rewind the source.
+          runbook: docs/operations/runbook.md#stoasourcestopped
+
+      - alert: StoaSourceStalled
+        expr: max without (instance, state) (max_over_time(stoa_source_state{state="stalled"}[2m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The workers of source {{ $labels.source }} cannot make progress."
+          description: Find the cause in `stoa source status`. The workers continue once it is fixed.
+          runbook: docs/operations/runbook.md#stoasourcestalled
+
+      - alert: StoaSourceNoWorker
+        expr: max without (instance, state) (max_over_time(stoa_source_state{state="no_worker"}[2m])) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "No worker is running source {{ $labels.source }}."
+          description: Start `stoa ingest` with permission to write the source's feature group.
+          runbook: docs/operations/runbook.md#stoasourcenoworker
+
+      # A paused source is expected to fall behind, and the other two states have alerts of their own.
+      - alert: StoaSourceDelayed
+        expr: >-
+          max without (instance) (max_over_time(stoa_source_delay_seconds[2m])) > 300
+          unless max without (instance, state) (max_over_time(stoa_source_state{state=~"running|stalled"}[2m])) == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Source {{ $labels.source }} is more than 5 minutes behind its topic."
+          description: Check `stoa source status` for the partitions that lag, and add workers or raise the project's quota.
+          runbook: docs/operations/runbook.md#stoasourcedelayed
+
+      # The second condition finds an increase between the last sample of one leader and the first of the next.
+      - alert: StoaSourceDeadLetters
+        expr: >-
+          sum without (instance) (increase(stoa_source_dead_letters_total[15m])) > 0
+          or max without (instance) (stoa_source_dead_letters_total)
+          > max without (instance) (max_over_time(stoa_source_dead_letters_total[2m] offset 15m))
+        labels: {severity: warning}
+        annotations:
+          summary: "Source {{ $labels.source }} is sending records to its dead-letter topic."
+          description: Read the reasons in the dead-letter topic, and fix the producer or the source's definition.
+          runbook: docs/operations/runbook.md#stoasourcedeadletters
+
       - alert: StoaNotScraped
         expr: absent(up{job="stoa"})
         for: 5m

@@ -20,6 +20,8 @@ RANK, PRICES = "shop/rank@1", "shop/prices@1"
 MORE = """
 {kind: feature_view, project: shop, name: prices, version: 1, entities: [product],
  features: [{group: shop/products@1, feature: price}]}
+---
+{kind: source, project: shop, name: products, topic: products, format: json, group: shop/products@1}
 """
 
 
@@ -38,10 +40,15 @@ def key(cluster):
 
 @pytest.fixture(scope="module")
 def served(cluster, key):
-    """The metrics of a node after a read and a planner run, both of which add series."""
-    read(cluster, key, RANK, [1]).raise_for_status()
-    until("the planner's series", lambda: "stoa_capacity_wanted_nodes{" in scrape(cluster, 1))
-    return scrape(cluster, 1)
+    """The metrics of the metadata leader after a read and a planner run, both of which add series."""
+
+    def complete(node):
+        cluster.ask("GET", f"/v1/views/{RANK}/row?product_id=1", key, node).raise_for_status()
+        text = scrape(cluster, node)
+        series = ("stoa_read_keys_total{", "stoa_capacity_wanted_nodes{", "stoa_source_state{")
+        return all(one in text for one in series) and text
+
+    return until("all series", lambda: next(filter(None, map(complete, cluster.processes)), None))
 
 
 def read(cluster, key, view, ids, **options):
@@ -135,7 +142,7 @@ def test_the_metrics_labels_and_codes_that_queries_use_are_served(served):
         grouped = " ".join(re.findall(r"(?:by|without) \((.*?)\)", query))
         labels = {*re.findall(r"\w+", grouped), *re.findall(r'(\w+)[=!~]+"', query)}
         assert labels <= {"job", "instance"}.union(*(labels_of[name] for name in metrics)), query
-        for label, values in re.findall(r'(code|level|cause)[=!~]+"(.*?)"', query):
+        for label, values in re.findall(r'(code|level|cause|state)[=!~]+"(.*?)"', query):
             assert all(f'{label}="{value}"' in served for value in values.split("|")), query
 
 

@@ -55,7 +55,10 @@ async fn metrics(
     own.ready.set(ready(&door).is_ok().into());
     own.connections.set(door.connections.count() as i64);
     own.certificate_end.set(door.credentials.borrow().validity().1.0 / 1_000_000);
-    let mut all = door.inside.get().map(|inside| inside.host().metrics()).unwrap_or_default();
+    let mut all = match door.inside.get() {
+        Some(inside) => inside.host().metrics().await,
+        None => Vec::new(),
+    };
     all.extend(own.registry.gather());
     let text = TextEncoder.encode_to_string(&all).expect("a registry gives no empty family");
     Ok(([(header::CONTENT_TYPE, prometheus::TEXT_FORMAT)], text).into_response())

@@ -35,7 +35,7 @@ pub(super) trait Host: Send + Sync {
     fn at_once(&self, request: &Bytes) -> Option<Bytes>;
     fn answer(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Bytes>;
     fn lack(&self) -> Option<String>;
-    fn metrics(&self) -> Vec<MetricFamily>;
+    fn metrics(&self) -> BoxFuture<'_, Vec<MetricFamily>>;
     fn spans(&self) -> Option<&SpanSink>;
 }
 
@@ -69,8 +69,8 @@ impl<T: Transport> Host for Node<RealDisk, T> {
         Node::lack(self)
     }
 
-    fn metrics(&self) -> Vec<MetricFamily> {
-        self.gather()
+    fn metrics(&self) -> BoxFuture<'_, Vec<MetricFamily>> {
+        Box::pin(async { [self.gather_sources().await, self.gather()].concat() })
     }
 
     fn spans(&self) -> Option<&SpanSink> {

@@ -1,0 +1,55 @@
+//! The metrics of Kafka sources. Only the metadata leader has current progress, so only it exports them.
+
+use std::time::Duration;
+
+use prometheus::proto::MetricFamily;
+use prometheus::{GaugeVec, IntCounterVec, Opts, Registry};
+use stoa_env::{Disk, Transport};
+use stoa_protocol::source_status::{SourceState, SourcesAnswer};
+
+use crate::Node;
+use crate::telemetry::metrics::register;
+
+/// A blocked metadata replica must not cost a scrape the node's other metrics.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    /// The metrics of all sources if this node leads the metadata group, and none otherwise.
+    pub async fn gather_sources(&self) -> Vec<MetricFamily> {
+        let sources = stoa_env::timeout(WAIT_MAX, self.local_sources()).await;
+        sources.ok().flatten().as_ref().map(metrics).unwrap_or_default()
+    }
+}
+
+fn metrics(SourcesAnswer { sources, now_us, .. }: &SourcesAnswer) -> Vec<MetricFamily> {
+    let registry = Registry::new();
+    let options = |name: &str, help: &str| Opts::new(name, format!("{help} Exported by the metadata leader."));
+    let gauge = |name, help, labels: &[&str]| register(&registry, GaugeVec::new(options(name, help), labels));
+    let counter = |name, help| register(&registry, IntCounterVec::new(options(name, help), &["source"]));
+    let states = gauge(
+        "stoa_source_state",
+        "1 for the source's current state, otherwise 0: `running`, `paused`, `stopped`, `stalled` or `no_worker`.",
+        &["source", "state"],
+    );
+    let lag = gauge("stoa_source_lag_records", "Number of unread records in the topic, as last reported.", &["source"]);
+    let delay = gauge(
+        "stoa_source_delay_seconds",
+        "How far the feature group is behind the topic, in the slowest Kafka partition.",
+        &["source"],
+    );
+    let workers = gauge("stoa_source_workers", "Number of workers that reported in the last 20 s.", &["source"]);
+    let records = counter("stoa_source_records_total", "Number of records read, including dead letters.");
+    let dead_letters = counter("stoa_source_dead_letters_total", "Number of records sent to the dead-letter topic.");
+    for source in sources {
+        let name = source.definition.full_name();
+        for state in SourceState::ALL {
+            states.with_label_values(&[&name, state.name()]).set(u8::from(state == source.state()).into());
+        }
+        lag.with_label_values(&[&name]).set(source.lag() as f64);
+        delay.with_label_values(&[&name]).set(source.delay_us(*now_us) as f64 / 1e6);
+        workers.with_label_values(&[&name]).set(source.workers.len() as f64);
+        records.with_label_values(&[&name]).inc_by(source.records());
+        dead_letters.with_label_values(&[&name]).inc_by(source.dead_letters());
+    }
+    registry.gather()
+}
