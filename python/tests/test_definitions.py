@@ -2,6 +2,8 @@
 
 import subprocess
 import sys
+from dataclasses import replace
+from datetime import datetime, timezone
 from pathlib import Path
 
 import pytest
@@ -100,3 +102,27 @@ def test_mistakes_are_told_with_their_place(client: stoa.Client) -> None:
     Path("wrong.py").write_text("from ours import stats\nstats['typo']")
     ended = printed("wrong.py")
     assert ended.returncode == 1 and '"wrong.py", line 2' in ended.stderr and "no feature typo" in ended.stderr
+
+
+def test_a_source_is_planned_applied_and_dropped_like_other_definitions(client: stoa.Client) -> None:
+    entity = stoa.Entity("offer", keys={"id": "Int64"})
+    group = stoa.FeatureGroup("offers", project="p", entity=entity, features=[stoa.Feature("price", "Float32")])
+    source = stoa.Source(
+        "offers",
+        topic="shop.offers",
+        format="json",
+        group=group,
+        fields={"id": "$key", "price": "price.amount"},
+        start=datetime(2026, 3, 1, tzinfo=timezone.utc),
+        deletes={"field": "gone", "equals": True},
+    )
+    same = """{kind: source, project: p, name: offers, topic: shop.offers, format: json, group: p/offers@1,
+      fields: {id: $key, price: price.amount}, start: "2026-03-01T00:00:00Z", deletes: {field: gone, equals: true}}"""
+    assert client.apply(source, group, entity).defined == 3
+    assert client.plan(same) == []
+    assert [change.name for change in client.plan(replace(source, topic="other"))] == ["source p/offers"]
+    assert client.names("source") == ["p/offers"]
+    with pytest.raises(stoa.InvalidInput, match="<Source p/offers>.*topic"):
+        client.apply(replace(source, topic="no blanks"))
+    client.drop("source", source.full_name)
+    assert client.names("source") == []

@@ -26,6 +26,7 @@ from .definitions import (
     Project,
     Quota,
     Role,
+    Source,
     ViewFeature,
     to_yaml,
 )
@@ -62,6 +63,7 @@ __all__ = [
     "Quota",
     "Role",
     "Scan",
+    "Source",
     "Status",
     "StoaError",
     "Unavailable",

@@ -18,7 +18,7 @@ from ._view import View
 from .definitions import Definition, FeatureGroup, FeatureView, to_yaml
 from .errors import InvalidInput
 
-Source = str | os.PathLike[str] | Definition
+Definitions = str | os.PathLike[str] | Definition
 Self = TypeVar("Self", bound="Client")
 
 
@@ -86,25 +86,26 @@ class Client:
         name = name if isinstance(name, str) else name.full_name
         return Group(self._link, name, methodcaller("group", name))
 
-    def apply(self, *sources: Source | Iterable[Source], delete: bool = False) -> Applied:
+    def apply(self, *definitions: Definitions | Iterable[Definitions], delete: bool = False) -> Applied:
         """Applies definitions atomically. Accepts objects, YAML strings, .yaml and .py files, and directories.
 
-        In the projects that `sources` define, `delete` removes the feature groups, grants and views that they omit.
+        In the projects that `definitions` define, `delete` removes the feature groups, grants, views and sources
+        that they omit.
         """
-        done = self._define(["apply", *["--delete"] * delete], sources)
+        done = self._define(["apply", *["--delete"] * delete], definitions)
         return Applied(done["defined"], done["unchanged"], done["deleted"], done["version"])
 
-    def plan(self, *sources: Source | Iterable[Source], delete: bool = False) -> Plan:
+    def plan(self, *definitions: Definitions | Iterable[Definitions], delete: bool = False) -> Plan:
         """Returns the changes that `apply` would make."""
-        changes = self._define(["plan", *["--delete"] * delete], sources)
+        changes = self._define(["plan", *["--delete"] * delete], definitions)
         return Plan(Change(one["action"], one["name"], one.get("before"), one.get("after")) for one in changes)
 
-    def names(self, kind: Literal["project", "entity", "group", "view"]) -> list[str]:
+    def names(self, kind: Literal["project", "entity", "group", "view", "source"]) -> list[str]:
         """Lists the catalog objects of one kind that this client is allowed to see."""
         return [item["name"] for item in json.loads(self._run(["list", "--json", f"--kind={kind}"], {}))]
 
-    def drop(self, kind: Literal["group", "view"], name: str) -> None:
-        """Drops a view, or a feature group and its rows. Fails while anything still reads from it."""
+    def drop(self, kind: Literal["group", "view", "source"], name: str) -> None:
+        """Drops a view, a source, or a feature group and its rows. Fails while anything still uses it."""
         self._run(["drop", kind, "--", name], {})
 
     def set_token(self, token: str) -> None:
@@ -126,10 +127,10 @@ class Client:
         who = "with API key" if settings.api_key else "with a token" if settings.token else f"as {settings.principal}"
         return f"<stoa.Client of {', '.join(self.seeds)} {who}{', closed' if self._link.is_closed else ''}>"
 
-    def _define(self, command: list[str], sources: Iterable[Source | Iterable[Source]]) -> Any:
+    def _define(self, command: list[str], definitions: Iterable[Definitions | Iterable[Definitions]]) -> Any:
         files, names = [], {}
         with tempfile.TemporaryDirectory(prefix="stoa-") as directory:
-            for place, source in enumerate(_flatten(sources)):
+            for place, source in enumerate(_flatten(definitions)):
                 file = Path(directory, f"{place}.yaml")
                 if isinstance(source, Definition):
                     file.write_text(to_yaml(source), encoding="utf-8")
@@ -154,8 +155,8 @@ class Client:
         return ended.output
 
 
-def _flatten(sources: Iterable[Source | Iterable[Source]]) -> Iterator[Source]:
-    for source in sources:
+def _flatten(definitions: Iterable[Definitions | Iterable[Definitions]]) -> Iterator[Definitions]:
+    for source in definitions:
         if isinstance(source, str | os.PathLike | Definition):
             yield source
         elif isinstance(source, Iterable) and not isinstance(source, Mapping | bytes):

@@ -13,6 +13,7 @@ from ._kinds import (
     Project,
     Quota,
     Role,
+    Source,
     Unit,
     ViewFeature,
 )
@@ -31,6 +32,7 @@ __all__ = [
     "Project",
     "Quota",
     "Role",
+    "Source",
     "Unit",
     "ViewFeature",
     "to_yaml",

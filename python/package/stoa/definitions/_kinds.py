@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
-from datetime import date, timedelta
+from datetime import date, datetime, timedelta
 from typing import Literal
 
 from ..errors import InvalidInput
@@ -172,7 +172,35 @@ class Grant:
         return f"{name_of(self.group)} to {name_of(self.to)}"
 
 
-Definition = Project | Entity | FeatureGroup | Grant | FeatureView
+@dataclass(frozen=True)
+class Source:
+    """A Kafka topic that `stoa ingest` writes to a feature group. `project` defaults to that of the feature group."""
+
+    name: str
+    _: KW_ONLY
+    topic: str
+    format: Literal["json", "avro", "protobuf", "debezium", "hopsworks"]
+    group: FeatureGroup | str
+    project: Project | str | None = None
+    description: str | None = None
+    key_format: Literal["auto", "string", "json", "integer", "registry", "bytes"] | None = None
+    schema: str | Mapping[str, object] | None = None
+    message: str | None = None
+    fields: Mapping[str, str] | None = None
+    event_time: str | None = None
+    start: datetime | str | None = None
+    deletes: Literal["tombstones", "ignore"] | Mapping[str, str | int | bool] | None = None
+    dead_letter_topic: str | None = None
+    hopsworks_group_id: int | None = None
+
+    @property
+    def full_name(self) -> str:
+        """PROJECT/NAME."""
+        project = name_of(self.project) if self.project else name_of(self.group).rpartition("/")[0]
+        return f"{project}/{self.name}"
+
+
+Definition = Project | Entity | FeatureGroup | Grant | FeatureView | Source
 
 
 def name_of(named: Definition | str) -> str:

@@ -9,7 +9,7 @@ from decimal import Decimal
 from typing import Any
 
 from ..errors import InvalidInput
-from ._kinds import Definition, Entity, Feature, FeatureGroup, FeatureView, Grant, Project, name_of
+from ._kinds import Definition, Entity, Feature, FeatureGroup, FeatureView, Grant, Project, Source, name_of
 
 _KINDS = {
     Project: "project",
@@ -17,6 +17,7 @@ _KINDS = {
     FeatureGroup: "feature_group",
     Grant: "grant",
     FeatureView: "feature_view",
+    Source: "source",
 }
 
 
@@ -34,6 +35,8 @@ def _document(definition: object, kind: str) -> dict[str, Any]:
         said["project"], _, said["group"] = name_of(definition.group).rpartition("/")
     elif isinstance(definition, FeatureView):
         said["features"] = [feature for given in definition.features for feature in _features(given)]
+    elif isinstance(definition, Source):
+        said["project"] = definition.full_name.partition("/")[0]
     return said
 
 
