@@ -3,6 +3,7 @@
 
 mod backup;
 mod backup_faults;
+mod backup_sources;
 mod bad_configuration;
 mod bad_peers;
 mod bad_requests;
@@ -46,6 +47,8 @@ mod repartitions;
 mod rolling_restart;
 mod rolling_upgrade;
 mod scan;
+mod source_commands;
+mod source_monitoring;
 mod tokens;
 mod two_of_three_killed;
 mod two_programs;

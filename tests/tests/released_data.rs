@@ -268,3 +268,19 @@ async fn directories_of_version_10_open_with_restored_rows_and_a_recovered_quoru
     };
     tokio::time::timeout(4 * LIMIT, opens("version-10", more)).await?
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn directories_of_version_11_open_with_sources_and_checkpoints() -> anyhow::Result<()> {
+    let more = async |dir: &Path| {
+        let [offers, old] = &connect(dir).await?.sources(None, LIMIT).await?.sources[..] else {
+            anyhow::bail!("expected two sources");
+        };
+        let checkpoints = offers.partitions.iter().map(|of| of.progress.checkpoint);
+        let expected = [(1_500, Some((1_499, 42))), (2_000, Some((1_999, 42))), (3_000, Some((2_999, 42)))];
+        ensure!(checkpoints.map(|of| (of.next_offset, of.last_record)).eq(expected), "{offers:?}");
+        ensure!(old.paused && old.stopped.as_deref() == Some("the topic was recreated"), "{old:?}");
+        says(dir, "describe shop/offers", 0, "deletes: {field: gone, equals: \"true\"}").await?;
+        says(dir, "source resume shop/old", 0, "resumed").await
+    };
+    tokio::time::timeout(4 * LIMIT, opens("version-11", more)).await?
+}

@@ -161,3 +161,77 @@ impl Wire for Epoch {
 fn is_current(worker: &WorkerStatus, now_us: i64) -> bool {
     now_us.saturating_sub(worker.reported_us) <= REPORT_EXPIRY_US
 }
+
+#[cfg(test)]
+mod tests {
+    use stoa_protocol::about::FullName;
+    use stoa_protocol::source::{RecordFormat, SourceDefinition, StartPosition};
+    use stoa_protocol::source_status::ReportKind::{Leave, Progress, Start};
+    use stoa_protocol::source_status::{Checkpoint, SourceState};
+
+    use super::*;
+
+    fn report(epoch: u64, kind: ReportKind, offsets: &[i64]) -> SourceReport {
+        let progress = |(partition, &next_offset)| PartitionProgress {
+            checkpoint: Checkpoint { partition, next_offset, ..Checkpoint::default() },
+            end_offset: 100,
+            delay_us: 7,
+        };
+        SourceReport { epoch, kind, partitions: (0..).zip(offsets).map(progress).collect(), problem: None }
+    }
+
+    fn status(progress: &SourceProgress, now_us: i64) -> SourceStatus {
+        let definition = SourceDefinition::new("s", "t", RecordFormat::Json, FullName::parse("", "p/g@1").unwrap());
+        let (group, start) = (stoa_protocol::FeatureGroupId(1), StartPosition::Earliest);
+        progress.status(&KnownSource { definition, group, epoch: 1, start, paused: false, stopped: None }, now_us)
+    }
+
+    #[test]
+    fn checkpoints_begin_with_the_first_start_and_never_move_backwards() {
+        let mut progress = SourceProgress::default();
+        for (kind, reported, stored) in [
+            (Progress, &[9][..], &[][..]),
+            (Start, &[3, 4], &[3, 4]),
+            (Start, &[50, 50, 50], &[3, 4]),
+            (Progress, &[8, 2], &[8, 4]),
+            (Leave, &[8, 5, 1], &[8, 5, 1]),
+        ] {
+            progress.record("a", &report(1, kind, reported), 0);
+            let offsets = status(&progress, 0).partitions.into_iter().map(|of| of.progress.checkpoint.next_offset);
+            assert_eq!(Vec::from_iter(offsets), stored, "{kind:?} {reported:?}");
+        }
+        let bytes: Vec<u8> = progress.clone().pieces().flatten().collect();
+        assert_eq!(SourceProgress::read(&mut Reader::new(&bytes)).as_ref(), Ok(&progress));
+        progress.prune(&Catalog::default());
+        assert_eq!(progress, SourceProgress::default());
+    }
+
+    #[test]
+    fn the_state_follows_the_workers_and_the_delay_grows_without_them() {
+        let mut progress = SourceProgress::default();
+        progress.record("a", &SourceReport { problem: Some("no broker".into()), ..report(1, Progress, &[]) }, 0);
+        assert_eq!(status(&progress, 0).state(), SourceState::Stalled);
+        progress.record("a", &report(1, Start, &[90, 101]), 0);
+        let running = status(&progress, REPORT_EXPIRY_US);
+        assert_eq!((running.state(), running.lag(), running.delay_us(REPORT_EXPIRY_US)), (SourceState::Running, 10, 7));
+        let later = REPORT_EXPIRY_US + 1;
+        let silent = status(&progress, later);
+        assert_eq!((silent.state(), silent.delay_us(later)), (SourceState::NoWorker, later + 7));
+        progress.record("a", &report(1, Leave, &[]), 0);
+        assert_eq!(status(&progress, 0).state(), SourceState::NoWorker);
+    }
+
+    #[test]
+    fn workers_and_checkpoints_are_limited() {
+        let mut progress = SourceProgress::default();
+        (0..=SOURCE_WORKERS_MAX).for_each(|worker| progress.record(&worker.to_string(), &report(1, Progress, &[]), 0));
+        assert_eq!(progress.epochs[&1].workers.len(), SOURCE_WORKERS_MAX);
+        progress.record("new", &report(1, Start, &[0; SOURCE_PARTITIONS_MAX + 1]), REPORT_EXPIRY_US + 1);
+        assert_eq!((progress.epochs[&1].workers.len(), progress.checkpoints), (1, 0));
+        for epoch in 0..=CHECKPOINTS_MAX / SOURCE_PARTITIONS_MAX {
+            progress.record("a", &report(epoch as u64, Start, &[0; SOURCE_PARTITIONS_MAX]), 0);
+        }
+        progress.record("a", &report(1, Progress, &[60]), 0);
+        assert_eq!((progress.checkpoints, status(&progress, 0).partitions[0].lag()), (CHECKPOINTS_MAX, 40));
+    }
+}

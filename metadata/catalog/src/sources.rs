@@ -188,3 +188,6 @@ pub(crate) fn check_fields(source: &SourceDefinition, group: &FeatureGroup) -> R
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests;

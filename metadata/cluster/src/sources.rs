@@ -80,3 +80,104 @@ impl RootState {
         Ok(())
     }
 }
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use stoa_protocol::KeyType;
+    use stoa_protocol::about::FullName;
+    use stoa_protocol::backup::{BackupCommand, CatalogEntry, RestoreCatalog};
+    use stoa_protocol::catalog::{Definition, FeatureGroup, GroupDefinition, ProjectDefinition};
+    use stoa_protocol::change::ChangeRequest;
+    use stoa_protocol::source::{RecordFormat, SourceDefinition};
+    use stoa_protocol::source_status::{Checkpoint, SourceStatus};
+    use stoa_protocol::versions::SOURCES_VERSION;
+
+    use super::*;
+    use crate::RootCommand;
+    use crate::command::Definitions;
+    use crate::recovery::tests::cluster;
+
+    fn source() -> Definition {
+        let group = FullName::parse("", "shop/prices@1").unwrap();
+        Definition::Source(SourceDefinition::new("prices", "prices", RecordFormat::Json, group))
+    }
+
+    fn define(definitions: Vec<Definition>) -> RootCommand {
+        RootCommand::Define(Definitions { definitions })
+    }
+
+    fn restore(start: StartPosition) -> RootCommand {
+        let checkpoints = vec![Checkpoint { partition: 2, next_offset: 17, ..Checkpoint::default() }];
+        let backup = RestoreSource { name: "shop/prices".into(), start, paused: true, taken_us: 5, checkpoints };
+        RootCommand::Backup(BackupCommand::RestoreSource(backup))
+    }
+
+    /// A cluster with a paused source that has one checkpoint.
+    pub(crate) fn with_source(start: StartPosition) -> RootState {
+        let mut state = RootState { cluster_version: SOURCES_VERSION, ..cluster() };
+        let like =
+            FeatureGroup::simple(1, "prices", &[("id", KeyType::Int64)], &[("a", stoa_protocol::FeatureType::Int8)]);
+        let group = GroupDefinition {
+            project: "shop".into(),
+            name: like.name,
+            version: 1,
+            entity: like.entity.name.clone(),
+            event_time: None,
+            event_time_unit: None,
+            ttl: None,
+            late_horizon_us: 0,
+            features: like.features,
+            description: String::new(),
+        };
+        let project = Definition::Project(ProjectDefinition { name: "shop".into(), description: String::new() });
+        state
+            .apply(&define(vec![project, Definition::Entity(like.entity), Definition::Group(group), source()]))
+            .unwrap();
+        state.apply(&restore(start)).unwrap();
+        state
+    }
+
+    pub(crate) fn status(state: &RootState) -> SourceStatus {
+        state.progress.status(state.catalog.source("shop/prices").unwrap(), 0)
+    }
+
+    #[test]
+    fn every_command_that_names_a_source_needs_its_cluster_version() {
+        let entry = CatalogEntry { definition: source(), group: None, about: None, grants: vec![], keys: vec![] };
+        let change = |definitions, gone| RootCommand::Change(ChangeRequest { definitions, gone, seen: vec![] });
+        for command in [
+            define(vec![source()]),
+            change(vec![source()], vec![]),
+            change(vec![], vec![source().id()]),
+            RootCommand::Backup(BackupCommand::RestoreCatalog(RestoreCatalog {
+                backup: 1,
+                overwrite: false,
+                entries: vec![entry],
+            })),
+            restore(StartPosition::Earliest),
+            RootCommand::StopSource((1, String::new())),
+        ] {
+            assert_eq!(
+                cluster().apply(&command).unwrap_err().code,
+                stoa_protocol::ErrorCode::WrongVersion,
+                "{command:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn checkpoints_are_in_snapshots_but_not_in_differences_and_end_with_their_source() {
+        let mut state = with_source(StartPosition::Latest);
+        let restored = status(&state);
+        assert_eq!((restored.paused, restored.partitions[0].progress.checkpoint.next_offset), (true, 17));
+        assert_eq!(RootState::from_bytes(&state.to_bytes()).as_ref(), Ok(&state));
+        let before = cluster();
+        let difference: Vec<u8> = crate::difference::pieces(&before, &state).flatten().collect();
+        assert_eq!(crate::difference::Patch::new(&before, &difference).unwrap().step(), Ok(Some(state.versioned())));
+
+        let drop = ChangeRequest { definitions: vec![], gone: vec![source().id()], seen: vec![] };
+        state.apply(&RootCommand::Change(drop)).unwrap();
+        assert_eq!(state, state.versioned());
+        assert_eq!(state.to_bytes()[..2], before.to_bytes()[..2], "the earlier format");
+    }
+}

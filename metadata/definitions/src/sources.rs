@@ -32,12 +32,13 @@ const CONNECTION: [&str; 10] =
 const PATH: &str = "a field path, such as price.amount or $key";
 const START: &str = "earliest, latest or a time such as 2027-03-01T12:00:00Z";
 
-/// Parses `earliest`, `latest` or a time.
+/// Parses `earliest`, `latest`, a time, or a date, which stands for its start in UTC.
 ///
 /// # Errors
 /// If the text is none of these.
 pub fn parse_start(text: &str) -> Result<StartPosition, DecodeError> {
-    match (text, parse_value(FeatureType::Timestamp, text)) {
+    let time = |text: &str| parse_value(FeatureType::Timestamp, text);
+    match (text, time(text).or_else(|_| time(&format!("{text}T00:00:00Z")))) {
         ("earliest", _) => Ok(StartPosition::Earliest),
         ("latest", _) => Ok(StartPosition::Latest),
         // Kafka gives negative timestamps other meanings.
@@ -195,6 +196,55 @@ fn json(node: &Node) -> String {
         Content::Mapping(fields) => {
             let fields = fields.iter().map(|(name, _, value)| format!("{}:{}", string(name), json(value)));
             format!("{{{}}}", fields.collect::<Vec<_>>().join(","))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use stoa_protocol::catalog::Definition;
+
+    use super::*;
+    use crate::parse_definitions;
+
+    fn parse(more: &str) -> Result<SourceDefinition, String> {
+        let text = format!("kind: source\nproject: shop\nname: s\ntopic: t\nformat: avro\ngroup: shop/g@1\n{more}");
+        match parse_definitions("x", &text).map_err(|errors| errors.to_string())?.as_slice() {
+            [Definition::Source(source)] => Ok(source.clone()),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn options_have_defaults_and_a_schema_may_be_a_mapping() {
+        let group = FullName::parse("", "shop/g@1").unwrap();
+        assert_eq!(parse(""), Ok(SourceDefinition::new("s", "t", RecordFormat::Avro, group)));
+        let source =
+            parse("schema: {type: record, fields: [{type: ['null', int], default: null}]}\nstart: 1970-01-02").unwrap();
+        assert_eq!(source.schema.unwrap(), r#"{"type":"record","fields":[{"type":["null","int"],"default":null}]}"#);
+        assert_eq!(source.start, StartPosition::Time(86_400_000_000));
+    }
+
+    #[test]
+    fn errors_name_the_option_and_never_repeat_a_secret() {
+        for (line, expected) in [
+            (
+                "sasl.password: hunter2",
+                "sasl.password: the catalog holds no addresses or secrets; connection settings are options of `stoa ingest`",
+            ),
+            ("brokers: [hunter2]", "brokers: the catalog holds no"),
+            ("schema-registry: hunter2", "schema-registry: the catalog holds no"),
+            ("owner: me", "owner: unknown field"),
+            ("key_format: avro", "key_format: the format is \"avro\"; expected one of auto, string"),
+            ("start: soon", "start: the position is \"soon\"; expected earliest, latest or"),
+            ("fields: [a]", "fields: found a list"),
+            ("fields: {a: b..c}", "fields.a: a field path is"),
+            ("deletes: {field: gone}", "deletes.equals: the field is missing"),
+            ("message: M", "message: the format is avro; expected protobuf"),
+            ("dead_letter_topic: t", "dead_letter_topic: the dead-letter topic is the source's own topic"),
+        ] {
+            let errors = parse(line).unwrap_err();
+            assert!(errors.starts_with("x:7:") && errors.contains(expected) && !errors.contains("hunter2"), "{errors}");
         }
     }
 }

@@ -76,6 +76,29 @@ entities: [product_store, {entity: user, as: buyer, keys: {user_id: buyer_id}}]
 features:
   - {group: shop/sales@2, feature: units, of: buyer, as: sold}
   - {group: shop/sales@2, feature: price}
+---
+{kind: source, project: shop, name: sales, topic: sales, format: json, group: shop/sales@2}
+---
+kind: source
+project: shop
+name: changes
+description: "From the orders database"
+topic: 1.db.public-sales
+format: protobuf
+group: sales@2
+key_format: integer
+schema: |
+  syntax = "proto3";
+  message Sale { int64 id = 1; }
+message: .shop.Sale
+fields: {product_id: $key, "Units (sold)": 'lines[0]["n.o"]', "no": "null"}
+event_time: $timestamp
+start: 2026-11-30T17:05:00.5Z
+deletes: {field: meta.deleted, equals: true}
+dead_letter_topic: rejects
+---
+{kind: source, project: shop, name: old, topic: shop_onlinefs, format: hopsworks, group: sales@2, start: latest,
+ deletes: ignore, hopsworks_group_id: 13, schema: {type: record, name: r, fields: [{name: a, type: ["null", int]}]}}
 "#;
 
 /// The documents of definitions.
@@ -121,7 +144,7 @@ fn the_schema_for_editors_has_the_fields_that_are_read() {
         names.sort();
         names
     };
-    assert_eq!(kinds.len(), 5);
+    assert_eq!(kinds.len(), 6);
     for kind in kinds.iter().map(|kind| &kind["then"]) {
         let name = kind["properties"]["kind"]["const"].as_str().unwrap();
         assert_eq!(names(kind), fields_of(&format!("kind: {name}\nnothing_like_that: 1\n")), "{name}");

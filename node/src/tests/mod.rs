@@ -17,5 +17,6 @@ mod recovery;
 mod repartitions;
 mod root;
 mod schemas;
+mod sources;
 mod tagged;
 mod versions;

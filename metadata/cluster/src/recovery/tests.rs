@@ -7,6 +7,7 @@ use stoa_protocol::map::SHARED_POOL;
 use stoa_protocol::message::{MoveReport, MoveStep, ReplaceReplica};
 use stoa_protocol::recovery::{Inventory, Remedy, Survivor};
 use stoa_protocol::repartition::{RepartitionReport, RepartitionRequest};
+use stoa_protocol::source::StartPosition;
 use stoa_protocol::versions::{BACKUP_VERSION, SPOKEN_VERSIONS};
 use stoa_protocol::{ClusterId, LogIndex, Wire};
 
@@ -15,6 +16,7 @@ use super::*;
 use crate::RootCommand;
 use crate::command::{CreateSet, Form};
 use crate::repartitions::Repartitioning;
+use crate::sources::tests::{status, with_source};
 
 /// The only partition. Like the metadata group, it is on nodes 1 to 3. Nodes 4 to 6 share their zones.
 const PARTITION: PartitionId = PartitionId(3);
@@ -30,7 +32,7 @@ fn apply(state: &mut RootState, command: &RootCommand) {
     state.check();
 }
 
-fn cluster() -> RootState {
+pub(crate) fn cluster() -> RootState {
     let (mut state, nodes) = (RootState::new(ClusterId(1)), [1, 2, 3].map(info).to_vec());
     let replicas = nodes.iter().map(|node| ReplicaInfo { id: ReplicaId(node.incarnation), node: node.id }).collect();
     apply(&mut state, &RootCommand::Form(Form { replicas, nodes }));
@@ -179,4 +181,21 @@ fn losing_the_seed_before_it_was_copied_is_another_loss_of_quorum() {
     let (after, _) = recover(&cluster(), &[1, 2], |_| {});
     let (again, remedies) = recover(&after, &[1, 2, 3], |of| (of.last, of.voters) = (None, Vec::new()));
     assert_eq!((remedies, again.map.version.epoch()), (vec![Remedy::RecreateEmpty], 2));
+}
+
+#[test]
+fn sources_start_over_or_stop_instead_of_skipping_records() {
+    for (start, stops) in [(StartPosition::Earliest, false), (StartPosition::Latest, true)] {
+        let before = with_source(start);
+        let after = status(&recover(&before, &[1, 2], |_| {}).0);
+        assert!(after.epoch != status(&before).epoch && after.partitions.is_empty() && after.paused);
+        assert_eq!((after.start, after.stopped.is_some()), (start, stops));
+    }
+
+    // The metadata group keeps its quorum, so the checkpoints can be ahead of the rows.
+    let mut before = with_source(StartPosition::Earliest);
+    before.map.sets[0].partitions[0].replicas.iter_mut().for_each(|replica| replica.node.0 += 3);
+    let after = status(&recover(&before, &[4, 5], |_| {}).0);
+    assert_eq!(after.partitions, status(&before).partitions);
+    assert!(after.stopped.is_some_and(|reason| reason.contains("may have lost rows")));
 }

@@ -40,7 +40,7 @@ fn state(bytes: &[u8]) {
     let fits = state.filter(|state| state.map.cluster == CLUSTER && state.cluster_version <= SPOKEN);
     assert_eq!(restored.is_ok(), fits.is_some());
     assert_eq!(machine.state(), &fits.unwrap_or_else(|| RootState::new(CLUSTER)));
-    assert_eq!(machine.state(), &**watch.borrow());
+    assert_eq!(machine.state().versioned(), **watch.borrow());
 }
 
 /// Commands in the order of a log. Those that are refused change nothing; the state is sound after each.
