@@ -19,6 +19,7 @@ mod failure;
 mod files;
 mod get;
 mod import;
+mod ingest;
 mod key;
 mod lineage;
 mod list;
@@ -98,6 +99,8 @@ enum Command {
     Import(import::ImportCommand),
     /// Load a Parquet or CSV file into a feature group.
     Load(load::LoadCommand),
+    /// Write Kafka records to feature groups, as the sources in the catalog define.
+    Ingest(ingest::IngestCommand),
     /// Show, pause, resume and rewind Kafka sources, and handle their dead letters.
     #[command(subcommand)]
     Source(source::SourceCommand),
@@ -170,6 +173,7 @@ impl Cli {
             Command::Search(command) => finish(Box::pin(command.run())),
             Command::Lineage(command) => finish(Box::pin(command.run())),
             Command::Load(command) => finish(Box::pin(command.run())),
+            Command::Ingest(command) => command.run(),
             Command::Source(command) => command.run(),
             Command::Dump(command) => finish(Box::pin(command.run())),
             Command::Backup(command) => finish(Box::pin(command.run())),

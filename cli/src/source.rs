@@ -10,7 +10,7 @@ use stoa_protocol::source_status::{SourceAction, SourceControl};
 
 use crate::describe::duration;
 use crate::options::hint_upgrade;
-use crate::{Connect, finish, note, say};
+use crate::{Connect, finish, ingest, note, say};
 
 /// For commands that also accept the names of feature groups and views.
 pub const NOT_A_SOURCE: &str = "looking up a source; name a feature group or view as PROJECT/NAME@VERSION";
@@ -37,6 +37,10 @@ pub enum SourceCommand {
         #[command(flatten)]
         target: Target,
     },
+    /// List a source's unusable records and their reasons.
+    DeadLetters(ingest::DeadLettersCommand),
+    /// Write the dead-lettered records that a source can now use.
+    Replay(ingest::ReplayCommand),
 }
 
 impl SourceCommand {
@@ -46,6 +50,8 @@ impl SourceCommand {
             Self::Pause(target) => finish(Box::pin(target.control(SourceAction::Pause))),
             Self::Resume(target) => finish(Box::pin(target.control(SourceAction::Resume))),
             Self::Rewind { to, target } => finish(Box::pin(target.control(SourceAction::Rewind(to)))),
+            Self::DeadLetters(command) => command.run(),
+            Self::Replay(command) => command.run(),
         };
         done.map_err(hint_upgrade)
     }

@@ -1,0 +1,132 @@
+//! The commands that talk to Kafka. They run the separate program `stoa-ingest`, so that nodes do not link librdkafka.
+
+use std::io::ErrorKind;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, bail};
+use clap::Args;
+use serde_json::json;
+
+use crate::Connect;
+
+const PROGRAM: &str = "stoa-ingest";
+
+#[derive(Debug, Args)]
+pub struct IngestCommand {
+    /// Run only this source; may be repeated. [default: every source whose feature group you may write]
+    #[arg(long = "source", value_name = "PROJECT/NAME")]
+    sources: Vec<String>,
+    /// Show what the next 20 records of each source would become, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
+    /// This worker's name in `stoa source status`. [default: HOST-PID]
+    #[arg(long, env = "STOA_WORKER_NAME")]
+    name: Option<String>,
+    #[command(flatten)]
+    options: KafkaOptions,
+}
+
+impl IngestCommand {
+    pub fn run(self) -> anyhow::Result<u8> {
+        self.options.execute(match self.dry_run {
+            true => json!({"kind": "dry_run", "sources": self.sources}),
+            false => json!({"kind": "run", "sources": self.sources, "name": self.name}),
+        })
+    }
+}
+
+#[derive(Debug, Args)]
+pub struct DeadLettersCommand {
+    /// The source.
+    #[arg(value_name = "PROJECT/NAME")]
+    source: String,
+    /// Print one JSON object per record.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    options: KafkaOptions,
+}
+
+impl DeadLettersCommand {
+    pub fn run(self) -> anyhow::Result<u8> {
+        self.options.execute(json!({"kind": "dead_letters", "source": self.source, "json": self.json}))
+    }
+}
+
+#[derive(Debug, Args)]
+pub struct ReplayCommand {
+    /// The source.
+    #[arg(value_name = "PROJECT/NAME")]
+    source: String,
+    #[command(flatten)]
+    options: KafkaOptions,
+}
+
+impl ReplayCommand {
+    pub fn run(self) -> anyhow::Result<u8> {
+        self.options.execute(json!({"kind": "replay", "source": self.source}))
+    }
+}
+
+#[derive(Debug, Args)]
+struct KafkaOptions {
+    /// Kafka brokers, separated by commas. [default: bootstrap.servers in --kafka-config]
+    #[arg(long, env = "STOA_KAFKA_BROKERS", value_name = "HOST:PORT")]
+    brokers: Option<String>,
+    /// A Confluent-compatible schema registry. [default: schema.registry.url in --kafka-config]
+    #[arg(long, env = "STOA_SCHEMA_REGISTRY", hide_env_values = true, value_name = "URL")]
+    schema_registry: Option<String>,
+    /// A file of Kafka client properties, such as TLS and SASL settings.
+    #[arg(long, env = "STOA_KAFKA_CONFIG", value_name = "FILE")]
+    kafka_config: Option<PathBuf>,
+    /// A Kafka client property that overrides the file; may be repeated.
+    #[arg(short = 'X', long = "kafka-property", value_name = "KEY=VALUE")]
+    properties: Vec<String>,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+impl KafkaOptions {
+    /// Replaces this process. The job is defined in `connectors/kafka/src/job.rs`, and is passed in the environment
+    /// because it contains secrets.
+    fn execute(self, command: serde_json::Value) -> anyhow::Result<u8> {
+        let found = self.connect.find(Path::new(stoa::dev::DIR))?;
+        let job = json!({
+            "command": command,
+            "kafka": {
+                "brokers": self.brokers,
+                "schema_registry": self.schema_registry,
+                "config_file": self.kafka_config.as_deref().map(Path::to_string_lossy),
+                "properties": self.properties,
+            },
+            "cluster": {
+                "seeds": Vec::from_iter(found.seeds.iter().map(ToString::to_string)),
+                "zone": found.zone,
+                "certs": found.certs.to_string_lossy(),
+                "principal": self.connect.principal,
+                "project": self.connect.project,
+                "api_key": self.connect.api_key,
+                "token": self.connect.token,
+            },
+        });
+        let program = find_program();
+        let error = Command::new(&program).env("STOA_INGEST_JOB", job.to_string()).exec();
+        if error.kind() == ErrorKind::NotFound {
+            bail!(
+                "this command needs the program {}, which is not installed. To install it, run this in a checkout of \
+                 Stoa:\n  cargo install --locked --path connectors/kafka\n\
+                 or, without a checkout: cargo install --locked --git URL stoa-ingest",
+                program.display()
+            );
+        }
+        Err(error).with_context(|| format!("starting {}", program.display()))
+    }
+}
+
+/// `STOA_INGEST_PROGRAM`, the program beside this one, or the one on the `PATH`.
+fn find_program() -> PathBuf {
+    let beside = || Some(std::env::current_exe().ok()?.with_file_name(PROGRAM)).filter(|path| path.is_file());
+    std::env::var_os("STOA_INGEST_PROGRAM").map(PathBuf::from).or_else(beside).unwrap_or_else(|| PROGRAM.into())
+}
