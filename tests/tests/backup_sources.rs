@@ -8,7 +8,7 @@ use stoa::local_cluster::LocalCluster;
 use stoa_client::Client;
 use stoa_env::QuicTransport;
 use stoa_protocol::source::StartPosition::{self, Earliest, Latest};
-use stoa_protocol::source_status::{SourceAction, SourceControl};
+use stoa_protocol::source_status::{ReportKind, SourceAction, SourceControl, SourceReport, WorkerReport};
 use stoa_tests::command::{Finished, command, run, wait_for};
 use stoa_tests::items::{GROUP, define, position, rows, writer};
 use stoa_tests::replicas::{files_in, raised};
@@ -153,6 +153,17 @@ async fn a_restore_into_a_running_cluster_moves_sources_back_and_never_forward()
     scene.stoa("restore dest --overwrite").await?;
     ensure!(status(&scene.client, "moved").await?.definition.topic == "first");
     scene.expect_checkpoints("moved", &[5]).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_checkpoints_of_a_stopped_source_are_not_trusted() -> anyhow::Result<()> {
+    let scene = Scene::filled("sources_stopped").await?;
+    let (epoch, problem) = (status(&scene.client, "stock").await?.epoch, Some("rows were lost".to_owned()));
+    let sources = vec![SourceReport { epoch, kind: ReportKind::Stop, partitions: Vec::new(), problem }];
+    scene.client.report_sources(&WorkerReport { worker: "worker".into(), sources }, LIMIT).await?;
+    ensure!(scene.stoa("backup dest").await?.says("shop/stock is stopped"));
+    scene.stoa("restore dest --overwrite").await?;
+    scene.expect_start("stock", Earliest).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

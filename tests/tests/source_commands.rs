@@ -76,10 +76,11 @@ async fn the_status_follows_reports_and_commands() -> anyhow::Result<()> {
     expect(&cluster, "source status --wait 1", 1, "timed out").await?;
 
     let known = status(&client, "prices").await?;
-    let caught_up = known
-        .partitions
-        .iter()
-        .map(|of| PartitionProgress { end_offset: of.progress.checkpoint.next_offset, ..of.progress });
+    let caught_up = known.partitions.iter().map(|of| PartitionProgress {
+        end_offset: of.progress.checkpoint.next_offset,
+        delay_us: 0,
+        ..of.progress
+    });
     let send = async |kind, problem: Option<&str>| {
         let (partitions, problem) = (caught_up.clone().collect(), problem.map(str::to_owned));
         let sources = vec![SourceReport { epoch: known.epoch, kind, partitions, problem }];
@@ -101,6 +102,7 @@ async fn the_status_follows_reports_and_commands() -> anyhow::Result<()> {
         ("source status --wait 50", 1, "shop/prices: the topic was recreated"),
         ("source resume shop/prices", 0, "resumed"),
         ("source pause shop/prices", 0, "paused"),
+        ("source status --wait 50", 0, "paused"),
         ("source rewind shop/prices --to 2026-01-01", 0, "late_horizon (7d) can revive deleted rows"),
         ("source rewind shop/prices --to latest", 0, "are skipped"),
         ("source rewind shop/prices --to soon", 2, "expected earliest, latest or a time"),

@@ -34,7 +34,8 @@ impl StatusCommand {
                 }
             };
             let since_us = *started_us.get_or_insert(answer.now_us) + SETTLE_US;
-            let Some(reason) = answer.sources.iter().find_map(|source| waits_for(source, since_us)) else {
+            let mut awaited = answer.sources.iter().filter(|source| self.name.is_some() || !source.paused);
+            let Some(reason) = awaited.find_map(|source| waits_for(source, since_us)) else {
                 break (answer, true);
             };
             // Waiting does not help a stopped source.
@@ -52,7 +53,8 @@ impl StatusCommand {
 
 /// Why a source is not known to have caught up since this time.
 fn waits_for(source: &SourceStatus, since_us: i64) -> Option<String> {
-    let is_fresh = !source.partitions.is_empty() && source.partitions.iter().all(|of| of.reported_us >= since_us);
+    let is_fresh = !source.partitions.is_empty()
+        && source.partitions.iter().all(|of| of.reported_us - of.progress.delay_us >= since_us);
     let reason = match (source.state(), source.lag()) {
         (SourceState::Running, 0) if is_fresh => return None,
         (SourceState::Running, 0) => "waiting for the next report".to_owned(),

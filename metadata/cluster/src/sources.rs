@@ -5,14 +5,13 @@ use std::collections::BTreeSet;
 use stoa_catalog::SourceProgress;
 use stoa_protocol::backup::RestoreSource;
 use stoa_protocol::message::VersionAnswer;
-use stoa_protocol::source::StartPosition;
 use stoa_protocol::source_status::{ReportAnswer, SourceAction, SourceControl, WorkerReport};
 use stoa_protocol::{ErrorBody, MapVersion, PartitionId, ROOT_PARTITION, Wire};
 
 use crate::RootState;
 
-const CHECKPOINTS_LOST: &str = "a recovery lost the checkpoints, and starting at `latest` again would skip records; \
-    rewind the source to a time before the failure, or resume it to skip them";
+const CHECKPOINTS_LOST: &str = "a recovery lost the checkpoints, and possibly rows; rewind the source to a time before the \
+    failure. Resuming it starts over, which can skip records or revive deleted rows";
 const ROWS_LOST: &str = "a recovery may have lost rows that the checkpoints cover; rewind the source to a time before \
     the failure, or resume it to accept the loss";
 
@@ -71,8 +70,7 @@ impl RootState {
                 // The new metadata group starts without checkpoints. A new epoch makes running workers start over.
                 let name = source.definition.full_name();
                 let epoch = catalog.control_source(&name, SourceAction::Rewind(source.start), &mut around)?;
-                let skips = (source.start == StartPosition::Latest).then_some(CHECKPOINTS_LOST);
-                skips.or(source.stopped.as_deref()).inspect(|reason| catalog.stop_source(epoch, reason));
+                catalog.stop_source(epoch, CHECKPOINTS_LOST);
             } else if may_lack_rows {
                 catalog.stop_source(source.epoch, ROWS_LOST);
             }
@@ -88,7 +86,7 @@ pub(crate) mod tests {
     use stoa_protocol::backup::{BackupCommand, CatalogEntry, RestoreCatalog};
     use stoa_protocol::catalog::{Definition, FeatureGroup, GroupDefinition, ProjectDefinition};
     use stoa_protocol::change::ChangeRequest;
-    use stoa_protocol::source::{RecordFormat, SourceDefinition};
+    use stoa_protocol::source::{RecordFormat, SourceDefinition, StartPosition};
     use stoa_protocol::source_status::{Checkpoint, SourceStatus};
     use stoa_protocol::versions::SOURCES_VERSION;
 

@@ -21,6 +21,11 @@ pub(super) fn saved(
         let paused = after.get(&name).is_some_and(|source| source.paused);
         let (start, checkpoints) = match (before.get(&name), after.get(&name)) {
             (None, _) => (start, Vec::new()),
+            // After a recovery, the checkpoints of a stopped source may cover rows that were lost.
+            (Some(before), _) if before.stopped.is_some() => {
+                repository.progress.warn(&format!("source {name} is stopped; a restore will replay its whole topic"));
+                (StartPosition::Earliest, Vec::new())
+            }
             (Some(before), Some(after)) if before.epoch == after.epoch => (before.start, checkpoints(before)),
             // The rows are a mix of two epochs, and neither position covers what the other has yet to write.
             (Some(_), _) => {

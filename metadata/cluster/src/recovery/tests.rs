@@ -184,12 +184,12 @@ fn losing_the_seed_before_it_was_copied_is_another_loss_of_quorum() {
 }
 
 #[test]
-fn sources_start_over_or_stop_instead_of_skipping_records() {
-    for (start, stops) in [(StartPosition::Earliest, false), (StartPosition::Latest, true)] {
+fn sources_stop_instead_of_skipping_records() {
+    for start in [StartPosition::Earliest, StartPosition::Latest] {
         let before = with_source(start);
         let after = status(&recover(&before, &[1, 2], |_| {}).0);
         assert!(after.epoch != status(&before).epoch && after.partitions.is_empty() && after.paused);
-        assert_eq!((after.start, after.stopped.is_some()), (start, stops));
+        assert_eq!((after.start, after.stopped.is_some()), (start, true));
     }
 
     // The metadata group keeps its quorum, so the checkpoints can be ahead of the rows.
