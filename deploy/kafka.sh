@@ -88,6 +88,7 @@ process.roles=broker,controller
 node.id=1
 controller.quorum.voters=1@127.0.0.1:$controller_port
 controller.listener.names=CONTROLLER
+listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT,SASL_SSL:SASL_SSL
 listeners=PLAINTEXT://127.0.0.1:$port,CONTROLLER://127.0.0.1:$controller_port
 log.dirs=$(cd "$dir" && pwd)/data
 offsets.topic.replication.factor=1
@@ -156,10 +157,10 @@ stop() {
     echo 'Kafka is not running'
     return
   fi
-  kill "$pid"
+  kill "$pid" 2>/dev/null || true
   SECONDS=0
   while running; do
-    [ "$SECONDS" -lt "$wait_seconds_max" ] || kill -KILL "$pid"
+    [ "$SECONDS" -lt "$wait_seconds_max" ] || kill -KILL "$pid" 2>/dev/null || true
     sleep 0.1
   done
   rm -f "$dir/pid"
