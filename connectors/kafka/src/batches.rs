@@ -1,0 +1,104 @@
+//! Collects rows into batches and writes them.
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use stoa_client::{Group, GroupWriter, OnLostAnswer, WriteError, WriterOptions};
+use stoa_env::QuicTransport;
+use stoa_protocol::{RowBatch, RowBatchBuilder, Value};
+use stoa_records::{Action, Row};
+
+use crate::cluster::{Cluster, DEADLINE};
+
+/// A batch has one set of features. Beyond this many sets, rows are written one feature at a time, so that sparse
+/// records do not each need a batch.
+const FEATURE_SETS_MAX: usize = 16;
+/// Batches written at the same time. Each becomes one request per partition.
+const CONCURRENCY: usize = 8;
+
+pub struct Batches {
+    group: Group<QuicTransport>,
+    writer: GroupWriter<QuicTransport>,
+    sets: Vec<(Vec<u16>, Option<RowBatchBuilder>)>,
+    /// By feature position.
+    singles: Vec<Option<RowBatchBuilder>>,
+    full: Vec<RowBatch>,
+    bytes: usize,
+}
+
+impl Batches {
+    pub fn new(group: Group<QuicTransport>) -> Result<Self, WriteError> {
+        // Repeating a batch is harmless, because each row has its own event time and sequence.
+        let options = WriterOptions { deadline: DEADLINE, session: None, on_lost_answer: OnLostAnswer::Resend };
+        let writer = group.writer(&[], options)?;
+        Ok(Self { group, writer, sets: Vec::new(), singles: Vec::new(), full: Vec::new(), bytes: 0 })
+    }
+
+    /// The size of the rows that wait to be written.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Adds the row of the record at a partition and offset.
+    pub fn add(&mut self, action: Action, row: &Row, (partition, offset): (i32, i64)) -> anyhow::Result<()> {
+        if matches!(action, Action::Skip(_)) {
+            return Ok(());
+        }
+        // Ties in event time go to the higher offset, whatever the order of arrival.
+        let sequence = (offset as u64 + 1) << 16 | u64::from(partition as u16);
+        let Self { group, sets, singles, full, bytes, .. } = self;
+        let mut push = |slot: &mut Option<RowBatchBuilder>, features: &[u16], values: &[Value]| {
+            let builder = slot.get_or_insert_with(|| RowBatchBuilder::new(group.definition(), features));
+            if builder.is_full(row.key.len() + values.iter().map(variable_bytes).sum::<usize>()) {
+                full.extend(builder.take());
+            }
+            let before = builder.bytes();
+            match action {
+                Action::Delete => builder.delete(&row.key, row.event_time, sequence),
+                // The error could quote a value, and the decoder has checked them all.
+                _ => builder.upsert(&row.key, row.event_time, sequence, values).map_err(|(feature, _)| {
+                    anyhow::anyhow!(
+                        "internal error: feature {feature} of offset {offset}, partition {partition}, is invalid"
+                    )
+                })?,
+            }
+            *bytes += builder.bytes() - before;
+            Ok(())
+        };
+        let known = sets.iter().position(|(features, _)| *features == row.features);
+        if known.is_some() || sets.len() < FEATURE_SETS_MAX || row.features.is_empty() {
+            let at = known.unwrap_or_else(|| {
+                sets.push((row.features.clone(), None));
+                sets.len() - 1
+            });
+            return push(&mut sets[at].1, &row.features, &row.values);
+        }
+        singles.resize_with(group.definition().features.len(), || None);
+        let mut values = row.features.iter().zip(&row.values);
+        values.try_for_each(|(feature, value)| {
+            push(&mut singles[usize::from(*feature)], &[*feature], std::slice::from_ref(value))
+        })
+    }
+
+    /// Writes and removes all rows. After an error, any of them may have been written.
+    pub fn write(&mut self, cluster: &Cluster) -> Result<(), WriteError> {
+        let batches = self.take();
+        let write =
+            async |batch| self.writer.write_batch(batch).await?.into_iter().try_for_each(|part| part.result.map(drop));
+        cluster.runtime.block_on(stream::iter(&batches).map(write).buffer_unordered(CONCURRENCY).try_collect())
+    }
+
+    fn take(&mut self) -> Vec<RowBatch> {
+        self.bytes = 0;
+        let builders = self.sets.drain(..).map(|(_, builder)| builder).chain(self.singles.drain(..)).flatten();
+        self.full.drain(..).chain(builders.filter_map(RowBatchBuilder::finish)).collect()
+    }
+}
+
+/// An upper bound on what a value adds to a row beyond its fixed width.
+fn variable_bytes(value: &Value) -> usize {
+    match value {
+        Value::String(text) => text.len(),
+        Value::Binary(bytes) => bytes.len(),
+        Value::Array(items) => items.iter().map(|item| variable_bytes(item) + 16).sum(),
+        _ => 0,
+    }
+}

@@ -1,0 +1,99 @@
+//! Blocking access to the Stoa cluster.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, anyhow, bail, ensure};
+use stoa_client::{Client, Group};
+use stoa_env::{Address, QuicTransport};
+use stoa_protocol::source_status::{SourceReport, SourceStatus, SourcesAnswer, WorkerReport};
+use stoa_protocol::{ClusterId, MapVersion};
+use stoa_records::Decoder;
+use tokio::runtime::Handle;
+
+use crate::job::ClusterOptions;
+use crate::kafka::Kafka;
+
+/// The deadline of each call. It outlasts an election.
+pub const DEADLINE: Duration = Duration::from_secs(5);
+
+#[derive(Clone)]
+pub struct Cluster {
+    client: Client<QuicTransport>,
+    pub runtime: Handle,
+    started: Instant,
+    /// The cluster's time at `started`.
+    started_us: Arc<AtomicI64>,
+}
+
+impl Cluster {
+    pub fn connect(runtime: &Handle, options: &ClusterOptions) -> anyhow::Result<Self> {
+        let ClusterOptions { zone, project, .. } = options;
+        let credentials = stoa_client::credentials(&options.certs, &options.principal)
+            .context("reading the certificates (--certs, --principal)")?;
+        let seeds = options.seeds.iter().map(|seed| seed.parse::<Address>()).collect::<Result<_, _>>()?;
+        let client = match &options.api_key {
+            Some(key) => runtime.block_on(Client::connect_with_key(seeds, zone, project, credentials, key)),
+            None => runtime.block_on(Client::connect_to(seeds, zone, project, credentials)),
+        };
+        let client = client.with_context(|| format!("connecting to {} (--seeds)", options.seeds.join(", ")))?;
+        options.token.iter().for_each(|token| client.set_token(token));
+        Ok(Self { client, runtime: runtime.clone(), started: Instant::now(), started_us: Arc::default() })
+    }
+
+    pub fn id(&self) -> ClusterId {
+        self.client.map().cluster
+    }
+
+    /// The cluster's time, valid after the first call to [`Self::sources`]. A wrong local clock must not turn good
+    /// records into dead letters.
+    pub fn now_us(&self) -> i64 {
+        self.started_us.load(Ordering::Relaxed) + self.started.elapsed().as_micros() as i64
+    }
+
+    fn set_time(&self, now_us: i64) {
+        self.started_us.store(now_us - self.started.elapsed().as_micros() as i64, Ordering::Relaxed);
+    }
+
+    pub fn sources(&self, name: Option<&str>) -> anyhow::Result<SourcesAnswer> {
+        let answer = self.runtime.block_on(self.client.sources(name, DEADLINE))?;
+        self.set_time(answer.now_us);
+        Ok(answer)
+    }
+
+    pub fn source(&self, name: &str) -> anyhow::Result<SourceStatus> {
+        self.sources(Some(name))?.sources.pop().with_context(|| format!("there is no source {name}"))
+    }
+
+    /// A source that the caller may run.
+    pub fn runnable_source(&self, name: &str) -> anyhow::Result<SourceStatus> {
+        let source = self.source(name)?;
+        ensure!(source.may_run, "running source {name} requires permission to write {}", source.definition.group);
+        Ok(source)
+    }
+
+    /// Stores reports, and returns the version of the cluster metadata.
+    pub fn report(&self, worker: &str, sources: Vec<SourceReport>) -> anyhow::Result<MapVersion> {
+        let report = WorkerReport { worker: worker.to_owned(), sources };
+        let answer = self.runtime.block_on(self.client.report_sources(&report, DEADLINE))?;
+        self.set_time(answer.now_us);
+        Ok(answer.version)
+    }
+
+    /// The feature group that a source writes.
+    pub fn group(&self, source: &SourceStatus) -> anyhow::Result<Group<QuicTransport>> {
+        let name = source.definition.group.to_string();
+        let group = self.runtime.block_on(self.client.group(&name))?;
+        if group.definition().id != source.group {
+            bail!("feature group {name} has just been replaced");
+        }
+        Ok(group)
+    }
+}
+
+/// The decoder of a source.
+pub fn decoder(kafka: &Kafka, source: &SourceStatus, group: &Group<QuicTransport>) -> anyhow::Result<Decoder> {
+    Decoder::new(&source.definition, group.definition(), kafka.registry.clone())
+        .map_err(|error| anyhow!("invalid source definition: {error}"))
+}

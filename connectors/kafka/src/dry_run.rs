@@ -1,0 +1,106 @@
+//! `stoa ingest --dry-run`.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use anyhow::{bail, ensure};
+use stoa_protocol::key::decode_key;
+use stoa_protocol::source_status::{Checkpoint, SourceStatus};
+use stoa_protocol::{FeatureGroup, text};
+use stoa_records::{Action, Failure, Row};
+
+use crate::cluster::{self, Cluster};
+use crate::kafka::Kafka;
+use crate::offsets::{Topic, check_last_record, resume_offset};
+use crate::scan::scan;
+use crate::{print, printable};
+
+const RECORDS: usize = 20;
+const VALUE_CHARS_MAX: usize = 80;
+
+/// Exits with status 1 if a source cannot be read.
+pub fn run(cluster: &Cluster, kafka: &Kafka, only: &[String]) -> anyhow::Result<u8> {
+    let sources: Vec<SourceStatus> = match only {
+        [] => cluster.sources(None)?.sources.into_iter().filter(|source| source.may_run).collect(),
+        names => names.iter().map(|name| cluster.runnable_source(name)).collect::<anyhow::Result<_>>()?,
+    };
+    ensure!(!sources.is_empty(), "there is no source whose feature group you may write; define one with `stoa apply`");
+    let mut status = 0;
+    for source in &sources {
+        let definition = &source.definition;
+        print(&format!("source {}: topic {} to {}", definition.full_name(), definition.topic, definition.group))?;
+        if let Err(error) = preview(cluster, kafka, source) {
+            print(&format!("  error: {error:#}"))?;
+            status = 1;
+        }
+    }
+    Ok(status)
+}
+
+fn preview(cluster: &Cluster, kafka: &Kafka, source: &SourceStatus) -> anyhow::Result<()> {
+    let group = cluster.group(source)?;
+    let mut decoder = cluster::decoder(kafka, source, &group)?;
+    let consumer = kafka.consumer(cluster.id(), &source.definition)?;
+    let topic = Topic { consumer: &consumer, name: &source.definition.topic };
+    let partitions = topic.first_contact()?;
+    let checkpoints: BTreeMap<i32, Checkpoint> = match source.partitions.is_empty() {
+        true => topic.start(source.start)?.iter().map(|start| (start.checkpoint.partition, start.checkpoint)).collect(),
+        false => source
+            .partitions
+            .iter()
+            .map(|stored| (stored.progress.checkpoint.partition, stored.progress.checkpoint))
+            .collect(),
+    };
+    let checkpoint =
+        |partition| checkpoints.get(&partition).copied().unwrap_or(Checkpoint { partition, ..Checkpoint::default() });
+    let mut ranges = topic.ranges(&partitions)?;
+    for (partition, range) in &mut ranges {
+        range.start = resume_offset(topic.name, &checkpoint(*partition), range)?;
+    }
+    let (mut row, mut shown) = (Row::default(), 0);
+    scan(topic, ranges, |offset, record| {
+        let checkpoint = checkpoint(record.partition);
+        let outcome = match decoder.decode(record, cluster.now_us(), &mut row) {
+            Err(Failure::Unavailable(reason)) => bail!(reason),
+            _ if offset < checkpoint.next_offset => {
+                check_last_record(topic.name, &checkpoint, offset, record)?;
+                return Ok(ControlFlow::Continue(()));
+            }
+            Err(Failure::Unusable(reason)) => format!("dead letter: {reason}"),
+            Ok(Action::Skip(reason)) => format!("skip: {reason}"),
+            Ok(Action::Delete) => format!("delete {}", describe_key(group.definition(), &row)?),
+            Ok(Action::Upsert) => {
+                format!(
+                    "write {}: {}",
+                    describe_key(group.definition(), &row)?,
+                    describe_values(group.definition(), &row)
+                )
+            }
+        };
+        print(&format!("  partition {} offset {offset}: {}", record.partition, printable(&outcome)))?;
+        shown += 1;
+        Ok(if shown < RECORDS { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    })?;
+    if shown == 0 {
+        print("  no unread records")?;
+    }
+    Ok(())
+}
+
+fn describe_key(group: &FeatureGroup, row: &Row) -> anyhow::Result<String> {
+    let values = decode_key(&group.entity.key_types(), &row.key)?;
+    let columns = group.entity.keys.iter().zip(values).map(|(column, value)| format!("{}={value}", column.name));
+    Ok(format!("{} at {}", Vec::from_iter(columns).join(" "), text::timestamp(row.event_time)))
+}
+
+fn describe_values(group: &FeatureGroup, row: &Row) -> String {
+    let describe = |(position, value): (&u16, _)| {
+        let feature = &group.features[usize::from(*position)];
+        let text = text::value(feature.ty, value);
+        match text.char_indices().nth(VALUE_CHARS_MAX) {
+            Some((end, _)) => format!("{}={}…", feature.name, &text[..end]),
+            None => format!("{}={text}", feature.name),
+        }
+    };
+    Vec::from_iter(row.features.iter().zip(&row.values).map(describe)).join(" ")
+}

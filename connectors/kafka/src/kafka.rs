@@ -1,0 +1,233 @@
+//! The configuration and callbacks of Kafka clients.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use anyhow::{Context, anyhow, bail};
+use rdkafka::config::RDKafkaLogLevel;
+use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext};
+use rdkafka::error::{KafkaError, RDKafkaErrorCode};
+use rdkafka::message::{BorrowedMessage, Headers};
+use rdkafka::types::RDKafkaRespErr;
+use rdkafka::{ClientConfig, ClientContext, Message, TopicPartitionList};
+use stoa_protocol::ClusterId;
+use stoa_protocol::source::SourceDefinition;
+use stoa_records::{Record, Registry};
+
+use crate::job::KafkaOptions;
+use crate::properties::{self, Properties};
+
+pub type Consumer = BaseConsumer<Events>;
+
+/// Users may override these. The queue and fetch limits bound a source's memory at any backlog.
+const DEFAULTS: &[(&str, &str)] = &[
+    ("client.id", "stoa-ingest"),
+    ("fetch.max.bytes", "1048576"),
+    ("fetch.queue.backoff.ms", "5"),
+    ("fetch.wait.max.ms", "100"),
+    ("heartbeat.interval.ms", "1000"),
+    ("queued.max.messages.kbytes", "4096"),
+    ("queued.min.messages", "16384"),
+    ("reconnect.backoff.max.ms", "2000"),
+    ("session.timeout.ms", "10000"),
+    ("socket.keepalive.enable", "true"),
+    ("topic.metadata.refresh.interval.ms", "5000"),
+];
+
+/// The delivery guarantee depends on these.
+const REQUIRED: &[(&str, &str)] = &[
+    ("auto.offset.reset", "error"),
+    ("enable.auto.commit", "false"),
+    ("enable.auto.offset.store", "false"),
+    ("enable.partition.eof", "true"),
+    ("group.protocol", "classic"),
+    ("isolation.level", "read_committed"),
+    ("partition.assignment.strategy", "roundrobin"),
+];
+
+const PRODUCER: &[(&str, &str)] = &[
+    ("acks", "all"),
+    ("compression.type", "lz4"),
+    ("fetch.max.bytes", "100000000"),
+    ("message.max.bytes", "100000000"),
+    ("message.timeout.ms", "10000"),
+    ("queue.buffering.max.messages", "0"),
+];
+
+/// How to reach the brokers and the schema registry.
+pub struct Kafka {
+    config: ClientConfig,
+    group_prefix: String,
+    pub registry: Option<Arc<Registry>>,
+}
+
+impl Kafka {
+    pub fn new(options: &KafkaOptions) -> anyhow::Result<Self> {
+        let given = read_properties(options)?;
+        let (registry, mut given): (Properties, Properties) =
+            given.into_iter().partition(|(key, _)| Registry::is_property(key));
+        let urls = options.schema_registry.as_ref().or(registry.get("schema.registry.url"));
+        let registry = urls.map(|urls| Registry::new(urls, &Vec::from_iter(registry.clone())).map(Arc::new));
+        let registry = registry.transpose().map_err(|error| anyhow!("schema registry: {error}"))?;
+
+        properties::translate(&mut given)?;
+        given.extend(options.brokers.clone().map(|brokers| ("bootstrap.servers".to_owned(), brokers)));
+        if given.get("bootstrap.servers").is_none_or(String::is_empty) {
+            bail!("no Kafka brokers given; pass --brokers HOST:PORT");
+        }
+        let group_prefix = given.remove("group.id").unwrap_or_else(|| "stoa".into());
+        let mut config = ClientConfig::new();
+        config.extend(owned(DEFAULTS).chain(given.clone()).chain(owned(REQUIRED)));
+        for (key, value) in REQUIRED.iter().filter(|(key, value)| given.get(*key).is_some_and(|given| given != value)) {
+            tracing::warn!("ignoring the Kafka property {key}; workers always use {value}");
+        }
+        // librdkafka reveals topic IDs only in this log; see `Events::log`.
+        config.set("debug", given.get("debug").map_or("metadata".into(), |contexts| format!("{contexts},metadata")));
+        config.set_log_level(RDKafkaLogLevel::Debug);
+
+        // Some mistakes show only when a client is created. Without brokers it connects nowhere.
+        config.clone().remove("bootstrap.servers").create_with_context::<_, Consumer>(Events::default()).map_err(
+            |error| {
+                match error {
+                    // The value may be a secret.
+                    KafkaError::ClientConfig(_, reason, key, _) => anyhow!("invalid Kafka property {key}: {reason}"),
+                    other => anyhow!("invalid Kafka properties: {other}"),
+                }
+            },
+        )?;
+        Ok(Self { config, group_prefix, registry })
+    }
+
+    /// A consumer in the source's group. The cluster ID keeps two clusters from dividing one topic between them.
+    pub fn consumer(&self, cluster: ClusterId, source: &SourceDefinition) -> anyhow::Result<Consumer> {
+        let group = format!("{}.{}.{}.{cluster}", self.group_prefix, source.project, source.name);
+        Ok(self.config.clone().set("group.id", group).create_with_context(Events::default())?)
+    }
+
+    /// The configuration of the clients that write dead letters.
+    pub fn producer_config(&self) -> ClientConfig {
+        let mut config = self.config.clone();
+        config.extend(owned(PRODUCER));
+        config.remove("debug").remove("delivery.timeout.ms").remove("request.required.acks");
+        config
+    }
+}
+
+fn owned(properties: &[(&str, &str)]) -> impl Iterator<Item = (String, String)> {
+    properties.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
+}
+
+fn read_properties(options: &KafkaOptions) -> anyhow::Result<Properties> {
+    let mut given = Properties::new();
+    if let Some(path) = &options.config_file {
+        let parsed = std::fs::read(path).map_err(anyhow::Error::from).and_then(|bytes| properties::parse(&bytes));
+        given = parsed.with_context(|| format!("reading {} (--kafka-config)", path.display()))?;
+    }
+    for property in &options.properties {
+        let (key, value) = property.split_once('=').context("-X takes KEY=VALUE")?;
+        given.insert(key.trim().to_owned(), value.to_owned());
+    }
+    Ok(given)
+}
+
+/// What a client's callbacks have seen.
+#[derive(Default)]
+pub struct Events(Mutex<Seen>);
+
+#[derive(Default)]
+pub struct Seen {
+    /// The partitions that the consumer group has given this member, if they changed since this was last taken.
+    pub assignment: Option<Vec<i32>>,
+    /// Whether a topic's ID changed since this was last cleared.
+    pub topic_replaced: bool,
+    /// The reason of the last connection or authentication error.
+    pub last_error: Option<String>,
+}
+
+impl Events {
+    pub fn seen(&self) -> MutexGuard<'_, Seen> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl ClientContext for Events {
+    fn log(&self, _: RDKafkaLogLevel, facility: &str, message: &str) {
+        // A consumer follows a recreated topic without an error if its offset exists there too. The first ID is zero.
+        if message.contains(" changed id from ") && !message.contains(" from AAAAAAAAAAAAAAAAAAAAAA ") {
+            self.seen().topic_replaced = true;
+        }
+        tracing::debug!(target: "librdkafka", "{facility} {message}");
+    }
+
+    fn error(&self, error: KafkaError, reason: &str) {
+        tracing::debug!(target: "librdkafka", "{error}: {reason}");
+        if is_connection_error(&error) && error.rdkafka_error_code() != Some(RDKafkaErrorCode::AllBrokersDown) {
+            self.seen().last_error = Some(reason.to_owned());
+        }
+    }
+}
+
+impl ConsumerContext for Events {
+    /// Fetches nothing: the reader assigns the partitions once it has their checkpoints.
+    fn rebalance(&self, consumer: &Consumer, event: RDKafkaRespErr, partitions: &mut TopicPartitionList) {
+        let (owned, result) = match event {
+            RDKafkaRespErr::RD_KAFKA_RESP_ERR__ASSIGN_PARTITIONS => (
+                partitions.elements().iter().map(|element| element.partition()).collect(),
+                consumer.assign(&TopicPartitionList::new()),
+            ),
+            _ => (Vec::new(), consumer.unassign()),
+        };
+        if let Err(error) = result {
+            tracing::warn!("rebalance failed: {error}");
+        }
+        self.seen().assignment = Some(owned);
+    }
+}
+
+/// Whether an error is about a connection, which librdkafka restores without losing its position.
+pub fn is_connection_error(error: &KafkaError) -> bool {
+    use RDKafkaErrorCode::{AllBrokersDown, Authentication, BrokerTransportFailure, OperationTimedOut, Resolve, SSL};
+    let code = error.rdkafka_error_code();
+    matches!(code, Some(AllBrokersDown | Authentication | BrokerTransportFailure | OperationTimedOut | Resolve | SSL))
+}
+
+/// A message's headers.
+pub fn headers<'a>(message: &'a BorrowedMessage<'_>) -> Vec<(&'a str, Option<&'a [u8]>)> {
+    let Some(headers) = message.headers() else { return Vec::new() };
+    // rdkafka panics on a name that is not UTF-8.
+    let get = |at| std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| headers.get(at))).ok();
+    (0..headers.count()).filter_map(get).map(|header| (header.key, header.value)).collect()
+}
+
+/// A message as the decoder takes it.
+pub fn record<'a>(message: &'a BorrowedMessage<'_>, headers: &'a [(&'a str, Option<&'a [u8]>)]) -> Record<'a> {
+    Record {
+        key: message.key(),
+        value: message.payload(),
+        headers,
+        timestamp_ms: message.timestamp().to_millis(),
+        partition: message.partition(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn error_of(properties: &[&str]) -> String {
+        let properties = properties.iter().map(ToString::to_string).collect();
+        let options = KafkaOptions { brokers: Some("127.0.0.1:1".into()), properties, ..KafkaOptions::default() };
+        Kafka::new(&options).err().unwrap().to_string()
+    }
+
+    #[test]
+    fn a_misspelled_property_is_named_without_its_value() {
+        let error = error_of(&["sasl.pasword=hunter2"]);
+        assert!(error.contains("sasl.pasword") && !error.contains("hunter2"), "{error}");
+    }
+
+    #[test]
+    fn an_incomplete_login_fails_at_startup() {
+        let error = error_of(&["security.protocol=SASL_PLAINTEXT", "sasl.mechanism=PLAIN"]);
+        assert!(error.contains("sasl.username"), "{error}");
+    }
+}

@@ -1,0 +1,72 @@
+//! The program behind `stoa ingest`, `stoa source dead-letters` and `stoa source replay`.
+//!
+//! Workers keep no durable state: checkpoints are stored in the cluster, and the Kafka consumer group only divides the
+//! partitions. Start reading at `worker.rs` and `reader.rs`; `docs/internals/ingestion.md` explains the design.
+
+mod batches;
+mod cluster;
+mod dead_letters;
+mod dry_run;
+mod job;
+mod kafka;
+mod log;
+mod offsets;
+mod progress;
+mod properties;
+mod reader;
+mod replay;
+mod round;
+mod scan;
+mod worker;
+
+use std::io::Write;
+use std::process::ExitCode;
+
+use crate::cluster::Cluster;
+use crate::job::{Command, Job};
+use crate::kafka::Kafka;
+
+#[global_allocator]
+static HEAP: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+fn main() -> ExitCode {
+    if std::env::args_os().nth(1).is_some_and(|argument| argument == "--version") {
+        _ = print(&format!("stoa-ingest {}", env!("CARGO_PKG_VERSION")));
+        return ExitCode::SUCCESS;
+    }
+    let status = run().unwrap_or_else(|error| {
+        let is_closed_pipe = |error: &std::io::Error| error.kind() == std::io::ErrorKind::BrokenPipe;
+        if error.downcast_ref().is_some_and(is_closed_pipe) {
+            return 0;
+        }
+        log::failure(&error);
+        1
+    });
+    ExitCode::from(status)
+}
+
+fn run() -> anyhow::Result<u8> {
+    let job = Job::from_env()?;
+    log::start(matches!(job.command, Command::Run { .. }))?;
+    let kafka = Kafka::new(&job.kafka)?;
+    // Never dropped: at exit, a thread may still be closing its consumer.
+    let runtime =
+        Box::leak(Box::new(tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?));
+    let connect = || Cluster::connect(runtime.handle(), &job.cluster);
+    match &job.command {
+        Command::Run { sources, name } => worker::run(runtime.handle(), &job.cluster, kafka, sources, name.clone()),
+        Command::DryRun { sources } => dry_run::run(&connect()?, &kafka, sources),
+        Command::DeadLetters { source, json } => replay::list(&connect()?, &kafka, source, *json),
+        Command::Replay { source } => replay::replay(&connect()?, &kafka, source),
+    }
+}
+
+/// Prints a line of a command's result.
+fn print(line: &str) -> std::io::Result<()> {
+    writeln!(std::io::stdout().lock(), "{line}")
+}
+
+/// Escapes control characters, so that a record cannot drive the terminal.
+fn printable(text: &str) -> String {
+    text.chars().map(|c| if c.is_control() { c.escape_default().to_string() } else { c.to_string() }).collect()
+}

@@ -1,0 +1,88 @@
+//! What the threads of one source share: its checkpoints, its lag and its problems.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use stoa_protocol::source_status::{Checkpoint, PartitionProgress, ReportKind, SourceReport};
+
+/// Observations of a partition's end that are kept while it lags.
+const ENDS_MAX: usize = 64;
+
+#[derive(Default)]
+pub struct Progress {
+    /// The partitions that this worker reads.
+    pub partitions: BTreeMap<i32, Partition>,
+    /// Why the reader failed and is retrying.
+    pub stalled: Option<String>,
+    /// Why Kafka cannot be queried.
+    pub unreachable: Option<String>,
+    /// Why the source must stop, until the cluster knows.
+    pub must_stop: Option<String>,
+}
+
+impl Progress {
+    pub fn report(&self, epoch: u64, now_us: i64) -> SourceReport {
+        SourceReport {
+            epoch,
+            kind: if self.must_stop.is_some() { ReportKind::Stop } else { ReportKind::Progress },
+            partitions: self.partitions.values().map(|partition| partition.progress(now_us)).collect(),
+            problem: self.must_stop.as_ref().or(self.unreachable.as_ref()).or(self.stalled.as_ref()).cloned(),
+        }
+    }
+}
+
+pub struct Partition {
+    pub checkpoint: Checkpoint,
+    /// End offsets, ascending, each with the earliest time at which the records before it may have been waiting.
+    ends: VecDeque<(i64, i64)>,
+}
+
+impl Partition {
+    pub fn new(checkpoint: Checkpoint) -> Self {
+        Self { checkpoint, ends: VecDeque::new() }
+    }
+
+    pub fn observe_end(&mut self, end: i64, since_us: i64) {
+        self.ends.retain(|(end, _)| *end > self.checkpoint.next_offset);
+        if self.ends.back().is_some_and(|(known, _)| *known >= end) {
+            return;
+        }
+        if self.ends.len() == ENDS_MAX {
+            // Merging keeps the earlier time, so the delay is never understated.
+            self.ends = self.ends.make_contiguous().chunks(2).map(|pair| (pair[1].0, pair[0].1)).collect();
+        }
+        self.ends.push_back((end, since_us));
+    }
+
+    /// The delay is the time for which the oldest unread record has been waiting. It does not use record timestamps,
+    /// which producers can set to anything.
+    fn progress(&self, now_us: i64) -> PartitionProgress {
+        let next = self.checkpoint.next_offset;
+        let waiting = self.ends.iter().find(|(end, _)| *end > next);
+        PartitionProgress {
+            checkpoint: self.checkpoint,
+            end_offset: self.ends.back().map_or(next, |(end, _)| next.max(*end)),
+            delay_us: waiting.map_or(0, |(_, since_us)| (now_us - since_us).max(0)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_delay_is_the_wait_of_the_oldest_unread_record() {
+        let mut partition = Partition::new(Checkpoint::default());
+        (1..=1_000).for_each(|second| partition.observe_end(10 * second, second));
+        assert!(partition.ends.len() <= ENDS_MAX);
+        let mut at = |next_offset| {
+            partition.checkpoint.next_offset = next_offset;
+            let progress = partition.progress(1_001);
+            (progress.end_offset, progress.delay_us)
+        };
+        assert_eq!(
+            [at(0), at(9_995), at(10_000), at(10_007)],
+            [(10_000, 1_000), (10_000, 1), (10_000, 0), (10_007, 0)]
+        );
+    }
+}

@@ -1,0 +1,102 @@
+//! The records that are written together, and the checkpoints that follow from them.
+
+use std::collections::BTreeMap;
+
+use anyhow::Context;
+use rdkafka::Message;
+use rdkafka::message::BorrowedMessage;
+use stoa_protocol::source::SourceDefinition;
+use stoa_protocol::source_status::Checkpoint;
+use stoa_records::{Decoder, Failure, Row};
+
+use crate::batches::Batches;
+use crate::cluster::Cluster;
+use crate::dead_letters::{DeadLetter, DeadLetterTopic};
+use crate::kafka;
+use crate::offsets::{check_last_record, fingerprint};
+
+const RECORDS_MAX: usize = 16_384;
+const BYTES_MAX: usize = 4 << 20;
+
+pub struct Round {
+    source: SourceDefinition,
+    decoder: Decoder,
+    batches: Batches,
+    dead_letter_topic: DeadLetterTopic,
+    row: Row,
+    dead_letters: Vec<DeadLetter>,
+    dead_letter_bytes: usize,
+    records: usize,
+    /// The checkpoints as they will be once the round is written.
+    pub checkpoints: BTreeMap<i32, Checkpoint>,
+}
+
+impl Round {
+    pub fn new(
+        source: SourceDefinition,
+        decoder: Decoder,
+        batches: Batches,
+        dead_letter_topic: DeadLetterTopic,
+    ) -> Self {
+        Self {
+            source,
+            decoder,
+            batches,
+            dead_letter_topic,
+            row: Row::default(),
+            dead_letters: Vec::new(),
+            dead_letter_bytes: 0,
+            records: 0,
+            checkpoints: BTreeMap::new(),
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.records == 0
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.records >= RECORDS_MAX || self.batches.bytes() + self.dead_letter_bytes >= BYTES_MAX
+    }
+
+    /// Decodes a record. After an error, the round holds everything before it.
+    pub fn add(&mut self, message: &BorrowedMessage<'_>, now_us: i64) -> anyhow::Result<()> {
+        let (partition, offset) = (message.partition(), message.offset());
+        let checkpoint =
+            self.checkpoints.get_mut(&partition).context("received a record of an unassigned partition")?;
+        let headers = if self.decoder.needs_headers() { kafka::headers(message) } else { Vec::new() };
+        let record = kafka::record(message, &headers);
+        let decoded = self.decoder.decode(&record, now_us, &mut self.row);
+        match decoded {
+            Err(Failure::Unavailable(reason)) => anyhow::bail!(reason),
+            // Already processed. It was decoded because the meaning of a tombstone depends on the record before it.
+            _ if offset < checkpoint.next_offset => {
+                return Ok(check_last_record(&self.source.topic, checkpoint, offset, &record)?);
+            }
+            Ok(action) => self.batches.add(action, &self.row, (partition, offset))?,
+            Err(Failure::Unusable(reason)) => {
+                let letter =
+                    DeadLetter::new(&self.source, &kafka::record(message, &kafka::headers(message)), offset, &reason);
+                self.dead_letter_bytes += letter.bytes();
+                self.dead_letters.push(letter);
+                checkpoint.dead_letters += 1;
+            }
+        }
+        checkpoint.next_offset = offset + 1;
+        checkpoint.last_record = Some((offset, fingerprint(&record)));
+        checkpoint.records += 1;
+        self.records += 1;
+        Ok(())
+    }
+
+    /// Writes and removes the records, and returns how many were dead letters. After an error, `checkpoints` is invalid.
+    pub fn write(&mut self, cluster: &Cluster) -> anyhow::Result<usize> {
+        let dead_letters = std::mem::take(&mut self.dead_letters);
+        let count = dead_letters.len();
+        (self.records, self.dead_letter_bytes) = (0, 0);
+        // Rows go first, so that retries during an outage of the store do not repeat dead letters.
+        self.batches.write(cluster).with_context(|| format!("cannot write to {}", self.source.group))?;
+        self.dead_letter_topic.send(cluster, dead_letters)?;
+        Ok(count)
+    }
+}
