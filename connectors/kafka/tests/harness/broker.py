@@ -1,0 +1,181 @@
+"""Apache Kafka, run by `deploy/kafka.sh`."""
+
+import logging
+import os
+import shutil
+import signal
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any, Self, TypeVar
+
+from confluent_kafka import (
+    OFFSET_BEGINNING,
+    Consumer,
+    ConsumerGroupTopicPartitions,
+    KafkaError,
+    KafkaException,
+    Message,
+    Producer,
+    TopicPartition,
+)
+from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic, OffsetSpec
+
+from cluster import free_ports, until
+from harness.certificates import write_certificates
+from harness.tools import REPOSITORY
+
+USER, PASSWORD = "ingest", "sasl-password"
+T = TypeVar("T")
+
+
+class Broker:
+    """Has a plaintext listener, one with TLS and SASL, and one that requires client certificates."""
+
+    def __init__(self, directory: Path) -> None:
+        self.dir = directory
+        self.certs = directory / "certs"
+        write_certificates(self.certs)
+        ports = free_ports(4)
+        self.address, controller, self.sasl_address, self.mtls_address = (f"127.0.0.1:{port}" for port in ports)
+        security = "org.apache.kafka.common.security"
+        properties = f"""
+            listeners=PLAINTEXT://{self.address},CONTROLLER://{controller},SASL_SSL://{self.sasl_address},SSL://{self.mtls_address}
+            ssl.keystore.type=PEM
+            ssl.keystore.location={self.certs}/broker.pem
+            ssl.truststore.type=PEM
+            ssl.truststore.location={self.certs}/ca.crt
+            listener.name.ssl.ssl.client.auth=required
+            sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-512
+            listener.name.sasl_ssl.plain.sasl.jaas.config={security}.plain.PlainLoginModule required \\
+                user_{USER}="{PASSWORD}";
+            listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config={security}.scram.ScramLoginModule required;
+            auto.create.topics.enable=false
+            log.cleaner.backoff.ms=200
+        """
+        self.env = {
+            **os.environ,
+            "STOA_KAFKA_PORT": str(ports[0]),
+            "STOA_KAFKA_CONTROLLER_PORT": str(ports[1]),
+            "STOA_KAFKA_DIR": str(directory),
+            "STOA_KAFKA_PROPERTIES": properties,
+        }
+        self.client = {
+            "bootstrap.servers": self.address,
+            "reconnect.backoff.max.ms": 500,
+            "logger": logging.getLogger("kafka"),
+        }
+
+    def __enter__(self) -> Self:
+        try:
+            self.script("start")
+        except BaseException:
+            self.__exit__()
+            raise
+        self.admin = AdminClient(self.client)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.script("stop")
+        shutil.rmtree(self.dir / "data", ignore_errors=True)
+
+    def script(self, *arguments: str) -> None:
+        subprocess.run([REPOSITORY / "deploy/kafka.sh", *arguments], env=self.env, check=True)
+
+    @contextmanager
+    def killed(self) -> Iterator[None]:
+        self._signal(signal.SIGKILL)
+        try:
+            self.script("stop")
+            yield
+        finally:
+            self.script("start")
+
+    @contextmanager
+    def frozen(self) -> Iterator[None]:
+        self._signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self._signal(signal.SIGCONT)
+
+    def producer(self, properties: dict[str, Any] | None = None) -> Producer:
+        return Producer({**self.client, "enable.idempotence": True, **(properties or {})})
+
+    def consumer(self, group: str = "tests") -> Consumer:
+        properties = {"enable.auto.commit": False, "enable.partition.eof": True, "fetch.wait.max.ms": 10}
+        return Consumer({**self.client, "group.id": group, **properties})
+
+    def create_topic(self, topic: str, partitions: int = 1, config: dict[str, str] | None = None) -> None:
+        self.admin.create_topics([NewTopic(topic, partitions, config=config or {})])[topic].result()
+        until(f"topic {topic}", lambda: len(self.end_offsets(topic)) == partitions)
+
+    def add_partitions(self, topic: str, total: int) -> None:
+        self.admin.create_partitions([NewPartitions(topic, total)])[topic].result()
+        until("the new partitions", lambda: len(self.end_offsets(topic)) == total)
+
+    def delete_topic(self, topic: str) -> None:
+        self.admin.delete_topics([topic])[topic].result()
+        until("the deletion of the topic", lambda: topic not in self.topics())
+
+    def delete_records(self, topic: str, before: int) -> None:
+        """Has the effect of retention on partition 0."""
+        for future in self.admin.delete_records([TopicPartition(topic, 0, before)]).values():
+            future.result()
+
+    def topics(self) -> dict[str, Any]:
+        return _retry(lambda: dict(self.admin.list_topics(timeout=10).topics))
+
+    def end_offsets(self, topic: str) -> dict[int, int]:
+        """By partition. Empty if the topic does not exist."""
+
+        def ask() -> dict[int, int]:
+            if not (found := self.topics().get(topic)):
+                return {}
+            wanted = {TopicPartition(topic, partition): OffsetSpec.latest() for partition in found.partitions}
+            futures = self.admin.list_offsets(wanted, request_timeout=10)
+            return {key.partition: future.result().offset for key, future in futures.items()}
+
+        return _retry(ask)
+
+    def read(self, topic: str) -> Iterator[Message]:
+        """All committed records."""
+        unfinished = set(self.end_offsets(topic))
+        with closing(self.consumer()) as consumer:
+            consumer.assign([TopicPartition(topic, partition, OFFSET_BEGINNING) for partition in unfinished])
+            while unfinished:
+                message = consumer.poll(90)
+                assert message is not None, f"cannot read {topic}"
+                if not message.error():
+                    yield message
+                elif message.error().code() == KafkaError._PARTITION_EOF:
+                    unfinished.discard(message.partition())
+
+    def groups(self, prefix: str) -> list[str]:
+        found = _retry(lambda: self.admin.list_consumer_groups(request_timeout=10).result().valid)
+        return [group.group_id for group in found if group.group_id.startswith(prefix)]
+
+    def members(self, group: str) -> int:
+        return _retry(lambda: len(self.admin.describe_consumer_groups([group])[group].result().members))
+
+    def committed(self, group: str) -> dict[int, int]:
+        request = [ConsumerGroupTopicPartitions(group)]
+        found = _retry(lambda: self.admin.list_consumer_group_offsets(request)[group].result())
+        return {each.partition: each.offset for each in found.topic_partitions}
+
+    def _signal(self, number: signal.Signals) -> None:
+        os.kill(int((self.dir / "pid").read_text()), number)
+
+
+def _retry(request: Callable[[], T]) -> T:
+    """Requests fail for a moment after a topic is created or the broker restarts."""
+    end = time.monotonic() + 90
+    while True:
+        try:
+            return request()
+        except KafkaException:
+            if time.monotonic() > end:
+                raise
+        time.sleep(0.1)
