@@ -29,6 +29,7 @@ use crate::phases::{Phases, read_options};
 use crate::process::{interruptible, step, stoa_program};
 use crate::rows::{mix, value};
 use crate::scene::quiet;
+use crate::targets::{Target, print_targets};
 use crate::workload::{KEY, Keys, NAME, PROJECT, Reads, Shape, VERSION};
 
 const SHAPE: Shape = Shape { rows: 100, floats: 8, array: false };
@@ -92,11 +93,6 @@ struct Finished {
     seconds: f64,
     peak_mib: f64,
     report: Value,
-}
-
-enum Target {
-    AtLeast(f64),
-    AtMost(f64),
 }
 
 impl Run<'_> {
@@ -259,18 +255,4 @@ async fn check_restored(fixture: &Fixture, rows: u64) -> anyhow::Result<()> {
         }
     }
     Ok(())
-}
-
-/// Returns whether all targets are met.
-fn print_targets(figures: &[(&str, f64, Target)]) -> bool {
-    let mut are_met = true;
-    for (name, figure, target) in figures {
-        let (sign, limit, is_met) = match target {
-            Target::AtLeast(limit) => (">=", limit, figure >= limit),
-            Target::AtMost(limit) => ("<=", limit, figure <= limit),
-        };
-        println!("{name:<28} {figure:>8.2}  target {sign} {limit:<4} {}", if is_met { "met" } else { "MISSED" });
-        are_met &= is_met;
-    }
-    are_met
 }

@@ -17,6 +17,7 @@ mod files;
 mod fixture;
 mod health;
 mod http;
+mod ingest;
 mod layouts;
 mod load;
 mod machine;
@@ -38,6 +39,7 @@ mod stalls;
 mod start;
 mod store;
 mod store_files;
+mod targets;
 mod widths;
 mod workload;
 mod workloads;
@@ -80,6 +82,8 @@ enum What {
     Rebuild(rebuild::RebuildBench),
     /// Measure `stoa backup` and `stoa restore` against `stoa load`, and read latency while they run.
     Backup(backup::BackupBench),
+    /// Measure `stoa ingest` against a bare Kafka consumer and a Python consumer that writes to Redis.
+    Ingest(ingest::IngestBench),
     /// Compare HTTP reads with the native client, Feast and an echo server; measure native reads under abusive HTTP
     /// traffic.
     Http(http::HttpBench),
@@ -132,6 +136,7 @@ fn main() -> ExitCode {
         What::Changes(bench) => bench.run(),
         What::Rebuild(bench) => bench.run(),
         What::Backup(bench) => bench.run(),
+        What::Ingest(bench) => bench.run(),
         What::Http(bench) => bench.run(),
         What::HttpEcho(server) => server.run(),
         What::Python(bench) => bench.run(),

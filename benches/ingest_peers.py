@@ -1,0 +1,62 @@
+"""The producer and the Redis baseline of `stoa-bench ingest`. Needs `pip install confluent-kafka redis[hiredis]`.
+
+ingest_peers.py produce BROKERS TOPIC FIRST_ID RECORDS RATE   RATE 0 is unlimited; otherwise prints latency probes
+ingest_peers.py redis BROKERS TOPIC RECORDS SOCKET            prints a line when done, then waits for its input
+"""
+
+import json
+import random
+import sys
+import time
+
+import redis
+from confluent_kafka import Consumer, Producer
+
+FEATURES = 8
+PROBES_PER_SECOND = 200
+
+
+def produce(brokers: str, topic: str, first: int, records: int, rate: int) -> None:
+    producer = Producer({"bootstrap.servers": brokers, "compression.type": "lz4", "queue.buffering.max.messages": 0})
+    chosen = random.Random(first)
+    values = [{f"f{n}": round(chosen.uniform(0, 1000), 3) for n in range(FEATURES)} for _ in range(65_521)]
+    tails = [json.dumps(value, separators=(",", ":"))[1:].encode() for value in values]
+    producer.list_topics(topic)
+    burst = max(1, rate // PROBES_PER_SECOND) if rate else 10_000
+    started = time.time()
+    for done in range(0, records, burst):
+        if rate:
+            # The probe carries its scheduled time, so a producer that falls behind does not hide the delay.
+            due = started + done / rate
+            time.sleep(max(0.0, due - time.time()))
+            print(first + done, round(due * 1e6), flush=True)
+        for key in range(first + done, first + min(done + burst, records)):
+            producer.produce(topic, b'{"id":%d,%s' % (key, tails[key % len(tails)]), b"%d" % key)
+        producer.poll(0)
+    if producer.flush(120):
+        sys.exit("some records were not delivered")
+
+
+def consume_into_redis(brokers: str, topic: str, records: int, socket: str) -> None:
+    settings = {"bootstrap.servers": brokers, "group.id": "python", "auto.offset.reset": "earliest"}
+    consumer = Consumer({**settings, "fetch.queue.backoff.ms": 5})
+    consumer.subscribe([topic])
+    pipeline = redis.Redis(unix_socket_path=socket).pipeline(transaction=False)
+    while records > 0:
+        for message in consumer.consume(min(records, 1_000), 1):
+            row = json.loads(message.value() or b"")
+            pipeline.hset(row.pop("id"), mapping=row)
+            records -= 1
+        pipeline.execute()
+    print("done", flush=True)
+    sys.stdin.readline()
+
+
+if __name__ == "__main__":
+    match sys.argv[1:]:
+        case ["produce", brokers, topic, first, records, rate]:
+            produce(brokers, topic, int(first), int(records), int(rate))
+        case ["redis", brokers, topic, records, socket]:
+            consume_into_redis(brokers, topic, int(records), socket)
+        case _:
+            sys.exit(__doc__)
