@@ -13,7 +13,8 @@ use stoa_protocol::storage::Storage;
 use stoa_protocol::types::FeatureType;
 
 use self::names::{Names, join, meant, near};
-pub(crate) use self::names::{names_of, plain};
+pub(crate) use self::names::names_of;
+pub use self::names::plain;
 use super::error::LoadError;
 use super::options::{LoadOptions, UnknownColumns};
 use super::spelling::Stated;

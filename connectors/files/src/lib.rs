@@ -26,6 +26,7 @@ mod source;
 pub mod spelling;
 mod units;
 
+pub use columns::plain as plain_name;
 pub use error::LoadError;
 pub use options::{ColumnMap, LoadOptions, TextOptions, UnknownColumns};
 pub use parquet_file::panic_is_told;

@@ -180,7 +180,7 @@ fn shared_names(group: &FeatureGroup) -> BTreeMap<String, (&str, &str)> {
 }
 
 /// A name without what people and programs spell differently.
-pub(crate) fn plain(name: &str) -> String {
+pub fn plain(name: &str) -> String {
     let mut plain = String::with_capacity(name.len());
     for char in name.chars() {
         match char {

@@ -16,6 +16,7 @@ mod number_survey;
 mod numbers;
 mod plain;
 mod reading;
+mod single;
 mod text_survey;
 mod unit_survey;
 mod words;
@@ -39,6 +40,7 @@ pub use self::numbers::DecimalSign;
 pub use self::plain::{parse_key, parse_value};
 pub use self::reading::Spelling;
 pub(crate) use self::reading::may_be_value;
+pub use self::single::{SingleError, exact_number, single_time, single_value};
 pub use self::unit_survey::{Noted, Number, TimesOf, UnitProblem, UnitSurvey};
 pub(crate) use self::words::{NULL_MARK, is_null, is_sum};
 
