@@ -1,0 +1,5 @@
+//! Decodes records through the crate's public interface.
+#![allow(clippy::unwrap_used)] // helpers of tests
+
+mod json;
+mod support;
