@@ -6,6 +6,9 @@ use stoa_protocol::Unit;
 
 use crate::tape::{Datum, NodeId, Tape};
 
+/// Schema nodes visited for one record. An array's schema is applied to each item, which is quadratic.
+const STEPS_MAX: usize = 1 << 23;
+
 /// The meaning that a schema gives to an integer, string, bytes or struct.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Logical {
@@ -66,13 +69,17 @@ pub fn unwrap(tape: &mut Tape, root: NodeId) -> Option<NodeId> {
     let (schema, payload) = (tape.field(root, "schema")?, tape.field(root, "payload")?);
     if tape.datum(schema) != Datum::Null {
         tape.text_field(schema, "type")?;
-        apply_schema(tape, schema, payload);
+        apply_schema(tape, schema, payload, &mut { STEPS_MAX });
     }
     Some(payload)
 }
 
 /// The recursion is as deep as the value, which the parser has limited.
-fn apply_schema(tape: &mut Tape, schema: NodeId, value: NodeId) {
+fn apply_schema(tape: &mut Tape, schema: NodeId, value: NodeId, steps: &mut usize) {
+    *steps = steps.saturating_sub(tape.size(schema));
+    if *steps == 0 {
+        return tape.set(value, Datum::Invalid("the Kafka Connect schema is too large for so many values"));
+    }
     let inner: Vec<(NodeId, NodeId)> = match (tape.text_field(schema, "type"), tape.datum(value)) {
         (Some("struct"), Datum::Object) => {
             // Sorted, because a linear search would be quadratic in a wide table.
@@ -94,7 +101,7 @@ fn apply_schema(tape: &mut Tape, schema: NodeId, value: NodeId) {
         _ => Vec::new(),
     };
     for (schema, value) in inner {
-        apply_schema(tape, schema, value);
+        apply_schema(tape, schema, value, steps);
     }
     let scale = || tape.text_field(tape.field(schema, "parameters")?, "scale")?.parse().ok();
     if let Some(logical) = tape.text_field(schema, "name").and_then(|name| Logical::named(name, scale())) {

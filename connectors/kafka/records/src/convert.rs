@@ -16,6 +16,8 @@ const FLOAT32_EXACT_END: f64 = 16_777_216.0;
 const FLOAT64_EXACT_END: f64 = 9_007_199_254_740_992.0;
 /// The days from 1970 to the end of the year 9999. Dates written as digits, such as 20241231, are larger.
 const DAYS_MAX: u64 = 2_932_896;
+/// Bytes of a string that is parsed into another type: enough for the longest array that a feature can store.
+const PARSED_BYTES_MAX: usize = 8 * VALUE_BYTES_MAX;
 
 /// What a column needs.
 #[derive(Debug, Clone, Copy)]
@@ -166,6 +168,9 @@ impl Target {
     }
 
     fn parse(&self, text: &str) -> Result<Value, String> {
+        if text.len() > PARSED_BYTES_MAX {
+            return Err(format!("a string of {} bytes is too long for {}", text.len(), self.ty));
+        }
         // The lenient rules for files would take some base64, such as "Ft12", for an amount.
         if self.may_be_base64_decimal() && !text.is_empty() && text.parse::<f64>().is_err() {
             return Err(format!("{} is not a number{DECIMAL_HINT}", shown(text)));

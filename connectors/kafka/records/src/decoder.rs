@@ -70,7 +70,8 @@ impl Decoder {
     /// Decodes a record into `row`. `now_us` is the cluster's time, and only rejects events in the future.
     ///
     /// The result for a tombstone depends on the partition's previous record. After a seek, first pass the record
-    /// before the new position and discard the result. `row` is meaningful only for an upsert or a delete.
+    /// before the new position, until it is not [`Failure::Unavailable`], and discard the result.
+    /// `row` is meaningful only for an upsert or a delete.
     ///
     /// # Errors
     /// See [`Failure`].

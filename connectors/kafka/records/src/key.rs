@@ -6,9 +6,9 @@ use stoa_protocol::FeatureType;
 use stoa_protocol::source::{KeyFormat, RecordFormat, SourceDefinition};
 
 use crate::frame::{Frame, KEY_HEADER};
-use crate::reader::{FramedReader, check_size, read_json};
-use crate::tape::{Datum, NodeId, Tape};
-use crate::{Failure, Record, Registry};
+use crate::framed::FramedReader;
+use crate::tape::{Datum, NodeId, Tape, check_size};
+use crate::{Failure, Record, Registry, connect, json};
 
 /// Reads the keys of one source.
 #[derive(Debug)]
@@ -71,7 +71,7 @@ impl KeyReader {
                 let frame = in_header()?.or_else(|| Frame::in_prefix(bytes));
                 return self.framed.read(&frame.ok_or("it has no schema registry header; check `key_format`")?, tape);
             }
-            KeyFormat::Json => return Ok(read_json(bytes, tape)?.0),
+            KeyFormat::Json => return Ok(read_json(bytes, tape)?),
             KeyFormat::String => {
                 Datum::Text(tape.add_text(str::from_utf8(bytes).map_err(|_| "it is not UTF-8; check `key_format`")?))
             }
@@ -95,7 +95,7 @@ impl KeyReader {
             .ok()
             .filter(|text| !text.contains(|c: char| c.is_control() && !c.is_ascii_whitespace()));
         if text.is_some_and(|text| text.trim_start().starts_with(['{', '"']) || (ty.is_none() && text.starts_with('[')))
-            && let Ok((key, _)) = read_json(bytes, tape)
+            && let Ok(key) = read_json(bytes, tape)
         {
             return Ok(key);
         }
@@ -147,6 +147,11 @@ impl KeyReader {
         };
         if could_be { Err(ambiguous("in registry format or binary", "registry, integer or bytes")) } else { Ok(false) }
     }
+}
+
+fn read_json(bytes: &[u8], tape: &mut Tape) -> Result<NodeId, String> {
+    let root = json::read(bytes, tape).map_err(|why| format!("invalid JSON: {why}"))?;
+    Ok(connect::unwrap(tape, root).unwrap_or(root))
 }
 
 fn big_endian(bytes: &[u8]) -> Option<i64> {

@@ -8,21 +8,26 @@
 //!
 //! Start reading at [`Decoder::decode`]. The manual is `docs/reference/kafka-formats.md`.
 
+mod avro;
 mod change;
 mod columns;
 mod connect;
 mod convert;
+mod cursor;
 mod debezium;
 mod decoder;
 mod frame;
+mod framed;
 mod hopsworks;
 mod json;
 mod key;
 mod mapping;
 mod parts;
+mod protobuf;
 mod reader;
 mod registry;
 mod render;
+mod schema;
 mod tape;
 
 use stoa_protocol::Value;

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use stoa_protocol::limits::VALUE_BYTES_MAX;
 use stoa_protocol::text;
 
 use crate::tape::{Datum, NodeId, Tape};
@@ -55,6 +56,10 @@ pub fn unscaled(bytes: &[u8]) -> Result<i128, &'static str> {
 
 /// Appends a value as compact JSON. Bytes become base64; NaN and infinities become null.
 pub fn json(tape: &Tape, id: NodeId, out: &mut String) -> Result<(), String> {
+    let text_bytes = if let Datum::Text(text) | Datum::Json(text) = tape.datum(id) { tape.text(text).len() } else { 0 };
+    if out.len() + text_bytes > VALUE_BYTES_MAX {
+        return Err(format!("the JSON is over the limit of {VALUE_BYTES_MAX} bytes"));
+    }
     match tape.datum(id) {
         datum @ (Datum::Object | Datum::Array) => {
             let is_object = datum == Datum::Object;

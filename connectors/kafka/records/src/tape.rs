@@ -13,6 +13,11 @@ pub const BYTES_MAX: usize = 16 << 20;
 /// Buffers above this size are freed, so that one large record does not hold memory for ever.
 const KEPT_BYTES_MAX: usize = 1 << 20;
 
+/// Checks the size of a key or value before it is read.
+pub fn check_size(bytes: &[u8]) -> Result<(), &'static str> {
+    if bytes.len() > BYTES_MAX { Err("it is larger than 16 MiB") } else { Ok(()) }
+}
+
 /// The position of a node on its tape.
 pub type NodeId = usize;
 
@@ -161,6 +166,11 @@ impl Tape {
     #[inline]
     pub fn name(&self, id: NodeId) -> &str {
         self.text(self.nodes[id].name)
+    }
+
+    /// The number of nodes in a value.
+    pub fn size(&self, id: NodeId) -> usize {
+        self.nodes[id].end as usize - id
     }
 
     /// The fields of an object including aliases, or the items of an array.

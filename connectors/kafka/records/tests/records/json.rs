@@ -76,3 +76,10 @@ fn kafka_connect_wrappers_give_values_their_logical_types() {
     assert_eq!(reader.value(value), r#"1 price=-19.990 days=["1970-01-02"] seen=1970-01-01T00:00:01Z raw=dead"#);
     assert_eq!(reader.keyed("1", r#"{"schema":null,"payload":null}"#), "delete 1");
 }
+
+#[test]
+fn a_wide_schema_over_many_items_takes_bounded_time() {
+    let (fields, items) = (r#"{"field":"x"},"#.repeat(20_000), "{},".repeat(100_000));
+    let schema = format!(r#"{{"type":"array","items":{{"type":"struct","fields":[{fields}{{}}]}}}}"#);
+    assert_unusable(&reader().value(format!(r#"{{"schema":{schema},"payload":[{items}{{}}]}}"#)), "an array");
+}

@@ -1,7 +1,8 @@
 //! A decoder whose results read as text.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
+use serde_json::Value as Json;
 use stoa_protocol::about::FullName;
 use stoa_protocol::key::decode_key;
 use stoa_protocol::source::{RecordFormat, SourceDefinition};
@@ -12,6 +13,29 @@ use stoa_records::{Action, Decoder, Failure, Record, Registry, Row};
 pub const NOW_US: i64 = 1_767_225_600_000_000;
 /// The timestamp of every record, 2025-12-31T00:00:00Z.
 pub const TIMESTAMP_MS: i64 = 1_767_139_200_000;
+
+/// The output of the scripts in `tests/fixtures`.
+pub static FIXTURES: LazyLock<[Json; 2]> = LazyLock::new(|| {
+    [include_str!("../fixtures/records.json"), include_str!("../fixtures/hopsworks.json")]
+        .map(|text| serde_json::from_str(text).unwrap())
+});
+
+fn fixture_text(section: &str, name: &str) -> &'static str {
+    FIXTURES.iter().find_map(|file| file[section][name].as_str()).unwrap()
+}
+
+pub fn fixture(name: &str) -> Vec<u8> {
+    let hex = fixture_text("records", name);
+    (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
+}
+
+pub fn with_fixture_schema(format: RecordFormat, name: &str) -> SourceDefinition {
+    with_schema(format, fixture_text("schemas", name))
+}
+
+pub fn with_schema(format: RecordFormat, schema: &str) -> SourceDefinition {
+    SourceDefinition { schema: Some(schema.to_owned()), ..source(format) }
+}
 
 /// A group from lists such as `id:Int64 name:String`.
 pub fn group(keys: &str, features: &str) -> FeatureGroup {

@@ -1,0 +1,7 @@
+//! Reads Protobuf onto a tape.
+
+mod message;
+mod schema;
+
+pub use message::read;
+pub use schema::{ProtoSchema, message_indexes};
