@@ -12,9 +12,9 @@ use stoa_protocol::key::KeyType;
 use stoa_protocol::storage::Storage;
 use stoa_protocol::types::FeatureType;
 
-use self::names::{Names, join, meant, near};
 pub(crate) use self::names::names_of;
 pub use self::names::plain;
+use self::names::{Names, join, meant, near};
 use super::error::LoadError;
 use super::options::{LoadOptions, UnknownColumns};
 use super::spelling::Stated;
