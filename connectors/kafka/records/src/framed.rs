@@ -28,7 +28,8 @@ impl FramedReader {
             // JSON needs no schema. A bare number is not accepted, since binary data can look like one.
             let is_json = matches!(frame.payload.trim_ascii(), [b'{', .., b'}'] | [b'"', .., b'"']);
             return is_json.then(|| json::read(frame.payload, tape).ok()).flatten().ok_or_else(|| {
-                let why = "a record names its schema in a schema registry; start the worker with --schema-registry URL";
+                let why =
+                    "the record names its schema in a schema registry; start the worker with --schema-registry URL";
                 Failure::Unavailable(why.to_owned())
             });
         };

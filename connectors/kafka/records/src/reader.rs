@@ -24,6 +24,8 @@ pub struct ValueReader {
     own: Option<OwnSchema>,
     framed: FramedReader,
     containers: ContainerReader,
+    /// Whether the topic is known to work without a registry.
+    is_self_contained: bool,
 }
 
 #[derive(Debug)]
@@ -59,6 +61,7 @@ impl ValueReader {
         };
         Ok(Self {
             format: source.format,
+            is_self_contained: own.is_some(),
             own,
             framed: FramedReader::new(registry),
             containers: ContainerReader::default(),
@@ -68,6 +71,21 @@ impl ValueReader {
     /// Reads the value onto the tape. `None` for a tombstone.
     pub fn read(&mut self, record: &Record<'_>, tape: &mut Tape) -> Result<Option<NodeId>, Failure> {
         let Some(bytes) = record.value else { return Ok(None) };
+        let read = self.read_bytes(record, bytes, tape);
+        if self.framed.registry().is_some() {
+            return read;
+        }
+        self.is_self_contained |= read.is_ok();
+        match read {
+            // Garbage that starts with a zero byte must not stall a source that needs no registry.
+            Err(Failure::Unavailable(why)) if self.is_self_contained => {
+                Err(format!("the value is invalid, or {why}").into())
+            }
+            read => read,
+        }
+    }
+
+    fn read_bytes(&mut self, record: &Record<'_>, bytes: &[u8], tape: &mut Tape) -> Result<Option<NodeId>, Failure> {
         check_size(bytes).map_err(|why| format!("the record's value: {why}"))?;
         match (self.format, &self.own) {
             (RecordFormat::Json, _) => Ok(read_json(bytes, tape)?),

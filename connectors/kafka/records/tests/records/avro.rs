@@ -54,7 +54,7 @@ fn the_sources_schema_reads_bare_single_object_and_framed_records() {
     let mut other = fixture("avro_single");
     other[5] ^= 1;
     assert_unusable(&reader.value(other), "another schema");
-    assert_has(&reader.value(fixture("avro_evolved")), "unavailable", "--schema-registry");
+    assert_has(&reader.value(fixture("avro_evolved")), "unusable", "--schema-registry");
 }
 
 #[test]
@@ -74,7 +74,8 @@ fn container_files_need_no_schema() {
     }
     assert_unusable(&reader.value(fixture("avro_container_two")), "2 rows");
     assert_unusable(&reader.value(fixture("avro_bare")), "no `schema`");
-    assert_has(&reader.value(fixture("avro")), "unavailable", "--schema-registry");
+    assert_unusable(&reader.value(fixture("avro")), "--schema-registry");
+    assert_has(&Reader::new(&source(Avro), items()).value(fixture("avro")), "unavailable", "--schema-registry");
 }
 
 #[test]
