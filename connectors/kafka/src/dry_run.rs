@@ -42,7 +42,7 @@ fn preview(cluster: &Cluster, kafka: &Kafka, source: &SourceStatus) -> anyhow::R
     let mut decoder = cluster::decoder(kafka, source, &group)?;
     let consumer = kafka.consumer(cluster.id(), &source.definition)?;
     let topic = Topic { consumer: &consumer, name: &source.definition.topic };
-    let partitions = topic.first_contact()?;
+    let partitions = topic.partitions_after_events()?;
     let checkpoints: BTreeMap<i32, Checkpoint> = match source.partitions.is_empty() {
         true => topic.start(source.start)?.iter().map(|start| (start.checkpoint.partition, start.checkpoint)).collect(),
         false => source

@@ -14,6 +14,7 @@ use stoa_protocol::source::SourceDefinition;
 use stoa_records::{Record, Registry};
 
 use crate::job::KafkaOptions;
+use crate::offsets::{Offsets, offsets_of};
 use crate::properties::{self, Properties};
 
 pub type Consumer = BaseConsumer<Events>;
@@ -57,6 +58,8 @@ const PRODUCER: &[(&str, &str)] = &[
 pub struct Kafka {
     config: ClientConfig,
     group_prefix: String,
+    /// Measures lag. It sees the records behind an open transaction, so that a hung producer does not go unnoticed.
+    pub observer: Consumer,
     pub registry: Option<Arc<Registry>>,
 }
 
@@ -80,21 +83,16 @@ impl Kafka {
         for (key, value) in REQUIRED.iter().filter(|(key, value)| given.get(*key).is_some_and(|given| given != value)) {
             tracing::warn!("ignoring the Kafka property {key}; workers always use {value}");
         }
+        let observer = config.clone().set("isolation.level", "read_uncommitted").create_with_context(Events::default());
+        let observer = observer.map_err(|error| match error {
+            // The value may be a secret.
+            KafkaError::ClientConfig(_, reason, key, _) => anyhow!("invalid Kafka property {key}: {reason}"),
+            other => anyhow!("invalid Kafka properties: {other}"),
+        })?;
         // librdkafka reveals topic IDs only in this log; see `Events::log`.
         config.set("debug", given.get("debug").map_or("metadata".into(), |contexts| format!("{contexts},metadata")));
         config.set_log_level(RDKafkaLogLevel::Debug);
-
-        // Some mistakes show only when a client is created. Without brokers it connects nowhere.
-        config.clone().remove("bootstrap.servers").create_with_context::<_, Consumer>(Events::default()).map_err(
-            |error| {
-                match error {
-                    // The value may be a secret.
-                    KafkaError::ClientConfig(_, reason, key, _) => anyhow!("invalid Kafka property {key}: {reason}"),
-                    other => anyhow!("invalid Kafka properties: {other}"),
-                }
-            },
-        )?;
-        Ok(Self { config, group_prefix, registry })
+        Ok(Self { config, group_prefix, observer, registry })
     }
 
     /// A consumer in the source's group. The cluster ID keeps two clusters from dividing one topic between them.
@@ -135,8 +133,11 @@ pub struct Events(Mutex<Seen>);
 
 #[derive(Default)]
 pub struct Seen {
-    /// The partitions that the consumer group has given this member, if they changed since this was last taken.
-    pub assignment: Option<Vec<i32>>,
+    /// The last rebalance since this was taken: the assigned partitions, or `None` if they were revoked.
+    pub rebalance: Option<Option<Vec<i32>>>,
+    pub is_committing: bool,
+    /// The offsets of the last commit, if it succeeded.
+    pub committed: Offsets,
     /// Whether a topic's ID changed since this was last cleared.
     pub topic_replaced: bool,
     /// The reason of the last connection or authentication error.
@@ -171,15 +172,20 @@ impl ConsumerContext for Events {
     fn rebalance(&self, consumer: &Consumer, event: RDKafkaRespErr, partitions: &mut TopicPartitionList) {
         let (owned, result) = match event {
             RDKafkaRespErr::RD_KAFKA_RESP_ERR__ASSIGN_PARTITIONS => (
-                partitions.elements().iter().map(|element| element.partition()).collect(),
+                Some(partitions.elements().iter().map(|element| element.partition()).collect()),
                 consumer.assign(&TopicPartitionList::new()),
             ),
-            _ => (Vec::new(), consumer.unassign()),
+            _ => (None, consumer.unassign()),
         };
         if let Err(error) = result {
             tracing::warn!("rebalance failed: {error}");
         }
-        self.seen().assignment = Some(owned);
+        self.seen().rebalance = Some(owned);
+    }
+
+    fn commit_callback(&self, result: Result<(), KafkaError>, offsets: &TopicPartitionList) {
+        let mut seen = self.seen();
+        (seen.is_committing, seen.committed) = (false, result.map(|()| offsets_of(offsets)).unwrap_or_default());
     }
 }
 

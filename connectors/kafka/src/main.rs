@@ -4,18 +4,21 @@
 //! partitions. Start reading at `worker.rs` and `reader.rs`; `docs/internals/ingestion.md` explains the design.
 
 mod batches;
+mod checkpoints;
 mod cluster;
 mod dead_letters;
 mod dry_run;
 mod job;
 mod kafka;
 mod log;
+mod monitor;
 mod offsets;
 mod progress;
 mod properties;
 mod reader;
 mod replay;
 mod round;
+mod run;
 mod scan;
 mod worker;
 

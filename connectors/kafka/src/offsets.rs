@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use rdkafka::consumer::Consumer as _;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
+use rdkafka::topic_partition_list::TopicPartitionListElem;
 use rdkafka::{Offset, TopicPartitionList};
 use stoa_protocol::source::StartPosition;
 use stoa_protocol::source_status::{Checkpoint, PartitionProgress};
@@ -16,6 +17,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::kafka::Consumer;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
+const EVENTS_MAX: usize = 256;
 
 /// Offsets by partition.
 pub type Offsets = BTreeMap<i32, i64>;
@@ -48,17 +50,19 @@ impl Topic<'_> {
         }
     }
 
-    /// [`Self::partitions`] for a consumer that nobody polls, so that an error includes its cause.
-    pub fn first_contact(self) -> anyhow::Result<Vec<i32>> {
-        self.partitions().or_else(|error| {
-            // A poll returns after one event.
-            (0..1_000).for_each(|_| _ = self.consumer.poll(Duration::ZERO));
-            let cause = self.consumer.context().seen().last_error.take();
-            cause.map_or(Err(error), |cause| bail!("cannot reach Kafka: {cause}"))
-        })
+    /// [`Self::partitions`] for a consumer that nobody else polls, so that an error includes its cause.
+    pub fn partitions_after_events(self) -> anyhow::Result<Vec<i32>> {
+        let partitions = self.partitions();
+        // A poll returns after one event, and does not say whether there was one.
+        (0..EVENTS_MAX).for_each(|_| _ = self.consumer.poll(Duration::ZERO));
+        let mut seen = self.consumer.context().seen();
+        match (partitions, &seen.last_error) {
+            (Err(error), Some(cause)) if !error.is::<MissingTopic>() => bail!("cannot reach Kafka: {cause}"),
+            (partitions, _) => partitions.inspect(|_| seen.last_error = None),
+        }
     }
 
-    /// For each partition, the offset of a start position. Open transactions count as not yet written.
+    /// For each partition, the offset of a start position. For a reader, `Latest` is before any open transaction.
     pub fn offsets(self, partitions: &[i32], position: StartPosition) -> anyhow::Result<Offsets> {
         let query = match position {
             StartPosition::Earliest => Offset::Beginning,
@@ -132,6 +136,15 @@ impl Topic<'_> {
             None => anyhow!("cannot reach Kafka or query topic {}: {error}", self.name),
         }
     }
+}
+
+/// The entries of a list that have an offset.
+pub fn offsets_of(list: &TopicPartitionList) -> Offsets {
+    let entry = |element: &TopicPartitionListElem<'_>| match element.offset() {
+        Offset::Offset(offset) => Some((element.partition(), offset)),
+        _ => None,
+    };
+    list.elements().iter().filter_map(entry).collect()
 }
 
 /// The offset to fetch from: that of the checkpoint's last record if it is retained, so that it can be compared.

@@ -20,6 +20,10 @@ pub struct Progress {
 }
 
 impl Progress {
+    pub fn checkpoints(&self) -> impl Iterator<Item = Checkpoint> {
+        self.partitions.values().map(|partition| partition.checkpoint)
+    }
+
     pub fn report(&self, epoch: u64, now_us: i64) -> SourceReport {
         SourceReport {
             epoch,
@@ -32,13 +36,15 @@ impl Progress {
 
 pub struct Partition {
     pub checkpoint: Checkpoint,
+    /// Offsets before this one do not count as lag: compaction can leave the last ones without records.
+    pub drained_to: i64,
     /// End offsets, ascending, each with the earliest time at which the records before it may have been waiting.
     ends: VecDeque<(i64, i64)>,
 }
 
 impl Partition {
     pub fn new(checkpoint: Checkpoint) -> Self {
-        Self { checkpoint, ends: VecDeque::new() }
+        Self { checkpoint, drained_to: 0, ends: VecDeque::new() }
     }
 
     pub fn observe_end(&mut self, end: i64, since_us: i64) {
@@ -57,10 +63,10 @@ impl Partition {
     /// which producers can set to anything.
     fn progress(&self, now_us: i64) -> PartitionProgress {
         let next = self.checkpoint.next_offset;
-        let waiting = self.ends.iter().find(|(end, _)| *end > next);
+        let waiting = self.ends.iter().find(|(end, _)| *end > next.max(self.drained_to));
         PartitionProgress {
             checkpoint: self.checkpoint,
-            end_offset: self.ends.back().map_or(next, |(end, _)| next.max(*end)),
+            end_offset: waiting.and(self.ends.back()).map_or(next, |(end, _)| *end),
             delay_us: waiting.map_or(0, |(_, since_us)| (now_us - since_us).max(0)),
         }
     }

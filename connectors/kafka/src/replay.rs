@@ -103,7 +103,7 @@ fn for_each_letter(
 ) -> anyhow::Result<()> {
     let consumer = kafka.consumer(cluster.id(), source)?;
     let topic = Topic { consumer: &consumer, name: &source.dead_letter_topic() };
-    let partitions = match topic.first_contact() {
+    let partitions = match topic.partitions_after_events() {
         Err(error) if error.is::<MissingTopic>() => return Ok(()),
         partitions => partitions?,
     };

@@ -16,7 +16,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::cluster::Cluster;
 use crate::job::ClusterOptions;
 use crate::kafka::Kafka;
-use crate::reader::Run;
+use crate::run::Run;
 
 /// How often the catalog is checked and progress is reported.
 const TICK: Duration = Duration::from_millis(500);
@@ -51,6 +51,7 @@ pub fn run(
     let mut worker = Worker { cluster, kafka: Arc::new(kafka), only, name, version: None, running: BTreeMap::new() };
     let mut last_error = None;
     loop {
+        worker.forget_failed_runs();
         let error = worker.tick().err();
         match (&error, &last_error) {
             (Some(error), None) => tracing::warn!("cannot store checkpoints; retrying: {error:#}"),
@@ -111,6 +112,14 @@ struct Running {
 }
 
 impl Worker<'_> {
+    /// The next tick starts them again.
+    fn forget_failed_runs(&mut self) {
+        let has_failed = |running: &Running| running.thread.is_finished() && running.started.elapsed() > RESTART_DELAY;
+        if self.running.extract_if(.., |_, running| has_failed(running)).count() > 0 {
+            self.version = None;
+        }
+    }
+
     fn tick(&mut self) -> anyhow::Result<()> {
         let now_us = self.cluster.now_us();
         let reports = self.running.iter().map(|(name, running)| {
@@ -120,9 +129,7 @@ impl Worker<'_> {
 
         // Progress counts only if the definitions were still current afterwards. Otherwise the next run reads those
         // records again, so a record produced after `stoa apply` is always decoded by the new definition.
-        let has_failed = |running: &Running| running.thread.is_finished() && running.started.elapsed() > RESTART_DELAY;
-        if self.version != Some(self.cluster.report(&self.name, Vec::new())?) || self.running.values().any(has_failed) {
-            self.running.retain(|_, running| !has_failed(running));
+        if self.version != Some(self.cluster.report(&self.name, Vec::new())?) {
             self.follow_catalog()?;
         }
         reports.retain(|(name, run, report)| {

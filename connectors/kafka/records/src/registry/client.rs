@@ -59,7 +59,7 @@ impl Client {
                 Err(why) => problems.push(format!("{}: {why}", server.url)),
             }
         }
-        if problems.len() < self.servers.len() {
+        if problems.is_empty() {
             return Ok(None);
         }
         Err(Failure::Unavailable(format!("the schema registry is unavailable: {}", problems.join("; "))))

@@ -73,6 +73,14 @@ fn another_server_takes_over() {
 }
 
 #[test]
+fn a_schema_is_unknown_only_if_every_server_says_so() {
+    let (down, lagging) = (Mock::start(), Mock::start());
+    down.state().forced = Some((503, String::new()));
+    lagging.state().forced = Some((404, r#"{"error_code":40403}"#.to_owned()));
+    assert_has(&read(&format!("{},{}", down.url, lagging.url), &[]), "unavailable", "503");
+}
+
+#[test]
 fn credentials_are_sent_and_never_shown() {
     let mock = Mock::start();
     mock.state().forced = Some((401, "s3cret".to_owned()));

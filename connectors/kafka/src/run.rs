@@ -1,0 +1,60 @@
+//! One run of a source. A change of its definition, schema or epoch starts a new one.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use rdkafka::consumer::Consumer as _;
+use stoa_client::Group;
+use stoa_env::QuicTransport;
+use stoa_protocol::source_status::SourceStatus;
+
+use crate::batches::Batches;
+use crate::checkpoints::Checkpoints;
+use crate::cluster::{self, Cluster};
+use crate::dead_letters::DeadLetterTopic;
+use crate::kafka::Kafka;
+use crate::monitor::monitor;
+use crate::offsets::Topic;
+use crate::progress::Progress;
+use crate::reader::Reader;
+use crate::round::Round;
+
+/// Shared by the worker and the source's threads.
+pub struct Run {
+    pub source: SourceStatus,
+    pub group: Group<QuicTransport>,
+    /// Neither paused nor stopped.
+    pub is_active: AtomicBool,
+    pub must_end: AtomicBool,
+    /// The checkpoints are final.
+    pub has_ended: AtomicBool,
+    pub progress: Mutex<Progress>,
+}
+
+impl Run {
+    pub fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Reads until `must_end` is set.
+    pub fn read(&self, cluster: &Cluster, kafka: &Kafka, worker: &str) -> anyhow::Result<()> {
+        let definition = &self.source.definition;
+        let decoder = cluster::decoder(kafka, &self.source, &self.group)?;
+        let dead_letters = DeadLetterTopic::new(kafka, definition);
+        let round = Round::new(definition.clone(), decoder, Batches::new(self.group.clone())?, dead_letters);
+        let consumer = kafka.consumer(cluster.id(), definition)?;
+        consumer.subscribe(&[&definition.topic])?;
+        let topic = Topic { consumer: &consumer, name: &definition.topic };
+        let mut reader =
+            Reader::new(self, cluster, topic, Checkpoints::new(cluster, topic, &self.source, worker), round);
+        std::thread::scope(|scope| {
+            let (_alive, ended) = std::sync::mpsc::channel();
+            scope.spawn(move || monitor(self, cluster, kafka, topic, &ended));
+            while !self.must_end.load(Ordering::Relaxed) {
+                reader.step();
+            }
+            self.has_ended.store(true, Ordering::Release);
+        });
+        Ok(())
+    }
+}
