@@ -25,11 +25,12 @@ pub fn monitor(run: &Run, cluster: &Cluster, kafka: &Kafka, topic: Topic<'_>, en
 /// Also notices when Kafka is unreachable.
 fn measure_lag(run: &Run, cluster: &Cluster, topic: Topic<'_>) {
     let owned = Vec::from_iter(run.progress().partitions.keys().copied());
+    let asked_us = cluster.now_us();
     let ends = topic.partitions_after_events().and_then(|_| topic.offsets(&owned, StartPosition::Latest));
     let mut progress = run.progress();
     progress.unreachable = ends.as_ref().err().map(|error| format!("{error:#}"));
     for (partition, end) in ends.unwrap_or_default() {
-        progress.partitions.entry(partition).and_modify(|known| known.observe_end(end, cluster.now_us()));
+        progress.partitions.entry(partition).and_modify(|known| known.observe_end(end, asked_us));
     }
 }
 

@@ -6,8 +6,10 @@ use stoa_protocol::source_status::{Checkpoint, PartitionProgress, ReportKind, So
 
 /// Observations of a partition's end that are kept while it lags.
 const ENDS_MAX: usize = 64;
+/// An older measurement does not show that a partition has caught up. `stoa source status --wait` relies on this.
+const MEASUREMENT_AGE_MAX_US: i64 = 1_500_000;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Progress {
     /// The partitions that this worker reads.
     pub partitions: BTreeMap<i32, Partition>,
@@ -34,20 +36,24 @@ impl Progress {
     }
 }
 
+#[derive(Clone)]
 pub struct Partition {
     pub checkpoint: Checkpoint,
     /// Offsets before this one do not count as lag: compaction can leave the last ones without records.
     pub drained_to: i64,
     /// End offsets, ascending, each with the earliest time at which the records before it may have been waiting.
     ends: VecDeque<(i64, i64)>,
+    measured_us: i64,
 }
 
 impl Partition {
     pub fn new(checkpoint: Checkpoint) -> Self {
-        Self { checkpoint, drained_to: 0, ends: VecDeque::new() }
+        Self { checkpoint, drained_to: 0, ends: VecDeque::new(), measured_us: 0 }
     }
 
+    /// Notes an end offset that was queried at or after `since_us`.
     pub fn observe_end(&mut self, end: i64, since_us: i64) {
+        self.measured_us = since_us;
         self.ends.retain(|(end, _)| *end > self.checkpoint.next_offset);
         if self.ends.back().is_some_and(|(known, _)| *known >= end) {
             return;
@@ -64,10 +70,14 @@ impl Partition {
     fn progress(&self, now_us: i64) -> PartitionProgress {
         let next = self.checkpoint.next_offset;
         let waiting = self.ends.iter().find(|(end, _)| *end > next.max(self.drained_to));
+        let unknown_since = Some(self.measured_us).filter(|measured_us| now_us - measured_us > MEASUREMENT_AGE_MAX_US);
         PartitionProgress {
             checkpoint: self.checkpoint,
             end_offset: waiting.and(self.ends.back()).map_or(next, |(end, _)| *end),
-            delay_us: waiting.map_or(0, |(_, since_us)| (now_us - since_us).max(0)),
+            delay_us: waiting
+                .map(|(_, since_us)| *since_us)
+                .or(unknown_since)
+                .map_or(0, |since_us| (now_us - since_us).max(0)),
         }
     }
 }
@@ -90,5 +100,12 @@ mod tests {
             [at(0), at(9_995), at(10_000), at(10_007)],
             [(10_000, 1_000), (10_000, 1), (10_000, 0), (10_007, 0)]
         );
+    }
+
+    #[test]
+    fn the_delay_grows_when_the_end_cannot_be_measured() {
+        let mut partition = Partition::new(Checkpoint::default());
+        partition.observe_end(0, 1_000_000);
+        assert_eq!([2_000_000, 4_000_000].map(|now_us| partition.progress(now_us).delay_us), [0, 3_000_000]);
     }
 }

@@ -121,25 +121,25 @@ impl Worker<'_> {
     }
 
     fn tick(&mut self) -> anyhow::Result<()> {
-        let now_us = self.cluster.now_us();
-        let reports = self.running.iter().map(|(name, running)| {
-            (name.clone(), running.run.clone(), running.run.progress().report(running.run.source.epoch, now_us))
-        });
-        let mut reports = Vec::from_iter(reports);
+        let snapshot =
+            |(name, running): (&String, &Running)| (name.clone(), running.run.clone(), running.run.progress().clone());
+        let snapshots = Vec::from_iter(self.running.iter().map(snapshot));
 
         // Progress counts only if the definitions were still current afterwards. Otherwise the next run reads those
         // records again, so a record produced after `stoa apply` is always decoded by the new definition.
         if self.version != Some(self.cluster.report(&self.name, Vec::new())?) {
             self.follow_catalog()?;
         }
-        reports.retain(|(name, run, report)| {
-            let current = self.running.get(name).filter(|running| Arc::ptr_eq(&running.run, run));
-            current.is_some_and(|running| running.is_news(report, now_us))
-        });
+        let now_us = self.cluster.now_us();
+        let reports = Vec::from_iter(snapshots.into_iter().filter_map(|(name, run, progress)| {
+            let running = self.running.get(&name).filter(|running| Arc::ptr_eq(&running.run, &run))?;
+            let report = progress.report(run.source.epoch, now_us);
+            running.is_news(&report, now_us).then_some((name, report))
+        }));
         if !reports.is_empty() {
-            self.cluster.report(&self.name, reports.iter().map(|(.., report)| report.clone()).collect())?;
+            self.cluster.report(&self.name, reports.iter().map(|(_, report)| report.clone()).collect())?;
         }
-        for (name, _, report) in reports {
+        for (name, report) in reports {
             self.running.entry(name.clone()).and_modify(|running| running.was_reported(&name, report, now_us));
         }
         Ok(())
