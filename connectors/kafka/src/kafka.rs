@@ -20,6 +20,7 @@ use crate::properties::{self, Properties};
 pub type Consumer = BaseConsumer<Events>;
 
 /// Users may override these. The queue and fetch limits bound a source's memory at any backlog.
+/// librdkafka counts only the bytes of values, so the number of records also bounds keys and headers.
 const DEFAULTS: &[(&str, &str)] = &[
     ("client.id", "stoa-ingest"),
     ("fetch.max.bytes", "1048576"),
@@ -27,7 +28,7 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("fetch.wait.max.ms", "100"),
     ("heartbeat.interval.ms", "1000"),
     ("queued.max.messages.kbytes", "4096"),
-    ("queued.min.messages", "16384"),
+    ("queued.min.messages", "2000"),
     ("reconnect.backoff.max.ms", "2000"),
     ("session.timeout.ms", "10000"),
     ("socket.keepalive.enable", "true"),
