@@ -1,26 +1,36 @@
 """The tests share one broker, schema registry and cluster. STOA_PROGRAM and STOA_INGEST_PROGRAM name the programs."""
 
 import os
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+import cluster
 from harness.broker import Broker
+from harness.downloads import download
 from harness.pipeline import Pipeline
 from harness.registry import Registry, RegistryProxy
 from harness.serializers import Serializers
 from harness.store import Store
-from harness.tools import need_java, program
+from harness.tools import missing, program
 
 os.environ["NO_PROXY"] = os.environ["no_proxy"] = "127.0.0.1,localhost"
+
+# The port of a killed server looks free, so parallel test processes must not choose from the same ones.
+if worker := os.environ.get("PYTEST_XDIST_WORKER"):
+    cluster.PORTS = cluster.PORTS[int(worker.removeprefix("gw")) :: int(os.environ["PYTEST_XDIST_WORKER_COUNT"])]
 
 
 @pytest.fixture(scope="session", autouse=True)
 def programs() -> None:
-    need_java()
     for variable in ("STOA_PROGRAM", "STOA_INGEST_PROGRAM"):
         os.environ[variable] = os.path.abspath(program(variable))
+    for command in ("java", "mvn"):
+        if not shutil.which(command):
+            missing(f"Kafka and the schema registry need `{command}`")
+    download()
 
 
 @pytest.fixture(scope="session")

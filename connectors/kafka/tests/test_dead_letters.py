@@ -38,7 +38,7 @@ def test_each_kind_of_unusable_record_becomes_a_dead_letter_with_its_reason(pipe
     for offset, (_, word) in enumerate(bad):
         assert reasons[offset] and word in reasons[offset]
     assert pipeline.prices() == {2: 1}
-    assert pipeline.command("status").returncode == 0
+    pipeline.reach("running")
 
 
 def test_a_dead_letter_keeps_the_record_and_says_where_it_came_from(pipeline):

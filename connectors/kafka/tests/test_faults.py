@@ -92,7 +92,8 @@ class Stream:
             time.sleep(0.005)
 
     def _produce(self):
-        producer = self.pipeline.broker.producer({"compression.type": "lz4", "message.timeout.ms": 0})
+        properties = {"compression.type": "lz4", "enable.idempotence": True, "message.timeout.ms": 0}
+        producer = self.pipeline.broker.producer(properties)
         for record in generate(seed=1):
             record.produce(producer, self.pipeline.topic, lambda error, _: error and self.errors.append(error))
             self.sent += 1

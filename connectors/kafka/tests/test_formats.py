@@ -295,5 +295,6 @@ def test_messages_of_the_hopsworks_client(pipeline):
     subprocess.run(
         [python, producer, pipeline.broker.address, pipeline.topic, json.dumps(schema), str(PAST_MS)], check=True
     )
-    row = {"at": PAST, "price": 9.5, "sizes": [1, 2]}
+    row = {"price": 9.5, "sizes": [1, 2]}
     assert pipeline.ingest() == {1: row, 3: row}
+    assert {row["at"] for row in pipeline.dump()} == {PAST}

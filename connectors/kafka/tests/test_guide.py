@@ -7,7 +7,8 @@ import socket
 import subprocess
 
 from cluster import free_ports, until
-from harness.tools import DOWNLOADS, REPOSITORY, program
+from harness.downloads import DOWNLOADS, REPOSITORY
+from harness.tools import program
 
 SCRIPT = REPOSITORY / "deploy/kafka.sh"
 
@@ -28,7 +29,7 @@ def test_five_commands_lead_from_a_topic_to_a_read(tmp_path):
         "STOA_KAFKA_CONTROLLER_PORT": controller_port,
         "STOA_KAFKA_DOWNLOADS": str(DOWNLOADS),
     }
-    script = "set -e; trap 'kill %1 || true; wait; deploy/kafka.sh stop' EXIT\n" + commands.replace(":9092", f":{port}")
+    script = "set -e; trap 'kill %1 || true; wait' EXIT\n" + commands.replace(":9092", f":{port}")
 
     log = tmp_path / "dev.log"
     with (
@@ -40,9 +41,10 @@ def test_five_commands_lead_from_a_topic_to_a_read(tmp_path):
             done = subprocess.run(["bash", "-c", script], cwd=tmp_path, env=env, capture_output=True, text=True)
         finally:
             dev.kill()
+            subprocess.run(["deploy/kafka.sh", "stop"], cwd=tmp_path, env=env, check=True)
     shutil.rmtree(tmp_path / "stoa-data")
     assert done.returncode == 0, done.stdout + done.stderr
-    assert re.search(r"8\.49\W+40\b.*4\.25\W+7\b", done.stdout, re.DOTALL), done.stdout + done.stderr
+    assert re.search(r"price\W+8\.49\W+4\.25\W+stock\W+40\W+7\b", done.stdout), done.stdout + done.stderr
 
 
 def test_starting_a_running_broker_changes_nothing(broker):

@@ -105,16 +105,17 @@ def test_a_running_worker_obeys_a_pause_and_a_rewind_to_latest_skips_the_backlog
     def falls_behind():
         sent.append(len(sent))
         pipeline.send(price(sent[-1]))
-        return pipeline.status()["lag"] >= 10
+        return pipeline.status()["lag"] >= 5
 
     pipeline.wait("a backlog", falls_behind)
+    pipeline.send(price(999))
     pipeline.control("rewind", "--to", "latest")
     assert pipeline.status()["state"] == "paused"
     pipeline.control("resume")
     pipeline.drain()
     pipeline.send(price(1000))
     assert pipeline.drain()["records"] == 1
-    assert {sent[-1], 1000} & set(pipeline.rows()) == {1000}
+    assert {999, 1000} & set(pipeline.rows()) == {1000}
 
 
 def test_a_worker_follows_new_changed_and_dropped_sources(pipeline):

@@ -58,7 +58,7 @@ def test_registry_failures_are_retried_and_never_cached(pipeline, proxy, seriali
     pipeline.send(serialize.price(1))
     proxy.failure = (0, b"")
     pipeline.start("--schema-registry", proxy.url)
-    assert "registry" in pipeline.reach("stalled")["problem"]
+    pipeline.reach("stalled", "registry")
     page = b"<html>Down for maintenance</html>"
     for proxy.failure in [(200, page), (200, b"{}"), (404, page), (401, b""), (500, b'{"error_code": 50001}')]:
         wanted = proxy.failed_requests + 1
@@ -73,7 +73,7 @@ def test_a_worker_without_a_registry_does_not_reject_records_that_need_one(pipel
     pipeline.create(format="avro")
     pipeline.send(serialize.price(1))
     worker = pipeline.start()
-    assert "registry" in pipeline.reach("stalled")["problem"]
+    pipeline.reach("stalled", "registry")
     worker.stop()
     assert pipeline.ingest("--schema-registry", registry.url) == {1: {"price": 1}}
 
@@ -116,7 +116,7 @@ def test_a_broker_outage_stalls_the_source_until_it_ends(pipeline, fault):
     pipeline.send(*prices(range(4), partitions=2))
     pipeline.ingest()
     with getattr(pipeline.broker, fault)():
-        assert pipeline.reach("stalled")["problem"]
+        pipeline.reach("stalled", "kafka")
     pipeline.send(*prices(range(4, 8), partitions=2))
     status = pipeline.drain()
     assert (status["records"], status["dead_letters"]) == (8, 0)

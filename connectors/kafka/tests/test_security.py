@@ -26,11 +26,10 @@ PROPERTIES = {
         client.dns.lookup=use_all_dns_ips
         key.deserializer=org.apache.kafka.common.serialization.StringDeserializer
     """,
-    "java-scram-pkcs12": f"""
+    "java-scram": f"""
         security.protocol = SASL_SSL
-        ssl.truststore.type = PKCS12
-        ssl.truststore.location = CERTS/truststore.p12
-        ssl.truststore.password = {STORE_PASSWORD}
+        ssl.truststore.type = PEM
+        ssl.truststore.location = CERTS/ca.crt
         sasl.mechanism = SCRAM-SHA-512
         sasl.jaas.config = org.apache.kafka.common.security.scram.ScramLoginModule {LOGIN}
     """,
@@ -82,8 +81,7 @@ def test_a_wrong_password_stalls_the_source_with_an_explanation(pipeline):
     pipeline.create()
     options = [*config(pipeline, PROPERTIES["librdkafka-plain"]), "-X", "sasl.password=mistyped"]
     worker = pipeline.start(*options, brokers=pipeline.broker.sasl_address)
-    pipeline.status("the explanation", lambda status: "authentication" in (status["problem"] or "").lower())
-    assert pipeline.status()["state"] == "stalled"
+    pipeline.reach("stalled", "authentication")
     assert "mistyped" not in worker.log() + pipeline.last_status
 
 
@@ -91,9 +89,10 @@ def test_a_wrong_password_stalls_the_source_with_an_explanation(pipeline):
     ("text", "named"),
     [
         ("security.protocol=SSL\nssl.truststore.location=CERTS/truststore.jks", "JKS"),
+        ("security.protocol=SSL\nssl.truststore.type=PKCS12\nssl.truststore.location=CERTS/truststore.p12", "keytool"),
         ("sasl.pasword=x", "sasl.pasword"),
     ],
-    ids=["jks", "misspelled"],
+    ids=["jks", "pkcs12-trust-store", "misspelled"],
 )
 def test_unusable_properties_are_explained(pipeline, text, named):
     (pipeline.broker.certs / "truststore.jks").write_bytes(bytes.fromhex("feedfeed0000000200000000"))

@@ -118,7 +118,7 @@ def test_a_single_record_on_an_idle_topic_is_written(pipeline):
 def test_a_missing_topic_stalls_the_source_until_it_is_created(pipeline):
     pipeline.define()
     pipeline.start()
-    assert pipeline.topic in pipeline.reach("stalled")["problem"]
+    pipeline.reach("stalled", pipeline.topic)
     assert pipeline.command("status").returncode == 1
     pipeline.broker.create_topic(pipeline.topic)
     pipeline.send(price(1))
@@ -135,7 +135,7 @@ def test_offsets_lost_to_retention_stop_the_source_until_it_is_rewound(pipeline)
     pipeline.send(*prices([2, 3, 4]))
     pipeline.broker.delete_records(pipeline.topic, before=3)
     pipeline.start()
-    assert "retention" in pipeline.reach("stopped")["problem"]
+    pipeline.reach("stopped", "retention")
     assert pipeline.command("status").returncode == 1
     assert set(pipeline.rows()) == {0, 1}
     pipeline.control("rewind", "--to", "earliest")
@@ -174,7 +174,7 @@ def test_a_recreated_topic_stops_the_source_until_it_is_rewound(pipeline, worker
             recreate()
     else:
         recreate()
-    assert "recreated" in pipeline.reach("stopped")["problem"]
+    pipeline.reach("stopped", "recreated")
     pipeline.control("rewind", "--to", "earliest")
     pipeline.drain()
     assert set(pipeline.rows()) == {*old, *new}

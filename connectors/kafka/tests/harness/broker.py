@@ -25,7 +25,7 @@ from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic, OffsetSp
 
 from cluster import free_ports, until
 from harness.certificates import write_certificates
-from harness.tools import REPOSITORY
+from harness.downloads import REPOSITORY
 
 USER, PASSWORD = "ingest", "sasl-password"
 T = TypeVar("T")
@@ -102,7 +102,8 @@ class Broker:
             self._signal(signal.SIGCONT)
 
     def producer(self, properties: dict[str, Any] | None = None) -> Producer:
-        return Producer({**self.client, "enable.idempotence": True, **(properties or {})})
+        # This keeps the order of records, and starts half a second sooner than idempotence.
+        return Producer({**self.client, "max.in.flight": 1, **(properties or {})})
 
     def consumer(self, group: str = "tests") -> Consumer:
         properties = {"enable.auto.commit": False, "enable.partition.eof": True, "fetch.wait.max.ms": 10}

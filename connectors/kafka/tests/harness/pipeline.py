@@ -154,8 +154,13 @@ class Pipeline:
 
         return self.wait(what, look)
 
-    def reach(self, state: str) -> dict[str, Any]:
-        return self.status(f"the state {state}", lambda status: status["state"] == state)
+    def reach(self, state: str, problem: str = "") -> dict[str, Any]:
+        """Waits for a state, with a problem that contains this text."""
+
+        def reached(status: dict[str, Any]) -> bool:
+            return status["state"] == state and problem in (status["problem"] or "").lower()
+
+        return self.status(f"the state {state} {problem}", reached)
 
     def shared_by(self, *names: str) -> None:
         """Waits until exactly these workers read the partitions."""
@@ -181,8 +186,8 @@ class Pipeline:
         return list(pyarrow.parquet.read_table(self.dir / "dump.parquet").to_pylist())
 
     def rows(self, group: str = "") -> dict[int, dict[str, Any]]:
-        """The features of each product that are not null."""
-        hidden = ("product_id", "_event_time")
+        """The features of each product that are not null. An event time column is named `at`."""
+        hidden = ("product_id", "_event_time", "at")
         return {
             row["product_id"]: {name: value for name, value in row.items() if value is not None and name not in hidden}
             for row in self.dump(group)

@@ -1,7 +1,6 @@
-"""The Apicurio schema registry. `python -m harness.registry` only downloads it."""
+"""The Apicurio schema registry."""
 
 import subprocess
-import tempfile
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -11,26 +10,9 @@ import requests
 from confluent_kafka.schema_registry import SchemaRegistryClient
 
 from cluster import free_ports, until
-from harness.tools import DOWNLOADS
+from harness.downloads import REGISTRY_JAR
 
-VERSION = "2.3.1.Final"
 API = "/apis/ccompat/v6"
-
-
-def download() -> Path:
-    """Returns the program's JAR file."""
-    home = DOWNLOADS / f"apicurio-{VERSION}"
-    if not home.exists():
-        DOWNLOADS.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=DOWNLOADS) as work:
-            artifact = f"-Dartifact=io.apicurio:apicurio-registry-app:{VERSION}:tar.gz:all"
-            command = ["mvn", "--quiet", "--batch-mode", "dependency:copy", artifact, "-DoutputDirectory=."]
-            subprocess.run(command, cwd=work, check=True)
-            unpacked = Path(work, "unpacked")
-            unpacked.mkdir()
-            subprocess.run(["tar", "-xzf", *Path(work).glob("*.tar.gz")], cwd=unpacked, check=True)
-            unpacked.rename(home)
-    return home / f"apicurio-registry-app-{VERSION}-runner.jar"
 
 
 class Registry:
@@ -47,7 +29,9 @@ class Registry:
         java = ["java", "-Xmx384m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
         listen = ["-Dquarkus.http.host=127.0.0.1", f"-Dquarkus.http.port={self.port}"]
         with (self.dir / "registry.log").open("wb") as log:
-            self.process = subprocess.Popen([*java, *listen, "-jar", download()], cwd=self.dir, stdout=log, stderr=log)
+            self.process = subprocess.Popen(
+                [*java, *listen, "-jar", REGISTRY_JAR], cwd=self.dir, stdout=log, stderr=log
+            )
         try:
             until("the schema registry", lambda: requests.get(f"{self.url}/subjects", timeout=180).ok, 180)
         except BaseException:
@@ -95,7 +79,3 @@ class _Handler(BaseHTTPRequestHandler):
 
     def log_message(self, *_: object) -> None:
         pass
-
-
-if __name__ == "__main__":
-    download()
