@@ -14,7 +14,6 @@ use stoa_protocol::source::SourceDefinition;
 use stoa_records::{Record, Registry};
 
 use crate::job::KafkaOptions;
-use crate::offsets::{Offsets, offsets_of};
 use crate::properties::{self, Properties};
 
 pub type Consumer = BaseConsumer<Events>;
@@ -136,9 +135,6 @@ pub struct Events(Mutex<Seen>);
 pub struct Seen {
     /// The last rebalance since this was taken: the assigned partitions, or `None` if they were revoked.
     pub rebalance: Option<Option<Vec<i32>>>,
-    pub is_committing: bool,
-    /// The offsets of the last commit, if it succeeded.
-    pub committed: Offsets,
     /// Whether a topic's ID changed since this was last cleared.
     pub topic_replaced: bool,
     /// The reason of the last connection or authentication error.
@@ -182,11 +178,6 @@ impl ConsumerContext for Events {
             tracing::warn!("rebalance failed: {error}");
         }
         self.seen().rebalance = Some(owned);
-    }
-
-    fn commit_callback(&self, result: Result<(), KafkaError>, offsets: &TopicPartitionList) {
-        let mut seen = self.seen();
-        (seen.is_committing, seen.committed) = (false, result.map(|()| offsets_of(offsets)).unwrap_or_default());
     }
 }
 

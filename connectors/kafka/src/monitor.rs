@@ -12,14 +12,21 @@ use crate::offsets::{Offsets, Topic};
 use crate::run::Run;
 
 const INTERVAL: Duration = Duration::from_secs(1);
+/// The result of a commit is not reported, so unchanged offsets are committed again this often.
+const RECOMMIT_TICKS: u64 = 10;
 
 /// Runs until the sender of `ended` is dropped. `topic` has the reader's consumer.
 pub fn monitor(run: &Run, cluster: &Cluster, kafka: &Kafka, topic: Topic<'_>, ended: &Receiver<()>) {
+    let (mut committed, mut ticks) = (Offsets::new(), 0_u64);
     while ended.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
         measure_lag(run, cluster, Topic { consumer: &kafka.observer, ..topic });
-        commit(run, topic);
+        ticks += 1;
+        if ticks.is_multiple_of(RECOMMIT_TICKS) {
+            committed.clear();
+        }
+        commit(run, topic, &mut committed);
     }
-    commit(run, topic);
+    commit(run, topic, &mut committed);
 }
 
 /// Also notices when Kafka is unreachable.
@@ -34,13 +41,13 @@ fn measure_lag(run: &Run, cluster: &Cluster, topic: Topic<'_>) {
     }
 }
 
-/// The copy is only for lag tools. librdkafka starts no fetch while a commit is pending, so commits must not overlap.
-fn commit(run: &Run, topic: Topic<'_>) {
+/// The copy is only for lag tools. librdkafka starts no fetch while a commit is pending, so idle readers commit rarely.
+fn commit(run: &Run, topic: Topic<'_>, committed: &mut Offsets) {
     let offsets: Offsets = run.progress().checkpoints().map(|known| (known.partition, known.next_offset)).collect();
-    let mut seen = topic.consumer.context().seen();
-    if offsets.is_empty() || seen.is_committing || seen.committed == offsets {
+    if offsets.is_empty() || offsets == *committed || run.progress().unreachable.is_some() {
         return;
     }
-    let commit = |list| Ok(topic.consumer.commit(&list, CommitMode::Async)?);
-    seen.is_committing = topic.offset_list(&offsets).and_then(commit).is_ok();
+    if topic.offset_list(&offsets).is_ok_and(|list| topic.consumer.commit(&list, CommitMode::Async).is_ok()) {
+        *committed = offsets;
+    }
 }
