@@ -20,7 +20,9 @@ class Worker:
             self.process = subprocess.Popen(command, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
     def check(self) -> None:
-        assert self.killed or self.process.poll() is None, f"worker {self.name} exited: {self.log()}"
+        assert self.killed or self.process.poll() is None, (
+            f"worker {self.name} exited with {self.process.returncode}: {self.log()}"
+        )
 
     def stop(self, number: signal.Signals = signal.SIGTERM) -> None:
         self.check()
