@@ -60,12 +60,12 @@ fn preview(cluster: &Cluster, kafka: &Kafka, source: &SourceStatus) -> anyhow::R
     let (mut row, mut shown) = (Row::default(), 0);
     scan(topic, ranges, |offset, record| {
         let checkpoint = checkpoint(record.partition);
+        if offset < checkpoint.next_offset {
+            check_last_record(topic.name, &checkpoint, offset, record)?;
+            return decoder.prime(record, cluster.now_us()).map(ControlFlow::Continue).map_err(anyhow::Error::msg);
+        }
         let outcome = match decoder.decode(record, cluster.now_us(), &mut row) {
             Err(Failure::Unavailable(reason)) => bail!(reason),
-            _ if offset < checkpoint.next_offset => {
-                check_last_record(topic.name, &checkpoint, offset, record)?;
-                return Ok(ControlFlow::Continue(()));
-            }
             Err(Failure::Unusable(reason)) => format!("dead letter: {reason}"),
             Ok(Action::Skip(reason)) => format!("skip: {reason}"),
             Ok(Action::Delete) => format!("delete {}", describe_key(group.definition(), &row)?),

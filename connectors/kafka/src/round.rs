@@ -66,13 +66,12 @@ impl Round {
             self.checkpoints.get_mut(&partition).context("received a record of an unassigned partition")?;
         let headers = if self.decoder.needs_headers() { kafka::headers(message) } else { Vec::new() };
         let record = kafka::record(message, &headers);
-        let decoded = self.decoder.decode(&record, now_us, &mut self.row);
-        match decoded {
+        if offset < checkpoint.next_offset {
+            check_last_record(&self.source.topic, checkpoint, offset, &record)?;
+            return self.decoder.prime(&record, now_us).map_err(anyhow::Error::msg);
+        }
+        match self.decoder.decode(&record, now_us, &mut self.row) {
             Err(Failure::Unavailable(reason)) => anyhow::bail!(reason),
-            // Already processed. It was decoded because the meaning of a tombstone depends on the record before it.
-            _ if offset < checkpoint.next_offset => {
-                return Ok(check_last_record(&self.source.topic, checkpoint, offset, &record)?);
-            }
             Ok(action) => self.batches.add(action, &self.row, (partition, offset))?,
             Err(Failure::Unusable(reason)) => {
                 let letter =

@@ -236,6 +236,22 @@ def test_debezium_follows_a_delete_with_a_null_record(pipeline):
     assert pipeline.ingest() == {1: {"price": 10}, 3: {"price": 3}}
 
 
+def test_debezium_continues_after_a_restart_at_a_delete_or_a_dead_letter(pipeline):
+    pipeline.create(format="debezium")
+    row, key = {"product_id": 1, "price": 1}, '{"product_id": 1}'
+    looks_framed = b"\0\0\0\0\x01\xff"
+    for records in [
+        [Record(change("d", row), key)],
+        [Record(None, key), looks_framed],
+        [Record(change("c", after=row, second=1), key)],
+    ]:
+        pipeline.send(*records)
+        worker = pipeline.start()
+        status = pipeline.drain()
+        worker.stop()
+    assert (pipeline.prices(), status["dead_letters"]) == ({1: 1}, 1)
+
+
 def test_debezium_placeholders_leave_large_columns_unchanged_row_by_row(pipeline):
     pipeline.create(format="debezium", features={"price": "Float64", "text": "String"})
     texts = {1: "__debezium_unavailable_value", 2: "new"}

@@ -67,11 +67,21 @@ impl Decoder {
             || self.marker.as_ref().is_some_and(|(path, _)| path.root == PathRoot::Headers)
     }
 
+    /// Passes the record before the first one to decode, because the result for a tombstone depends on it.
+    ///
+    /// # Errors
+    /// If the schema registry is unavailable.
+    pub fn prime(&mut self, record: &Record<'_>, now_us: i64) -> Result<(), String> {
+        match self.decode(record, now_us, &mut Row::default()) {
+            // Without a registry, waiting does not help, and the record may have been a dead letter.
+            Err(Failure::Unavailable(why)) if self.values.has_registry() => Err(why),
+            _ => Ok(()),
+        }
+    }
+
     /// Decodes a record into `row`. `now_us` is the cluster's time, and only rejects events in the future.
     ///
-    /// The result for a tombstone depends on the partition's previous record. After a seek, first pass the record
-    /// before the new position, until it is not [`Failure::Unavailable`], and discard the result.
-    /// `row` is meaningful only for an upsert or a delete.
+    /// After a seek, call [`Decoder::prime`] first. `row` is meaningful only for an upsert or a delete.
     ///
     /// # Errors
     /// See [`Failure`].

@@ -68,11 +68,15 @@ impl ValueReader {
         })
     }
 
+    pub fn has_registry(&self) -> bool {
+        self.framed.registry().is_some()
+    }
+
     /// Reads the value onto the tape. `None` for a tombstone.
     pub fn read(&mut self, record: &Record<'_>, tape: &mut Tape) -> Result<Option<NodeId>, Failure> {
         let Some(bytes) = record.value else { return Ok(None) };
         let read = self.read_bytes(record, bytes, tape);
-        if self.framed.registry().is_some() {
+        if self.has_registry() {
             return read;
         }
         self.is_self_contained |= read.is_ok();
