@@ -11,8 +11,8 @@ use stoa_sim::run::{Planted, run};
 use stoa_sim::world::World;
 
 const CRATES: [&str; 8] = ["protocol", "env", "store", "raft", "client", "connectors/load", "node", "server"];
-/// The simulator has a network and disks of its own.
-const OUTSIDE: [&str; 2] = ["transport: ", "disk: "];
+/// The simulator has a network and disks of its own, and Prometheus gauges are not bounds.
+const OUTSIDE: [&str; 3] = ["transport: ", "disk: ", "stoa_"];
 /// What a name stands behind, where it is registered.
 const MARKS: [&str; 2] = ["gauge(", "Bounded { name: "];
 
