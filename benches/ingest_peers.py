@@ -21,7 +21,10 @@ def produce(brokers: str, topic: str, first: int, records: int, rate: int) -> No
     chosen = random.Random(first)
     values = [{f"f{n}": round(chosen.uniform(0, 1000), 3) for n in range(FEATURES)} for _ in range(65_521)]
     tails = [json.dumps(value, separators=(",", ":"))[1:].encode() for value in values]
-    producer.list_topics(topic)
+    if rate:
+        # The first record waits for the producer to connect, which is not part of the measurement.
+        producer.produce(topic, b'{"id":-1,%s' % tails[0])
+        producer.flush(120)
     burst = max(1, rate // PROBES_PER_SECOND) if rate else 10_000
     started = time.time()
     for done in range(0, records, burst):
