@@ -1,4 +1,4 @@
-"""Frames as Parquet files. Values stay what they are: whether they fit their features is for the load to say."""
+"""Frames as Arrow tables. Values stay what they are: whether they fit their features is for the load to say."""
 
 import json
 import math
@@ -7,22 +7,17 @@ import uuid
 from collections.abc import Callable, Iterable, Mapping
 from datetime import date, datetime, timezone
 from decimal import Decimal
-from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pandas as pd
 import pyarrow as pa
-import pyarrow.parquet as pq
 
 from ._keys import check_aligned, is_a
 from .errors import InvalidInput
 
-# Ctrl-C is heard between two row groups.
-_ROWS_AT_ONCE = 1 << 17
 
-
-def write_parquet(frame: Any, file: Path, types: Mapping[str, str], renamed: Mapping[str, str]) -> None:
+def to_table(frame: Any, types: Mapping[str, str], renamed: Mapping[str, str]) -> pa.Table:
     """`types` has all names that the group knows."""
     loose = {_loosely(name): kind for name, kind in types.items()}
     mapped = {_loosely(str(name)): to for name, to in renamed.items()}
@@ -37,10 +32,7 @@ def write_parquet(frame: Any, file: Path, types: Mapping[str, str], renamed: Map
             raise InvalidInput(f"the frame has the column {name} twice")
         columns[name] = _column(name, values, kind_of(name))
     try:
-        table = pa.table(columns)
-        with pq.ParquetWriter(file, table.schema) as writer:
-            for start in range(0, len(table), _ROWS_AT_ONCE):
-                writer.write_table(table.slice(start, _ROWS_AT_ONCE))
+        return pa.table(columns)
     except pa.ArrowException as error:
         raise InvalidInput(f"cannot convert the frame to a table: {error}") from None
 

@@ -121,13 +121,15 @@ class Group(Handle[_native.Group]):
             if isinstance(frame, str | os.PathLike):
                 file, names = Path(frame).expanduser(), {}
             else:
-                from ._frames import write_parquet
+                import pyarrow.parquet as pq
+
+                from ._frames import to_table
 
                 file = Path(directory, "frame.parquet")
                 names = {str(file): "the frame", "the file": "the frame"}
                 times = [(column, "Timestamp")] if (column := group.event_time()) else []
                 types = dict(times + group.aliases() + group.keys() + group.features())
-                write_parquet(frame, file, types, options.get("map") or {})
+                pq.write_table(to_table(frame, types, options.get("map") or {}), file)
             report = self._load(file, arguments, names, meter)
             if report.loaded_before and not options.get("name"):
                 # Who runs a cell again wants its values back, whatever other cells have written since.
