@@ -26,6 +26,7 @@ use stoa_raft::{Epochs, NODE_BYTES_MAX, RaftAnswer, RaftCall, answer_bundle, ope
 
 use crate::Node;
 use crate::auth::audit::differences;
+use crate::metadata::dropped::refuse_dropped;
 use crate::metadata::listing::list;
 use crate::metadata::older_clients::ListsSources;
 use crate::metadata::propose::Attempt;
@@ -529,6 +530,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
             ControlKind::Fates => {
                 let (project, who, request) = asked!(Fates, for);
+                refuse_dropped(&state, request.group)?;
                 catalog.may_read(&who, request.group, &[])?;
                 let _charged = self.gate.charge(catalog, &who, &project, request.keys.len(), body.len())?;
                 self.fates(&request, limit).await.map(|answer| answer.to_bytes())

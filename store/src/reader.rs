@@ -406,6 +406,10 @@ impl SectionSource<'_> {
 
 pub(crate) fn check_projection(projection: &Projection, group: &Group) -> Result<(), ErrorBody> {
     let definition = &group.definition;
+    if definition.has_ended() {
+        let message = format!("feature group {} was dropped", definition.full_name());
+        return Err(ErrorBody::new(ErrorCode::NotFound, message));
+    }
     if projection.schema_version > definition.schema_version {
         let message = format!(
             "schema {} of {} was requested, but the partition is at schema {}",

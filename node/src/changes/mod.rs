@@ -18,6 +18,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex
 use stoa_raft::root::RootState;
 use stoa_raft::{Replica, Scan};
 
+use crate::metadata::dropped::dropped;
 use crate::{Hosted, Node};
 
 /// Between an entry and the look at it: a busy log is looked at for many entries at once, and not for each.
@@ -146,7 +147,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 /// A group of this node's catalog.
 pub(crate) fn known_group(state: &RootState, id: FeatureGroupId) -> Result<&FeatureGroup, ErrorBody> {
     state.catalog.group(id).map(|known| &known.group).ok_or_else(|| match state.was_dropped(id) {
-        true => ErrorBody::new(ErrorCode::NotFound, format!("feature group {id} was dropped")),
+        true => dropped(id),
         false => ErrorBody::new(ErrorCode::SchemaNotReady, format!("feature group {id} is not known to this node yet")),
     })
 }

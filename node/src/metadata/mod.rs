@@ -1,5 +1,6 @@
 //! The node's copy of the cluster metadata, and catalog queries.
 
+pub(crate) mod dropped;
 pub(crate) mod follow;
 pub mod listing;
 pub(crate) mod older_clients;

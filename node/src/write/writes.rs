@@ -15,13 +15,12 @@ use stoa_protocol::message::{
     NewestSessionAnswer, SessionAnswer, SessionRequest, SessionStep, WriteAnswer, WriteRequest,
 };
 use stoa_protocol::repartition::{NewestSessionsRequest, Repartition};
-use stoa_protocol::{
-    ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, FeatureType, MapVersion, PartitionId, RowBatch,
-};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureType, MapVersion, PartitionId, RowBatch};
 use stoa_raft::root::RootState;
 use stoa_raft::{PartitionMachine, partition_entry};
 use stoa_store::Command;
 
+use crate::metadata::dropped::{dropped, refuse_dropped};
 use crate::replicas::upkeep::{lesson, teach};
 use crate::requests::BEHIND_LIMIT;
 use crate::{Hosted, Node};
@@ -69,7 +68,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         let hosted = self.hosted_leader(request.partition)?;
         let batch = RowBatch::parse(request.batch.into())?;
-        self.refuse_dropped(batch.group())?;
+        refuse_dropped(&self.state(), batch.group())?;
         if self.state().catalog.may_write(who, batch.group()).is_ok() {
             self.keep_pace(&hosted, batch.bytes().len(), end.since(self.now())).await;
         }
@@ -80,13 +79,17 @@ impl<D: Disk, T: Transport> Node<D, T> {
             Some(group) => group,
             None => &Box::pin(self.learn(&hosted, &batch, who, heard, end)).await?,
         };
+        // The partition's log can bring a drop before this node's catalog does.
+        if group.has_ended() {
+            return Err(dropped(group.id));
+        }
         // By now this node knows whose the group is.
         self.state().catalog.may_write(who, batch.group())?;
         let _charged = self.gate.charge(&self.state().catalog, who, project, batch.rows(), batch.bytes().len())?;
         let limit = end.since(self.now());
         // The leader's stamp: everything that depends on time is decided here, once, for all replicas.
         let stamp = self.first_stamp(&hosted, limit).await;
-        batch.check(group, stamp.events_until_us)?;
+        batch.check(group, stamp.events_until_us).map_err(with_time_zone_hint)?;
         check_json(&batch, group)?;
         if !has_left {
             self.check_range(request.partition, &batch, group)?;
@@ -133,16 +136,6 @@ impl<D: Disk, T: Transport> Node<D, T> {
             return Err(ErrorBody { leader: Some(self.info.id), ..paused });
         }
         step.map_or_else(|| hosted.check_whole(), |_| Ok(())).map(|()| true)
-    }
-
-    /// Partitions go on knowing a group that has left the catalog, and nobody would read what is written to it.
-    fn refuse_dropped(&self, group: FeatureGroupId) -> Result<(), ErrorBody> {
-        if !self.state().was_dropped(group) {
-            return Ok(());
-        }
-        let message =
-            format!("feature group {group} was dropped; if it has been recreated under the same name, reopen it");
-        Err(ErrorBody::new(ErrorCode::NotFound, message))
     }
 
     /// The group of a batch and the entry that teaches it, if they may go into the log together: the partition knows nothing of the group, and
@@ -315,6 +308,14 @@ pub(crate) fn check_json_defaults(definitions: &[Definition]) -> Result<(), Erro
         }
     }
     Ok(())
+}
+
+/// The usual cause of an event in the future is a local time east of Greenwich that was taken for UTC.
+fn with_time_zone_hint(mut error: ErrorBody) -> ErrorBody {
+    if error.code == ErrorCode::EventInFuture {
+        error.message.push_str(". Check the time zone: times without an offset are read as UTC");
+    }
+    error
 }
 
 /// Values of Json features must be JSON: the store keeps them as text and never looks again.

@@ -16,6 +16,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::quotas::{Account, Charged};
 use super::readers::{Meter, Reader};
 use super::{Gate, Proven};
+use crate::metadata::dropped::{refuse_dropped, refuse_dropped_view};
 use crate::telemetry::metrics::{Answered, Metrics, ViewMetrics};
 
 /// Bytes of all passes: some ten thousand callers with a view each. Beyond, all are judged anew.
@@ -191,16 +192,12 @@ impl Gate {
         let proven = self.prove(from, &read.caller, catalog)?;
         let who = &proven.who;
         let (named, view) = read.caller.behalf();
-        // A view that was dropped, or is newer than this catalog, is as none: the features decide.
+        asked.iter().try_for_each(|asked| refuse_dropped(state, asked.group))?;
+        refuse_dropped_view(state, &read.caller)?;
+        // Any other view that was dropped, or is newer than this catalog, is as none: the features decide.
         let view = view.and_then(|id| catalog.view(id)).map(|known| &known.view);
         view.map_or(Ok(()), |view| catalog.may_read_by(who, view, asked))?;
-        for asked in asked {
-            let dropped = || {
-                ErrorBody::new(stoa_protocol::ErrorCode::NotFound, format!("feature group {} was dropped", asked.group))
-            };
-            let may = catalog.may_read(who, asked.group, &asked.features);
-            may.map_err(|refusal| if state.was_dropped(asked.group) { dropped() } else { refusal })?;
-        }
+        asked.iter().try_for_each(|asked| catalog.may_read(who, asked.group, &asked.features))?;
         let quota = view.map_or_else(|| catalog.quota_of(who, named), |view| catalog.quota_by_view(who, named, view));
         let groups = asked.iter().map(|asked| asked.group).filter(|id| catalog.group(*id).is_some()).collect();
         let audited = Audited::of(catalog, view, &groups);

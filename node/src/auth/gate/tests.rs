@@ -114,6 +114,19 @@ fn a_group_that_is_to_come_is_worth_another_try_and_one_that_was_dropped_is_not(
 }
 
 #[test]
+fn a_dropped_view_is_refused_only_to_callers_that_ask_for_it() {
+    let mut scene = Scene::new();
+    let id = scene.state.next_id;
+    let [detached, bound] = ["#", "#+"].map(|mark| Caller { project: format!("{mark}{id}"), ..Caller::default() });
+    assert_eq!(bound.behalf(), detached.behalf(), "earlier releases take both for the same view");
+    scene.read("analyst", &bound, AGE).expect("the view may be newer than this catalog");
+    scene.state.next_id += 1;
+    scene.state.map.version.0 += 1;
+    assert_eq!(scene.read("analyst", &bound, AGE).unwrap_err(), ErrorCode::NotFound);
+    scene.read("analyst", &detached, AGE).unwrap();
+}
+
+#[test]
 fn a_change_stream_that_is_over_the_quota_keeps_no_read_from_its_project() {
     let mut scene = Scene::new();
     scene.define("{kind: project, name: shop, access: {readers: [ranker]}, quota: {rows_per_s: 10}}");
