@@ -61,7 +61,10 @@ VIEWS = [
     view("labelled", (PAIRS, "", "sku bought", True), (USERS, "", "age", False)),
     view("recent", (VISITS, "", "at", True)),
     view("past", (OFFLINE, "", "old", True)),
+    view("twins", (USERS, "", "age", True), (PAIRS, "", "clicks", True)),
 ]
+# Hopsworks generates this prefix for the second required key called `id`.
+VIEWS[-1]["servingKeys"][1]["prefix"] = "0_"
 
 
 class Server:
@@ -90,7 +93,8 @@ def read(views, port):
     config = {"host": "127.0.0.1", "port": port, "use_ssl": False, "api_key": key, "timeout": 60}
     how = {"init_rest_client": True, "init_sql_client": False, "default_client": "rest", "config_rest_client": config}
     rank, items, trade = views[:3]
-    for one in (rank, items, trade):
+    twins = views[-1]
+    for one in (rank, items, trade, twins):
         one.init_serving(1, **how)
     seen = datetime.fromisoformat("2026-03-01 10:11:12")
     there, half = {"id": 1, "sku": "a"}, {"id": 1, "sku": "z"}
@@ -102,6 +106,8 @@ def read(views, port):
     assert item == ["a", 19.99, True, date(2026, 3, 1), b"\xff\x00", [1, 2], {"w": 3}, 0.1], item
     frame = trade.get_feature_vectors([{"id": 1, "seller_id": 2}], return_type="pandas")
     assert frame.to_dict("records") == [{"age": 31, "seller_id": 2, "seller_age": 42}]
+    assert twins.get_feature_vector({"id": 2, "0_id": 1, "sku": "a"}) == [42, 5]
+    assert twins.get_feature_vectors([{"id": 2, "0_id": 1, "sku": "a"}], allow_missing=True) == [[42, 5]]
     # Outside of Hopsworks it sends the key of its login, which was adopted.
     Server.external = True
     rank.init_serving(1, reset_rest_client=True, **how)

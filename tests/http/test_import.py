@@ -65,6 +65,20 @@ def test_serving_keys_are_not_guessed():
     assert left_out(done) == {"feature view rank@1"} and "servingKeys" in done.stderr
 
 
+def test_a_serving_key_that_hopsworks_generated_keeps_its_spelling():
+    assert "twins@1: 0_id is renamed to x0_id" in run("hopsworks", HOPSWORKS).stderr
+    twins = json.loads(HOPSWORKS)[-1]
+    twins["servingKeys"][1]["prefix"] = "fgId_73_1_"
+    assert "rondb:fgId_73_1_id=fgid_73_1_id" in run("hopsworks", json.dumps(twins)).stdout
+
+
+def test_a_group_that_was_exported_without_its_features_is_named():
+    rank = json.loads(HOPSWORKS)[0]
+    listed = {**rank["query"]["leftFeatureGroup"], "features": []}
+    done = run("hopsworks", json.dumps([listed, {**listed, "id": 99, "name": "lone"}, rank]))
+    assert left_out(done) == {"feature group lone@1"} and "fs.get_feature_group(name, version)" in done.stderr
+
+
 def test_another_file_is_refused():
     for system, export, why in ("feast", HOPSWORKS, "nothing"), ("hopsworks", FEAST, "nothing"), ("feast", "a", "JSON"):
         done = run(system, export)

@@ -120,10 +120,13 @@ def batch(*reads):
         ("trade", {"seller_id": 2}, [None, 2, 42], [400, 200]),
         ("labelled", A, ["a", 31], [200]),
         ("recent", {"id": 1}, [None], [404]),
+        ("twins", {"id": 2, "0_id": 1, "sku": "a"}, [42, 5], [200, 200]),
     ],
 )
 def test_a_vector_has_its_values_and_the_status_of_each_group(shop, path, view, entry, features, reads):
-    ids = {"rank": [73, 71], "items": [72], "trade": [71, 71], "labelled": [71], "recent": [74]}[view]
+    ids = {"rank": [73, 71], "items": [72], "trade": [71, 71], "labelled": [71], "recent": [74], "twins": [71, 73]}[
+        view
+    ]
     assert vector(shop, path, view, entry, options={"includeDetailedStatus": True}) == {
         "features": features,
         "metadata": None,

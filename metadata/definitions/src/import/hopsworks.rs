@@ -66,6 +66,9 @@ impl<'a> Export<'a> {
         if group["onlineEnabled"] != true {
             return Err("it is not online".into());
         }
+        if list(&group["features"]).is_empty() {
+            return Err("the export lacks its features; export it with fs.get_feature_group(name, version)".into());
+        }
         let (mut keys, mut features) = (Vec::new(), Vec::new());
         for feature in list(&group["features"]) {
             let (name, ty) =
@@ -100,7 +103,7 @@ impl<'a> Export<'a> {
             "features": features,
         });
         let entity = keys.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join("_");
-        draft.group(self.name(group)?, &entity, keys, fields)
+        draft.group(self.name(group)?, &format!("{:.60}", fit(&entity)), keys, fields)
     }
 
     fn view(&self, draft: &mut Draft, of: &str, view: &Json) -> Result<(), String> {
@@ -120,6 +123,12 @@ impl<'a> Export<'a> {
                 }
                 None => picks.push(Pick { group: self.name(join.group)?, feature: own, name, keys: join.keys.clone() }),
             }
+        }
+        let spellings: BTreeSet<_> = joins.iter().flat_map(|join| &join.spellings).collect();
+        for original in spellings {
+            // Clients go on sending the original name.
+            let given = draft.name(of, original);
+            tags.extend((given != *original).then(|| format!("rondb:{original}={given}")));
         }
         for join in &joins {
             for (own, given) in &join.keys {
@@ -147,6 +156,8 @@ struct Join<'a> {
     prefix: &'a str,
     /// The serving key for each of its key columns.
     keys: BTreeMap<String, String>,
+    /// These serving keys as Hopsworks spells them. It generates prefixes such as `0_`, which Stoa does not allow.
+    spellings: Vec<String>,
 }
 
 fn joins(view: &Json) -> Result<Vec<Join<'_>>, String> {
@@ -159,8 +170,13 @@ fn joins(view: &Json) -> Result<Vec<Join<'_>>, String> {
     }
     let all = std::iter::once((query, ""))
         .chain(list(&query["joins"]).iter().map(|join| (&join["query"], text(&join["prefix"]))));
-    let mut joins: Vec<_> =
-        all.map(|(query, prefix)| Join { group: &query["leftFeatureGroup"], prefix, keys: BTreeMap::new() }).collect();
+    let all = all.map(|(query, prefix)| Join {
+        group: &query["leftFeatureGroup"],
+        prefix,
+        keys: BTreeMap::new(),
+        spellings: Vec::new(),
+    });
+    let mut joins: Vec<_> = all.collect();
     for key in keys {
         // The server spells them in one way, and the Python client in another.
         let either = |camel: &str, snake: &str| key.pointer(camel).unwrap_or(&key[snake]);
@@ -168,10 +184,12 @@ fn joins(view: &Json) -> Result<Vec<Join<'_>>, String> {
         let join = either("/joinIndex", "join_index").as_u64().and_then(|at| joins.get_mut(at as usize));
         let join = join.filter(|join| join.group["id"] == *either("/featureGroup/id", "feature_group_id"));
         let given = match key["required"] == false {
-            true => fit(text(either("/joinOn", "join_on"))),
-            false => fit(&format!("{}{own}", text(&key["prefix"]))),
+            true => text(either("/joinOn", "join_on")).to_owned(),
+            false => format!("{}{own}", text(&key["prefix"])),
         };
-        join.ok_or_else(|| format!("its serving key {own} matches none of its joins"))?.keys.insert(fit(own), given);
+        let join = join.ok_or_else(|| format!("its serving key {own} matches none of its joins"))?;
+        join.keys.insert(fit(own), fit(&given));
+        join.spellings.push(given);
     }
     Ok(joins)
 }
