@@ -7,6 +7,7 @@ use stoa_client::{Column, ValueStatus, ViewAnswer};
 use stoa_protocol::FeatureType as T;
 
 use crate::arrow::{Batch, Buffers};
+use crate::feast;
 
 #[pyclass(frozen)]
 pub struct Answer {
@@ -58,6 +59,10 @@ impl Answer {
             (part.rows(), part.columns().map(|column| column.ty().to_string()).collect(), body.into_pyarray(py), spans)
         };
         self.parts.iter().map(of_part).collect()
+    }
+
+    fn feast_vectors(&self, selection: feast::Selection) -> feast::Vectors {
+        feast::vectors(&self.parts, &selection)
     }
 
     /// Of the rows in a group, as places in `stoa.Status`.

@@ -2,9 +2,10 @@
 
 from feast.repo_config import ONLINE_STORE_CLASS_FOR_TYPE
 
+from ._engine import StoaComputeEngine, StoaComputeEngineConfig
 from ._store import StoaOnlineStore, StoaOnlineStoreConfig
 
-__all__ = ["StoaOnlineStore", "StoaOnlineStoreConfig"]
+__all__ = ["StoaComputeEngine", "StoaComputeEngineConfig", "StoaOnlineStore", "StoaOnlineStoreConfig"]
 
 # For a Python that was running before this package was installed, or reads no .pth files.
 ONLINE_STORE_CLASS_FOR_TYPE.setdefault("stoa", "feast_stoa.StoaOnlineStore")

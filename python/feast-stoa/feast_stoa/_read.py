@@ -1,10 +1,12 @@
 """One multi-get over several feature views, and its answer in Feast's terms."""
 
+import inspect
+import time
 from collections.abc import Sequence
 from datetime import datetime, timezone
 from typing import Any, NamedTuple
 
-from feast import FeatureView
+from feast import FeatureView, metrics
 from feast.protos.feast.serving.ServingService_pb2 import FieldStatus, GetOnlineFeaturesResponse
 from feast.protos.feast.types.Value_pb2 import Value
 
@@ -14,9 +16,10 @@ from ._columns import Column, KeyColumns, key_lists
 
 Row = tuple[datetime | None, dict[str, Value] | None]
 
-# No row has such a key. Another one is asked in its place, and the answer passed over.
-_NO_KEYS = (None, "", b"")
-_STAND_INS = {"String": "-", "Binary": b"-", "Bool": False}
+# No row has an invalid key. A placeholder is read in its place, and the answer is ignored.
+_PLACEHOLDERS = {"String": "-", "Binary": b"-", "Bool": False}
+# From 0.69 on, Feast's own stores serve rows that are older than the ttl with the status OUTSIDE_MAX_AGE.
+_FEAST_MARKS_OLD_ROWS = "outside_max_age_count" in inspect.signature(metrics.track_feature_statuses).parameters
 
 
 class Part(NamedTuple):
@@ -27,63 +30,89 @@ class Part(NamedTuple):
     keys: KeyColumns
 
 
+class _Selection(NamedTuple):
+    """`Selection` in feast.rs."""
+
+    columns: list[tuple[int, int | None]]
+    absent: set[int]
+    old_before: int | None
+    enforce_ttl: bool
+
+
 class Joined:
     """The groups and columns that a kind of request reads."""
 
     def __init__(self, parts: list[tuple[stoa.Group, list[Column]]]) -> None:
-        self.parts = parts
+        self.groups = [group for group, _ in parts]
         names = [(group, list(dict.fromkeys(column.name for column in columns))) for group, columns in parts]
         self.view = stoa.View(
-            parts[0][0]._link,
-            ", ".join(group.name for group, _ in parts),
+            self.groups[0]._link,
+            ", ".join(group.name for group in self.groups),
             lambda connection: connection.join([(group._open(), features) for group, features in names]),
         )
+        places = {name: place for place, name in enumerate(self.view.features)}
+        members = {field.name: field.number for field in Value.DESCRIPTOR.fields}
+        self.columns = [columns for _, columns in parts]
+        self.encodings = [
+            [(places[f"{part}.{column.name}"], members[column.member] if column.is_plain else None) for column in of]
+            for part, of in enumerate(self.columns)
+        ]
 
 
 class Read:
-    def __init__(self, joined: Joined, parts: Sequence[Part]) -> None:
-        self._parts = joined.parts
-        self._keyless: list[set[int]] = [set() for _ in parts]
-        self.keys = {}
-        for place, ((group, _), part) in enumerate(zip(joined.parts, parts, strict=True)):
-            for (name, kind), values in zip(group.keys.items(), key_lists(group, part.keys), strict=True):
-                for row in [row for row, value in enumerate(values) if value in _NO_KEYS]:
-                    self._keyless[place].add(row)
-                    values[row] = _STAND_INS.get(kind, 0)
+    """The keys of one request. Its methods convert the answer to them."""
+
+    def __init__(self, joined: Joined, parts: Sequence[Part], *, enforce_ttl: bool) -> None:
+        self._joined, self._parts, self._enforce_ttl = joined, parts, enforce_ttl
+        self._absent: list[set[int]] = []
+        self.keys: dict[str, list[Any]] = {}
+        for place, (group, part) in enumerate(zip(joined.groups, parts, strict=True)):
+            lists = key_lists(group, part.keys)
+            self._absent.append(set(group._open().invalid_keys(lists)))
+            for (name, kind), values in zip(group.keys.items(), lists, strict=True):
+                for row in self._absent[place]:
+                    values[row] = _PLACEHOLDERS.get(kind, 0)
                 self.keys[f"{place}.{name}"] = values
 
-    def fill(self, answer: stoa.Answer, place: int, vectors: Sequence[Any]) -> int:
-        """Fills an empty FeatureVector for each feature of a part, and says how many rows are present."""
-        columns = self._parts[place][1]
-        common = self._of_rows(answer, place, f"{place}.{columns[0].name}")
-        present = FieldStatus.PRESENT
-        shown = [status == present for status in common.statuses]
-        for column, vector in zip(columns, vectors, strict=True):
-            vector.CopyFrom(common)
-            column.decode(answer.to_arrow()[f"{place}.{column.name}"], shown, vector.values)
-        return sum(shown)
+    def append(self, answer: stoa.Answer, place: int, response: GetOnlineFeaturesResponse) -> None:
+        """Appends a FeatureVector for each feature of a part, and counts the statuses in Feast's metrics."""
+        table, features, _ = self._parts[place]
+        marks_old_rows = _FEAST_MARKS_OLD_ROWS or self._enforce_ttl
+        statuses = self._append(answer, place, _old_before(table) if marks_old_rows else None, response)
+        present, expired = statuses.count(FieldStatus.PRESENT), statuses.count(FieldStatus.OUTSIDE_MAX_AGE)
+        absent = len(answer) - present - expired
+        rows = (present, absent, expired) if _FEAST_MARKS_OLD_ROWS else (present, absent + expired)
+        metrics.track_feature_statuses(table.name, *(count * len(features) for count in rows))
 
-    def rows(self, answer: stoa.Answer, features: list[str]) -> list[Row]:
+    def rows(self, answer: stoa.Answer) -> list[Row]:
         """The first part, as `online_read` gives it."""
-        vectors = [GetOnlineFeaturesResponse.FeatureVector() for _ in features]
-        self.fill(answer, 0, vectors)
+        table, features, _ = self._parts[0]
+        response = GetOnlineFeaturesResponse()
+        self._append(answer, 0, _old_before(table) if self._enforce_ttl else None, response)
+        vectors = response.results
         rows = zip(vectors[0].statuses, vectors[0].event_timestamps, *(of.values for of in vectors), strict=True)
         return [
-            (time.ToDatetime(timezone.utc), dict(zip(features, values, strict=True)))
+            (at.ToDatetime(timezone.utc), dict(zip(features, values, strict=True)))
             if status == FieldStatus.PRESENT
             else (None, None)
-            for status, time, *values in rows
+            for status, at, *values in rows
         ]
 
-    def _of_rows(self, answer: stoa.Answer, place: int, column: str) -> Any:
-        vector = GetOnlineFeaturesResponse.FeatureVector()
-        present, expired, absent = FieldStatus.PRESENT, FieldStatus.OUTSIDE_MAX_AGE, FieldStatus.NOT_FOUND
-        times = answer._found.event_times(answer._group(column))
-        for row, (status, time) in enumerate(zip(answer.status(column), times, strict=True)):
-            if time is None or row in self._keyless[place]:
-                vector.statuses.append(absent)
-                vector.event_timestamps.add()
-            else:
-                vector.statuses.append(expired if status == "expired" else present)
-                vector.event_timestamps.add(seconds=time // 1_000_000, nanos=time % 1_000_000 * 1000)
-        return vector
+    def _append(self, answer: stoa.Answer, place: int, old_before: int | None, response: Any) -> bytes:
+        """Returns the status of each row."""
+        encodings, first = self._joined.encodings[place], len(response.results)
+        selection = _Selection(encodings, self._absent[place], old_before, self._enforce_ttl)
+        encoded, statuses, served = answer._found.feast_vectors(selection)
+        response.MergeFromString(encoded)
+        for at, (column, member) in enumerate(encodings):
+            if member is None:
+                values = response.results[first + at].values
+                self._joined.columns[place][at].decode(answer.to_arrow().column(column), served, values)
+        return statuses
+
+
+def _old_before(table: FeatureView) -> int | None:
+    """In microseconds. Feast compares whole seconds."""
+    ttl = getattr(table, "ttl", None)
+    seconds = int(ttl.total_seconds()) if ttl else 0
+    return max(-(2**63), (int(time.time()) - seconds) * 1_000_000) if seconds > 0 else None

@@ -1,34 +1,30 @@
 """The online store, as Feast calls it."""
 
 import asyncio
+import functools
 import itertools
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from datetime import datetime
 from pathlib import Path
 from typing import Any, Literal, TypeVar
 
-from feast import Entity, FeatureView, RepoConfig, metrics, utils
+from feast import Entity, FeatureService, FeatureView, RepoConfig, utils
 from feast.infra.online_stores.online_store import OnlineStore
 from feast.infra.supported_async_methods import SupportedAsyncMethods
 from feast.protos.feast.types.EntityKey_pb2 import EntityKey
-from feast.protos.feast.types.Value_pb2 import Value
 from feast.repo_config import FeastConfigBaseModel
 from pydantic import Field
 
 import stoa
-from stoa._keys import microseconds
 
 from . import _catalog
 from ._columns import Column, key_columns, key_lists
 from ._read import Joined, Part, Read, Row
+from ._write import ROWS_AT_ONCE, Event, Rows, Writer
 
 # Callers choose their features freely, so the kinds of requests that are remembered need an end.
 _JOINS_MAX = 1024
-# Fills a batch for each of a few partitions, and lets progress be seen.
-_ROWS_AT_ONCE = 8192
 
-Event = tuple[EntityKey, dict[str, Value], datetime, datetime | None]
 Result = TypeVar("Result")
 
 
@@ -70,22 +66,31 @@ class StoaOnlineStore(OnlineStore):  # type: ignore[misc]
         entities_to_keep: Sequence[Entity],
         partial: bool,
     ) -> None:
-        _catalog.drop(self._client(config), config, {table.name for table in tables_to_delete})
-        _catalog.define(self._client(config), config, tables_to_keep)
+        for table in tables_to_keep:
+            if getattr(getattr(table, "online_config", None), "write_mode", None) == "append":
+                raise stoa.InvalidInput(
+                    f'feature view {table.name} has write_mode="append", but Stoa keeps only the latest row for each '
+                    "key; remove its online_config, or set online=False"
+                )
+        _catalog.update(self._client(config), config, tables_to_delete, tables_to_keep)
         self._forget()
 
     def teardown(self, config: RepoConfig, tables: Sequence[FeatureView], entities: Sequence[Entity]) -> None:
-        _catalog.drop(self._client(config), config, {_catalog.PRECOMPUTED, *(table.name for table in tables)})
+        _catalog.teardown(self._client(config), config)
         self._forget()
 
     def online_write_batch(
         self, config: RepoConfig, table: FeatureView, data: list[Event], progress: Callable[[int], Any] | None
     ) -> None:
-        for features, alike in itertools.groupby(data, lambda event: sorted(event[1])):
-            while events := list(itertools.islice(alike, _ROWS_AT_ONCE)):
-                self._anew_if_gone(self._write, config, table, features, events)
-                if progress:
-                    progress(len(events))
+        # Feast lists the join keys among the values of an on-demand view.
+        keys = {field.name for field in table.entity_columns} - {field.name for field in table.features}
+        with Writer(table.name) as writer:
+            for names, alike in itertools.groupby(data, lambda event: event[1].keys()):
+                features = [name for name in names if name not in keys]
+                while events := list(itertools.islice(alike, ROWS_AT_ONCE)):
+                    self._write(config, table, features, writer, functools.partial(Rows.of_events, events, features))
+                    if progress:
+                        progress(len(events))
 
     async def online_write_batch_async(
         self, config: RepoConfig, table: FeatureView, data: list[Event], progress: Callable[[int], Any] | None
@@ -95,7 +100,7 @@ class StoaOnlineStore(OnlineStore):  # type: ignore[misc]
     def online_delete(self, config: RepoConfig, table: FeatureView, entity_keys: list[EntityKey]) -> None:
         """Deletes these entities' values with event times up to now. Not part of the Feast API."""
         if entity_keys:
-            group = self._client(config).group(_catalog.group_name(config, table))
+            group = _catalog.open_group(self._client(config), config, table)
             group.delete(dict(zip(group.keys, key_lists(group, key_columns(entity_keys)), strict=True)))
 
     def online_read(
@@ -109,7 +114,7 @@ class StoaOnlineStore(OnlineStore):  # type: ignore[misc]
             return []
         part = _part(table, entity_keys, requested_features)
         read, answer = self._anew_if_gone(self._get, config, [part])
-        return read.rows(answer, part.features)
+        return read.rows(answer)
 
     async def online_read_async(
         self,
@@ -122,7 +127,16 @@ class StoaOnlineStore(OnlineStore):  # type: ignore[misc]
             return []
         part = _part(table, entity_keys, requested_features)
         read, answer = await self._get_async(config, [part])
-        return read.rows(answer, part.features)
+        return read.rows(answer)
+
+    def get_online_features(self, config: RepoConfig, features: Any, *args: Any, **kwargs: Any) -> Any:
+        return super().get_online_features(config, _not_precomputed(features), *args, **kwargs)
+
+    async def get_online_features_async(self, config: RepoConfig, features: Any, *args: Any, **kwargs: Any) -> Any:
+        return await super().get_online_features_async(config, _not_precomputed(features), *args, **kwargs)
+
+    def write_precomputed_vector(self, *args: Any, **kwargs: Any) -> None:
+        """Stores nothing. A copy would outlive deletes and the TTL, and a request is one multi-get without it."""
 
     async def close(self) -> None:
         client, self._connected = self._connected, None
@@ -149,38 +163,36 @@ class StoaOnlineStore(OnlineStore):  # type: ignore[misc]
             if len(self._joins) >= _JOINS_MAX:
                 self._joins.clear()
             joined = self._joins[kind] = Joined([self._columns(config, part.table, part.features) for part in parts])
-        read = Read(joined, parts)
+        read = Read(joined, parts, enforce_ttl=config.online_store.enforce_ttl)
         return read, joined.view.get(read.keys, timeout=config.online_store.timeout)
 
     async def _get_async(self, config: RepoConfig, parts: list[Part]) -> tuple[Read, stoa.Answer]:
         if joined := self._joins.get(_kind(config, parts)):
             with self._forgetting_what_is_gone():
-                read = Read(joined, parts)
+                read = Read(joined, parts, enforce_ttl=config.online_store.enforce_ttl)
                 return read, await joined.view.get_async(read.keys, timeout=config.online_store.timeout)
         # To ask for definitions would hold up the loop.
         return await asyncio.to_thread(self._anew_if_gone, self._get, config, parts)
 
-    def _write(self, config: RepoConfig, table: FeatureView, features: list[str], events: list[Event]) -> None:
-        # Feast announces no table for these.
-        if table.name.startswith(_catalog.PRECOMPUTED):
-            try:
-                self._columns(config, table, features)
-            except stoa.NotFound:
-                _catalog.define(self._client(config), config, [table])
-        group, columns = self._columns(config, table, features)
-        named = list(zip(features, columns, strict=True))
-        rows = [
-            (microseconds(time), _sequence(created), [column.encode(values[name]) for name, column in named])
-            for _, values, time, created in events
-        ]
-        group._put(
-            [column.name for column in columns], key_lists(group, key_columns([key for key, *_ in events])), rows
-        )
+    def _write(
+        self,
+        config: RepoConfig,
+        table: FeatureView,
+        features: list[str],
+        writer: Writer,
+        rows: Callable[[list[Column]], Rows],
+    ) -> None:
+        def write() -> None:
+            group, columns = self._columns(config, table, features)
+            writer.write(group, columns, rows(columns))
+
+        self._anew_if_gone(write)
 
     def _columns(self, config: RepoConfig, table: FeatureView, features: list[str]) -> tuple[stoa.Group, list[Column]]:
         name, fields = _catalog.group_name(config, table), {field.name: field for field in table.features}
         try:
-            group = self._groups.get(name) or self._groups.setdefault(name, self._client(config).group(name))
+            if not ((group := self._groups.get(name)) and group._open().is_current()):
+                group = self._groups[name] = _catalog.open_group(self._client(config), config, table)
         except stoa.NotFound as error:
             raise stoa.NotFound(f"{error}; run `feast apply` to create it") from None
         if unknown := [feature for feature in features if feature not in fields]:
@@ -223,9 +235,20 @@ class StoaOnlineStore(OnlineStore):  # type: ignore[misc]
         return self._connected
 
 
-def _sequence(created: datetime | None) -> int:
-    """Of two rows with one event time, the one that was created later stands. NaT differs from itself."""
-    return max(0, microseconds(created)) if created and created == created else 0
+class _NotPrecomputed(FeatureService):  # type: ignore[misc]
+    """A precomputed service that Feast reads like any other. It equals the original, or Feast would warn."""
+
+    def __init__(self, service: FeatureService) -> None:
+        self.__dict__.update(vars(service), precompute_online=False, _original=service)
+
+    def __eq__(self, other: object) -> bool:
+        return bool(self._original == other)
+
+    __hash__ = FeatureService.__hash__
+
+
+def _not_precomputed(features: Any) -> Any:
+    return _NotPrecomputed(features) if getattr(features, "precompute_online", False) else features
 
 
 def _kind(config: RepoConfig, parts: list[Part]) -> object:
@@ -251,7 +274,7 @@ def _parts(refs: Any, keys: Any, join_keys: Any) -> list[Part]:
 
 def _respond(parts: list[Part], read: Read, answer: stoa.Answer, response: Any, full: bool, versions: bool) -> None:
     for place, (table, features, _) in enumerate(parts):
-        # Without rows: Feast gives the names and empty vectors, which are then filled by columns.
+        # Without rows, Feast adds the names and metadata, and empty vectors that are replaced here.
         utils._populate_response_from_feature_data(features, [], [], response, full, table, 0, versions)
-        present = read.fill(answer, place, response.results[-len(features) :])
-        metrics.track_feature_statuses(table.name, present * len(features), (len(answer) - present) * len(features))
+        del response.results[-len(features) :]
+        read.append(answer, place, response)
