@@ -101,6 +101,8 @@ pub(super) struct Columns {
     pub features: Vec<FeatureColumn>,
     /// File columns that are not read.
     pub ignored: Vec<String>,
+    /// Those of them that the caller may not know to be ignored.
+    pub extra: Vec<String>,
 }
 
 impl Columns {
@@ -170,7 +172,9 @@ impl Columns {
         let unused = || (0..used.len()).filter(|at| !used[*at]);
         // One without a name is no feature that was misspelt: it is the index that pandas and R put before the rows.
         let unknown = || unused().filter(|at| !columns.added.contains(at) && !columns.names[*at].trim().is_empty());
-        if options.unknown_columns == UnknownColumns::Refuse && unknown().next().is_some() {
+        let is_strict = options.unknown_columns == UnknownColumns::Refuse;
+        // If no feature is missing, an unknown column cannot be a misspelled one.
+        if is_strict && features.len() < group.live_features().count() && unknown().next().is_some() {
             let instead = |name: &str| options.map.iter().find(|map| plain(&map.name) == plain(name));
             let told = unknown().enumerate().map(|(nth, at)| match (&columns.names[at], instead(&columns.names[at])) {
                 (name, Some(map)) => format!("{name} (--map assigns that name to {})", map.column),
@@ -196,9 +200,17 @@ impl Columns {
             "" => format!("column {} (unnamed)", at + 1),
             _ => name_of(at),
         });
-        let resolved = Self { keys, event_time, event_time_unit, features, ignored: ignored.collect() };
+        let extra = unknown().filter(|_| is_strict).map(name_of).collect();
+        let resolved = Self { keys, event_time, event_time_unit, features, ignored: ignored.collect(), extra };
         units::check(path, &resolved, group, &options.text.units)?;
         Ok(resolved)
+    }
+
+    /// The note that names the extra columns of the parts of a load, if they have any.
+    pub fn note_on_extra<'a>(parts: impl IntoIterator<Item = &'a Self>, group: &FeatureGroup) -> Option<String> {
+        let extra: BTreeSet<&str> = parts.into_iter().flat_map(|part| &part.extra).map(String::as_str).collect();
+        let names = join(extra.into_iter());
+        (!names.is_empty()).then(|| format!("extra columns are not loaded into {}: {names}", group.full_name()))
     }
 
     /// The places of the file columns that are read, ascending.

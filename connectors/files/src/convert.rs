@@ -8,6 +8,7 @@
 //! Each feature type has one Arrow type in which its values leave here ([`target`]), in the width of the type.
 
 mod faults;
+mod json;
 mod lists;
 mod numbers;
 mod texts;
@@ -24,11 +25,15 @@ use stoa_protocol::key::KeyType;
 use stoa_protocol::types::FeatureType;
 
 pub(crate) use self::faults::Faults;
+pub(crate) use self::json::JSON_DEPTH_MAX;
 pub(crate) use self::texts::{constant, note_texts, spelled};
 pub(crate) use self::times::note_numbers;
 pub(crate) use self::values::laid_out;
 #[cfg(test)]
 pub(crate) use self::values::value;
+
+/// The Arrow extension type that marks a nested field as a UUID.
+pub(crate) const UUID_EXTENSION: &str = "arrow.uuid";
 
 /// A column of a file, or the items of its lists.
 #[derive(Debug, Clone)]
@@ -58,7 +63,10 @@ pub(crate) fn convert(source: &Source, ty: FeatureType, faults: &mut Faults) -> 
     match (ty, array.data_type()) {
         // A column without a single value has no type of its own.
         (_, DataType::Null) => Ok(new_null_array(&target(ty), array.len())),
-        (FeatureType::String | FeatureType::Json, _) => texts::texts(source, faults),
+        (FeatureType::String, ty) if ty.is_numeric() => texts::fractions(array),
+        (FeatureType::String, DataType::Timestamp(_, Some(zone))) => texts::zoned(source, zone, faults),
+        (FeatureType::String, _) => texts::texts(source, faults),
+        (FeatureType::Json, _) => json::documents(source, faults),
         (FeatureType::Binary, _) => texts::bytes(source),
         (ty, DataType::LargeUtf8) => texts::parsed(source, ty, faults),
         (FeatureType::Bool, _) => numbers::bools(array, faults),
@@ -73,6 +81,21 @@ pub(crate) fn convert(source: &Source, ty: FeatureType, faults: &mut Faults) -> 
         (FeatureType::Array(item), _) => lists::lists(source, item.as_feature_type(), faults),
         (FeatureType::FixedArray { .. }, _) => lists::lists(source, FeatureType::Float32, faults),
     }
+}
+
+/// Like [`convert`], for a key column. The result has the type [`of_key`]. Integers are String keys by their digits.
+pub(crate) fn convert_key(source: &Source, ty: KeyType, faults: &mut Faults) -> Result<ArrayRef, Unfit> {
+    match ty {
+        KeyType::String if source.array.data_type().is_numeric() => texts::digits(&source.array),
+        KeyType::String if source.array.data_type().is_temporal() => Err(Unfit),
+        _ => convert(source, of_key(ty), faults),
+    }
+}
+
+/// Like [`fits`], for a key column.
+pub(crate) fn fits_key(found: &DataType, uuid: bool, ty: KeyType) -> bool {
+    let source = Source { array: new_empty_array(found), uuid, unit: Some(Unit::Micros) };
+    convert_key(&source, ty, &mut Faults::new(0)).is_ok()
 }
 
 /// Whether values of a column of type `found` can be ones of type `ty`.

@@ -144,10 +144,10 @@ pub enum LoadError {
         /// What is wrong.
         why: String,
     },
-    /// The file has columns that the group does not know.
+    /// The file has columns that the group does not know, and lacks some of its features.
     #[error(
-        "{path}: {group} has no columns {columns}; its columns are {known}. Map the unknown columns with --map \
-         \"COLUMN=NAME\", or ignore them with --ignore-unknown"
+        "{path}: {group} has no columns {columns}; its columns are {known}. They may be misspelled, since some \
+         features are missing. Map the unknown columns with --map \"COLUMN=NAME\", or ignore them with --ignore-unknown"
     )]
     UnknownColumns {
         /// The file.

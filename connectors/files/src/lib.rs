@@ -10,11 +10,14 @@
 
 mod ahead;
 mod aligned;
+mod arrow_rows;
 mod columns;
 mod convert;
 pub mod csv;
 mod error;
 mod filling;
+mod keys;
+mod frame;
 mod kind;
 mod options;
 mod origin;
@@ -28,6 +31,8 @@ mod units;
 
 pub use columns::plain as plain_name;
 pub use error::LoadError;
+pub use keys::{KeyLiteral, read_key_column};
+pub use frame::Frame;
 pub use options::{ColumnMap, LoadOptions, TextOptions, UnknownColumns};
 pub use parquet_file::panic_is_told;
 pub use remote::{ObjectReader, Remote, Version};

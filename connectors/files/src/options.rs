@@ -11,7 +11,8 @@ use crate::spelling::{DateOrder, DecimalSign};
 /// What to do with file columns that the group does not know.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum UnknownColumns {
-    /// Refuse the file: a misspelt column would leave its feature as it was, unnoticed.
+    /// Refuse the file if it lacks a feature: a misspelled column would leave its feature as it was, unnoticed. A file that has
+    /// every feature is read without them, with a note.
     #[default]
     Refuse,
     /// Read the file without them.

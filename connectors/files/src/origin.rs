@@ -120,6 +120,13 @@ impl Origin {
     }
 }
 
+impl Stamp {
+    /// For data in memory, which cannot be replaced.
+    pub fn of_bytes(bytes: u64) -> Self {
+        Self { bytes, modified: None }
+    }
+}
+
 impl Entry {
     pub fn name(&self) -> OsString {
         match self {

@@ -12,7 +12,10 @@ use xxhash_rust::xxh3::Xxh3Default;
 pub use self::chunks::{Chunk, Chunks, ColumnChunks};
 pub use self::columns::SourceColumn;
 use self::part::{Part, spelled, units_of};
+use super::columns::Columns;
+use super::csv::TableSurvey;
 use super::error::LoadError;
+use super::frame::Frame;
 use super::kind::Kind;
 use super::options::LoadOptions;
 use super::origin::Origin;
@@ -57,6 +60,12 @@ impl SourceFile {
         origin.checked(Self::inspect(&origin, path.as_ref().to_owned(), group, options))
     }
 
+    /// Like [`Self::open`], for rows that are in memory. `name` takes the place of the path in messages.
+    pub fn of_frame(frame: Frame, name: &Path, group: &FeatureGroup, options: LoadOptions) -> Result<Self, LoadError> {
+        let part = Part::of_frame(frame, name, group, &options)?;
+        Self::of_parts(&Origin::Local, name.to_owned(), vec![part], group, &options)
+    }
+
     fn inspect(origin: &Origin, path: PathBuf, group: &FeatureGroup, options: LoadOptions) -> Result<Self, LoadError> {
         let is_directory = origin.is_dir(&path).map_err(|reason| LoadError::Read { path: path.clone(), reason })?;
         if is_directory || Kind::of(origin, &path)? == Kind::Parquet {
@@ -64,8 +73,19 @@ impl SourceFile {
         }
         let files = if is_directory { parts_of(origin, &path)? } else { vec![PartFile::single(origin, &path)] };
         let looked = part::look_at_all(files, group, &options)?;
-        let units = units_of(&path, &looked, &options)?;
-        let (parts, notes) = spelled(&path, looked, &options)?;
+        Self::of_parts(origin, path, looked, group, &options)
+    }
+
+    fn of_parts(
+        origin: &Origin,
+        path: PathBuf,
+        looked: Vec<Part<TableSurvey>>,
+        group: &FeatureGroup,
+        options: &LoadOptions,
+    ) -> Result<Self, LoadError> {
+        let units = units_of(&path, &looked, options)?;
+        let (parts, mut notes) = spelled(&path, looked, options)?;
+        notes.extend(Columns::note_on_extra(parts.iter().map(|part| &*part.columns), group));
         let check = RowCheck::new(group, &parts[0].columns.features, options.load_time_us);
         let rows_total = parts.iter().map(Part::rows_total).sum();
         Ok(Self { origin: origin.clone(), path, parts, units, check, rows_total, notes })

@@ -2,6 +2,7 @@
 
 use anyhow::{Context, bail, ensure};
 use stoa_client::Rows;
+use stoa_files::{KeyLiteral, read_key_column};
 use stoa_protocol::calendar::DAY_US;
 use stoa_protocol::{KeyColumn, KeyType, KeyValue};
 
@@ -119,7 +120,8 @@ pub fn parse_key(ty: KeyType, text: &str) -> anyhow::Result<KeyValue> {
         _ => {}
     }
     ensure!(!text.is_empty(), "a value is missing; expected type {ty}");
-    stoa_files::parse_key(ty, text).map_err(anyhow::Error::msg)
+    let as_in_files = || read_key_column(ty, &[KeyLiteral::Text(text.to_owned())]).next()?.ok();
+    stoa_files::parse_key(ty, text).or_else(|why| as_in_files().ok_or(why)).map_err(anyhow::Error::msg)
 }
 
 #[cfg(test)]
@@ -162,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn digits_of_a_date_are_one_as_in_files() {
+    fn keys_have_the_formats_of_files() {
         let shown = |ty, text: &str| parse_key(ty, text).map(|key| key.to_string()).map_err(|error| error.to_string());
         for (ty, text, wanted) in [
             (KeyType::Date, "20261224", "2026-12-24"),
@@ -171,6 +173,11 @@ mod tests {
             (KeyType::Timestamp, "20261224101530", "2026-12-24T10:15:30Z"),
             (KeyType::Timestamp, "1796058300000000", "2026-11-30T17:05:00Z"),
             (KeyType::Timestamp, "10101", "1970-01-01T00:00:00.010101Z"),
+            (KeyType::Timestamp, "2026-12-24", "2026-12-24T00:00:00Z"),
+            (KeyType::Date, "24.12.2026", "2026-12-24"),
+            (KeyType::Int64, "17.0", "17"),
+            (KeyType::Bool, "yes", "true"),
+            (KeyType::Binary, "0x0a", "0a"),
         ] {
             assert_eq!(shown(ty, text), Ok(wanted.to_owned()), "{ty} {text}");
         }

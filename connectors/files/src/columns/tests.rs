@@ -54,7 +54,8 @@ fn a_column_may_have_any_of_a_features_names_and_one_that_was_dropped_is_of_no_f
     assert_eq!(places(&columns).2, [(0, 3)]);
     assert_eq!(columns.ignored, ["b"]);
     assert_eq!(places(&resolve("id store AA", UnknownColumns::Refuse).unwrap()).2, [(0, 2)]);
-    let message = resolve("id store b aa", UnknownColumns::Refuse).unwrap_err();
+    assert_eq!(resolve("id store b aa", UnknownColumns::Refuse).unwrap().extra, ["b"]);
+    let message = resolve("id store b", UnknownColumns::Refuse).unwrap_err();
     assert!(message.contains("has no columns b; its columns are id, store, a, aa"), "{message}");
     let message = resolve("id store a aa", UnknownColumns::Refuse).unwrap_err();
     assert!(message.contains("column a or aa appears twice in the file"), "{message}");
@@ -143,9 +144,9 @@ fn a_map_says_what_a_column_is_and_goes_before_its_name() {
         let message = resolve(map).unwrap_err();
         assert!(message.contains(wanted), "{message}\nshould have\n{wanted}");
     }
-    let strict = options(UnknownColumns::Refuse, &["a net=a"]);
-    let message = resolve_in(&group(), &["id", "store", "b", "a", "a net"], &strict).unwrap_err();
-    assert!(message.contains("has no columns a (--map assigns that name to a net); its columns are"), "{message}");
+    let strict = options(UnknownColumns::Refuse, &["b net=b"]);
+    let message = resolve_in(&group(), &["id", "store", "b", "b net"], &strict).unwrap_err();
+    assert!(message.contains("has no columns b (--map assigns that name to b net); its columns are"), "{message}");
 }
 
 #[test]
@@ -154,8 +155,10 @@ fn columns_that_programs_add_are_passed_over_without_a_question() {
     let columns = FileColumns { names, added: [4].into(), ..FileColumns::default() };
     let found = Columns::resolve(Path::new("f"), &columns, &group(), &LoadOptions::new(0)).unwrap();
     assert_eq!(found.ignored, ["column 1 (unnamed)", "__index_level_0__"]);
+    assert!(found.extra.is_empty());
     let keyed = FileColumns { added: [1, 2].into(), ..columns };
-    assert!(Columns::resolve(Path::new("f"), &keyed, &group(), &LoadOptions::new(0)).is_err());
+    let found = Columns::resolve(Path::new("f"), &keyed, &group(), &LoadOptions::new(0)).unwrap();
+    assert_eq!(found.extra, ["__index_level_0__"]);
 }
 
 #[test]
@@ -165,8 +168,8 @@ fn wrong_columns_are_named() {
         ("id shop_store a b", "id, shop_store, a, b. If it is one of them, use --map \"COLUMN=store\""),
         ("id stores a b", ". If you meant stores, use --map \"stores=store\""),
         ("id store a", "event time column b is missing"),
-        ("id store a b c", "test/g@1 has no columns c; its columns are id, store, b, a, b"),
-        ("id store b a store_", "test/g@1 has no columns store_ (did you mean store?); its columns are"),
+        ("id store b c", "test/g@1 has no columns c; its columns are id, store, b, a, b"),
+        ("id store b store_", "test/g@1 has no columns store_ (did you mean store?); its columns are"),
         ("id store a b a", "column a appears twice in the file"),
     ] {
         let message = resolve(names, UnknownColumns::Refuse).unwrap_err();

@@ -1,6 +1,7 @@
 use arrow_array::builder::{Float64Builder, Int64Builder, ListBuilder};
 use arrow_array::*;
 use arrow_buffer::i256;
+use arrow_schema::IntervalUnit;
 use proptest::prelude::*;
 use stoa_protocol::value::Value;
 
@@ -24,7 +25,7 @@ fn read_source(source: Source, ty: &str) -> Result<Vec<Result<Value, String>>, U
 
 /// What comes of each value, and a part of the reason where it does not fit.
 #[track_caller]
-fn becomes(array: impl Array + 'static, ty: &str, wanted: &[Result<Value, &str>]) {
+pub(super) fn becomes(array: impl Array + 'static, ty: &str, wanted: &[Result<Value, &str>]) {
     let found = read(array, ty).expect("values of the type can be ones of the feature's");
     assert_eq!(found.len(), wanted.len());
     for (found, wanted) in found.iter().zip(wanted) {
@@ -159,6 +160,35 @@ fn text_may_be_unnamed_bytes_or_a_uuid() {
 }
 
 #[test]
+fn decimals_and_zoned_timestamps_are_strings_without_loss() {
+    let text = |text: &str| Ok(Value::String(text.into()));
+    let decimals = |scale| Decimal128Array::from(vec![Some(-110), None]).with_precision_and_scale(9, scale).unwrap();
+    becomes(decimals(2), "String", &[text("-1.10"), NULL]);
+    assert_eq!(read(decimals(0), "String"), Err(Unfit));
+    let times = TimestampSecondArray::from(vec![Some(60), None]);
+    let zoned = times.clone().with_timezone("Europe/Oslo");
+    becomes(zoned.clone(), "String", &[text("1970-01-01T00:01:00Z[Europe/Oslo]"), NULL]);
+    assert_eq!(read(times, "String"), Err(Unfit));
+    assert!(!fits_key(zoned.data_type(), false, KeyType::String));
+}
+
+#[test]
+fn integers_are_string_keys_by_their_digits() {
+    let key = |array: ArrayRef| {
+        let keys = convert_key(&Source::plain(array), KeyType::String, &mut Faults::new(2))?;
+        Ok((0..keys.len()).map(|row| value(&keys, FeatureType::String, row).to_string()).collect::<Vec<_>>().join(" "))
+    };
+    let decimal =
+        |scale| Arc::new(Decimal128Array::from(vec![10_i128.pow(20)]).with_precision_and_scale(38, scale).unwrap());
+    assert_eq!(key(Arc::new(Int8Array::from(vec![Some(-7), None]))), Ok("-7 null".to_owned()));
+    assert_eq!(key(Arc::new(UInt64Array::from(vec![u64::MAX]))), Ok("18446744073709551615".to_owned()));
+    assert_eq!(key(decimal(0)), Ok("100000000000000000000".to_owned()));
+    assert_eq!(key(decimal(2)), Err(Unfit));
+    assert_eq!(key(Arc::new(Float64Array::from(vec![1.0]))), Err(Unfit));
+    assert_eq!(key(Arc::new(BooleanArray::from(vec![true]))), Err(Unfit));
+}
+
+#[test]
 fn an_item_that_does_not_fit_makes_its_row_a_bad_one() {
     let mut lists = ListBuilder::new(Float64Builder::new());
     lists.append_value([Some(1.0), Some(2.0)]);
@@ -188,12 +218,12 @@ fn an_item_that_does_not_fit_makes_its_row_a_bad_one() {
 fn types_without_a_common_value_are_told_apart_from_values_that_do_not_fit() {
     let types = [
         (DataType::Int64, "String"),
-        (DataType::Float64, "Json"),
+        (DataType::Interval(IntervalUnit::DayTime), "Json"),
         (DataType::LargeUtf8, "Binary"),
         (DataType::Duration(TimeUnit::Nanosecond), "Int64"),
         (DataType::Time64(TimeUnit::Microsecond), "Timestamp"),
         (DataType::Timestamp(TimeUnit::Microsecond, None), "Int64"),
-        (DataType::Struct(vec![Field::new("a", DataType::Int64, true)].into()), "Json"),
+        (DataType::Struct(vec![Field::new("a", DataType::Int64, true)].into()), "String"),
         (DataType::Int64, "Array<Int64>"),
         (DataType::Boolean, "Timestamp"),
         (DataType::List(Arc::new(Field::new("item", DataType::Date32, true))), "FixedArray<Float32, 2>"),

@@ -4,14 +4,18 @@ use std::sync::Arc;
 
 use arrow_array::builder::LargeStringBuilder;
 use arrow_array::cast::AsArray;
-use arrow_array::{Array, ArrayRef};
+use arrow_array::types::TimestampMicrosecondType;
+use arrow_array::{Array, ArrayRef, ArrowPrimitiveType, LargeStringArray, PrimitiveArray};
+use arrow_buffer::i256;
 use arrow_schema::DataType;
 use stoa_protocol::calendar::DAY_US;
+use stoa_protocol::text;
 use stoa_protocol::types::FeatureType;
 use stoa_protocol::value::Value;
 
+use super::numbers::Numbers;
 use super::values::column;
-use super::{Faults, Source, Unfit, convert, widen};
+use super::{Faults, Source, Unfit, convert, json, widen};
 use crate::csv::Field;
 use crate::spelling::{Spelling, Survey, parse_value};
 
@@ -42,7 +46,7 @@ pub(super) fn texts(source: &Source, faults: &mut Faults) -> Result<ArrayRef, Un
     Ok(Arc::new(texts.finish()))
 }
 
-fn uuid(bytes: &[u8]) -> String {
+pub(super) fn uuid(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(36);
     for (at, byte) in bytes.iter().enumerate() {
         if matches!(at, 4 | 6 | 8 | 10) {
@@ -51,6 +55,42 @@ fn uuid(bytes: &[u8]) -> String {
         text.push_str(&format!("{byte:02x}"));
     }
     text
+}
+
+/// The digits of integers, which warehouses export as decimals of scale 0. A float has no single text: 1.0 may be "1" or "1.0".
+pub(super) fn digits(array: &ArrayRef) -> Result<ArrayRef, Unfit> {
+    fn shown<T: ArrowPrimitiveType<Native: ToString>>(numbers: &PrimitiveArray<T>) -> LargeStringArray {
+        numbers.iter().map(|number| number.map(|number| number.to_string())).collect()
+    }
+    Ok(Arc::new(match Numbers::of(array)? {
+        Numbers::Whole(numbers) => shown(&numbers),
+        Numbers::Unsigned(numbers) => shown(&numbers),
+        Numbers::Decimal(numbers, 0) => shown(&numbers),
+        Numbers::Long(numbers, 0) => shown(&numbers),
+        _ => return Err(Unfit),
+    }))
+}
+
+/// Decimals that have decimal places, with all their digits. Integers may be identifiers that have lost leading zeros.
+pub(super) fn fractions(array: &ArrayRef) -> Result<ArrayRef, Unfit> {
+    let texts: LargeStringArray = match Numbers::of(array)? {
+        Numbers::Decimal(numbers, scale @ 1..) => {
+            numbers.iter().map(|number| Some(json::decimal(i256::from_i128(number?), scale))).collect()
+        }
+        Numbers::Long(numbers, scale @ 1..) => {
+            numbers.iter().map(|number| Some(json::decimal(number?, scale))).collect()
+        }
+        _ => return Err(Unfit),
+    };
+    Ok(Arc::new(texts))
+}
+
+/// Timestamps with the time zone of their column, as in RFC 9557: 2026-03-01T09:00:00Z[Europe/Oslo].
+pub(super) fn zoned(source: &Source, zone: &str, faults: &mut Faults) -> Result<ArrayRef, Unfit> {
+    let instants = convert(source, FeatureType::Timestamp, faults)?;
+    let instants = instants.as_primitive::<TimestampMicrosecondType>().iter();
+    let texts: LargeStringArray = instants.map(|us| Some(format!("{}[{zone}]", text::timestamp(us?)))).collect();
+    Ok(Arc::new(texts))
 }
 
 /// Bytes.

@@ -432,6 +432,7 @@ mod tests {
             event_time_unit: None,
             features: vec![feature("a", FeatureType::Float64, 1), feature("b", FeatureType::Date, 2)],
             ignored: Vec::new(),
+            extra: Vec::new(),
         }
     }
 

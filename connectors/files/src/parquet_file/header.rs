@@ -6,19 +6,22 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::slice::Iter;
 use std::sync::Arc;
 
+use arrow_schema::extension::EXTENSION_TYPE_NAME_KEY;
 use arrow_schema::{DataType, Field, FieldRef, Schema, TimeUnit};
 use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions};
 use parquet::arrow::parquet_to_arrow_schema;
 use parquet::basic::{LogicalType, Type as PhysicalType};
 use parquet::errors::ParquetError;
 use parquet::file::metadata::{FileMetaData, ParquetMetaData, ParquetMetaDataReader, RowGroupMetaData};
-use parquet::schema::types::{SchemaDescriptor, Type, TypePtr};
+use parquet::schema::types::{ColumnDescPtr, SchemaDescriptor, Type, TypePtr};
 
 use super::guard::guarded;
 use super::shared::SharedFile;
 use crate::columns::{Columns, FileColumns};
+use crate::convert::UUID_EXTENSION;
 use crate::error::LoadError;
 use crate::origin::File;
 
@@ -123,32 +126,49 @@ fn arrow_field(root: &TypePtr, written: Option<&Field>) -> Result<Field, String>
     let schema = schema_of(vec![root.clone()]).map_err(|error| error.to_string())?;
     let arrow = parquet_to_arrow_schema(&schema, None).map_err(|error| error.to_string())?;
     let field = arrow.fields().first().ok_or("a Parquet group without fields")?;
-    let int96 = schema.columns().iter().any(|leaf| leaf.physical_type() == PhysicalType::INT96);
-    let ty = read_as(field.data_type(), written.map(Field::data_type), int96);
-    Ok(field.as_ref().clone().with_data_type(ty))
+    Ok(read_as(field, written, &mut schema.columns().iter()))
 }
 
-/// The type that a column of type `found` is read as.
-fn read_as(found: &DataType, written: Option<&DataType>, int96: bool) -> DataType {
+/// The field that a column, or a part of one, is read as. It takes its Parquet columns from `leaves`.
+fn read_as(found: &Field, written: Option<&Field>, leaves: &mut Iter<'_, ColumnDescPtr>) -> Field {
     use DataType as D;
-    match (found, written) {
+    let written = written.map(Field::data_type);
+    let mut child = |found: &Field, at: usize| {
+        let written = match written {
+            Some(D::List(item) | D::LargeList(item) | D::FixedSizeList(item, _) | D::Map(item, _)) => Some(item),
+            Some(D::Struct(fields)) => fields.get(at),
+            _ => None,
+        };
+        Arc::new(read_as(found, written.map(Arc::as_ref), leaves))
+    };
+    let ty = match found.data_type() {
+        D::List(item) => D::List(child(item, 0)),
+        D::Map(entries, sorted) => D::Map(child(entries, 0), *sorted),
+        D::Struct(fields) => D::Struct(fields.iter().enumerate().map(|(at, field)| child(field, at)).collect()),
+        _ => return read_leaf_as(found, written, leaves.next()),
+    };
+    found.clone().with_data_type(ty)
+}
+
+fn read_leaf_as(found: &Field, written: Option<&DataType>, leaf: Option<&ColumnDescPtr>) -> Field {
+    use DataType as D;
+    let int96 = leaf.is_some_and(|leaf| leaf.physical_type() == PhysicalType::INT96);
+    let mut field = found.clone().with_data_type(match (found.data_type(), written) {
         // INT96 has room for all years, and nanoseconds in 64 bits only for 1677 to 2262.
         (D::Timestamp(TimeUnit::Nanosecond, zone), _) if int96 => D::Timestamp(TimeUnit::Microsecond, zone.clone()),
         (D::Int64, Some(written @ (D::Timestamp(..) | D::Duration(_) | D::Date64 | D::Time64(_)))) => written.clone(),
+        // Parquet says only that times are in UTC.
+        (D::Timestamp(unit, Some(_)), Some(D::Timestamp(_, zone @ Some(_)))) => D::Timestamp(*unit, zone.clone()),
         (D::Int32, Some(written @ D::Time32(_))) => written.clone(),
         // Some thousand rows may have more text than 32 bits count.
         (D::Utf8, _) => D::LargeUtf8,
         (D::Binary, _) => D::LargeBinary,
-        (D::List(item), written) => {
-            let written = match written {
-                Some(D::List(item) | D::LargeList(item) | D::FixedSizeList(item, _)) => Some(item.data_type()),
-                _ => None,
-            };
-            let ty = read_as(item.data_type(), written, int96);
-            D::List(Arc::new(item.as_ref().clone().with_data_type(ty)))
-        }
         (found, _) => found.clone(),
+    });
+    if leaf.is_some_and(|leaf| leaf.logical_type_ref() == Some(&LogicalType::Uuid)) {
+        field.metadata_mut().insert(EXTENSION_TYPE_NAME_KEY.to_owned(), UUID_EXTENSION.to_owned());
     }
+    field
 }
 
 /// The columns that are the index of a data frame, and the names of an index that is in no column.

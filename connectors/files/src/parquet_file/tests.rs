@@ -7,7 +7,9 @@ use arrow_array::types::Int32Type;
 use arrow_array::{ArrayRef, DurationNanosecondArray, Int64Array, RecordBatch, StringArray, TimestampSecondArray};
 use parquet::arrow::ArrowWriter;
 use parquet::basic::{BrotliLevel, Compression, GzipLevel, Repetition, ZstdLevel};
-use parquet::data_type::{Int32Type as PhysicalInt32, Int64Type as PhysicalInt64, Int96, Int96Type};
+use parquet::data_type::{
+    FixedLenByteArrayType, Int32Type as PhysicalInt32, Int64Type as PhysicalInt64, Int96, Int96Type,
+};
 use parquet::file::metadata::KeyValue;
 use parquet::file::properties::WriterProperties;
 use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter};
@@ -116,10 +118,29 @@ fn nested_columns_are_passed_over_unless_they_are_wanted() {
     let source = open(&[("a", "Int32")]).unwrap();
     let chunk = source.chunks(10).unwrap().next().unwrap().unwrap();
     assert_eq!(chunk.rows[0].values, [Value::Int(6)]);
-    for (column, wanted) in [("place", "column place is Struct"), ("pairs", "column pairs is")] {
-        let message = open(&[(column, "Json")]).unwrap_err().to_string();
-        assert!(message.contains(wanted) && message.contains("expected Json"), "{message}");
-    }
+    let chunk = open(&[("place", "Json")]).unwrap().chunks(10).unwrap().next().unwrap().unwrap();
+    assert_eq!(chunk.rows[0].values, [Value::String(r#"{"x": 0, "deep": {"y": 0}}"#.into())]);
+    let message = open(&[("pairs", "Json")]).unwrap_err().to_string();
+    assert!(message.contains("column pairs is") && message.contains("expected Json"), "{message}");
+}
+
+#[test]
+fn uuids_and_int96_times_keep_their_types_inside_a_struct() {
+    let schema = "message m {
+        required int64 id;
+        required group doc { required int96 at; required fixed_len_byte_array(16) by (UUID); required fixed_len_byte_array(16) raw; }
+    }";
+    let bytes = file_of(parse_message_type(schema).unwrap(), |rows| {
+        put::<PhysicalInt64>(rows, &[1]);
+        put::<Int96Type>(rows, &[int96(2_932_896, 0)]);
+        put::<FixedLenByteArrayType>(rows, &[vec![0xab; 16].into()]);
+        put::<FixedLenByteArrayType>(rows, &[vec![0; 16].into()]);
+    });
+    let dir = tempfile::tempdir().unwrap();
+    let group = group(&[("id", KeyType::Int64)], &[("doc", "Json")], None);
+    let (rows, _) = read(&write(&dir, "f.parquet", bytes), &group, 10).unwrap();
+    let wanted = r#"{"at": "9999-12-31T00:00:00Z", "by": "abababab-abab-abab-abab-abababababab", "raw": "AAAAAAAAAAAAAAAAAAAAAA=="}"#;
+    assert_eq!(rows[0].values, [Value::String(wanted.into())]);
 }
 
 #[test]
@@ -173,7 +194,7 @@ fn the_index_of_pandas_is_passed_over_unless_it_is_a_key() {
         bytes
     };
     let dir = tempfile::tempdir().unwrap();
-    let group = group(&[("id", KeyType::Int64)], &[("a", "Int32")], None);
+    let group = group(&[("id", KeyType::Int64)], &[("a", "Int32"), ("missing", "Int32")], None);
     let path = write(&dir, "f.parquet", file("[\"__index_level_0__\", \"id\"]"));
     assert_eq!(read(&path, &group, 10).unwrap().0[0].values, [Value::Int(2)]);
     let path = write(&dir, "f.parquet", file("[{\"kind\": \"range\", \"start\": 0}]"));

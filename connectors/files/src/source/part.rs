@@ -9,13 +9,15 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::ahead::Ahead;
 use crate::aligned::room;
+use crate::arrow_rows::check_types;
 use crate::columns::{Columns, FileColumns, names_of, plain};
 use crate::csv::{CsvFile, CsvOptions, Quotes, Table, TableSurvey};
 use crate::error::LoadError;
+use crate::frame::Frame;
 use crate::kind::{Compression, Kind};
 use crate::options::LoadOptions;
-use crate::origin::{File, Stamp};
-use crate::parquet_file::{self, Look, ParquetHeader, check_types};
+use crate::origin::{File, Origin, Stamp};
+use crate::parquet_file::{self, Look, ParquetHeader};
 use crate::parts::PartFile;
 use crate::row::{ColumnChunk, RowCheck};
 use crate::spelling::{Hints, Spelling};
@@ -38,6 +40,7 @@ pub(super) struct Part<T = Arc<Table>> {
 #[derive(Debug)]
 enum Contents<T> {
     Parquet { rows: u64 },
+    Frame(Frame),
     Csv(Box<(CsvFile, T)>),
 }
 
@@ -66,7 +69,7 @@ pub(super) fn look_at_all(
 fn agree_on_quotes(parts: &mut [Part<TableSurvey>]) -> Result<(), LoadError> {
     let is_behind_backslash = |part: &Part<TableSurvey>| match &part.contents {
         Contents::Csv(csv) => csv.0.dialect().quotes == Quotes::Backslash,
-        Contents::Parquet { .. } => false,
+        Contents::Parquet { .. } | Contents::Frame(_) => false,
     };
     if !parts.iter().any(is_behind_backslash) {
         return Ok(());
@@ -92,6 +95,9 @@ pub(super) fn units_of(path: &Path, parts: &[Part<TableSurvey>], options: &LoadO
     let survey = |look: Look| {
         let (mut surveys, mut rows_before) = (UnitSurveys::default(), 0);
         for part in parts {
+            if let Contents::Frame(frame) = &part.contents {
+                frame.survey(&part.columns, &mut surveys);
+            }
             let Contents::Parquet { rows } = part.contents else { continue };
             let (path, file) = (&part.file.path, part.reopen()?);
             let header = ParquetHeader::read(path, &file)?;
@@ -117,7 +123,7 @@ pub(super) fn spelled(
 ) -> Result<(Vec<Part>, Vec<String>), LoadError> {
     let mut surveys = parts.iter().filter_map(|part| match &part.contents {
         Contents::Csv(csv) => Some(&csv.1.columns),
-        Contents::Parquet { .. } => None,
+        Contents::Parquet { .. } | Contents::Frame(_) => None,
     });
     let all = surveys.next().map(|first| {
         let mut all = first.clone();
@@ -142,6 +148,7 @@ pub(super) fn spelled(
                 Contents::Csv(Box::new((csv, Arc::new(table))))
             }
             (Contents::Parquet { rows }, _) => Contents::Parquet { rows },
+            (Contents::Frame(frame), _) => Contents::Frame(frame),
             (Contents::Csv(_), None) => unreachable!("its survey is among those that were merged"),
         };
         Ok(Part { file, stamp, found, columns, contents })
@@ -154,6 +161,15 @@ pub(super) fn spelled(
 }
 
 impl Part<TableSurvey> {
+    /// A frame in place of a file. `name` stands for it in messages.
+    pub fn of_frame(frame: Frame, name: &Path, group: &FeatureGroup, options: &LoadOptions) -> Result<Self, LoadError> {
+        let found = Arc::new(frame.columns());
+        let columns = Arc::new(Columns::resolve(name, &found, group, options)?);
+        frame.check_types(name, &columns)?;
+        let file = PartFile { origin: Origin::Local, path: name.to_owned(), folders: Vec::new() };
+        Ok(Self { file, stamp: Stamp::of_bytes(frame.bytes()), found, columns, contents: Contents::Frame(frame) })
+    }
+
     /// `before` is another part, which has the same columns as a rule; `lines_before` are in all parts before this one.
     fn look(
         file: PartFile,
@@ -183,7 +199,8 @@ impl Part<TableSurvey> {
             Kind::Parquet => {
                 let header = ParquetHeader::read(path, &opened)?;
                 let (found, columns) = columns_of(header.columns.clone())?;
-                check_types(path, &header, &columns)?;
+                let read = header.read_of(&columns);
+                check_types(path, &read, &header.types(&read), &columns)?;
                 (found, columns, Contents::Parquet { rows: header.rows })
             }
             Kind::Csv(compression) => {
@@ -218,6 +235,7 @@ impl Part {
     pub fn rows_total(&self) -> Option<u64> {
         match &self.contents {
             Contents::Parquet { rows } => Some(*rows),
+            Contents::Frame(frame) => Some(frame.rows()),
             Contents::Csv(_) => None,
         }
     }
@@ -229,7 +247,7 @@ impl Part {
     /// How its columns are spelled, in the order of [`crate::units::read_columns`]; `units` are those of Parquet files.
     pub fn spellings<'a>(&'a self, units: &'a Units) -> Vec<&'a Spelling> {
         match &self.contents {
-            Contents::Parquet { .. } => units.values().collect(),
+            Contents::Parquet { .. } | Contents::Frame(_) => units.values().collect(),
             Contents::Csv(csv) => csv.1.spellings().collect(),
         }
     }
@@ -246,6 +264,9 @@ impl Part {
 
     /// Refuses a file that is not the one that was opened any more: what was read of it may be of both.
     pub fn check_unchanged(&self) -> Result<(), LoadError> {
+        if let Contents::Frame(_) = self.contents {
+            return Ok(());
+        }
         let PartFile { origin, path, .. } = &self.file;
         origin.check_version(path).map_err(|reason| LoadError::Read { path: path.clone(), reason })?;
         self.reopen().map(drop)
@@ -253,14 +274,15 @@ impl Part {
 
     /// Its rows, read ahead of whoever takes them.
     pub fn rows(&self, units: &Arc<Units>, check: &Arc<RowCheck>) -> Result<Ahead<ColumnChunk>, LoadError> {
-        let (path, file, columns, check) = (&self.file.path, self.reopen()?, self.columns.clone(), check.clone());
+        let (path, columns, check) = (&self.file.path, self.columns.clone(), check.clone());
         match &self.contents {
+            Contents::Frame(frame) => frame.chunks(columns, units.clone(), check),
             Contents::Parquet { .. } => {
                 let folders = self.found.values_of(&self.file.folders);
-                parquet_file::rows(path, file, folders, columns, units.clone(), check)
+                parquet_file::rows(path, self.reopen()?, folders, columns, units.clone(), check)
             }
             Contents::Csv(csv) => {
-                let (blocks, table) = (Mutex::new(csv.0.blocks_of(file)?), csv.1.clone());
+                let (blocks, table) = (Mutex::new(csv.0.blocks_of(self.reopen()?)?), csv.1.clone());
                 Ahead::new(self.stamp.bytes, 1, move |turn| {
                     let block = turn.at(0, || blocks.lock().unwrap_or_else(PoisonError::into_inner).next())??;
                     Some(block.map(|block| table.rows(&block, &columns, &check)))
@@ -271,6 +293,9 @@ impl Part {
 
     /// XXH3-128 over its bytes.
     pub fn digest(&self) -> Result<u128, LoadError> {
+        if let Contents::Frame(frame) = &self.contents {
+            return Ok(frame.digest());
+        }
         let digest = self.file.origin.checked(digest_of(self.reopen()?, &self.file.path))?;
         self.reopen()?;
         Ok(digest)

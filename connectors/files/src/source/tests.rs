@@ -357,7 +357,7 @@ fn a_column_that_cannot_have_a_fitting_value_is_refused_before_any_row_is_read()
             "column a is Date32, expected Int32; accepted input: integers, floats and decimals with no fractional part",
         ),
         ("Float64", "column a is Date32, expected Float64; accepted input: numbers of any type"),
-        ("String", "accepted input: strings of any type; cast the column when writing the file"),
+        ("String", "accepted input: strings of any type, UUIDs, or integers for a key; cast the column"),
         ("Binary", "accepted input: bytes"),
         ("Array<Int64>", "accepted input: a list of integers"),
         ("FixedArray<Float32, 3>", "accepted input: a list of 3 numbers per row"),
@@ -366,9 +366,9 @@ fn a_column_that_cannot_have_a_fitting_value_is_refused_before_any_row_is_read()
         let message = SourceFile::open(&path, &group, LoadOptions::new(NOW)).unwrap_err().to_string();
         assert!(message.contains(wanted), "{message}");
     }
-    let keyed = group(&[("id", KeyType::String)], &[("a", "Date")], None);
+    let keyed = group(&[("a", KeyType::String)], &[("id", "Int64")], None);
     let message = SourceFile::open(&path, &keyed, LoadOptions::new(NOW)).unwrap_err().to_string();
-    assert!(message.contains("column id is Int64, expected a key of type String"), "{message}");
+    assert!(message.contains("column a is Date32, expected a key of type String"), "{message}");
     let flags: ArrayRef = Arc::new(BinaryArray::from(vec![&b"now"[..]]));
     let ids: ArrayRef = Arc::new(Int64Array::from(vec![1]));
     let path = write(&dir, "t.parquet", parquet(vec![("id", ids.clone()), ("a", ids), ("at", flags)]));
@@ -412,6 +412,22 @@ fn unknown_columns_may_be_ignored() {
     assert_eq!(source.ignored_columns(), ["x"]);
     let chunk = source.chunks(10).unwrap().next().unwrap().unwrap();
     assert_eq!(chunk.rows[0].values, [Value::Int(2)]);
+}
+
+#[test]
+fn extra_columns_are_named_in_a_note_if_no_feature_is_missing() {
+    let dir = tempfile::tempdir().unwrap();
+    write(&dir, "1.csv", "x,id,a\n?,1,2\n");
+    let numbers: ArrayRef = Arc::new(Int64Array::from(vec![3]));
+    write(&dir, "2.parquet", parquet(vec![("id", numbers.clone()), ("a", numbers.clone()), ("y", numbers)]));
+    let keyed = |features| group(&[("id", KeyType::String)], features, None);
+    let whole = keyed(&[("a", "Int32")]);
+    let source = SourceFile::open(dir.path(), &whole, LoadOptions::new(NOW)).unwrap();
+    assert_eq!(source.notes(), ["extra columns are not loaded into test/g@1: x, y"]);
+    let (rows, _) = read(dir.path(), &whole, 10).unwrap();
+    assert_eq!(rows.iter().map(|row| row.values[0].clone()).collect::<Vec<_>>(), [Value::Int(2), Value::Int(3)]);
+    let message = read(dir.path(), &keyed(&[("a", "Int32"), ("b", "Int32")]), 10).unwrap_err().to_string();
+    assert!(message.contains("has no columns x") && message.contains("some features are missing"), "{message}");
 }
 
 #[test]

@@ -9,7 +9,7 @@
 //! Timestamp    2017-12-31T23:59:59Z, with a fraction (cut to microseconds) or an offset; without an offset it is UTC; a
 //!              blank may stand for the T; or an integer, microseconds since 1970-01-01T00:00:00Z
 //! String, Json as they are
-//! Binary       hexadecimal digits, two a byte
+//! Binary       hexadecimal digits, two a byte; or a UUID with its dashes
 //! arrays       JSON: [1, 2, 3], ["a", "b"]
 //! ```
 //!
@@ -139,7 +139,9 @@ fn parse_decimal(text: &str, scale: u8) -> Option<i128> {
 }
 
 fn parse_hex(text: &str) -> Option<Vec<u8>> {
-    let digits: Option<Vec<u8>> = text.chars().map(|c| c.to_digit(16).map(|digit| digit as u8)).collect();
+    let is_uuid = text.len() == 36 && text.split('-').map(str::len).eq([8, 4, 4, 4, 12]);
+    let digits = text.chars().filter(|c| !(is_uuid && *c == '-'));
+    let digits: Option<Vec<u8>> = digits.map(|c| c.to_digit(16).map(|digit| digit as u8)).collect();
     let digits = digits.filter(|digits| digits.len().is_multiple_of(2))?;
     Some(digits.chunks_exact(2).map(|pair| pair[0] << 4 | pair[1]).collect())
 }
@@ -241,5 +243,8 @@ mod tests {
         assert!(parse_key(KeyType::Int8, "").unwrap_err().contains("null"));
         assert!(parse_key(KeyType::Date, "x").unwrap_err().contains("not a key of type Date"));
         assert_eq!(parse_key(KeyType::Binary, "0a"), Ok(KeyValue::Binary(vec![10])));
+        let uuid = parse_key(KeyType::Binary, "00010203-0405-0607-0809-0A0B0C0D0E0F");
+        assert_eq!(uuid, Ok(KeyValue::Binary((0..16).collect())));
+        assert!(parse_key(KeyType::Binary, "0a-0b").is_err());
     }
 }
