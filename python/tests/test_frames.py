@@ -104,6 +104,22 @@ def test_bad_rows_stop_all_unless_they_are_to_be_skipped(define: Define) -> None
     assert view.get([1, 2]).to_dict() == {"x": [1, None]}
 
 
+def test_extra_columns_are_named_if_no_feature_is_missing(define: Define) -> None:
+    group, view = define({"x": "Int8"})
+    report = group.write({"id": [1], "x": [2], "created": [object()]})
+    assert report.notes == [f"extra columns are not loaded into {group.name}: created"]
+    assert view.get([1], max_age=0).to_dict() == {"x": [2]}
+
+
+def test_an_event_in_the_future_gets_a_hint_about_time_zones(define: Define) -> None:
+    group, _ = define({"x": "Int8"}, event_time="ts")
+    in_tokyo = pd.Timestamp.now("Asia/Tokyo").tz_localize(None)
+    with pytest.raises(stoa.BadRows, match="without an offset are read as UTC"):
+        group.write({"id": [1], "ts": [in_tokyo], "x": [1]})
+    with pytest.raises(stoa.StoaError, match="Check the time zone"):
+        group.delete([1], at=in_tokyo)
+
+
 def test_a_frame_is_written_again_unless_its_write_has_a_name(define: Define) -> None:
     group, view = define({"x": "String"})
     first = pl.DataFrame({"id": [1], "x": ["a"]}).cast({"x": pl.Categorical})

@@ -1,10 +1,8 @@
 """Frames as Arrow tables. Values stay what they are: whether they fit their features is for the load to say."""
 
-import json
 import math
-import re
 import uuid
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from datetime import date, datetime, timezone
 from decimal import Decimal
 from typing import Any
@@ -13,18 +11,23 @@ import numpy as np
 import pandas as pd
 import pyarrow as pa
 
-from ._keys import check_aligned, is_a
+from ._json import to_json
+from ._keys import check_aligned, is_a, is_integer, loose_name
 from .errors import InvalidInput
 
+# Unlike a String feature, it takes integers.
+_STRING_KEY = "String key"
 
-def to_table(frame: Any, types: Mapping[str, str], renamed: Mapping[str, str]) -> pa.Table:
-    """`types` has all names that the group knows."""
-    loose = {_loosely(name): kind for name, kind in types.items()}
-    mapped = {_loosely(str(name)): to for name, to in renamed.items()}
+
+def to_table(frame: Any, types: Mapping[str, str], renamed: Mapping[str, str], keys: Collection[str] = ()) -> pa.Table:
+    """`types` has all names that the group knows, and `keys` those of its key columns."""
+    types = {**types, **{name: _STRING_KEY for name in keys if types[name] == "String"}}
+    loose = {loose_name(name): kind for name, kind in types.items()}
+    mapped = {loose_name(name): to for name, to in renamed.items()}
 
     def kind_of(name: str) -> str | None:
-        to = renamed.get(name) or mapped.get(_loosely(name), name)
-        return types.get(to) or loose.get(_loosely(to))
+        to = renamed.get(name) or mapped.get(loose_name(name), name)
+        return types.get(to) or loose.get(loose_name(to))
 
     columns = {}
     for name, values in _columns(frame, kind_of):
@@ -35,10 +38,6 @@ def to_table(frame: Any, types: Mapping[str, str], renamed: Mapping[str, str]) -
         return pa.table(columns)
     except pa.ArrowException as error:
         raise InvalidInput(f"cannot convert the frame to a table: {error}") from None
-
-
-def _loosely(name: str) -> str:
-    return re.sub(r"[\s_-]+", "_", name.lower()).strip("_")
 
 
 def _columns(frame: Any, kind_of: Callable[[str], str | None]) -> Iterable[tuple[str, Any]]:
@@ -58,7 +57,9 @@ def _columns(frame: Any, kind_of: Callable[[str], str | None]) -> Iterable[tuple
         frame = frame.collect()
     if not hasattr(frame, "__arrow_c_stream__"):
         raise InvalidInput(f"expected a pandas, polars or Arrow frame or a dict of columns, got {type(frame).__name__}")
-    table = frame.to_arrow() if is_a(frame, "polars", "DataFrame") else pa.table(frame)
+    if is_a(frame, "polars", "DataFrame"):
+        return [(column.name, column) for column in frame.get_columns()]
+    table = pa.table(frame)
     return zip(table.column_names, table.columns, strict=True)
 
 
@@ -78,6 +79,11 @@ def _column(name: str, values: Any, kind: str | None) -> Any:
 def _array(values: Any, kind: str) -> Any:
     if isinstance(values, pa.Array | pa.ChunkedArray):
         return values
+    if is_a(values, "polars", "Series"):
+        # Arrow would get the addresses of Python objects, such as UUIDs, and has no integers of 128 bits.
+        if str(values.dtype) not in ("Object", "Int128", "UInt128"):
+            return values.to_arrow()
+        values = values.to_list()
     dtype = getattr(values, "dtype", None)
     if isinstance(dtype, pd.CategoricalDtype):
         codes = pd.Categorical(values).codes
@@ -86,23 +92,44 @@ def _array(values: Any, kind: str) -> Any:
         raise ValueError("periods are not timestamps; convert them with to_timestamp()")
     if isinstance(dtype, pd.SparseDtype):
         values = pd.Series(np.asarray(values))
+    if isinstance(dtype, np.dtype) and dtype.kind in "SU":
+        # pyarrow would cut each value at its first zero byte.
+        values = values.tolist()
     if isinstance(values, pd.Series | pd.Index | np.ndarray) and values.ndim == 1 and values.dtype != object:
         column = pa.array(values)
         # pandas makes floats of a column without any value, whatever it was meant for.
         return pa.nulls(len(column)) if column.null_count == len(column) else column
+    if kind == "Json":
+        return pa.array([_document(value, row) for row, value in enumerate(values)], pa.large_string())
     keeps_nan = kind.startswith("Float") and not isinstance(values, pd.Series | pd.Index)
     return _of_objects([value if keeps_nan and isinstance(value, float) else _object(value, kind) for value in values])
 
 
+def _document(value: Any, row: int) -> str | None:
+    """A string, or its UTF-8, is JSON text already."""
+    try:
+        if isinstance(value, str):
+            return value
+        if isinstance(value, bytes | bytearray | memoryview):
+            return bytes(value).decode()
+        return None if (text := to_json(value)) == "null" else text
+    except ValueError as error:
+        raise ValueError(f"row {row}: {error}") from None
+
+
 def _object(value: Any, kind: str) -> Any:
-    if type(value) in (str, int):
+    if type(value) is str:
         return value
+    if kind == _STRING_KEY and (is_integer(value) or isinstance(value, np.integer)):
+        return str(int(value))
+    if type(value) is int:
+        return value
+    if isinstance(value, bytes | bytearray | memoryview):
+        return bytes(value)
     if isinstance(value, np.datetime64):
         value = pd.Timestamp(value)
     if value is pd.NA or value is pd.NaT or (isinstance(value, float | np.floating | Decimal) and math.isnan(value)):
         return None
-    if kind == "Json" and isinstance(value, dict | list):
-        return json.dumps(value, allow_nan=False, ensure_ascii=False)
     # pyarrow goes by the first value: behind a date it would cut the hours off a time.
     if isinstance(value, datetime):
         return value.astimezone(timezone.utc) if value.tzinfo else value.replace(tzinfo=timezone.utc)
@@ -117,8 +144,12 @@ def _of_objects(values: list[Any]) -> pa.Array:
     """Of one family, since pyarrow would take a number among times for a time, and a text among lists for a list."""
     families = [(int, float, Decimal, np.number), (list, tuple, np.ndarray), datetime, str]
     first: dict[object, int] = {}
-    for kind, row in {type(value): row for row, value in enumerate(values) if value is not None}.items():
+    kinds = {type(value): row for row, value in enumerate(values) if value is not None}
+    for kind, row in kinds.items():
         first.setdefault(next((family for family in families if issubclass(kind, family)), kind), row)  # type: ignore[arg-type]
     if len(first) > 1:
         raise ValueError("cannot mix " + " and ".join(f"{values[row]!r:.40} (row {row})" for row in first.values()))
+    if Decimal in kinds and int in kinds:
+        # pyarrow would choose the precision by the decimals alone.
+        values = [Decimal(value) if type(value) is int else value for value in values]
     return pa.array(values)

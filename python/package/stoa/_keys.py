@@ -1,25 +1,31 @@
 """Keys in the forms that people have them in, as one list for each key column."""
 
+import re
 import sys
-from collections.abc import Iterable, Mapping
+import uuid
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from datetime import date, datetime, timedelta, timezone
+from decimal import Decimal
 from typing import Any
 
 from .errors import InvalidInput
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 _DAY_US = 86_400_000_000
+_SCALARS = (int, str, bytes, bytearray, memoryview)
+_TO_PYTHON = ("tolist", "to_pylist", "to_list", "as_py")
 
 
 def key_lists(keys: Any, wanted: Mapping[str, str]) -> list[list[Any]]:
     columns = keys if type(keys) is dict else _columns(keys, list(wanted))
-    if len(wanted) > 1:
-        check_aligned(columns.get(name) for name in wanted)
-    lists, rows = [], None
     for name in wanted:
         if name not in columns:
-            raise InvalidInput(f"the keys have no column {name}; got {list(columns)}, expected {list(wanted)}")
+            columns = {**columns, name: columns[_find(name, columns, wanted)]}
+    if len(wanted) > 1:
+        check_aligned(columns[name] for name in wanted)
+    lists, rows = [], None
+    for name in wanted:
         values = _plain(columns[name])
         if type(values) is list:
             if rows is not None and rows != len(values):
@@ -34,6 +40,16 @@ def key_lists(keys: Any, wanted: Mapping[str, str]) -> list[list[Any]]:
     return lists
 
 
+def simple_keys(values: list[Any], kind: str) -> list[Any]:
+    """Called by the extension for a column that has values of other types than its own. It parses strings itself."""
+    return [_simple(value, kind) for value in values]
+
+
+def loose_name(name: object) -> str:
+    """What remains of a column name when case and separators are ignored."""
+    return re.sub(r"[\s_-]+", "_", str(name).lower()).strip("_")
+
+
 def check_aligned(columns: Iterable[Any]) -> None:
     """Columns are paired by position, where pandas would pair them by index."""
     series = [column for column in columns if is_a(column, "pandas", "Series")]
@@ -44,6 +60,13 @@ def check_aligned(columns: Iterable[Any]) -> None:
 def is_a(value: object, module: str, name: str) -> bool:
     """Without importing a library that the caller does not use."""
     return isinstance(value, getattr(sys.modules.get(module), name, ()))
+
+
+def is_integer(value: object) -> bool:
+    """Whether it is a String key by its digits. A float is not: 1.0 could be "1" or "1.0"."""
+    if isinstance(value, Decimal):
+        return value.is_finite() and 0 <= int(value.as_tuple().exponent) < 76
+    return isinstance(value, int) and not isinstance(value, bool)
 
 
 def index_of(keys: Any) -> Any:
@@ -57,7 +80,17 @@ def microseconds(time: datetime) -> int:
     return ((time if time.tzinfo else time.replace(tzinfo=timezone.utc)) - _EPOCH) // timedelta(microseconds=1)
 
 
+def _find(name: str, columns: Iterable[Any], wanted: Collection[str]) -> Any:
+    """The column that a write would take for `name`, if none has exactly that name."""
+    alike = [column for column in columns if column not in wanted and loose_name(column) == loose_name(name)]
+    if len(alike) != 1:
+        raise InvalidInput(f"the keys have no column {name}; got {list(columns)}, expected {list(wanted)}")
+    return alike[0]
+
+
 def _columns(keys: Any, names: list[str]) -> Mapping[str, Any]:
+    if type(keys) is list or (is_a(keys, "numpy", "ndarray") and keys.ndim and not keys.dtype.names):
+        return _of_rows(_plain(keys), names)
     if isinstance(keys, Mapping):
         return keys
     if is_a(keys, "pandas", "MultiIndex") and any(keys.names):
@@ -70,12 +103,18 @@ def _columns(keys: Any, names: list[str]) -> Mapping[str, Any]:
         raise InvalidInput("the keys are a single frame row, so pandas coerced their types; pass frame.iloc[[row]]")
     if is_a(keys, "pandas", "Series") and keys.name not in names and set(names) <= set(keys.index.names):
         raise InvalidInput("ambiguous Series: its index has the key names; pass series.index or series.tolist()")
+    if is_a(keys, "polars", "LazyFrame"):
+        keys = keys.collect()
     if is_a(keys, "polars", "DataFrame"):
         return dict(keys.to_dict())
     if hasattr(keys, "column_names"):
         return {name: keys[name] for name in keys.column_names}
     if fields := getattr(getattr(keys, "dtype", None), "names", None):
         return {name: keys[name] for name in fields}
+    if hasattr(keys, "__arrow_c_stream__") and not any(hasattr(keys, method) for method in _TO_PYTHON):
+        import pyarrow as pa
+
+        return _columns(pa.table(keys), names)
     rows = _plain(keys)
     return _of_rows(rows if type(rows) is list else [rows], names)
 
@@ -86,7 +125,10 @@ def _of_rows(rows: list[Any], names: list[str]) -> Mapping[str, Any]:
     found = []
     for place, given in enumerate(rows):
         row = given._asdict() if hasattr(given, "_asdict") else given
-        values = [row[name] for name in names if name in row] if isinstance(row, Mapping) else row
+        values = row
+        if isinstance(row, Mapping):
+            with suppress(InvalidInput):
+                values = [row[name if name in row else _find(name, row, names)] for name in names]
         if not isinstance(values, tuple | list) or len(values) != len(names):
             raise InvalidInput(f"row {place} is {given!r}; expected one value for each of {names}")
         found.append(values)
@@ -95,12 +137,12 @@ def _of_rows(rows: list[Any], names: list[str]) -> Mapping[str, Any]:
 
 def _plain(values: Any) -> Any:
     """A list, or one value that stands for all rows."""
-    if type(values) is list or isinstance(values, int | str | bytes):
+    if type(values) is list or isinstance(values, _SCALARS):
         return values
     if (is_a(values, "numpy", "ndarray") or is_a(values, "numpy", "datetime64")) and values.dtype.kind == "M":
         # Nanoseconds would become bare numbers.
         return values.astype("datetime64[us]").tolist()
-    for method in ("tolist", "to_pylist", "to_list", "as_py"):
+    for method in _TO_PYTHON:
         if hasattr(values, method):
             return _exact(getattr(values, method)(), values)
     if isinstance(values, set | frozenset | Mapping):
@@ -118,11 +160,38 @@ def _exact(plain: Any, given: Any) -> Any:
     return plain
 
 
-def _time(given: Any, kind: str, name: str, row: int) -> int:
+def _simple(value: Any, kind: str) -> Any:
+    """The value as a write converts it. One that cannot be a key is returned as it is."""
+    if isinstance(value, uuid.UUID):
+        return value.bytes if kind == "Binary" else str(value) if kind == "String" else value
+    if is_a(value, "numpy", "number") or is_a(value, "numpy", "bool_") or hasattr(value, "as_py"):
+        return _simple(plain, kind) if type(plain := _plain(value)) is not type(value) else value
+    if isinstance(value, bytes | bytearray | memoryview):
+        with suppress(UnicodeDecodeError):
+            return bytes(value).decode() if kind == "String" else bytes(value)
+    elif kind == "String":
+        return str(int(value)) if is_integer(value) else value
+    elif kind == "Bool" or kind.startswith("Int"):
+        if isinstance(value, Decimal) and value.is_finite() and -(2**63) <= value < 2**63 and value == int(value):
+            value = int(value)
+        if isinstance(value, int | float) and value in (0, 1):
+            return bool(value) if kind == "Bool" else int(value)
+    return value
+
+
+def _time(given: Any, kind: str, name: str, row: int) -> int | str | float:
+    """Days or microseconds since 1970; or a string or float, whose format and unit the extension infers."""
     value = _plain(given)
     if isinstance(value, str):
+        # What Python rejects, the extension may accept. Python would take some Unix times for dates.
         with suppress(ValueError):
-            value = datetime.fromisoformat(value.replace("Z", "+00:00"))
+            if not value.replace(".", "").isdigit():
+                return _time(datetime.fromisoformat(value.replace("Z", "+00:00")), kind, name, row)
+        return value
+    if isinstance(value, int) and not isinstance(value, bool):
+        return str(value)
+    if isinstance(value, float | Decimal) and value == value:
+        return float(value)
     # The NaT of pandas is a datetime that differs from itself.
     if isinstance(value, date) and value == value:
         time = microseconds(value if isinstance(value, datetime) else datetime(value.year, value.month, value.day))

@@ -1,0 +1,91 @@
+//! Python objects as keys. Dates come as days and timestamps as microseconds.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyFloat, PyList};
+use stoa_files::{KeyLiteral, read_key_column};
+use stoa_protocol::{KeyColumn, KeyType, KeyValue};
+
+use crate::error::invalid;
+use crate::values::whole;
+
+/// A list for each key column, all of one length.
+pub type Keys<'py> = Vec<Bound<'py, PyList>>;
+
+/// A key, or the reason why a value is none if there is more to say than its type.
+type Converted = Result<KeyValue, Option<String>>;
+
+/// Reads keys row by row. It accepts what a write accepts.
+pub struct KeyReader<'a, 'py> {
+    columns: &'a [KeyColumn],
+    keys: &'a Keys<'py>,
+    /// The columns in which a value of another type was found. They are converted as a whole, like the columns of a write.
+    converted: BTreeMap<usize, Vec<Converted>>,
+}
+
+impl<'a, 'py> KeyReader<'a, 'py> {
+    pub fn new(columns: &'a [KeyColumn], keys: &'a Keys<'py>) -> Self {
+        Self { columns, keys, converted: BTreeMap::new() }
+    }
+
+    /// Appends the values of a row's key.
+    pub fn put(&mut self, row: usize, out: &mut Vec<KeyValue>) -> PyResult<()> {
+        for (at, (column, list)) in self.columns.iter().zip(self.keys).enumerate() {
+            let given = list.get_item(row)?;
+            out.push(match plain(column.ty, &given) {
+                Some(key) => key,
+                None => self.convert(at, row, &given)?,
+            });
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn convert(&mut self, at: usize, row: usize, given: &Bound<'_, PyAny>) -> PyResult<KeyValue> {
+        let KeyColumn { name, ty } = &self.columns[at];
+        let converted = match self.converted.entry(at) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => entry.insert(convert_column(*ty, &self.keys[at])?),
+        };
+        converted.get(row).cloned().unwrap_or(Err(None)).map_err(|why| {
+            let why = why.unwrap_or_else(|| format!("{given:?} is not a key of type {ty}"));
+            invalid(format!("row {row}, key column {name}: {why}"))
+        })
+    }
+}
+
+fn convert_column(ty: KeyType, list: &Bound<'_, PyList>) -> PyResult<Vec<Converted>> {
+    let simplify = list.py().import("stoa._keys")?.getattr("simple_keys")?;
+    let simple = simplify.call1((list, ty.to_string()))?.cast_into::<PyList>()?;
+    let mut converted: Vec<Converted> = simple.iter().map(|given| plain(ty, &given).ok_or(None)).collect();
+    let others = simple.iter().enumerate().filter(|(row, _)| converted[*row].is_err());
+    let (rows, literals): (Vec<usize>, Vec<KeyLiteral>) =
+        others.filter_map(|(row, given)| Some((row, literal(ty, &given)?))).unzip();
+    for (row, key) in rows.into_iter().zip(read_key_column(ty, &literals)) {
+        converted[row] = key.map_err(Some);
+    }
+    Ok(converted)
+}
+
+/// A value that has the column's own type.
+fn plain(ty: KeyType, given: &Bound<'_, PyAny>) -> Option<KeyValue> {
+    Some(match ty {
+        KeyType::Bool => KeyValue::Bool(given.extract().ok()?),
+        KeyType::Int8 | KeyType::Int16 | KeyType::Int32 | KeyType::Int64 => KeyValue::Int(whole(given)?),
+        KeyType::Date => KeyValue::Date(given.extract().ok()?),
+        KeyType::Timestamp => KeyValue::Timestamp(given.extract().ok()?),
+        KeyType::String => KeyValue::String(given.extract().ok()?),
+        KeyType::Binary => KeyValue::Binary(given.cast::<PyBytes>().ok()?.as_bytes().to_vec()),
+    })
+}
+
+fn literal(ty: KeyType, given: &Bound<'_, PyAny>) -> Option<KeyLiteral> {
+    match (ty, given.cast::<PyFloat>()) {
+        // A string could stand for its UTF-8 or be hexadecimal.
+        (KeyType::Binary, _) => None,
+        (KeyType::Date | KeyType::Timestamp, Ok(number)) => Some(KeyLiteral::Time(number.value())),
+        _ => given.extract().ok().map(KeyLiteral::Text),
+    }
+}
