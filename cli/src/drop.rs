@@ -28,7 +28,7 @@ pub struct DropCommand {
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Drop a version of a view. Clients that have it open can continue to read.
+    /// Drop a version of a view. Clients that have it open can continue to read until its name is reused.
     View {
         /// Feature view, as PROJECT/NAME@VERSION.
         name: String,

@@ -58,7 +58,7 @@ impl<T: Transport> Clone for Client<T> {
 
 pub(crate) struct Inner<T> {
     pub(crate) shared: Arc<Shared<T>>,
-    tasks: Arc<TaskGroup>,
+    pub(crate) tasks: Arc<TaskGroup>,
 }
 
 impl<T: Transport> Client<T> {
@@ -146,15 +146,12 @@ impl<T: Transport> Client<T> {
         let (project, short, version) = parse_full_name("the name of a view", name)?;
         let request = ViewRequest { project, name: short, version };
         let definition: ViewDefinition =
-            self.fetch(Kind::View, &request).await.map_err(|error| match error.class() {
-                ErrorClass::Reject => ReadError::Rejected { view: name.to_owned(), error: error.to_body() },
-                _ => ReadError::Unreachable { view: name.to_owned(), waited: OPEN_DEADLINE, last: error.into() },
-            })?;
+            self.fetch(Kind::View, &request).await.map_err(|error| view_not_opened(name, error))?;
         self.wait_for_sets(&definition.groups).await;
-        self.view_of(&definition)
+        self.view_of(&definition).map(View::following)
     }
 
-    /// Opens a view whose definition is at hand, without a question to the cluster.
+    /// Opens a view whose definition is at hand, without a question to the cluster. It does not follow a redefinition.
     ///
     /// # Errors
     /// [`ReadError::View`] if it does not hold together.
@@ -260,6 +257,13 @@ impl<T: Transport> Client<T> {
             }
             stoa_env::sleep(pause).await;
         }
+    }
+}
+
+pub(crate) fn view_not_opened(name: &str, error: CallError) -> ReadError {
+    match error.class() {
+        ErrorClass::Reject => ReadError::Rejected { view: name.to_owned(), error: error.to_body() },
+        _ => ReadError::Unreachable { view: name.to_owned(), waited: OPEN_DEADLINE, last: error.into() },
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use stoa_env::Transport;
 use stoa_protocol::Wire;
-use stoa_protocol::about::DefinitionId;
+use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::access::{KeysAnswer, KeysRequest};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::change::{ChangeAnswer, ChangeRequest, DefinitionsAnswer, DefinitionsRequest};
@@ -57,6 +57,9 @@ impl<T: Transport> Client<T> {
         let answer: ChangeAnswer = result
             .map_err(|failure| failed("catalog update", failure.last, shared.now().since(started), failure.attempts))?;
         shared.hear_of_map(answer.version);
+        if request.gone.iter().any(|id| matches!(id, DefinitionId::Of(Subject::Group(_) | Subject::View(_)))) {
+            self.wait_for_nodes(started.plus(deadline)).await;
+        }
         Ok(answer)
     }
 

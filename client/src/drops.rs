@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use stoa_env::Transport;
+use futures_util::future::join_all;
+use stoa_env::{BootTime, Transport};
 use stoa_protocol::catalog::{Definition, FeatureGroup, parse_full_name};
 use stoa_protocol::change::{ChangeRequest, Seen};
 use stoa_protocol::drops::{DropAnswer, DropRequest, GrantDrop};
@@ -11,13 +12,16 @@ use stoa_protocol::{FeatureGroupId, Wire};
 
 use crate::admin::{check_deadline, failed};
 use crate::client::Client;
-use crate::error::AdminError;
-use crate::writer::ask_root;
+use crate::error::{AdminError, WriteError};
+use crate::writer::{Group, ask_root};
+
+/// How long a drop waits for a node to apply it. Healthy nodes take milliseconds; one that is down costs this much.
+const PROPAGATION_LIMIT: Duration = Duration::from_secs(1);
 
 /// What can be dropped, by its full name, such as `shop/rank_products@1`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Droppable {
-    /// A version of a view. Clients that have it open read on.
+    /// A version of a view. Clients that have it open read on, or follow its redefinition: see [`View`](crate::View).
     View(String),
     /// A version of a feature group, whose rows are out of reach then: refused while views read it or projects are granted it.
     Group(String),
@@ -35,6 +39,8 @@ pub enum Droppable {
 impl<T: Transport> Client<T> {
     /// Takes something out of the catalog. Its name is free then, for a definition of whatever kind. A call whose answer was
     /// lost is repeated, and never takes a namesake that was defined in between.
+    ///
+    /// It waits up to a second for every node to apply the drop. [`Client::unconfirmed_nodes`] lists any that have not.
     ///
     /// # Errors
     /// [`AdminError`]: rejected if there is no such thing, or if somebody reads it, in words that say who.
@@ -58,7 +64,15 @@ impl<T: Transport> Client<T> {
         let answer: DropAnswer =
             result.map_err(|failure| failed(DROP, failure.last, shared.now().since(started), failure.attempts))?;
         shared.hear_of_map(answer.version);
+        self.wait_for_nodes(started.plus(deadline)).await;
         Ok(answer)
+    }
+
+    /// Waits for all nodes to apply what this client has heard of, so that none still serves what was just dropped.
+    /// The drop is committed either way, so half of the time until `end` is left for the caller.
+    pub(crate) async fn wait_for_nodes(&self, end: BootTime) {
+        let limit = PROPAGATION_LIMIT.min(end.since(self.inner.shared.now()) / 2);
+        join_all(self.map().nodes.iter().map(|node| self.fetch_map(node.id, limit))).await;
     }
 
     /// A source has no permanent ID, so the change is conditional on its definition.
@@ -80,6 +94,17 @@ impl<T: Transport> Client<T> {
     async fn find<R: Wire, A: Wire>(&self, kind: Kind, request: &R) -> Result<A, AdminError> {
         let started = self.inner.shared.now();
         self.fetch(kind, request).await.map_err(|error| failed(DROP, error, self.inner.shared.now().since(started), 1))
+    }
+}
+
+impl<T: Transport> Group<T> {
+    /// Opens the feature group that has this name now. Writes to a dropped feature group fail with
+    /// [`ErrorCode::NotFound`](stoa_protocol::ErrorCode::NotFound); reopen it then, and create new writers.
+    ///
+    /// # Errors
+    /// As for [`Client::group`].
+    pub async fn reopen(&self) -> Result<Self, WriteError> {
+        self.client.group(&self.definition().full_name()).await
     }
 }
 

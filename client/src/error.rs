@@ -315,6 +315,15 @@ impl ReadError {
             _ => ErrorClass::Reject,
         }
     }
+
+    /// The error code, if a node refused. [`ErrorCode::NotFound`] means that the view must be defined or opened again.
+    pub fn code(&self) -> Option<ErrorCode> {
+        match self {
+            Self::Rejected { error, .. } => Some(error.code),
+            Self::Unreachable { last, .. } => last.refusal().map(|refusal| refusal.code),
+            _ => None,
+        }
+    }
 }
 
 /// Why a batch was not acknowledged.

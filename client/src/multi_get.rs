@@ -595,7 +595,8 @@ impl MultiGet {
         let (code, map_version) = (error.code, error.map_version);
         let retry_after = Duration::from_millis(u64::from(error.retry_after_ms));
         let has_fallback = section.search.is_some();
-        if code.class() == ErrorClass::Reject && !has_fallback {
+        // A lagging replica may not know of a drop, so its response is no fallback then.
+        if code.class() == ErrorClass::Reject && (!has_fallback || code == ErrorCode::NotFound) {
             self.rejection = Some(error);
             return;
         }

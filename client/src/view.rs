@@ -10,7 +10,7 @@ use stoa_protocol::limits::{DEADLINE_US_MAX, READ_DEADLINE_US_DEFAULT};
 use stoa_protocol::message::Kind;
 use stoa_protocol::read::{ConfirmBy, DEADLINE_URGENT_MAX, OnStale, ReadLevel};
 use stoa_protocol::row_block::{SectionRows, parse_answer};
-use stoa_protocol::{ClusterMap, ErrorBody, ErrorCode, MapVersion, Position, ViewId};
+use stoa_protocol::{ClusterMap, ErrorBody, ErrorCode, MapVersion, Position, ViewId, Wire};
 
 use crate::admission::{Admission, First, Ticket};
 use crate::answer::ViewAnswer;
@@ -20,6 +20,7 @@ use crate::in_flight::InFlight;
 use crate::mixing::Mixing;
 use crate::multi_get::{Action, Hedging, MultiGet, RequestFailure};
 use crate::plan::ViewPlan;
+use crate::redefinition::Redefinition;
 use crate::routes::Routes;
 use crate::rows::Rows;
 use crate::shared::{READS_MAX, peer_failure};
@@ -71,11 +72,28 @@ impl ReadOptions {
 }
 
 /// A feature view, ready to be read. Cheap to clone.
+///
+/// If a view from [`Client::view`](crate::Client::view) is dropped and defined again with the same keys and columns,
+/// reads follow the new definition. With other keys or columns they fail with [`ErrorCode::NotFound`]: open it again.
 pub struct View<T: Transport> {
-    inner: Arc<Inner<T>>,
-    id: ViewId,
+    pub(crate) inner: Arc<Inner<T>>,
+    pub(crate) id: ViewId,
+    pub(crate) binding: Binding,
+    /// How a request with [`Binding::Catalog`] names the view.
+    catalog_id: Arc<str>,
     plan: Arc<ViewPlan>,
     habits: Arc<Habits>,
+    /// `None` if this handle stays with one definition.
+    redefinition: Option<Arc<Redefinition<T>>>,
+}
+
+/// What nodes do with a read whose view has been dropped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Binding {
+    /// They reject it with `NotFound`.
+    Catalog,
+    /// They serve it as long as its feature groups exist.
+    Detached,
 }
 
 /// What the reads of a view leave to those that follow.
@@ -115,7 +133,7 @@ impl Read<'_> {
 
 impl<T: Transport> Clone for View<T> {
     fn clone(&self) -> Self {
-        Self { inner: self.inner.clone(), id: self.id, plan: self.plan.clone(), habits: self.habits.clone() }
+        Self { redefinition: self.redefinition.clone(), ..self.bound(self.binding) }
     }
 }
 
@@ -136,10 +154,24 @@ type Outcome = (usize, Result<Vec<Result<SectionRows, ErrorBody>>, CallError>);
 
 impl<T: Transport> View<T> {
     pub(crate) fn new(inner: Arc<Inner<T>>, id: ViewId, plan: ViewPlan) -> Self {
-        Self { inner, id, plan: Arc::new(plan), habits: Arc::default() }
+        // Nodes of earlier releases parse `+71` as 71, and ignore the binding.
+        let catalog_id = format!("#+{}", id.0).into();
+        let (plan, habits) = (Arc::new(plan), Arc::default());
+        Self { inner, id, binding: Binding::Detached, catalog_id, plan, habits, redefinition: None }
     }
 
-    /// What the view needs and gives.
+    /// A handle that follows the view's name.
+    pub(crate) fn following(self) -> Self {
+        Self { binding: Binding::Catalog, redefinition: Some(Arc::new(Redefinition::new())), ..self }
+    }
+
+    /// A handle that stays with this definition.
+    pub(crate) fn bound(&self, binding: Binding) -> Self {
+        let (inner, plan, habits) = (self.inner.clone(), self.plan.clone(), self.habits.clone());
+        Self { inner, id: self.id, binding, catalog_id: self.catalog_id.clone(), plan, habits, redefinition: None }
+    }
+
+    /// What the view needs and gives, as of when it was opened.
     pub fn plan(&self) -> &ViewPlan {
         &self.plan
     }
@@ -151,11 +183,23 @@ impl<T: Transport> View<T> {
     /// [`ReadError`] if the rows do not fit the view, or if the cluster rejects the request as such;
     /// [`ReadError::Overloaded`] at once while more reads come than are answered.
     pub async fn get(&self, rows: &Rows, options: &ReadOptions) -> Result<ViewAnswer, ReadError> {
-        let shared = &*self.inner.shared;
-        let started = shared.now();
         if options.deadline.is_zero() || options.deadline > Duration::from_micros(DEADLINE_US_MAX) {
             return Err(ReadError::Deadline { given: options.deadline });
         }
+        let started = self.inner.shared.now();
+        match &self.redefinition {
+            Some(redefinition) => redefinition.get(self, rows, options, started).await,
+            None => self.get_once(rows, options, started).await,
+        }
+    }
+
+    /// Reads through this definition, whatever has become of its name.
+    pub(crate) async fn get_once(
+        &self,
+        rows: &Rows,
+        options: &ReadOptions,
+        started: BootTime,
+    ) -> Result<ViewAnswer, ReadError> {
         // What may wait for a leader, a position or its quota says nothing of queues.
         let turn = self.habits.turns.take(started);
         let may_wait = options.at_least.is_some() || options.level != ReadLevel::default() || turn.is_some();
@@ -320,9 +364,21 @@ impl<T: Transport> View<T> {
     fn body(&self, level: ReadLevel, split: &Split, sections: &[u32]) -> FramedBody {
         let bytes = sections.iter().map(|&at| split.sections[at as usize].weight.request_bytes).sum::<usize>();
         let mut body = FramedBody::with_capacity(bytes + 256);
-        self.inner.shared.caller.borrow().put_by_view(self.id, body.out());
+        self.put_caller(body.out());
         split.put_request(&self.plan, level, sections, body.out());
         body
+    }
+
+    /// Appends the caller, with the view after its project.
+    fn put_caller(&self, out: &mut Vec<u8>) {
+        let caller = self.inner.shared.caller.borrow();
+        if self.binding == Binding::Detached {
+            return caller.put_by_view(self.id, out);
+        }
+        ((caller.project.len() + self.catalog_id.len()) as u32).put(out);
+        out.extend_from_slice(caller.project.as_bytes());
+        out.extend_from_slice(self.catalog_id.as_bytes());
+        caller.principal.put(out);
     }
 
     async fn send(&self, message: Message) -> Outcome {

@@ -19,9 +19,7 @@ pub fn of_connect(error: ConnectError) -> PyErr {
 pub fn of_read(error: ReadError) -> PyErr {
     let code = match &error {
         ReadError::Overloaded { .. } => return exception("Overloaded", None, error),
-        ReadError::Rejected { error, .. } => Some(error.code),
-        ReadError::Unreachable { last, .. } => code_of(last),
-        _ => None,
+        _ => error.code(),
     };
     of_class(error.class(), code, error)
 }

@@ -41,6 +41,7 @@ mod readme;
 mod real_writers;
 mod rebuilt_replica;
 mod recovery;
+mod redefinitions;
 mod released_data;
 mod renewed_certificates;
 mod repartitions;

@@ -485,6 +485,20 @@ fn a_rejection_ends_the_read_with_the_nodes_words() {
 }
 
 #[test]
+fn the_rows_of_a_lagging_replica_are_no_fallback_for_a_dropped_group() {
+    let mut script = Script::new(1);
+    script.read.expect_lag_reports();
+    let mut lagging = answer_of(1);
+    lagging.head.stale = true;
+    script.step(|read, now, world| read.on_answer(0, vec![Ok(lagging)], now, world));
+    script.refuse(1, ErrorCode::NotFound);
+    assert!(script.done());
+    let Script { routes, mut peers, mut budget, now, read, .. } = script;
+    let mut world = World { routes: &routes, peers: &mut peers, budget: &mut budget, random: 7 };
+    assert_eq!(read.finish(now, &mut world).unwrap_err().code, ErrorCode::NotFound);
+}
+
+#[test]
 fn two_dead_zones_leave_the_third() {
     let mut script = Script::new(2);
     assert!(SILENCE_MIN * 2 < Duration::from_millis(50));

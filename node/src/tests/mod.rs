@@ -3,6 +3,7 @@
 mod catalog;
 mod cluster;
 mod cuts;
+mod drops;
 mod errands;
 mod expiry;
 mod forming;

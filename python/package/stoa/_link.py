@@ -5,6 +5,7 @@ import os
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from html import escape
 from typing import Any, Generic, TypeVar
@@ -12,12 +13,13 @@ from weakref import WeakKeyDictionary
 
 from . import _native
 from ._settings import Settings
-from .errors import StoaError
+from .errors import InvalidInput, NotFound, StoaError
 
 # For so long after a write, reads ask for it. Replicas in good health are milliseconds behind.
 _OWN_WRITES_S = 10.0
 
 Native = TypeVar("Native", _native.View, _native.Group)
+Result = TypeVar("Result")
 
 
 class _OfProcess:
@@ -76,8 +78,9 @@ class Handle(Generic[Native]):
         self._link = link
         self._opener: Callable[[_native.Connection], Native] = opener
         self.name = name
-        self.keys: dict[str, str] = dict(self._open().keys())
-        self.features: dict[str, str] = dict(self._open().features())
+        self.keys: dict[str, str] = {}
+        self.features: dict[str, str] = {}
+        self._open()
 
     def __repr__(self) -> str:
         keys = ", ".join(f"{name} {kind}" for name, kind in self.keys.items())
@@ -89,6 +92,31 @@ class Handle(Generic[Native]):
         return f"<table><caption>{escape(self.name)}</caption>{rows}</table>"
 
     def _open(self) -> Native:
-        opened = self._link.here().opened
-        native: Native = opened.get(self) or opened.setdefault(self, self._opener(self._link.connection()))
+        native: Native = self._link.here().opened.get(self) or self._reopen()
         return native
+
+    def _reopen(self) -> Native:
+        """Opens the definition that has this name now. If that fails, the handle stays as it was."""
+        native = self._opener(self._link.connection())
+        self._adopt(dict(native.keys()), dict(native.features()))
+        self._link.here().opened[self] = native
+        return native
+
+    def _adopt(self, keys: dict[str, str], features: dict[str, str]) -> None:
+        self.keys, self.features = keys, features
+
+    def _following(self, call: Callable[[Native], Result]) -> Result:
+        """Runs `call`, and once more on the current definition if it failed because the open one is outdated."""
+        native = self._open()
+        try:
+            return call(native)
+        except NotFound:
+            current = self._reopen()
+        except InvalidInput:
+            # Input is checked before the cluster is contacted, so it may be right for a newer definition.
+            current = native
+            with suppress(StoaError):
+                current = self._reopen()
+            if (current.keys(), current.features()) == (native.keys(), native.features()):
+                raise
+        return call(current)

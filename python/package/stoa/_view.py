@@ -9,11 +9,18 @@ from . import _native
 from ._answer import Answer
 from ._keys import index_of, key_lists
 from ._link import Handle
-from .errors import Unavailable, _from_message
+from .errors import NotFound, Unavailable, _from_code, _from_message
+
+# The types that a feature can have had before it was widened.
+_NARROWER = {"Int16": ["Int8"], "Int32": ["Int8", "Int16"], "Int64": ["Int8", "Int16", "Int32"], "Float64": ["Float32"]}
 
 
 class View(Handle[_native.View]):
-    """A feature view opened for reading. `keys` and `features` map names to types, in order."""
+    """A feature view opened for reading. `keys` and `features` map names to types, in order.
+
+    If the view is dropped and defined again with the same keys and features, reads follow the new definition. With
+    other keys or features they raise `NotFound`: open the view again.
+    """
 
     def get(self, keys: Any, *, timeout: float = 5.0, max_age: float | None = None, partial: bool = False) -> Answer:
         """Reads one row per key, in input order. Releases the GIL while waiting.
@@ -39,6 +46,16 @@ class View(Handle[_native.View]):
         number = native.begin(key_lists(keys, self.keys), timeout, self._link.max_age(max_age), reads.mailbox)
         found = await reads.wait(number)
         return Answer(self.name, found if partial else self._whole(found), index_of(keys))
+
+    def _adopt(self, keys: dict[str, str], features: dict[str, str]) -> None:
+        # A forked or unpickled view is opened by name, and must not give its model other columns.
+        is_same = (list(keys.items()), list(features)) == (list(self.keys.items()), list(self.features)) and all(
+            self.features[name] in (kind, *_NARROWER.get(kind, ())) for name, kind in features.items()
+        )
+        if self.features and not is_same:
+            message = f"view {self.name} was redefined with different keys or columns; open it again"
+            raise _from_code(message, "NotFound", NotFound)
+        super()._adopt(keys, features)
 
     def _whole(self, found: _native.Answer) -> _native.Answer:
         if why := found.failure():
