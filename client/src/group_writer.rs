@@ -67,6 +67,8 @@ impl Default for WriterOptions {
 
 /// Writes rows of one group. Calls may be made at the same time. Batches of one partition go in turn within a call, and with a session
 /// across calls too. Use one writer at a time for a session.
+///
+/// Without a session, small concurrent calls through the same client share requests. Each still gets its own result.
 pub struct GroupWriter<T: Transport> {
     group: Group<T>,
     features: Vec<u16>,
@@ -203,7 +205,7 @@ impl<T: Transport> GroupWriter<T> {
     async fn write_plain(&self, partition: PartitionId, batch: &RowBatch) -> Result<WriteAnswer, WriteError> {
         let WriterOptions { deadline, on_lost_answer, .. } = self.options;
         let options = WriteOptions { deadline, step: None, on_lost_answer };
-        self.group.client.write(partition, batch, &options).await
+        self.group.client.write_shared(partition, batch, options).await
     }
 
     /// Writes a batch as the next step of the session. First is what became of an earlier batch that was open still, if

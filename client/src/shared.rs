@@ -15,6 +15,8 @@ use stoa_protocol::{ClusterId, ClusterMap, MapVersion, NodeId, PartitionId, Wire
 use tokio::sync::{Notify, watch};
 
 use crate::budget::{HEDGE_BURST, HedgeBudget};
+use crate::cluster_clock::ClusterClock;
+use crate::coalesce::Queues;
 use crate::error::CallError;
 use crate::exchange::{Ask, exchange};
 use crate::multi_get::{SECTION_ATTEMPTS_MAX, World};
@@ -38,6 +40,7 @@ const MAP_PATIENCE: Duration = Duration::from_millis(20);
 
 pub(crate) struct Shared<T> {
     pub(crate) caller: watch::Sender<Caller>,
+    pub(crate) queues: Queues,
     common: Arc<Common<T>>,
 }
 
@@ -61,6 +64,7 @@ pub(crate) struct Common<T> {
     nodes: Mutex<NodesState>,
     leaders: Mutex<BTreeMap<PartitionId, NodeId>>,
     pub(crate) patience: Patience,
+    pub(crate) cluster_clock: ClusterClock,
     pub(crate) bounds: Bounds,
     pub(crate) gauges: Gauges,
     next_request: AtomicU64,
@@ -134,6 +138,7 @@ impl<T: Transport> Shared<T> {
             nodes: Mutex::default(),
             leaders: Mutex::default(),
             patience: Patience::default(),
+            cluster_clock: ClusterClock::default(),
             gauges: Gauges::new(&bounds),
             bounds,
             map_wanted: AtomicU64::new(0),
@@ -145,11 +150,11 @@ impl<T: Transport> Shared<T> {
             entropy,
             salt,
         };
-        Self { caller: watch::Sender::new(caller), common: Arc::new(common) }
+        Self { caller: watch::Sender::new(caller), queues: Queues::default(), common: Arc::new(common) }
     }
 
     pub(crate) fn on_behalf(&self, caller: Caller) -> Self {
-        Self { caller: watch::Sender::new(caller), common: self.common.clone() }
+        Self { caller: watch::Sender::new(caller), queues: Queues::default(), common: self.common.clone() }
     }
 
     pub(crate) fn now(&self) -> BootTime {
@@ -182,6 +187,11 @@ impl<T: Transport> Shared<T> {
             self.want_map(MapVersion(routes.map().version.0 + 1));
             let _none_yet = stoa_env::timeout(left.min(MAP_PATIENCE), self.routes_after(routes.map().version)).await;
         }
+    }
+
+    /// The newest map version that this client has or has heard of.
+    pub(crate) fn newest_heard(&self) -> MapVersion {
+        self.routes.borrow().map().version.max(MapVersion(self.map_heard.load(Ordering::Relaxed)))
     }
 
     /// Waits for the newest map that it has heard of.

@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)] // a test's helper may fail loudly, as the test itself
 
+#[path = "writes/sharing.rs"]
+mod sharing;
 #[allow(dead_code)] // each test binary uses a part
 mod support;
 

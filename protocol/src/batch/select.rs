@@ -1,4 +1,4 @@
-//! Some rows of a batch as a batch of their own.
+//! New batches from the rows of existing ones.
 
 use super::{RowBatch, RowBatchBuilder};
 
@@ -7,6 +7,15 @@ impl RowBatch {
     pub fn select(&self, places: &[u32]) -> Option<Self> {
         let mut builder = RowBatchBuilder::like(self);
         places.iter().for_each(|place| builder.push_from(self, *place as usize));
+        builder.finish()
+    }
+
+    /// The rows of these batches, in order; `None` if there are none. They must have the same feature group, schema
+    /// version and features, and together stay within the limits of a batch.
+    pub fn concat<'a>(batches: impl IntoIterator<Item = &'a Self>) -> Option<Self> {
+        let mut batches = batches.into_iter().peekable();
+        let mut builder = RowBatchBuilder::like(batches.peek()?);
+        batches.for_each(|batch| (0..batch.rows()).for_each(|row| builder.push_from(batch, row)));
         builder.finish()
     }
 }
