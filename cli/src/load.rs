@@ -1,5 +1,6 @@
 //! `stoa load`: files into a feature group.
 
+mod bad_rows;
 mod buckets;
 mod options;
 mod preview;
@@ -15,12 +16,15 @@ use indicatif::{ProgressBar, ProgressStyle};
 use stoa_client::Client;
 use stoa_env::{Clock, QuicTransport, RealClock};
 
+use self::bad_rows::BadRowsFile;
 use self::buckets::Buckets;
 use self::options::ReadingArgs;
 use self::preview::Previewed;
 use self::report::Ended;
 use super::{Connect, say};
-use stoa_load::{self as load, LoadFailure, LoadReport, LoadRequest, OnBad, OpenLoad, Progress, UnknownColumns};
+use stoa_load::{
+    self as load, BadRow, LoadFailure, LoadReport, LoadRequest, OnBad, OpenLoad, Progress, UnknownColumns,
+};
 
 /// The exit status when bad rows were left out and the user wants to be told so.
 const ROWS_LEFT_OUT: u8 = 3;
@@ -58,7 +62,11 @@ pub struct LoadCommand {
     /// How to handle invalid rows.
     #[arg(long, value_enum, default_value = "abort")]
     on_bad: OnBadArg,
-    /// Ignore columns that are not in the feature group instead of rejecting the file.
+    /// Write every invalid row's file, line and reason to FILE as JSON Lines. The report shows only the first 20.
+    #[arg(long, value_name = "FILE")]
+    bad_rows: Option<PathBuf>,
+    /// Ignore columns that are not in the feature group even if the file lacks some features. By default, such a file
+    /// is rejected, because a column may be misspelled.
     #[arg(long)]
     ignore_unknown: bool,
     /// Number of rows per batch.
@@ -90,17 +98,21 @@ enum OnBadArg {
     Abort,
 }
 
-struct Bar(ProgressBar);
+struct Bar(ProgressBar, Option<BadRowsFile>);
 
 impl Bar {
-    fn new() -> Self {
+    fn new(bad_rows: Option<BadRowsFile>) -> Self {
         let bar = match std::io::stderr().is_terminal() {
             true => ProgressBar::new(0),
             false => ProgressBar::hidden(),
         };
         let style = ProgressStyle::with_template("{msg:9} {wide_bar} {human_pos}/{human_len} rows {per_sec} {eta}");
         bar.set_style(style.expect("the template is a constant that parses"));
-        Self(bar)
+        Self(bar, bad_rows)
+    }
+
+    fn begin(&self, file: &Path) {
+        self.1.iter().for_each(|bad_rows| bad_rows.begin(file));
     }
 
     fn show(&self, what: &'static str, rows: u64, total: Option<u64>) {
@@ -117,6 +129,9 @@ impl Progress for Bar {
     fn acknowledged(&self, rows: u64, total: Option<u64>) {
         self.show("loading", rows, total);
     }
+    fn bad_rows(&self, rows: &[BadRow]) {
+        self.1.iter().for_each(|bad_rows| bad_rows.add(rows));
+    }
 }
 
 impl LoadCommand {
@@ -124,11 +139,23 @@ impl LoadCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
         let buckets = Buckets::open(&self.files)?;
         let client = self.connect.client().await?;
-        let bar = Arc::new(Bar::new());
-        if self.dry_run {
-            return self.preview_all(&client, &buckets, &bar).await;
-        }
-        let ended = self.load_all(&client, &buckets, &bar).await;
+        let bad_rows = self.bad_rows.as_deref().map(|path| BadRowsFile::create(path, &self.files)).transpose()?;
+        let bar = Arc::new(Bar::new(bad_rows));
+        let status = match self.dry_run {
+            true => self.preview_all(&client, &buckets, &bar).await,
+            false => self.load_and_report(&client, &buckets, &bar).await,
+        };
+        bar.1.iter().try_for_each(BadRowsFile::finish)?;
+        status
+    }
+
+    async fn load_and_report(
+        &self,
+        client: &Client<QuicTransport>,
+        buckets: &Buckets,
+        bar: &Arc<Bar>,
+    ) -> anyhow::Result<u8> {
+        let ended = self.load_all(client, buckets, bar).await;
         bar.0.finish_and_clear();
         match self.json {
             _ if !ended.iter().any(Ended::has_report) => {}
@@ -157,6 +184,7 @@ impl LoadCommand {
         let mut ended = Vec::with_capacity(opened.len());
         for (file, load, checked_s) in opened {
             let start = RealClock.boot();
+            bar.begin(file);
             let result = load.write(bar.clone()).await;
             let seconds = checked_s + RealClock.boot().since(start).as_secs_f64();
             match result {
@@ -191,6 +219,7 @@ impl LoadCommand {
         let request = self.request(file);
         let mut load = OpenLoad::open_from(buckets.of(file), client, &request).await?;
         if request.on_bad == OnBad::Abort {
+            bar.begin(file);
             load.check(bar.clone()).await?;
         }
         Ok(load)
@@ -223,6 +252,7 @@ impl LoadCommand {
         for file in &self.files {
             let start = RealClock.boot();
             let request = self.request(file);
+            bar.begin(file);
             let found = load::preview_from(buckets.of(file), group, &request, bar.clone()).await;
             let seconds = RealClock.boot().since(start).as_secs_f64();
             files.push(Previewed::new(file, found, request.on_bad, seconds));

@@ -76,7 +76,7 @@ fn tell_file(report: &LoadReport, lines: &mut Vec<String>) {
     lines.extend(report.bad.iter().map(|bad| format!("line {}: {}", bad.line, bad.reason)));
     let more = report.rows_bad - report.bad.len() as u64;
     if more > 0 {
-        lines.push(format!("… and {more} more invalid rows"));
+        lines.push(format!("… and {more} more invalid rows; --bad-rows FILE lists them all"));
     }
     if !report.ignored_columns.is_empty() {
         lines.push(format!("ignored columns: {}", report.ignored_columns.join(", ")));
@@ -96,7 +96,7 @@ pub(super) fn tell_dry(load: &Ended, lines: &mut Vec<String>) {
     let others: String = others.collect();
     lines
         .push(format!("{rows_read} rows read: {} can be written{others}; dry run, nothing was written", fates.written));
-    lines.extend(warning(&load.report).map(|why| format!("warning: {why}")));
+    lines.extend(load.report.warning().map(|why| format!("warning: {why}")));
 }
 
 /// Every row in one of these.
@@ -142,30 +142,8 @@ fn remarks(report: &LoadReport) -> Vec<String> {
                 .to_owned(),
         );
     }
-    said.extend(warning(report).map(|why| format!("warning: {why}")));
+    said.extend(report.warning().map(|why| format!("warning: {why}")));
     said
-}
-
-/// Why the file has brought nothing that can be read, if that is so.
-fn warning(report: &LoadReport) -> Option<&'static str> {
-    let LoadReport { rows_read, rows_bad, fates, .. } = report;
-    if *rows_read == 0 {
-        return Some("the file has no rows");
-    }
-    if fates.readable() > 0 {
-        return None;
-    }
-    // The most frequent reason is the likely one.
-    let reasons = [
-        (*rows_bad, "no rows from the file are readable: they were rejected; see the errors above"),
-        (
-            fates.expired,
-            "no rows from the file are readable: their event times are too old. Check the event time column and \
-             its unit",
-        ),
-        (fates.deleted, "no rows from the file are readable: their keys were deleted at a later event time"),
-    ];
-    reasons.into_iter().max_by_key(|(rows, _)| *rows).filter(|(rows, _)| *rows > 0).map(|(_, why)| why)
 }
 
 /// For programs: one object for one file; for several, their sums and a list of them.
@@ -218,7 +196,7 @@ pub(super) fn json_of(load: &Ended) -> Value {
         "rows_expired": report.fates.expired,
         "loaded_before": report.was_loaded_before(),
         "began": report.began_us.map(time_text),
-        "warning": failure.is_none().then(|| warning(report)).flatten(),
+        "warning": failure.is_none().then(|| report.warning()).flatten(),
         "seconds": seconds,
         "rows_per_s": load.rows_per_s(),
         "ignored_columns": report.ignored_columns,

@@ -74,7 +74,8 @@ impl Frame {
         let (read, bytes, total) = (columns.read(), self.bytes(), self.rows());
         let arrays: Vec<ArrayRef> = read.iter().map(|at| self.0.column(*at).clone()).collect();
         let uuids = read.iter().map(|at| self.is_uuid(*at)).collect();
-        let arrow = ArrowRows { read, uuids, in_file: self.0.num_columns(), folders: Vec::new(), columns, units, check };
+        let arrow =
+            ArrowRows { read, uuids, in_file: self.0.num_columns(), folders: Vec::new(), columns, units, check };
         let per_chunk = chunk_rows(bytes / total.max(1));
         Ahead::new(bytes, 0, move |turn| {
             let first = Some(turn.number * per_chunk).filter(|first| *first < total)?;

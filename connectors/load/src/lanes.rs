@@ -140,7 +140,7 @@ async fn write_all<T: Transport>(
     let asked: Vec<_> = judges.into_values().map(Judge::kept_out).collect();
     let mut answers = stream::iter(asked).buffer_unordered(ASKED_AT_ONCE);
     while let Some(kept_out) = answers.next().await {
-        told.correct(&kept_out);
+        told.sums().fates.correct(&kept_out);
     }
 }
 
@@ -208,13 +208,6 @@ impl Told {
         let sum = sums.rows;
         drop(sums);
         self.progress.acknowledged(sum, self.total);
-    }
-
-    /// Some rows that were called unchanged are kept out by a delete.
-    fn correct(&self, kept_out: &Fates) {
-        let mut sums = self.sums();
-        sums.fates.add(kept_out);
-        sums.fates.unchanged -= kept_out.deleted;
     }
 
     fn sums(&self) -> std::sync::MutexGuard<'_, Sums> {

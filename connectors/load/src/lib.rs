@@ -8,6 +8,7 @@
 //! so a second run repeats them and the partitions pass over those they have.
 
 mod batcher;
+mod frames;
 mod identity;
 mod judge;
 mod lanes;
@@ -18,6 +19,7 @@ mod run;
 mod steps;
 
 pub use batcher::{Batcher, ReadyBatch};
+pub use frames::{FRAME_ROWS_DIRECT_MAX, preview_frame, write_frame};
 pub use identity::{LoadIdentity, LoadSession, find_session};
 pub use lanes::{LaneFailure, Lanes};
 pub use preview::{Preview, preview, preview_from};
@@ -25,6 +27,6 @@ pub use reading::{Input, Item};
 pub use report::{Acknowledged, Fates, LoadReport};
 pub use run::{LoadFailure, LoadRequest, OnBad, OpenLoad, Progress, Silent, check_file, load, open_file, read_file};
 pub use stoa_files::{
-    BadRow, CHUNK_ROWS_MAX, Chunk, Chunks, ColumnChunk, ColumnMap, LoadError, LoadOptions, LoadRow, ROW_BYTES_MAX,
-    SourceFile, TextOptions, UnknownColumns,
+    BadRow, CHUNK_ROWS_MAX, Chunk, Chunks, ColumnChunk, ColumnMap, Frame, LoadError, LoadOptions, LoadRow,
+    ROW_BYTES_MAX, SourceFile, TextOptions, UnknownColumns,
 };

@@ -57,18 +57,18 @@ pub async fn preview_from(
     apart("check the file", read).await?
 }
 
-fn read_all(
+pub(super) fn read_all(
     source: &SourceFile,
     group: &FeatureGroup,
     now_us: i64,
     progress: &dyn Progress,
 ) -> Result<Preview, LoadError> {
-    let (ignored_columns, notes) = (source.ignored_columns().to_vec(), source.notes().to_vec());
-    let mut report = LoadReport { ignored_columns, notes, ..LoadReport::default() };
+    let mut report = LoadReport::of(source);
     let mut rows = Vec::new();
     let expired_before_us = group.expired_before(now_us);
     for chunk in source.chunks(CHUNK_ROWS)? {
         let chunk = chunk?;
+        progress.bad_rows(&chunk.bad);
         report.note_rows(chunk.len() as u64, chunk.bad.len() as u64, chunk.bad);
         let expired = chunk.rows.iter().filter(|row| row.event_time < expired_before_us).count();
         report.fates.expired += expired as u64;

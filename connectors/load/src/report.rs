@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use stoa_protocol::PartitionId;
 
-use super::BadRow;
+use super::{BadRow, SourceFile};
 
 /// Bad rows that are kept for the report.
 pub const BAD_ROWS_SHOWN: usize = 20;
@@ -48,6 +48,12 @@ impl Fates {
         self.written + self.unchanged
     }
 
+    /// Some rows that were called unchanged are kept out by a delete.
+    pub(super) fn correct(&mut self, kept_out: &Self) {
+        self.add(kept_out);
+        self.unchanged -= kept_out.deleted;
+    }
+
     pub(super) fn add(&mut self, other: &Self) {
         self.written += other.written;
         self.unchanged += other.unchanged;
@@ -89,6 +95,33 @@ impl LoadReport {
     /// Whether an earlier run had written all that can be written, so that this one wrote nothing.
     pub fn was_loaded_before(&self) -> bool {
         self.rows_before > 0 && self.rows_before == self.rows_acknowledged
+    }
+
+    /// Why the file has brought nothing that can be read, if that is so.
+    pub fn warning(&self) -> Option<&'static str> {
+        let Self { rows_read, rows_bad, fates, .. } = self;
+        if *rows_read == 0 {
+            return Some("the file has no rows");
+        }
+        if fates.readable() > 0 {
+            return None;
+        }
+        // The most frequent reason is the likely one.
+        let reasons = [
+            (*rows_bad, "no rows from the file are readable: they were rejected; see the errors above"),
+            (
+                fates.expired,
+                "no rows from the file are readable: their event times are too old. Check the event time column and \
+             its unit",
+            ),
+            (fates.deleted, "no rows from the file are readable: their keys were deleted at a later event time"),
+        ];
+        reasons.into_iter().max_by_key(|(rows, _)| *rows).filter(|(rows, _)| *rows > 0).map(|(_, why)| why)
+    }
+
+    /// The report before any row is read.
+    pub(super) fn of(source: &SourceFile) -> Self {
+        Self { ignored_columns: source.ignored_columns().to_vec(), notes: source.notes().to_vec(), ..Self::default() }
     }
 
     pub(super) fn note_rows(&mut self, read: u64, bad: u64, first_bad: Vec<BadRow>) {

@@ -17,8 +17,8 @@ use super::lanes::{LaneFailure, Lanes};
 use super::reading::{Input, Item, Output, ReadEnd, apart, read_on_a_thread};
 use super::report::{BAD_ROWS_SHOWN, LoadReport};
 use super::{
-    Batcher, ColumnMap, LoadError, LoadIdentity, LoadOptions, LoadSession, SourceFile, TextOptions, UnknownColumns,
-    find_session,
+    BadRow, Batcher, ColumnMap, LoadError, LoadIdentity, LoadOptions, LoadSession, SourceFile, TextOptions,
+    UnknownColumns, find_session,
 };
 
 /// What to do with a row that cannot be written.
@@ -118,6 +118,8 @@ pub trait Progress: Send + Sync + 'static {
     fn checked(&self, rows: u64, total: Option<u64>);
     /// Rows acknowledged, of how many if that is known.
     fn acknowledged(&self, rows: u64, total: Option<u64>);
+    /// Receives every invalid row once, in input order. A report keeps only the first few.
+    fn bad_rows(&self, _rows: &[BadRow]) {}
 }
 
 /// Tells nothing.
@@ -175,20 +177,23 @@ impl<T: Transport> OpenLoad<T> {
         request: &LoadRequest,
     ) -> Result<Self, LoadFailure> {
         let opened = client.group(&request.group).await.map_err(LoadFailure::Group)?;
-        let group = opened.definition();
+        let (remote, file) = (remote.cloned(), request.file.clone());
+        let open = move |group: &_, options| SourceFile::open_from(remote.as_ref(), &file, group, options);
+        Self::open_with(opened, request, open).await
+    }
+
+    /// Like [`Self::open`], with the input that `open` returns.
+    pub(super) async fn open_with(
+        opened: Group<T>,
+        request: &LoadRequest,
+        open: impl FnOnce(&FeatureGroup, LoadOptions) -> Result<SourceFile, LoadError> + Send + 'static,
+    ) -> Result<Self, LoadFailure> {
+        let (client, group) = (opened.client(), opened.definition());
         let own_now_us = RealClock.wall().0;
-        let options = request.options(request.at_us.unwrap_or(own_now_us));
-        let (remote, file, of_group) = (remote.cloned(), request.file.clone(), group.clone());
-        let source = apart("open the file", move || {
-            with_digest(SourceFile::open_from(remote.as_ref(), &file, &of_group, options)?)
-        });
+        let (options, of_group) = (request.options(request.at_us.unwrap_or(own_now_us)), group.clone());
+        let source = apart("open the file", move || with_digest(open(&of_group, options)?));
         let (mut source, file_digest) = source.await??;
-        let set = client.map().set(group.set).cloned().ok_or_else(|| LoadError::Partitions {
-            group: group.full_name(),
-            wanted: group.set.0,
-            given: 0,
-            partitions: 0,
-        })?;
+        let set = partitions_of(&opened)?;
         let name = request.name.clone().unwrap_or_else(|| default_name(&request.file, group));
         let identity = LoadIdentity {
             name: &name,
@@ -202,12 +207,8 @@ impl<T: Transport> OpenLoad<T> {
         };
         let (session, set) = find_session(client, &identity, own_now_us).await.map_err(LoadFailure::Session)?;
         source.set_load_time(session.at_us());
-        let report = LoadReport {
-            began_us: request.at_us.is_none().then(|| session.at_us()),
-            ignored_columns: source.ignored_columns().to_vec(),
-            notes: source.notes().to_vec(),
-            ..LoadReport::default()
-        };
+        let report =
+            LoadReport { began_us: request.at_us.is_none().then(|| session.at_us()), ..LoadReport::of(&source) };
         let (rows_per_batch, rows_total) = (request.rows_per_batch, source.rows_total());
         Ok(Self { group: opened, set, source: Arc::new(source), session, rows_per_batch, rows_total, report })
     }
@@ -251,9 +252,17 @@ impl<T: Transport> OpenLoad<T> {
         let Self { group, set, source, session, rows_per_batch, rows_total, report } = self;
         let batcher = Batcher::new(group.definition(), &source.features(), &set, rows_per_batch)?;
         let batcher = batcher.counted(group.client().bounds_registry());
-        let lanes = Lanes::new(group, session, progress, rows_total);
-        transfer(read_file(source, batcher)?, lanes, report).await
+        let lanes = Lanes::new(group, session, progress.clone(), rows_total);
+        let input = read_on_a_thread(move |send| read_batches(&source, batcher, &*progress, send))?;
+        transfer(input, lanes, report).await
     }
+}
+
+/// The current partitions of a feature group.
+pub(super) fn partitions_of<T: Transport>(opened: &Group<T>) -> Result<PartitionSet, LoadError> {
+    let group = opened.definition();
+    let missing = || LoadError::Partitions { group: group.full_name(), wanted: group.set.0, given: 0, partitions: 0 };
+    opened.client().map().set(group.set).cloned().ok_or_else(missing)
 }
 
 /// Opens a file, and takes its digest for the load's identity.
@@ -273,7 +282,7 @@ fn with_digest(source: SourceFile) -> Result<(SourceFile, u128), LoadError> {
 /// # Errors
 /// If no thread can be started.
 pub fn read_file(source: Arc<SourceFile>, batcher: Batcher) -> Result<Input, LoadError> {
-    read_on_a_thread(move |send| read_batches(&source, batcher, send))
+    read_on_a_thread(move |send| read_batches(&source, batcher, &Silent, send))
 }
 
 /// Reads the whole file to find its bad rows, and counts them all.
@@ -284,6 +293,7 @@ pub fn check_file(source: &SourceFile, progress: &dyn Progress) -> Result<LoadRe
     let mut report = LoadReport::default();
     for chunk in source.column_chunks()? {
         let chunk = chunk?;
+        progress.bad_rows(&chunk.bad);
         report.note_rows(chunk.len() as u64, chunk.bad.len() as u64, chunk.bad);
         progress.checked(report.rows_read, source.rows_total());
     }
@@ -291,10 +301,16 @@ pub fn check_file(source: &SourceFile, progress: &dyn Progress) -> Result<LoadRe
 }
 
 /// Reads the file and cuts it into batches.
-fn read_batches(source: &SourceFile, mut batcher: Batcher, send: &mut Output) -> Result<(), ReadEnd> {
+fn read_batches(
+    source: &SourceFile,
+    mut batcher: Batcher,
+    progress: &dyn Progress,
+    send: &mut Output,
+) -> Result<(), ReadEnd> {
     for chunk in source.column_chunks()? {
         let chunk = chunk?;
         batcher.push(&chunk).into_iter().try_for_each(|batch| send.batch(batch))?;
+        progress.bad_rows(&chunk.bad);
         let read = chunk.len() as u64;
         let bad = chunk.bad.len() as u64;
         send.rows(read, bad, chunk.bad.into_iter().take(BAD_ROWS_SHOWN).collect())?;

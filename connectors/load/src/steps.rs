@@ -12,13 +12,13 @@ use std::time::Duration;
 use stoa_client::{BatchResult, Client, Group, GroupWriter, WriteError, WriteOptions, WriterOptions};
 use stoa_env::{Transport, planted};
 use stoa_protocol::message::{SessionAnswer, SessionStep, WriteAnswer};
-use stoa_protocol::{ErrorCode, LogIndex, PartitionId};
+use stoa_protocol::{ErrorCode, LogIndex, PartitionId, RowBatch};
 use tokio::sync::OnceCell;
 
 use super::ReadyBatch;
 
 /// How long one batch may take over all attempts: a zone may be lost and a leader elected meanwhile.
-const BATCH_DEADLINE: Duration = Duration::from_secs(30);
+pub(super) const BATCH_DEADLINE: Duration = Duration::from_secs(30);
 
 /// A batch on its way.
 pub(super) struct Step {
@@ -111,15 +111,7 @@ impl<'a, T: Transport> Steps<'a, T> {
     }
 
     async fn forward(&self, ready: &ReadyBatch) -> Result<WriteAnswer, WriteError> {
-        let mut older = Vec::new();
-        // Those without rows are of other batches, whose failure has been told.
-        for BatchResult { rows, result, .. } in
-            self.forwarder.write_batch(&ready.batch).await?.into_iter().filter(|of| !of.rows.is_empty())
-        {
-            older.extend(result?.older.iter().filter_map(|at| rows.get(*at as usize)));
-        }
-        older.sort_unstable();
-        Ok(applied(older))
+        write_whole(&self.forwarder, &ready.batch).await.map(applied)
     }
 
     async fn send(
@@ -144,6 +136,22 @@ impl<'a, T: Transport> Steps<'a, T> {
         }
         Err(error)
     }
+}
+
+/// Writes a batch to the partitions that have its keys now, and returns the rows that were older, ascending.
+pub(super) async fn write_whole<T: Transport>(
+    writer: &GroupWriter<T>,
+    batch: &RowBatch,
+) -> Result<Vec<u32>, WriteError> {
+    let mut older = Vec::new();
+    // Those without rows are of other batches, whose failure has been told.
+    for BatchResult { rows, result, .. } in
+        writer.write_batch(batch).await?.into_iter().filter(|of| !of.rows.is_empty())
+    {
+        older.extend(result?.older.iter().filter_map(|at| rows.get(*at as usize)));
+    }
+    older.sort_unstable();
+    Ok(older)
 }
 
 /// Stands for the answer to a step that was applied; a load asks nothing of it but which rows were older.

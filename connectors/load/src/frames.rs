@@ -1,0 +1,171 @@
+//! Loads of rows that are in memory.
+//!
+//! A large or named frame is loaded like a file, in a resumable writer session. A small one is written directly: a
+//! session would cost several more round trips, and partitions remember only a limited number of sessions.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures_util::{StreamExt, stream};
+use stoa_client::pipeline::BATCHES_IN_FLIGHT_MAX;
+use stoa_client::{Group, GroupWriter, OnLostAnswer, WriteError, WriterOptions};
+use stoa_env::{Clock, RealClock, Transport};
+use stoa_protocol::{FeatureGroup, PartitionId};
+
+use super::judge::Judge;
+use super::preview::read_all;
+use super::reading::apart;
+use super::run::partitions_of;
+use super::steps::{BATCH_DEADLINE, write_whole};
+use super::{
+    Batcher, Frame, LoadError, LoadFailure, LoadReport, LoadRequest, OnBad, OpenLoad, Preview, Progress, ReadyBatch,
+    SourceFile,
+};
+
+/// The most rows that are written without a session. It is the default size of a batch.
+pub const FRAME_ROWS_DIRECT_MAX: usize = 1_000;
+
+/// Writes a frame to `group` under the rules of [`load`](super::load). `request.file` names the frame in messages, and
+/// `request.group` is not used.
+///
+/// Without `request.name`, repeating an interrupted write resumes it, and repeating a completed one writes the rows
+/// again. With a name, the rows are written only once.
+///
+/// # Errors
+/// [`LoadFailure`], which says what was written until then.
+pub async fn write_frame<T: Transport>(
+    group: &Group<T>,
+    frame: &Frame,
+    request: &LoadRequest,
+    progress: Arc<dyn Progress>,
+) -> Result<LoadReport, LoadFailure> {
+    if request.name.is_none() && frame.rows() <= FRAME_ROWS_DIRECT_MAX.min(request.rows_per_batch) as u64 {
+        return write_directly(group, frame, request, &*progress).await;
+    }
+    let report = write_in_session(group, frame, request, progress.clone()).await?;
+    if request.name.is_some() || !report.was_loaded_before() {
+        return Ok(report);
+    }
+    // Whoever reruns a notebook cell wants its values back, whatever was written since.
+    let name = Some(format!("repeated at {}", RealClock.wall().0));
+    write_in_session(group, frame, &LoadRequest { name, ..request.clone() }, Arc::new(Repeated(progress))).await
+}
+
+/// Like [`preview`](super::preview), for a frame.
+///
+/// # Errors
+/// If the frame's columns do not fit the feature group.
+pub async fn preview_frame(
+    group: &FeatureGroup,
+    frame: &Frame,
+    request: &LoadRequest,
+    progress: Arc<dyn Progress>,
+) -> Result<Preview, LoadError> {
+    let now_us = RealClock.wall().0;
+    let options = request.options(request.at_us.unwrap_or(now_us));
+    let (frame, name, group) = (frame.clone(), request.file.clone(), group.clone());
+    let read = move || read_all(&SourceFile::of_frame(frame, &name, &group, options)?, &group, now_us, &*progress);
+    apart("check the frame", read).await?
+}
+
+async fn write_in_session<T: Transport>(
+    group: &Group<T>,
+    frame: &Frame,
+    request: &LoadRequest,
+    progress: Arc<dyn Progress>,
+) -> Result<LoadReport, LoadFailure> {
+    let (frame, name) = (frame.clone(), request.file.clone());
+    let open = move |group: &_, options| SourceFile::of_frame(frame, &name, group, options);
+    let mut load = OpenLoad::open_with(group.clone(), request, open).await?;
+    if request.on_bad == OnBad::Abort {
+        load.check(progress.clone()).await?;
+    }
+    load.write(progress).await
+}
+
+async fn write_directly<T: Transport>(
+    group: &Group<T>,
+    frame: &Frame,
+    request: &LoadRequest,
+    progress: &dyn Progress,
+) -> Result<LoadReport, LoadFailure> {
+    let now_us = group.client().cluster_time_us().await;
+    let options = request.options(request.at_us.unwrap_or(now_us));
+    let source = SourceFile::of_frame(frame.clone(), &request.file, group.definition(), options)?;
+    let mut report = LoadReport { began_us: request.at_us.is_none().then_some(now_us), ..LoadReport::of(&source) };
+    let batches = batches_of(group, &source, progress, &mut report)?;
+    if report.rows_bad > 0 && request.on_bad == OnBad::Abort {
+        return Err(LoadFailure::BadRows(Box::new(report)));
+    }
+    // The rows have their event times, so sending one twice undoes nothing newer.
+    let options = WriterOptions { deadline: BATCH_DEADLINE, session: None, on_lost_answer: OnLostAnswer::Resend };
+    let writer = group.writer(&[], options).map_err(LoadFailure::Group)?;
+    let writes: Vec<_> = batches.into_values().map(|batches| write_in_order(&writer, batches)).collect();
+    let outcomes: Vec<Vec<_>> = stream::iter(writes).buffer_unordered(BATCHES_IN_FLIGHT_MAX).collect().await;
+    let (mut judge, mut failed) = (Judge::new(group.clone(), now_us), None);
+    for (ReadyBatch { partition, sequence, batch, .. }, outcome) in outcomes.into_iter().flatten() {
+        match outcome {
+            Ok(older) => {
+                report.rows_acknowledged += batch.rows() as u64;
+                report.rows_older += older.len() as u64;
+                report.fates.add(&judge.fates(&batch, &older));
+            }
+            Err(error) => failed = failed.or(Some((partition, sequence, error.to_string()))),
+        }
+    }
+    if let Some((partition, sequence, error)) = failed {
+        return Err(LoadFailure::Write { partition, sequence, error, report: Box::new(report) });
+    }
+    report.fates.correct(&judge.kept_out().await);
+    progress.acknowledged(report.rows_acknowledged, Some(report.rows_read));
+    Ok(report)
+}
+
+fn batches_of<T: Transport>(
+    group: &Group<T>,
+    source: &SourceFile,
+    progress: &dyn Progress,
+    report: &mut LoadReport,
+) -> Result<BTreeMap<PartitionId, Vec<ReadyBatch>>, LoadError> {
+    let mut batcher = Batcher::new(group.definition(), &source.features(), &partitions_of(group)?, usize::MAX)?;
+    let mut ready = Vec::new();
+    for chunk in source.column_chunks()? {
+        let chunk = chunk?;
+        ready.extend(batcher.push(&chunk));
+        progress.bad_rows(&chunk.bad);
+        report.note_rows(chunk.len() as u64, chunk.bad.len() as u64, chunk.bad);
+    }
+    let mut batches = BTreeMap::<_, Vec<_>>::new();
+    ready.into_iter().chain(batcher.finish()).for_each(|one| batches.entry(one.partition).or_default().push(one));
+    Ok(batches)
+}
+
+/// Writes the batches of one partition up to the first failure. Each comes back with the rows that were older.
+async fn write_in_order<T: Transport>(
+    writer: &GroupWriter<T>,
+    batches: Vec<ReadyBatch>,
+) -> Vec<(ReadyBatch, Result<Vec<u32>, WriteError>)> {
+    let mut outcomes = Vec::with_capacity(batches.len());
+    for ready in batches {
+        let outcome = write_whole(writer, &ready.batch).await;
+        let has_failed = outcome.is_err();
+        outcomes.push((ready, outcome));
+        if has_failed {
+            break;
+        }
+    }
+    outcomes
+}
+
+/// Progress of a second pass over a frame, whose invalid rows are already known.
+struct Repeated(Arc<dyn Progress>);
+
+impl Progress for Repeated {
+    fn checked(&self, rows: u64, total: Option<u64>) {
+        self.0.checked(rows, total);
+    }
+
+    fn acknowledged(&self, rows: u64, total: Option<u64>) {
+        self.0.acknowledged(rows, total);
+    }
+}
