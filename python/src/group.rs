@@ -1,15 +1,19 @@
-//! Writes and deletes of rows that need no load.
+//! A feature group: its definition, writes and deletes.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use pyo3::prelude::*;
 use stoa_client::{OnLostAnswer, WriteRow, WriterOptions};
-use stoa_env::RealTransport;
+use stoa_env::{Clock, RealClock, RealTransport};
+use stoa_protocol::MapVersion;
 
 use crate::engine::{Engine, OfProcess};
 use crate::error::{invalid, of_write};
-use crate::values::{Keys, put_key, value};
+use crate::frame::with_frame;
+use crate::keys::{KeyReader, Keys};
+use crate::load::{self, Outcome};
+use crate::values::value;
 
 /// An election, and a machine that has much else to do, end earlier.
 const WRITE_DEADLINE: Duration = Duration::from_secs(30);
@@ -21,6 +25,8 @@ type Event<'py> = (i64, u64, Option<Vec<Bound<'py, PyAny>>>);
 pub struct Group {
     pub group: OfProcess<stoa_client::Group<RealTransport>>,
     pub engine: OfProcess<Arc<Engine>>,
+    /// The definition is at least as new as this version of the catalog.
+    pub opened_at: MapVersion,
 }
 
 #[pymethods]
@@ -46,8 +52,52 @@ impl Group {
         self.group.definition().event_time.as_deref()
     }
 
+    fn ttl_us(&self) -> Option<i64> {
+        self.group.definition().ttl.map(|ttl| ttl.after_us)
+    }
+
+    /// The rows whose keys are null, empty, too long or of the wrong type.
+    fn invalid_keys(&self, keys: Keys<'_>) -> Vec<usize> {
+        let (mut reader, mut key) = (KeyReader::new(&self.group.definition().entity.keys, &keys), Vec::new());
+        let is_invalid = |row: &usize| {
+            key.clear();
+            reader.put(*row, &mut key).is_err() || self.group.key(&key).is_err()
+        };
+        (0..keys.first().map_or(0, |list| list.len())).filter(is_invalid).collect()
+    }
+
     fn description(&self) -> &str {
         &self.group.definition().description
+    }
+
+    /// False once any response shows that the catalog has changed since the group was opened.
+    fn is_current(&self) -> bool {
+        self.group.client().catalog_version() <= self.opened_at
+    }
+
+    fn has_definition_of(&self, other: &Self) -> bool {
+        self.group.definition() == other.group.definition()
+    }
+
+    /// The time for a delete: by the cluster's clock if that also gives the rows their event times.
+    fn now_us(&self, py: Python<'_>) -> PyResult<i64> {
+        match self.group.definition().event_time {
+            Some(_) => Ok(RealClock.wall().0),
+            None => self.engine.wait(py, self.group.client().cluster_time_us()),
+        }
+    }
+
+    fn write(
+        &self,
+        batch: &Bound<'_, PyAny>,
+        options: &Bound<'_, PyAny>,
+        watch: &Bound<'_, PyAny>,
+    ) -> PyResult<Outcome> {
+        let options = options.extract().map_err(|error: PyErr| {
+            let cause = error.cause(batch.py()).map(|cause| format!(": {}", cause.value(batch.py())));
+            invalid(format!("invalid option: {}{}", error.value(batch.py()), cause.unwrap_or_default()))
+        })?;
+        with_frame(batch, |frame| load::write(&self.engine, &self.group, frame, &options, watch))
     }
 
     /// Says how many rows were older than what stands.
@@ -67,9 +117,10 @@ impl Group {
         let (group, mut rows) = (self.group.definition(), Vec::with_capacity(events.len()));
         let places = group.places();
         let features: Vec<_> = names.iter().map(|name| (name, group.features[usize::from(places[name])].ty)).collect();
+        let mut reader = KeyReader::new(&group.entity.keys, keys);
         for (row, (event_time, sequence, values)) in events.into_iter().enumerate() {
             let mut key = Vec::new();
-            put_key(&group.entity.keys, keys, row, &mut key)?;
+            reader.put(row, &mut key)?;
             let convert = |(given, &(name, ty))| {
                 value(ty, &given)
                     .ok_or_else(|| invalid(format!("row {row}, feature {name}: {given:?} is not a valid {ty}")))

@@ -1,6 +1,6 @@
 //! `stoa._native`: the client for Rust, as the package `stoa` calls it.
 //!
-//! It must never know frames, files or definitions: those belong to the package and the program. No thread that it starts touches
+//! It must never know pandas, files or definitions: those belong to the package and the program. No thread that it starts touches
 //! the interpreter. Start reading at [`engine`].
 
 mod answer;
@@ -8,7 +8,11 @@ mod arrow;
 mod connection;
 mod engine;
 mod error;
+mod feast;
+mod frame;
 mod group;
+mod keys;
+mod load;
 mod mailbox;
 mod streams;
 mod values;
@@ -21,6 +25,9 @@ mod _native {
 
     #[pymodule_export]
     use crate::streams::{Changes, Scan};
+
+    #[pymodule_export]
+    const SMALL_FRAME_ROWS_MAX: usize = stoa_load::FRAME_ROWS_DIRECT_MAX;
 
     #[pymodule_export]
     const VERSION: &str = env!("CARGO_PKG_VERSION");

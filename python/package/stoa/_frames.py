@@ -22,11 +22,13 @@ _STRING_KEY = "String key"
 def to_table(frame: Any, types: Mapping[str, str], renamed: Mapping[str, str], keys: Collection[str] = ()) -> pa.Table:
     """`types` has all names that the group knows, and `keys` those of its key columns."""
     types = {**types, **{name: _STRING_KEY for name in keys if types[name] == "String"}}
-    loose = {loose_name(name): kind for name, kind in types.items()}
+    loose: dict[str, str] = {}
     mapped = {loose_name(name): to for name, to in renamed.items()}
 
     def kind_of(name: str) -> str | None:
-        to = renamed.get(name) or mapped.get(loose_name(name), name)
+        to = (renamed.get(name) or mapped.get(loose_name(name), name)) if renamed else name
+        if to not in types and not loose:
+            loose.update({loose_name(known): kind for known, kind in types.items()})
         return types.get(to) or loose.get(loose_name(to))
 
     columns = {}
@@ -64,7 +66,7 @@ def _columns(frame: Any, kind_of: Callable[[str], str | None]) -> Iterable[tuple
 
 
 def _column(name: str, values: Any, kind: str | None) -> Any:
-    if isinstance(values, str | bytes | Mapping | set) or not hasattr(values, "__len__"):
+    if isinstance(values, (str, bytes, Mapping, set)) or not hasattr(values, "__len__"):
         raise InvalidInput(f"column {name} is a {type(values).__name__}; expected a list with one value per row")
     if kind is None:
         # The load refuses it or passes it over by its name, whatever it holds.
@@ -77,8 +79,14 @@ def _column(name: str, values: Any, kind: str | None) -> Any:
 
 
 def _array(values: Any, kind: str) -> Any:
-    if isinstance(values, pa.Array | pa.ChunkedArray):
+    if isinstance(values, (pa.Array, pa.ChunkedArray)):
         return values
+    # The most common columns first: the checks below would double the time of a one-row write.
+    if type(values) is list and kind.startswith(("Int", "Float")) and len(found := set(map(type, values))) == 1:
+        if found == {int} or (found == {float} and kind.startswith("Float")):
+            return pa.array(values, pa.int64() if found == {int} else pa.float64())
+    elif type(values) is pd.Series and isinstance(values.dtype, np.dtype) and values.dtype.kind in "biuf":
+        return _untyped_if_null(pa.array(values.values, from_pandas=True))
     if is_a(values, "polars", "Series"):
         # Arrow would get the addresses of Python objects, such as UUIDs, and has no integers of 128 bits.
         if str(values.dtype) not in ("Object", "Int128", "UInt128"):
@@ -96,13 +104,16 @@ def _array(values: Any, kind: str) -> Any:
         # pyarrow would cut each value at its first zero byte.
         values = values.tolist()
     if isinstance(values, pd.Series | pd.Index | np.ndarray) and values.ndim == 1 and values.dtype != object:
-        column = pa.array(values)
-        # pandas makes floats of a column without any value, whatever it was meant for.
-        return pa.nulls(len(column)) if column.null_count == len(column) else column
+        return _untyped_if_null(pa.array(values))
     if kind == "Json":
         return pa.array([_document(value, row) for row, value in enumerate(values)], pa.large_string())
     keeps_nan = kind.startswith("Float") and not isinstance(values, pd.Series | pd.Index)
     return _of_objects([value if keeps_nan and isinstance(value, float) else _object(value, kind) for value in values])
+
+
+def _untyped_if_null(column: Any) -> Any:
+    """pandas makes floats of a column without any value, whatever it was meant for."""
+    return pa.nulls(len(column)) if column.null_count == len(column) else column
 
 
 def _document(value: Any, row: int) -> str | None:

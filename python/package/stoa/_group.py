@@ -3,49 +3,24 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import os
-import tempfile
-import uuid
 import warnings
-from collections.abc import Mapping, Sequence
-from contextlib import closing
-from dataclasses import fields
-from datetime import datetime, timezone
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, TypedDict
+from typing import TYPE_CHECKING, Any, Literal
 
-from . import _native, _program
+from . import _native
 from ._keys import key_lists, microseconds
 from ._link import Handle
 from ._progress import Meter, Progress
-from ._reports import BadRow, WriteReport
+from ._reports import WriteReport
 from ._streams import Changes, Scan
-from .definitions import Unit
-from .errors import BadRows, InvalidInput
+from ._write import WriteOptions, is_small, load_file, write_frame
+from .errors import InvalidInput, NotFound
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
-
-# The exit status of a load whose rows no read shows; its report says why.
-_NOTHING_READABLE = 4
-
-
-class WriteOptions(TypedDict, total=False):
-    """Write options, the same as for `stoa load`."""
-
-    name: str
-    on_bad: Literal["abort", "skip"]
-    ignore_unknown: bool
-    dry_run: bool
-    map: Mapping[str, str]
-    unit: Mapping[str, Unit]
-    dates: Literal["day-first", "month-first", "year-first"]
-    decimal: Literal["point", "comma"]
-    delimiter: str
-    encoding: str
-    at: datetime
-    rows_per_batch: int
 
 
 class Group(Handle[_native.Group]):
@@ -79,8 +54,15 @@ class Group(Handle[_native.Group]):
 
     def delete(self, keys: Any, *, at: datetime | None = None) -> None:
         """Deletes rows. `keys` is as for `View.get`. Values with an event time after `at` (default: now) are kept."""
-        lists, time = key_lists(keys, self.keys), microseconds(at or datetime.now(timezone.utc))
-        if newer := self._put([], lists, [(time, 0, None)] * len(lists[0])):
+        keys = _repeatable(keys)
+
+        def delete(native: _native.Group) -> int:
+            lists, time = key_lists(keys, self.keys), microseconds(at) if at else native.now_us()
+            return native.put([], lists, [(time, 0, None)] * len(lists[0]))
+
+        newer = self._following(delete)
+        self._link.note_write()
+        if newer:
             warnings.warn(f"{self.name}: {newer} rows have newer events and were kept; use a later `at`", stacklevel=2)
 
     def scan(self, *, cursor: bytes | None = None) -> Scan:
@@ -109,61 +91,45 @@ class Group(Handle[_native.Group]):
     def _put(
         self, features: list[str], keys: list[list[Any]], events: Sequence[tuple[int, int, list[Any] | None]]
     ) -> int:
-        older = self._open().put(features, keys, events)
+        older = self._following(lambda native: native.put(features, keys, events))
         self._link.note_write()
         return older
 
     def _write(self, frame: Any, meter: Meter, options: WriteOptions) -> WriteReport:
-        arguments = [word for name, value in options.items() for word in _option(name, value)]
-        # As it is now: features may have been added since it was opened.
-        group = self._opener(self._link.connection())
-        with tempfile.TemporaryDirectory(prefix="stoa-") as directory, closing(meter):
+        try:
             if isinstance(frame, str | os.PathLike):
-                file, names = Path(frame).expanduser(), {}
+                self._link.here()
+                report = load_file(self._link.settings, self.name, Path(frame).expanduser(), options, meter)
             else:
-                import pyarrow.parquet as pq
-
-                from ._frames import to_table
-
-                file = Path(directory, "frame.parquet")
-                names = {str(file): "the frame", "the file": "the frame"}
-                times = [(column, "Timestamp")] if (column := group.event_time()) else []
-                types = dict(times + group.aliases() + group.keys() + group.features())
-                pq.write_table(to_table(frame, types, options.get("map") or {}), file)
-            report = self._load(file, arguments, names, meter)
-            if report.loaded_before and not options.get("name"):
-                # Who runs a cell again wants its values back, whatever other cells have written since.
-                report = self._load(file, [*arguments, f"--name={uuid.uuid4()}"], names, meter)
+                report = self._write_frame(frame, meter, options)
+        finally:
+            meter.close()
+            self._link.note_write()
         if report.warning and report.rows_read:
             warnings.warn(f"{self.name}: {report}", stacklevel=3)
         return report
 
-    def _load(self, file: Path, arguments: list[str], names: dict[str, str], meter: Meter) -> WriteReport:
-        command = ["load", "--json", *arguments, "--", self.name, str(file)]
-        ended = _program.run(self._link.settings, command, meter.watch)
-        self._link.note_write()
-        if not ended.output:
-            raise ended.error(names)
-        told = json.loads(ended.output) | {"dry_run": "--dry-run" in arguments}
-        told["bad"] = [BadRow(bad["line"] - (1 if names else 0), bad["reason"]) for bad in told["bad"]]
-        report = WriteReport(**{field.name: told[field.name] for field in fields(WriteReport)})
-        if ended.status in (0, _NOTHING_READABLE):
-            return report
-        if not report.bad or "--on-bad=skip" in arguments:
-            raise ended.error(names)
-        error = BadRows("\n".join([ended.message(names), *(f"row {bad.row}: {bad.reason}" for bad in report.bad)]))
-        error.report = report
-        raise error
+    def _write_frame(self, frame: Any, meter: Meter, options: WriteOptions) -> WriteReport:
+        native = self._open()
+        if not (is_small(frame) and native.is_current()) or options.get("name") or options.get("dry_run"):
+            return write_frame(self._reopen(), frame, options, meter)
+        # Fetching the definition would take as long as the write. So it is fetched, and the write repeated, only if
+        # the open one may be outdated: the responses show a newer catalog, or there were no responses.
+        try:
+            report = write_frame(native, frame, options, meter)
+        except (InvalidInput, NotFound):
+            if (current := self._reopen()).has_definition_of(native):
+                raise
+        else:
+            if report.rows_read > report.rows_bad and native.is_current():
+                return report
+            if (current := self._reopen()).has_definition_of(native):
+                return report
+        return write_frame(current, frame, options, meter)
 
 
-def _option(name: str, value: object) -> list[str]:
-    if name not in WriteOptions.__annotations__:
-        raise TypeError(f"write() has no option {name}; valid options: {', '.join(WriteOptions.__annotations__)}")
-    if name == "on_bad" and value not in ("abort", "skip"):
-        raise InvalidInput(f'on_bad is {value!r}; expected "abort" or "skip"')
-    option = "--" + name.replace("_", "-")
-    if isinstance(value, Mapping):
-        return [f"{option}={column}={meaning}" for column, meaning in value.items()]
-    if value is None or isinstance(value, bool):
-        return [option] if value else []
-    return [f"{option}={microseconds(value) if isinstance(value, datetime) else value}"]
+def _repeatable(keys: Any) -> Any:
+    """The keys without iterators, which a second attempt would find empty."""
+    if isinstance(keys, Mapping):
+        return {name: _repeatable(column) for name, column in keys.items()}
+    return list(keys) if isinstance(keys, Iterator) else keys

@@ -1,4 +1,4 @@
-"""Runs the program `stoa`, which alone has the rules of definitions and loads."""
+"""Runs the program `stoa`, which handles definitions and loads files."""
 
 import json
 import os
@@ -36,13 +36,8 @@ class Ended:
     """The JSON that the binary wrote to STOA_ERROR_FILE, if any."""
 
     def message(self, names: Mapping[str, str]) -> str:
-        """In the caller's terms: with the options of Python, and with `names` in place of temporary files."""
         message = self.said.split("stoa: ", 1)[-1].strip() or f"stoa exited with status {self.status}"
-        for name, shown in names.items():
-            message = message.replace(name, shown)
-        for option, argument in _OPTIONS.items():
-            message = re.sub(option, argument, message)
-        return message
+        return in_python_terms(message, names)
 
     def error(self, names: Mapping[str, str]) -> StoaError:
         message = self.message(names)
@@ -53,6 +48,15 @@ class Ended:
             # A failed batch of a load has its code only in the message.
             return _from_message(message, Unavailable)
         return _from_code(message, failure["code"], Unavailable if failure["unavailable"] else InvalidInput)
+
+
+def in_python_terms(message: str, names: Mapping[str, str]) -> str:
+    """The message with keyword arguments in place of flags, and with `names` in place of files."""
+    for name, shown in names.items():
+        message = message.replace(name, shown)
+    for option, argument in _OPTIONS.items():
+        message = re.sub(option, argument, message)
+    return message
 
 
 def run(settings: Settings, arguments: Sequence[str], watch: Callable[[str], None] | None = None) -> Ended:

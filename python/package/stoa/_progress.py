@@ -13,23 +13,27 @@ _WIDTH = 30
 
 
 class Meter:
-    """Reads the bar of the program, and draws one that notebooks show too, or tells a function."""
+    """Draws a progress bar that also works in notebooks, or calls a function."""
 
     def __init__(self, progress: Progress) -> None:
         is_watched = "ipykernel" in sys.modules or (sys.stderr is not None and sys.stderr.isatty())
         self._tell = progress if callable(progress) else self._draw if progress and is_watched else None
         self._due = time.monotonic() + _QUIET_S
-        self._last = None
+        self._last: tuple[str, int, int] | None = None
         self._drawn = 0
         self.is_cancelled = False
 
     def watch(self, said: str) -> None:
+        """Reads the progress bar of `stoa load`."""
+        bars = re.findall(r"(checking|loading) \D*(\d+)/([1-9]\d*) rows", said.replace(",", ""))
+        self.show((bars[-1][0], int(bars[-1][1]), int(bars[-1][2])) if bars else None)
+
+    def show(self, progress: tuple[str, int, int] | None) -> None:
         if self.is_cancelled:
             raise InterruptedError("the write was cancelled")
-        bars = re.findall(r"(checking|loading) \D*([\d,]+)/([1-9][\d,]*) rows", said)
-        if self._tell and bars and bars[-1] != self._last:
-            phase, rows, total = self._last = bars[-1]
-            self._tell(phase, int(rows.replace(",", "")), int(total.replace(",", "")))
+        if self._tell and progress and progress != self._last:
+            self._last = progress
+            self._tell(*progress)
 
     def close(self) -> None:
         if self._drawn:

@@ -4,6 +4,8 @@ import difflib
 from dataclasses import dataclass
 from typing import Literal
 
+_BAD_ROWS_SHOWN = 20
+
 
 @dataclass(frozen=True)
 class Applied:
@@ -44,9 +46,15 @@ class BadRow:
     reason: str
 
 
+def describe_bad_rows(rows: list[BadRow]) -> list[str]:
+    lines = [f"row {bad.row}: {bad.reason}" for bad in rows[:_BAD_ROWS_SHOWN]]
+    more = len(rows) - len(lines)
+    return [*lines, f"… and {more:,} more in report.bad"] if more else lines
+
+
 @dataclass(frozen=True, repr=False)
 class WriteReport:
-    """The result of a write. Field names match `stoa load --json`."""
+    """The result of a write. Field names match `stoa load --json`, but `bad` lists every invalid row."""
 
     rows_read: int
     rows_written: int
@@ -71,7 +79,7 @@ class WriteReport:
         }
         lines = [f"{self.rows_read:,} rows read: {self.rows_written:,} {'can be ' if self.dry_run else ''}written"]
         lines[0] += "".join(f", {rows:,} {what}" for what, rows in others.items() if rows)
-        lines += [f"row {bad.row}: {bad.reason}" for bad in self.bad]
+        lines += describe_bad_rows(self.bad)
         lines += [f"note: {note}" for note in self.notes]
         if self.ignored_columns:
             lines.append(f"ignored columns: {', '.join(self.ignored_columns)}")

@@ -1,0 +1,108 @@
+"""The two ways to the loader: frames go to the one in this process, and files to `stoa load`."""
+
+import json
+import tempfile
+from collections.abc import Mapping, Sized
+from dataclasses import fields
+from datetime import datetime
+from pathlib import Path
+from typing import Any, Literal, TypedDict
+from uuid import uuid4
+
+from . import _native, _program
+from ._keys import microseconds
+from ._progress import Meter
+from ._reports import BadRow, WriteReport, describe_bad_rows
+from ._settings import Settings
+from .definitions import Unit
+from .errors import BadRows, InvalidInput, Unavailable, _from_message
+
+# The exit status of a load whose rows no read shows; its report says why.
+_NOTHING_READABLE = 4
+
+
+class WriteOptions(TypedDict, total=False):
+    """Write options, the same as for `stoa load`."""
+
+    name: str
+    on_bad: Literal["abort", "skip"]
+    ignore_unknown: bool
+    dry_run: bool
+    map: Mapping[str, str]
+    unit: Mapping[str, Unit]
+    dates: Literal["day-first", "month-first", "year-first"]
+    decimal: Literal["point", "comma"]
+    delimiter: str
+    encoding: str
+    at: datetime
+    rows_per_batch: int
+
+
+def arguments_of(options: WriteOptions) -> dict[str, Any]:
+    """The options that are set, with their values as the command line has them."""
+    arguments: dict[str, Any] = {}
+    for name, value in options.items():
+        if name not in WriteOptions.__annotations__:
+            raise TypeError(f"write() has no option {name}; valid options: {', '.join(WriteOptions.__annotations__)}")
+        if name == "on_bad" and value not in ("abort", "skip"):
+            raise InvalidInput(f'on_bad is {value!r}; expected "abort" or "skip"')
+        if isinstance(value, Mapping):
+            arguments[name] = [f"{column}={meaning}" for column, meaning in value.items()]
+        elif value is not None and value is not False:
+            text = microseconds(value) if isinstance(value, datetime) else value
+            arguments[name] = str(text) if name == "name" else text
+    return arguments
+
+
+def is_small(frame: Any) -> bool:
+    """Whether converting the frame twice would be cheap and give the same rows."""
+    rows = next(iter(frame.values()), None) if isinstance(frame, Mapping) else frame
+    return isinstance(rows, Sized) and len(rows) <= _native.SMALL_FRAME_ROWS_MAX
+
+
+def write_frame(group: _native.Group, frame: Any, options: WriteOptions, meter: Meter) -> WriteReport:
+    from ._frames import to_table
+    from ._record_batch import to_record_batch
+
+    arguments, keys = arguments_of(options), dict(group.keys())
+    times = [(column, "Timestamp")] if (column := group.event_time()) else []
+    types = dict(times + group.aliases() + group.features()) | keys
+    batch = to_record_batch(to_table(frame, types, options.get("map") or {}, keys))
+    told, failure = group.write(batch, {"dry_run": False} | arguments, meter.show)
+    report = WriteReport(**told | {"bad": [BadRow(*bad) for bad in told["bad"]]})
+    if not failure:
+        return report
+    message, is_input = _program.in_python_terms(failure[0], {"the file": "the frame"}), failure[1]
+    if is_input and report.bad:
+        raise _bad_rows(message, report)
+    raise InvalidInput(message) if is_input else _from_message(message, Unavailable)
+
+
+def load_file(settings: Settings, group: str, file: Path, options: WriteOptions, meter: Meter) -> WriteReport:
+    command = ["load", "--json"]
+    for name, value in arguments_of(options).items():
+        option = "--" + name.replace("_", "-")
+        command += [option] if value is True else [f"{option}={one}" for one in _each(value)]
+    with tempfile.NamedTemporaryFile("r", prefix="stoa-", encoding="utf-8") as bad_rows:
+        ended = _program.run(settings, [*command, f"--bad-rows={bad_rows.name}", "--", group, str(file)], meter.watch)
+        bad = [BadRow(row["line"], row["reason"]) for row in map(json.loads, bad_rows)] if ended.output else []
+    if not ended.output:
+        raise ended.error({})
+    told = json.loads(ended.output) | {"dry_run": bool(options.get("dry_run")), "bad": bad}
+    report = WriteReport(**{field.name: told[field.name] for field in fields(WriteReport)})
+    if ended.status not in (0, _NOTHING_READABLE):
+        raise _bad_rows(ended.message({}), report) if bad and options.get("on_bad") != "skip" else ended.error({})
+    if report.loaded_before and not options.get("name"):
+        # Whoever reruns a notebook cell wants its values back, whatever was written since.
+        return load_file(settings, group, file, options | {"name": str(uuid4())}, meter)
+    return report
+
+
+def _each(value: Any) -> list[Any]:
+    return value if isinstance(value, list) else [value]
+
+
+def _bad_rows(message: str, report: WriteReport) -> BadRows:
+    error = BadRows("\n".join([message, *describe_bad_rows(report.bad)]))
+    error.report = report
+    return error

@@ -1,0 +1,191 @@
+//! Runs the loader on a frame, in this process.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use pyo3::prelude::*;
+use stoa_client::Group;
+use stoa_env::RealTransport;
+use stoa_files::csv::Delimiter;
+use stoa_files::{DateOrder, DecimalSign};
+use stoa_load::{BadRow, Frame, LoadFailure, LoadReport, LoadRequest, OnBad, Progress, TextOptions, UnknownColumns};
+
+use crate::engine::Engine;
+use crate::error::invalid;
+
+/// How often the caller's progress function is called and Ctrl-C is checked.
+const WATCH_EVERY: Duration = Duration::from_millis(20);
+/// As for `stoa load`.
+const ROWS_PER_BATCH: usize = 1_000;
+
+/// The options of `Group.write` that are set.
+#[derive(FromPyObject)]
+#[pyo3(from_item_all)]
+pub struct Options {
+    #[pyo3(default)]
+    name: Option<String>,
+    #[pyo3(default)]
+    on_bad: Option<String>,
+    #[pyo3(default)]
+    ignore_unknown: bool,
+    dry_run: bool,
+    #[pyo3(default)]
+    map: Vec<String>,
+    #[pyo3(default)]
+    unit: Vec<String>,
+    #[pyo3(default)]
+    dates: Option<String>,
+    #[pyo3(default)]
+    decimal: Option<String>,
+    #[pyo3(default)]
+    delimiter: Option<String>,
+    #[pyo3(default)]
+    encoding: Option<String>,
+    #[pyo3(default)]
+    at: Option<i64>,
+    #[pyo3(default)]
+    rows_per_batch: Option<usize>,
+}
+
+/// The fields of `WriteReport`.
+#[derive(IntoPyObject)]
+pub struct Report {
+    rows_read: u64,
+    rows_written: u64,
+    rows_unchanged: u64,
+    rows_before: u64,
+    rows_deleted: u64,
+    rows_expired: u64,
+    rows_bad: u64,
+    /// The 0-based row and the reason, for every invalid row.
+    bad: Vec<(u64, String)>,
+    notes: Vec<String>,
+    ignored_columns: Vec<String>,
+    loaded_before: bool,
+    warning: Option<&'static str>,
+    dry_run: bool,
+}
+
+/// The report, and for a failed write the message and whether the input is to blame.
+pub type Outcome = (Report, Option<(String, bool)>);
+
+#[derive(Default)]
+struct Observed(Mutex<Seen>);
+
+#[derive(Default)]
+struct Seen {
+    progress: Option<(&'static str, u64, u64)>,
+    bad: Vec<(u64, String)>,
+}
+
+/// `watch` receives the phase, the rows done and the total, or `None`. If it raises, the write is interrupted.
+pub fn write(
+    engine: &Engine,
+    group: &Group<RealTransport>,
+    frame: Frame,
+    options: &Options,
+    watch: &Bound<'_, PyAny>,
+) -> PyResult<Outcome> {
+    let (py, request, observed) = (watch.py(), options.request()?, Arc::new(Observed::default()));
+    let mut load = Box::pin(async {
+        if !options.dry_run {
+            return stoa_load::write_frame(group, &frame, &request, observed.clone()).await;
+        }
+        let report = stoa_load::preview_frame(group.definition(), &frame, &request, observed.clone()).await?.report;
+        match report.rows_bad > 0 && request.on_bad == OnBad::Abort {
+            true => Err(LoadFailure::BadRows(Box::new(report))),
+            false => Ok(report),
+        }
+    });
+    let result = loop {
+        let result = engine.wait(py, async { stoa_env::timeout(WATCH_EVERY, &mut load).await })?;
+        match result {
+            Ok(result) => break result,
+            Err(_elapsed) => py.check_signals()?,
+        }
+        let progress = observed.seen().progress;
+        watch.call1((progress,))?;
+    };
+    let (report, failure) = match result {
+        Ok(report) => (report, None),
+        Err(failure) => {
+            let is_input = matches!(failure, LoadFailure::File(_) | LoadFailure::BadRows(_));
+            (failure.report().cloned().unwrap_or_default(), Some((failure.to_string(), is_input)))
+        }
+    };
+    let bad = std::mem::take(&mut observed.seen().bad);
+    let warning = report.warning().filter(|_| failure.is_none());
+    Ok((Report::new(report, bad, warning, options), failure))
+}
+
+impl Report {
+    fn new(report: LoadReport, bad: Vec<(u64, String)>, warning: Option<&'static str>, options: &Options) -> Self {
+        Self {
+            rows_read: report.rows_read,
+            rows_written: report.fates.written,
+            rows_unchanged: report.fates.unchanged,
+            rows_before: report.rows_before,
+            rows_deleted: report.fates.deleted,
+            rows_expired: report.fates.expired,
+            rows_bad: report.rows_bad,
+            bad,
+            loaded_before: report.was_loaded_before(),
+            notes: report.notes,
+            ignored_columns: report.ignored_columns,
+            warning,
+            dry_run: options.dry_run,
+        }
+    }
+}
+
+impl Options {
+    fn request(&self) -> PyResult<LoadRequest> {
+        let text = TextOptions {
+            encoding: parsed("encoding", &self.encoding, TextOptions::parse_encoding)?.pop(),
+            delimiter: parsed("delimiter", &self.delimiter, Delimiter::parse)?.pop(),
+            decimal: parsed("decimal", &self.decimal, DecimalSign::parse)?.pop(),
+            dates: parsed("dates", &self.dates, DateOrder::parse)?.pop(),
+            units: parsed("unit", &self.unit, TextOptions::parse_unit)?,
+        };
+        Ok(LoadRequest {
+            group: String::new(),
+            file: "the frame".into(),
+            name: self.name.clone(),
+            on_bad: if self.on_bad.as_deref() == Some("skip") { OnBad::Skip } else { OnBad::Abort },
+            unknown_columns: if self.ignore_unknown { UnknownColumns::Ignore } else { UnknownColumns::Refuse },
+            map: parsed("map", &self.map, str::parse)?,
+            text,
+            rows_per_batch: self.rows_per_batch.unwrap_or(ROWS_PER_BATCH),
+            at_us: self.at,
+        })
+    }
+}
+
+fn parsed<'a, V, E: std::fmt::Display>(
+    option: &str,
+    given: impl IntoIterator<Item = &'a String>,
+    parse: impl Fn(&'a str) -> Result<V, E>,
+) -> PyResult<Vec<V>> {
+    let parse = |text: &'a String| parse(text).map_err(|why| invalid(format!("invalid {option} {text:?}: {why}")));
+    given.into_iter().map(parse).collect()
+}
+
+impl Observed {
+    fn seen(&self) -> MutexGuard<'_, Seen> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Progress for Observed {
+    fn checked(&self, rows: u64, total: Option<u64>) {
+        self.seen().progress = total.map(|total| ("checking", rows, total));
+    }
+
+    fn acknowledged(&self, rows: u64, total: Option<u64>) {
+        self.seen().progress = total.map(|total| ("loading", rows, total));
+    }
+
+    fn bad_rows(&self, rows: &[BadRow]) {
+        self.seen().bad.extend(rows.iter().map(|bad| (bad.line - 1, bad.reason.clone())));
+    }
+}
