@@ -41,7 +41,7 @@ pub use rights::{ADMINISTRATOR, Sight, Who};
 pub use search::SearchIndex;
 pub use source_progress::SourceProgress;
 pub use sources::KnownSource;
-pub use write::write_definition;
+pub use write::{json_as_yaml, write_definition};
 
 use std::collections::BTreeMap;
 

@@ -243,7 +243,21 @@ fn scalar(text: &str) -> String {
 
 /// As JSON has it, which YAML reads.
 fn quoted(text: &str) -> String {
-    serde_json::Value::from(text).to_string()
+    json_as_yaml(&serde_json::Value::from(text).to_string())
+}
+
+/// Escapes the characters that JSON allows in a string but YAML rejects or takes for a line break.
+pub fn json_as_yaml(json: &str) -> String {
+    let mut yaml = String::with_capacity(json.len());
+    for letter in json.chars() {
+        match letter {
+            '\u{7f}'..='\u{9f}' | '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}' => {
+                yaml += &format!("\\u{:04x}", u32::from(letter));
+            }
+            _ => yaml.push(letter),
+        }
+    }
+    yaml
 }
 
 /// Definitions count in seconds and more.
