@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value as Json, json};
+use stoa_catalog::json_as_yaml;
 use stoa_protocol::about::FullName;
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::limits::DESCRIPTION_BYTES_MAX;
@@ -79,11 +80,14 @@ impl Draft {
     }
 
     pub(super) fn name(&mut self, of: &str, name: &str) -> String {
-        let fitted = fit(name);
-        if fitted != name {
-            self.note(of, format!("{name} is renamed to {fitted}"));
+        self.rename(of, name, fit(name))
+    }
+
+    pub(super) fn rename(&mut self, of: &str, old: &str, new: String) -> String {
+        if new != old {
+            self.note(of, format!("{old} is renamed to {new}"));
         }
-        fitted
+        new
     }
 
     pub(super) fn description<'a>(&mut self, of: &str, json: &'a Json) -> &'a str {
@@ -100,10 +104,7 @@ impl Draft {
             self.contested.insert(name.clone());
             return Err(format!("the name {name} is already in use"));
         }
-        // Room for a number behind it.
-        let entity = free_name(&format!("{:.60}", fit(entity)), |name| {
-            self.entities.get(name).is_none_or(|(known, _)| *known == keys)
-        });
+        let entity = free_name(entity, |name| self.entities.get(name).is_none_or(|(known, _)| *known == keys));
         let columns: Vec<_> = keys.iter().map(|(name, ty)| json!({"name": name, "type": ty})).collect();
         let of_entity = render(json!({"kind": "entity", "name": entity, "keys": columns}))?;
         let features = list(&fields["features"]).iter().map(|feature| text(&feature["name"]).to_owned()).collect();
@@ -174,13 +175,13 @@ impl Draft {
 }
 
 fn free_name(wish: &str, is_free: impl Fn(&str) -> bool) -> String {
-    let mut names = std::iter::once(wish.to_owned()).chain((2..u32::MAX).map(|number| format!("{wish}_{number}")));
+    let mut names = std::iter::once(wish.to_owned()).chain((2..u32::MAX).map(|number| format!("{wish:.60}_{number}")));
     names.find(|name| is_free(name)).expect("there are fewer definitions than numbers")
 }
 
 fn render(mut document: Json) -> Result<String, String> {
     prune(&mut document);
-    let parsed = parse_definitions("", &format!("{document:#}")).map_err(|all| {
+    let parsed = parse_definitions("", &json_as_yaml(&format!("{document:#}"))).map_err(|all| {
         let each = all.errors.iter().map(|error| format!("{}: {}; {}", error.field, error.problem, error.right));
         each.collect::<Vec<_>>().join(". ")
     })?;

@@ -1,0 +1,60 @@
+"""The definitions in a cluster at the start of `feast apply` or `feast teardown`."""
+
+import functools
+import tempfile
+from pathlib import Path
+from typing import Any
+
+import yaml  # type: ignore[import-untyped]
+
+import stoa
+
+
+class Snapshot:
+    """The files of `stoa export`, parsed on demand."""
+
+    def __init__(self, client: stoa.Client) -> None:
+        with tempfile.TemporaryDirectory(prefix="stoa-") as directory:
+            client._run(["export", "--", directory], {})
+            paths = Path(directory).rglob("*.yaml")
+            self._files = {path.relative_to(directory).as_posix(): path.read_text(encoding="utf-8") for path in paths}
+
+    def has_project(self, name: str) -> bool:
+        return f"{name}/project.yaml" in self._files
+
+    def keys(self, entity: str) -> dict[str, str] | None:
+        text = self._files.get(f"entities/{entity}.yaml")
+        return {key["name"]: key["type"] for key in _parse(text)["keys"]} if text else None
+
+    def groups(self, project: str) -> dict[str, stoa.FeatureGroup]:
+        """The feature groups of a project by their full names."""
+        groups = [_group(_parse(text)) for path, text in self._files.items() if path.startswith(f"{project}/groups/")]
+        return {group.full_name: group for group in groups}
+
+    def readers(self, group: str) -> list[tuple[str, str]]:
+        """Each view that reads a feature group, with each feature or alias that it reads."""
+        return self._readers.get(group, [])
+
+    @functools.cached_property
+    def _readers(self) -> dict[str, list[tuple[str, str]]]:
+        readers: dict[str, list[tuple[str, str]]] = {}
+        for view in (_parse(text) for path, text in self._files.items() if "/views/" in path):
+            name = f"{view['project']}/{view['name']}@{view['version']}"
+            for feature in view["features"]:
+                readers.setdefault(feature["group"], []).append((name, feature["feature"]))
+        return readers
+
+
+def _parse(text: str) -> Any:
+    # All scalars stay strings: PyYAML implements an older YAML than Stoa and would guess other types.
+    return yaml.load(text, getattr(yaml, "CBaseLoader", yaml.BaseLoader))
+
+
+def _group(document: dict[str, Any]) -> stoa.FeatureGroup:
+    features = [
+        stoa.Feature(**feature | {flag: feature[flag] == "true" for flag in ("dropped", "personal") if flag in feature})
+        for feature in document["features"]
+    ]
+    del document["kind"]
+    document.update(version=int(document["version"]), features=features)
+    return stoa.FeatureGroup(**document)

@@ -1,0 +1,271 @@
+"""What `feast apply` and `feast teardown` do to feature groups, including those of earlier releases."""
+
+from dataclasses import replace
+from typing import Any
+from uuid import UUID
+
+import pytest
+from feast import Entity, FeatureService, FeatureStore, Field, PushSource, StreamFeatureView, ValueType
+from feast import types as t
+from feast.infra.key_encoding_utils import serialize_entity_key
+from feast.on_demand_feature_view import on_demand_feature_view
+from feast.protos.feast.types.EntityKey_pb2 import EntityKey
+from feast.protos.feast.types.Value_pb2 import Value
+
+import stoa
+from feast_project import HOUR, NOW, SHOP, Project, materialize, read, source, view
+from support import command
+
+REGION = Entity(name="region", join_keys=["Region"], value_type=ValueType.STRING)
+DEVICE = Entity(name="device", join_keys=["device"], value_type=ValueType.UUID)
+ID = UUID(int=7)
+
+
+@pytest.fixture
+def project(client: stoa.Client) -> Project:
+    return Project(client)
+
+
+def fill(project: Project, kind: Any, value: Any, minutes_ago: int) -> None:
+    """Applies the view `sales` with one feature of this type, and materializes a value."""
+    rows = source("sales", {"shop_id": [1], "n": [value]}, NOW - minutes_ago * HOUR / 60)
+    project.stoa.apply([SHOP, view("sales", rows, {"n": kind})])
+    materialize(project.stoa)
+
+
+def stoa_view(project: Project, group_name: str, *features: str) -> stoa.View:
+    group = project.client.group(group_name)
+    picks = [stoa.ViewFeature(group.name, feature) for feature in features]
+    definition = stoa.FeatureView("rank", project=group_name.split("/")[0], entities=[group.entity], features=picks)
+    project.client.apply(definition)
+    return project.client.view(definition)
+
+
+def define(client: stoa.Client, name: str, keys: Any, features: dict[str, Any], **more: Any) -> stoa.FeatureGroup:
+    project, name = name.split("/")
+    entity = stoa.Entity(f"{project}_{name}", keys=keys)
+    columns = [stoa.Feature(*feature) for feature in features.items()]
+    group = stoa.FeatureGroup(name, project=project, entity=entity, features=columns, **more)
+    client.apply(stoa.Project(project), entity, group)
+    return group
+
+
+@pytest.mark.parametrize(("narrow", "wide", "large"), [(t.Int32, t.Int64, 2**40), (t.Float32, t.Float64, 0.1)])
+def test_a_widened_feature_stays_in_its_column(project: Project, narrow: Any, wide: Any, large: Any) -> None:
+    fill(project, narrow, 10, 3)
+    native, server = stoa_view(project, f"{project.name}/sales@1", "n"), project.server()
+    project.catch_up(server)
+    assert read(server, ["sales:n"], shop_id=[1]) == {"n": [10]}
+    fill(project, wide, large, 2)
+    assert native.get([1], max_age=0).to_dict() == read(project.stoa, ["sales:n"], shop_id=[1]) == {"n": [large]}
+    # Neither a server with the older registry nor a return to the narrow type cuts the value.
+    project.catch_up(server)
+    assert server.get_feature_view("sales", True).features[0].dtype == narrow
+    assert read(server, ["sales:n"], shop_id=[1]) == {"n": [large]}
+    project.stoa.apply([view("sales", source("sales", {"n": [0]}), {"n": narrow})])
+    assert read(project.stoa, ["sales:n"], shop_id=[1]) == {"n": [large]}
+    fill(project, narrow, 7, 1)
+    assert native.get([1], max_age=0).to_dict() == read(project.stoa, ["sales:n"], shop_id=[1]) == {"n": [7]}
+    assert list(project.client.group(f"{project.name}/sales@1").features) == ["n"]
+
+
+def test_another_type_is_refused_while_a_stoa_view_reads_the_feature(project: Project) -> None:
+    fill(project, t.Int32, 10, 4)
+    group = f"{project.name}/sales@1"
+    native = stoa_view(project, group, "n")
+    with pytest.raises(stoa.Conflict, match=f"n of sales needs the type String.*{native.name}"):
+        fill(project, t.String, "a", 3)
+    project.client.drop("view", native.name)
+    fill(project, t.String, "a", 3)
+    assert read(project.stoa, ["sales:n"], shop_id=[1]) == {"n": ["a"]}
+    native = stoa_view(project, group, list(project.client.group(group).features)[1])
+    with pytest.raises(stoa.Conflict, match=native.name):
+        fill(project, t.Int64, 5, 2)
+    with pytest.warns(UserWarning, match=f"Feast does not write n_.*{native.name}"):
+        project.stoa.apply([view("sales", source("sales", {"m": [0]}), {"m": t.Int64})])
+
+
+def test_a_new_version_warns_of_stoa_views_on_the_earlier_one(project: Project) -> None:
+    project.stoa.config.registry.enable_online_feature_view_versioning = True
+    project.stoa = FeatureStore(config=project.stoa.config)
+    fill(project, t.Int32, 10, 2)
+    native = stoa_view(project, f"{project.name}/sales@1", "n")
+    with pytest.warns(UserWarning, match=f"now writes {project.name}/sales@2, but {native.name} reads"):
+        fill(project, t.String, "a", 1)
+
+
+def test_an_api_key_of_a_closed_project_finds_its_renamed_groups(client: stoa.Client) -> None:
+    client.apply(stoa.Project("closed", access=stoa.Access(owners=["admin"])))
+    project, rows = Project(client, "Closed"), source("rows", {"shop_id": [1], "n": [10]})
+    project.stoa.apply([SHOP, view("Sales", rows, {"n": t.Int64})])
+    server = project.server()
+    key = command(client, "key", "create", "feast", "--project", "closed", "--role", "writer")
+    server.config.online_store.api_key = key.strip()
+    materialize(server)
+    assert read(server, ["Sales:n"], shop_id=[1]) == {"n": [10]}
+
+
+def test_apply_keeps_what_was_edited_in_stoa(project: Project) -> None:
+    features = [
+        stoa.Feature("n", "Int32", default=4, aliases=["on", "1"], personal=True, tags=["no"]),
+        stoa.Feature("gone", "Int64", dropped=True),
+    ]
+    more = {"sources": [f"feast:{project.name}/sales"], "owner": "007", "event_time": stoa.EventTime("at", "ms")}
+    more |= {"late_horizon": "9d", "ttl": "1d", "on_expired": "serve_last"}
+    entity = stoa.Entity(project.name, keys={"shop_id": "Int64"})
+    group = stoa.FeatureGroup("sales", project=project.name, entity=entity, features=features, **more)
+    project.client.apply(stoa.Project(project.name), entity, group)
+    rows = source("sales", {"shop_id": [1], "n": [2], "gone": [3]})
+    project.stoa.apply([SHOP, view("sales", rows, {"gone": t.Int64, "n": t.Int64}, ttl=2 * HOUR)])
+    materialize(project.stoa)
+    assert read(project.stoa, ["sales:n", "sales:gone"], shop_id=[1]) == {"n": [2], "gone": [3]}
+    added = stoa.Feature(list(project.client.group(group).features)[-1], "Int64")
+    assert (
+        project.client.plan(replace(group, ttl="2h", features=[replace(features[0], type="Int64"), features[1], added]))
+        == []
+    )
+
+
+def test_names_that_differ_only_in_spelling_never_share_rows(project: Project) -> None:
+    rows = source("sales", {"shop_id": [1], "Km": [1], "km": [2], "Mi": [3]})
+    types = dict.fromkeys(["Km", "km", "Mi"], t.Int64)
+    project.stoa.apply([SHOP, view("sales", rows, types)])
+    materialize(project.stoa)
+    assert read(project.stoa, [f"sales:{name}" for name in types], shop_id=[1]) == {"Km": [1], "km": [2], "Mi": [3]}
+    with pytest.raises(stoa.Conflict, match="Mi and mi .* would share the column mi"):
+        project.stoa.apply([view("sales", rows, types | {"mi": t.Int64})])
+    other = Project(project.client, project.name.upper())
+    with pytest.raises(stoa.Conflict, match="would share the feature group"):
+        other.stoa.apply([SHOP, view("sales", rows, types)])
+    other.stoa.teardown()
+    assert project.groups() == [f"{project.name}/sales@1"]
+
+
+def test_deletion_and_teardown_leave_no_feature_group(project: Project) -> None:
+    rows, fields = source("sales", {"shop_id": [1], "n": [10]}), [Field(name="n", dtype=t.Int64)]
+    sales = view("sales", rows, {"n": t.Int64})
+    live = StreamFeatureView(
+        name="live", entities=[SHOP], schema=fields, source=PushSource(name="s", batch_source=rows)
+    )
+    schema = [Field(name="twice", dtype=t.Int64)]
+
+    @on_demand_feature_view(entities=[SHOP], sources=[sales], schema=schema, mode="python", write_to_online_store=True)
+    def stored(inputs: dict[str, Any]) -> dict[str, Any]:
+        return {"twice": [n * 2 for n in inputs["n"]]}
+
+    service = FeatureService(name="s", features=[sales])
+    for delete in (True, False):
+        project.stoa.apply([SHOP, sales, live, stored, service])
+        assert project.client.group(f"{project.name}/stored@1").keys == {"shop_id": "Int64"}
+        # Earlier releases stored precomputed vectors.
+        mark = "Kept by Feast: __precomputed__s"
+        define(
+            project.client,
+            f"{project.name}/precomputed_s_2c0251a3",
+            {"k": "Binary"},
+            {"vector": "Binary"},
+            description=mark,
+        )
+        define(
+            project.client,
+            f"{project.name}/sales",
+            {"k": "Binary"},
+            {"n": "Int64"},
+            version=2,
+            sources=[f"feast:{project.name}/sales"],
+        )
+        if delete:
+            project.stoa.apply([], objects_to_delete=[stored, service], partial=False)
+            assert [name.split("/")[1] for name in project.groups()] == ["live@1", "sales@1", "sales@2"]
+            project.stoa.apply([], objects_to_delete=[sales, live], partial=False)
+        else:
+            project.stoa.teardown()
+        assert project.groups() == []
+
+
+def test_a_refused_change_drops_nothing(project: Project) -> None:
+    rows = source("rows", {"shop_id": [1], "n": [10]})
+    first, second = (view(name, rows, {"n": t.Int64}) for name in ("a", "b"))
+    project.stoa.apply([SHOP, first, second])
+    native = stoa_view(project, f"{project.name}/b@1", "n")
+    with pytest.raises(stoa.Conflict, match=native.name):
+        project.stoa.teardown()
+    with pytest.raises(stoa.Conflict, match=native.name):
+        project.stoa.apply([view("b", rows, {"n": t.String})], objects_to_delete=[first], partial=False)
+    assert len(project.groups()) == 2
+
+
+def test_rows_that_an_earlier_plugin_wrote_are_read_and_written(client: stoa.Client) -> None:
+    """Hashed names, serialized Values, packed keys, and a second column for a widened feature."""
+    project, more = Project(client, "Old"), {"event_time": "event_timestamp"}
+    mapped, labels = Value(map_val={"val": {"a": Value(bytes_val=b"\xff")}}), Value(string_set_val={"val": ["a"]})
+    columns = {
+        "count_ac340d13": ("Int32", 1),
+        "map_5930f23b": ("Binary", mapped.SerializeToString()),
+        "labels_71e564e0": ("Binary", labels.SerializeToString()),
+        "vector": ("Array<Float32>", [0.5]),
+        "n": ("Int32", 1),
+        "n_a01932b7": ("Int64", 2**40),
+    }
+    packed = serialize_entity_key(EntityKey(join_keys=["device"], entity_values=[Value(uuid_val=str(ID))]), 3)
+    for name, feast_name, key, kind, value in [
+        ("shopvisits_b6f78be7", "ShopVisits", "region_c62e8eac", "String", "n"),
+        ("devices", "devices", "feast_entity_key", "Binary", packed),
+    ]:
+        kinds = {column: kind for column, (kind, _) in columns.items()}
+        group = define(
+            client, f"old_b07f23d1/{name}", {key: kind}, kinds, description=f"Kept by Feast: {feast_name}", **more
+        )
+        client.group(group).write(
+            [{key: value, "event_timestamp": NOW - 2 * HOUR} | {name: of for name, (_, of) in columns.items()}]
+        )
+    old = {"Count": [1], "map": [{"a": b"\xff"}], "labels": [{"a"}], "vector": [[0.5]], "n": [2**40]}
+    new = {"Count": [2], "map": [{"a": b"b"}], "labels": [["b"]], "vector": [[1.5]], "n": [3]}
+    vector = Field(name="vector", dtype=t.Array(t.Float32), vector_length=1)
+    types = {"Count": t.Int32, "map": t.Map, "labels": t.Set(t.String), "vector": vector, "n": t.Int64}
+    rows = source("rows", {"Region": ["n"], "device": [str(ID)]} | new)
+    objects = [REGION, DEVICE, view("ShopVisits", rows, types, [REGION]), view("devices", rows, types, [DEVICE])]
+
+    def served() -> list[Any]:
+        keys = {"ShopVisits": {"Region": ["n"]}, "devices": {"device": [ID]}}
+        return [read(project.stoa, [f"{table}:{name}" for name in types], **keys[table]) for table in keys]
+
+    project.stoa.apply([*objects, view("added", rows, {"n": t.Int64}, [REGION])])
+    project.catch_up()
+    assert served() == [old, old]
+    materialize(project.stoa)
+    assert served() == [new | {"labels": [{"b"}]}] * 2
+    assert project.groups() == [f"old_b07f23d1/{name}@1" for name in ("added", "devices", "shopvisits_b6f78be7")]
+    assert list(client.group("old_b07f23d1/devices@1").features) == list(columns)
+    project.sqlite.apply(objects[:3])
+    client.apply(project.imported().stdout)
+    with pytest.warns(UserWarning, match="old/shopvisits@1 gets no rows"):
+        project.stoa.apply(objects)
+    assert served() == [new | {"labels": [{"b"}]}] * 2
+    project.stoa.teardown()
+    assert project.groups() == []
+
+
+def test_a_group_of_an_earlier_import_is_used_but_not_managed(client: stoa.Client) -> None:
+    project = Project(client, "Earlier")
+    kinds = {"count": "Int32", "gr__e": "Json", "labels": "Array<String>", "vector": "FixedArray<Float32, 1>"}
+    group = define(client, "earlier/shopvisits", {"customerid": "Int32"}, kinds, event_time="at")
+    native = stoa_view(project, group.full_name, *kinds)
+    customer = Entity(name="customer", join_keys=["CustomerId"], value_type=ValueType.INT32)
+    values = {"Count": [1], "größe": [{"a": 1}], "labels": [["a"]], "vector": [[0.5]]}
+    vector = Field(name="vector", dtype=t.Array(t.Float32), vector_length=1)
+    types = {"Count": t.Int32, "größe": t.Map, "labels": t.Set(t.String), "vector": vector}
+    rows = source("rows", {"CustomerId": [7]} | values)
+    project.stoa.apply([customer, view("ShopVisits", rows, types, [customer])])
+    materialize(project.stoa)
+    assert read(project.stoa, [f"ShopVisits:{name}" for name in types], CustomerId=[7]) == values | {"labels": [{"a"}]}
+    shown = {"count": 1, "gr__e": '{"a": 1}', "labels": ["a"], "vector": [0.5]}
+    assert native.get([7], max_age=0).to_arrow().to_pylist() == [shown]
+    widened = view("ShopVisits", rows, types | {"Count": t.Int64}, [customer])
+    with pytest.raises(stoa.Conflict, match="earlier/rank@1.*add feast:Earlier/ShopVisits to its sources"):
+        project.stoa.apply([widened])
+    project.stoa.teardown()
+    assert project.groups() == [group.full_name] and client.plan(group) == []
+    client.apply(replace(group, sources=["feast:Earlier/ShopVisits"]))
+    project.stoa.apply([customer, widened])
+    assert client.group(group).features == kinds | {"count": "Int64"}
