@@ -14,6 +14,7 @@
 //! | `exchange.rs`, `shared.rs`, `housekeeper.rs` | one frame and its answer; the client's state; pings and maps |
 //! | `client.rs`, `connect.rs`, `contact.rs` | a client, over any transport; over the network; how it finds the cluster |
 //! | `view.rs`, `answer.rs`, `columnar.rs` | reads; their columns, value by value and whole |
+//! | `redefinition.rs` | following a view that is dropped and defined again |
 //! | `writer.rs`, `group_writer.rs`, `fates.rs` | batches; many rows; what became of keys |
 //! | `pipeline.rs`, `lanes.rs` | many batches on their way, of writers and of loads |
 //! | `admin.rs`, `drops.rs` | definitions, placement, what nodes know of themselves; what leaves the catalog |
@@ -61,6 +62,8 @@ mod change_source;
 pub mod changes;
 pub mod client;
 mod cluster;
+mod cluster_clock;
+mod coalesce;
 mod columnar;
 mod connect;
 mod contact;
@@ -85,6 +88,7 @@ pub mod peers;
 pub mod pipeline;
 pub mod plan;
 mod recovery;
+mod redefinition;
 mod repartitions;
 pub mod retry;
 pub mod routes;

@@ -77,8 +77,9 @@ impl Connection {
     }
 
     fn group(&self, py: Python<'_>, name: &str) -> PyResult<Group> {
+        let opened_at = self.client.catalog_version();
         let group = self.engine.wait(py, self.client.group(name))?.map_err(of_write)?;
-        Ok(Group { group: group.into(), engine: self.engine.clone().into() })
+        Ok(Group { group: group.into(), engine: self.engine.clone().into(), opened_at })
     }
 
     fn scan(&self, py: Python<'_>, group: &str, cursor: Option<&[u8]>) -> PyResult<Scan> {

@@ -5,16 +5,19 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList};
-use stoa_client::{OnStale, ReadError, ReadLevel, ReadOptions, Rows, RowsError};
-use stoa_env::RealTransport;
+use stoa_client::{OnStale, ReadError, ReadLevel, ReadOptions, Rows, RowsError, ViewAnswer};
+use stoa_env::{Clock, RealClock, RealTransport};
 use stoa_protocol::limits::READ_ROWS_MAX;
 use stoa_protocol::{KeyColumn, KeyType};
 
 use crate::answer::Answer;
 use crate::engine::{Engine, OfProcess};
 use crate::error::{invalid, of_read};
+use crate::keys::{KeyReader, Keys};
 use crate::mailbox::Mailbox;
-use crate::values::{Keys, put_key};
+
+/// The staleness bound in seconds, and whether it is there to include the client's own write.
+type Freshness = (Option<f64>, bool);
 
 #[pyclass(frozen)]
 pub struct View {
@@ -43,14 +46,15 @@ impl View {
         lists.iter().all(|list| list.len() == lists[0].len()).then_some(lists)
     }
 
-    fn get(&self, py: Python<'_>, keys: Keys<'_>, timeout: f64, max_age: Option<f64>) -> PyResult<Answer> {
-        self.engine.wait(py, read(&self.view, self.parts(&keys)?, options(timeout, max_age)?))?.map_err(of_read)
+    fn get(&self, py: Python<'_>, keys: Keys<'_>, timeout: f64, freshness: Freshness) -> PyResult<Answer> {
+        let (parts, options) = (self.parts(&keys)?, options(timeout, freshness.0)?);
+        self.engine.wait(py, read(&self.view, parts, options, freshness.1))?.map_err(of_read)
     }
 
     /// Gives the number under which the mailbox will have the answer.
-    fn begin(&self, keys: Keys<'_>, timeout: f64, max_age: Option<f64>, mailbox: &Mailbox) -> PyResult<u64> {
-        let (view, parts, options) = (self.view.clone(), self.parts(&keys)?, options(timeout, max_age)?);
-        Ok(mailbox.expect(&self.engine, async move { read(&view, parts, options).await }))
+    fn begin(&self, keys: Keys<'_>, timeout: f64, freshness: Freshness, mailbox: &Mailbox) -> PyResult<u64> {
+        let (view, parts, options) = (self.view.clone(), self.parts(&keys)?, options(timeout, freshness.0)?);
+        Ok(mailbox.expect(&self.engine, async move { read(&view, parts, options, freshness.1).await }))
     }
 }
 
@@ -61,9 +65,10 @@ impl View {
         let names: Vec<&str> = columns.iter().map(|key| key.name.as_str()).collect();
         let rows = keys.first().map_or(0, |list| list.len());
         let (mut parts, mut key) = (vec![Rows::new(&names); rows.div_ceil(READ_ROWS_MAX).max(1)], Vec::new());
+        let mut reader = KeyReader::new(columns, keys);
         for row in 0..rows {
             key.clear();
-            put_key(columns, keys, row, &mut key)?;
+            reader.put(row, &mut key)?;
             parts[row / READ_ROWS_MAX].push(&key).map_err(invalid)?;
         }
         Ok(parts)
@@ -74,10 +79,18 @@ async fn read(
     view: &stoa_client::View<RealTransport>,
     parts: Vec<Rows>,
     options: ReadOptions,
+    after_write: bool,
 ) -> Result<Answer, ReadError> {
     let mut answers = Vec::with_capacity(parts.len());
     for rows in &parts {
+        let started = after_write.then(|| RealClock.boot());
         let mut answer = view.get(rows, &options).await;
+        // A busy replica gives up on its leader quickly. A client that has just written would rather wait.
+        if let (Some(started), Ok(true)) = (started, answer.as_ref().map(ViewAnswer::is_stale)) {
+            let deadline = options.deadline.saturating_sub(RealClock.boot().since(started)) / 2;
+            let confirmed = view.get(rows, &ReadOptions { deadline, ..ReadOptions::default() }.linearizable()).await;
+            answer = confirmed.ok().filter(ViewAnswer::is_complete).map_or(answer, Ok);
+        }
         if let Err(ReadError::Rows(RowsError::Key { row, .. } | RowsError::KeyTooLong { row, .. })) = &mut answer {
             *row += answers.len() * READ_ROWS_MAX;
         }

@@ -59,12 +59,12 @@ class Link:
     def note_write(self) -> None:
         self._written = time.monotonic()
 
-    def max_age(self, wanted: float | None) -> float | None:
-        """A replica that is less far behind than the last write is old has that write."""
+    def freshness(self, max_age: float | None) -> tuple[float | None, bool]:
+        """The staleness bound of a read, and whether it was lowered to include this client's last write."""
         since = time.monotonic() - self._written
-        if since > _OWN_WRITES_S:
-            return wanted
-        return since if wanted is None else min(wanted, since)
+        if since > _OWN_WRITES_S or (max_age is not None and max_age < since):
+            return max_age, False
+        return since, True
 
     def close(self) -> None:
         self.is_closed = True

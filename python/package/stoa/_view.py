@@ -33,7 +33,7 @@ class View(Handle[_native.View]):
         """
         native = self._open()
         ready = native.ready_keys(keys)
-        found = native.get(ready or key_lists(keys, self.keys), timeout, self._link.max_age(max_age))
+        found = native.get(ready or key_lists(keys, self.keys), timeout, self._link.freshness(max_age))
         return Answer(self.name, found if partial else self._whole(found), None if ready else index_of(keys))
 
     async def get_async(
@@ -43,7 +43,7 @@ class View(Handle[_native.View]):
         native = self._link.here().opened.get(self) or await asyncio.to_thread(self._open)
         loop = asyncio.get_running_loop()
         reads = _reads.get(id(loop)) or _reads.setdefault(id(loop), _Reads(loop))
-        number = native.begin(key_lists(keys, self.keys), timeout, self._link.max_age(max_age), reads.mailbox)
+        number = native.begin(key_lists(keys, self.keys), timeout, self._link.freshness(max_age), reads.mailbox)
         found = await reads.wait(number)
         return Answer(self.name, found if partial else self._whole(found), index_of(keys))
 
