@@ -55,7 +55,7 @@ class Contender:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rows", type=int, default=50_000, help="rows per materialization")
+    parser.add_argument("--rows", type=int, default=25_000, help="rows per materialization")
     parser.add_argument("--rounds", type=int, default=3)
     given = parser.parse_args()
     with ExitStack() as stack:
@@ -72,7 +72,7 @@ def main() -> int:
             Contender("Stoa, Feast's engine", opened(directory, "plain", of_stoa, "local"), node),
         ]
         ratios = [materializations(contenders, directory, given.rows, given.rounds)]
-        ratios.append(reads(contenders[:2], given.rows, given.rounds * 3))
+        ratios.append(reads(contenders[:2], given.rows, given.rounds * 2))
     return int(min(ratios) < TARGET)
 
 
@@ -101,13 +101,13 @@ def reads(contenders: list[Contender], rows: int, rounds: int) -> float:
         return store.get_online_features(REFERENCES, {"id": random.choice(picks)})
 
     ratios = []
-    for title, call in [("", read), (", then to_dict() (no target)", lambda store: read(store).to_dict())]:
+    for title, call in [("", read), (", then to_dict()", lambda store: read(store).to_dict())]:
         times: dict[str, list[tuple[float, float]]] = {contender.name: [] for contender in contenders}
         for _ in range(rounds):
             for contender in contenders:
                 times[contender.name].append(contender.timed(call, 50))
         ratios.append(report(f"get_online_features, {ROWS_PER_READ} rows x {len(FEATURES)}{title}", times))
-    return ratios[0]
+    return min(ratios)
 
 
 def report(title: str, times: dict[str, list[tuple[float, float]]]) -> float:

@@ -1,6 +1,8 @@
 """Feast with Stoa as its online store, through Feast's own interface."""
 
 import asyncio
+import itertools
+import math
 import uuid
 import warnings
 from collections.abc import Iterator
@@ -10,6 +12,7 @@ from typing import Any
 from unittest.mock import patch
 
 import pandas as pd
+import pyarrow as pa
 import pytest
 from feast import Entity, FeatureService, FeatureStore, FeatureView, Field, FileSource, RepoConfig, ValueType
 from feast import types as t
@@ -20,6 +23,8 @@ from feast.protos.feast.types.EntityKey_pb2 import EntityKey
 from feast.protos.feast.types.Value_pb2 import Value
 
 import stoa
+from feast_stoa import _engine
+from feast_stoa._columns import Column
 from support import eventually
 
 NOW = datetime.now(timezone.utc).replace(microsecond=0)
@@ -252,6 +257,17 @@ def test_what_cannot_be_stored_is_reported_and_the_other_rows_are_served(
     ]
 
 
+def test_a_vector_of_another_length_is_reported(store: FeatureStore, caplog: pytest.LogCaptureFixture) -> None:
+    users = table("u", {})
+    users.features.append(Field(name="x", dtype=t.Array(t.Float32), vector_length=2))
+    store.apply([users])
+    write(store, "u", id=[1, 2, 3, 4], x=[[0.5, 1.0], [], [0.5] * 3, None])
+    assert read(store, "u:x", 1, 2, 3, 4) == [[0.5, 1.0], None, None, None]
+    assert warned(caplog) == [
+        "feature view u: 2 of 4 rows were written with a null for x because the value does not have 2 items"
+    ]
+
+
 def test_a_row_without_an_event_time_is_reported(store: FeatureStore, caplog: pytest.LogCaptureFixture) -> None:
     store.apply([table("u", {"x": t.Int64})])
     write(store, "u", id=[1, 2], x=[1, 2], at=[None, NOW], made=[NOW, None])
@@ -293,6 +309,20 @@ def test_a_view_that_appends_is_refused_by_apply(store: FeatureStore) -> None:
     with pytest.raises(stoa.InvalidInput, match='u has write_mode="append"'):
         store.apply([table("u", {"x": t.Int64}, online_config=events)])
     assert not opened(store.project, store.config.online_config).list_feature_views()
+
+
+def test_the_engine_converts_every_arrow_type_as_feast_does() -> None:
+    """File sources turn NaN into null, so the differential test has none."""
+    numbers = [0, 1, 127]
+    samples = {"bool": [True, False], "string": ["", "ä"], "float": [0.1, 1e38, math.nan], "double": [0.1, math.nan]}
+    for member, (types, _) in _engine._DIRECT.items():
+        name = member.removesuffix("_val")
+        field = Field(name="x", dtype=t.from_value_type(ValueType[name.upper()]))
+        column = Column.of(field, {}, {})
+        for kind, nulls in itertools.product(types, [[], [None]]):
+            batch = pa.record_batch({"x": pa.array(samples.get(name, numbers) + nulls, kind)})
+            expected = [column.encode(value) for value in _engine._converted_by_feast(batch, field)]
+            assert repr(_engine._values(batch, field, column)) == repr(expected), (member, kind)
 
 
 def test_the_engine_writes_to_the_offline_store_and_to_other_online_stores(store: FeatureStore) -> None:

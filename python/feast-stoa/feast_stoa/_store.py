@@ -20,6 +20,7 @@ import stoa
 from . import _catalog
 from ._columns import Column, key_columns, key_lists
 from ._read import Joined, Part, Read, Row
+from ._response import Response
 from ._write import ROWS_AT_ONCE, Event, Rows, Writer
 
 # Callers choose their features freely, so the kinds of requests that are remembered need an end.
@@ -130,10 +131,10 @@ class StoaOnlineStore(OnlineStore):  # type: ignore[misc]
         return read.rows(answer)
 
     def get_online_features(self, config: RepoConfig, features: Any, *args: Any, **kwargs: Any) -> Any:
-        return super().get_online_features(config, _not_precomputed(features), *args, **kwargs)
+        return Response(super().get_online_features(config, _not_precomputed(features), *args, **kwargs))
 
     async def get_online_features_async(self, config: RepoConfig, features: Any, *args: Any, **kwargs: Any) -> Any:
-        return await super().get_online_features_async(config, _not_precomputed(features), *args, **kwargs)
+        return Response(await super().get_online_features_async(config, _not_precomputed(features), *args, **kwargs))
 
     def write_precomputed_vector(self, *args: Any, **kwargs: Any) -> None:
         """Stores nothing. A copy would outlive deletes and the TTL, and a request is one multi-get without it."""

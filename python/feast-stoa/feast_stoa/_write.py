@@ -95,17 +95,23 @@ class Writer:
 
 
 def _screen(invalid_keys: list[int], columns: list[Column], rows: Rows) -> tuple[set[int], Counter[str]]:
-    """The rows to skip, and how many rows have each problem. Replaces oversized values in `rows` with nulls."""
+    """The rows to skip, and how many rows have each problem. Replaces invalid values in `rows` with nulls."""
     skipped = dict.fromkeys(invalid_keys, "their key is null, empty, too long or of the wrong type")
     skipped |= {row: "they have no event time" for row, at in enumerate(rows.event_times) if at is None}
     problems: Counter[str] = Counter()
     sizes = []
     for column, values in zip(columns, rows.values, strict=True):
-        sizes.append(_sizes(column.kind, values))
-        for row in [row for row, size in enumerate(sizes[-1]) if size > _VALUE_BYTES_MAX and row not in skipped]:
+        of_column = _sizes(column.kind, values)
+        cause, invalid = "is over 64 KiB", [row for row, size in enumerate(of_column) if size > _VALUE_BYTES_MAX]
+        if column.kind.startswith("FixedArray"):
+            length = int(column.kind.rstrip(">").rpartition(",")[2])
+            cause = f"does not have {length} items"
+            invalid = [row for row, value in enumerate(values) if value is not None and len(value) != length]
+        for row in set(invalid) - skipped.keys():
             # To skip the row would leave its outdated values in service.
-            values[row], sizes[-1][row] = None, 0
-            problems[f"were written with a null for {column.name} because the value is over 64 KiB"] += 1
+            values[row] = None
+            problems[f"were written with a null for {column.name} because the value {cause}"] += 1
+        sizes.append(_sizes(column.kind, values) if invalid else of_column)
     for row, of_row in enumerate(zip(*filter(None, sizes), strict=True)):
         if sum(of_row) > _ROW_BYTES_MAX:
             skipped.setdefault(row, "their values total more than 1.75 MiB")
