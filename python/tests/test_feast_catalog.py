@@ -141,6 +141,18 @@ def test_names_that_differ_only_in_spelling_never_share_rows(project: Project) -
     assert project.groups() == [f"{project.name}/sales@1"]
 
 
+def test_boolean_and_timestamp_keys_are_key_columns(project: Project) -> None:
+    entities = [
+        Entity(name=name, join_keys=[name], value_type=kind)
+        for name, kind in [("open", ValueType.BOOL), ("day", ValueType.UNIX_TIMESTAMP)]
+    ]
+    keys = {"open": [False, True], "day": [NOW, NOW]}
+    project.stoa.apply([*entities, view("days", source("days", keys | {"n": [1, 2]}), {"n": t.Int64}, entities)])
+    materialize(project.stoa)
+    native = stoa_view(project, f"{project.name}/days@1", "n")
+    assert native.get(keys, max_age=0).to_dict() == read(project.stoa, ["days:n"], **keys) == {"n": [1, 2]}
+
+
 def test_deletion_and_teardown_leave_no_feature_group(project: Project) -> None:
     rows, fields = source("sales", {"shop_id": [1], "n": [10]}), [Field(name="n", dtype=t.Int64)]
     sales = view("sales", rows, {"n": t.Int64})
@@ -236,7 +248,7 @@ def test_rows_that_an_earlier_plugin_wrote_are_read_and_written(client: stoa.Cli
     materialize(project.stoa)
     assert served() == [new | {"labels": [{"b"}]}] * 2
     assert project.groups() == [f"old_b07f23d1/{name}@1" for name in ("added", "devices", "shopvisits_b6f78be7")]
-    assert list(client.group("old_b07f23d1/devices@1").features) == list(columns)
+    assert client.plan(group) == []
     project.sqlite.apply(objects[:3])
     client.apply(project.imported().stdout)
     with pytest.warns(UserWarning, match="old/shopvisits@1 gets no rows"):

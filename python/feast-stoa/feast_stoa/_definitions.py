@@ -86,8 +86,8 @@ def updated(
         columns[name] = field.name
     taken |= features.keys()
     sources = _source_columns(table)
-    for name, feast_name in columns.items():
-        # `stoa load` finds the column by these.
+    # `stoa load` finds columns by their aliases. The releases that created groups without sources cannot keep them.
+    for name, feast_name in columns.items() if source_of(config, table.name) in (group.sources or ()) else []:
         for alias in (sources.get(feast_name, feast_name), feast_name):
             if alias.lower() not in taken:
                 taken.add(alias.lower())
