@@ -65,6 +65,9 @@ pub struct LoadCommand {
     /// Write every invalid row's file, line and reason to FILE as JSON Lines. The report shows only the first 20.
     #[arg(long, value_name = "FILE")]
     bad_rows: Option<PathBuf>,
+    /// Write at most this many rows to the --bad-rows file.
+    #[arg(long, value_name = "ROWS", requires = "bad_rows")]
+    bad_rows_max: Option<usize>,
     /// Ignore columns that are not in the feature group even if the file lacks some features. By default, such a file
     /// is rejected, because a column may be misspelled.
     #[arg(long)]
@@ -139,7 +142,11 @@ impl LoadCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
         let buckets = Buckets::open(&self.files)?;
         let client = self.connect.client().await?;
-        let bad_rows = self.bad_rows.as_deref().map(|path| BadRowsFile::create(path, &self.files)).transpose()?;
+        let bad_rows = self
+            .bad_rows
+            .as_deref()
+            .map(|path| BadRowsFile::create(path, self.bad_rows_max, &self.files))
+            .transpose()?;
         let bar = Arc::new(Bar::new(bad_rows));
         let status = match self.dry_run {
             true => self.preview_all(&client, &buckets, &bar).await,

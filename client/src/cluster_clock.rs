@@ -14,6 +14,12 @@ use crate::client::Client;
 
 /// Clocks drift by well under a millisecond in this time.
 const SYNC_EVERY: Duration = Duration::from_secs(10);
+/// After a sync that failed or was slow.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// The longest round trip that gives a good sample.
+const PRECISE_US_MAX: i64 = 10_000;
+/// More than the error of any sample.
+const STEP_HIDDEN_US_MAX: i64 = 1_000_000;
 /// A partition without a leader must not hold up writes to the others for long.
 const ANSWER_LIMIT: Duration = Duration::from_millis(500);
 
@@ -21,6 +27,7 @@ const ANSWER_LIMIT: Duration = Duration::from_millis(500);
 pub(crate) struct ClusterClock {
     /// Cluster time minus boot time, in microseconds.
     offset_us: OnceLock<AtomicI64>,
+    last_us: AtomicI64,
     /// Locked while the leaders are being asked.
     next_sync: Mutex<Option<BootTime>>,
 }
@@ -29,8 +36,8 @@ impl<T: Transport> Client<T> {
     /// The latest time on the nodes' clocks, in microseconds since 1970. Use it as the event time of rows that have
     /// none, so that the later of two writes wins even if they come from machines with different clocks.
     ///
-    /// The nodes are asked at most every ten seconds, and the error is below one round trip. Until a node has
-    /// responded, this is the local time.
+    /// The nodes are normally asked every ten seconds, and the error is below one round trip. Until a node has
+    /// responded, this is the local time. It increases with each call, unless the nodes' clocks are set back.
     pub async fn cluster_time_us(&self) -> i64 {
         let shared = &*self.inner.shared;
         let clock = &shared.cluster_clock;
@@ -39,17 +46,19 @@ impl<T: Transport> Client<T> {
             None => Some(clock.next_sync.lock().await),
         };
         if let Some(mut next_sync) = next_sync.filter(|next| next.is_none_or(|next| next <= shared.now())) {
-            let map = self.map();
-            let led = map.partitions_in_use().filter_map(|of| Some((of.replicas.first()?.node, of.id)));
-            let one_per_node = led.collect::<BTreeMap<_, _>>().into_values();
-            let offsets = join_all(one_per_node.map(|partition| self.clock_offset_us(partition))).await;
-            let latest = offsets.into_iter().flatten().max();
-            let offset_us = clock.offset_us.get_or_init(|| latest.unwrap_or(self.local_offset_us()).into());
-            latest.inspect(|latest| offset_us.store(*latest, Ordering::Relaxed));
-            *next_sync = Some(shared.now().plus(SYNC_EVERY));
+            let pause = self.sync_clock().await;
+            *next_sync = Some(shared.now().plus(pause));
         }
         let offset_us = clock.offset_us.get().expect("the first call has set it");
-        micros(shared.now()).saturating_add(offset_us.load(Ordering::Relaxed))
+        let estimate = micros(shared.now()).saturating_add(offset_us.load(Ordering::Relaxed));
+        // A new estimate can be behind the previous one. A larger step is a correction of the nodes' clocks.
+        let after = |last: i64| match last.checked_sub(estimate) {
+            Some(0..STEP_HIDDEN_US_MAX) => last + 1,
+            _ => estimate,
+        };
+        let (Ok(last) | Err(last)) =
+            clock.last_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(after(last)));
+        after(last)
     }
 
     /// The newest catalog version that any response has mentioned. It increases whenever a definition changes.
@@ -57,12 +66,32 @@ impl<T: Transport> Client<T> {
         self.inner.shared.newest_heard()
     }
 
-    async fn clock_offset_us(&self, partition: PartitionId) -> Option<i64> {
+    /// Asks one partition of each node, and returns the time until the next sync.
+    async fn sync_clock(&self) -> Duration {
+        let map = self.map();
+        let led = map.partitions_in_use().filter_map(|of| Some((of.replicas.first()?.node, of.id)));
+        let one_per_node = led.collect::<BTreeMap<_, _>>().into_values();
+        let samples = join_all(one_per_node.map(|partition| self.sample_clock(partition))).await;
+        let is_precise = |(_, error_us): &(i64, i64)| *error_us <= PRECISE_US_MAX;
+        let has_precise = samples.iter().flatten().any(is_precise);
+        let best = samples.iter().flatten().filter(|sample| !has_precise || is_precise(sample));
+        let latest = best.map(|(offset_us, _)| *offset_us).max();
+        let offset_us = &self.inner.shared.cluster_clock.offset_us;
+        let offset_us = offset_us.get_or_init(|| latest.unwrap_or(self.local_offset_us()).into());
+        latest.inspect(|latest| offset_us.store(*latest, Ordering::Relaxed));
+        if has_precise { SYNC_EVERY } else { RETRY_AFTER }
+    }
+
+    /// The offset of a leader's clock, and its greatest possible error.
+    async fn sample_clock(&self, partition: PartitionId) -> Option<(i64, i64)> {
         let sent = micros(self.inner.shared.now());
         let time_us = self.newest_session(partition, 0, ANSWER_LIMIT).await.ok()??.time_us;
         let received = micros(self.inner.shared.now());
-        // The leader read its clock at some point in between. If the local clock fits that, it is the best estimate.
-        Some(self.local_offset_us().clamp(time_us.saturating_sub(received), time_us.saturating_sub(sent)))
+        // The leader read its clock in between. If the local clock fits that, it is the best estimate. Otherwise err
+        // early: that is reported as an older row, while a time in the future would hide the writes of others.
+        let (earliest, local) = (time_us.saturating_sub(received), self.local_offset_us());
+        let fits = (earliest..=time_us.saturating_sub(sent)).contains(&local);
+        Some((if fits { local } else { earliest }, received - sent))
     }
 
     fn local_offset_us(&self) -> i64 {

@@ -28,6 +28,8 @@ pub(crate) struct Redefinition<T: Transport> {
     latest: OnceLock<watch::Sender<Arc<Lookup<T>>>>,
     /// Held during a lookup: concurrent reads share one.
     looking_up: Arc<Mutex<()>>,
+    /// What the caller expects of any later definition.
+    opened: Arc<ViewPlan>,
 }
 
 struct Lookup<T: Transport> {
@@ -40,8 +42,8 @@ struct Lookup<T: Transport> {
 }
 
 impl<T: Transport> Redefinition<T> {
-    pub(crate) fn new() -> Self {
-        Self { latest: OnceLock::new(), looking_up: Arc::default() }
+    pub(crate) fn new(opened: Arc<ViewPlan>) -> Self {
+        Self { latest: OnceLock::new(), looking_up: Arc::default(), opened }
     }
 
     /// Reads through the current definition of the name under which `opened` was opened.
@@ -112,7 +114,7 @@ impl<T: Transport> Redefinition<T> {
         let (sender, receiver) = oneshot::channel();
         // In a task, so that a lookup that outlasts the deadline of one read still serves the next.
         used.inner.tasks.spawn("look up a dropped view", async move {
-            let found = look_up(current).await.map(Arc::new);
+            let found = look_up(current, &this.opened).await.map(Arc::new);
             if let Ok(found) = &found {
                 this.latest.get_or_init(|| watch::Sender::new(found.clone())).send_replace(found.clone());
             }
@@ -123,7 +125,7 @@ impl<T: Transport> Redefinition<T> {
     }
 }
 
-async fn look_up<T: Transport>(current: View<T>) -> Result<Lookup<T>, ReadError> {
+async fn look_up<T: Transport>(current: View<T>, opened: &ViewPlan) -> Result<Lookup<T>, ReadError> {
     let (client, name) = (Client { inner: current.inner.clone() }, &current.plan().name);
     let (project, short, version) = parse_full_name("the name of a view", name)?;
     let request = ViewRequest { project, name: short, version };
@@ -139,7 +141,7 @@ async fn look_up<T: Transport>(current: View<T>) -> Result<Lookup<T>, ReadError>
     };
     client.wait_for_sets(&definition.groups).await;
     let new = client.view_of(&definition)?;
-    let is_incompatible = !can_replace(current.plan(), new.plan());
+    let is_incompatible = !can_replace(opened, new.plan());
     // Nodes reject the dropped definition, and their responses tell the client when to look again.
     let view = if is_incompatible { current } else { new };
     Ok(Lookup { version, view: view.bound(Binding::Catalog), is_incompatible })

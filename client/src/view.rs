@@ -162,7 +162,7 @@ impl<T: Transport> View<T> {
 
     /// A handle that follows the view's name.
     pub(crate) fn following(self) -> Self {
-        Self { binding: Binding::Catalog, redefinition: Some(Arc::new(Redefinition::new())), ..self }
+        Self { binding: Binding::Catalog, redefinition: Some(Arc::new(Redefinition::new(self.plan.clone()))), ..self }
     }
 
     /// A handle that stays with this definition.

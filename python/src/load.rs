@@ -76,6 +76,7 @@ struct Observed(Mutex<Seen>);
 struct Seen {
     progress: Option<(&'static str, u64, u64)>,
     bad: Vec<(u64, String)>,
+    is_cancelled: bool,
 }
 
 /// `watch` receives the phase, the rows done and the total, or `None`. If it raises, the write is interrupted.
@@ -97,16 +98,15 @@ pub fn write(
             false => Ok(report),
         }
     });
-    let result = loop {
-        let result = engine.wait(py, async { stoa_env::timeout(WATCH_EVERY, &mut load).await })?;
-        match result {
-            Ok(result) => break result,
+    let mut run = || loop {
+        match engine.wait(py, async { stoa_env::timeout(WATCH_EVERY, &mut load).await })? {
+            Ok(result) => return PyResult::Ok(result),
             Err(_elapsed) => py.check_signals()?,
         }
         let progress = observed.seen().progress;
         watch.call1((progress,))?;
     };
-    let (report, failure) = match result {
+    let (report, failure) = match run().inspect_err(|_| observed.seen().is_cancelled = true)? {
         Ok(report) => (report, None),
         Err(failure) => {
             let is_input = matches!(failure, LoadFailure::File(_) | LoadFailure::BadRows(_));
@@ -183,6 +183,10 @@ impl Progress for Observed {
 
     fn acknowledged(&self, rows: u64, total: Option<u64>) {
         self.seen().progress = total.map(|total| ("loading", rows, total));
+    }
+
+    fn is_cancelled(&self) -> bool {
+        self.seen().is_cancelled
     }
 
     fn bad_rows(&self, rows: &[BadRow]) {

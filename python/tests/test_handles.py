@@ -111,6 +111,35 @@ def test_a_group_takes_the_keys_of_its_new_definition(client: stoa.Client, defin
         group.delete({"other": ["b"]})
 
 
+def test_keys_without_names_are_not_applied_to_other_key_columns(client: stoa.Client) -> None:
+    def define(*keys: str) -> stoa.Group:
+        entity = stoa.Entity("_".join(keys), keys=dict.fromkeys(keys, "Int64"))
+        group = stoa.FeatureGroup("trades", project="p", entity=entity, features=[stoa.Feature("n", "Int8")])
+        client.apply(entity, group)
+        return client.group(group)
+
+    old = define("buyer", "seller")
+    client.drop("group", old.name)
+    new = define("seller", "buyer")
+    new.write({"buyer": [1, 2], "seller": [2, 1], "n": [12, 21]})
+    for _ in range(2):
+        with pytest.raises(stoa.NotFound, match="name the columns"):
+            old.delete([(1, 2)])
+    old.delete({"buyer": [1], "seller": [2]})
+    assert [n for batch in new.scan() for n in batch["n"].to_pylist()] == [21]
+
+
+def test_a_view_follows_a_rollback_to_its_original_types(client: stoa.Client, define: Define) -> None:
+    group, view = define({"n": "Int32"})
+    copy = view
+    for value, kind in [(1, "Int64"), (2, "Int32")]:
+        drop(client, group, view)
+        recreate(client, group, {"id": [1], "n": [value]}, {"n": kind})
+        copy = pickle.loads(pickle.dumps(copy))
+        expect(view, [value, None])
+        expect(copy, [value, None])
+
+
 def test_scans_and_change_streams_end_with_their_group(client: stoa.Client, define: Define) -> None:
     group, view = define({"n": "Int64"})
     group.write({"id": [1], "n": [1]})

@@ -39,6 +39,7 @@ COLUMNS = [
     ("Timestamp", pa.array([1_709_380_800_000, None, 1_709_380_800_001])),
     ("Array<String>", pa.array([["a", "b"], None, []])),
     ("Array<String>", pa.array([["a"], ["b"], ["a"]], pa.list_(pa.dictionary(pa.int8(), pa.string())))),
+    ("Array<Int64>", pa.ListViewArray.from_arrays([0, 2, 0], [1, 1, 2], [1, 2, 3])),
     ("FixedArray<Float32, 2>", pa.array([[1, 2], [3, 4], [5, 6]], pa.list_(pa.float64(), 2))),
     ("Json", pa.array([{"a": "x", "b": [1]}, None, {"a": None, "b": []}])),
     ("Json", pa.array([[("k", 1)], [], [("l", 2)]], pa.map_(pa.string(), pa.int64()))),
@@ -90,6 +91,18 @@ def test_every_bad_row_is_listed_once(define, rows, as_file):
         assert report.rows_written == rows * 3 // 4 and len(repr(report).splitlines()) < 25
 
 
+def test_a_file_keeps_a_limited_number_of_bad_rows_in_memory(define, monkeypatch):
+    monkeypatch.setattr("stoa._write._FILE_BAD_ROWS_MAX", 30)
+    group, _ = define({"x": "Int8"})
+    table = pa.table({"id": range(100), "x": [999] * 100})
+    pq.write_table(table, "rows.parquet")
+    for given, kept, first in [("rows.parquet", 30, 1), (table, 100, 0)]:
+        with pytest.raises(stoa.BadRows) as refusal:
+            group.write(given, bad_rows=Path("bad.jsonl"))
+        assert (refusal.value.report.rows_bad, len(refusal.value.report.bad)) == (100, kept)
+        assert pd.read_json("bad.jsonl", lines=True).line.tolist() == list(range(first, first + 100))
+
+
 def test_the_command_lists_bad_rows_by_file_and_overwrites_no_input(client, define):
     group, _ = define({"x": "Int8"})
     Path("parts").mkdir()
@@ -128,6 +141,10 @@ def test_an_open_group_writes_by_the_current_definition(client):
     write(n=2**40)
     apply(f="Float64", n="Int64", added="String")
     write(f=0.2, n=2, added="new")
+    apply(f="Float64", n="Int64", added="String", small="Int8")
+    with pytest.raises(stoa.BadRows, match="no rows were written"):
+        write(f=0.3, n=3, added="newer", small=999)
+    assert next(iter(group.scan()))["n"].to_pylist() == [2]
 
 
 def test_concurrent_writes_share_batches_and_get_their_own_reports(define):

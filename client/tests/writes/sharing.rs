@@ -100,7 +100,18 @@ async fn cluster_time_follows_the_nodes_and_is_rarely_requested() {
     cluster.state().time_us = 7_000_000_000;
     stoa_env::sleep(Duration::from_secs(10)).await;
     assert_eq!(client.cluster_time_us().await, 7_000_000_000);
+    // Slightly behind the running estimate.
+    stoa_env::sleep(Duration::from_millis(9_999)).await;
+    let before = client.cluster_time_us().await;
+    cluster.state().time_us = before - 300_000;
+    stoa_env::sleep(Duration::from_millis(1)).await;
+    assert_eq!(client.cluster_time_us().await, before + 1);
+
     set_all(&cluster, &Mood::Down);
     stoa_env::sleep(Duration::from_secs(10)).await;
-    assert!((7_010_000_000..7_011_000_000).contains(&client.cluster_time_us().await));
+    assert!((7_019_000_000..7_021_000_000).contains(&client.cluster_time_us().await));
+    set_all(&cluster, &Mood::Well);
+    cluster.state().time_us = 9_000_000_000;
+    stoa_env::sleep(Duration::from_secs(1)).await;
+    assert_eq!(client.cluster_time_us().await, 9_000_000_000, "a failed sync is retried soon");
 }

@@ -168,4 +168,8 @@ impl Progress for Repeated {
     fn acknowledged(&self, rows: u64, total: Option<u64>) {
         self.0.acknowledged(rows, total);
     }
+
+    fn is_cancelled(&self) -> bool {
+        self.0.is_cancelled()
+    }
 }

@@ -66,7 +66,7 @@ pub(super) fn read_all(
     let mut report = LoadReport::of(source);
     let mut rows = Vec::new();
     let expired_before_us = group.expired_before(now_us);
-    for chunk in source.chunks(CHUNK_ROWS)? {
+    for chunk in source.chunks(CHUNK_ROWS)?.take_while(|_| !progress.is_cancelled()) {
         let chunk = chunk?;
         progress.bad_rows(&chunk.bad);
         report.note_rows(chunk.len() as u64, chunk.bad.len() as u64, chunk.bad);

@@ -120,6 +120,10 @@ pub trait Progress: Send + Sync + 'static {
     fn acknowledged(&self, rows: u64, total: Option<u64>);
     /// Receives every invalid row once, in input order. A report keeps only the first few.
     fn bad_rows(&self, _rows: &[BadRow]) {}
+    /// Return true after dropping a load, to stop the thread that checks its input.
+    fn is_cancelled(&self) -> bool {
+        false
+    }
 }
 
 /// Tells nothing.
@@ -291,7 +295,7 @@ pub fn read_file(source: Arc<SourceFile>, batcher: Batcher) -> Result<Input, Loa
 /// If it cannot be read to its end.
 pub fn check_file(source: &SourceFile, progress: &dyn Progress) -> Result<LoadReport, LoadError> {
     let mut report = LoadReport::default();
-    for chunk in source.column_chunks()? {
+    for chunk in source.column_chunks()?.take_while(|_| !progress.is_cancelled()) {
         let chunk = chunk?;
         progress.bad_rows(&chunk.bad);
         report.note_rows(chunk.len() as u64, chunk.bad.len() as u64, chunk.bad);

@@ -141,6 +141,8 @@ def _object(value: Any, kind: str) -> Any:
         value = pd.Timestamp(value)
     if value is pd.NA or value is pd.NaT or (isinstance(value, float | np.floating | Decimal) and math.isnan(value)):
         return None
+    if kind == "String" and isinstance(value, date | Decimal):
+        raise ValueError(f"{value!r} is not a string; convert the column to strings in the format that you want")
     # pyarrow goes by the first value: behind a date it would cut the hours off a time.
     if isinstance(value, datetime):
         return value.astimezone(timezone.utc) if value.tzinfo else value.replace(tzinfo=timezone.utc)

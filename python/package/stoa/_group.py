@@ -16,8 +16,8 @@ from ._link import Handle
 from ._progress import Meter, Progress
 from ._reports import WriteReport
 from ._streams import Changes, Scan
-from ._write import WriteOptions, is_small, load_file, write_frame
-from .errors import InvalidInput, NotFound
+from ._write import WriteOptions, is_small, load_file, to_batch, write_batch
+from .errors import InvalidInput, NotFound, StoaError, _from_code
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -57,6 +57,8 @@ class Group(Handle[_native.Group]):
         keys = _repeatable(keys)
 
         def delete(native: _native.Group) -> int:
+            if list(self.keys) != self._key_names and not _has_names(keys):
+                raise self._other_keys()
             lists, time = key_lists(keys, self.keys), microseconds(at) if at else native.now_us()
             return native.put([], lists, [(time, 0, None)] * len(lists[0]))
 
@@ -88,10 +90,29 @@ class Group(Handle[_native.Group]):
         """Removes a consumer's registration, if it has one."""
         self._link.connection().remove_consumer(self.name, name)
 
+    def _adopt(self, keys: dict[str, str], features: dict[str, str]) -> None:
+        if not self.keys:
+            # What keys without column names mean, for the life of this handle.
+            self._key_names = list(keys)
+        super()._adopt(keys, features)
+
+    def _other_keys(self) -> StoaError:
+        message = (
+            f"{self.name} was recreated with the key columns {list(self.keys)}; open it again, or name the columns"
+        )
+        return _from_code(message, "NotFound", NotFound)
+
     def _put(
         self, features: list[str], keys: list[list[Any]], events: Sequence[tuple[int, int, list[Any] | None]]
     ) -> int:
-        older = self._following(lambda native: native.put(features, keys, events))
+        key_names = list(self.keys)
+
+        def put(native: _native.Group) -> int:
+            if list(self.keys) != key_names:
+                raise self._other_keys()
+            return native.put(features, keys, events)
+
+        older = self._following(put)
         self._link.note_write()
         return older
 
@@ -110,22 +131,36 @@ class Group(Handle[_native.Group]):
         return report
 
     def _write_frame(self, frame: Any, meter: Meter, options: WriteOptions) -> WriteReport:
+        def write(native: _native.Group) -> WriteReport:
+            return write_batch(native, to_batch(native, frame, options), options, meter)
+
         native = self._open()
         if not (is_small(frame) and native.is_current()) or options.get("name") or options.get("dry_run"):
-            return write_frame(self._reopen(), frame, options, meter)
-        # Fetching the definition would take as long as the write. So it is fetched, and the write repeated, only if
-        # the open one may be outdated: the responses show a newer catalog, or there were no responses.
+            return write(self._reopen())
+        # Fetching the definition would take as long as the write, so that is done only if the open one may be
+        # outdated: the frame does not fit it, or a response shows a newer catalog.
         try:
-            report = write_frame(native, frame, options, meter)
+            batch = to_batch(native, frame, options)
+            has_unknown_columns = "null" in map(str, batch.schema.types)
+            report = None if has_unknown_columns else write_batch(native, batch, options, meter)
         except (InvalidInput, NotFound):
             if (current := self._reopen()).has_definition_of(native):
                 raise
-        else:
-            if report.rows_read > report.rows_bad and native.is_current():
-                return report
-            if (current := self._reopen()).has_definition_of(native):
-                return report
-        return write_frame(current, frame, options, meter)
+            return write(current)
+        if not report or report.rows_read == report.rows_bad:
+            return write(self._reopen())
+        if native.is_current() or (current := self._reopen()).has_definition_of(native):
+            return report
+        try:
+            return write(current)
+        except InvalidInput as error:
+            report.notes.append(f"written under the previous definition; the current one rejects the frame: {error}")
+            return report
+
+
+def _has_names(keys: Any) -> bool:
+    first = keys[0] if isinstance(keys, list) and keys else keys
+    return isinstance(first, Mapping) or hasattr(keys, "columns")
 
 
 def _repeatable(keys: Any) -> Any:

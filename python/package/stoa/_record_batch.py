@@ -1,5 +1,6 @@
 """Arrow tables in the encodings that the loader reads. Columns that already have them are not copied."""
 
+import numpy as np
 import pyarrow as pa
 
 from .errors import InvalidInput
@@ -16,12 +17,20 @@ def to_record_batch(table: pa.Table) -> pa.RecordBatch:
     arrays = []
     for name, column in zip(table.column_names, table.columns, strict=True):
         try:
+            if isinstance(column.type, (pa.ListViewType, pa.LargeListViewType)):
+                column = pa.chunked_array([_list_of(column.combine_chunks())])
             plain = _plain(column.type)
             chunks = column if plain == column.type else column.cast(plain)
             arrays.append(chunks.chunk(0) if chunks.num_chunks == 1 else chunks.combine_chunks())
         except pa.ArrowException as error:
             raise InvalidInput(f"column {name}: {error}") from None
     return pa.RecordBatch.from_arrays(arrays, table.column_names)
+
+
+def _list_of(views: pa.Array) -> pa.Array:
+    """pyarrow's cast ignores the sizes of list views."""
+    ends = views.value_lengths().fill_null(0).to_numpy().cumsum(dtype="int64")
+    return pa.LargeListArray.from_arrays(np.append(0, ends), views.flatten(), mask=views.is_null())
 
 
 def _plain(kind: pa.DataType) -> pa.DataType:

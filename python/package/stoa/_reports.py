@@ -54,7 +54,7 @@ def describe_bad_rows(rows: list[BadRow]) -> list[str]:
 
 @dataclass(frozen=True, repr=False)
 class WriteReport:
-    """The result of a write. Field names match `stoa load --json`, but `bad` lists every invalid row."""
+    """The result of a write. Field names match `stoa load --json`, but `bad` has more than the first 20 rows."""
 
     rows_read: int
     rows_written: int

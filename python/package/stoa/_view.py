@@ -49,8 +49,10 @@ class View(Handle[_native.View]):
 
     def _adopt(self, keys: dict[str, str], features: dict[str, str]) -> None:
         # A forked or unpickled view is opened by name, and must not give its model other columns.
+        if not self.features:
+            self._expected = features
         is_same = (list(keys.items()), list(features)) == (list(self.keys.items()), list(self.features)) and all(
-            self.features[name] in (kind, *_NARROWER.get(kind, ())) for name, kind in features.items()
+            self._expected[name] in (kind, *_NARROWER.get(kind, ())) for name, kind in features.items()
         )
         if self.features and not is_same:
             message = f"view {self.name} was redefined with different keys or columns; open it again"

@@ -1,10 +1,12 @@
 """The two ways to the loader: frames go to the one in this process, and files to `stoa load`."""
 
 import json
+import os
 import tempfile
 from collections.abc import Mapping, Sized
 from dataclasses import fields
 from datetime import datetime
+from itertools import islice
 from pathlib import Path
 from typing import Any, Literal, TypedDict
 from uuid import uuid4
@@ -19,6 +21,8 @@ from .errors import BadRows, InvalidInput, Unavailable, _from_message
 
 # The exit status of a load whose rows no read shows; its report says why.
 _NOTHING_READABLE = 4
+# A file can be far larger than memory, and each of these takes about 200 bytes.
+_FILE_BAD_ROWS_MAX = 100_000
 
 
 class WriteOptions(TypedDict, total=False):
@@ -26,6 +30,7 @@ class WriteOptions(TypedDict, total=False):
 
     name: str
     on_bad: Literal["abort", "skip"]
+    bad_rows: str | os.PathLike[str]
     ignore_unknown: bool
     dry_run: bool
     map: Mapping[str, str]
@@ -60,16 +65,24 @@ def is_small(frame: Any) -> bool:
     return isinstance(rows, Sized) and len(rows) <= _native.SMALL_FRAME_ROWS_MAX
 
 
-def write_frame(group: _native.Group, frame: Any, options: WriteOptions, meter: Meter) -> WriteReport:
+def to_batch(group: _native.Group, frame: Any, options: WriteOptions) -> Any:
+    """The frame as a record batch. Columns that the feature group does not have are of the null type."""
     from ._frames import to_table
     from ._record_batch import to_record_batch
 
-    arguments, keys = arguments_of(options), dict(group.keys())
+    keys = dict(group.keys())
     times = [(column, "Timestamp")] if (column := group.event_time()) else []
     types = dict(times + group.aliases() + group.features()) | keys
-    batch = to_record_batch(to_table(frame, types, options.get("map") or {}, keys))
-    told, failure = group.write(batch, {"dry_run": False} | arguments, meter.show)
-    report = WriteReport(**told | {"bad": [BadRow(*bad) for bad in told["bad"]]})
+    return to_record_batch(to_table(frame, types, options.get("map") or {}, keys))
+
+
+def write_batch(group: _native.Group, batch: Any, options: WriteOptions, meter: Meter) -> WriteReport:
+    told, failure = group.write(batch, {"dry_run": False} | arguments_of(options), meter.show)
+    told["bad"] = [BadRow(*bad) for bad in told["bad"]]
+    report = WriteReport(**told)
+    if path := options.get("bad_rows"):
+        with open(path, "w", encoding="utf-8") as listed:
+            listed.writelines(json.dumps({"line": bad.row, "reason": bad.reason}) + "\n" for bad in report.bad)
     if not failure:
         return report
     message, is_input = _program.in_python_terms(failure[0], {"the file": "the frame"}), failure[1]
@@ -83,11 +96,14 @@ def load_file(settings: Settings, group: str, file: Path, options: WriteOptions,
     for name, value in arguments_of(options).items():
         option = "--" + name.replace("_", "-")
         command += [option] if value is True else [f"{option}={one}" for one in _each(value)]
-    with tempfile.NamedTemporaryFile("r", prefix="stoa-", encoding="utf-8") as bad_rows:
-        ended = _program.run(settings, [*command, f"--bad-rows={bad_rows.name}", "--", group, str(file)], meter.watch)
-        bad = [BadRow(row["line"], row["reason"]) for row in map(json.loads, bad_rows)] if ended.output else []
-    if not ended.output:
-        raise ended.error({})
+    with tempfile.NamedTemporaryFile(prefix="stoa-") as temporary:
+        if not options.get("bad_rows"):
+            command += [f"--bad-rows={temporary.name}", f"--bad-rows-max={_FILE_BAD_ROWS_MAX}"]
+        ended = _program.run(settings, [*command, "--", group, str(file)], meter.watch)
+        if not ended.output:
+            raise ended.error({})
+        with open(options.get("bad_rows") or temporary.name, encoding="utf-8") as listed:
+            bad = [BadRow(row["line"], row["reason"]) for row in map(json.loads, islice(listed, _FILE_BAD_ROWS_MAX))]
     told = json.loads(ended.output) | {"dry_run": bool(options.get("dry_run")), "bad": bad}
     report = WriteReport(**{field.name: told[field.name] for field in fields(WriteReport)})
     if ended.status not in (0, _NOTHING_READABLE):

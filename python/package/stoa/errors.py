@@ -16,7 +16,7 @@ class InvalidInput(StoaError, ValueError):
 
 
 class BadRows(InvalidInput):
-    """Some rows are invalid, so no rows were written. `report.bad` lists them all."""
+    """Some rows are invalid, so no rows were written. `report.bad` lists them."""
 
     report: WriteReport
 

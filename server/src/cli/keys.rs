@@ -37,7 +37,7 @@ pub fn parse_keys(of: &str, keys: &[KeyColumn], arguments: &[String]) -> anyhow:
         };
         let values: Vec<KeyValue> = split(texts)
             .iter()
-            .map(|text| parse_key(column.ty, text).with_context(|| format!("key column {name}")))
+            .map(|text| parse_key_column(column.ty, text).with_context(|| format!("key column {name}")))
             .collect::<anyhow::Result<_>>()?;
         // A column that is named again goes on.
         match columns.iter_mut().find(|(known, _)| *known == name) {
@@ -95,6 +95,15 @@ fn quoted(text: &str) -> Option<(String, Option<&str>)> {
             None => return behind.strip_prefix(',').map(|left| (value, Some(left))),
         }
     }
+}
+
+/// Like [`parse_key`], but a Unix time from 2001 on may also be in seconds, milliseconds or nanoseconds. A load infers
+/// that unit, so the same number must find the row again.
+fn parse_key_column(ty: KeyType, text: &str) -> anyhow::Result<KeyValue> {
+    let key = parse_key(ty, text)?;
+    let is_unix_time = matches!(key, KeyValue::Timestamp(number @ 1_000_000_000..) if text.parse() == Ok(number));
+    let loaded = is_unix_time.then(|| read_key_column(ty, &[KeyLiteral::Text(text.to_owned())]).next()?.ok());
+    Ok(loaded.flatten().unwrap_or(key))
 }
 
 /// A value of a key column, as a person writes it, or as a number of days or microseconds since 1970. Digits of a date are one, as in files.
@@ -165,13 +174,16 @@ mod tests {
 
     #[test]
     fn keys_have_the_formats_of_files() {
-        let shown = |ty, text: &str| parse_key(ty, text).map(|key| key.to_string()).map_err(|error| error.to_string());
+        let shown =
+            |ty, text: &str| parse_key_column(ty, text).map(|key| key.to_string()).map_err(|error| error.to_string());
         for (ty, text, wanted) in [
             (KeyType::Date, "20261224", "2026-12-24"),
             (KeyType::Date, "2932896", "9999-12-31"),
             (KeyType::Timestamp, "20261224", "2026-12-24T00:00:00Z"),
             (KeyType::Timestamp, "20261224101530", "2026-12-24T10:15:30Z"),
             (KeyType::Timestamp, "1796058300000000", "2026-11-30T17:05:00Z"),
+            (KeyType::Timestamp, "1796058300", "2026-11-30T17:05:00Z"),
+            (KeyType::Timestamp, "1796058300000", "2026-11-30T17:05:00Z"),
             (KeyType::Timestamp, "10101", "1970-01-01T00:00:00.010101Z"),
             (KeyType::Timestamp, "2026-12-24", "2026-12-24T00:00:00Z"),
             (KeyType::Date, "24.12.2026", "2026-12-24"),
