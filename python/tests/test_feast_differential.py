@@ -62,6 +62,7 @@ class View:
     keys: list[str]
     features: dict[str, Any]
     removed: dict[str, Any] = field(default_factory=dict)
+    ever_lost_a_feature: bool = False
     # For each key, the event time and created time of its row, if that was written since the last change of features.
     newest: dict[tuple[Any, ...], tuple[datetime, datetime]] = field(default_factory=dict)
 
@@ -115,7 +116,7 @@ class Run:
     def remove(self, view: View) -> None:
         if len(view.features) > 1:
             name = self.random.choice(list(view.features))
-            view.removed[name] = view.features.pop(name)
+            view.removed[name], view.ever_lost_a_feature = view.features.pop(name), True
             self.apply(view)
 
     def widen(self, view: View) -> None:
@@ -216,8 +217,8 @@ class Run:
         self.random.shuffle(pairs)
         keys = dict(zip(KEYS, map(list, zip(*pairs, strict=True)), strict=True))
         names = [f"{view.name}:{name}" for view in self.views.values() for name in view.features]
-        # SQLite takes the time of a row from any of its features, even a removed one.
-        untimed = tuple(f"{view.name}__" for view in self.views.values() if view.removed)
+        # SQLite takes the time of a row from any of its features, even one that was removed when it was last written.
+        untimed = tuple(f"{view.name}__" for view in self.views.values() if view.ever_lost_a_feature)
         by_service, is_async = self.random.random() < 0.5, self.random.random() < 0.5
 
         def read(store: FeatureStore) -> dict[str, list[Any]]:
