@@ -7,7 +7,8 @@ use std::time::Duration;
 use pyo3::prelude::*;
 use stoa_client::{After, Client};
 use stoa_env::{Address, RealTransport};
-use stoa_protocol::catalog::{KeyGiven, ViewFeature, ViewRole};
+use stoa_protocol::about::{DefinitionId, FullName, Subject};
+use stoa_protocol::catalog::{Definition, KeyGiven, ViewFeature, ViewRole};
 use stoa_protocol::limits::VIEW_FEATURES_MAX;
 use stoa_protocol::message::ViewAnswer as ViewDefinition;
 use stoa_protocol::{FeatureGroup, FeatureView, KeyColumn, ViewId, Wire};
@@ -80,6 +81,16 @@ impl Connection {
         let opened_at = self.client.catalog_version();
         let group = self.engine.wait(py, self.client.group(name))?.map_err(of_write)?;
         Ok(Group { group: group.into(), engine: self.engine.clone().into(), opened_at })
+    }
+
+    /// The `sources` of a feature group. Empty for a caller who has no role in its project.
+    fn group_sources(&self, py: Python<'_>, name: &str) -> PyResult<Vec<String>> {
+        let name = FullName::parse("a feature group", name).map_err(|error| invalid(error.to_string()))?;
+        let only = [DefinitionId::About(Subject::Group(name))];
+        match self.engine.wait(py, self.client.definitions(&only))?.map_err(of_admin)?.pop() {
+            Some(Definition::About(about)) => Ok(about.sources),
+            _ => Ok(Vec::new()),
+        }
     }
 
     fn scan(&self, py: Python<'_>, group: &str, cursor: Option<&[u8]>) -> PyResult<Scan> {

@@ -5,7 +5,17 @@ from typing import Any
 from uuid import UUID
 
 import pytest
-from feast import Entity, FeatureService, FeatureStore, Field, PushSource, StreamFeatureView, ValueType
+from feast import (
+    Entity,
+    FeatureService,
+    FeatureStore,
+    Field,
+    FileSource,
+    PushSource,
+    RepoConfig,
+    StreamFeatureView,
+    ValueType,
+)
 from feast import types as t
 from feast.infra.key_encoding_utils import serialize_entity_key
 from feast.on_demand_feature_view import on_demand_feature_view
@@ -207,6 +217,116 @@ def test_a_refused_change_drops_nothing(project: Project) -> None:
     assert len(project.groups()) == 2
 
 
+@pytest.mark.parametrize("user", ["grant", "source"])
+def test_a_grant_or_a_kafka_source_prevents_all_drops(project: Project, user: str) -> None:
+    rows, group = source("rows", {"shop_id": [1], "n": [10]}), f"{project.name}/b@1"
+    views = [view(name, rows, {"n": t.Int64}) for name in "abc"]
+    project.stoa.apply([SHOP, *views])
+    if user == "grant":
+        project.client.apply(
+            stoa.Project(f"to_{project.name}"), stoa.Grant(group=group, features=["n"], to=f"to_{project.name}")
+        )
+    else:
+        project.client.apply(stoa.Source("topic", topic="topic", format="json", group=group))
+    with pytest.raises(stoa.Conflict, match=f"used by the {user}"):
+        project.stoa.apply([], objects_to_delete=views, partial=False)
+    with pytest.raises(stoa.Conflict, match=f"used by the {user}"):
+        project.stoa.teardown()
+    assert len(project.groups()) == 3
+
+
+@pytest.mark.parametrize("name", ["other", "Sales"])
+def test_an_invalid_new_view_drops_no_rows(project: Project, name: str) -> None:
+    """`Sales` needs the name of the feature group that is dropped."""
+    fill(project, t.Int64, 10, 1)
+    server, old = project.server(), project.stoa.get_feature_view("sales")
+    store, rows = server.provider.online_store, source("rows", {"shop_id": [1]})
+    too_wide = view(name, rows, {f"f{n}": t.Int64 for n in range(5000)})
+    with pytest.raises(stoa.InvalidInput):
+        store.update(server.config, [old], [too_wide], [], [], False)
+    project.catch_up(server)
+    assert read(server, ["sales:n"], shop_id=[1]) == {"n": [10]}
+    store.update(server.config, [old], [view(name, rows, {"m": t.Bool}, [REGION])], [], [], False)
+    assert [project.client.group(group).features for group in project.groups()] == [{"m": "Bool"}]
+
+
+def test_another_type_is_refused_while_the_feature_is_granted(project: Project) -> None:
+    fill(project, t.Int64, 10, 2)
+    group, other = project.client.group(f"{project.name}/sales@1"), f"to_{project.name}"
+    hidden = stoa.FeatureView("v", project=other, entities=[group.entity], features=[stoa.ViewFeature(group.name, "n")])
+    project.client.apply(stoa.Project(other), stoa.Grant(group=group.name, features=["n"], to=other), hidden)
+    server = project.server()
+    key = command(project.client, "key", "create", "feast", "--project", project.name, "--role", "owner")
+    server.config.online_store.api_key = key.strip()
+    with pytest.raises(stoa.Conflict, match=f"old values: the grant to {other}\\."):
+        server.apply([view("sales", source("rows", {"n": [0]}), {"n": t.String})])
+
+
+def test_a_view_that_a_sql_registry_keeps_cannot_use_the_group_of_another(project: Project) -> None:
+    fill(project, t.Int64, 10, 2)
+    registry = {"registry_type": "sql", "path": "sqlite:///registry.db"}
+    online = project.stoa.config.online_config
+    other = FeatureStore(
+        config=RepoConfig(project=project.name.upper(), provider="local", registry=registry, online_store=online)
+    )
+    sales = view("sales", source("rows", {"shop_id": [1], "n": [666]}, NOW - HOUR / 60), {"n": t.Int64})
+    for call in (lambda: other.apply([SHOP, sales]), lambda: read(other, ["sales:n"], shop_id=[1])):
+        with pytest.raises(stoa.Conflict, match="would share the feature group"):
+            call()
+    with pytest.raises(stoa.Conflict, match="would share the feature group"):
+        materialize(other)
+    server = project.server()
+    key = command(project.client, "key", "create", "feast", "--project", project.name, "--role", "reader")
+    server.config.online_store.api_key = key.strip()
+    project.catch_up(server)
+    assert read(server, ["sales:n"], shop_id=[1]) == {"n": [10]}
+
+
+def test_a_running_server_follows_a_new_vector_length(project: Project) -> None:
+    fill(project, Field(name="n", dtype=t.Array(t.Float32), vector_length=1), [1.0], 2)
+    assert read(project.stoa, ["sales:n"], shop_id=[1]) == {"n": [[1.0]]}
+    running = project.stoa.provider.online_store
+    project.stoa = FeatureStore(config=project.stoa.config)
+    fill(project, Field(name="n", dtype=t.Array(t.Float32), vector_length=2), [2.0, 3.0], 1)
+    server = project.server()
+    server.provider._online_store = running
+    project.catch_up(server)
+    assert read(server, ["sales:n"], shop_id=[1]) == {"n": [[2.0, 3.0]]}
+
+
+def test_names_over_the_limits_of_metadata_do_not_fail_apply(project: Project) -> None:
+    long = view("x" * 250, FileSource(path="d" * 300, timestamp_field="at"), {"F" * 257: t.Int64}, owner="o" * 257)
+    project.stoa.apply([SHOP, long])
+    assert len(project.groups()) == 1
+    project.stoa.apply([], objects_to_delete=[long], partial=False)
+    assert project.groups() == []
+
+
+def test_new_columns_in_a_group_of_an_earlier_plugin_keep_its_layout(project: Project) -> None:
+    more = {"event_time": "event_timestamp", "description": "Kept by Feast: sales"}
+    group = define(project.client, f"{project.name}/sales", {"shop_id": "Int64"}, {"count": "Int32"}, **more)
+    values = {"count": [1], "Count": [2], "map": [{"a": "b"}]}
+    types = {"count": t.Int32, "Count": t.Int32, "map": t.Map}
+    project.stoa.apply([SHOP, view("sales", source("rows", {"shop_id": [1]} | values), types)])
+    columns = {"count": "Int32", "count_ac340d13": "Int32", "map_5930f23b": "Binary"}
+    assert project.client.group(group).features == columns
+    materialize(project.stoa)
+    assert read(project.stoa, [f"sales:{name}" for name in types], shop_id=[1]) == values
+
+
+def test_a_later_apply_with_an_earlier_plugin_does_not_hide_the_rows(project: Project) -> None:
+    visits = view("ShopVisits", source("rows", {"shop_id": [1], "n": [10]}), {"n": t.Int64})
+    project.stoa.apply([SHOP, visits])
+    materialize(project.stoa)
+    twin = f"{project.name}/shopvisits_b6f78be7"
+    define(project.client, twin, {"shop_id": "Int64"}, {"n": "Int64"}, description="Kept by Feast: ShopVisits")
+    server = project.server()
+    project.catch_up(server)
+    assert read(server, ["ShopVisits:n"], shop_id=[1]) == {"n": [10]}
+    with pytest.warns(UserWarning, match=f"{twin}@1 gets no rows"):
+        project.stoa.apply([visits])
+
+
 def test_rows_that_an_earlier_plugin_wrote_are_read_and_written(client: stoa.Client) -> None:
     """Hashed names, serialized Values, packed keys, and a second column for a widened feature."""
     project, more = Project(client, "Old"), {"event_time": "event_timestamp"}
@@ -248,7 +368,7 @@ def test_rows_that_an_earlier_plugin_wrote_are_read_and_written(client: stoa.Cli
     materialize(project.stoa)
     assert served() == [new | {"labels": [{"b"}]}] * 2
     assert project.groups() == [f"old_b07f23d1/{name}@1" for name in ("added", "devices", "shopvisits_b6f78be7")]
-    assert client.plan(group) == []
+    assert client.plan(replace(group, sources=["feast:Old/devices"])) == []
     project.sqlite.apply(objects[:3])
     client.apply(project.imported().stdout)
     with pytest.warns(UserWarning, match="old/shopvisits@1 gets no rows"):

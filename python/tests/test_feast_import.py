@@ -10,7 +10,7 @@ from zoneinfo import ZoneInfo
 
 import pyarrow as pa
 import pytest
-from feast import Entity, FeatureService, FeatureView, Field, PushSource, StreamFeatureView, ValueType
+from feast import Entity, FeatureService, FeatureView, Field, FileSource, PushSource, StreamFeatureView, ValueType
 from feast import types as t
 from feast.repo_operations import extract_objects_for_apply_delete, init_repo, parse_repo, registry_dump
 from feast.type_map import feast_value_type_to_python_type, python_values_to_proto_values
@@ -71,6 +71,8 @@ def awkward_objects() -> list[Any]:
         view("pairs", rows, one, [SHOP, REGION, CUSTOMER], ttl=timedelta(days=36_500)),
         view("other_keys", rows, one, others, ttl=timedelta(days=3650)),
         view("9" + "Long" * 20, PushSource(name="pushed", batch_source=rows), one),
+        view("x" * 250, FileSource(path="d" * 300, timestamp_field="at"), one, owner="é" * 129),
+        view("lines", FileSource(name="feast:a/b", path="d", timestamp_field="at"), one, owner="a\nb"),
         StreamFeatureView(name="live", entities=[SHOP], schema=fields, source=PushSource(name="s", batch_source=rows)),
     ]
     return [SHOP, REGION, CUSTOMER, *others, *views, FeatureService(name="All", features=views[:3])]
@@ -89,7 +91,7 @@ def test_both_define_the_same_feature_groups(client: stoa.Client) -> None:
     client.apply(second.imported().stdout)
     second.stoa.apply(awkward_objects())
     assert client.plan(second.imported().stdout) == []
-    assert len(first.groups()) == len(second.groups()) == 7
+    assert len(first.groups()) == len(second.groups()) == 9
 
 
 def test_what_cannot_be_served_or_loaded_as_it_is_gets_a_note(client: stoa.Client) -> None:
@@ -101,6 +103,8 @@ def test_what_cannot_be_served_or_loaded_as_it_is_gets_a_note(client: stoa.Clien
     for note in (
         "feature view off: skipped: it is disabled",
         "feature service on_off: skipped: it reads n of off",
+        "feature view lines: the owner is not imported",
+        "xx: the name of a data source is not imported",
         "feature view pairs: its ttl is over ten years",
         'feature view pairs: to load its source, use --map "customer=customerid"',
         'feature view Names: to load its source, use --map "Km=km_',

@@ -13,13 +13,11 @@ from feast import FeatureService, FeatureStore, FeatureView, OnDemandFeatureView
 import stoa
 
 from ._columns import Column, columns_ever_of, has_keys_of, keys_of
-from ._definitions import SOURCE_PREFIX, empty_group, entity_of, live_features, source_of, updated
+from ._definitions import KEPT_PREFIX, SOURCE_PREFIX, empty_group, entity_of, live_features, source_of, updated
 from ._names import hashed, name_for, spellings
 from ._snapshot import Snapshot
 
 PRECOMPUTED = "__precomputed__"
-# Feature groups that earlier releases created have this description, followed by the view's name, and no sources.
-_MANAGED = "Kept by Feast: "
 
 
 def group_name(config: RepoConfig, table: FeatureView) -> str:
@@ -32,19 +30,38 @@ def is_versioned(config: RepoConfig) -> bool:
 
 
 def open_group(client: stoa.Client, config: RepoConfig, table: FeatureView) -> stoa.Group:
-    *others, last = _group_names(config, table)
-    for name in others:
+    """The feature group of a view, never one that another view manages.
+
+    One whose sources name the view comes first, since `feast apply` with an earlier release creates an empty duplicate.
+    """
+    own, names = source_of(config.project, table.name), _group_names(config, table)
+    first: stoa.Group | None = None
+    refusal: stoa.StoaError | None = None
+    for name in names:
         try:
-            return client.group(name)
-        except stoa.NotFound:
+            group = client.group(name)
+        except (stoa.NotFound, stoa.Forbidden) as error:
+            refusal = error if not refusal or isinstance(refusal, stoa.NotFound) else refusal
             continue
-    return client.group(last)
+        sources = _sources(client, name)
+        managers = _managers_in(config, name, group._open().description(), sources)
+        if managers not in ([], [own]):
+            refusal = _shared(own, managers, name)
+        elif own in sources:
+            return group
+        else:
+            first = first or group
+    if first:
+        return first
+    assert refusal
+    raise refusal
 
 
 def update(
     client: stoa.Client, config: RepoConfig, to_delete: Sequence[FeatureView], to_keep: Sequence[FeatureView]
 ) -> None:
-    deleted = {*(table.name for table in to_delete), *_other_deleted_views()}
+    names = [*(table.name for table in to_delete), *_other_deleted_views()]
+    deleted = {source_of(config.project, name) for name in names}
     if deleted or to_keep:
         _change(client, config, deleted.__contains__, to_keep)
 
@@ -57,15 +74,15 @@ def teardown(client: stoa.Client, config: RepoConfig) -> None:
 def _change(
     client: stoa.Client, config: RepoConfig, is_deleted: Callable[[str], bool], tables: Sequence[FeatureView]
 ) -> None:
-    """Checks everything before it drops anything: Feast keeps its old registry if this fails."""
+    """Checks everything before it changes anything. `is_deleted` takes the source that names a view."""
     snapshot = Snapshot(client)
     groups = {name: one for project in spellings(config.project) for name, one in snapshot.groups(project).items()}
     dropped = [name for name, one in groups.items() if (view := _view_of(config, one)) and is_deleted(view)]
     for name in dropped:
-        if views := sorted({view for view, _ in snapshot.readers(name)}):
+        if users := snapshot.users(name):
             raise stoa.Conflict(
-                f"{name} cannot be dropped because Stoa views read it: {', '.join(views)}. Drop them with "
-                f"`stoa drop view`, or remove {SOURCE_PREFIX}... from its sources to keep it without Feast"
+                f"{name} cannot be dropped because it is used by {', '.join(users)}. Drop these with `stoa drop`, or "
+                f"remove {SOURCE_PREFIX}... from its sources to keep it without Feast"
             )
         del groups[name]
     # New feature groups join the existing ones, whose access rules they should share.
@@ -75,7 +92,8 @@ def _change(
     for table in filter(lambda table: table.features, tables):
         if not (group := _find(config, table, groups)):
             group, entity = empty_group(config, table, project, _version(config, table)), entity_of(table)
-            _check_name(config, table, groups.get(group.full_name))
+            if other := groups.get(group.full_name):
+                raise _shared(source_of(config.project, table.name), _managers(config, other), other.full_name)
             _warn_of_earlier_version(group, snapshot)
             entities[entity.name] = entity
         keys = snapshot.keys(str(group.entity)) or keys_of(table)
@@ -84,32 +102,44 @@ def _change(
             group = groups[group.full_name] = updated(config, table, group, keys)
             changed.append(group)
         _check_readers(config, table, group, keys, snapshot.readers(group.full_name))
-    for name in dropped:
+    projects = [stoa.Project(project)] if entities and not snapshot.has_project(project) else []
+    new_entities = [one for name, one in entities.items() if not snapshot.keys(name)]
+    unused_version = 1 + max((one.version for one in [*snapshot.groups(project).values(), *changed]), default=0)
+    reused = {group.full_name for group in changed}.intersection(dropped)
+    # Rows are dropped last, so that a failure loses none. A reused name must be freed first, so its new definition
+    # is checked under another version.
+    if reused:
+        trial = [replace(one, version=unused_version) if one.full_name in reused else one for one in changed]
+        client.plan(projects, new_entities, trial)
+    for name in reused:
         client.drop("group", name)
     if changed:
-        projects = [stoa.Project(project)] if entities and not snapshot.has_project(project) else []
-        client.apply(projects, [one for name, one in entities.items() if not snapshot.keys(name)], changed)
+        client.apply(projects, new_entities, changed)
+    for name in dropped:
+        if name not in reused:
+            client.drop("group", name)
 
 
 def _find(config: RepoConfig, table: FeatureView, groups: dict[str, stoa.FeatureGroup]) -> stoa.FeatureGroup | None:
-    """The feature group that `open_group` finds, unless it belongs to another view."""
+    """The feature group among `groups` that `open_group` finds."""
+    own = source_of(config.project, table.name)
     found = [groups[name] for name in _group_names(config, table) if name in groups]
-    found = [group for group in found if _managers(config, group) in ([], [source_of(config, table.name)])]
+    found = [group for group in found if _managers(config, group) in ([], [own])]
+    found.sort(key=lambda group: own not in (group.sources or ()))
     for other in found[1:]:
         warnings.warn(
             f"the feature view {table.name} uses {found[0].full_name}, so {other.full_name} gets no rows from Feast. "
-            f"To switch, run `stoa drop group {found[0].full_name}`, then `feast apply` and `feast materialize`",
+            f"Drop one with `stoa drop group`. If you drop {found[0].full_name}, then run `feast apply` and "
+            "`feast materialize`",
             stacklevel=1,
         )
     return found[0] if found else None
 
 
-def _check_name(config: RepoConfig, table: FeatureView, other: stoa.FeatureGroup | None) -> None:
-    if other:
-        raise stoa.Conflict(
-            f"{source_of(config, table.name)} and {', '.join(_managers(config, other))} would share the feature group "
-            f"{other.full_name}; rename the feature view or the project"
-        )
+def _shared(own: str, managers: list[str], group: str) -> stoa.Conflict:
+    return stoa.Conflict(
+        f"{own} and {', '.join(managers)} would share the feature group {group}; rename the feature view or the project"
+    )
 
 
 def _warn_of_earlier_version(group: stoa.FeatureGroup, snapshot: Snapshot) -> None:
@@ -137,7 +167,8 @@ def _check_readers(
     live, is_managed = live_features(group), _view_of(config, group)
     columns = {field.name: Column.of(field, live, keys) for field in table.features}
     written = {column.name for column in columns.values()}
-    advice = f"To let `feast apply` change {group.full_name}, add {source_of(config, table.name)} to its sources"
+    own = source_of(config.project, table.name)
+    advice = f"To let `feast apply` change {group.full_name}, add {own} to its sources"
     unwritten = {
         feature.name: sorted({view for view, name in readers if name in (feature.name, *(feature.aliases or ()))})
         for feature in group.features
@@ -149,8 +180,9 @@ def _check_readers(
             if name in unwritten:
                 raise stoa.Conflict(
                     f"the feature {field.name} of {table.name} needs the type {columns[field.name].kind}, but these "
-                    f"Stoa views read it as {live[name]} and would keep old values: {', '.join(unwritten[name])}. "
-                    f"Restore its type, rename it or drop the views{'' if is_managed else f'. {advice}'}"
+                    f"Stoa views or grants read it as {live[name]} and would keep old values: "
+                    f"{', '.join(unwritten[name])}. Restore its type, rename it or drop them"
+                    f"{'' if is_managed else f'. {advice}'}"
                 )
     if missing := [name for name, column in columns.items() if column.name not in live]:
         warnings.warn(f"{group.full_name} has no column of the right type for {missing}. {advice}", stacklevel=1)
@@ -161,16 +193,30 @@ def _check_readers(
 
 
 def _view_of(config: RepoConfig, group: stoa.FeatureGroup) -> str | None:
-    """The name of the feature view of this project that manages a feature group."""
-    prefix = source_of(config, "")
-    return next((one.removeprefix(prefix) for one in _managers(config, group) if one.startswith(prefix)), None)
+    """The source that names the feature view of this project that manages a feature group."""
+    return next((one for one in _managers(config, group) if one.startswith(source_of(config.project, ""))), None)
 
 
 def _managers(config: RepoConfig, group: stoa.FeatureGroup) -> list[str]:
-    if (group.description or "").startswith(_MANAGED):
-        project = config.project if group.project == hashed(config.project) else group.project
-        return [f"{SOURCE_PREFIX}{project}/{str(group.description).removeprefix(_MANAGED)}"]
-    return [source for source in group.sources or () if source.startswith(SOURCE_PREFIX)]
+    return _managers_in(config, group.full_name, group.description or "", group.sources or ())
+
+
+def _managers_in(config: RepoConfig, group: str, description: str, sources: Sequence[str]) -> list[str]:
+    if description.startswith(KEPT_PREFIX):
+        project = group.partition("/")[0]
+        project = config.project if project == hashed(config.project) else project
+        return [source_of(project, description.removeprefix(KEPT_PREFIX))]
+    return [source for source in sources if source.startswith(SOURCE_PREFIX)]
+
+
+def _sources(client: stoa.Client, group: str) -> list[str]:
+    """Empty where the cluster does not tell: a caller with only a grant, or older nodes."""
+    try:
+        return client._link.connection().group_sources(group)
+    except stoa.Unavailable:
+        raise
+    except stoa.StoaError:
+        return []
 
 
 def _other_deleted_views() -> list[str]:

@@ -4,7 +4,7 @@
 rules, so every layout that is recognized here must stay so.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -116,6 +116,14 @@ class Column:
         decode, null = self.decoder(), Value()
         rows = zip(column.to_pylist(), shown, strict=True)
         out.extend(decode(stored) if is_shown and stored is not None else null for stored, is_shown in rows)
+
+
+def hashed_column(field: Field, taken: Container[str]) -> tuple[str, str]:
+    """The name and type that earlier releases give to a new column, and by which their servers find it."""
+    feast_type = field.dtype.to_value_type().name
+    if not (kind := _PLAIN.get(feast_type)):
+        return hashed(field.name, feast_type), "Binary"
+    return hashed(field.name, kind if hashed(field.name) in taken else ""), kind
 
 
 def columns_ever_of(field: Field, features: Mapping[str, str]) -> list[str]:

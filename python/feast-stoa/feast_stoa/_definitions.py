@@ -14,21 +14,28 @@ from feast import FeatureView, Field, RepoConfig
 import stoa
 from stoa.types import FeatureType
 
-from ._columns import Column, keys_of
-from ._names import hashed, name_for
+from ._columns import Column, hashed_column, keys_of
+from ._names import hashed, name_for, spellings
 
 # Stoa's longest; Feast's users write such times for "never".
 _TTL_S_MAX = 3650 * 86_400
 _DESCRIPTION_BYTES_MAX = 1024
 _TAG_BYTES_MAX = 64
 _TAGS_MAX = 32
+# For an owner, a source and an alias.
+_TEXT_BYTES_MAX = 256
+# For the project and the view in a source, so that together they stay within that limit.
+_SOURCE_PART_BYTES_MAX = 120
 
 # The entry in `sources` that lets Feast change and drop a feature group.
 SOURCE_PREFIX = "feast:"
+# Feature groups that earlier releases created have this description, followed by the view's name.
+KEPT_PREFIX = "Kept by Feast: "
 
 
-def source_of(config: RepoConfig, view_name: str) -> str:
-    return f"{SOURCE_PREFIX}{config.project}/{view_name}"
+def source_of(project: str, view: str) -> str:
+    parts = (name if _is_line(name, _SOURCE_PART_BYTES_MAX) else hashed(name) for name in (project, view))
+    return SOURCE_PREFIX + "/".join(parts)
 
 
 def entity_of(table: FeatureView) -> stoa.Entity:
@@ -41,14 +48,16 @@ def empty_group(config: RepoConfig, table: FeatureView, project: str, version: i
     """A new feature group, to which `updated` adds the features."""
     sources = [_batch_source(table), getattr(table, "stream_source", None)]
     time = getattr(table, "timestamp_field", "") or getattr(sources[0], "timestamp_field", "") or "event_timestamp"
+    names = [source.name for source in sources if source and _is_line(source.name, _TEXT_BYTES_MAX)]
+    names = [name for name in names if name.strip() and not name.startswith(SOURCE_PREFIX)]
     return stoa.FeatureGroup(
         name_for(table.name),
         project=project,
         version=version,
         entity=entity_of(table).name,
         event_time=stoa.EventTime(_source_columns(table).get(time, time)),
-        sources=sorted({source_of(config, table.name), *(source.name for source in sources if source)}),
-        owner=table.owner or None,
+        sources=sorted({source_of(config.project, table.name), *names}),
+        owner=table.owner if table.owner and _is_line(table.owner, _TEXT_BYTES_MAX) else None,
         features=[],
         **_metadata(table),
     )
@@ -66,18 +75,23 @@ def updated(
     taken = {*keys, *(name.lower() for one in group.features for name in (one.name, *(one.aliases or ())))}
     wishes = Counter(name_for(field.name) for field in table.features)
     columns: dict[str, str] = {}
+    is_hashed = (group.description or "").startswith(KEPT_PREFIX)
     for field in table.features:
-        column = Column.of(field, live, keys)
-        name, kind = column.name, cast(FeatureType, column.kind)
-        if name not in live and (narrower := column.narrower(field, live)):
+        # Among hashed names, the column `rate` is never that of the feature `Rate`.
+        foreign = live.keys() & spellings(field.name)[1:] if is_hashed else ()
+        usable = {name: kind for name, kind in live.items() if name not in foreign} if foreign else live
+        column = Column.of(field, usable, keys)
+        name, kind = column.name, column.kind
+        if name not in usable and (narrower := column.narrower(field, usable)):
             name = narrower
-            features[name] = replace(features[name], type=kind)
-        elif name not in live:
-            if wishes[name] > 1:
-                name = hashed(field.name)
-            if name in taken:
-                name = hashed(field.name, kind)
-            features[name] = stoa.Feature(name, kind, **_metadata(field))
+            features[name] = replace(features[name], type=cast(FeatureType, kind))
+        elif name not in usable:
+            if is_hashed:
+                name, kind = hashed_column(field, taken)
+            else:
+                name = hashed(field.name) if wishes[name] > 1 else name
+                name = hashed(field.name, kind) if name in taken else name
+            features[name] = stoa.Feature(name, cast(FeatureType, kind), **_metadata(field))
         if name in columns:
             raise stoa.Conflict(
                 f"the features {columns[name]} and {field.name} of the feature view {table.name} would share the "
@@ -87,11 +101,14 @@ def updated(
     taken |= features.keys()
     sources = _source_columns(table)
     # `stoa load` finds columns by their aliases. The releases that created groups without sources cannot keep them.
-    for name, feast_name in columns.items() if source_of(config, table.name) in (group.sources or ()) else []:
+    for name, feast_name in columns.items() if not is_hashed else []:
         for alias in (sources.get(feast_name, feast_name), feast_name):
-            if alias.lower() not in taken:
+            if alias.lower() not in taken and len(alias.encode()) <= _TEXT_BYTES_MAX:
                 taken.add(alias.lower())
                 features[name] = replace(features[name], aliases=[*(features[name].aliases or ()), alias])
+    if (own := source_of(config.project, table.name)) not in (group.sources or ()):
+        # Otherwise a feature group that is imported later would be preferred to this one.
+        group = replace(group, sources=[*(group.sources or ()), own])
     ttl = _ttl(config, table)
     return replace(group, features=list(features.values()), ttl=ttl, on_expired=group.on_expired if ttl else None)
 
@@ -119,8 +136,12 @@ def _source_columns(table: FeatureView) -> dict[str, str]:
 def _metadata(of: FeatureView | Field) -> dict[str, Any]:
     description = (of.description or "").encode()[:_DESCRIPTION_BYTES_MAX].decode(errors="ignore")
     tags = [f"{key}={value}" for key, value in sorted((of.tags or {}).items()) if not key.startswith("feast:")]
-    tags = [tag for tag in tags if len(tag.encode()) <= _TAG_BYTES_MAX and not any(map(_is_control, tag))]
+    tags = [tag for tag in tags if _is_line(tag, _TAG_BYTES_MAX)]
     return {"description": description or None, "tags": tags[:_TAGS_MAX] or None}
+
+
+def _is_line(text: str, bytes_max: int) -> bool:
+    return len(text.encode()) <= bytes_max and not any(map(_is_control, text))
 
 
 def _is_control(character: str) -> bool:

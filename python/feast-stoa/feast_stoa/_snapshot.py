@@ -9,6 +9,9 @@ import yaml  # type: ignore[import-untyped]
 
 import stoa
 
+# All scalars stay strings: PyYAML implements an older YAML than Stoa and would guess other types.
+_LOADER = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
+
 
 class Snapshot:
     """The files of `stoa export`, parsed on demand."""
@@ -32,8 +35,25 @@ class Snapshot:
         return {group.full_name: group for group in groups}
 
     def readers(self, group: str) -> list[tuple[str, str]]:
-        """Each view that reads a feature group, with each feature or alias that it reads."""
-        return self._readers.get(group, [])
+        """Each view and grant of a feature group, with each feature or alias that it reads.
+
+        A grant stands for the views of the other project, which the caller may not be allowed to see.
+        """
+        text = self._files.get(f"{group.replace('/', '/grants/')}.yaml", "")
+        grants = yaml.load_all(text, _LOADER)
+        granted = [(f"the grant to {grant['to']}", feature) for grant in grants for feature in grant["features"]]
+        return self._readers.get(group, []) + granted
+
+    def users(self, group: str) -> list[str]:
+        """The views, grants and Kafka sources that prevent dropping a feature group."""
+        return sorted({*(reader for reader, _ in self.readers(group)), *self._writers.get(group, [])})
+
+    @functools.cached_property
+    def _writers(self) -> dict[str, list[str]]:
+        writers: dict[str, list[str]] = {}
+        for source in (_parse(text) for path, text in self._files.items() if "/sources/" in path):
+            writers.setdefault(source["group"], []).append(f"the source {source['project']}/{source['name']}")
+        return writers
 
     @functools.cached_property
     def _readers(self) -> dict[str, list[tuple[str, str]]]:
@@ -46,8 +66,7 @@ class Snapshot:
 
 
 def _parse(text: str) -> Any:
-    # All scalars stay strings: PyYAML implements an older YAML than Stoa and would guess other types.
-    return yaml.load(text, getattr(yaml, "CBaseLoader", yaml.BaseLoader))
+    return yaml.load(text, _LOADER)
 
 
 def _group(document: dict[str, Any]) -> stoa.FeatureGroup:

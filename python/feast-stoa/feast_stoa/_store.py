@@ -257,7 +257,7 @@ def _kind(config: RepoConfig, parts: list[Part]) -> object:
         (
             _catalog.group_name(config, table),
             *features,
-            *((field.name, field.dtype.to_value_type()) for field in table.features),
+            *((field.name, field.dtype.to_value_type(), field.vector_length) for field in table.features),
         )
         for table, features, _ in parts
     )

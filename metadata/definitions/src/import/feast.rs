@@ -9,7 +9,7 @@ mod names;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value as Json, json};
-use stoa_protocol::about::{FullName, TAG_BYTES_MAX, TAGS_MAX};
+use stoa_protocol::about::{ABOUT_TEXT_BYTES_MAX, FullName, TAG_BYTES_MAX, TAGS_MAX};
 
 use self::group::Columns;
 use self::names::{name_for, noted_name};
@@ -86,7 +86,7 @@ fn metadata(draft: &mut Draft, of: &str, spec: &Json) -> Json {
     let mut tags = Vec::new();
     for (key, value) in given.collect::<BTreeMap<_, _>>() {
         let tag = format!("{key}={}", text(value));
-        match tag.len() <= TAG_BYTES_MAX && !tag.contains(char::is_control) && tags.len() < TAGS_MAX {
+        match is_line(&tag, TAG_BYTES_MAX) && tags.len() < TAGS_MAX {
             true => tags.push(tag),
             false => draft.note(
                 of,
@@ -94,5 +94,19 @@ fn metadata(draft: &mut Draft, of: &str, spec: &Json) -> Json {
             ),
         }
     }
-    json!({"description": draft.description(of, spec), "owner": spec["owner"], "tags": tags})
+    let owner = spec["owner"].as_str().filter(|owner| is_importable(draft, of, "the owner", owner));
+    json!({"description": draft.description(of, spec), "owner": owner, "tags": tags})
+}
+
+/// Whether an owner or the name of a data source is within Stoa's limit. Adds a note if not.
+fn is_importable(draft: &mut Draft, of: &str, what: &str, text: &str) -> bool {
+    let fits = is_line(text, ABOUT_TEXT_BYTES_MAX);
+    if !fits {
+        draft.note(of, format!("{what} is not imported: the limit is one line of {ABOUT_TEXT_BYTES_MAX} bytes"));
+    }
+    fits
+}
+
+fn is_line(text: &str, bytes_max: usize) -> bool {
+    text.len() <= bytes_max && !text.contains(char::is_control)
 }

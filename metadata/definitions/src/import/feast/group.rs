@@ -7,13 +7,17 @@ use stoa_files::plain_name;
 use stoa_protocol::about::FullName;
 use stoa_protocol::limits::{FIXED_ARRAY_ITEMS_MAX, TTL_US_MAX};
 
-use super::metadata;
 use super::names::{hashed, name_for, noted_name};
+use super::{is_importable, is_line, metadata};
 use crate::import::draft::{Draft, Keys};
 use crate::import::{list, text};
 
 /// The join key that Feast gives to feature views without an entity.
 const NO_KEY: &str = "__dummy_id";
+/// The start of the entry in `sources` that lets the plugin change and drop a feature group.
+const SOURCE_PREFIX: &str = "feast:";
+/// For the project and the view in that entry, so that together they stay within the limit of a source.
+const SOURCE_PART_BYTES_MAX: usize = 120;
 
 /// For each feature or join key, its column in Stoa or in the batch source.
 pub(super) type Columns<'a> = BTreeMap<&'a str, String>;
@@ -32,20 +36,26 @@ pub(super) fn define<'a>(draft: &mut Draft, of: &str, project: &str, spec: &'a J
     let keys = keys(draft, of, spec, &in_source)?;
     let (features, columns) = features(draft, of, spec, &keys, &in_source);
     let time = spec["timestampField"].as_str().or(source["timestampField"].as_str()).unwrap_or("event_timestamp");
-    // This entry lets the plugin change and drop the feature group.
-    let manager = format!("feast:{project}/{}", text(&spec["name"]));
-    let sources = [source, &spec["streamSource"]].into_iter().filter_map(|source| source["name"].as_str());
     let mut fields = metadata(draft, of, spec);
     fields["features"] = features.into();
     fields["event_time"] = json!({"column": in_source.get(time).map_or(time, String::as_str)});
     fields["ttl"] = json!(ttl(draft, of, spec));
-    fields["sources"] = json!(sources.chain([manager.as_str()]).collect::<BTreeSet<_>>());
+    fields["sources"] = json!(sources(draft, of, project, spec));
     draft.pass_over(of, spec, &["aggregations", "featureTransformation", "userDefinedFunction"]);
     draft.pass_over(of, source, &["createdTimestampColumn"]);
     let name = noted_name(draft, of, text(&spec["name"]));
     let name = FullName { project: noted_name(draft, of, project), name, version: 1 };
     draft.group(name, &entity_name(&keys), keys, fields)?;
     Ok(columns)
+}
+
+fn sources(draft: &mut Draft, of: &str, project: &str, spec: &Json) -> BTreeSet<String> {
+    let part = |name: &str| if is_line(name, SOURCE_PART_BYTES_MAX) { name.to_owned() } else { hashed(name, "") };
+    let manager = format!("{SOURCE_PREFIX}{}/{}", part(project), part(text(&spec["name"])));
+    let names = ["batchSource", "streamSource"].into_iter().map(|kind| text(&spec[kind]["name"]));
+    let names = names.filter(|name| !name.trim().is_empty() && !name.starts_with(SOURCE_PREFIX));
+    let names = names.filter(|name| is_importable(draft, of, "the name of a data source", name));
+    names.map(str::to_owned).chain([manager]).collect()
 }
 
 /// Sorted by name, because Feast keeps no order.
