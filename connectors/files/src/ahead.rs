@@ -60,8 +60,9 @@ impl<T: Send + 'static> Ahead<T> {
         stations: usize,
         make: impl Fn(&Turn<'_, T>) -> Option<Result<T, LoadError>> + Send + Sync + 'static,
     ) -> Result<Self, LoadError> {
-        let cores = thread::available_parallelism().map_or(1, usize::from);
-        Self::with_threads(if bytes < BYTES_APART { 0 } else { cores.min(THREADS_MAX) }, stations, make)
+        // Only if needed: counting the cores reads several cgroup files.
+        let cores = || thread::available_parallelism().map_or(1, usize::from);
+        Self::with_threads(if bytes < BYTES_APART { 0 } else { cores().min(THREADS_MAX) }, stations, make)
     }
 
     fn with_threads(

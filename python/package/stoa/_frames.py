@@ -1,4 +1,4 @@
-"""Frames as Arrow tables. Values stay what they are: whether they fit their features is for the load to say."""
+"""Frames as Arrow record batches. Values stay what they are: whether they fit their features is for the load to say."""
 
 import math
 import uuid
@@ -11,6 +11,7 @@ import numpy as np
 import pandas as pd
 import pyarrow as pa
 
+from ._encodings import plain_array
 from ._json import to_json
 from ._keys import check_aligned, is_a, is_integer, loose_name
 from .errors import InvalidInput
@@ -19,7 +20,9 @@ from .errors import InvalidInput
 _STRING_KEY = "String key"
 
 
-def to_table(frame: Any, types: Mapping[str, str], renamed: Mapping[str, str], keys: Collection[str] = ()) -> pa.Table:
+def to_record_batch(
+    frame: Any, types: Mapping[str, str], renamed: Mapping[str, str], keys: Collection[str] = ()
+) -> pa.RecordBatch:
     """`types` has all names that the group knows, and `keys` those of its key columns."""
     types = {**types, **{name: _STRING_KEY for name in keys if types[name] == "String"}}
     loose: dict[str, str] = {}
@@ -37,7 +40,7 @@ def to_table(frame: Any, types: Mapping[str, str], renamed: Mapping[str, str], k
             raise InvalidInput(f"the frame has the column {name} twice")
         columns[name] = _column(name, values, kind_of(name))
     try:
-        return pa.table(columns)
+        return pa.RecordBatch.from_arrays(list(columns.values()), list(columns))
     except pa.ArrowException as error:
         raise InvalidInput(f"cannot convert the frame to a table: {error}") from None
 
@@ -72,8 +75,7 @@ def _column(name: str, values: Any, kind: str | None) -> Any:
         # The load refuses it or passes it over by its name, whatever it holds.
         return pa.nulls(len(values))
     try:
-        column = _array(values, kind)
-        return column.cast(column.type.value_type) if pa.types.is_dictionary(column.type) else column
+        return plain_array(_array(values, kind))
     except (pa.ArrowException, ValueError, TypeError, OverflowError) as error:
         raise InvalidInput(f"column {name}: {error}") from None
 

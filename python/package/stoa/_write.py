@@ -3,9 +3,10 @@
 import json
 import os
 import tempfile
-from collections.abc import Mapping, Sized
+from collections.abc import Callable, Mapping, Sized
 from dataclasses import fields
 from datetime import datetime
+from functools import cache
 from itertools import islice
 from pathlib import Path
 from typing import Any, Literal, TypedDict
@@ -67,13 +68,10 @@ def is_small(frame: Any) -> bool:
 
 def to_batch(group: _native.Group, frame: Any, options: WriteOptions) -> Any:
     """The frame as a record batch. Columns that the feature group does not have are of the null type."""
-    from ._frames import to_table
-    from ._record_batch import to_record_batch
-
     keys = dict(group.keys())
     times = [(column, "Timestamp")] if (column := group.event_time()) else []
     types = dict(times + group.aliases() + group.features()) | keys
-    return to_record_batch(to_table(frame, types, options.get("map") or {}, keys))
+    return _converter()(frame, types, options.get("map") or {}, keys)
 
 
 def write_batch(group: _native.Group, batch: Any, options: WriteOptions, meter: Meter) -> WriteReport:
@@ -112,6 +110,14 @@ def load_file(settings: Settings, group: str, file: Path, options: WriteOptions,
         # Whoever reruns a notebook cell wants its values back, whatever was written since.
         return load_file(settings, group, file, options | {"name": str(uuid4())}, meter)
     return report
+
+
+@cache
+def _converter() -> Callable[..., Any]:
+    """Imported on first use, because a service that only reads does without pandas and pyarrow."""
+    from ._frames import to_record_batch
+
+    return to_record_batch
 
 
 def _each(value: Any) -> list[Any]:

@@ -1,9 +1,7 @@
-"""Arrow tables in the encodings that the loader reads. Columns that already have them are not copied."""
+"""Arrow arrays in the encodings that the loader reads. Those that already have them are not copied."""
 
 import numpy as np
 import pyarrow as pa
-
-from .errors import InvalidInput
 
 _LARGE = {
     pa.string().id: pa.large_string(),
@@ -13,18 +11,19 @@ _LARGE = {
 }
 
 
-def to_record_batch(table: pa.Table) -> pa.RecordBatch:
-    arrays = []
-    for name, column in zip(table.column_names, table.columns, strict=True):
-        try:
-            if isinstance(column.type, (pa.ListViewType, pa.LargeListViewType)):
-                column = pa.chunked_array([_list_of(column.combine_chunks())])
-            plain = _plain(column.type)
-            chunks = column if plain == column.type else column.cast(plain)
-            arrays.append(chunks.chunk(0) if chunks.num_chunks == 1 else chunks.combine_chunks())
-        except pa.ArrowException as error:
-            raise InvalidInput(f"column {name}: {error}") from None
-    return pa.RecordBatch.from_arrays(arrays, table.column_names)
+def plain_array(column: pa.Array | pa.ChunkedArray) -> pa.Array:
+    if isinstance(column, pa.NumericArray):
+        return column
+    if isinstance(column.type, (pa.ListViewType, pa.LargeListViewType)):
+        column = _list_of(_one_chunk(column))
+    plain = _plain(column.type)
+    return _one_chunk(column if plain == column.type else column.cast(plain))
+
+
+def _one_chunk(column: pa.Array | pa.ChunkedArray) -> pa.Array:
+    if isinstance(column, pa.Array):
+        return column
+    return column.chunk(0) if column.num_chunks == 1 else column.combine_chunks()
 
 
 def _list_of(views: pa.Array) -> pa.Array:
