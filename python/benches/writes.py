@@ -67,6 +67,8 @@ def small_writes(group: stoa.Group) -> None:
 def large_writes(client: stoa.Client, group: stoa.Group, file: Path, rows: int, rounds: int) -> None:
     random, names = np.random.default_rng(0), count()
     frame = pd.DataFrame({"id": np.arange(rows)} | {name: random.random(rows, "float32") for name in FEATURES})
+    # Resets the peak to the current size.
+    Path("/proc/self/clear_refs").write_text("5")
     before = peak_mib()
     group.write(frame, progress=False)
     print(f"a frame of {frame.memory_usage().sum() >> 20} MiB raises peak memory by {peak_mib() - before} MiB")
@@ -104,7 +106,7 @@ def cpu_seconds() -> float:
 
 
 def peak_mib() -> int:
-    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss >> 10
+    return int(Path("/proc/self/status").read_text().split("VmHWM:")[1].split()[0]) >> 10
 
 
 if __name__ == "__main__":
