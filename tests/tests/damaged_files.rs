@@ -129,6 +129,9 @@ async fn a_node_with_a_damaged_file_has_what_it_had_or_names_the_file() -> anyho
     }
     ensure!(failures.is_empty(), "{} failures:\n{}", failures.len(), failures.join("\n"));
 
+    // The last run may have been too short to report its log position. A restart reports it before anything else.
+    start(&mut cluster, &client, &before).await?;
+    cluster.kill(&[NODE]).await?;
     std::fs::remove_dir_all(&dir)?;
     copy(&kept, &dir)?;
     let old = start(&mut cluster, &client, &before).await?;

@@ -91,9 +91,10 @@ async fn a_leader_is_asked_for_what_its_program_knows_as_long_as_the_cluster_has
         hosted.replica.transfer_leader(heirs.next().expect("three voters, for ever").0).await;
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+    // An ID that was already assigned would count as a dropped feature group.
     let request = |level| ReadRequest {
         level,
-        projections: vec![Projection { group: FeatureGroupId(1), schema_version: 1, features: Vec::new() }],
+        projections: vec![Projection { group: FeatureGroupId(1_000), schema_version: 1, features: Vec::new() }],
         keys: KeyBlock::new(),
         sections: vec![ReadSection { partition, at_least: LogIndex(0), projection: 0, first_key: 0, keys: 0 }],
     };
