@@ -39,10 +39,11 @@ def to_record_batch(
         if name in columns:
             raise InvalidInput(f"the frame has the column {name} twice")
         columns[name] = _column(name, values, kind_of(name))
-    try:
-        return pa.RecordBatch.from_arrays(list(columns.values()), list(columns))
-    except pa.ArrowException as error:
-        raise InvalidInput(f"cannot convert the frame to a table: {error}") from None
+    lengths = {len(column): name for name, column in columns.items()}
+    if len(lengths) > 1:
+        found = ", ".join(f"{name} has {rows}" for rows, name in lengths.items())
+        raise InvalidInput(f"the columns differ in length: {found}")
+    return pa.RecordBatch.from_arrays(list(columns.values()), list(columns))
 
 
 def _columns(frame: Any, kind_of: Callable[[str], str | None]) -> Iterable[tuple[str, Any]]:
