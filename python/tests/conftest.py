@@ -19,6 +19,15 @@ for _name in [name for name in os.environ if name.startswith("STOA_")]:
     del os.environ[_name]
 
 
+def pytest_addoption(parser):
+    parser.addoption("--full", action="store_true", help="also run the slow tests")
+
+
+def pytest_runtest_setup(item):
+    if item.get_closest_marker("full") and not item.config.getoption("--full"):
+        pytest.skip("slow; pass --full to run it")
+
+
 @pytest.fixture(autouse=True)
 def here(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     with TemporaryDirectory() as directory:
@@ -55,3 +64,13 @@ def doubles(define: Define) -> stoa.View:
     group, view = define({"x": "Float32"})
     group.write({"id": range(5000), "x": range(0, 10000, 2)})
     return view
+
+
+@pytest.fixture
+def s3(monkeypatch):
+    from s3 import S3
+
+    with TemporaryDirectory() as directory:
+        server = S3(Path(directory), monkeypatch)
+        yield server
+        server.close()

@@ -1,0 +1,74 @@
+"""Finding the history tables of feature groups."""
+
+import time
+from collections.abc import Iterable
+from typing import Any
+
+from .._link import Link
+from .._progress import Meter
+from ..errors import InvalidInput, NotFound, Unavailable
+from ._storage import Storage
+from ._table import Table
+
+REPORT_EVERY_S = 10.0
+"""How often an archiver reports, at least."""
+
+# Covers the start of an archiver, and a restart.
+_PATIENCE_S = 20.0
+_POLL_S = 0.02
+_POLL_S_MAX = 0.25
+
+
+def open_tables(
+    link: Link, groups: Iterable[str], *, wait: bool = True, meter: Meter | None = None
+) -> dict[str, Table]:
+    """The tables by feature group name. With `wait`, they hold every write that was acknowledged before the call."""
+    statuses = statuses_of(link, list(groups))
+    if wait:
+        statuses = _flush(link, statuses, meter)
+    tables = {}
+    for name, status in statuses.items():
+        if not status["location"]:
+            raise Unavailable(f"{name} has not been archived yet; run `stoa archive --to DEST`")
+        try:
+            tables[name] = table = Table(Storage(status["location"]))
+        except NotFound as error:
+            raise NotFound(f"{error}; the location of {name}'s history must be reachable from this machine") from None
+        if (table.state.cluster, table.spec.id) != (link.connection().cluster_id(), status["group_id"]):
+            raise NotFound(f"{table.storage} now holds the history of another feature group or cluster, not of {name}")
+    return tables
+
+
+def statuses_of(link: Link, groups: list[str]) -> dict[str, dict[str, Any]]:
+    known = {status["group"]: status for status in link.connection().histories()}
+    if missing := [name for name in groups if name not in known]:
+        raise InvalidInput(
+            f"{', '.join(missing)} {'has' if len(missing) == 1 else 'have'} no history; add `history: true` to the "
+            "definition and apply it, then add past rows with `stoa history backfill`"
+        )
+    return {name: known[name] for name in groups}
+
+
+def _flush(link: Link, statuses: dict[str, dict[str, Any]], meter: Meter | None) -> dict[str, dict[str, Any]]:
+    tickets = {name: link.connection().request_history_flush(one["group_id"]) for name, one in statuses.items()}
+    last_healthy, pause = dict.fromkeys(tickets, time.monotonic()), _POLL_S
+    while True:
+        statuses = statuses_of(link, list(tickets))
+        waiting = {name: status for name, status in statuses.items() if status["flush_done"] < tickets[name]}
+        if not waiting:
+            return statuses
+        for name, status in waiting.items():
+            age_us = status["report_age_us"]
+            is_running = age_us is not None and age_us < 2e6 * REPORT_EVERY_S
+            if is_running and not status["problem"]:
+                last_healthy[name] = max(last_healthy[name], time.monotonic() - age_us / 1e6)
+            elif time.monotonic() - last_healthy[name] > _PATIENCE_S:
+                cause = f"is failing: {status['problem']}" if is_running else "is not running"
+                raise Unavailable(
+                    f"the archiver of {name} {cause}; run `stoa archive --to DEST`, or pass wait=False (--no-wait) to "
+                    "use the history as it is"
+                )
+        if meter:
+            meter.show(("archiving", len(tickets) - len(waiting), len(tickets)))
+        time.sleep(pause)
+        pause = min(pause * 1.3, _POLL_S_MAX)

@@ -1,0 +1,112 @@
+"""The columns of a history table."""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import groupby
+from typing import Any, Literal
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from .. import _native
+from .._arrow import record_batch, type_of
+
+TIME = pa.timestamp("us", "UTC")
+MONTH = "_month"
+"""The partition column. It is in the table's schema but not in its files."""
+
+Source = Literal["stream", "baseline", "backfill"]
+
+_DETAILS = [
+    ("_supplied", pa.string()),
+    ("_deleted", pa.bool_()),
+    ("_sequence", pa.int64()),
+    ("_arrival_time", TIME),
+    ("_order", pa.int64()),
+    ("_source", pa.string()),
+]
+
+
+@dataclass(frozen=True)
+class FeatureSpec:
+    position: int
+    name: str
+    type: str
+    quantized: bool
+    dropped: bool
+    default: str | None
+    """The encoded value, in hexadecimal."""
+
+    @property
+    def declared_type(self) -> pa.DataType:
+        """The type that reads return."""
+        return type_of(self.type)
+
+    @property
+    def stored_type(self) -> pa.DataType:
+        """The widest type that the feature can be given, so that widening it rewrites no files."""
+        declared = self.declared_type
+        if pa.types.is_integer(declared):
+            return pa.int64()
+        if pa.types.is_floating(declared) and not self.quantized:
+            return pa.float64()
+        return pa.list_(pa.field("element", declared.value_type)) if declared.num_fields else declared
+
+    def default_value(self) -> pa.Array | None:
+        """The default as an array of one value of the declared type."""
+        if self.default is None:
+            return None
+        return record_batch(_native.decode_value(self.type, bytes.fromhex(self.default))).column(0)
+
+
+class GroupSpec:
+    """A feature group's definition, from `_native.Group.definition`. `definition` can be stored as JSON."""
+
+    def __init__(self, definition: Mapping[str, Any]) -> None:
+        self.definition = {**definition, "keys": [list(key) for key in definition["keys"]]}
+        self.id: int = definition["id"]
+        self.name: str = definition["name"]
+        self.keys: dict[str, str] = dict(definition["keys"])
+        self.schema_version: int = definition["schema_version"]
+        self.ttl_us: int | None = definition["ttl_us"]
+        self.serve_last: bool = definition["serve_last"]
+        self.late_horizon_us: int = definition["late_horizon_us"]
+        self.features = [
+            FeatureSpec(position, one["name"], one["type"], one["quantized"], one["dropped"], one["default"])
+            for position, one in enumerate(definition["features"])
+        ]
+
+    @cached_property
+    def schema(self) -> pa.Schema:
+        """The columns of new files. Older files lack the features that were added since."""
+        keys = [(name, type_of(kind)) for name, kind in self.keys.items()]
+        features = [(one.name, one.stored_type) for one in self.features]
+        return pa.schema([*keys, ("_event_time", TIME), *features, *_DETAILS])
+
+
+def rows_of(spec: GroupSpec, chunk: "tuple[list[int], _native.NamedBuffers]", source: Source) -> pa.Table:
+    """The rows of a native chunk, for `FileWriter.write`. Only the supplied features have columns."""
+    positions, buffers = chunk
+    rows = pa.Table.from_batches([record_batch(buffers)])
+    rows = rows.append_column("_supplied", pc.if_else(rows["_deleted"], "", encode_supplied(positions)))
+    rows = rows.append_column("_source", pa.repeat(source, len(rows)))
+    return rows.cast(pa.schema([spec.schema.field(name) for name in rows.column_names]))
+
+
+def conform(rows: pa.Table, schema: pa.Schema) -> pa.Table:
+    """The rows with exactly the columns of `schema`. Missing ones are null."""
+    present = dict(zip(rows.column_names, rows.columns, strict=True))
+    nulls = {kind: pa.nulls(len(rows), kind) for kind in {one.type for one in schema if one.name not in present}}
+    return pa.table([present[one.name] if one.name in present else nulls[one.type] for one in schema], schema=schema)
+
+
+def encode_supplied(positions: Iterable[int]) -> str:
+    """For example, `0-2,5` for 0, 1, 2 and 5."""
+    runs = ([one for _, one in run] for _, run in groupby(enumerate(sorted(positions)), lambda at: at[1] - at[0]))
+    return ",".join(f"{run[0]}-{run[-1]}" if len(run) > 1 else str(run[0]) for run in runs)
+
+
+def decode_supplied(text: str) -> list[int]:
+    runs = (run.split("-") for run in text.split(",") if run)
+    return [position for run in runs for position in range(int(run[0]), int(run[-1]) + 1)]

@@ -1,0 +1,194 @@
+"""A history table: Delta Lake files, and a `State` that changes atomically with them.
+
+The state is an immutable file in `_stoa/`, named by a number that the commit stores as its application transaction.
+"""
+
+import secrets
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+
+import pyarrow as pa
+from deltalake import DeltaTable, Schema
+from deltalake.exceptions import CommitFailedError, TableNotFoundError
+from deltalake.transaction import AddAction, CommitProperties, RemoveAction, Transaction
+
+from ..errors import Conflict, NotFound, StoaError
+from ._files import STATISTICS_COLUMNS, DataFile, FileWriter, files_of, read_file
+from ._schema import MONTH, GroupSpec
+from ._state import State
+from ._storage import Storage
+
+STATE_DIRECTORY = "_stoa"
+
+_APPLICATION = "stoa"
+_RECENT_COMMITS = 64
+_ATTEMPTS_MAX = 50
+# A handle's memory grows with its commits.
+_REOPEN_EVERY = 50
+
+
+class CommitConflict(Conflict):
+    """Another writer changed the table. Nothing was committed."""
+
+
+class Table:
+    """A snapshot of a table, which moves on only with its own commits and `refresh`. Use it from one thread."""
+
+    def __init__(self, storage: Storage) -> None:
+        """Raises `NotFound` if there is no table."""
+        self.storage = storage
+        self.refresh()
+
+    @staticmethod
+    def create(storage: Storage, state: State) -> "Table":
+        """Creates an empty table. If there is one already, returns that instead."""
+        number = _number_after(0)
+        with storage.errors():
+            storage.write(_state_path(number), replace(state, commits=(number,)).to_json())
+            try:
+                DeltaTable.create(
+                    storage.uri,
+                    _delta_schema(GroupSpec(state.group)),
+                    partition_by=MONTH,
+                    name=state.group["name"],
+                    configuration={
+                        "delta.dataSkippingStatsColumns": ",".join(STATISTICS_COLUMNS),
+                        "delta.logRetentionDuration": "interval 1 days",
+                    },
+                    storage_options=storage.options,
+                    commit_properties=_properties(number),
+                )
+            except Exception:
+                if not DeltaTable.is_deltatable(storage.uri, storage.options):
+                    raise
+            storage.sync(_log_path(0))
+        return Table(storage)
+
+    def refresh(self) -> None:
+        """Moves to the newest commit."""
+        with self.storage.errors():
+            try:
+                delta = DeltaTable(self.storage.uri, storage_options=self.storage.options)
+            except (TableNotFoundError, FileNotFoundError):
+                raise NotFound(f"there is no history table at {self.storage}") from None
+            if (number := delta.transaction_version(_APPLICATION)) is None:
+                raise StoaError(f"{self.storage} is a Delta Lake table that Stoa did not create")
+            try:
+                state = State.from_json(self.storage.read(_state_path(number)))
+            except FileNotFoundError:
+                raise StoaError(f"{self.storage.uri_of(_state_path(number))} is missing; restore it") from None
+        self.delta = delta
+        self._adopt(state)
+
+    @property
+    def id(self) -> str:
+        """Unique to this table, also after it is copied elsewhere."""
+        return str(self.delta.metadata().id)
+
+    @property
+    def files(self) -> list[DataFile]:
+        if self._files is None:
+            with self.storage.errors():
+                self._files = files_of(pa.table(self.delta.get_add_actions(flatten=True)))
+        return self._files
+
+    def read(self, file: DataFile, columns: Sequence[str] | None = None) -> Iterator[pa.Table]:
+        """The rows of a file, in pieces. Features that were added after it was written are null."""
+        schema = self.spec.schema
+        return read_file(self.storage, file, pa.schema(map(schema.field, columns)) if columns else schema)
+
+    def writer(self, spec: GroupSpec | None = None, compression: str = "zstd") -> FileWriter:
+        """`spec` is for a definition that is newer than the table's. Commit it as `State.group`."""
+        return FileWriter(self.storage, (spec or self.spec).schema, self.state.erasures, compression)
+
+    def update(
+        self,
+        change: Callable[[State], State],
+        add: Sequence[DataFile] = (),
+        remove: Sequence[DataFile] = (),
+        *,
+        data_change: bool = True,
+    ) -> None:
+        """Like `commit`, but after a conflict applies `change` to the newer state and tries again.
+
+        Raises `CommitConflict` if `change` does, if a file to remove is gone, or if an erasure followed `add`'s writer.
+        """
+        for _ in range(_ATTEMPTS_MAX):
+            if self._try_commit(change(self.state), add, remove, data_change):
+                return
+        raise CommitConflict(f"other writers keep changing {self.storage}")
+
+    def commit(self, state: State, add: Sequence[DataFile] = (), remove: Sequence[DataFile] = ()) -> None:
+        """Commits durably. After `CommitConflict` the table is refreshed; after other errors the outcome is unknown."""
+        if not self._try_commit(state, add, remove, data_change=True):
+            raise CommitConflict(f"another writer changed {self.storage}")
+
+    def _try_commit(self, state: State, add: Sequence[DataFile], remove: Sequence[DataFile], data_change: bool) -> bool:
+        if any(file.erasures != self.state.erasures for file in add):
+            raise CommitConflict(f"an erasure changed {self.storage}")
+        if remove and not {file.path for file in remove} <= {file.path for file in self.files}:
+            raise CommitConflict(f"another writer replaced files of {self.storage}")
+        previous = self.state.commits[-1]
+        number = _number_after(previous)
+        state = replace(state, commits=(*self.state.commits, number)[-_RECENT_COMMITS:])
+        actions: list[AddAction | RemoveAction] = [file.add_action(data_change) for file in add]
+        actions += [file.remove_action(data_change) for file in remove]
+        with self.storage.errors():
+            try:
+                self._add_columns(state)
+                # Adding columns moves the handle past other writers' commits, and deltalake would then miss them.
+                if self.delta.transaction_version(_APPLICATION) != previous:
+                    raise CommitFailedError
+                self.storage.write(_state_path(number), state.to_json())
+                version = self.delta.version() + 1
+                self.delta.create_write_transaction(
+                    actions, "append", self.delta.schema(), MONTH, commit_properties=_properties(number)
+                )
+            except CommitFailedError:
+                # A retried request can also collide with its own first attempt.
+                self.refresh()
+                return number in self.state.commits
+            self._sync_log(version)
+            if version % _REOPEN_EVERY:
+                self.delta.load_as_version(version)
+            else:
+                self.delta = DeltaTable(self.storage.uri, version, self.storage.options)
+        self._adopt(state)
+        return True
+
+    def _add_columns(self, state: State) -> None:
+        if len(state.group["features"]) > len(self.spec.features):
+            known = {field.name for field in self.delta.schema().fields}
+            if added := [field for field in _delta_schema(GroupSpec(state.group)).fields if field.name not in known]:
+                self.delta.alter.add_columns(added)
+                self._sync_log(self.delta.version())
+
+    def _sync_log(self, version: int) -> None:
+        # The previous commit too: its writer may have been killed before it synced.
+        for path in (_log_path(version - 1), _log_path(version), _log_path(version, "checkpoint.parquet")):
+            self.storage.sync(path)
+
+    def _adopt(self, state: State) -> None:
+        self.state, self.spec = state, GroupSpec(state.group)
+        self._files: list[DataFile] | None = None
+
+
+def _number_after(number: int) -> int:
+    """The low half is random, so that competing writers do not overwrite each other's state."""
+    return ((number >> 32) + 1) << 32 | secrets.randbits(32)
+
+
+def _state_path(number: int) -> str:
+    return f"{STATE_DIRECTORY}/{number:020}.json"
+
+
+def _log_path(version: int, suffix: str = "json") -> str:
+    return f"_delta_log/{version:020}.{suffix}"
+
+
+def _properties(number: int) -> CommitProperties:
+    return CommitProperties(max_commit_retries=0, app_transactions=[Transaction(_APPLICATION, number)])
+
+
+def _delta_schema(spec: GroupSpec) -> Schema:
+    return Schema.from_arrow(spec.schema.append(pa.field(MONTH, pa.string())))
