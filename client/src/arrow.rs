@@ -80,25 +80,44 @@ impl ArrowBatch {
         event_time: i64,
         values: impl Iterator<Item = Option<&'v [u8]>>,
     ) -> Result<(), DecodeError> {
-        let key =
-            decode_key(&self.key_types, key).map_err(|error| DecodeError::invalid("a key", error, "canonical"))?;
-        let mut columns = self.columns.iter_mut().map(|(_, column)| column);
-        for (value, column) in key.into_iter().chain([KeyValue::Timestamp(event_time)]).zip(&mut columns) {
-            match (value, column.ty.width()) {
-                (KeyValue::Bool(value), _) => column.push(Some(&[value.into()])),
-                (KeyValue::Int(value), Width::Fixed(width)) => column.push(Some(&value.to_le_bytes()[..width])),
-                (KeyValue::Int(value) | KeyValue::Timestamp(value), _) => column.push(Some(&value.to_le_bytes())),
-                (KeyValue::Date(value), _) => column.push(Some(&value.to_le_bytes())),
-                (KeyValue::String(value), _) => column.push(Some(value.as_bytes())),
-                (KeyValue::Binary(value), _) => column.push(Some(&value)),
-            }
-        }
-        columns.zip(values).for_each(|(column, value)| column.push(value));
+        let (keys, rest) = self.columns.split_at_mut(self.key_types.len());
+        push_key(&self.key_types, key, keys.iter_mut().map(|(_, column)| column))?;
+        rest[0].1.push(Some(&event_time.to_le_bytes()));
+        rest[1..].iter_mut().zip(values).for_each(|((_, column), value)| column.push(value));
         Ok(())
+    }
+
+    /// `columns` must start with the keys of `group`.
+    pub(crate) fn from_columns<'a>(
+        group: &FeatureGroup,
+        columns: impl Iterator<Item = (&'a str, ArrowColumn)>,
+    ) -> Self {
+        let columns = columns.map(|(name, column)| (name.to_owned(), column)).collect();
+        Self { key_types: group.entity.key_types(), columns }
     }
 }
 
-fn type_of_key(ty: KeyType) -> FeatureType {
+/// Appends each value of a canonical key to its column.
+pub(crate) fn push_key<'a>(
+    types: &[KeyType],
+    key: &[u8],
+    columns: impl IntoIterator<Item = &'a mut ArrowColumn>,
+) -> Result<(), DecodeError> {
+    let key = decode_key(types, key).map_err(|error| DecodeError::invalid("a key", error, "canonical"))?;
+    for (value, column) in key.into_iter().zip(columns) {
+        match (value, column.ty.width()) {
+            (KeyValue::Bool(value), _) => column.push(Some(&[value.into()])),
+            (KeyValue::Int(value), Width::Fixed(width)) => column.push(Some(&value.to_le_bytes()[..width])),
+            (KeyValue::Int(value) | KeyValue::Timestamp(value), _) => column.push(Some(&value.to_le_bytes())),
+            (KeyValue::Date(value), _) => column.push(Some(&value.to_le_bytes())),
+            (KeyValue::String(value), _) => column.push(Some(value.as_bytes())),
+            (KeyValue::Binary(value), _) => column.push(Some(&value)),
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn type_of_key(ty: KeyType) -> FeatureType {
     match ty {
         KeyType::Bool => FeatureType::Bool,
         KeyType::Int8 => FeatureType::Int8,
@@ -159,8 +178,7 @@ impl ArrowColumn {
                 items.rows
             }
             (ArrowValues::Items(items), FeatureType::FixedArray { items: count }) => {
-                let floats = bytes.chunks(4).chain(std::iter::repeat(&[0; 4][..]));
-                floats.take(count.into()).for_each(|item| items.push(Some(item)));
+                items.extend_fixed(bytes, count.into());
                 items.rows
             }
             (ArrowValues::Items(_), ty) => unreachable!("{ty} has no items"),
@@ -178,6 +196,40 @@ impl ArrowColumn {
         };
         self.offsets.iter_mut().for_each(|offsets| offsets.extend_from_slice(&(end as i32).to_le_bytes()));
         self.rows += 1;
+    }
+
+    /// Appends `rows` values of a fixed width, other than `Bool`. Missing bytes are zeros.
+    pub(crate) fn extend_fixed(&mut self, bytes: &[u8], rows: usize) {
+        match (&mut self.values, self.ty, self.ty.width()) {
+            (ArrowValues::Items(items), FeatureType::FixedArray { items: count }, _) => {
+                items.extend_fixed(bytes, rows * usize::from(count));
+            }
+            (ArrowValues::Bytes(all), _, Width::Fixed(width)) => {
+                all.extend_from_slice(bytes);
+                all.resize((self.rows + rows) * width, 0);
+            }
+            (_, ty, _) => unreachable!("{ty} has no fixed width"),
+        }
+        self.add_valid_rows(rows);
+    }
+
+    /// Appends values to an `Int64` or `Timestamp` column.
+    pub(crate) fn extend_numbers(&mut self, numbers: impl ExactSizeIterator<Item = i64>) {
+        self.add_valid_rows(numbers.len());
+        let ArrowValues::Bytes(all) = &mut self.values else { unreachable!("{} is not a number", self.ty) };
+        all.extend(numbers.flat_map(i64::to_le_bytes));
+    }
+
+    fn add_valid_rows(&mut self, rows: usize) {
+        if let Some(partial) = self.validity.get_mut(self.rows / 8) {
+            *partial |= u8::MAX << (self.rows % 8);
+        }
+        self.rows += rows;
+        self.validity.resize(self.rows.div_ceil(8), u8::MAX);
+        // `push` expects the unused bits to be clear.
+        if let Some(partial) = self.validity.get_mut(self.rows / 8) {
+            *partial &= !(u8::MAX << (self.rows % 8));
+        }
     }
 }
 

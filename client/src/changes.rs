@@ -18,6 +18,7 @@ use stoa_protocol::{
 use crate::change_source::{ChangeSource, Step};
 use crate::client::{Client, OPEN_DEADLINE};
 use crate::error::{AdminError, CallError};
+use crate::history::has_reached;
 use crate::scan::{Scan, ScanError};
 
 /// How long an answer is waited for: the node's own wait, and twice that for the way.
@@ -27,6 +28,9 @@ const NOW_LIMIT: Duration = OPEN_DEADLINE.saturating_add(CALL_LIMIT.saturating_m
 
 /// Between two looks at the map for a partition that it lacks.
 const MAP_PAUSE: Duration = Duration::from_millis(200);
+
+/// How long a node waits for entries that are known to be committed, and may all belong to other feature groups.
+const HURRIED_WAIT_MS: u32 = 10;
 
 /// Where a stream begins.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -107,6 +111,8 @@ pub struct Changes<T: Transport> {
     ahead: Vec<Repartition>,
     /// The scan of [`After::Snapshot`] until it ends, and what is left of its last page.
     snapshot: Option<Box<(Scan<T>, Vec<Change>)>>,
+    /// Up to here, nodes are asked to respond promptly even without batches.
+    hurry_to: Option<ChangePosition>,
 }
 
 struct Called {
@@ -163,6 +169,7 @@ impl<T: Transport> Client<T> {
             asked,
             ahead: Vec::new(),
             snapshot,
+            hurry_to: None,
         };
         changes.find_present().await?;
         Ok(changes)
@@ -234,6 +241,12 @@ impl<T: Transport> Changes<T> {
     /// Partitions all of whose replicas were asked in vain. They are asked again, and the others go on.
     pub fn stalled(&self) -> Vec<PartitionId> {
         self.partitions(|source| source.is_stalled)
+    }
+
+    /// Advances to a committed position without waiting for long polls to end.
+    pub(crate) fn hurry_to(&mut self, position: ChangePosition) {
+        self.hurry_to = Some(position);
+        self.hang_up();
     }
 
     fn partitions(&self, is_meant: impl Fn(&ChangeSource) -> bool) -> Vec<PartitionId> {
@@ -386,11 +399,13 @@ impl<T: Transport> Changes<T> {
         let first = shared.entropy.next_u64() % ranges.len() as u64;
         ranges.rotate_left(first as usize);
         ranges.iter().for_each(|at| self.sources[*at].is_asked = true);
+        let is_behind = |target| ranges.iter().any(|at| !has_reached(&self.position, *at, target));
+        let wait_ms = if self.hurry_to.as_ref().is_some_and(is_behind) { HURRIED_WAIT_MS } else { CHANGES_WAIT_MS_MAX };
         let request = ChangesRequest {
             group: self.position.group,
             incarnation: self.position.incarnation,
             // That a stall is over is news by itself.
-            wait_ms: if ranges.iter().any(|at| self.sources[*at].is_stalled) { 0 } else { CHANGES_WAIT_MS_MAX },
+            wait_ms: if ranges.iter().any(|at| self.sources[*at].is_stalled) { 0 } else { wait_ms },
             after: ranges.iter().map(|at| (self.position.ranges[*at].partition, self.sources[*at].after)).collect(),
         };
         self.calls.spawn(async move {

@@ -143,12 +143,15 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`ReadError`] if the name is none, the cluster has no such view, or no node answers within [`OPEN_DEADLINE`].
     pub async fn view(&self, name: &str) -> Result<View<T>, ReadError> {
-        let (project, short, version) = parse_full_name("the name of a view", name)?;
-        let request = ViewRequest { project, name: short, version };
-        let definition: ViewDefinition =
-            self.fetch(Kind::View, &request).await.map_err(|error| view_not_opened(name, error))?;
+        let definition = self.view_definition(name).await?;
         self.wait_for_sets(&definition.groups).await;
         self.view_of(&definition).map(View::following)
+    }
+
+    pub(crate) async fn view_definition(&self, name: &str) -> Result<ViewDefinition, ReadError> {
+        let (project, short, version) = parse_full_name("the name of a view", name)?;
+        let request = ViewRequest { project, name: short, version };
+        self.fetch(Kind::View, &request).await.map_err(|error| view_not_opened(name, error))
     }
 
     /// Opens a view whose definition is at hand, without a question to the cluster. It does not follow a redefinition.

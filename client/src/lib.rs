@@ -21,7 +21,9 @@
 //! | `repartitions.rs` | splits and merges |
 //! | `definitions.rs` | definitions as files have them, search, lineage |
 //! | `changes.rs`, `change_source.rs`, `followers.rs` | the change stream; which replica tells it; for whom logs are held |
+//! | `sample.rs` | random samples of values, for statistics |
 //! | `scan.rs`, `arrow.rs` | scans; scanned and changed rows in Arrow's layout |
+//! | `history.rs`, `chunks.rs` | the archiver's reader; batches as rows of a history table |
 //!
 //! Start reading at [`Client`] and [`multi_get`].
 //!
@@ -60,6 +62,7 @@ mod backup;
 pub mod budget;
 mod change_source;
 pub mod changes;
+pub mod chunks;
 pub mod client;
 mod cluster;
 mod cluster_clock;
@@ -76,6 +79,7 @@ mod facts;
 mod fates;
 mod followers;
 pub mod group_writer;
+pub mod history;
 mod housekeeper;
 mod in_flight;
 mod lanes;
@@ -93,6 +97,7 @@ mod repartitions;
 pub mod retry;
 pub mod routes;
 pub mod rows;
+mod sample;
 pub mod scan;
 mod session_place;
 mod shared;
@@ -104,6 +109,7 @@ pub mod writer;
 
 pub use answer::{Column, ValueStatus, ViewAnswer};
 pub use changes::{After, Change, Changes, ChangesError};
+pub use chunks::{Chunk, ChunkBuilder};
 pub use client::Client;
 pub use columnar::Columnar;
 pub use connect::credentials;
@@ -111,8 +117,10 @@ pub use drops::Droppable;
 pub use error::{AdminError, CallError, ConnectError, ReadError, RowsError, WriteError};
 pub use facts::Facts;
 pub use group_writer::{BatchResult, GroupWriter, WriteRow, WriterOptions};
+pub use history::{HistoryError, HistoryReader};
 pub use multi_get::{Hedging, ReadStats};
 pub use rows::Rows;
+pub use sample::Sample;
 pub use scan::{Scan, ScanError};
 pub use shared::{READS_MAX, WRITES_MAX};
 pub use stoa_env::trace::{Span, Trace};

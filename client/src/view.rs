@@ -7,14 +7,14 @@ use std::time::Duration;
 use stoa_env::{BootTime, Peer, Transport, TransportError};
 use stoa_protocol::frame::FramedBody;
 use stoa_protocol::limits::{DEADLINE_US_MAX, READ_DEADLINE_US_DEFAULT};
-use stoa_protocol::message::Kind;
+use stoa_protocol::message::{Kind, ViewAnswer as ViewDefinition};
 use stoa_protocol::read::{ConfirmBy, DEADLINE_URGENT_MAX, OnStale, ReadLevel};
 use stoa_protocol::row_block::{SectionRows, parse_answer};
 use stoa_protocol::{ClusterMap, ErrorBody, ErrorCode, MapVersion, Position, ViewId, Wire};
 
 use crate::admission::{Admission, First, Ticket};
 use crate::answer::ViewAnswer;
-use crate::client::Inner;
+use crate::client::{Client, Inner};
 use crate::error::{CallError, ReadError};
 use crate::in_flight::InFlight;
 use crate::mixing::Mixing;
@@ -73,7 +73,7 @@ impl ReadOptions {
 
 /// A feature view, ready to be read. Cheap to clone.
 ///
-/// If a view from [`Client::view`](crate::Client::view) is dropped and defined again with the same keys and columns,
+/// If a view from [`Client::view`] is dropped and defined again with the same keys and columns,
 /// reads follow the new definition. With other keys or columns they fail with [`ErrorCode::NotFound`]: open it again.
 pub struct View<T: Transport> {
     pub(crate) inner: Arc<Inner<T>>,
@@ -174,6 +174,14 @@ impl<T: Transport> View<T> {
     /// What the view needs and gives, as of when it was opened.
     pub fn plan(&self) -> &ViewPlan {
         &self.plan
+    }
+
+    /// Fetches the current definition of the view's name, with its feature groups.
+    ///
+    /// # Errors
+    /// As for [`Client::view`].
+    pub async fn fetch_definition(&self) -> Result<ViewDefinition, ReadError> {
+        Client { inner: self.inner.clone() }.view_definition(&self.plan.name).await
     }
 
     /// Reads the features of these rows. The answer is there by the deadline; what no replica gave by then is

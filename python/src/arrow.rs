@@ -19,8 +19,12 @@ pub type Buffers<'py> = (usize, Vec<String>, Bound<'py, PyArray1<u8>>, Vec<Span>
 pub type NamedBuffers<'py> = (Vec<String>, Buffers<'py>);
 
 pub fn named_buffers(py: Python<'_>, rows: ArrowBatch) -> NamedBuffers<'_> {
-    let (count, mut batch, mut names, mut types) = (rows.rows(), Batch::default(), Vec::new(), Vec::new());
-    for (name, column) in rows.into_columns() {
+    named_columns(py, rows.rows(), rows.into_columns())
+}
+
+pub fn named_columns(py: Python<'_>, count: usize, columns: Vec<(String, ArrowColumn)>) -> NamedBuffers<'_> {
+    let (mut batch, mut names, mut types) = (Batch::default(), Vec::new(), Vec::new());
+    for (name, column) in columns {
         batch.buffer(|out| out.extend_from_slice(&column.validity));
         batch.values(&column);
         names.push(name);

@@ -14,8 +14,9 @@ use stoa_protocol::message::ViewAnswer as ViewDefinition;
 use stoa_protocol::{FeatureGroup, FeatureView, KeyColumn, ViewId, Wire};
 
 use crate::engine::{Engine, OfProcess};
-use crate::error::{invalid, of_admin, of_changes, of_connect, of_read, of_scan, of_write};
+use crate::error::{invalid, of_admin, of_changes, of_connect, of_history, of_read, of_scan, of_write};
 use crate::group::Group;
+use crate::history::HistoryReader;
 use crate::streams::{Changes, Scan};
 use crate::view::View;
 
@@ -115,6 +116,26 @@ impl Connection {
         };
         let changes = self.engine.wait(py, self.client.changes(group, after))?.map_err(of_changes)?;
         Ok(Changes::new(changes, self.engine.clone()))
+    }
+
+    fn history_reader(
+        &self,
+        py: Python<'_>,
+        group: &str,
+        position: Option<&[u8]>,
+        first_order: i64,
+    ) -> PyResult<HistoryReader> {
+        let position = position.map(|bytes| decode("position", bytes)).transpose()?;
+        let reader = self.engine.wait(py, self.client.history_reader(group, position, first_order))?;
+        Ok(HistoryReader { reader: reader.map_err(of_history)?.into(), engine: self.engine.clone().into() })
+    }
+
+    fn cluster_id(&self) -> String {
+        self.client.map().cluster.to_string()
+    }
+
+    fn now_us(&self, py: Python<'_>) -> PyResult<i64> {
+        self.engine.wait(py, self.client.cluster_time_us())
     }
 
     fn register_consumer(&self, py: Python<'_>, group: &str, name: &str, retain_bytes: u64) -> PyResult<()> {

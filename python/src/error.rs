@@ -1,7 +1,7 @@
 //! Errors of the client as the exceptions of `stoa.errors`.
 
 use pyo3::prelude::*;
-use stoa_client::{AdminError, CallError, ChangesError, ConnectError, ReadError, ScanError, WriteError};
+use stoa_client::{AdminError, CallError, ChangesError, ConnectError, HistoryError, ReadError, ScanError, WriteError};
 use stoa_protocol::{ErrorClass, ErrorCode};
 
 pub fn invalid(message: impl ToString) -> PyErr {
@@ -47,6 +47,15 @@ pub fn of_changes(error: ChangesError) -> PyErr {
         ChangesError::Position(_) => invalid(error),
         ChangesError::Rejected(ref call) => of_class(ErrorClass::Reject, code_of(call), &error),
         ChangesError::Unavailable(_) => exception("Unavailable", None, error),
+    }
+}
+
+pub fn of_history(error: HistoryError) -> PyErr {
+    match error {
+        HistoryError::Changes(error) => of_changes(error),
+        HistoryError::Scan(error) => of_scan(error),
+        HistoryError::Recreated(error) => of_class(ErrorClass::Reject, Some(error.code), error.message),
+        _ => invalid(error),
     }
 }
 

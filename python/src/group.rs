@@ -8,6 +8,7 @@ use stoa_client::{OnLostAnswer, WriteRow, WriterOptions};
 use stoa_env::{Clock, RealClock, RealTransport};
 use stoa_protocol::MapVersion;
 
+use crate::definition::GroupDefinition;
 use crate::engine::{Engine, OfProcess};
 use crate::error::{invalid, of_write};
 use crate::frame::with_frame;
@@ -31,6 +32,11 @@ pub struct Group {
 
 #[pymethods]
 impl Group {
+    /// As of when the group was opened.
+    fn definition(&self) -> GroupDefinition {
+        GroupDefinition::of(self.group.definition())
+    }
+
     fn keys(&self) -> Vec<(&str, String)> {
         self.group.definition().entity.keys.iter().map(|key| (key.name.as_str(), key.ty.to_string())).collect()
     }

@@ -6,11 +6,13 @@
 mod answer;
 mod arrow;
 mod connection;
+mod definition;
 mod engine;
 mod error;
 mod feast;
 mod frame;
 mod group;
+mod history;
 mod keys;
 mod load;
 mod mailbox;
@@ -25,6 +27,9 @@ mod _native {
 
     #[pymodule_export]
     use crate::streams::{Changes, Scan};
+
+    #[pymodule_export]
+    use crate::{definition::decode_value, history::HistoryReader};
 
     #[pymodule_export]
     const SMALL_FRAME_ROWS_MAX: usize = stoa_load::FRAME_ROWS_DIRECT_MAX;

@@ -11,6 +11,7 @@ use stoa_protocol::limits::READ_ROWS_MAX;
 use stoa_protocol::{KeyColumn, KeyType};
 
 use crate::answer::Answer;
+use crate::definition::ViewDefinition;
 use crate::engine::{Engine, OfProcess};
 use crate::error::{invalid, of_read};
 use crate::keys::{KeyReader, Keys};
@@ -27,6 +28,11 @@ pub struct View {
 
 #[pymethods]
 impl View {
+    /// Fetched from the cluster, so that it has the current TTLs and types.
+    fn definition(&self, py: Python<'_>) -> PyResult<ViewDefinition> {
+        ViewDefinition::of(&self.engine.wait(py, self.view.fetch_definition())?.map_err(of_read)?)
+    }
+
     fn keys(&self) -> Vec<(&str, String)> {
         self.view.plan().keys.iter().map(|key| (key.name.as_str(), key.ty.to_string())).collect()
     }

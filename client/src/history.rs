@@ -1,0 +1,293 @@
+//! Reads a feature group's change stream, and baselines of its stored rows, as rows of a history table.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use stoa_env::{BootTime, Transport};
+use stoa_protocol::change_position::ChangePosition;
+use stoa_protocol::{DecodeError, ErrorBody, ErrorCode, FeatureGroup, LogIndex, MapVersion, PartitionId};
+
+use crate::changes::{After, Change, Changes, ChangesError};
+use crate::chunks::{Chunk, ChunkBuilder};
+use crate::client::Client;
+use crate::scan::{Scan, ScanError};
+
+/// How often a read checks whether it has passed the barrier while no batches arrive.
+const BARRIER_POLL: Duration = Duration::from_millis(5);
+/// How long a partition may stall before that is an error. It exceeds the stream's wait before it reports a gap, which
+/// would start over if the caller opened another reader.
+const STALL_PATIENCE: Duration = Duration::from_secs(15);
+
+/// Why history cannot be read. Open a new reader at the last saved position afterwards.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum HistoryError {
+    /// The change stream failed.
+    #[error(transparent)]
+    Changes(#[from] ChangesError),
+    /// A baseline or a barrier failed.
+    #[error(transparent)]
+    Scan(#[from] ScanError),
+    /// Rows cannot be decoded, or the position belongs to another cluster.
+    #[error(transparent)]
+    Invalid(#[from] DecodeError),
+    /// The name now belongs to another feature group.
+    #[error("{}", .0.message)]
+    Recreated(ErrorBody),
+}
+
+/// Log entries whose changes are lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Gap {
+    /// The partition.
+    pub partition: PartitionId,
+    /// The first missing index.
+    pub first: LogIndex,
+    /// The last, or 0 if the rest of the log is lost, as after a recovery of the cluster.
+    pub last: LogIndex,
+}
+
+/// The rows of one feature group, for an archiver.
+pub struct HistoryReader<T: Transport> {
+    client: Client<T>,
+    changes: Changes<T>,
+    baseline: Option<Scan<T>>,
+    definition: FeatureGroup,
+    /// `definition` is at least as new as this version of the catalog.
+    checked_at: MapVersion,
+    chunks: ChunkBuilder,
+    gaps: Vec<Gap>,
+    /// The position and the next order after the last successful read.
+    returned: (ChangePosition, i64),
+    barrier: Option<ChangePosition>,
+    /// The highest timestamp of each partition so far. The store's time does not go back when a leader's clock does.
+    times_us: BTreeMap<PartitionId, i64>,
+    stalled_since: Option<BootTime>,
+}
+
+impl<T: Transport> Client<T> {
+    /// Opens a reader after `position`, which numbers its rows from `first_order`. Without a position it starts at the
+    /// feature group's creation if history was defined with it, and otherwise now.
+    ///
+    /// If the logs of the position are gone, it starts now and reports gaps.
+    ///
+    /// # Errors
+    /// [`HistoryError`].
+    pub async fn history_reader(
+        &self,
+        group: &str,
+        position: Option<ChangePosition>,
+        first_order: i64,
+    ) -> Result<HistoryReader<T>, HistoryError> {
+        let checked_at = self.catalog_version();
+        let definition = self.definition_of(group).await.map_err(ChangesError::from)?;
+        if let Some(position) = &position {
+            if position.cluster != self.map().cluster {
+                return Err(DecodeError::invalid("the position's cluster", position.cluster, self.map().cluster).into());
+            }
+            if position.group != definition.id {
+                return Err(recreated(group));
+            }
+        }
+        let after = position.clone().map_or(After::Now, After::Position);
+        let (changes, gaps) = match (self.changes(group, after).await, position) {
+            (Err(ChangesError::Position(_)), Some(lost)) => (self.changes(group, After::Now).await?, gaps_after(&lost)),
+            (opened, _) => (opened?, Vec::new()),
+        };
+        if changes.definition().id != definition.id {
+            return Err(recreated(group));
+        }
+        Ok(HistoryReader {
+            client: self.clone(),
+            definition: changes.definition().clone(),
+            returned: (changes.position().clone(), first_order),
+            changes,
+            baseline: None,
+            checked_at,
+            chunks: ChunkBuilder::new(first_order),
+            gaps,
+            barrier: None,
+            times_us: BTreeMap::new(),
+            stalled_since: None,
+        })
+    }
+}
+
+impl<T: Transport> HistoryReader<T> {
+    /// Collects rows until `timeout`, `bytes_max` of batches, the barrier or the end of a baseline. Rows of a baseline
+    /// and of the stream are never returned together. Dropping the future loses nothing.
+    ///
+    /// # Errors
+    /// [`HistoryError`]. If the cluster fails after some rows were read, they are returned instead.
+    pub async fn read(&mut self, timeout: Duration, bytes_max: usize) -> Result<(Vec<Chunk>, Vec<Gap>), HistoryError> {
+        let end = self.now().plus(timeout);
+        let collected = match self.in_baseline() {
+            true => self.collect_baseline(end, bytes_max).await,
+            false => self.collect_changes(end, bytes_max).await,
+        };
+        let is_empty = self.chunks.next_order() == self.next_order() && self.gaps.is_empty();
+        match collected {
+            Err(error @ HistoryError::Invalid(_)) => return Err(error),
+            Err(error) if is_empty => return Err(self.refresh_definition().await.err().unwrap_or(error)),
+            _ => {}
+        }
+        if self.checked_at < self.client.catalog_version() {
+            self.refresh_definition().await.or_else(|error| if is_empty { Err(error) } else { Ok(()) })?;
+        }
+        self.returned = (self.changes.position().clone(), self.chunks.next_order());
+        Ok((self.chunks.take(&self.definition), std::mem::take(&mut self.gaps)))
+    }
+
+    /// The stream's position after the rows returned so far. It does not move during a baseline.
+    pub fn position(&self) -> &ChangePosition {
+        &self.returned.0
+    }
+
+    /// The `_order` of the next row to be returned.
+    pub fn next_order(&self) -> i64 {
+        self.returned.1
+    }
+
+    /// The feature group, at least as new as every row returned. Reads also pick up changes that come without rows.
+    pub fn definition(&self) -> &FeatureGroup {
+        &self.definition
+    }
+
+    /// Makes reads return the stored rows and tombstones, with the time of the scan as their arrival time. Afterwards
+    /// the stream continues where it was.
+    ///
+    /// # Errors
+    /// [`HistoryError`].
+    pub async fn start_baseline(&mut self) -> Result<(), HistoryError> {
+        let name = self.definition.full_name();
+        let scan = self.client.scan(&name).await?;
+        if scan.definition().id != self.definition.id {
+            return Err(recreated(&name));
+        }
+        self.baseline = Some(scan);
+        Ok(())
+    }
+
+    /// Whether the next read continues a baseline.
+    pub fn in_baseline(&self) -> bool {
+        self.baseline.is_some()
+    }
+
+    /// Sets the barrier after every write that was acknowledged before this call.
+    ///
+    /// # Errors
+    /// [`HistoryError`], for example if a partition has no quorum.
+    pub async fn set_barrier(&mut self) -> Result<(), HistoryError> {
+        self.refresh_definition().await?;
+        let barrier = self.client.committed_position(&self.definition).await?;
+        self.changes.hurry_to(barrier.clone());
+        self.barrier = Some(barrier);
+        Ok(())
+    }
+
+    /// Whether reads have returned everything before the last barrier. False if none was set.
+    pub fn passed_barrier(&self) -> bool {
+        !self.in_baseline() && self.gaps.is_empty() && self.is_past_barrier(self.position())
+    }
+
+    fn is_past_barrier(&self, position: &ChangePosition) -> bool {
+        let is_past = |barrier| (0..position.ranges.len()).all(|at| has_reached(position, at, barrier));
+        self.barrier.as_ref().is_some_and(is_past)
+    }
+
+    async fn collect_changes(&mut self, end: BootTime, bytes_max: usize) -> Result<(), HistoryError> {
+        let (mut bytes, seeks_barrier) = (0, self.barrier.is_some() && !self.passed_barrier());
+        while !(seeks_barrier && self.is_past_barrier(self.changes.position())) {
+            let left = end.since(self.now());
+            match self.changes.next(if seeks_barrier { left.min(BARRIER_POLL) } else { left }).await {
+                Ok(Some(Change::Batch { partition, batch })) => {
+                    adopt_if_newer(&mut self.definition, self.changes.definition());
+                    let time_us = self.times_us.entry(partition).or_insert(i64::MIN);
+                    *time_us = batch.stamp_us.max(*time_us);
+                    self.chunks.push(&self.definition, &batch.rows, Some(*time_us))?;
+                    bytes += batch.rows.bytes().len();
+                }
+                Ok(Some(Change::Gap { partition, first, last })) => self.gaps.push(Gap { partition, first, last }),
+                Ok(None) => self.stalled_since = None,
+                Err(error @ ChangesError::Unavailable(_)) => {
+                    let now = self.now();
+                    if now.since(*self.stalled_since.get_or_insert(now)) >= STALL_PATIENCE {
+                        return Err(error.into());
+                    }
+                }
+                Err(error) => return Err(error.into()),
+            }
+            if bytes >= bytes_max || self.now() >= end {
+                break;
+            }
+        }
+        if self.changes.stalled().is_empty() {
+            self.stalled_since = None;
+        }
+        Ok(())
+    }
+
+    async fn collect_baseline(&mut self, end: BootTime, bytes_max: usize) -> Result<(), HistoryError> {
+        let mut bytes = 0;
+        while let Some(scan) = &mut self.baseline {
+            let Some(page) = scan.next().await? else {
+                self.baseline = None;
+                break;
+            };
+            adopt_if_newer(&mut self.definition, scan.definition());
+            for batch in page.rows.to_batches(scan.definition(), page.time_us)? {
+                self.chunks.push(&self.definition, &batch, Some(page.time_us))?;
+                bytes += batch.bytes().len();
+            }
+            if bytes >= bytes_max || self.now() >= end {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Keeps the old definition while the catalog is unavailable.
+    async fn refresh_definition(&mut self) -> Result<(), HistoryError> {
+        let (name, version) = (self.definition.full_name(), self.client.catalog_version());
+        match self.client.definition_of(&name).await {
+            Ok(found) if found.id != self.definition.id => return Err(recreated(&name)),
+            Ok(found) if found.schema_version >= self.definition.schema_version => {
+                (self.definition, self.checked_at) = (found, version);
+            }
+            Err(error @ crate::AdminError::Rejected { .. }) => return Err(ChangesError::from(error).into()),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn now(&self) -> BootTime {
+        self.client.inner.shared.now()
+    }
+}
+
+/// Whether range `at` of a position is at or after `barrier` for all of its keys. A partition that replaces others in a
+/// split or merge has a higher ID, and is only read after them.
+pub(crate) fn has_reached(position: &ChangePosition, at: usize, barrier: &ChangePosition) -> bool {
+    let (range, next) = (position.ranges[at], position.ranges.get(at + 1));
+    let first = barrier.ranges.partition_point(|of| of.first_hash <= range.first_hash).saturating_sub(1);
+    let overlapping = barrier.ranges[first..].iter();
+    overlapping
+        .take_while(|of| next.is_none_or(|next| of.first_hash < next.first_hash))
+        .all(|of| (range.partition, range.index) >= (of.partition, of.index))
+}
+
+fn adopt_if_newer(known: &mut FeatureGroup, other: &FeatureGroup) {
+    if other.schema_version > known.schema_version {
+        known.clone_from(other);
+    }
+}
+
+fn gaps_after(position: &ChangePosition) -> Vec<Gap> {
+    let ranges = position.ranges.iter();
+    ranges.map(|of| Gap { partition: of.partition, first: LogIndex(of.index.0 + 1), last: LogIndex(0) }).collect()
+}
+
+fn recreated(name: &str) -> HistoryError {
+    let message = format!("feature group {name} was dropped, and its name now belongs to another one");
+    HistoryError::Recreated(ErrorBody::new(ErrorCode::NotFound, message))
+}

@@ -1,0 +1,121 @@
+//! Definitions of feature groups and views, as dicts.
+
+use pyo3::prelude::*;
+use stoa_client::arrow::ArrowColumn;
+use stoa_client::plan::{ColumnPlan, ViewPlan};
+use stoa_protocol::message::ViewAnswer;
+use stoa_protocol::value::check_value;
+use stoa_protocol::{Feature, FeatureGroup, FeatureType, KeyColumn, OnExpired};
+
+use crate::arrow::{NamedBuffers, named_columns};
+use crate::error::invalid;
+
+#[derive(IntoPyObject)]
+pub struct GroupDefinition {
+    id: u64,
+    name: String,
+    entity: String,
+    keys: Vec<(String, String)>,
+    event_time: Option<String>,
+    ttl_us: Option<i64>,
+    serve_last: bool,
+    late_horizon_us: i64,
+    schema_version: u32,
+    /// By position.
+    features: Vec<FeatureDefinition>,
+}
+
+#[derive(IntoPyObject)]
+struct FeatureDefinition {
+    name: String,
+    #[pyo3(item("type"))]
+    ty: String,
+    quantized: bool,
+    dropped: bool,
+    /// As reads return it, in hexadecimal, for [`decode_value`].
+    default: Option<String>,
+}
+
+#[derive(IntoPyObject)]
+pub struct ViewDefinition {
+    id: u64,
+    name: String,
+    keys: Vec<(String, String)>,
+    groups: Vec<GroupDefinition>,
+    columns: Vec<ColumnDefinition>,
+}
+
+#[derive(IntoPyObject)]
+struct ColumnDefinition {
+    name: String,
+    group: u64,
+    feature: u16,
+    /// The view's key for each key of the feature group.
+    keys: Vec<String>,
+}
+
+impl GroupDefinition {
+    pub fn of(group: &FeatureGroup) -> Self {
+        Self {
+            id: group.id.0,
+            name: group.full_name(),
+            entity: group.entity.name.clone(),
+            keys: keys(&group.entity.keys),
+            event_time: group.event_time.clone(),
+            ttl_us: group.ttl.map(|ttl| ttl.after_us),
+            serve_last: group.ttl.is_some_and(|ttl| ttl.on_expired == OnExpired::ServeLast),
+            late_horizon_us: group.late_horizon_us,
+            schema_version: group.schema_version,
+            features: group.features.iter().map(FeatureDefinition::of).collect(),
+        }
+    }
+}
+
+impl FeatureDefinition {
+    fn of(feature: &Feature) -> Self {
+        let hex = |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        Self {
+            name: feature.name.clone(),
+            ty: feature.ty.to_string(),
+            quantized: feature.storage.is_some(),
+            dropped: feature.dropped,
+            default: feature.default_as_read().map(hex),
+        }
+    }
+}
+
+impl ViewDefinition {
+    pub fn of(view: &ViewAnswer) -> PyResult<Self> {
+        let plan = ViewPlan::new(view).map_err(invalid)?;
+        let column = |column: &ColumnPlan| {
+            let group = &plan.groups[column.group];
+            ColumnDefinition {
+                name: column.name.clone(),
+                group: group.id.0,
+                feature: group.features[column.place],
+                keys: plan.entities[group.entity].columns.iter().map(|at| plan.keys[*at].name.clone()).collect(),
+            }
+        };
+        Ok(Self {
+            id: view.view.id.0,
+            name: plan.name.clone(),
+            keys: keys(&plan.keys),
+            groups: view.groups.iter().map(GroupDefinition::of).collect(),
+            columns: plan.columns.iter().map(column).collect(),
+        })
+    }
+}
+
+fn keys(columns: &[KeyColumn]) -> Vec<(String, String)> {
+    columns.iter().map(|key| (key.name.clone(), key.ty.to_string())).collect()
+}
+
+/// An encoded value as one row of a column named `value`.
+#[pyfunction]
+pub fn decode_value<'py>(py: Python<'py>, r#type: &str, value: &[u8]) -> PyResult<NamedBuffers<'py>> {
+    let ty = FeatureType::parse(r#type).map_err(invalid)?;
+    check_value(ty, value).map_err(invalid)?;
+    let mut column = ArrowColumn::new(ty);
+    column.push(Some(value));
+    Ok(named_columns(py, 1, vec![("value".into(), column)]))
+}
