@@ -56,6 +56,24 @@ impl<'a, 'py> KeyReader<'a, 'py> {
     }
 }
 
+/// A column of keys in their own type, as a read converts them. In place of the first that is no key, the list ends and a reason follows.
+#[pyfunction]
+pub fn convert_keys<'py>(r#type: &str, values: &Bound<'py, PyList>) -> PyResult<(Bound<'py, PyList>, Option<String>)> {
+    let ty = KeyType::parse(r#type).map_err(invalid)?;
+    let keys = PyList::empty(values.py());
+    for (given, key) in values.iter().zip(convert_column(ty, values)?) {
+        match key {
+            Ok(KeyValue::Bool(value)) => keys.append(value)?,
+            Ok(KeyValue::Int(value) | KeyValue::Timestamp(value)) => keys.append(value)?,
+            Ok(KeyValue::Date(days)) => keys.append(days)?,
+            Ok(KeyValue::String(text)) => keys.append(text)?,
+            Ok(KeyValue::Binary(bytes)) => keys.append(PyBytes::new(values.py(), &bytes))?,
+            Err(why) => return Ok((keys, Some(why.unwrap_or_else(|| format!("{given:?} is not of type {ty}"))))),
+        }
+    }
+    Ok((keys, None))
+}
+
 fn convert_column(ty: KeyType, list: &Bound<'_, PyList>) -> PyResult<Vec<Converted>> {
     let simplify = list.py().import("stoa._keys")?.getattr("simple_keys")?;
     let simple = simplify.call1((list, ty.to_string()))?.cast_into::<PyList>()?;

@@ -73,11 +73,7 @@ class Answer:
 
     def to_pandas(self, *, details: bool = False) -> pd.DataFrame:
         """Returns a DataFrame with nullable integers and booleans. Keys from pandas keep their index."""
-        import pandas as pd
-
-        types = {"bool": pd.BooleanDtype(), "int8": pd.Int8Dtype(), "int16": pd.Int16Dtype()}
-        types |= {"int32": pd.Int32Dtype(), "int64": pd.Int64Dtype()}
-        frame = self.to_arrow(details=details).to_pandas(types_mapper=lambda kind: types.get(str(kind)))
+        frame = pandas_of(self.to_arrow(details=details))
         if self._index is not None:
             frame.index = self._index
         return frame
@@ -163,3 +159,12 @@ class Answer:
             return [places[name] for name in names]
         except KeyError as name:
             raise InvalidInput(f"{self._name} has no feature {name}; available: {', '.join(places)}") from None
+
+
+def pandas_of(table: pa.Table) -> pd.DataFrame:
+    """With nullable integers and booleans, so that a column's type does not depend on its values."""
+    import pandas as pd
+
+    types = {"bool": pd.BooleanDtype(), "int8": pd.Int8Dtype(), "int16": pd.Int16Dtype()}
+    types |= {"int32": pd.Int32Dtype(), "int64": pd.Int64Dtype()}
+    return table.to_pandas(types_mapper=lambda kind: types.get(str(kind)))

@@ -7,16 +7,21 @@ import textwrap
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from operator import methodcaller
 from pathlib import Path
-from typing import Any, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
-from . import _program
+from . import _erasure, _program
 from ._group import Group
 from ._link import Link
-from ._reports import Applied, Change, Plan
+from ._progress import Progress
+from ._reports import Applied, Change, Plan, Receipt
 from ._settings import DEV_DIRECTORY, Settings, of_dev
 from ._view import View
 from .definitions import Definition, FeatureGroup, FeatureView, to_yaml
 from .errors import InvalidInput
+
+if TYPE_CHECKING:
+    from .offline._named import SavedTrainingSet
+    from .offline._training_set import TrainingSet
 
 Definitions = str | os.PathLike[str] | Definition
 Self = TypeVar("Self", bound="Client")
@@ -107,6 +112,54 @@ class Client:
     def drop(self, kind: Literal["group", "view", "source"], name: str) -> None:
         """Drops a view, a source, or a feature group and its rows. Fails while anything still uses it."""
         self._run(["drop", kind, "--", name], {})
+
+    def forget(
+        self,
+        entity: str,
+        people: Any = None,
+        /,
+        *,
+        include: str | Sequence[str] = (),
+        exclude: str | Sequence[str] = (),
+        history: _erasure.Paths = (),
+        backups: _erasure.Paths = (),
+        receipt: str | os.PathLike[str] | None = None,
+        dry_run: bool = False,
+        **keys: Any,
+    ) -> Receipt:
+        """Erases keys from every feature group whose key contains them, and from history. This cannot be undone.
+
+        Pass the keys by name, as in `forget("customer", customer_id=[7, 8])`, or as `people`: the path of a CSV or
+        Parquet file, or keys as for `View.get`. The options are those of `stoa forget`. Raises `IncompleteErasure` if
+        something was out of reach; repeating the call is safe.
+        """
+        lists = {"include": include, "exclude": exclude, "history": history, "backups": backups}
+        return _erasure.forget(self._link, entity, _erasure.keys_of(people, keys), lists, receipt, dry_run)
+
+    def lift_erasure(self, entity: str, people: Any = None, /, *, exclude: str | Sequence[str] = (), **keys: Any) -> int:
+        """Lets feature groups without event time accept erased keys again. Returns the number of erasures lifted."""
+        return _erasure.lift(self._link, entity, _erasure.keys_of(people, keys), exclude)
+
+    def training_set(
+        self, name: str, *, spark: Any = None, memory_limit: int | str | None = None, progress: Progress = True
+    ) -> "TrainingSet | Any":
+        """Reproduces a training set that `View.training_set` saved. Given a SparkSession, returns a DataFrame."""
+        from .offline import _training
+
+        options = _training.Options(memory_limit=memory_limit, progress=progress, spark=spark)
+        return _training.reproduce(self, name, options)
+
+    def training_sets(self, view: str | FeatureView | None = None) -> "list[SavedTrainingSet]":
+        """Lists the named training sets that this client is allowed to see, or those of one view."""
+        from .offline import _named
+
+        return _named.list_saved(self._link, view.full_name if isinstance(view, FeatureView) else view)
+
+    def drop_training_set(self, name: str) -> None:
+        """Removes a named training set with its recipe and labels. Files exported from it stay."""
+        from .offline import _named
+
+        _named.drop(self._link, name)
 
     def set_token(self, token: str) -> None:
         """Uses this OpenID Connect token for subsequent requests, including those of open views and feature groups."""

@@ -2,14 +2,19 @@
 
 import asyncio
 import os
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
 from . import _native
 from ._answer import Answer
 from ._keys import index_of, key_lists
 from ._link import Handle
+from ._progress import Progress
 from .errors import NotFound, Unavailable, _from_code, _from_message
+
+if TYPE_CHECKING:
+    from .offline._compare import Comparison
+    from .offline._training_set import TrainingSet
 
 # The types that a feature can have had before it was widened.
 _NARROWER = {"Int16": ["Int8"], "Int32": ["Int8", "Int16"], "Int64": ["Int8", "Int16", "Int32"], "Float64": ["Float32"]}
@@ -46,6 +51,41 @@ class View(Handle[_native.View]):
         number = native.begin(key_lists(keys, self.keys), timeout, self._link.freshness(max_age), reads.mailbox)
         found = await reads.wait(number)
         return Answer(self.name, found if partial else self._whole(found), index_of(keys))
+
+    def training_set(
+        self,
+        labels: Any,
+        time: str,
+        *,
+        as_served: bool = False,
+        name: str | None = None,
+        accept_gaps: bool = False,
+        wait: bool = True,
+        memory_limit: int | str | None = None,
+        progress: Progress = True,
+    ) -> "TrainingSet | Any":
+        """Joins each label with the values that the features had at its time. Requires `stoa[offline]`.
+
+        labels: a pandas, polars or Arrow frame, a dict of columns, a list of dicts, or a Parquet or CSV path, with the
+            view's keys and a time column. Given a Spark DataFrame, the join runs on Spark and returns a DataFrame.
+        time: the name of the time column. Times without a zone are UTC.
+        as_served: use only the values that had arrived by then, as an online read would have.
+        name: save the set, so that `Client.training_set` and a repeated call return the same rows.
+        accept_gaps: continue although a history has open gaps.
+        wait: first wait until the archiver has every acknowledged write.
+        memory_limit: for DuckDB, in bytes or as in "8GiB". Default: 4 GiB, or half of the machine's memory if less.
+        progress: False, or a function of (phase, rows, total) in place of the progress bar.
+        """
+        from .offline import _training
+
+        options = _training.Options(as_served, name, accept_gaps, wait, memory_limit, progress)
+        return _training.build(self._link, self, labels, time, options)
+
+    def compare(self, *, keys: int = 1000, progress: Progress = True) -> "Comparison":
+        """Recomputes a sample of `keys` keys per feature group from history, and explains each difference."""
+        from .offline._compare import compare
+
+        return compare(self, keys, progress)
 
     def _adopt(self, keys: dict[str, str], features: dict[str, str]) -> None:
         # A forked or unpickled view is opened by name, and must not give its model other columns.

@@ -1,0 +1,93 @@
+"""Building a training set on DuckDB."""
+
+from collections.abc import Callable, Mapping, Sequence
+from itertools import chain
+from pathlib import Path
+from typing import Any
+
+import duckdb
+import pyarrow.parquet as pq
+
+from .._progress import Meter
+from . import _statistics
+from ._duckdb import DuckDB, parquet_relation
+from ._join import Joined, LabelTable, join
+from ._join_history import Pin
+from ._labels import SavedLabels, download, open_labels
+from ._storage import Storage
+from ._training_set import TrainingSet
+
+
+def join_labels(
+    view: Mapping[str, Any],
+    pins: Mapping[str, Pin],
+    labels: Any,
+    time: str,
+    *,
+    as_served: bool = False,
+    details: bool = False,
+    memory_limit: int | str | None = None,
+    meter: Meter | None = None,
+) -> TrainingSet:
+    """The whole job, without a cluster. See `_join.join`."""
+    job = DuckDBJob(view, labels, time, memory_limit, meter)
+    job.join(view, pins, as_served, details)
+    return job.result(None, None)
+
+
+class DuckDBJob:
+    """A `Job`."""
+
+    def __init__(
+        self, view: Mapping[str, Any], labels: Any, time: str, memory_limit: int | str | None, meter: Meter | None
+    ) -> None:
+        self._engine = engine = DuckDB(memory_limit, meter)
+        self._labels = open_labels(labels, view, time, engine.directory)
+        self.table = LabelTable.of(engine, engine.load(self._labels.keys_and_times(), self._labels.rows))
+
+    def join(self, view: Mapping[str, Any], pins: Mapping[str, Pin], as_served: bool, details: bool = False) -> Joined:
+        self._view = view
+        self._joined = join(self._engine, view, pins, self.table, as_served=as_served, details=details)
+        return self._joined
+
+    def profile(self) -> str:
+        return _statistics.profile(self._engine.connection.sql(self._with_keys()), self._view)
+
+    def save_labels(self, storage: Storage, stem: str) -> list[str]:
+        with (local := self._write_labels()).open("rb") as file:
+            storage.write(path := f"{stem}.parquet", file)
+        local.unlink()
+        return [path]
+
+    def has_labels(self, storage: Storage, paths: Sequence[str]) -> bool:
+        saved, given = download(SavedLabels(storage, paths), self._engine.directory), self._write_labels()
+        if pq.read_schema(saved[0]).names != pq.read_schema(given).names:
+            return False
+        # Unlike Arrow, SQL takes NaN as equal to itself.
+        old, new = (f"(SELECT row(*COLUMNS(*)) AS r FROM {parquet_relation(one)})" for one in (saved, [given]))
+        try:
+            return not self._engine.fetch(
+                f"SELECT 1 FROM {old} a POSITIONAL JOIN {new} b WHERE a.r IS DISTINCT FROM b.r LIMIT 1"
+            )
+        except (duckdb.BinderException, duckdb.ConversionException):
+            return False
+        finally:
+            given.unlink()
+
+    def result(self, name: str | None, on_export: Callable[[str], None] | None) -> TrainingSet:
+        return TrainingSet(self._engine, self._view, self._labels, self._joined, self._with_keys(), name, on_export)
+
+    def close(self) -> None:
+        self._engine.close()
+
+    def _with_keys(self) -> str:
+        keys = [f"l._key_{at} AS {self._engine.quote(name)}" for at, (name, _) in enumerate(self._view["keys"])]
+        return f"SELECT {', '.join(keys)}, r.* FROM {self.table.relation} l POSITIONAL JOIN {self._joined.relation} r"
+
+    def _write_labels(self) -> Path:
+        path, parts = self._engine.directory / "labels.parquet", self._labels.stored_parts()
+        first = next(parts)
+        with pq.ParquetWriter(path, first.schema, compression="zstd") as writer:
+            for part in chain([first], parts):
+                writer.write_table(part)
+        return path

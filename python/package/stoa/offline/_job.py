@@ -1,0 +1,31 @@
+"""The steps of building one training set, which each engine provides. None of them needs a cluster."""
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Protocol
+
+from ._join import Joined, LabelTable
+from ._join_history import Pin
+from ._storage import Storage
+
+
+class Job(Protocol):
+    """It is created from labels, and has checked their keys and times."""
+
+    table: LabelTable
+
+    def join(self, view: Mapping[str, Any], pins: Mapping[str, Pin], as_served: bool) -> Joined: ...
+
+    def profile(self) -> str:
+        """The statistics of the joined features, as the cluster stores them."""
+
+    def save_labels(self, storage: Storage, stem: str) -> list[str]:
+        """Writes Parquet files whose paths start with `stem`, and returns the paths in row order."""
+
+    def has_labels(self, storage: Storage, paths: Sequence[str]) -> bool:
+        """Whether files that `save_labels` wrote hold the same labels."""
+
+    def result(self, name: str | None, on_export: Callable[[str], None] | None) -> Any:
+        """What the user gets."""
+
+    def close(self) -> None:
+        """Frees what it holds, if there will be no result."""

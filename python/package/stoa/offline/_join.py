@@ -1,0 +1,342 @@
+"""The point-in-time join, as SQL for any `Engine`. It needs no cluster.
+
+1. For each role (a feature group and the view keys that it is read by) and each set of features that are written
+   together, an as-of join on keys and times finds the `_order` of the row that each label takes.
+2. A join on `_order` fetches the values, so that only those of chosen rows are ever sorted.
+3. One projection applies deletes, TTL and defaults, as store/src/expiry.rs does.
+"""
+
+import textwrap
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import pyarrow as pa
+
+from . import _join_history as history
+from ._files import DataFile
+from ._join_engine import Engine, same_keys
+from ._join_history import FeatureSet, Pin
+from ._join_served import replay
+from ._schema import FeatureSpec, GroupSpec
+
+_ATTEMPTS_MAX = 5
+# Longer than the range of label times, and small enough to subtract from one.
+_DURATION_US_MAX = 1 << 61
+_INT64_MIN = f"CAST({-(1 << 63)} AS BIGINT)"
+_NARROW_TYPES = {"Int8": "TINYINT", "Int16": "SMALLINT", "Int32": "INT", "Float32": "FLOAT"}
+_DETAILS = {"event_time": "_event", "arrival_time": "_arrival", "order": "_order", "source": "_source"}
+_DETAILS |= {"deleted": "_deleted"}
+
+
+@dataclass(frozen=True)
+class LabelTable:
+    relation: str
+    """Has a unique `_row`, `_time` in microseconds, and the view's keys as `_key_0` and so on."""
+    rows: int
+    first_us: int
+    last_us: int
+
+    @staticmethod
+    def of(engine: Engine, relation: str) -> "LabelTable":
+        [(rows, first, last)] = engine.fetch(f"SELECT count(*), min(_time), max(_time) FROM {relation} l")
+        return LabelTable(relation, rows, first or 0, last or 0)
+
+
+@dataclass(frozen=True)
+class TrainingReport:
+    rows: int
+    missing: dict[str, int]
+    """By feature: for how many labels its feature group had no row, or a deleted or expired one."""
+    late: dict[str, int]
+    """By feature: how many of its values arrived after their label's time. Backfilled values are not counted."""
+
+    def __str__(self) -> str:
+        lines = [f"{self.rows:,} {'row' if self.rows == 1 else 'rows'}"]
+        for counts, what in ((self.missing, "without a feature row"), (self.late, "with values that arrived later")):
+            names: dict[int, list[str]] = {}
+            for name, count in counts.items():
+                names.setdefault(count, []).append(name)
+            for count in sorted(filter(None, names), reverse=True):
+                shown = textwrap.shorten(", ".join(names[count]), 80, placeholder=" ...")
+                lines.append(f"  {count:,} ({count / self.rows:.1%}) {what}: {shown}")
+        return "\n".join(lines)
+
+
+@dataclass(frozen=True)
+class Joined:
+    relation: str
+    """Has `_row` and `columns`."""
+    columns: list[str]
+    report: TrainingReport
+    checksum: int
+    """Of which rows were chosen. It is the same on every engine."""
+
+
+def join(
+    engine: Engine,
+    view: Mapping[str, Any],
+    pins: Mapping[str, Pin],
+    labels: LabelTable,
+    *,
+    as_served: bool = False,
+    details: bool = False,
+) -> Joined:
+    """`view` is from `_native.View.definition`, and `pins` are by feature group name.
+
+    With `details`, each column NAME is followed by NAME.event_time, .arrival_time (both in microseconds), .order,
+    .source and .deleted of its newest event, expired or not, and by the key's as NAME.head_event_time and so on.
+    If compaction or an erasure removes a file meanwhile, the pins' tables are refreshed and the join starts again.
+    """
+    for _ in range(_ATTEMPTS_MAX - 1):
+        try:
+            return _join(engine, view, pins, labels, as_served, details)
+        except Exception as error:
+            # Each engine has its own errors for a file that is gone.
+            if isinstance(error, InterruptedError) or not any([pin.lost_files() for pin in pins.values()]):
+                raise
+    return _join(engine, view, pins, labels, as_served, details)
+
+
+def _join(
+    engine: Engine, view: Mapping[str, Any], pins: Mapping[str, Pin], labels: LabelTable, as_served: bool, details: bool
+) -> Joined:
+    places = {name: at for at, (name, _) in enumerate(view["keys"])}
+    roles: dict[tuple[int, tuple[str, ...]], list[int]] = {}
+    for column in view["columns"]:
+        roles.setdefault(_role_of(column), []).append(column["feature"])
+    specs = {group["id"]: GroupSpec(group) for group in view["groups"]}
+    sources = {}
+    for group in dict.fromkeys(group for group, _ in roles):
+        wanted = {column["feature"] for column in view["columns"] if column["group"] == group}
+        sources[group] = _Source(engine, specs[group], pins[specs[group].name], wanted, labels, as_served, details)
+    projection = _Projection(engine, labels, details)
+    for (group, keys), positions in roles.items():
+        chosen = sources[group].choose([places[key] for key in keys], positions, 0.9 / len(roles))
+        projection.add_role((group, keys), sources[group], chosen)
+    for column in view["columns"]:
+        projection.add_column(column["name"], _role_of(column), specs[column["group"]].features[column["feature"]])
+    return projection.run()
+
+
+def features_of(view: Mapping[str, Any]) -> dict[str, FeatureSpec]:
+    """By the view's column names."""
+    specs = {group["id"]: GroupSpec(group) for group in view["groups"]}
+    return {column["name"]: specs[column["group"]].features[column["feature"]] for column in view["columns"]}
+
+
+def _role_of(column: Mapping[str, Any]) -> tuple[int, tuple[str, ...]]:
+    return column["group"], tuple(column["keys"])
+
+
+class _Source:
+    """The eligible rows of one feature group."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        spec: GroupSpec,
+        pin: Pin,
+        wanted: set[int],
+        labels: LabelTable,
+        as_served: bool,
+        details: bool,
+    ) -> None:
+        self._engine, self._spec, self._labels, self._as_served, self._details = (
+            engine,
+            spec,
+            labels,
+            as_served,
+            details,
+        )
+        self._keys = [f"_key_{at}" for at in range(len(spec.keys))]
+        self._horizon_us = min(spec.late_horizon_us, _DURATION_US_MAX)
+        # The greatest age of a live value. Online, it expires at the microsecond of its TTL. By event time that
+        # microsecond is included, as in pandas and Feast, which matters for data with whole days.
+        self.value_age_us = None if spec.ttl_us is None else spec.ttl_us - as_served
+        self.row_age_us = self.value_age_us
+        if self.value_age_us is not None and spec.serve_last:
+            self.row_age_us = self.value_age_us + self._horizon_us
+        self.serves_last = spec.serve_last
+
+        ranges = pin.ranges(as_served)
+        self._files = self._prune([file for file in pin.table.files if history.overlaps(file, "_order", ranges)])
+        if not self._files:
+            return
+        features = [feature.name for feature in pin.table.spec.features if feature.position in wanted]
+        columns = [
+            *spec.keys,
+            *features,
+            "_event_time",
+            "_arrival_time",
+            "_order",
+            "_sequence",
+            "_supplied",
+            "_deleted",
+        ]
+        self._scan = engine.scan(pin.table, self._files, columns + ["_source"] * details)
+        self._pinned = "TRUE"
+        if not all(history.is_within(file, "_order", ranges) for file in self._files):
+            self._pinned = " OR ".join(f"_order BETWEEN {first} AND {last}" for first, last in ranges)
+        self._has_sequences = len(history.constants_of(self._files, "_sequence") or ()) != 1
+        self._patterns, self._has_deletes = self._survey()
+
+    def choose(self, places: Sequence[int], positions: Sequence[int], share: float) -> list[tuple[FeatureSet, str]]:
+        """For each set of features, a relation with the `_row` of labels and the columns of the rows that they take."""
+        if not self._files:
+            return []
+        engine, keys = self._engine, self._keys
+        sets = history.feature_sets(positions, self._patterns)
+        renamed = ", ".join(f"_key_{place} AS {key}" for place, key in zip(places, keys, strict=True))
+        labels = f"(SELECT _row, _time, {renamed} FROM {self._labels.relation} l)"
+        size = self._labels.rows + sum(file.rows for file in self._files)
+        buckets = engine.buckets(labels, self._events(labels, sets), keys, size)
+        by_bucket = [self._winners(*bucket, sets, 0.8 * share / len(buckets)) for bucket in buckets]
+        chosen = []
+        for one, parts in zip(sets, zip(*by_bucket, strict=True), strict=True):
+            winners = " UNION ALL ".join(f"SELECT * FROM {part}" for part in parts)
+            query = f"SELECT w._row, h.* FROM {self._values(one)} h JOIN ({winners}) w ON h._order = w._order"
+            chosen.append((one, engine.store(query, 0.2 * share / len(sets))))
+            engine.drop(*parts)
+        return chosen
+
+    def _prune(self, files: list[DataFile]) -> list[DataFile]:
+        if not self._labels.rows:
+            return []
+        if self._as_served:
+            return history.files_by_arrival(files, self._labels.last_us)
+        if self.value_age_us is None or self.serves_last or self._details:
+            return history.files_by_event_time(files, None, self._labels.last_us)
+        return history.files_by_event_time(files, self._labels.first_us - self.value_age_us, self._labels.last_us)
+
+    def _survey(self) -> tuple[set[str], bool]:
+        """The values of `_supplied` in updates, and whether there are deletes."""
+        known = history.constants_of(self._files, "_supplied")
+        if known is not None and "" not in known:
+            return set(map(str, known)), False
+        found = self._engine.fetch(f"SELECT DISTINCT _supplied, _deleted FROM {self._scan} h")
+        return {pattern for pattern, deleted in found if not deleted}, any(deleted for _, deleted in found)
+
+    def _events(self, labels: str, sets: Sequence[FeatureSet]) -> str:
+        """The rows of the labels' keys, without their values."""
+        engine, keys = self._engine, ", ".join(self._keys)
+        columns = [f"{engine.quote(name)} AS {key}" for name, key in zip(self._spec.keys, self._keys, strict=True)]
+        columns += [f"{engine.microseconds('_event_time')} AS _event", "_order"]
+        if self._has_sequences:
+            # Moved so that signed comparison gives the unsigned order.
+            moved = f"CASE WHEN _sequence < 0 THEN _sequence - {_INT64_MIN} ELSE _sequence + {_INT64_MIN} END"
+            columns.append(f"{moved} AS _sequence")
+        elif self._as_served:
+            columns.append("0 AS _sequence")
+        if self._as_served:
+            columns.append(f"{engine.microseconds('_arrival_time')} AS _arrival")
+        if self._as_served or len(sets) > 1:
+            columns += ["_deleted" if self._has_deletes else "FALSE AS _deleted", *["_supplied"] * (len(sets) > 1)]
+        rows = f"SELECT {', '.join(columns)} FROM {self._scan} h WHERE {self._pinned}"
+        wanted = f"SELECT {keys}, max(_time) AS _last FROM {labels} l GROUP BY {keys}"
+        early = "" if self._as_served else "WHERE e._event <= w._last"
+        return f"(SELECT e.* FROM ({rows}) e JOIN ({wanted}) w ON {same_keys(self._keys, 'e', 'w')} {early})"
+
+    def _winners(self, labels: str, events: str, sets: Sequence[FeatureSet], share: float) -> list[str]:
+        engine, keys, stored = self._engine, self._keys, []
+        ties = ["_sequence", "_order"] if self._has_sequences and not self._as_served else ["_order"]
+        if self._as_served:
+            share /= 2
+            events = replay(engine, events, keys, sets, self._horizon_us if self._has_deletes else None, share)
+            stored.append(events)
+            candidates = [f"(SELECT * FROM {events} e WHERE _wins_{at})" for at in range(len(sets))]
+        else:
+            if len(sets) > 1:
+                stored.append(events := engine.store(f"SELECT * FROM {events} e"))
+            candidates = [f"(SELECT *, _event AS _clock FROM {events} e WHERE {one.condition})" for one in sets]
+        winners = [engine.store(engine.as_of(labels, one, keys, ties), share / len(sets)) for one in candidates]
+        engine.drop(*stored)
+        return winners
+
+    def _values(self, features: FeatureSet) -> str:
+        engine = self._engine
+        columns = [
+            "_order",
+            f"{engine.microseconds('_event_time')} AS _event",
+            f"{engine.microseconds('_arrival_time')} AS _arrival",
+            "_deleted" if self._has_deletes else "FALSE AS _deleted",
+            *["_source"] * self._details,
+        ]
+        for position in features.positions:
+            feature = self._spec.features[position]
+            columns.append(f"{engine.quote(feature.name)} AS _value_{position}")
+        return f"(SELECT {', '.join(columns)} FROM {self._scan} h)"
+
+
+class _Projection:
+    """The last query, which turns the chosen rows into the view's columns."""
+
+    def __init__(self, engine: Engine, labels: LabelTable, details: bool) -> None:
+        self._engine, self._labels, self._details = engine, labels, details
+        self._relations: list[str] = []
+        self._roles: dict[object, tuple[str | None, dict[int, str]]] = {}
+        self._inner: list[str] = []
+        self._columns: dict[str, str] = {}
+        self._defaults: dict[str, pa.Array] = {}
+        self._origins: dict[str, tuple[str | None, str | None]] = {}
+
+    def add_role(self, role: object, source: _Source, chosen: Sequence[tuple[FeatureSet, str]]) -> None:
+        head = f"r{len(self._relations)}"
+        aliases: dict[int, str] = {}
+        has_row = f"NOT {head}._deleted AND {_is_younger(head, source.row_age_us)}"
+        for features, relation in chosen:
+            alias = f"r{len(self._relations)}"
+            self._relations.append(relation)
+            is_live = _is_younger(alias, source.value_age_us)
+            if source.serves_last:
+                is_live = f"({is_live} OR NOT {_is_younger(head, source.value_age_us)})"
+            is_used = f"{has_row} AND NOT {alias}._deleted AND {is_live}"
+            self._inner += [
+                f"CASE WHEN {is_used} THEN {alias}._order END AS _used_{alias}",
+                f"{is_used} AND {alias}._arrival > l._time AS _late_{alias}",
+                *(f"{alias}._value_{at} AS _value_{alias}_{at}" for at in features.positions),
+                *(f"{alias}.{column} AS {column}_{alias}" for column in _DETAILS.values() if self._details),
+            ]
+            aliases |= dict.fromkeys(features.positions, alias)
+        if chosen:
+            self._inner.append(f"{has_row} AS _found_{head}")
+        self._roles[role] = head if chosen else None, aliases
+
+    def add_column(self, name: str, role: object, feature: FeatureSpec) -> None:
+        head, aliases = self._roles[role]
+        alias = aliases.get(feature.position)
+        self._origins[name] = head, alias
+        cases = [f"WHEN _used_{alias} IS NOT NULL THEN _value_{alias}_{feature.position}"] if alias else []
+        if feature.default is not None or not alias:
+            # Without a default this is a null, which gives the column its type.
+            value, column = feature.default_value(), f"_default_{len(self._defaults)}"
+            self._defaults[column] = (pa.nulls(1) if value is None else value).cast(feature.stored_type)
+            cases.append(f"WHEN {f'_found_{head}' if head else 'FALSE'} THEN {column}")
+        value = f"CASE {' '.join(cases)} END"
+        self._columns[name] = f"CAST({value} AS {kind})" if (kind := _NARROW_TYPES.get(feature.type)) else value
+        for prefix, origin in (("", alias), ("head_", head)) if self._details else ():
+            for detail, column in _DETAILS.items():
+                self._columns[f"{name}.{prefix}{detail}"] = f"{column}_{origin}" if origin else "NULL"
+
+    def run(self) -> Joined:
+        engine = self._engine
+        joins = [f"LEFT JOIN {one} r{at} ON l._row = r{at}._row" for at, one in enumerate(self._relations)]
+        inner = f"SELECT {', '.join(['l._row', *self._inner])} FROM {self._labels.relation} l {' '.join(joins)}"
+        defaults = f"CROSS JOIN {engine.constant(pa.table(self._defaults))} d" if self._defaults else ""
+        totals = {f"_found_{head}": "count_if({})" for head, _ in self._origins.values() if head}
+        for alias in (alias for _, alias in self._origins.values() if alias):
+            totals |= {f"_late_{alias}": "count_if({})", f"_used_{alias}": "sum({} % 2147483647)"}
+        columns = ["_row", *(f"{value} AS {engine.quote(name)}" for name, value in self._columns.items()), *totals]
+        result = engine.store(f"SELECT {', '.join(columns)} FROM ({inner}) j {defaults} {engine.in_row_order}", 0.1)
+        engine.drop(*self._relations)
+        sums = ", ".join(["count(*)", *(total.format(column) for column, total in totals.items())])
+        [(rows, *found)] = engine.fetch(f"SELECT {sums} FROM {result} j")
+        counts = {column: int(value or 0) for column, value in zip(totals, found, strict=True)}
+        missing = {name: rows - counts.get(f"_found_{head}", 0) for name, (head, _) in self._origins.items()}
+        late = {name: counts.get(f"_late_{alias}", 0) for name, (_, alias) in self._origins.items()}
+        checksum = sum(counts.get(f"_used_{alias}", 0) for _, alias in self._origins.values()) + sum(missing.values())
+        return Joined(result, list(self._columns), TrainingReport(rows, missing, late), checksum)
+
+
+def _is_younger(alias: str, age_us: int | None) -> str:
+    return "TRUE" if age_us is None else f"({alias}._event >= l._time - {age_us})"

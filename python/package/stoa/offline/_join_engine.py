@@ -1,0 +1,55 @@
+"""What the join needs from a query engine. A relation is SQL that can follow FROM and take an alias."""
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Protocol
+
+import pyarrow as pa
+
+from ._files import DataFile
+from ._table import Table
+
+
+class Engine(Protocol):
+    in_row_order: str
+    """The clause that sorts the result, if the engine keeps a stored relation in order."""
+
+    def scan(self, table: Table, files: Sequence[DataFile], columns: Sequence[str]) -> str:
+        """A relation with at least those of the columns that are in some file."""
+
+    def constant(self, row: pa.Table) -> str:
+        """A relation with this row."""
+
+    def store(self, query: str, share: float = 0.0) -> str:
+        """Runs a query into a relation. `share` is its estimated part of the whole join, for progress."""
+
+    def drop(self, *relations: str) -> None:
+        """Frees the results of `store`."""
+
+    def fetch(self, query: str) -> list[tuple[Any, ...]]:
+        """Runs a query that returns a few rows."""
+
+    def buckets(self, labels: str, events: str, keys: Sequence[str], rows: int) -> list[tuple[str, str]]:
+        """Splits both relations by key into pairs that fit in memory. `rows` bounds their total size."""
+
+    def as_of(self, labels: str, events: str, keys: Sequence[str], ties: Sequence[str]) -> str:
+        """A query for each label's `_row` and the `_order` of the key's last event with `_clock` <= `_time`.
+
+        Events with equal `_clock` are ordered by `ties`, which ends with `_order`. Labels without one may be omitted.
+        """
+
+    def quote(self, name: str) -> str: ...
+
+    def microseconds(self, timestamp: str) -> str: ...
+
+    def struct(self, fields: Mapping[str, str]) -> str: ...
+
+    def array(self, item: str) -> str: ...
+
+    def explode(self, array: str) -> str: ...
+
+    def fold(self, item: str, step: str) -> str:
+        """An aggregate that sorts structs and reduces them with `step`, an expression of `state` and `event`."""
+
+
+def same_keys(keys: Sequence[str], left: str, right: str) -> str:
+    return " AND ".join(f"{left}.{key} = {right}.{key}" for key in keys)

@@ -1,0 +1,91 @@
+"""The part of a history table that a join reads."""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from ._files import DataFile
+from ._schema import decode_supplied
+from ._state import BLOCK_ROWS, first_order_of
+from ._table import Table
+
+_UNBOUNDED = (-(1 << 63), 1 << 63)
+
+
+@dataclass(frozen=True)
+class Pin:
+    """The rows that a table had at one time. Unlike a Delta version, it survives compaction and vacuum."""
+
+    table: Table
+    order: int
+    blocks: tuple[int, ...]
+    """Those of completed backfills."""
+
+    @staticmethod
+    def of(table: Table) -> "Pin":
+        return Pin(table, table.state.order, tuple(backfill.block for backfill in table.state.backfills))
+
+    def lost_files(self) -> bool:
+        """Refreshes the table, and returns whether a file that it had is gone."""
+        before = {file.path for file in self.table.files}
+        self.table.refresh()
+        gone = before - {file.path for file in self.table.files}
+        return bool(gone and gone - {entry.path for entry in self.table.storage.list()})
+
+    def ranges(self, as_served: bool) -> list[tuple[int, int]]:
+        """The eligible values of `_order`, inclusive."""
+        blocks = [] if as_served else sorted(self.blocks)
+        return [*((first_order_of(block), first_order_of(block) + BLOCK_ROWS - 1) for block in blocks), (1, self.order)]
+
+
+@dataclass(frozen=True)
+class FeatureSet:
+    """Features that are always written together, so that one row has the values of all of them."""
+
+    positions: tuple[int, ...]
+    patterns: tuple[str, ...] | None
+    """The values of `_supplied` that include them; None if every row does."""
+
+    @property
+    def condition(self) -> str:
+        """Whether a row replaces these features. The patterns have been parsed, so they hold no quotes."""
+        if self.patterns is None:
+            return "TRUE"
+        return "(_deleted OR _supplied IN (" + ", ".join(f"'{pattern}'" for pattern in self.patterns) + "))"
+
+
+def files_by_event_time(files: Iterable[DataFile], first_us: int | None, last_us: int) -> list[DataFile]:
+    span = (_UNBOUNDED[0] if first_us is None else first_us, last_us)
+    return [file for file in files if overlaps(file, "_event_time", [span])]
+
+
+def files_by_arrival(files: Sequence[DataFile], last_us: int) -> list[DataFile]:
+    """A row that arrived later is still needed if it precedes an earlier one, which it delays."""
+    early = [file for file in files if overlaps(file, "_arrival_time", [(_UNBOUNDED[0], last_us)])]
+    last_order = max((file.bounds.get("_order", _UNBOUNDED)[1] for file in early), default=0)
+    return [file for file in files if overlaps(file, "_order", [(1, last_order)])]
+
+
+def overlaps(file: DataFile, column: str, ranges: Iterable[tuple[int, int]]) -> bool:
+    low, high = file.bounds.get(column, _UNBOUNDED)
+    return any(first <= high and low <= last for first, last in ranges)
+
+
+def is_within(file: DataFile, column: str, ranges: Iterable[tuple[int, int]]) -> bool:
+    low, high = file.bounds.get(column, _UNBOUNDED)
+    return any(first <= low and high <= last for first, last in ranges)
+
+
+def constants_of(files: Iterable[DataFile], column: str) -> set[object] | None:
+    """The values of a column, if the statistics show that each file has only one."""
+    bounds = [file.bounds.get(column, _UNBOUNDED) for file in files]
+    return {low for low, _ in bounds} if all(low == high for low, high in bounds) else None
+
+
+def feature_sets(positions: Iterable[int], patterns: Iterable[str]) -> list[FeatureSet]:
+    """The first set is that of the key's newest row, and may be empty. Features that no row supplies are in none."""
+    supplied = {pattern: set(decode_supplied(pattern)) for pattern in sorted(patterns)}
+    sets: dict[tuple[str, ...], list[int]] = {tuple(supplied): []}
+    for position in sorted(set(positions)):
+        if including := tuple(pattern for pattern, features in supplied.items() if position in features):
+            sets.setdefault(including, []).append(position)
+    return [FeatureSet(tuple(members), key if at else None) for at, (key, members) in enumerate(sets.items())]

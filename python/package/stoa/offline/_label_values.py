@@ -1,0 +1,119 @@
+"""Keys and times of labels, converted as reads and writes convert them."""
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from .. import _frames, _keys, _native
+from .._arrow import type_of
+from ..errors import InvalidInput
+from ._schema import TIME
+
+# The years 1 to 9999.
+TIME_US_MIN, TIME_US_MAX = -62_135_596_800 * 10**6, 253_402_300_800 * 10**6 - 1
+
+
+def find_columns(names: Sequence[str], view: Mapping[str, Any], time: str) -> dict[str, tuple[str, str]]:
+    """For `_time`, `_key_0` and so on: the name of the labels' column, and the type that it must have."""
+    if twice := [name for at, name in enumerate(names) if name in names[:at]]:
+        raise InvalidInput(f"the labels have the column {twice[0]} twice; rename or drop one")
+    if taken := [column["name"] for column in view["columns"] if column["name"] in names]:
+        raise InvalidInput(
+            f"the labels and {view['name']} both have a column {', '.join(taken)}; rename or drop it in the labels"
+        )
+    keys = dict(view["keys"])
+    found = {"_time": (_find(time, names, (), "pass the name of their time column as time"), "Timestamp")}
+    for at, (name, kind) in enumerate(keys.items()):
+        found[f"_key_{at}"] = _find(name, names, keys, f"{view['name']} is read by {', '.join(keys)}"), kind
+    return found
+
+
+def convert(name: str, values: Any, kind: str, first_row: int = 0) -> pa.Array:
+    """A column of any library as an array of a key type. Errors count rows from `first_row`."""
+
+    def refuse(row: int, why: str) -> InvalidInput:
+        return InvalidInput(f"row {first_row + row} of the labels, column {name}: {why}")
+
+    if not len(values):
+        return pa.array([], type_of(kind))
+    try:
+        column = _frames._column(name, values, _frames._STRING_KEY if kind == "String" else kind)
+    except InvalidInput:
+        # Values of several types, which a read accepts.
+        return _one_by_one(list(values), kind, refuse)
+    if (row := pc.index(column.is_null(nan_is_null=True), True).as_py()) >= 0:
+        raise refuse(row, "the value is missing; fill it in or drop the row")
+    with suppress(pa.ArrowInvalid):
+        if (cast := _cast(column, kind)) is not None:
+            return cast
+    try:
+        encoded = column.dictionary_encode()
+    except pa.ArrowNotImplementedError:
+        return _one_by_one(column.to_pylist(), kind, refuse)
+    distinct = _keys._plain(encoded.dictionary)
+    keys = _one_by_one(distinct, kind, lambda at, why: refuse(pc.index(encoded.indices, at).as_py(), why))
+    return keys.take(encoded.indices)
+
+
+def convert_time(name: str, values: Any, first_row: int = 0) -> pa.Array:
+    """In microseconds."""
+    times = convert(name, values, "Timestamp", first_row).cast(pa.int64())
+    if (row := _first_outside(times, TIME_US_MIN, TIME_US_MAX)) >= 0:
+        raise InvalidInput(
+            f"row {first_row + row} of the labels, column {name}: the time is not in the years 1 to 9999"
+        )
+    return times
+
+
+def _find(name: str, names: Sequence[str], taken: Collection[str], fix: str) -> str:
+    alike = [one for one in names if one not in taken and _keys.loose_name(one) == _keys.loose_name(name)]
+    if name not in names and len(alike) != 1:
+        raise InvalidInput(f"the labels have no column {name}, only {', '.join(names) or 'none'}; {fix}")
+    return name if name in names else alike[0]
+
+
+def _cast(column: pa.Array, kind: str) -> pa.Array | None:
+    """The conversions that Arrow does as a read would. It raises `ArrowInvalid` for a value that does not fit."""
+    given, wanted = column.type, type_of(kind)
+    is_text = pa.types.is_large_string(given)
+    if kind == "Timestamp":
+        if pa.types.is_timestamp(given) and given.unit == "ns":
+            return pa.array(column.cast(pa.int64()).to_numpy() // 1000, TIME)
+        if is_text:
+            with suppress(pa.ArrowInvalid):
+                return column.cast(TIME)
+        if pa.types.is_timestamp(given):
+            return column.cast(TIME)
+        return column.cast(pa.timestamp("us")).cast(TIME) if is_text or pa.types.is_date(given) else None
+    if pa.types.is_integer(wanted):
+        # Larger floats are not exact, and Arrow would read hexadecimal text.
+        is_exact = given == pa.float64() and pc.max(pc.abs(column)).as_py() < 2**53
+        is_digits = is_text and pc.all(pc.ascii_is_decimal(column)).as_py()
+        return column.cast(wanted) if pa.types.is_integer(given) or is_exact or is_digits else None
+    is_same = given == wanted or (kind == "Binary" and pa.types.is_large_binary(given))
+    return column.cast(wanted) if is_same or (kind == "String" and (is_text or pa.types.is_integer(given))) else None
+
+
+def _one_by_one(values: list[Any], kind: str, refuse: Callable[[int, str], InvalidInput]) -> pa.Array:
+    if kind in ("Date", "Timestamp"):
+        for at, value in enumerate(values):
+            try:
+                values[at] = _keys._time(value, kind, "", at)
+            except InvalidInput:
+                raise refuse(at, f"{value!r} is not of type {kind}") from None
+    keys, why = _native.convert_keys(kind, values)
+    if why:
+        raise refuse(len(keys), why)
+    if kind.startswith("Int"):
+        limits = np.iinfo(kind.lower())
+        if (at := _first_outside(pa.array(keys, pa.int64()), limits.min, limits.max)) >= 0:
+            raise refuse(at, f"{keys[at]} does not fit in {kind}")
+    return pa.array(keys, type_of(kind))
+
+
+def _first_outside(numbers: pa.Array, low: int, high: int) -> int:
+    return int(pc.index(pc.or_(pc.less(numbers, low), pc.greater(numbers, high)), True).as_py())

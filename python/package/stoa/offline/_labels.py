@@ -1,0 +1,244 @@
+"""Labels in memory or in files. Only their keys and times enter the join, so the other columns keep their types."""
+
+import os
+import re
+import shutil
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import numpy as np
+import pandas as pd
+import pyarrow as pa
+import pyarrow.csv
+import pyarrow.dataset
+
+from .. import _frames
+from .._keys import is_a
+from ..errors import InvalidInput, NotFound, StoaError
+from ._label_values import convert, convert_time, find_columns
+from ._storage import Storage
+
+# The format of times in text, or their unit, is inferred from this many at once.
+_KEY_ROWS = 1 << 20
+_PART_ROWS = 1 << 16
+_UNNAMED_INDEX = re.compile(r"__index_level_\d+__")
+
+
+class SavedLabels(NamedTuple):
+    """Files of labels, in row order."""
+
+    storage: Storage
+    paths: Sequence[str]
+
+
+class Labels:
+    """`columns` is from `find_columns`. Subclasses differ in where the rows are."""
+
+    rows: int
+    columns: dict[str, tuple[str, str]]
+
+    def stored_parts(self) -> Iterator[pa.Table]:
+        """The rows, with all that restores a pandas index. There is at least one part."""
+        raise NotImplementedError
+
+    def parts(self) -> Iterator[pa.Table]:
+        for part in self.stored_parts():
+            unnamed = [name for name in part.column_names if _UNNAMED_INDEX.fullmatch(name)]
+            yield part.drop_columns(unnamed).replace_schema_metadata()
+
+    def to_pandas(self) -> pd.DataFrame:
+        return pa.concat_tables(self.stored_parts()).to_pandas()
+
+    def keys_and_times(self) -> Iterator[pa.Table]:
+        """The relation that the join takes."""
+        first = 0
+        for part in self._sources():
+            converted = {
+                alias: convert_time(name, part[name], first)
+                if alias == "_time"
+                else convert(name, part[name], kind, first)
+                for alias, (name, kind) in self.columns.items()
+            }
+            rows = len(converted["_time"])
+            yield pa.table({"_row": np.arange(first, first + rows), **converted})
+            first += rows
+
+    def _sources(self) -> Iterator[Any]:
+        """Parts whose key and time columns can be taken by name."""
+        return self.stored_parts()
+
+
+def open_labels(given: Any, view: Mapping[str, Any], time: str, scratch: Path) -> Labels:
+    """`scratch` is a directory that lasts as long as the labels."""
+    if isinstance(given, SavedLabels):
+        return _ParquetLabels(download(given, scratch), view, time)
+    if isinstance(given, str | os.PathLike):
+        return _open_path(os.fspath(given), view, time, scratch)
+    if isinstance(given, pd.Series):
+        given = given.to_frame()
+    if isinstance(given, pd.DataFrame):
+        return _FrameLabels(given, view, time)
+    if is_a(given, "polars", "LazyFrame"):
+        given = given.collect()
+    if isinstance(given, list | tuple) and not given:
+        given = {name: [] for name in (*dict(view["keys"]), time)}
+    columns = list(_frames._columns(given, lambda _: None))
+    found = find_columns([name for name, _ in columns], view, time)
+    kinds = dict(found.values())
+    lengths = {len(values): name for name, values in columns if not _is_scalar(values)}
+    if len(lengths) > 1:
+        sizes = ", ".join(f"{name} has {rows}" for rows, name in lengths.items())
+        raise InvalidInput(f"the columns of the labels differ in length: {sizes}")
+    rows = next(iter(lengths), 1)
+    arrays = {name: _array(name, [one] * rows if _is_scalar(one) else one, kinds.get(name)) for name, one in columns}
+    metadata = given.schema.metadata if isinstance(given, pa.Table) else None
+    return _TableLabels(pa.table(arrays, metadata=metadata), found)
+
+
+def download(files: SavedLabels, scratch: Path) -> list[str]:
+    """Local copies, in order."""
+    storage, paths = files
+    copies = [str(scratch / f"labels-{at}-{os.path.basename(path)}") for at, path in enumerate(paths)]
+    for path, copy in zip(paths, copies, strict=True):
+        try:
+            with storage.errors(), storage.open(path) as source, open(copy, "wb") as target:
+                shutil.copyfileobj(source, target, 8 << 20)
+        except FileNotFoundError:
+            raise NotFound(f"there is no file of labels at {storage.uri_of(path)}") from None
+    return copies
+
+
+class _ParquetLabels(Labels):
+    """They are read twice, for the join and for the output, and never all at once."""
+
+    def __init__(self, source: str | list[str], view: Mapping[str, Any], time: str) -> None:
+        # Spark's timestamps would overflow as nanoseconds.
+        options = pyarrow.dataset.ParquetReadOptions(coerce_int96_timestamp_unit="us")
+        parquet = pyarrow.dataset.ParquetFileFormat(options, pre_buffer=False)
+        is_directory = isinstance(source, str) and os.path.isdir(source)
+        self._dataset = pyarrow.dataset.dataset(source, format=parquet, partitioning="hive" if is_directory else None)
+        self._versions = self._current_versions()
+        self.columns = find_columns(self._dataset.schema.names, view, time)
+        self.rows = self._dataset.count_rows()
+
+    def stored_parts(self) -> Iterator[pa.Table]:
+        return self._read(None, _PART_ROWS)
+
+    def _sources(self) -> Iterator[Any]:
+        return self._read(list({name for name, _ in self.columns.values()}), _KEY_ROWS)
+
+    def _read(self, names: list[str] | None, rows: int) -> Iterator[pa.Table]:
+        if self._current_versions() != self._versions:
+            raise StoaError(f"{self._dataset.files[0]} has changed since the training set was built; build it again")
+        schema = self._dataset.schema
+        pending = [schema.empty_table().select(names or schema.names)]
+        for file in self._dataset.get_fragments():
+            for group in file.split_by_row_group():
+                for batch in group.to_batches(schema, names, batch_size=rows, batch_readahead=0):
+                    if sum(map(len, pending)) >= rows:
+                        yield pa.concat_tables(pending)
+                        pending = []
+                    pending.append(pa.Table.from_batches([batch]))
+        yield pa.concat_tables(pending)
+
+    def _current_versions(self) -> list[tuple[int, int]] | None:
+        with suppress(FileNotFoundError):
+            return [(status.st_size, status.st_mtime_ns) for status in map(os.stat, self._dataset.files)]
+        return None
+
+
+class _TableLabels(Labels):
+    def __init__(self, table: pa.Table, columns: dict[str, tuple[str, str]]) -> None:
+        self._table, self.rows, self.columns = table, len(table), columns
+
+    def stored_parts(self) -> Iterator[pa.Table]:
+        yield self._table
+
+
+class _FrameLabels(Labels):
+    def __init__(self, frame: pd.DataFrame, view: Mapping[str, Any], time: str) -> None:
+        # The caller may change the frame before asking for the result.
+        self._frame, self.rows = frame.copy(), len(frame)
+        self._levels = [name for name in frame.index.names if name is not None and name not in frame]
+        self.columns = find_columns([str(name) for name in (*self._levels, *frame.columns)], view, time)
+
+    def to_pandas(self) -> pd.DataFrame:
+        return self._frame
+
+    def stored_parts(self) -> Iterator[pa.Table]:
+        frame, kinds = self._frame.rename(columns=str), dict(self.columns.values())
+        for name, values in self._frame.items():
+            if values.dtype == object and name in kinds and _is_mixed(values):
+                frame[name] = convert(name, values, kinds[name]).to_pandas().array
+        try:
+            yield pa.Table.from_pandas(frame, preserve_index=bool(self._levels) or None)
+        except (pa.ArrowException, OverflowError) as error:
+            raise InvalidInput(f"the labels cannot be converted to Arrow: {error}; give the column one type") from None
+
+    def _sources(self) -> Iterator[Any]:
+        index = {str(name): self._frame.index.get_level_values(name) for name in self._levels}
+        yield index | {str(name): values for name, values in self._frame.items()}
+
+
+def _open_path(path: str, view: Mapping[str, Any], time: str, scratch: Path) -> Labels:
+    try:
+        if "://" in path:
+            directory, _, name = path.rpartition("/")
+            [local] = download(SavedLabels(Storage(directory), [name]), scratch)
+        else:
+            local = os.path.abspath(os.path.expanduser(path))
+        if os.path.isdir(local):
+            return _ParquetLabels(local, view, time)
+        with open(local, "rb") as file:
+            is_parquet = file.read(4) == b"PAR1"
+        return _ParquetLabels(local, view, time) if is_parquet else _read_csv(local, view, time)
+    except FileNotFoundError:
+        raise NotFound(f"there is no file of labels at {path}") from None
+    except (pa.ArrowException, OSError, UnicodeDecodeError) as error:
+        raise InvalidInput(f"cannot read {path} as Parquet or as CSV in UTF-8: {error}") from None
+
+
+def _read_csv(path: str, view: Mapping[str, Any], time: str) -> Labels:
+    with pa.input_stream(path) as file:
+        header = file.read(1 << 16).split(b"\n")[0]
+    delimiter = max(",;\t|", key=lambda one: header.count(one.encode()))
+    parsing = pyarrow.csv.ParseOptions(delimiter=delimiter, newlines_in_values=True)
+    with pyarrow.csv.open_csv(path, parse_options=parsing) as reader:
+        columns = find_columns(reader.schema.names, view, time)
+    # As text, so that a String key keeps its leading zeros.
+    kinds = dict(columns.values())
+    as_text = pyarrow.csv.ConvertOptions(column_types=dict.fromkeys(kinds, pa.string()))
+    table = pyarrow.csv.read_csv(path, parse_options=parsing, convert_options=as_text)
+    for name, kind in kinds.items():
+        table = table.set_column(table.column_names.index(name), name, convert(name, table[name], kind))
+    return _TableLabels(table, columns)
+
+
+def _array(name: str, values: Any, kind: str | None) -> Any:
+    """A column as it was given, if Arrow has a type for it."""
+    if isinstance(values, pa.Array | pa.ChunkedArray):
+        return values
+    if is_a(values, "polars", "Series"):
+        if str(values.dtype) not in ("Object", "Int128", "UInt128"):
+            return values.to_arrow()
+        values = values.to_list()
+    if isinstance(values, np.ndarray) and values.ndim > 1:
+        values = list(values)
+    if kind and getattr(values, "dtype", object) == object and _is_mixed(values):  # noqa: E721
+        return convert(name, values, kind)
+    try:
+        return pa.array(values)
+    except (pa.ArrowException, ValueError, TypeError, OverflowError) as error:
+        raise InvalidInput(f"column {name} of the labels: {error}") from None
+
+
+def _is_mixed(values: Any) -> bool:
+    """Whether Arrow might refuse or change these keys."""
+    kinds = {type(value) for value in values}
+    return len(kinds) > 1 or any(kind.__name__ in ("UUID", "datetime64") for kind in kinds)
+
+
+def _is_scalar(value: Any) -> bool:
+    return isinstance(value, str | bytes) or not hasattr(value, "__len__")

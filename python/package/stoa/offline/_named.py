@@ -1,0 +1,183 @@
+"""Named training sets: a record in the cluster, and a recipe with the labels next to the history.
+
+DEST/_training_sets/PROJECT/NAME/recipe.json
+DEST/_training_sets/PROJECT/NAME/labels/
+"""
+
+import json
+import re
+import uuid
+import warnings
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import asdict, dataclass, replace
+from datetime import datetime, timedelta, timezone
+from typing import Any
+
+from .._link import Link
+from ..errors import Conflict, InvalidInput, NotFound, StoaError
+from ._job import Job
+from ._join_history import Pin
+from ._storage import Storage
+from ._table import Table
+
+FORMAT = 1
+DIRECTORY = "_training_sets"
+_RECIPE = "recipe.json"
+
+
+@dataclass(frozen=True)
+class SavedTrainingSet:
+    """What the cluster records of a named training set."""
+
+    name: str
+    view: str
+    rows: int
+    as_served: bool
+    location: str
+    created: datetime
+    created_by: str
+
+    @property
+    def storage(self) -> Storage:
+        return Storage(self.location)
+
+
+@dataclass(frozen=True)
+class PinnedTable:
+    id: str
+    order: int
+    blocks: list[int]
+    erasures: int
+    retained_from_us: int | None
+
+
+@dataclass(frozen=True)
+class Recipe:
+    cluster: str
+    view: dict[str, Any]
+    """Its definition, with those of its feature groups."""
+    time: str
+    as_served: bool
+    tables: dict[str, PinnedTable]
+    """By feature group name."""
+    checksum: int
+    labels: list[str]
+    """Paths relative to the recipe."""
+
+    @staticmethod
+    def of(view: dict[str, Any], time: str, as_served: bool, pins: Mapping[str, Pin], checksum: int) -> "Recipe":
+        tables = {
+            name: PinnedTable(table.id, pin.order, list(pin.blocks), table.state.erasures, table.state.retained_from_us)
+            for name, pin in pins.items()
+            for table in [pin.table]
+        }
+        return Recipe(next(iter(pins.values())).table.state.cluster, view, time, as_served, tables, checksum, [])
+
+    @staticmethod
+    def read(saved: SavedTrainingSet) -> "Recipe":
+        try:
+            fields = json.loads(saved.storage.read(_RECIPE))
+        except FileNotFoundError:
+            raise NotFound(
+                f"{saved.storage.uri_of(_RECIPE)} is missing; make it reachable from this machine, or remove the "
+                f"training set with drop_training_set({saved.name!r})"
+            ) from None
+        if (found := fields.pop("format")) > FORMAT:
+            raise StoaError(f"{saved.name} has format {found}, and this release supports {FORMAT}; upgrade stoa")
+        return Recipe(**fields | {"tables": {name: PinnedTable(**one) for name, one in fields["tables"].items()}})
+
+    def pins(self, name: str, tables: Mapping[str, Table]) -> dict[str, Pin]:
+        for group, pinned in self.tables.items():
+            if tables[group].id != pinned.id or tables[group].state.order < pinned.order:
+                raise NotFound(f"{name} cannot be reproduced: {tables[group].storage} is not the table that it used")
+        return {group: Pin(tables[group], one.order, tuple(one.blocks)) for group, one in self.tables.items()}
+
+    def verify(self, name: str, tables: Mapping[str, Table], checksum: int) -> None:
+        """Warns or raises unless a join has chosen the same rows as the first one."""
+        states = [(group, pinned, tables[group].state) for group, pinned in self.tables.items()]
+        erased = [group for group, pinned, state in states if state.erasures != pinned.erasures]
+        trimmed = [group for group, pinned, state in states if state.retained_from_us != pinned.retained_from_us]
+        if checksum != self.checksum and (trimmed or not erased):
+            causes = [f"retention has removed rows of {', '.join(trimmed)}"] if trimmed else ["its history has changed"]
+            causes += [f"keys were erased from {', '.join(erased)}"] if erased else []
+            raise Conflict(f"{name} cannot be reproduced: {', and '.join(causes)}; build a new training set")
+        if erased:
+            effect = "its rows are not affected" if checksum == self.checksum else "their features are now null"
+            message = f"keys were erased from {', '.join(erased)} after {name} was saved; {effect}"
+            warnings.warn(message, stacklevel=6)
+
+
+def full_name(name: str, view: str) -> str:
+    project = view.partition("/")[0]
+    if not isinstance(name, str) or not re.fullmatch(rf"({project}/)?[a-z][a-z0-9_]{{0,63}}", name):
+        raise InvalidInput(
+            f"the name of a training set is {name!r}; expected NAME or {project}/NAME, with up to 64 characters "
+            "(a-z, 0-9 and _), starting with a letter"
+        )
+    return f"{project}/{name.rpartition('/')[2]}"
+
+
+def list_saved(link: Link, view: str | None = None) -> list[SavedTrainingSet]:
+    epoch = datetime(1970, 1, 1, tzinfo=timezone.utc)
+    return [
+        SavedTrainingSet(
+            one["name"],
+            one["view"],
+            one["rows"],
+            one["as_served"],
+            one["location"],
+            epoch + timedelta(microseconds=one["created_us"]),
+            one["created_by"],
+        )
+        for one in link.connection().training_sets(view)
+    ]
+
+
+def find(link: Link, name: str) -> SavedTrainingSet:
+    """The project can be left out if the name is unique without it."""
+    found = [one for one in list_saved(link) if name in (one.name, one.name.partition("/")[2])]
+    if not found:
+        raise NotFound(f"there is no training set {name}; list them with training_sets() or `stoa list`")
+    if len(found) > 1:
+        raise InvalidInput(f"several training sets are named {name}; use {' or '.join(one.name for one in found)}")
+    return found[0]
+
+
+def save(link: Link, name: str, recipe: Recipe, job: Job, beside: Table) -> None:
+    """The cluster decides who gets a name. Only then is the recipe written, so that a loser cannot replace it."""
+    storage, stem = beside.storage.parent().parent().child(f"{DIRECTORY}/{name}"), f"labels/{uuid.uuid4().hex}"
+    with suppress(FileNotFoundError):
+        if json.loads(storage.read(_RECIPE))["cluster"] != recipe.cluster:
+            raise Conflict(f"{storage} holds a training set of another cluster; choose another name")
+    record = {"name": name, "view": recipe.view["name"], "location": storage.uri, "rows": job.table.rows}
+    record |= {"as_served": recipe.as_served, "profile": job.profile()}
+    is_registered = False
+    try:
+        recipe = replace(recipe, labels=job.save_labels(storage, stem))
+        link.connection().save_training_set(record)
+        is_registered = True
+        storage.write(_RECIPE, json.dumps({"format": FORMAT, **asdict(recipe)}, indent=1).encode())
+    except BaseException:
+        with suppress(StoaError):
+            if is_registered:
+                link.connection().drop_training_set(name)
+            _delete(storage, [entry.path for entry in storage.list() if entry.path.startswith(stem)])
+        raise
+    # Those of an attempt that was killed, or of a set that was dropped without its files.
+    _delete(storage, [entry.path for entry in storage.list("labels") if not entry.path.startswith(stem)])
+
+
+def drop(link: Link, name: str) -> None:
+    saved = find(link, name)
+    # Whoever saved the record chose its location, so that alone must not decide what is deleted.
+    is_ours = saved.location.endswith(f"/{DIRECTORY}/{saved.name}")
+    paths = [entry.path for entry in saved.storage.list()] if is_ours else []
+    link.connection().drop_training_set(saved.name)
+    if paths:
+        _delete(saved.storage, paths)
+
+
+def _delete(storage: Storage, paths: list[str]) -> None:
+    for path in paths:
+        storage.delete(path)

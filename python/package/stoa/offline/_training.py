@@ -1,0 +1,195 @@
+"""Training sets of a cluster's views: permissions, waiting for the archiver, names, and `stoa training-set`."""
+
+import json
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import closing, contextmanager
+from dataclasses import asdict, dataclass
+from datetime import date
+from typing import TYPE_CHECKING, Any
+
+from .._keys import is_a
+from .._link import Link
+from .._progress import Meter, Progress
+from .._view import View
+from ..errors import Conflict, InvalidInput, NotFound
+from . import _named
+from ._duckdb_job import DuckDBJob
+from ._job import Job
+from ._join_history import Pin
+from ._labels import SavedLabels
+from ._locate import open_tables
+from ._named import Recipe, SavedTrainingSet
+from ._state import format_time
+from ._storage import Storage
+from ._table import Table
+from ._training_set import absolute_path
+
+if TYPE_CHECKING:
+    from .._client import Client
+
+_ANY_KEY = {"String": "key", "Binary": b"key", "Bool": False, "Date": date(2000, 1, 1), "Timestamp": date(2000, 1, 1)}
+
+
+@dataclass(frozen=True)
+class Options:
+    """See `View.training_set`."""
+
+    as_served: bool = False
+    name: str | None = None
+    accept_gaps: bool = False
+    wait: bool = True
+    memory_limit: int | str | None = None
+    progress: Progress = True
+    spark: Any = None
+
+
+def build(link: Link, view: View, labels: Any, time: str, options: Options) -> Any:
+    definition = authorize(view)
+    name = None if options.name is None else _named.full_name(options.name, definition["name"])
+    with _start(definition, labels, time, options) as (job, meter):
+        saved = next((one for one in _named.list_saved(link) if one.name == name), None) if name else None
+        if saved:
+            recipe = Recipe.read(saved)
+            _check_same_request(saved, recipe, definition["name"], time, options.as_served, job)
+            return _rejoin(link, saved.name, recipe, definition, job)
+        tables = open_tables(link, _groups_of(definition), wait=options.wait, meter=meter)
+        # Fetched after the tables, so that its types are wide enough for all their rows.
+        definition = view._open().definition()
+        if not options.accept_gaps:
+            _check_gaps(tables)
+        pins = {group: Pin.of(table) for group, table in tables.items()}
+        _check_retention(tables, job)
+        joined = job.join(definition, pins, options.as_served)
+        # The join may have moved to a newer version of a table.
+        _check_retention(tables, job)
+        if name:
+            own = [table for group, table in tables.items() if group.partition("/")[0] == name.partition("/")[0]]
+            recipe = Recipe.of(definition, time, options.as_served, pins, joined.checksum)
+            _named.save(link, name, recipe, job, [*own, *tables.values()][0])
+        return _result(link, job, definition, name)
+
+
+def reproduce(client: "Client", name: str, options: Options) -> Any:
+    saved = _named.find(client._link, name)
+    definition, recipe = authorize(client.view(saved.view)), Recipe.read(saved)
+    with _start(recipe.view, SavedLabels(saved.storage, recipe.labels), recipe.time, options) as (job, _):
+        return _rejoin(client._link, saved.name, recipe, definition, job)
+
+
+def authorize(view: View) -> dict[str, Any]:
+    """Reads the view online, so that the cluster checks the caller's permissions. Returns its current definition."""
+    view.get({name: [_ANY_KEY.get(kind, 0)] for name, kind in view.keys.items()})
+    return view._open().definition()
+
+
+def run_command(client: "Client", job: Mapping[str, Any]) -> int:
+    target = absolute_path(job["to"])
+    if not job.get("overwrite") and _exists(target):
+        raise InvalidInput(f"{target} exists; pass --overwrite to replace it")
+    options = Options(
+        as_served=bool(job.get("as_served")),
+        name=job.get("name"),
+        accept_gaps=bool(job.get("accept_gaps")),
+        wait=not job.get("no_wait"),
+        memory_limit=job.get("memory_limit"),
+    )
+    if job.get("view"):
+        result = build(client._link, client.view(job["view"]), job["labels"], job["time"], options)
+    else:
+        result = reproduce(client, job["name"], options)
+    result.to_parquet(target)
+    if job.get("json"):
+        print(json.dumps({"view": result.view, "name": result.name, "path": target, **asdict(result.report)}))
+    else:
+        print(f"{result!r}\nwritten to {target}")
+    return 0
+
+
+@contextmanager
+def _start(view: Mapping[str, Any], labels: Any, time: str, options: Options) -> Iterator[tuple[Job, Meter]]:
+    session = labels.sparkSession if is_a(labels, "pyspark.sql", "DataFrame") else options.spark
+    with closing(Meter(options.progress)) as meter:
+        if session is None:
+            job: Job = DuckDBJob(view, labels, time, options.memory_limit, meter)
+        else:
+            from ._spark_job import SparkJob
+
+            job = SparkJob(session, view, labels, time)
+        try:
+            yield job, meter
+        except BaseException:
+            job.close()
+            raise
+
+
+def _rejoin(link: Link, name: str, recipe: Recipe, current: Mapping[str, Any], job: Job) -> Any:
+    """`current` is the definition of the view that the caller may read."""
+    if not _sources_of(recipe.view) <= _sources_of(current):
+        raise NotFound(f"{name} cannot be reproduced: {current['name']} was defined again with other features")
+    tables = open_tables(link, recipe.tables, wait=False)
+    pins = recipe.pins(name, tables)
+    _check_retention(tables, job)
+    recipe.verify(name, tables, job.join(recipe.view, pins, recipe.as_served).checksum)
+    return _result(link, job, recipe.view, name)
+
+
+def _result(link: Link, job: Job, view: Mapping[str, Any], name: str | None) -> Any:
+    return job.result(name, lambda path: link.connection().record_export(view["name"], path, name))
+
+
+def _check_same_request(
+    saved: SavedTrainingSet, recipe: Recipe, view: str, time: str, as_served: bool, job: Job
+) -> None:
+    if saved.view != view:
+        difference = f"the view {saved.view}"
+    elif (recipe.time, recipe.as_served) != (time, as_served):
+        difference = f"time={recipe.time!r} and as_served={recipe.as_served}"
+    elif saved.rows != job.table.rows or not job.has_labels(saved.storage, recipe.labels):
+        difference = "other labels"
+    else:
+        return
+    raise Conflict(
+        f"the training set {saved.name} was saved with {difference}; choose another name, or remove it with "
+        f"drop_training_set({saved.name!r})"
+    )
+
+
+def _check_gaps(tables: Mapping[str, Table]) -> None:
+    for group, table in tables.items():
+        if gaps := table.state.open_gaps:
+            more = f", and {len(gaps) - 1} more" if len(gaps) > 1 else ""
+            raise Conflict(
+                f"the history of {group} has a gap {gaps[0]}{more}. Values that were overwritten then are missing; "
+                f"accept that with `stoa history gaps {group} --accept`, or once with accept_gaps=True (--accept-gaps)"
+            )
+
+
+def _check_retention(tables: Mapping[str, Table], job: Job) -> None:
+    for group, table in tables.items():
+        if job.table.rows and (start := table.state.retained_from_us) is not None and job.table.first_us < start:
+            raise InvalidInput(
+                f"the labels start at {format_time(job.table.first_us)}, but retention has removed the history of "
+                f"{group} before {format_time(start)}; leave out the earlier labels"
+            )
+
+
+def _groups_of(view: Mapping[str, Any]) -> list[str]:
+    used = {column["group"] for column in view["columns"]}
+    return [group["name"] for group in view["groups"] if group["id"] in used]
+
+
+def _sources_of(view: Mapping[str, Any]) -> set[tuple[str, int]]:
+    names = {group["id"]: group["name"] for group in view["groups"]}
+    return {(names[column["group"]], column["feature"]) for column in view["columns"]}
+
+
+def _exists(target: str) -> bool:
+    if "://" not in target:
+        return os.path.exists(target)
+    directory, _, name = target.rpartition("/")
+    try:
+        Storage(directory).open(name).close()
+    except FileNotFoundError:
+        return False
+    return True
