@@ -2,13 +2,15 @@
 
 mod bad_rows;
 mod buckets;
-mod options;
+mod convert;
+pub(crate) mod options;
 mod preview;
 mod report;
 
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::bail;
 use clap::{Args, ValueEnum};
@@ -59,6 +61,9 @@ pub struct LoadCommand {
     /// status is the same as for a real load.
     #[arg(long)]
     dry_run: bool,
+    /// Write the first file's rows to standard output, for a backfill.
+    #[arg(long, hide = true, conflicts_with = "dry_run")]
+    convert: bool,
     /// How to handle invalid rows.
     #[arg(long, value_enum, default_value = "abort")]
     on_bad: OnBadArg,
@@ -79,6 +84,12 @@ pub struct LoadCommand {
     /// when it resumes.
     #[arg(long)]
     at: Option<i64>,
+    /// Do not wait for history to be archived. If the archiver falls too far behind, the history gets a gap.
+    #[arg(long)]
+    no_wait_for_history: bool,
+    /// How long to wait for an archiver that makes no progress.
+    #[arg(long, value_name = "SECONDS", default_value_t = load::HISTORY_TIMEOUT.as_secs())]
+    history_timeout: u64,
     /// Show the batches that each partition acknowledged.
     #[arg(long, short)]
     verbose: bool,
@@ -132,6 +143,9 @@ impl Progress for Bar {
     fn acknowledged(&self, rows: u64, total: Option<u64>) {
         self.show("loading", rows, total);
     }
+    fn waiting_for_history(&self) {
+        self.0.set_message("waiting for history");
+    }
     fn bad_rows(&self, rows: &[BadRow]) {
         self.1.iter().for_each(|bad_rows| bad_rows.add(rows));
     }
@@ -149,11 +163,18 @@ impl LoadCommand {
             .transpose()?;
         let bar = Arc::new(Bar::new(bad_rows));
         let status = match self.dry_run {
+            _ if self.convert => self.convert(&client, &buckets, &bar).await,
             true => self.preview_all(&client, &buckets, &bar).await,
             false => self.load_and_report(&client, &buckets, &bar).await,
         };
         bar.1.iter().try_for_each(BadRowsFile::finish)?;
         status
+    }
+
+    async fn convert(&self, client: &Client<QuicTransport>, buckets: &Buckets, bar: &Bar) -> anyhow::Result<u8> {
+        let (group, file) = (client.group(&self.group).await?, &self.files[0]);
+        bar.begin(file);
+        convert::run(buckets.of(file), group.definition(), &self.request(file), bar)
     }
 
     async fn load_and_report(
@@ -225,6 +246,7 @@ impl LoadCommand {
     ) -> Result<OpenLoad<QuicTransport>, LoadFailure> {
         let request = self.request(file);
         let mut load = OpenLoad::open_from(buckets.of(file), client, &request).await?;
+        load.set_history_timeout((!self.no_wait_for_history).then(|| Duration::from_secs(self.history_timeout)));
         if request.on_bad == OnBad::Abort {
             bar.begin(file);
             load.check(bar.clone()).await?;

@@ -99,10 +99,7 @@ impl Group {
         options: &Bound<'_, PyAny>,
         watch: &Bound<'_, PyAny>,
     ) -> PyResult<Outcome> {
-        let options = options.extract().map_err(|error: PyErr| {
-            let cause = error.cause(batch.py()).map(|cause| format!(": {}", cause.value(batch.py())));
-            invalid(format!("invalid option: {}{}", error.value(batch.py()), cause.unwrap_or_default()))
-        })?;
+        let options = load::Options::of(options)?;
         with_frame(batch, |frame| load::write(&self.engine, &self.group, frame, &options, watch))
     }
 

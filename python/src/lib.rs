@@ -5,6 +5,7 @@
 
 mod answer;
 mod arrow;
+mod backfill;
 mod connection;
 mod definition;
 mod engine;
@@ -16,6 +17,8 @@ mod history;
 mod keys;
 mod load;
 mod mailbox;
+mod refill;
+mod records;
 mod streams;
 mod values;
 mod view;
@@ -30,6 +33,15 @@ mod _native {
 
     #[pymodule_export]
     use crate::{definition::decode_value, history::HistoryReader};
+
+    #[pymodule_export]
+    use crate::backfill::{BackfillRows, convert_frame};
+
+    #[pymodule_export]
+    use crate::refill::{EventWriter, StoredEvents};
+
+    #[pymodule_export]
+    use crate::keys::convert_keys;
 
     #[pymodule_export]
     const SMALL_FRAME_ROWS_MAX: usize = stoa_load::FRAME_ROWS_DIRECT_MAX;

@@ -45,6 +45,10 @@ pub struct Options {
     at: Option<i64>,
     #[pyo3(default)]
     rows_per_batch: Option<usize>,
+    #[pyo3(default)]
+    no_wait_for_history: bool,
+    #[pyo3(default)]
+    history_timeout: Option<u64>,
 }
 
 /// The fields of `WriteReport`.
@@ -70,7 +74,7 @@ pub struct Report {
 pub type Outcome = (Report, Option<(String, bool)>);
 
 #[derive(Default)]
-struct Observed(Mutex<Seen>);
+pub struct Observed(Mutex<Seen>);
 
 #[derive(Default)]
 struct Seen {
@@ -90,7 +94,10 @@ pub fn write(
     let (py, request, observed) = (watch.py(), options.request()?, Arc::new(Observed::default()));
     let mut load = Box::pin(async {
         if !options.dry_run {
-            return stoa_load::write_frame(group, &frame, &request, observed.clone()).await;
+            let timeout = options.history_timeout.map_or(stoa_load::HISTORY_TIMEOUT, Duration::from_secs);
+            let timeout = Some(timeout).filter(|_| !options.no_wait_for_history);
+            return stoa_load::write_frame_with_history_timeout(group, &frame, &request, timeout, observed.clone())
+                .await;
         }
         let report = stoa_load::preview_frame(group.definition(), &frame, &request, observed.clone()).await?.report;
         match report.rows_bad > 0 && request.on_bad == OnBad::Abort {
@@ -106,16 +113,8 @@ pub fn write(
         let progress = observed.seen().progress;
         watch.call1((progress,))?;
     };
-    let (report, failure) = match run().inspect_err(|_| observed.seen().is_cancelled = true)? {
-        Ok(report) => (report, None),
-        Err(failure) => {
-            let is_input = matches!(failure, LoadFailure::File(_) | LoadFailure::BadRows(_));
-            (failure.report().cloned().unwrap_or_default(), Some((failure.to_string(), is_input)))
-        }
-    };
-    let bad = std::mem::take(&mut observed.seen().bad);
-    let warning = report.warning().filter(|_| failure.is_none());
-    Ok((Report::new(report, bad, warning, options), failure))
+    let result = run().inspect_err(|_| observed.seen().is_cancelled = true)?;
+    Ok(observed.outcome(result, options))
 }
 
 impl Report {
@@ -139,7 +138,15 @@ impl Report {
 }
 
 impl Options {
-    fn request(&self) -> PyResult<LoadRequest> {
+    pub fn of(options: &Bound<'_, PyAny>) -> PyResult<Self> {
+        let py = options.py();
+        options.extract().map_err(|error: PyErr| {
+            let cause = error.cause(py).map(|cause| format!(": {}", cause.value(py)));
+            invalid(format!("invalid option: {}{}", error.value(py), cause.unwrap_or_default()))
+        })
+    }
+
+    pub fn request(&self) -> PyResult<LoadRequest> {
         let text = TextOptions {
             encoding: parsed("encoding", &self.encoding, TextOptions::parse_encoding)?.pop(),
             delimiter: parsed("delimiter", &self.delimiter, Delimiter::parse)?.pop(),
@@ -171,6 +178,19 @@ fn parsed<'a, V, E: std::fmt::Display>(
 }
 
 impl Observed {
+    pub fn outcome(&self, result: Result<LoadReport, LoadFailure>, options: &Options) -> Outcome {
+        let (report, failure) = match result {
+            Ok(report) => (report, None),
+            Err(failure) => {
+                let is_input = matches!(failure, LoadFailure::File(_) | LoadFailure::BadRows(_));
+                (failure.report().cloned().unwrap_or_default(), Some((failure.to_string(), is_input)))
+            }
+        };
+        let bad = std::mem::take(&mut self.seen().bad);
+        let warning = report.warning().filter(|_| failure.is_none());
+        (Report::new(report, bad, warning, options), failure)
+    }
+
     fn seen(&self) -> MutexGuard<'_, Seen> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -183,6 +203,13 @@ impl Progress for Observed {
 
     fn acknowledged(&self, rows: u64, total: Option<u64>) {
         self.seen().progress = total.map(|total| ("loading", rows, total));
+    }
+
+    fn waiting_for_history(&self) {
+        let mut seen = self.seen();
+        // The rows that were checked have not been loaded.
+        let waiting = |(phase, rows, total)| ("waiting for history", if phase == "checking" { 0 } else { rows }, total);
+        seen.progress = seen.progress.map(waiting);
     }
 
     fn is_cancelled(&self) -> bool {

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 
 use stoa_env::{Bounds, Gauge, planted};
 use stoa_files::{ColumnChunk, LoadError, variable_bytes};
-use stoa_protocol::batch::{BatchSize, RowBatch, RowBatchBuilder};
+use stoa_protocol::batch::{BatchSize, RowBatch, RowBatchBuilder, RowOp};
 use stoa_protocol::ids::PartitionId;
 use stoa_protocol::key::{KeyType, key_prefix, partition_hash};
 use stoa_protocol::limits::{BATCH_BYTES_MAX, BATCH_ROWS_MAX};
@@ -58,6 +58,8 @@ pub struct Batcher {
     pool: Pool,
     /// The size of a batch without rows.
     empty: BatchSize,
+    /// The operation and the sequences of the present chunk, if it came through `push_events`.
+    events: Option<(RowOp, Vec<u64>)>,
 }
 
 #[derive(Debug)]
@@ -107,6 +109,7 @@ impl Batcher {
             spare: Vec::new(),
             pool: Pool::new(SPARE_BYTES_MAX),
             empty,
+            events: None,
         })
     }
 
@@ -160,6 +163,14 @@ impl Batcher {
         ready
     }
 
+    /// Like [`Self::push`], for rows that have sequences and may be deletes.
+    pub(super) fn push_events(&mut self, chunk: &ColumnChunk, op: RowOp, sequences: &[u64]) -> Vec<ReadyBatch> {
+        self.events = Some((op, sequences.to_vec()));
+        let ready = self.push(chunk);
+        self.events = None;
+        ready
+    }
+
     /// The batches that are not full, in the order of the partitions.
     pub fn finish(mut self) -> Vec<ReadyBatch> {
         let open = self.open.len() - usize::from(planted!(DropLastBatch));
@@ -189,7 +200,17 @@ impl Batcher {
         if !open.places.is_empty() {
             let new = || RowBatchBuilder::new(&self.group, &self.features);
             let builder = open.builder.get_or_insert_with(|| self.spare.pop().unwrap_or_else(new));
-            builder.extend(rows, &open.places);
+            let places = open.places.iter().map(|place| *place as usize);
+            match &self.events {
+                None => builder.extend(rows, &open.places),
+                Some((RowOp::Upsert, sequences)) => {
+                    builder.extend(rows, &open.places);
+                    builder.set_last_sequences(places.map(|at| sequences[at]));
+                }
+                Some((RowOp::Delete, sequences)) => {
+                    places.for_each(|at| builder.delete(rows.keys.get(at), rows.event_times[at], sequences[at]));
+                }
+            }
             debug_assert_eq!(builder.bytes(), open.size.bytes());
             open.places.clear();
         }

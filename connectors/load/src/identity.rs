@@ -66,23 +66,22 @@ impl LoadIdentity<'_> {
             partition.first_hash.put(&mut bytes);
         }
         // A load without such options is the one that programs without them have begun.
-        self.said().into_iter().for_each(|said| said.put(&mut bytes));
+        format_options(self.map, self.text).into_iter().for_each(|said| said.put(&mut bytes));
         xxh3_64(&bytes)
     }
+}
 
-    /// What the user has said of how the file is read; in whatever order, it is the same.
-    fn said(&self) -> Vec<String> {
-        let TextOptions { encoding, delimiter, decimal, dates, units } = self.text;
-        let map = self.map.iter().map(|ColumnMap { column, name }| format!("map {column}={name}"));
-        let mut said: Vec<String> = map.collect();
-        said.extend(units.iter().map(|(column, unit)| format!("unit {column}={unit}")));
-        said.extend(encoding.iter().map(|encoding| format!("encoding {encoding}")));
-        said.extend(delimiter.iter().map(|delimiter| format!("delimiter {delimiter}")));
-        said.extend(decimal.iter().map(|decimal| format!("decimal {}", decimal.name())));
-        said.extend(dates.iter().map(|dates| format!("dates {}", dates.name())));
-        said.sort_unstable();
-        said
-    }
+/// The options for reading a file, as text that does not depend on the order in which they were given.
+pub(super) fn format_options(map: &[ColumnMap], text: &TextOptions) -> Vec<String> {
+    let TextOptions { encoding, delimiter, decimal, dates, units } = text;
+    let mut said: Vec<String> = map.iter().map(|ColumnMap { column, name }| format!("map {column}={name}")).collect();
+    said.extend(units.iter().map(|(column, unit)| format!("unit {column}={unit}")));
+    said.extend(encoding.iter().map(|encoding| format!("encoding {encoding}")));
+    said.extend(delimiter.iter().map(|delimiter| format!("delimiter {delimiter}")));
+    said.extend(decimal.iter().map(|decimal| format!("decimal {}", decimal.name())));
+    said.extend(dates.iter().map(|dates| format!("dates {}", dates.name())));
+    said.sort_unstable();
+    said
 }
 
 /// The writer session of a load.

@@ -8,22 +8,28 @@
 //! so a second run repeats them and the partitions pass over those they have.
 
 mod batcher;
+mod conversion;
 mod frames;
 mod identity;
 mod judge;
 mod lanes;
+mod pacer;
 mod preview;
 mod reading;
+mod replay;
 mod report;
 mod run;
 mod steps;
 
 pub use batcher::{Batcher, ReadyBatch};
-pub use frames::{FRAME_ROWS_DIRECT_MAX, preview_frame, write_frame};
+pub use conversion::Conversion;
+pub use frames::{FRAME_ROWS_DIRECT_MAX, preview_frame, write_frame, write_frame_with_history_timeout};
 pub use identity::{LoadIdentity, LoadSession, find_session};
 pub use lanes::{LaneFailure, Lanes};
+pub use pacer::{ArchiverStalled, HISTORY_TIMEOUT, Pacer};
 pub use preview::{Preview, preview, preview_from};
 pub use reading::{Input, Item};
+pub use replay::{Events, Replay};
 pub use report::{Acknowledged, Fates, LoadReport};
 pub use run::{LoadFailure, LoadRequest, OnBad, OpenLoad, Progress, Silent, check_file, load, open_file, read_file};
 pub use stoa_files::{

@@ -239,6 +239,13 @@ impl RowBatchBuilder {
         self.size.add_all(count, variable_bytes);
     }
 
+    /// Sets the sequences of the last rows, which [`Self::extend`] leaves at 0.
+    pub fn set_last_sequences(&mut self, sequences: impl ExactSizeIterator<Item = u64>) {
+        let first = self.rows().checked_sub(sequences.len()).expect("at most one sequence for each row");
+        self.sequences.truncate(first);
+        self.sequences.extend(sequences);
+    }
+
     /// Adds a delete.
     pub fn delete(&mut self, key: &[u8], event_time: i64, sequence: u64) {
         let row = self.rows();

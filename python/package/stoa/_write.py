@@ -42,6 +42,8 @@ class WriteOptions(TypedDict, total=False):
     encoding: str
     at: datetime
     rows_per_batch: int
+    wait_for_history: bool
+    history_timeout: int
 
 
 def arguments_of(options: WriteOptions) -> dict[str, Any]:
@@ -52,7 +54,9 @@ def arguments_of(options: WriteOptions) -> dict[str, Any]:
             raise TypeError(f"write() has no option {name}; valid options: {', '.join(WriteOptions.__annotations__)}")
         if name == "on_bad" and value not in ("abort", "skip"):
             raise InvalidInput(f'on_bad is {value!r}; expected "abort" or "skip"')
-        if isinstance(value, Mapping):
+        if name == "wait_for_history":
+            arguments |= {} if value or value is None else {"no_wait_for_history": True}
+        elif isinstance(value, Mapping):
             arguments[name] = [f"{column}={meaning}" for column, meaning in value.items()]
         elif value is not None and value is not False:
             text = microseconds(value) if isinstance(value, datetime) else value
@@ -75,7 +79,12 @@ def to_batch(group: _native.Group, frame: Any, options: WriteOptions) -> Any:
 
 
 def write_batch(group: _native.Group, batch: Any, options: WriteOptions, meter: Meter) -> WriteReport:
-    told, failure = group.write(batch, {"dry_run": False} | arguments_of(options), meter.show)
+    return report_of(group.write(batch, {"dry_run": False} | arguments_of(options), meter.show), options)
+
+
+def report_of(outcome: tuple[dict[str, Any], tuple[str, bool] | None], options: WriteOptions) -> WriteReport:
+    """The report of a native call on a frame. Raises if the call failed."""
+    told, failure = outcome
     told["bad"] = [BadRow(*bad) for bad in told["bad"]]
     report = WriteReport(**told)
     if path := options.get("bad_rows"):
@@ -90,6 +99,15 @@ def write_batch(group: _native.Group, batch: Any, options: WriteOptions, meter: 
 
 
 def load_file(settings: Settings, group: str, file: Path, options: WriteOptions, meter: Meter) -> WriteReport:
+    report = run_load(options, lambda command: _program.run(settings, [*command, "--", group, str(file)], meter.watch))
+    if report.loaded_before and not options.get("name"):
+        # Whoever reruns a notebook cell wants its values back, whatever was written since.
+        return load_file(settings, group, file, options | {"name": str(uuid4())}, meter)
+    return report
+
+
+def run_load(options: WriteOptions, run: Callable[[list[str]], _program.Ended]) -> WriteReport:
+    """`run` receives the arguments of `stoa load` up to the feature group and the file."""
     command = ["load", "--json"]
     for name, value in arguments_of(options).items():
         option = "--" + name.replace("_", "-")
@@ -97,7 +115,7 @@ def load_file(settings: Settings, group: str, file: Path, options: WriteOptions,
     with tempfile.NamedTemporaryFile(prefix="stoa-") as temporary:
         if not options.get("bad_rows"):
             command += [f"--bad-rows={temporary.name}", f"--bad-rows-max={_FILE_BAD_ROWS_MAX}"]
-        ended = _program.run(settings, [*command, "--", group, str(file)], meter.watch)
+        ended = run(command)
         if not ended.output:
             raise ended.error({})
         with open(options.get("bad_rows") or temporary.name, encoding="utf-8") as listed:
@@ -106,9 +124,6 @@ def load_file(settings: Settings, group: str, file: Path, options: WriteOptions,
     report = WriteReport(**{field.name: told[field.name] for field in fields(WriteReport)})
     if ended.status not in (0, _NOTHING_READABLE):
         raise _bad_rows(ended.message({}), report) if bad and options.get("on_bad") != "skip" else ended.error({})
-    if report.loaded_before and not options.get("name"):
-        # Whoever reruns a notebook cell wants its values back, whatever was written since.
-        return load_file(settings, group, file, options | {"name": str(uuid4())}, meter)
     return report
 
 

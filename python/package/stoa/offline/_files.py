@@ -116,6 +116,12 @@ class FileWriter:
             self._finish(month)
         return self._written
 
+    def discard(self) -> None:
+        """Deletes the files written so far, which must not have been committed."""
+        self._buffer, self._open = [], {}
+        while self._written:
+            self._storage.delete(self._written.pop().path)
+
     def _flush(self) -> None:
         buffer, self._buffer, self._buffered_bytes = self._buffer, [], 0
         for month, rows in _by_month(buffer):

@@ -1,0 +1,103 @@
+//! `stoa history`: shows and repairs the history of feature groups.
+
+pub mod status;
+
+use clap::{Args, Subcommand};
+use serde::Serialize;
+
+use crate::load::options::ReadingArgs;
+use crate::offline::{execute, job};
+use crate::{Connect, finish};
+
+#[derive(Debug, Subcommand)]
+pub enum HistoryCommand {
+    /// Show the location, archiver, rows and open gaps of histories. Exit with status 1 if one has no archiver, a
+    /// problem or open gaps.
+    Status(status::StatusCommand),
+    /// List the periods in which a history may lack writes, or accept them.
+    Gaps(GapsCommand),
+    /// Add old rows from a file to a history, without writing them to the cluster.
+    Backfill(BackfillCommand),
+    /// Write the newest values in a history to the feature group.
+    Refill(RefillCommand),
+}
+
+impl HistoryCommand {
+    pub fn run(self) -> anyhow::Result<u8> {
+        match self {
+            Self::Status(command) => finish(Box::pin(command.run())),
+            Self::Gaps(command) => execute(&command.connect, job("gaps", &command)?),
+            Self::Backfill(command) => execute(&command.connect, job("backfill", &command)?),
+            Self::Refill(command) => execute(&command.connect, job("refill", &command)?),
+        }
+    }
+}
+
+#[derive(Debug, Args, Serialize)]
+pub struct GapsCommand {
+    /// Feature group, as PROJECT/NAME@VERSION.
+    group: String,
+    /// Accept the open gaps, so that training sets can be built despite them.
+    #[arg(long)]
+    accept: bool,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    #[serde(skip)]
+    connect: Connect,
+}
+
+#[derive(Debug, Args, Serialize)]
+pub struct BackfillCommand {
+    /// Feature group, as PROJECT/NAME@VERSION.
+    group: String,
+    /// A Parquet or CSV file, or a directory of them, as a local path or s3://BUCKET/PATH.
+    file: String,
+    /// Name of the backfill. Each name is backfilled only once. [default: a hash of the file and the options]
+    #[arg(long)]
+    name: Option<String>,
+    /// Check the file without adding its rows.
+    #[arg(long)]
+    dry_run: bool,
+    /// Write every invalid row's file, line and reason to FILE as JSON Lines.
+    #[arg(long, value_name = "FILE")]
+    bad_rows: Option<String>,
+    /// How to handle invalid rows: write nothing, or skip them.
+    #[arg(long, default_value = "abort", value_parser = ["abort", "skip"])]
+    on_bad: String,
+    /// Ignore columns that are not in the feature group even if the file lacks some features.
+    #[arg(long)]
+    ignore_unknown: bool,
+    /// Event time for rows without one, in microseconds since 1970. Required if the feature group has no event time
+    /// column.
+    #[arg(long)]
+    at: Option<i64>,
+    /// Print the report as JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    #[serde(skip)]
+    connect: Connect,
+    #[command(flatten)]
+    #[serde(flatten)]
+    reading: ReadingArgs,
+}
+
+#[derive(Debug, Args, Serialize)]
+pub struct RefillCommand {
+    /// Feature group, as PROJECT/NAME@VERSION.
+    group: String,
+    /// The history table to read. [default: the feature group's own]
+    #[arg(long, value_name = "TABLE")]
+    from: Option<String>,
+    /// Use the history as it is, without waiting for an archiver to add the latest writes.
+    #[arg(long)]
+    no_wait: bool,
+    /// Print the report as JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    #[serde(skip)]
+    connect: Connect,
+}

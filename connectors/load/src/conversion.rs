@@ -1,0 +1,100 @@
+//! Converts a file or a frame into row batches in input order, without sending them. A backfill stores these as history.
+
+use stoa_env::{Clock, RealClock};
+use stoa_files::Remote;
+use stoa_protocol::limits::BATCH_ROWS_MAX;
+use stoa_protocol::map::{PartitionInfo, PartitionSet};
+use stoa_protocol::{FeatureGroup, PartitionId, RowBatch, Wire};
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::identity::format_options;
+use super::{
+    Batcher, Frame, LoadError, LoadFailure, LoadOptions, LoadReport, LoadRequest, OnBad, Progress, ReadyBatch,
+    SourceFile,
+};
+
+/// An input whose columns fit a feature group. All methods block.
+pub struct Conversion<'a> {
+    source: SourceFile,
+    group: &'a FeatureGroup,
+    request: &'a LoadRequest,
+}
+
+impl<'a> Conversion<'a> {
+    /// Opens the file of a request. With `remote`, it is a URL in that storage.
+    ///
+    /// # Errors
+    /// If the file cannot be read or does not fit the feature group.
+    pub fn of_file(
+        remote: Option<&Remote>,
+        group: &'a FeatureGroup,
+        request: &'a LoadRequest,
+    ) -> Result<Self, LoadError> {
+        Ok(Self { source: SourceFile::open_from(remote, &request.file, group, options_of(request))?, group, request })
+    }
+
+    /// Like [`Self::of_file`], for a frame.
+    ///
+    /// # Errors
+    /// If the frame does not fit the feature group.
+    pub fn of_frame(frame: Frame, group: &'a FeatureGroup, request: &'a LoadRequest) -> Result<Self, LoadError> {
+        Ok(Self { source: SourceFile::of_frame(frame, &request.file, group, options_of(request))?, group, request })
+    }
+
+    /// The number of rows, if it is known without reading them.
+    pub fn rows_total(&self) -> Option<u64> {
+        self.source.rows_total()
+    }
+
+    /// A hash, in hexadecimal, of the content and of the options that determine the rows. History tables store it.
+    ///
+    /// # Errors
+    /// If the input cannot be read.
+    pub fn fingerprint(&self) -> Result<String, LoadError> {
+        let mut bytes = Vec::new();
+        self.source.digest()?.put(&mut bytes);
+        self.request.at_us.filter(|_| self.group.event_time.is_none()).put(&mut bytes);
+        let features = self.source.features();
+        (features.len() as u32).put(&mut bytes);
+        features.iter().for_each(|feature| feature.put(&mut bytes));
+        format_options(&self.request.map, &self.request.text).iter().for_each(|option| option.put(&mut bytes));
+        Ok(format!("{:032x}", xxh3_128(&bytes)))
+    }
+
+    /// Passes each batch to `emit`, and stops if that returns false. Under [`OnBad::Abort`], the rows after the first
+    /// invalid one are only checked.
+    ///
+    /// # Errors
+    /// [`LoadFailure::File`] or [`LoadFailure::BadRows`]. The caller must then discard the batches.
+    pub fn run(
+        &self,
+        progress: &dyn Progress,
+        mut emit: impl FnMut(&RowBatch) -> bool,
+    ) -> Result<LoadReport, LoadFailure> {
+        // A single partition keeps the rows in input order.
+        let partitions = vec![PartitionInfo { id: PartitionId(0), first_hash: 0, replicas: Vec::new() }];
+        let set = PartitionSet { id: self.group.set, name: String::new(), incarnation: 0, partitions };
+        let mut batcher = Batcher::new(self.group, &self.source.features(), &set, BATCH_ROWS_MAX)?;
+        let mut emit_all = |batches: Vec<ReadyBatch>| batches.iter().all(|ready| emit(&ready.batch));
+        let has_failed = |report: &LoadReport| report.rows_bad > 0 && self.request.on_bad == OnBad::Abort;
+        let mut report = LoadReport::of(&self.source);
+        for chunk in self.source.column_chunks()? {
+            let mut chunk = chunk?;
+            progress.bad_rows(&chunk.bad);
+            report.note_rows(chunk.len() as u64, chunk.bad.len() as u64, std::mem::take(&mut chunk.bad));
+            if !has_failed(&report) && !emit_all(batcher.push(&chunk)) {
+                return Ok(report);
+            }
+        }
+        if has_failed(&report) {
+            return Err(LoadFailure::BadRows(Box::new(report)));
+        }
+        emit_all(batcher.finish());
+        report.fates.written = report.rows_read - report.rows_bad;
+        Ok(report)
+    }
+}
+
+fn options_of(request: &LoadRequest) -> LoadOptions {
+    request.options(request.at_us.unwrap_or_else(|| RealClock.wall().0))
+}

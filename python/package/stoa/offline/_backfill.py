@@ -1,0 +1,179 @@
+"""Adds past rows to a history table without sending them to the cluster.
+
+1. Reserve a block of `_order`.
+2. Write the rows to new files, which nobody can see yet.
+3. Publish the files and a `Backfill` record in one commit.
+"""
+
+import json
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field, replace
+from typing import Any
+
+from .. import _native
+from .._client import Client
+from .._group import Group
+from .._progress import Meter, Progress
+from .._reports import BadRow, WriteReport, describe_bad_rows
+from .._write import WriteOptions, arguments_of, report_of, to_batch
+from ..errors import Forbidden, InvalidInput, StoaError
+from ._conversion import convert_file
+from ._files import FileWriter
+from ._locate import open_tables, statuses_of
+from ._schema import GroupSpec, rows_of
+from ._state import Backfill, State, first_order_of
+from ._table import CommitConflict, Table
+
+# An erasure forces a backfill to start over.
+_ATTEMPTS_MAX = 3
+
+_Start = Callable[[str, int | None], None]
+_Convert = Callable[[_Start, Callable[[bytes], None]], WriteReport]
+
+
+@dataclass(frozen=True, repr=False)
+class BackfillReport:
+    """The result of a backfill. If `backfilled_before` is set, the input was not read again and the counts are 0."""
+
+    rows_read: int = 0
+    rows_added: int = 0
+    rows_bad: int = 0
+    rows_erased: int = 0
+    """Rows that were left out because `forget` has erased their keys."""
+    bad: list[BadRow] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+    ignored_columns: list[str] = field(default_factory=list)
+    backfilled_before: bool = False
+    dry_run: bool = False
+
+    def __repr__(self) -> str:
+        if self.backfilled_before:
+            return "this backfill was completed before, so nothing was added; give it a new name to add the rows again"
+        lines = [f"{self.rows_read:,} rows read: {self.rows_added:,} {'can be ' * self.dry_run}added to the history"]
+        others = {"rejected": self.rows_bad, "left out because their keys were erased": self.rows_erased}
+        lines[0] += "".join(f", {rows:,} {what}" for what, rows in others.items() if rows)
+        lines += describe_bad_rows(self.bad)
+        lines += [f"note: {note}" for note in self.notes]
+        if self.ignored_columns:
+            lines.append(f"ignored columns: {', '.join(self.ignored_columns)}")
+        if self.rows_added and not self.dry_run:
+            lines.append("the online store was not changed; a refill writes the newest values to it")
+        return "\n".join(lines)
+
+
+def backfill(group: Group, source: Any, *, progress: Progress = True, **options: Any) -> BackfillReport:
+    """`source` and `options` are as for `Group.write`."""
+    link, native, meter = group._link, group._reopen(), Meter(progress)
+    status = statuses_of(link, [group.name])[group.name]
+    if not status["may_archive"]:
+        raise Forbidden(f"a backfill needs permission to write to {group.name}; ask the owner of its project")
+    convert = _converter(group, native, source, _with_load_time(group, native, WriteOptions(**options)))  # type: ignore[typeddict-item]
+    try:
+        # A backfill needs the archiver only to create the table.
+        table = open_tables(link, [group.name], wait=not status["location"], meter=meter)[group.name]
+        for _ in range(_ATTEMPTS_MAX):
+            erasures = table.state.erasures
+            try:
+                return _Attempt(table, native, options, meter).run(convert)
+            except CommitConflict:
+                if table.state.erasures == erasures:
+                    raise
+        raise CommitConflict(f"erasures kept changing the history of {group.name}; run the backfill again")
+    finally:
+        meter.close()
+
+
+def run_command(client: Client, job: dict[str, Any]) -> int:
+    options = {name: value for name, value in job.items() if name in WriteOptions.__annotations__}
+    report = backfill(client.group(job["group"]), job["file"], **options)
+    print(json.dumps(asdict(report)) if job.get("json") else report)
+    return 0
+
+
+def _with_load_time(group: Group, native: _native.Group, options: WriteOptions) -> WriteOptions:
+    """No leader checks these rows, so the limit on future event times is applied here, by the cluster's clock."""
+    now_us, at_us = group._link.connection().now_us(), arguments_of(options).get("at")
+    if at_us is None and not native.event_time():
+        raise InvalidInput(f"{group.name} has no event time column; pass at= (--at) to say when the rows were current")
+    if at_us is not None and (not isinstance(at_us, int) or at_us > now_us):
+        raise InvalidInput(f"at is {options['at']}; expected a datetime in the past")
+    timed: Any = {**options, "at": now_us if at_us is None else at_us}
+    return timed  # type: ignore[no-any-return]
+
+
+def _converter(group: Group, native: _native.Group, source: Any, options: WriteOptions) -> _Convert:
+    if isinstance(source, str | os.PathLike):
+        file = os.path.expanduser(source)
+        return lambda start, emit: convert_file(group._link.settings, group.name, file, options, start, emit)
+    batch, arguments = to_batch(native, source, options), {"dry_run": False} | arguments_of(options)
+    return lambda start, emit: report_of(_native.convert_frame(native, batch, arguments, start, emit), options)
+
+
+class _CompletedBefore(Exception):
+    pass
+
+
+class _Attempt:
+    def __init__(self, table: Table, native: _native.Group, options: dict[str, Any], meter: Meter) -> None:
+        self._table, self._native, self._meter = table, native, meter
+        self._spec = GroupSpec(native.definition())
+        self._name, self._dry_run = options.get("name"), bool(options.get("dry_run"))
+        self._writer: FileWriter | None = None
+        self._block = self._added = self._total = 0
+
+    def run(self, convert: _Convert) -> BackfillReport:
+        try:
+            read = convert(self._start, self._add)
+            if self._writer and self._added:
+                self._commit(self._writer)
+        except _CompletedBefore:
+            return BackfillReport(backfilled_before=True, dry_run=self._dry_run)
+        finally:
+            if self._writer:
+                with suppress(StoaError):
+                    self._writer.discard()
+        erased = read.rows_read - read.rows_bad - self._added
+        details = read.bad, read.notes, read.ignored_columns
+        return BackfillReport(read.rows_read, self._added, read.rows_bad, erased, *details, dry_run=self._dry_run)
+
+    def _start(self, fingerprint: str, rows: int | None) -> None:
+        self._name, self._total = str(self._name or fingerprint), rows or 0
+        self._check(self._table.state)
+        if not self._dry_run:
+            self._table.update(lambda state: replace(state, blocks=state.blocks + 1))
+            self._block, self._writer = self._table.state.blocks - 1, self._table.writer(self._spec)
+        # This fetches the erasure list after the writer has noted `State.erasures`, so no erasure escapes both.
+        self._rows = _native.BackfillRows(self._native, first_order_of(self._block))
+
+    def _add(self, batch: bytes) -> None:
+        for chunk in self._rows.convert(batch):
+            rows = rows_of(self._spec, chunk, "backfill")
+            self._added += len(rows)
+            if self._writer:
+                self._writer.write(rows)
+            self._meter.show(("loading", self._added, max(self._total, self._added)))
+
+    def _commit(self, writer: FileWriter) -> None:
+        def publish(state: State) -> State:
+            self._check(state)
+            is_newer = self._spec.schema_version > state.group["schema_version"]
+            backfills = (*state.backfills, Backfill(self._block, str(self._name), self._added))
+            return replace(state, backfills=backfills, group=self._spec.definition if is_newer else state.group)
+
+        files = writer.close()
+        self._table.refresh()
+        # After any other error the commit may have succeeded, so the files must stay.
+        self._writer = None
+        try:
+            self._table.update(publish, files)
+        except (CommitConflict, _CompletedBefore):
+            self._writer = writer
+            raise
+
+    def _check(self, state: State) -> None:
+        if state.group["id"] != self._spec.id:
+            raise CommitConflict(f"{self._spec.name} was recreated during the backfill; run it again")
+        if any(done.name == self._name for done in state.backfills):
+            raise _CompletedBefore

@@ -1,0 +1,58 @@
+"""Reads a file as row batches, through `stoa load --convert`. cli/src/load/convert.rs describes its output."""
+
+import json
+import subprocess
+import tempfile
+from collections.abc import Callable
+from contextlib import ExitStack
+from typing import IO
+
+from .._program import PROGRAM, Ended
+from .._reports import WriteReport
+from .._settings import Settings
+from .._write import WriteOptions, run_load
+
+
+def convert_file(
+    settings: Settings,
+    group: str,
+    file: str,
+    options: WriteOptions,
+    start: Callable[[str, int | None], None],
+    emit: Callable[[bytes], None],
+) -> WriteReport:
+    """Like `_native.convert_frame`. An exception from `start` or `emit` ends the program."""
+
+    def run(arguments: list[str]) -> Ended:
+        with ExitStack() as stack:
+            errors = stack.enter_context(tempfile.TemporaryFile("w+", errors="replace"))
+            failure = stack.enter_context(tempfile.NamedTemporaryFile("r"))
+            process = subprocess.Popen(
+                [PROGRAM, *arguments, "--convert", "--", group, file],
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=errors,
+                env=settings.environment() | {"STOA_ERROR_FILE": failure.name},
+            )
+            stack.enter_context(process)
+            stack.callback(process.kill)
+            assert process.stdout
+            report = _receive(process.stdout, start, emit)
+            process.wait()
+            errors.seek(0)
+            return Ended(process.returncode, report, errors.read(), failure.read())
+
+    return run_load(options | {"dry_run": False}, run)
+
+
+def _receive(output: IO[bytes], start: Callable[[str, int | None], None], emit: Callable[[bytes], None]) -> str:
+    """Returns the report, or "" if the program ended without one."""
+    while (line := output.readline()).endswith(b"\n"):
+        message = json.loads(line)
+        if "fingerprint" in message:
+            start(message["fingerprint"], message["rows"])
+        elif "bytes" not in message:
+            return line.decode()
+        elif len(batch := output.read(message["bytes"])) == message["bytes"]:
+            emit(batch)
+    return ""

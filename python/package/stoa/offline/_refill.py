@@ -1,0 +1,198 @@
+"""Writes the current values of a history table to the online store."""
+
+import json
+import os
+from collections.abc import Iterator
+from contextlib import closing
+from dataclasses import asdict, dataclass
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from .. import _native
+from .._arrow import record_batch, type_of
+from .._client import Client
+from .._encodings import plain_array
+from .._group import Group
+from .._progress import Meter, Progress
+from ..errors import InvalidInput, Unavailable, _from_message
+from ._duckdb import DuckDB
+from ._files import DataFile
+from ._locate import open_tables
+from ._schema import TIME, GroupSpec, decode_supplied
+from ._storage import Storage
+from ._table import Table
+from ._winners import Missing, Winners
+
+_MEMORY_LIMIT = "1GiB"
+# The highest sequence is reserved for erasures.
+_SEQUENCE_MAX = np.uint64(2**64 - 2)
+
+
+@dataclass(frozen=True, repr=False)
+class RefillReport:
+    """The result of a refill. Events that the online store already had, or had newer ones for, are not written."""
+
+    history_rows: int
+    rows_written: int
+    """A key needs one row for each event that it has values from."""
+    deletes_written: int
+    rows_expired: int
+    """Rows that were left out because they expired more than `late_horizon` ago."""
+    left_out: dict[str, str]
+    """The features that were not refilled, each with the reason."""
+    notes: list[str]
+
+    def __repr__(self) -> str:
+        lines = [f"{self.history_rows:,} history rows read: {self.rows_written:,} written to the online store"]
+        others = {"deletes written": self.deletes_written, "left out as expired": self.rows_expired}
+        lines[0] += "".join(f", {rows:,} {what}" for what, rows in others.items() if rows)
+        if self.history_rows and not self.rows_written and not any(others.values()):
+            lines[0] += ", which is up to date"
+        lines += [f"left out {name}: {reason}" for name, reason in self.left_out.items()]
+        return "\n".join(lines + [f"note: {note}" for note in self.notes])
+
+
+def refill(
+    group: Group, *, location: str | os.PathLike[str] | None = None, wait: bool = True, progress: Progress = True
+) -> RefillReport:
+    """`location` is a history table; the default is the feature group's own."""
+    with closing(Meter(progress)) as meter:
+        if location is None:
+            table = open_tables(group._link, [group.name], wait=wait, meter=meter)[group.name]
+        else:
+            table = Table(Storage(location))
+        try:
+            return _Refill(table, group._reopen(), meter).run(group._link.connection().now_us())
+        except FileNotFoundError as error:
+            raise Unavailable(f"a file of {table.storage} is gone, perhaps after an erasure; run it again") from error
+        finally:
+            group._link.note_write()
+
+
+def run_command(client: Client, job: dict[str, Any]) -> int:
+    report = refill(client.group(job["group"]), location=job.get("from"), wait=not job.get("no_wait"))
+    print(json.dumps(asdict(report)) if job.get("json") else report)
+    return 0
+
+
+class _Refill:
+    def __init__(self, table: Table, native: _native.Group, meter: Meter) -> None:
+        self._table, self._native, self._meter = table, native, meter
+        self._target = GroupSpec(native.definition())
+        _check_keys(table, self._target)
+        self._positions, self._left_out = _match_features(table.spec, self._target)
+        if not self._positions:
+            reasons = "; ".join(f"{name}: {reason}" for name, reason in self._left_out.items())
+            raise InvalidInput(f"no feature of {table.storage} fits {self._target.name} ({reasons})")
+        self._rows = self._deletes = 0
+        self._notes = [f"the history has a gap {gap}" for gap in table.state.gaps if not gap.repaired]
+
+    def run(self, now_us: int) -> RefillReport:
+        # Opened first, so that an unavailable cluster is noticed before the long part.
+        stored, expired = _native.StoredEvents(self._native), 0
+        with closing(DuckDB(_MEMORY_LIMIT)) as engine:
+            winners = Winners(engine, self._target)
+            ranges = self._read_history(winners)
+            if winners.history_rows:
+                self._read_stored(stored, winners)
+                for done, total in winners.rank(now_us):
+                    self._meter.show(("ranking", done, total))
+                expired = winners.count_expired()
+                self._write(winners, ranges)
+        return RefillReport(winners.history_rows, self._rows, self._deletes, expired, self._left_out, self._notes)
+
+    def _read_history(self, winners: Winners) -> list[tuple[DataFile, int, int]]:
+        """Returns each file with the range of its rows' positions."""
+        columns = [*self._target.keys, "_event_time", "_sequence", "_order", "_arrival_time", "_deleted", "_supplied"]
+        ranges, total, positions = [], sum(file.rows for file in self._table.files), self._positions
+        for file in self._table.files:
+            start = winners.history_rows
+            for rows in self._table.read(file, columns):
+                texts = rows["_supplied"].combine_chunks().dictionary_encode()
+                supplied = map(decode_supplied, texts.dictionary.to_pylist())
+                winners.add_history(
+                    rows, [[positions[at] for at in one if at in positions] for one in supplied], texts.indices
+                )
+                self._meter.show(("reading", winners.history_rows, max(total, winners.history_rows)))
+            ranges.append((file, start, winners.history_rows))
+        return ranges
+
+    def _read_stored(self, stored: _native.StoredEvents, winners: Winners) -> None:
+        done = 0
+        while chunks := stored.read():
+            for supplied, buffers in chunks:
+                rows = pa.Table.from_batches([record_batch(buffers)])
+                winners.add_stored(rows, supplied)
+                done += len(rows)
+            self._meter.show(("scanning", done, done))
+
+    def _write(self, winners: Winners, ranges: list[tuple[DataFile, int, int]]) -> None:
+        total = winners.count_missing(0, winners.history_rows)
+        with closing(_native.EventWriter(self._native)) as writer:
+            for rows, missing in self._missing_rows(winners, ranges):
+                if not self._send(writer, rows, missing):
+                    break
+                self._meter.show(("loading", self._rows + self._deletes, total))
+            failure, note = writer.finish()
+        if failure:
+            raise _from_message(f"{failure}. The refill is incomplete; running it again is safe", Unavailable)
+        self._notes += [note] if note else []
+
+    def _missing_rows(
+        self, winners: Winners, ranges: list[tuple[DataFile, int, int]]
+    ) -> Iterator[tuple[pa.Table, Missing]]:
+        features = [self._target.features[at].name for at in self._positions.values()]
+        for file, start, end in ranges:
+            if winners.count_missing(start, end):
+                for rows in self._table.read(file, [*self._target.keys, "_event_time", "_sequence", *features]):
+                    for missing in winners.missing(start, start + len(rows)):
+                        yield rows.take(pc.subtract(missing.positions, start)), missing
+                    start += len(rows)
+
+    def _send(self, writer: _native.EventWriter, rows: pa.Table, missing: Missing) -> bool:
+        times = rows["_event_time"].cast(pa.int64()).to_numpy()
+        sequences = rows["_sequence"].to_numpy().view(np.uint64)
+        if missing.features:
+            self._rows += len(rows)
+        else:
+            self._deletes += len(rows)
+            # A delete would win its tie if it arrived last. Just before its event, it removes only what is older.
+            is_tied = missing.is_tied.to_numpy(zero_copy_only=False)
+            times = times - (is_tied & (sequences == 0))
+            sequences = np.where(is_tied, np.minimum(sequences - np.uint64(1), _SEQUENCE_MAX), sequences)
+        features = missing.features or [next(iter(self._positions.values()))]
+        names = [*self._target.keys, *(self._target.features[at].name for at in features)]
+        columns = {name: plain_array(rows[name]) for name in names} | {"_event_time": pa.array(times, TIME)}
+        return writer.write(pa.record_batch(columns), features, sequences, not missing.features)
+
+
+def _check_keys(table: Table, target: GroupSpec) -> None:
+    keys = table.spec.keys
+    if keys.keys() != target.keys.keys() or not all(_fits(kind, target.keys[name]) for name, kind in keys.items()):
+        found, wanted = (", ".join(map(" ".join, one.items())) for one in (keys, target.keys))
+        raise InvalidInput(f"{table.storage} has the keys ({found}), but {target.name} has ({wanted})")
+
+
+def _match_features(source: GroupSpec, target: GroupSpec) -> tuple[dict[int, int], dict[str, str]]:
+    """The target's position for each position in the source, and the features that have none."""
+    wanted = {feature.name: feature for feature in target.features if not feature.dropped}
+    positions, left_out = {}, {}
+    for feature in source.features:
+        if feature.dropped:
+            continue
+        if not (other := wanted.pop(feature.name, None)):
+            left_out[feature.name] = f"it is not in {target.name}"
+        elif not _fits(feature.type, other.type):
+            left_out[feature.name] = f"it is {feature.type} in the history and {other.type} in {target.name}"
+        else:
+            positions[feature.position] = other.position
+    return positions, left_out | dict.fromkeys(wanted, "it is not in the history")
+
+
+def _fits(found: str, wanted: str) -> bool:
+    """Whether the types are equal, or a schema change could widen one to the other."""
+    is_same_family = any(found.startswith(family) and wanted.startswith(family) for family in ("Int", "Float"))
+    return found == wanted or (is_same_family and type_of(found).bit_width < type_of(wanted).bit_width)
