@@ -3,6 +3,7 @@
 import { exported, ownedProjects } from "./api.js";
 import { h } from "./dom.js";
 import { action, area, field, form, NAME } from "./forms.js";
+import { configureHistory } from "./history.js";
 import { later } from "./loading.js";
 import { newView } from "./new-view.js";
 import { code, longTable } from "./parts.js";
@@ -32,6 +33,7 @@ export function definitionActions(kind, described, feature) {
     "row",
     action("Edit details", () => describe(which, described, feature)),
     kind === "group" && !feature && action("Add a feature", () => addFeature(which)),
+    kind === "group" && !feature && action("Configure history", () => later(() => configureHistory(which))),
     kind === "group" && action("Grant", () => grant(described, feature)),
     view,
     action("Edit YAML", () => editor(which)),

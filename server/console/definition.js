@@ -6,18 +6,20 @@ import { h } from "./dom.js";
 import { example } from "./example.js";
 import { filterLink } from "./find.js";
 import { ago, short, span, whole } from "./format.js";
+import { historyOfGroup } from "./history.js";
 import { lineagePicture } from "./lineage.js";
 import { later, live, renew } from "./loading.js";
-import { badge, heading, link, longTable, note, pairs, section, table } from "./parts.js";
+import { badge, heading, link, note, pairs, section, table } from "./parts.js";
 import { sourcesOfGroup } from "./sources.js";
+import { comparison, distribution, featureTable, trainingSets } from "./statistics.js";
 
 const FACTS_EVERY_MS = 10_000;
 
-/** @param {Kind} kind @param {string} name @param {string} featureName */
-export async function definitionPage(kind, name, featureName = "") {
+/** @param {Kind} kind @param {string} name @param {URLSearchParams} parameters @param {string} featureName */
+export async function definitionPage(kind, name, parameters, featureName = "") {
   const path = `${kind}s/${name}`;
-  /** @type {Description} */
-  const described = await ask(path);
+  /** @type {[Description, import("./statistics.js").Comparison]} */
+  const [described, compared] = await Promise.all([ask(path), comparison({ [kind]: name, feature: featureName }, parameters)]);
   const feature = described.features.find((one) => one.name === featureName);
   if (featureName && !feature) throw new Problem(404, `Feature ${featureName} of ${name} not found or not visible.`);
   const [project, own] = name.split("/");
@@ -35,12 +37,14 @@ export async function definitionPage(kind, name, featureName = "") {
       definitionActions(kind, described, feature),
     ),
     section("Statistics", liveFacts(kind, path, featureName)),
+    feature ? distribution(path, feature, compared) : featureTable(kind, described, compared),
+    kind === "view" && trainingSets(name, compared),
+    kind === "group" && !feature && historyOfGroup(described),
     kind === "group" && sourcesOfGroup(name),
     section(
       "Lineage",
       later(async () => lineagePicture(await lineage())),
     ),
-    !feature && section("Features", features(kind, described.features)),
     later(() => example(kind, described, feature)),
   ];
 }
@@ -87,14 +91,4 @@ function rowFacts(facts, feature) {
     "Freshness target": facts.freshness_us && [span(facts.freshness_us), " ", verdict],
     "Null rate (sampled)": Object.hasOwn(facts.null_shares, feature) && `${short(facts.null_shares[feature] * 100)} %`,
   };
-}
-
-/** @param {Kind} kind @param {Feature[]} all */
-function features(kind, all) {
-  return longTable(["Name", "Type", kind === "view" ? "Feature group" : "Owner", "Description"], all, (one) => [
-    [link("feature", `${one.group}.${one.feature}`, one.name), " ", one.personal && badge("personal", "troubled")],
-    h("code", "", one.type),
-    kind === "view" ? link("group", one.group) : one.owner || "–",
-    h("p", "muted", one.description),
-  ]);
 }

@@ -1,10 +1,11 @@
-// One field over the whole catalog. The node searches; the page holds no more than it shows.
+// The landing page: an overview, which search results replace. The node searches; the page holds no more than it shows.
 
 import { ask, query, ROOT } from "./api.js";
 import { fill, h } from "./dom.js";
 import { count, whole } from "./format.js";
 import { forgetResults, freshness } from "./freshness.js";
 import { failure, skeleton } from "./loading.js";
+import { overview } from "./overview.js";
 import { badge, button, choice, empty, heading, link, pairs } from "./parts.js";
 
 const KINDS = { "": "All", feature: "Features", group: "Feature groups", view: "Views", source: "Sources", project: "Projects" };
@@ -13,6 +14,7 @@ const FIRST = 30;
 /** The most that the node gives. */
 const FOUND_MAX = 1000;
 const TYPING_PAUSE_MS = 120;
+const NO_RESULTS = "Try fewer keywords. Results from restricted projects depend on your permissions.";
 
 /** @type {(filter: string, value: string, label?: Child) => HTMLElement} */
 export const filterLink = (filter, value, label = value) =>
@@ -43,6 +45,13 @@ export function findPage(parameters) {
   async function search(limit) {
     const mine = ++searches;
     try {
+      if (!input.value.trim() && !kind) {
+        const content = await overview();
+        if (mine !== searches) return;
+        fill(total);
+        fill(list, content);
+        return;
+      }
       /** @type {Finds} */
       const finds = await ask(`search?${query({ ...terms(input.value), kind, limit: String(limit) })}`);
       if (mine !== searches) return;
@@ -50,7 +59,7 @@ export function findPage(parameters) {
       fill(total, isCut && `Top ${whole(finds.found.length)} of `, count(finds.total, "result"));
       fill(
         list,
-        finds.total ? results(finds.found) : nothing(input.value + kind),
+        finds.total ? results(finds.found) : empty("No results", NO_RESULTS),
         isCut && limit < FOUND_MAX && button("Show more", () => more(limit)),
       );
     } catch (error) {
@@ -74,7 +83,7 @@ export function findPage(parameters) {
   });
   const page = h("div", "stack", h("div", { role: "search" }, input), h("div", "row apart", kinds, total), list);
   page.addEventListener("keydown", (event) => walk(event, [input, ...list.querySelectorAll("a")]));
-  return [heading("Catalog", "Find a feature"), page];
+  return [heading("Overview", "Find projects, views and features"), page];
 }
 
 /** @param {Found[]} found */
@@ -108,15 +117,6 @@ function result(found) {
 function terms(text) {
   const filters = [...text.matchAll(FILTER)].map(([, name, quoted, bare]) => [name, quoted ?? bare]);
   return { ...Object.fromEntries(filters), q: text.replace(FILTER, "").trim() };
-}
-
-/** @param {string} asked */
-function nothing(asked) {
-  if (asked) return empty("No results", "Try fewer keywords. Results from restricted projects depend on your permissions.");
-  return empty(
-    "Nothing here yet",
-    "Define a feature group in the Projects tab or with `stoa apply`, or sign in to see restricted projects.",
-  );
 }
 
 /** @param {KeyboardEvent} event @param {HTMLElement[]} stops */

@@ -32,3 +32,23 @@ export function ago(us) {
 
 /** @param {number} us Since 1970. */
 export const clock = (us) => new Date(us / 1000).toLocaleTimeString("en-GB");
+
+/** @param {Maybe} share From 0 to 1. */
+export function percent(share) {
+  if (share == null) return "–";
+  return share > 0 && share < 0.0005 ? "< 0.1 %" : `${Number((share * 100).toFixed(1))} %`;
+}
+
+/** A statistic in its feature's unit. Times are in UTC.
+ * @param {Measure} kind @param {Maybe | undefined} value @param {number} digits Significant digits of fractions. */
+export function measured(kind, value, digits = 4) {
+  if (value == null) return "–";
+  const number = Number(value);
+  const time = new Date(kind === "date" ? Math.round(number) * 86_400_000 : number / 1000);
+  if ((kind === "date" || kind === "timestamp") && !Number.isNaN(time.getTime()))
+    return time.toISOString().replace(/(T00:00:00|:00)?\.\d+Z$/, "").replace("T", " ");
+  const size = Math.abs(number);
+  if (size >= 1e15 || (size > 0 && size < 1e-4)) return Number(number.toPrecision(digits)).toExponential();
+  const precision = Math.max(digits, Math.floor(Math.log10(size || 1)) + 1);
+  return (number + 0).toLocaleString("en", { maximumSignificantDigits: precision });
+}

@@ -3,7 +3,7 @@
 import { ROOT } from "./api.js";
 import { h, svg } from "./dom.js";
 
-const KINDS = ["topic", "source", "group", "feature", "view", "model"];
+const COLUMNS = [["topic"], ["source"], ["group"], ["feature", "history"], ["view"], ["model", "training set"]];
 const [HEIGHT, GAP_X, GAP_Y, LETTER, LETTERS_MAX] = [50, 56, 12, 7.3, 32];
 /** A longer column ends in one box for all the rest, which unfolds it. */
 const BOXES_MAX = 7;
@@ -19,7 +19,7 @@ export function lineagePicture(lineage, boxesMax = BOXES_MAX) {
   );
   // A source without a topic is only an annotation of a feature group, and has no page.
   const kafkaSources = links.filter(({ from }) => from.startsWith("topic ")).map(({ to }) => boxes[to]);
-  const isOutside = (/** @type {Box} */ box) => ["topic", "source", "model"].includes(box.kind) && !kafkaSources.includes(box);
+  const isOutside = (/** @type {Box} */ box) => ["topic", "source", "history", "model"].includes(box.kind) && !kafkaSources.includes(box);
   const curves = [...new Set(links.map(({ from, to }) => curve(boxes[from], boxes[to])))].map((d) => svg("path", { d }));
   /** @param {Event} event */
   function unfold(event) {
@@ -32,7 +32,9 @@ export function lineagePicture(lineage, boxesMax = BOXES_MAX) {
     if (box === boxes[lineage.name]) return svg("g", "self", shape(box));
     if (box.isRest) return svg("a", { href: location.hash, click: unfold }, shape(box));
     if (isOutside(box)) return svg("g", "outside", shape(box));
-    return svg("a", { href: `${ROOT}#/${box.kind}/${box.name}` }, shape(box));
+    const view = box.kind === "training set" && links.find(({ to }) => boxes[to] === box)?.from.split(" ")[1];
+    const address = view ? `view/${view}?against=${box.name}` : `${box.kind}/${box.name}`;
+    return svg("a", { href: `${ROOT}#/${address}` }, shape(box));
   });
   const picture = svg("svg", { width, height, role: "group", "aria-label": "From sources to models" }, curves, drawn);
   const frame = h("div", { class: "card padded scroll lineage", tabindex: 0 }, picture);
@@ -44,21 +46,21 @@ export function lineagePicture(lineage, boxesMax = BOXES_MAX) {
 
 /** @param {string[]} ids Each a kind, a blank and a name. @param {number} boxesMax */
 function arrange(ids, boxesMax) {
-  const columns = KINDS.map((kind) => ({ kind, own: ids.filter((id) => id.startsWith(`${kind} `)) })).filter(
-    ({ own }) => own.length,
-  );
-  const heightOf = (/** @type {string[]} */ own) => Math.min(own.length, boxesMax) * (HEIGHT + GAP_Y) - GAP_Y;
-  const height = Math.max(...columns.map(({ own }) => heightOf(own)));
+  const ofKind = (/** @type {string} */ kind) =>
+    ids.filter((id) => id.startsWith(`${kind} `)).map((id) => ({ id, kind, name: id.slice(kind.length + 1) }));
+  const columns = COLUMNS.map((kinds) => kinds.flatMap(ofKind)).filter((own) => own.length);
+  const heightOf = (/** @type {unknown[]} */ own) => Math.min(own.length, boxesMax) * (HEIGHT + GAP_Y) - GAP_Y;
+  const height = Math.max(...columns.map(heightOf));
   /** @type {Record<string, Box>} */
   const boxes = {};
   let x = 0;
-  for (const { kind, own } of columns) {
-    const names = own.slice(0, boxesMax).map((id) => id.slice(kind.length + 1));
-    const width = 26 + LETTER * Math.max(12, ...names.map((name) => label(kind, name).length));
+  for (const own of columns) {
+    const shown = own.slice(0, boxesMax);
+    const width = 26 + LETTER * Math.max(12, ...shown.map(({ kind, name }) => label(kind, name).length));
     const top = (height - heightOf(own)) / 2;
-    const column = names.map((name, at) => ({ kind, name, isRest: false, x, y: top + at * (HEIGHT + GAP_Y), width }));
+    const column = shown.map(({ kind, name }, at) => ({ kind, name, isRest: false, x, y: top + at * (HEIGHT + GAP_Y), width }));
     if (own.length > boxesMax) Object.assign(column[boxesMax - 1], { isRest: true, name: `${own.length - boxesMax + 1} more…` });
-    own.forEach((id, at) => (boxes[id] = column[Math.min(at, boxesMax - 1)]));
+    own.forEach(({ id }, at) => (boxes[id] = column[Math.min(at, boxesMax - 1)]));
     x += width + GAP_X;
   }
   return { boxes, width: x - GAP_X, height };
@@ -66,6 +68,7 @@ function arrange(ids, boxesMax) {
 
 /** @param {string} kind @param {string} name */
 function label(kind, name) {
+  if (kind === "history") return name.length > LETTERS_MAX ? `…${name.slice(1 - LETTERS_MAX)}` : name;
   const text = kind === "feature" ? name.slice(name.indexOf(".") + 1) : name;
   return text.length > LETTERS_MAX ? `${text.slice(0, LETTERS_MAX - 1)}…` : text;
 }

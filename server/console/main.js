@@ -32,8 +32,8 @@ async function page(path, parameters) {
   if (path === "change") return changePage();
   // Names go into the addresses of requests, so nothing but names gets past here.
   const [, kind, name, feature] = /^(\w+)\/(\w+(?:\/\w+(?:@\d+)?)?)(?:\.(\w+))?$/.exec(path.replace("%40", "@")) ?? [];
-  if (kind === "group" || kind === "view") return definitionPage(kind, name);
-  if (kind === "feature") return definitionPage("group", name, feature);
+  if (kind === "group" || kind === "view") return definitionPage(kind, name, parameters);
+  if (kind === "feature") return definitionPage("group", name, parameters, feature);
   if (kind === "source") return sourcePage(name);
   if (kind === "project") return projectPage(name);
   if (kind === "entity") return entityPage(name);

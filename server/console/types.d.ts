@@ -17,6 +17,7 @@ type Description = About & {
   keys: Key[];
   features: Feature[];
   ttl_us: Maybe;
+  history: boolean;
   may_change: boolean;
 };
 type Reader = { who: string; view: string; reads_per_s: number; idle_us: number };
@@ -91,3 +92,50 @@ type Operation = {
   responses: Record<string, { description: string; content?: Content }>;
 };
 type OpenApi = { paths: Record<string, Record<string, Operation>>; components: { schemas: Record<string, Schema> } };
+type Measure = "number" | "date" | "timestamp" | "length" | "category";
+type Summary = { sampled: number; nulls: number; non_finite: number; min: Maybe; max: Maybe; mean: Maybe; quantiles: number[] };
+type Bin = { from: Maybe; to: Maybe; count: number; training_share: Maybe };
+type Frequency = { value: string | null; count: number; training_share: Maybe };
+type Drift = { psi: Maybe; level: "none" | "moderate" | "major" | "inconclusive" };
+type FeatureStatistics = {
+  name: string;
+  type: string;
+  kind: Measure;
+  stored: number;
+  expired: number;
+  live: Summary;
+  training: Summary | null;
+  histogram: Bin[];
+  values: Frequency[];
+  drift: Drift | null;
+};
+type Statistics = { complete: boolean; features: FeatureStatistics[] };
+type TrainingSet = { name: string; rows: number; as_served: boolean; created_us: number; created_by: string; may_read: boolean };
+type GroupHistory = {
+  group: string;
+  state: "archiving" | "stalled" | "no_archiver";
+  problem: string | null;
+  retention_us: Maybe;
+  location: string | null;
+  archiver: string | null;
+  report_age_seconds: Maybe;
+  rows: number;
+  open_gaps: number;
+};
+type ViewOverview = { name: string; description: string; deprecated: boolean; features: number; models: string[]; training_sets: number };
+type ProjectOverview = {
+  name: string;
+  description: string;
+  owner: string;
+  view_count: number;
+  group_count: number;
+  views: ViewOverview[];
+  groups: { name: string; features: number; history: GroupHistory | null }[];
+};
+type Overview = {
+  complete: boolean;
+  totals: Record<"projects" | "views" | "groups" | "features" | "training_sets" | "problems", number>;
+  problems: GroupHistory[];
+  projects: ProjectOverview[];
+  next: string | null;
+};

@@ -14,6 +14,7 @@ pub mod local_cluster;
 mod machine;
 pub mod operator;
 pub mod port;
+pub mod statistics;
 pub mod survey;
 mod web;
 

@@ -24,6 +24,10 @@ QUERIES = {
     "list_catalog": {"limit": 4},
     "get_definitions": {"project": PROJECT},
     "view_lineage": {},
+    "view_statistics": {},
+    "group_statistics": {"features": "title,price"},
+    "list_training_sets": {"view": f"{PROJECT}/{NAME}"},
+    "list_histories": {},
     "group_lineage": {"feature": "title"},
 }
 turns: Counter[tuple[str, bool]] = Counter()

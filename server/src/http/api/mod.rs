@@ -6,6 +6,7 @@
 //! | `read.rs`, `write.rs` | rows |
 //! | `given.rs`, `json.rs`, `arrow.rs` | keys and values that come as JSON; answers as JSON, and as Arrow |
 //! | `find.rs`, `describe.rs`, `facts.rs` | lists, search, lineage; one group or view; what is so of it now |
+//! | `overview.rs`, `statistics.rs`, `records.rs` | projects and views; feature statistics; training sets and history status |
 //! | `change.rs`, `access.rs` | definitions; sessions, keys, the audit |
 //! | `cluster.rs` | nodes, partitions, the last hour |
 //! | `nodes.rs` | node lifecycle, placement and capacity |
@@ -24,8 +25,11 @@ pub(super) mod given;
 mod json;
 pub(super) mod named;
 mod nodes;
+mod overview;
 pub(super) mod read;
+mod records;
 mod sources;
+mod statistics;
 mod write;
 
 use std::sync::Arc;
@@ -48,6 +52,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Door>> {
         routes!(write::write_rows),
         routes!(write::delete_rows),
         routes!(find::list_catalog),
+        routes!(overview::get_overview),
         routes!(find::search),
         routes!(find::view_lineage),
         routes!(find::group_lineage),
@@ -58,6 +63,10 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Door>> {
         routes!(facts::group_facts),
         routes!(facts::view_examples),
         routes!(facts::group_examples),
+        routes!(statistics::view_statistics),
+        routes!(statistics::group_statistics),
+        routes!(records::list_training_sets),
+        routes!(records::list_histories),
         routes!(change::get_definitions),
         routes!(change::plan),
         routes!(change::apply),

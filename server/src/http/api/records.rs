@@ -1,0 +1,152 @@
+//! Named training sets and the status of histories, from the metadata leader.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use axum::Json;
+use serde::{Deserialize, Serialize};
+use stoa_protocol::about::FullName;
+use stoa_protocol::history::HistoryStatus;
+use stoa_protocol::message::GroupRequest;
+use utoipa::{IntoParams, ToSchema};
+
+use super::Answer;
+use crate::http::input::With;
+use crate::http::problem::Problem;
+use crate::http::visitors::Asker;
+use crate::operator::REQUEST_LIMIT;
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct TrainingSetFilter {
+    /// Only those of this view, as `project/name@version`.
+    view: Option<String>,
+    /// Only those with features of this feature group, as `project/name@version`.
+    group: Option<String>,
+    /// With `group`: only those with this feature.
+    feature: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub struct TrainingSets {
+    /// Newest first.
+    training_sets: Vec<TrainingSet>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct TrainingSet {
+    name: String,
+    view: String,
+    rows: u64,
+    /// Whether it has only values that had arrived by each label's time.
+    as_served: bool,
+    /// Where its labels and settings are stored.
+    location: String,
+    created_us: i64,
+    created_by: String,
+    /// Whether the caller may read all of its features, which a comparison with it requires.
+    may_read: bool,
+}
+
+/// List named training sets
+#[utoipa::path(get, path = "/v1/training-sets", tag = "statistics", params(TrainingSetFilter),
+    responses((status = 200, description = "The training sets that the caller may see", body = TrainingSets)))]
+pub(super) async fn list_training_sets(asker: Asker, With(filter): With<TrainingSetFilter>) -> Answer<TrainingSets> {
+    let view = filter.view.map(|name| FullName::parse("the view", &name)).transpose()?;
+    let group = filter.group.map(|name| FullName::parse("the feature group", &name)).transpose()?;
+    if filter.feature.is_some() && group.is_none() {
+        return Err(Problem::unfit("the parameter `feature` requires `group`"));
+    }
+    let mut sets = asker.client.training_sets(view.as_ref(), asker.call.left(REQUEST_LIMIT)?).await?;
+    sets.sort_by_key(|set| Reverse(set.created_us));
+
+    let catalog = &asker.inside().state().catalog;
+    let open =
+        |FullName { project, name, version }| catalog.open_group(&asker.who, &GroupRequest { project, name, version });
+    let group = group.map(open).transpose()?;
+    // `None` if the filter excludes the view.
+    let may_read = |name: &FullName| {
+        let view = &catalog.view_named(&name.project, &name.name, name.version)?.view;
+        let is_wanted = group.as_ref().is_none_or(|group| {
+            let read = view.features.iter().filter(|feature| feature.group == group.id);
+            let mut names = read.filter_map(|feature| group.features.get(usize::from(feature.feature)));
+            names.any(|feature| filter.feature.as_ref().is_none_or(|wanted| *wanted == feature.name))
+        });
+        is_wanted.then(|| catalog.may_read_view(&asker.who, view).is_ok())
+    };
+    let mut views = BTreeMap::new();
+    let training_sets = sets.into_iter().filter_map(|set| {
+        Some(TrainingSet {
+            may_read: (*views.entry(set.view.clone()).or_insert_with_key(&may_read))?,
+            name: set.name,
+            view: set.view.to_string(),
+            rows: set.rows,
+            as_served: set.as_served,
+            location: set.location,
+            created_us: set.created_us,
+            created_by: set.created_by,
+        })
+    });
+    Ok(Json(TrainingSets { training_sets: training_sets.collect() }))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct HistoryFilter {
+    /// Only that of this feature group, as `project/name@version`.
+    group: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub struct Histories {
+    /// Sorted by feature group.
+    histories: Vec<History>,
+}
+
+/// The status of a feature group's history, as its archiver last reported it.
+#[derive(Serialize, ToSchema, Clone)]
+pub struct History {
+    group: String,
+    /// `archiving`, `stalled` or `no_archiver`.
+    state: &'static str,
+    /// Null if history is kept indefinitely.
+    retention_us: Option<i64>,
+    /// The URI of the Delta table.
+    location: Option<String>,
+    archiver: Option<String>,
+    report_age_seconds: Option<f64>,
+    rows: u64,
+    /// Gaps that nobody has accepted.
+    open_gaps: u64,
+    /// Why the archiver cannot make progress.
+    problem: Option<String>,
+}
+
+impl From<&HistoryStatus> for History {
+    fn from(status: &HistoryStatus) -> Self {
+        let optional = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
+        Self {
+            group: status.group.to_string(),
+            state: status.state().name(),
+            retention_us: status.retention_us,
+            location: optional(&status.report.location),
+            archiver: optional(&status.report.archiver),
+            report_age_seconds: status.report_age_us.map(|us| (us / 1_000) as f64 / 1e3),
+            rows: status.report.rows,
+            open_gaps: status.report.open_gaps,
+            problem: optional(&status.report.problem),
+        }
+    }
+}
+
+/// List the status of histories
+#[utoipa::path(get, path = "/v1/histories", tag = "statistics", params(HistoryFilter),
+    responses((status = 200, description = "The feature groups with history that the caller may see", body = Histories)))]
+pub(super) async fn list_histories(asker: Asker, With(filter): With<HistoryFilter>) -> Answer<Histories> {
+    let group = filter.group.map(|name| FullName::parse("the feature group", &name)).transpose()?;
+    let all = asker.client.histories(asker.call.left(REQUEST_LIMIT)?).await?;
+    let wanted = all.iter().filter(|status| group.as_ref().is_none_or(|group| *group == status.group));
+    Ok(Json(Histories { histories: wanted.map(History::from).collect() }))
+}

@@ -1,0 +1,60 @@
+//! Feature statistics and drift.
+
+use axum::Json;
+use serde::Deserialize;
+use utoipa::IntoParams;
+
+use super::Answer;
+use super::named::Named;
+use crate::http::input::{At, With};
+use crate::http::problem::Problem;
+use crate::http::visitors::Asker;
+use crate::statistics::{Statistics, StatisticsError, Target, statistics};
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct Selection {
+    /// Comma-separated feature names. Default: all.
+    features: Option<String>,
+    /// A training set to compare with, as `project/name`.
+    against: Option<String>,
+}
+
+/// Get statistics of a feature group's features
+///
+/// They come from a random sample of up to 4,096 online rows, and cover the features that the caller may read.
+#[utoipa::path(get, path = "/v1/groups/{project}/{name}/statistics", tag = "statistics", params(Named, Selection),
+    responses((status = 200, description = "Statistics per feature", body = Statistics)))]
+pub(super) async fn group_statistics(
+    asker: Asker,
+    At(named): At<Named>,
+    With(selection): With<Selection>,
+) -> Answer<Statistics> {
+    compute(&asker, Target::Group(&asker.group(&named).await?), selection).await
+}
+
+/// Get statistics of a view's features
+///
+/// Each feature group is sampled separately, with up to 4,096 online rows.
+#[utoipa::path(get, path = "/v1/views/{project}/{name}/statistics", tag = "statistics", params(Named, Selection),
+    responses((status = 200, description = "Statistics per feature", body = Statistics)))]
+pub(super) async fn view_statistics(
+    asker: Asker,
+    At(named): At<Named>,
+    With(selection): With<Selection>,
+) -> Answer<Statistics> {
+    compute(&asker, Target::View(asker.open_view(named).await?.view.plan()), selection).await
+}
+
+async fn compute(asker: &Asker, target: Target<'_>, Selection { features, against }: Selection) -> Answer<Statistics> {
+    let names: Vec<String> = features.iter().flat_map(|names| names.split_terminator(',')).map(Into::into).collect();
+    let against = against.filter(|name| !name.is_empty());
+    match Box::pin(statistics(&asker.client, target, &names, against.as_deref())).await {
+        Ok(found) => Ok(Json(found)),
+        Err(StatisticsError::Request(error)) => Err(error.into()),
+        Err(StatisticsError::Group(error)) => Err(error.into()),
+        Err(StatisticsError::View(error)) => Err(error.into()),
+        Err(StatisticsError::Invalid(message)) => Err(Problem::unfit(message)),
+    }
+}

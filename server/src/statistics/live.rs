@@ -1,0 +1,81 @@
+//! The online sample of one feature, merged from the nodes' parts.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use stoa_protocol::sample::{FeatureSample, SampleAnswer};
+
+use super::{PERCENTILES, Summary};
+
+/// Rarer values are not shown, because they could identify a person.
+pub(super) const COUNT_MIN: u64 = 10;
+const FREQUENT_MAX: usize = 20;
+
+#[derive(Debug, Default)]
+pub(super) struct Live {
+    pub stored: u64,
+    pub expired: u64,
+    pub sampled: u64,
+    pub nulls: u64,
+    pub non_finite: u64,
+    /// In ascending order.
+    pub numbers: Vec<f64>,
+    /// Counts and texts by hash.
+    pub categories: BTreeMap<u32, (u64, Option<String>)>,
+}
+
+impl Live {
+    pub fn add(&mut self, part: &SampleAnswer, feature: &FeatureSample) {
+        self.stored += part.stored;
+        self.expired += u64::from(part.expired);
+        self.sampled += u64::from(part.sampled);
+        self.nulls += u64::from(feature.nulls);
+        self.non_finite += u64::from(feature.non_finite);
+        self.numbers.extend(&feature.numbers);
+        self.numbers.sort_by(f64::total_cmp);
+        for category in &feature.categories {
+            let (count, text) = self.categories.entry(category.hash).or_default();
+            *count += u64::from(category.count);
+            *text = text.take().or_else(|| category.text.clone());
+        }
+    }
+
+    pub fn summary(&self) -> Summary {
+        let count = self.numbers.len();
+        let (min, max) = (self.numbers.first().copied(), self.numbers.last().copied());
+        // Dividing first keeps the sum from overflowing.
+        let mean = self.numbers.iter().map(|number| number / count as f64).sum::<f64>();
+        let quantile = |percent: &usize| self.numbers.get((percent * count).div_ceil(100).checked_sub(1)?).copied();
+        Summary {
+            sampled: self.sampled,
+            nulls: self.nulls,
+            non_finite: self.non_finite,
+            min,
+            max,
+            mean: min.zip(max).map(|(min, max)| mean.max(min).min(max)),
+            quantiles: PERCENTILES.iter().filter_map(quantile).collect(),
+        }
+    }
+
+    /// The number of values that are neither null, NaN nor infinite.
+    pub fn values(&self) -> u64 {
+        self.sampled.saturating_sub(self.nulls + self.non_finite)
+    }
+
+    pub fn count_below(&self, limit: f64) -> u64 {
+        self.numbers.partition_point(|number| *number < limit) as u64
+    }
+
+    pub fn count_of(&self, hash: u32) -> u64 {
+        self.categories.get(&hash).map_or(0, |(count, _)| *count)
+    }
+
+    /// The most frequent categories with their counts, in descending order.
+    pub fn frequent(&self) -> Vec<(&str, u64)> {
+        let common = self.categories.values().filter(|(count, _)| *count >= COUNT_MIN);
+        let mut all: Vec<_> = common.filter_map(|(count, text)| Some((text.as_deref()?, *count))).collect();
+        all.sort_by_key(|(text, count)| (Reverse(*count), *text));
+        all.truncate(FREQUENT_MAX);
+        all
+    }
+}

@@ -1,0 +1,326 @@
+//! Feature statistics and drift, as the CLI and the HTTP API report them.
+//!
+//! | File | Purpose |
+//! |---|---|
+//! | `live.rs` | Merges the nodes' samples of a feature |
+//! | `profile.rs` | Reads a training set's profile |
+//! | `histogram.rs` | Chooses the bins that are displayed |
+//! | `drift.rs` | The population stability index |
+
+mod drift;
+mod histogram;
+mod live;
+mod profile;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::Serialize;
+use stoa_client::plan::ViewPlan;
+use stoa_client::{AdminError, Client, ReadError, Sample, WriteError};
+use stoa_env::Transport;
+use stoa_protocol::sample::{SAMPLE_FEATURES_MAX, SAMPLE_ROWS_MAX, category_hash};
+use stoa_protocol::{ErrorCode, FeatureGroup, FeatureGroupId, FeatureType};
+use utoipa::ToSchema;
+
+pub use self::drift::{Drift, DriftLevel};
+pub use self::histogram::Bin;
+use self::live::Live;
+use self::profile::Baseline;
+
+/// The quantiles in a [`Summary`], in percent.
+pub const PERCENTILES: [usize; 7] = [1, 5, 25, 50, 75, 95, 99];
+/// Values that are sampled for one report. With more than 512 features, each gets fewer rows.
+const VALUES_MAX: usize = 2 << 20;
+const TRAINING_SET_LIMIT: Duration = Duration::from_secs(10);
+
+/// The statistics of a feature group's or view's features.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Statistics {
+    /// The feature group or view.
+    pub name: String,
+    /// The training set that the features are compared with.
+    pub training_set: Option<String>,
+    /// Whether all partitions were sampled.
+    pub complete: bool,
+    /// The requested features that the caller may read.
+    pub features: Vec<FeatureStatistics>,
+    /// The names of the other requested features.
+    pub withheld: Vec<String>,
+}
+
+/// The statistics of one feature.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct FeatureStatistics {
+    /// Its name in the feature group or view.
+    pub name: String,
+    /// Its type.
+    pub r#type: String,
+    /// What the numbers measure.
+    pub kind: Measure,
+    /// The rows of its feature group.
+    pub stored: u64,
+    /// Rows that were drawn and left out of the sample, because they have expired and have no values.
+    pub expired: u64,
+    /// A random sample of the online rows.
+    pub live: Summary,
+    /// The training set, with one row per entity key. Null if it has no profile of this feature.
+    pub training: Option<Summary>,
+    /// Empty for categories.
+    pub histogram: Vec<Bin>,
+    /// The most frequent values of a category, followed by all others together.
+    pub values: Vec<Frequency>,
+    /// Null if `training` is null.
+    pub drift: Option<Drift>,
+}
+
+/// `number`: the value. `date` and `timestamp`: days and microseconds since 1970-01-01T00:00:00Z. `length`: the items of
+/// an array, or the bytes of a JSON or binary value. `category`: a Bool or String, which has no numbers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+#[allow(missing_docs, reason = "OpenAPI shows only the type's comment")]
+pub enum Measure {
+    Number,
+    Date,
+    Timestamp,
+    Length,
+    Category,
+}
+
+/// A summary of a sample. Its numbers cover the finite values, and are null if there are none.
+#[derive(Debug, Clone, Default, Serialize, ToSchema)]
+pub struct Summary {
+    /// The sample size, including nulls.
+    pub sampled: u64,
+    /// Rows without a value.
+    pub nulls: u64,
+    /// NaN and infinite values.
+    pub non_finite: u64,
+    /// The smallest value.
+    pub min: Option<f64>,
+    /// The largest value.
+    pub max: Option<f64>,
+    /// The arithmetic mean.
+    pub mean: Option<f64>,
+    /// The 1st, 5th, 25th, 50th, 75th, 95th and 99th percentiles by nearest rank, or none.
+    pub quantiles: Vec<f64>,
+}
+
+/// How often a value occurs.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Frequency {
+    /// Its first 64 characters. Null for all other values together.
+    pub value: Option<String>,
+    /// Occurrences in the live sample.
+    pub count: u64,
+    /// Its share of the training set's non-null values. Null if the profile does not list it.
+    pub training_share: Option<f64>,
+}
+
+/// What to compute statistics of.
+#[derive(Clone, Copy)]
+pub enum Target<'a> {
+    /// A feature group.
+    Group(&'a FeatureGroup),
+    /// A feature view.
+    View(&'a ViewPlan),
+}
+
+/// Why there are no statistics.
+#[derive(Debug, thiserror::Error)]
+pub enum StatisticsError {
+    /// A request to the cluster failed.
+    #[error(transparent)]
+    Request(#[from] AdminError),
+    /// One of a view's feature groups could not be looked up.
+    #[error(transparent)]
+    Group(#[from] WriteError),
+    /// The training set's view could not be looked up.
+    #[error(transparent)]
+    View(#[from] ReadError),
+    /// The features or the training set do not fit the target.
+    #[error("{0}")]
+    Invalid(String),
+}
+
+/// Samples the features with these names, or all if there are none, and compares them with the training set `against`.
+///
+/// # Errors
+/// [`StatisticsError`], in particular if the caller may read none of the features.
+pub async fn statistics<T: Transport>(
+    client: &Client<T>,
+    target: Target<'_>,
+    names: &[String],
+    against: Option<&str>,
+) -> Result<Statistics, StatisticsError> {
+    let (name, mut columns) = match target {
+        Target::Group(group) => (group.full_name(), Column::of_group(group)),
+        Target::View(view) => (view.name.clone(), Column::of_view(view)),
+    };
+    let baselines = match against {
+        Some(training_set) => baselines(client, training_set, &name, &columns).await?,
+        None => BTreeMap::new(),
+    };
+    if !names.is_empty() {
+        let wanted: BTreeSet<&String> = names.iter().collect();
+        columns.retain(|column| wanted.contains(&column.name));
+        let known: BTreeSet<&String> = columns.iter().map(|column| &column.name).collect();
+        if let Some(unknown) = wanted.difference(&known).next() {
+            return Err(StatisticsError::Invalid(format!("{name} has no feature {unknown:?}")));
+        }
+    }
+    let (samples, complete) = sample(client, target, &columns).await?;
+    let (mut features, mut withheld) = (Vec::new(), Vec::new());
+    for column in columns {
+        match samples.get(&column.source) {
+            Some(live) => features.push(FeatureStatistics::new(&column, live, baselines.get(&column.name))),
+            None => withheld.push(column.name),
+        }
+    }
+    Ok(Statistics { name, training_set: against.map(Into::into), complete, features, withheld })
+}
+
+/// A feature group and a position in it.
+type Source = (FeatureGroupId, u16);
+
+struct Column {
+    name: String,
+    ty: FeatureType,
+    source: Source,
+}
+
+impl Column {
+    fn of_group(group: &FeatureGroup) -> Vec<Self> {
+        group
+            .live_features()
+            .map(|(at, of)| Self { name: of.name.clone(), ty: of.ty, source: (group.id, at) })
+            .collect()
+    }
+
+    fn of_view(view: &ViewPlan) -> Vec<Self> {
+        let columns = view.columns.iter().map(|column| {
+            let group = &view.groups[column.group];
+            Self { name: column.name.clone(), ty: column.ty, source: (group.id, group.features[column.place]) }
+        });
+        columns.collect()
+    }
+}
+
+/// The training set's distribution for each of the columns that it has, by name.
+async fn baselines<T: Transport>(
+    client: &Client<T>,
+    training_set: &str,
+    target: &str,
+    columns: &[Column],
+) -> Result<BTreeMap<String, Baseline>, StatisticsError> {
+    let set = client.training_set(training_set, TRAINING_SET_LIMIT).await?;
+    let profiled = profile::parse(&set.profile).map_err(|why| {
+        StatisticsError::Invalid(format!("cannot read the profile of training set {training_set}: {why}"))
+    })?;
+    let view = client.view(&set.view.to_string()).await?;
+    let mut names: BTreeMap<Source, Vec<String>> = BTreeMap::new();
+    for column in Column::of_view(view.plan()) {
+        names.entry(column.source).or_default().push(column.name);
+    }
+    if !columns.iter().any(|column| names.contains_key(&column.source)) {
+        let message =
+            format!("training set {training_set} is of view {}, which shares no feature with {target}", set.view);
+        return Err(StatisticsError::Invalid(message));
+    }
+    let baseline = |column: &Column| {
+        // A view can have one feature in several roles.
+        let names = names.get(&column.source)?;
+        let name = names.iter().find(|name| **name == column.name).or(names.first())?;
+        Some((column.name.clone(), profiled.get(name)?.clone()))
+    };
+    Ok(columns.iter().filter_map(baseline).collect())
+}
+
+/// The samples of the columns that the caller may read, and whether they cover all partitions.
+async fn sample<T: Transport>(
+    client: &Client<T>,
+    target: Target<'_>,
+    columns: &[Column],
+) -> Result<(BTreeMap<Source, Live>, bool), StatisticsError> {
+    let rows = (VALUES_MAX / columns.len().max(1)).min(SAMPLE_ROWS_MAX as usize) as u32;
+    let sources: Vec<Source> = BTreeSet::from_iter(columns.iter().map(|column| column.source)).into_iter().collect();
+    let (mut samples, mut complete, mut denial) = (BTreeMap::<Source, Live>::new(), true, None);
+    for sources in sources.chunk_by(|one, other| one.0 == other.0) {
+        let group = match target {
+            Target::Group(group) => group.clone(),
+            Target::View(view) => {
+                let plan =
+                    view.groups.iter().find(|group| group.id == sources[0].0).expect("the columns are the view's");
+                client.group(&plan.name).await?.definition().clone()
+            }
+        };
+        for batch in sources.chunks(SAMPLE_FEATURES_MAX) {
+            let positions: Vec<u16> = batch.iter().map(|(_, position)| *position).collect();
+            match client.sample(&group, &positions, rows).await {
+                Ok(Sample { parts, partitions_missing, .. }) => {
+                    complete &= partitions_missing.is_empty();
+                    for (part, feature) in parts.iter().flat_map(|part| part.features.iter().map(move |f| (part, f))) {
+                        samples.entry((group.id, feature.feature)).or_default().add(part, feature);
+                    }
+                }
+                Err(error) if is_denial(&error) => denial = Some(error),
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+    match denial {
+        Some(error) if samples.is_empty() => Err(error.into()),
+        _ => Ok((samples, complete)),
+    }
+}
+
+fn is_denial(error: &AdminError) -> bool {
+    matches!(error, AdminError::Rejected { error, .. } if error.to_body().code == ErrorCode::Forbidden)
+}
+
+impl FeatureStatistics {
+    fn new(column: &Column, live: &Live, baseline: Option<&Baseline>) -> Self {
+        let kind = match column.ty {
+            FeatureType::Bool | FeatureType::String => Measure::Category,
+            FeatureType::Date => Measure::Date,
+            FeatureType::Timestamp => Measure::Timestamp,
+            FeatureType::Binary | FeatureType::Json | FeatureType::Array(_) | FeatureType::FixedArray { .. } => {
+                Measure::Length
+            }
+            _ => Measure::Number,
+        };
+        Self {
+            name: column.name.clone(),
+            r#type: column.ty.to_string(),
+            kind,
+            stored: live.stored,
+            expired: live.expired,
+            live: live.summary(),
+            training: baseline.map(|baseline| baseline.summary.clone()),
+            histogram: histogram::bins(column.ty, live, baseline),
+            values: if kind == Measure::Category { frequencies(live, baseline) } else { Vec::new() },
+            drift: baseline.map(|baseline| Drift::new(kind, live, baseline)),
+        }
+    }
+}
+
+/// The frequent values of the live sample and of the training set, and then the rest.
+fn frequencies(live: &Live, baseline: Option<&Baseline>) -> Vec<Frequency> {
+    let listed = baseline.map_or(&[][..], |baseline| &baseline.values);
+    let share = |text: &str| listed.iter().find(|(value, _)| value == text).map(|(_, share)| *share);
+    let only_live = live.frequent().into_iter().map(|(text, _)| text).filter(|text| share(text).is_none());
+    let texts = listed.iter().map(|(text, _)| text.as_str()).chain(only_live);
+    let frequency = |text: &str| Frequency {
+        value: Some(text.into()),
+        count: live.count_of(category_hash(text)),
+        training_share: share(text),
+    };
+    let mut all: Vec<_> = texts.map(frequency).collect();
+    all.sort_by_key(|frequency| std::cmp::Reverse(frequency.count));
+    let count = live.values().saturating_sub(all.iter().map(|frequency| frequency.count).sum());
+    let training_share = baseline.map(Baseline::other_share);
+    if count > 0 || training_share.is_some_and(|share| share > 0.0) {
+        all.push(Frequency { value: None, count, training_share });
+    }
+    all
+}
