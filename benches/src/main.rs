@@ -40,6 +40,7 @@ mod start;
 mod store;
 mod store_files;
 mod targets;
+mod training;
 mod widths;
 mod workload;
 mod workloads;
@@ -92,6 +93,8 @@ enum What {
     HttpEcho(http::EchoServer),
     /// Compare Python client reads with the Rust client, redis-py and Feast.
     Python(python::PythonBench),
+    /// Compare training sets with a hand-written DuckDB join and Feast, and the archiver with `stoa load`.
+    Training(training::TrainingBench),
     /// Measure a large catalog: searches, updates, startup time and memory.
     Catalog(catalog::CatalogBench),
     /// Measure each workload's peak throughput, and its latency at half that rate.
@@ -140,6 +143,7 @@ fn main() -> ExitCode {
         What::Http(bench) => bench.run(),
         What::HttpEcho(server) => server.run(),
         What::Python(bench) => bench.run(),
+        What::Training(bench) => bench.run(),
         What::Catalog(bench) => bench.run(),
         What::Workloads(command) => command.run(),
         What::Smoke(command) => command.run(),

@@ -74,3 +74,19 @@ def s3(monkeypatch):
         server = S3(Path(directory), monkeypatch)
         yield server
         server.close()
+
+
+@pytest.fixture(scope="session")
+def spark():
+    from training_support import start_spark
+
+    session = start_spark()
+    yield session
+    session.stop()
+
+
+@pytest.fixture(params=["duckdb", pytest.param("spark", marks=pytest.mark.full)])
+def joiner(request):
+    from training_support import Joiner
+
+    return Joiner(request.getfixturevalue("spark") if request.param == "spark" else None)

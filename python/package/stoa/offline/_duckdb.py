@@ -153,7 +153,7 @@ class DuckDB:
         directory = self.directory / self._name()
         # The hash's low and high bits would also partition the join, which would then get only a few partitions.
         rows = f"SELECT *, (hash({', '.join(keys)}) >> 16) % 65521 % {count} AS _bucket FROM {relation} r"
-        self._run(f"COPY ({rows}) TO {_text(directory)} (FORMAT parquet, PARTITION_BY _bucket, COMPRESSION none)")
+        self._run(f"COPY ({rows}) TO {_text(directory)} (FORMAT parquet, PARTITION_BY _bucket, COMPRESSION uncompressed)")
         parts = [list(directory.glob(f"_bucket={at}/*")) for at in range(count)]
         return [parquet_relation(paths) if paths else f"(SELECT * FROM {relation} r LIMIT 0)" for paths in parts]
 

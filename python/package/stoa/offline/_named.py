@@ -93,19 +93,24 @@ class Recipe:
                 raise NotFound(f"{name} cannot be reproduced: {tables[group].storage} is not the table that it used")
         return {group: Pin(tables[group], one.order, tuple(one.blocks)) for group, one in self.tables.items()}
 
-    def verify(self, name: str, tables: Mapping[str, Table], checksum: int) -> None:
-        """Warns or raises unless a join has chosen the same rows as the first one."""
-        states = [(group, pinned, tables[group].state) for group, pinned in self.tables.items()]
-        erased = [group for group, pinned, state in states if state.erasures != pinned.erasures]
-        trimmed = [group for group, pinned, state in states if state.retained_from_us != pinned.retained_from_us]
-        if checksum != self.checksum and (trimmed or not erased):
-            causes = [f"retention has removed rows of {', '.join(trimmed)}"] if trimmed else ["its history has changed"]
-            causes += [f"keys were erased from {', '.join(erased)}"] if erased else []
-            raise Conflict(f"{name} cannot be reproduced: {', and '.join(causes)}; build a new training set")
+    def verify(self, name: str, tables: Mapping[str, Table], checksum: int, first_us: int) -> None:
+        """Warns after an erasure, and raises if a join has chosen other rows for any other reason."""
+        states = {group: tables[group].state for group in self.tables}
+        erased = [group for group, pinned in self.tables.items() if states[group].erasures != pinned.erasures]
+        # Retention can also remove a row that only data after the pin superseded, whatever the labels' times.
+        cutoffs = {
+            group: cutoff
+            for group, pinned in self.tables.items()
+            if (cutoff := states[group].retained_from_us) is not None and cutoff != pinned.retained_from_us
+        }
+        if checksum != self.checksum and (not erased or any(first_us < cutoff for cutoff in cutoffs.values())):
+            cause = f"retention has removed rows of {', '.join(cutoffs)}" if cutoffs else "its history has changed"
+            raise Conflict(f"{name} cannot be reproduced: {cause}; build a new training set")
         if erased:
             effect = "its rows are not affected" if checksum == self.checksum else "their features are now null"
             message = f"keys were erased from {', '.join(erased)} after {name} was saved; {effect}"
-            warnings.warn(message, stacklevel=6)
+            # At the caller of `View.training_set` or `Client.training_set`.
+            warnings.warn(message, stacklevel=5)
 
 
 def full_name(name: str, view: str) -> str:

@@ -128,9 +128,8 @@ def _rejoin(link: Link, name: str, recipe: Recipe, current: Mapping[str, Any], j
     if not _sources_of(recipe.view) <= _sources_of(current):
         raise NotFound(f"{name} cannot be reproduced: {current['name']} was defined again with other features")
     tables = open_tables(link, recipe.tables, wait=False)
-    pins = recipe.pins(name, tables)
-    _check_retention(tables, job)
-    recipe.verify(name, tables, job.join(recipe.view, pins, recipe.as_served).checksum)
+    joined = job.join(recipe.view, recipe.pins(name, tables), recipe.as_served)
+    recipe.verify(name, tables, joined.checksum, job.table.first_us)
     return _result(link, job, recipe.view, name)
 
 

@@ -125,7 +125,7 @@ class TrainingSet:
         row_bytes = sum(map(_bytes_of, self._types.values()))
         query = f"SELECT {', '.join(map(self._engine.quote, names))} FROM {self._joined.relation}"
         for part in self._engine.read(query, min(max(_BATCH_BYTES // row_bytes, 1), _BATCH_ROWS_MAX)):
-            yield part.cast(pa.schema([(name, self._types.get(name, part[name].type)) for name in names]))
+            yield pa.table([_cast(part[name], self._types.get(name, part[name].type)) for name in names], names)
 
     def _parts(self) -> Iterator[pa.Table]:
         labels = self._labels.parts()
@@ -167,6 +167,11 @@ class TrainingSet:
 def absolute_path(path: str | os.PathLike[str]) -> str:
     text = os.fspath(path).removeprefix("file://")
     return text if "://" in text else os.path.abspath(os.path.expanduser(text))
+
+
+def _cast(column: pa.ChunkedArray, kind: pa.DataType) -> pa.Array | pa.ChunkedArray:
+    # pyarrow can crash when it casts lists without any item to a fixed size.
+    return pa.nulls(len(column), kind) if column.null_count == len(column) else column.cast(kind)
 
 
 def _bytes_of(kind: pa.DataType) -> int:

@@ -1,0 +1,173 @@
+"""The join against models that share no code with it."""
+
+import random
+import struct
+from dataclasses import replace
+
+import pyarrow as pa
+import pytest
+
+from offline_support import create_table, definition_of
+from stoa.offline import _duckdb
+from stoa.offline._schema import encode_supplied
+from stoa.offline._state import Backfill, first_order_of
+from training_support import Joiner, pins_of, times, view_of
+
+FEATURES = ["a", "b", "c", "d"]
+DEFAULTS = {"b": -2, "d": -4}
+KEYS = 60
+SPAN = 60
+
+
+def by_event_time(events, rules, time):
+    def newest(candidates):
+        return max(candidates, key=lambda one: (one["time"], one["sequence"], one["order"]), default=None)
+
+    events = [one for one in events if one["time"] <= time]
+    values = {name: newest(one for one in events if one["deleted"] or name in one["values"]) for name in FEATURES}
+    return read(newest(events), values, rules, lambda age, limit: age <= limit, time)
+
+
+def as_served(events, rules, time):
+    """Applies the writes one by one, as a partition does."""
+    head, values, clock, deleted_at = None, {}, 0, None
+    for event in sorted((one for one in events if one["order"] > 0), key=lambda one: one["order"]):
+        clock = max(clock, event["arrival"])
+        if clock > time:
+            break
+        if head and head["deleted"] and clock - deleted_at > rules["late_horizon_us"]:
+            head, values = None, {}
+        if head is None or stamp(event) >= stamp(head):
+            head, deleted_at = event, clock
+        elif head["deleted"]:
+            continue
+        for name in FEATURES if event["deleted"] else event["values"]:
+            if name not in values or stamp(event) >= stamp(values[name]):
+                values[name] = event
+    return read(head, values, rules, lambda age, limit: age < limit, time)
+
+
+def stamp(event):
+    return event["time"], event["sequence"]
+
+
+def read(head, values, rules, is_within, time):
+    """The event that each feature's value is from, or None for its default. None without a row."""
+    ttl = rules["ttl_us"] or float("inf")
+    if head is None or head["deleted"]:
+        return None
+    if not is_within(time - head["time"], ttl):
+        if not rules["serve_last"] or not is_within(time - head["time"], ttl + rules["late_horizon_us"]):
+            return None
+        ttl = float("inf")
+    live = {name: one for name, one in values.items() if one and is_within(time - one["time"], ttl)}
+    return {name: one for name, one in live.items() if not one["deleted"]}
+
+
+def random_history(rng, seed, location):
+    """The bits of the seed select what there is, so that each shortcut of the join is taken and not taken."""
+    is_partial, has_deletes, has_sequences = seed & 1, seed & 2, seed & 4
+    ttl, serve_last = [(None, False), (12, False), (12, True)][seed % 3]
+    rules = {"ttl_us": ttl, "serve_last": serve_last, "late_horizon_us": rng.choice([0, 3, 6])}
+    definition = definition_of(dict.fromkeys(FEATURES, "Int32"), **rules)
+    for feature in definition["features"]:
+        if feature["name"] in DEFAULTS:
+            feature["default"] = struct.pack("<i", DEFAULTS[feature["name"]]).hex()
+    table, events = create_table(location, definition), {key: [] for key in range(KEYS)}
+    patterns = [rng.sample(FEATURES, size) for size in (0, 1, 2, 3)] if is_partial else [FEATURES]
+
+    def commit(orders, state, is_eligible=True):
+        rows = []
+        for order in orders:
+            arrival = order * SPAN // 800 + rng.choice([0, 0, 0, -3]) + 3 if order > 0 else None
+            time = arrival - rng.choice([-2, 0, 0, 1, 2, 5, 9, 20]) if order > 0 else rng.randrange(-9, SPAN)
+            deleted = bool(has_deletes) and rng.random() < 0.25
+            values = (
+                {}
+                if deleted
+                else {name: rng.choice([None, *rng.sample(range(999), 4)]) for name in rng.choice(patterns)}
+            )
+            sequence = rng.choice([0, 0, 1, 2**63, 2**64 - 1]) if has_sequences else 0
+            key = rng.randrange(KEYS)
+            event = {"time": time // 2 * 2, "sequence": sequence, "order": order, "arrival": arrival}
+            if is_eligible:
+                events[key].append(event | {"deleted": deleted, "values": values})
+            rows.append(
+                {
+                    "id": key,
+                    "_event_time": event["time"],
+                    "_arrival_time": arrival,
+                    "_order": order,
+                    "_deleted": deleted,
+                }
+                | {
+                    "_sequence": sequence - (sequence >> 63 << 64),
+                    "_supplied": encode_supplied(map(FEATURES.index, values)),
+                }
+                | values
+            )
+        writer = table.writer()
+        writer.write(pa.Table.from_pylist(rng.sample(rows, len(rows)), table.spec.schema))
+        table.commit(replace(table.state, **state), writer.close())
+
+    commit(range(1, 401), {"order": 400})
+    commit(range(first_order_of(0), first_order_of(0) + 50), {}, is_eligible=False)
+    commit(range(first_order_of(1), first_order_of(1) + 90), {"backfills": (Backfill(1, "done", 90),)})
+    commit(range(401, 801), {"order": 800})
+    pins = pins_of(table)
+    commit(range(801, 830), {"order": 829}, is_eligible=False)
+    return table, pins, events, rules
+
+
+def check(joiner, seed, model, location):
+    rng = random.Random(seed)
+    table, pins, events, rules = random_history(rng, seed, location)
+    view = view_of((table, ["x"], "x_"), (table, ["y"], "y_"), keys={"x": "Int64", "y": "Int64"})
+    view["columns"] = view["columns"][: 5 + seed % 2]
+    span = rng.choice([range(-12, SPAN + 25), range(-12, SPAN + 25), range(10, 25), range(45, 80)])
+    labels = [(rng.randrange(KEYS + 2), rng.randrange(KEYS), rng.choice(span)) for _ in range(1500)]
+    x, y, t = zip(*labels, strict=True)
+    result = joiner(view, pins, {"x": x, "y": y, "t": times(t)}, model is as_served)
+
+    assert result.select(["x", "y", "t"]).to_pydict() == pa.table({"x": x, "y": y, "t": times(t)}).to_pydict()
+    rows = {
+        role: [model(events.get(key, []), rules, at) for key, at in zip(keys, t, strict=True)]
+        for role, keys in (("x", x), ("y", y))
+    }
+    for column in (column["name"] for column in view["columns"]):
+        role, name = column.split("_")
+        found = rows[role]
+        expected = [
+            None if row is None else row[name]["values"][name] if name in row else DEFAULTS.get(name) for row in found
+        ]
+        assert result[column].to_pylist() == expected, column
+        assert joiner.report.missing[column] == found.count(None)
+        arrivals = [(row[name]["arrival"], at) for row, at in zip(found, t, strict=True) if row and name in row]
+        assert joiner.report.late[column] == sum(arrival is not None and arrival > at for arrival, at in arrivals)
+    return joiner.checksum
+
+
+@pytest.mark.parametrize("model", [by_event_time, as_served])
+@pytest.mark.parametrize("seed", [*range(8), *(pytest.param(seed, marks=pytest.mark.full) for seed in range(8, 96))])
+def test_duckdb_agrees_with_the_model(seed, model, here):
+    check(Joiner(None), seed, model, here)
+
+
+@pytest.mark.parametrize("model", [by_event_time, as_served])
+@pytest.mark.parametrize("buckets", [3, pytest.param(70, marks=pytest.mark.full)])
+def test_buckets_change_no_result(buckets, model, here, monkeypatch):
+    monkeypatch.setattr(_duckdb, "_ROW_BYTES", 1 << 40)
+    monkeypatch.setattr(_duckdb, "_BUCKETS_MAX", buckets)
+    check(Joiner(None), 7, model, here)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("model", [by_event_time, as_served])
+@pytest.mark.parametrize(("seed", "ansi"), [(0, True), (7, True), (11, False)])
+def test_spark_agrees_with_the_model(seed, ansi, model, here, spark):
+    spark.conf.set("spark.sql.ansi.enabled", ansi)
+    try:
+        checksum = check(Joiner(spark), seed, model, here / "spark")
+    finally:
+        spark.conf.unset("spark.sql.ansi.enabled")
+    assert checksum == check(Joiner(None), seed, model, here / "duckdb")

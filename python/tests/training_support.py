@@ -1,0 +1,77 @@
+"""Runs the join on either engine, over synthetic tables."""
+
+import os
+
+import pyarrow as pa
+
+from stoa.offline._duckdb_job import DuckDBJob
+from stoa.offline._join import features_of
+from stoa.offline._join_history import Pin
+
+
+def view_of(*tables, keys=None):
+    """All features of the tables. A table can be given as (table, view keys, prefix of its columns)."""
+    roles = [one if isinstance(one, tuple) else (one, list(one.spec.keys), "") for one in tables]
+    return {
+        "id": 9,
+        "name": "p/v@1",
+        "keys": list((keys or roles[0][0].spec.keys).items()),
+        "groups": list({table.spec.id: table.spec.definition for table, _, _ in roles}.values()),
+        "columns": [
+            {"name": prefix + feature.name, "group": table.spec.id, "feature": feature.position, "keys": names}
+            for table, names, prefix in roles
+            for feature in table.spec.features
+        ],
+    }
+
+
+def pins_of(*tables):
+    return {table.spec.name: Pin.of(table) for table in tables}
+
+
+def times(microseconds):
+    return pa.array(microseconds, pa.timestamp("us", "UTC"))
+
+
+def start_spark(**settings):
+    """Its time zone is not UTC, and Python workers cannot start."""
+    from pyspark.sql import SparkSession
+
+    os.environ["SPARK_LOCAL_IP"] = "127.0.0.1"
+    os.environ["PYSPARK_PYTHON"] = "/bin/false"
+    usual = {
+        "spark.ui.enabled": False,
+        "spark.ui.showConsoleProgress": False,
+        "spark.sql.shuffle.partitions": 2,
+        "spark.sql.session.timeZone": "America/St_Johns",
+        "spark.driver.extraJavaOptions": "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC",
+    }
+    return SparkSession.builder.master("local[1]").config(map=usual | settings).getOrCreate()
+
+
+class Joiner:
+    """`report` is that of the last join."""
+
+    def __init__(self, spark):
+        self.spark = spark
+
+    def __call__(self, view, pins, labels, as_served=False):
+        """`labels` is an Arrow table, or a dict of columns, with the time column `t`. Returns an Arrow table."""
+        labels = pa.table(labels)
+        if self.spark:
+            from stoa.offline._spark_job import SparkJob
+
+            job = SparkJob(self.spark, view, self.spark.createDataFrame(labels), "t")
+        else:
+            job = DuckDBJob(view, labels, "t", None, None)
+        joined = job.join(view, pins, as_served)
+        self.report, self.checksum, result = joined.report, joined.checksum, job.result(None, None)
+        if not self.spark:
+            return result.to_arrow()
+        # Spark has no arrays of a fixed size, and names the items of arrays differently.
+        table = result.toArrow()
+        for name, feature in features_of(view).items():
+            if feature.declared_type.num_fields and table[name].type.value_type == feature.declared_type.value_type:
+                column = pa.array(table[name].to_pylist(), feature.declared_type)
+                table = table.set_column(table.column_names.index(name), name, column)
+        return table
