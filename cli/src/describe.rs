@@ -16,7 +16,9 @@ use stoa_protocol::facts::RowFacts;
 use stoa_protocol::{ErrorCode, Feature, FeatureGroup, OnExpired, Storage, Value};
 
 use super::source::{NOT_A_SOURCE, is_source_name};
-use super::{Connect, facts, say, values};
+use super::{Connect, facts, history, say, values};
+
+const HISTORY_DEADLINE: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// Show the features, row count, freshness and readers of a feature group or view, or the definition of a source.
 #[derive(Debug, Args)]
@@ -65,6 +67,12 @@ impl DescribeCommand {
                     .concat();
             facts::add_json(&mut as_json, &found);
             facts::add_rows_json(&mut as_json, &found, now_us);
+        }
+        // The definition is worth showing without it, if the cluster is older or has no metadata leader.
+        let histories = client.histories(HISTORY_DEADLINE).await.unwrap_or_default();
+        if let Some(found) = histories.iter().find(|history| history.group_id == group.id) {
+            as_text += &facts::line("history", &history::status::summary(found));
+            as_json["history"] = history::status::json(found);
         }
         say(&if self.json { as_json.to_string() } else { as_text })?;
         Ok(0)

@@ -1,4 +1,4 @@
-//! `stoa drop`: views, groups, sources and grants leave the catalog.
+//! `stoa drop`: views, groups, sources, grants and training sets leave the catalog.
 
 use std::time::Duration;
 
@@ -15,9 +15,10 @@ const EXAMPLES: &str = "Examples:
   stoa drop view shop/rank_products@1
   stoa drop group shop/household_activity@1
   stoa drop source shop/prices
+  stoa drop training-set shop/march
   stoa drop grant customers/household_profile@1 --to shop";
 
-/// Remove a view, feature group, source or grant from the catalog. If it is still in use, the command fails and lists its
+/// Remove a view, feature group, source, grant or training set from the catalog. If it is still in use, the command fails and lists its
 /// readers.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -28,7 +29,7 @@ pub struct DropCommand {
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Drop a version of a view. Clients that have it open can continue to read until its name is reused.
+    /// Drop a version of a view and its named training sets. Clients that have it open can continue to read until its name is reused.
     View {
         /// Feature view, as PROJECT/NAME@VERSION.
         name: String,
@@ -46,6 +47,13 @@ enum What {
     /// Drop a source and its checkpoints. The rows that it wrote stay.
     Source {
         /// Source, as PROJECT/NAME.
+        name: String,
+        #[command(flatten)]
+        connect: Connect,
+    },
+    /// Drop a named training set. Its files stay.
+    TrainingSet {
+        /// Training set, as PROJECT/NAME.
         name: String,
         #[command(flatten)]
         connect: Connect,
@@ -69,6 +77,10 @@ impl DropCommand {
             What::View { name, connect } => (connect, Droppable::View(name.clone()), format!("view {name}")),
             What::Group { name, connect } => (connect, Droppable::Group(name.clone()), format!("group {name}")),
             What::Source { name, connect } => (connect, Droppable::Source(name.clone()), format!("source {name}")),
+            What::TrainingSet { name, connect } => {
+                connect.client().await?.drop_training_set(&name, DROP_DEADLINE).await?;
+                return say(&format!("training set {name}: dropped")).map(|()| 0);
+            }
             What::Grant { name, to, connect } => {
                 let told = format!("the grants of {name} to {to}");
                 (connect, Droppable::Grant { group: name, to }, told)

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use clap::Args;
-use stoa_protocol::about::{About, DefinitionId, Subject};
+use stoa_protocol::about::{DefinitionId, FullName, Subject};
 use stoa_protocol::catalog::Definition;
 
 use super::{Connect, say};
-use stoa_definitions::write_definition;
+use stoa_definitions::write_documents;
 
 /// Export the catalog as files for `stoa apply`, for example to keep in Git: one directory per project and one file per
 /// feature group, view, source and entity.
@@ -48,36 +48,21 @@ impl ExportCommand {
 
 /// The documents of each file.
 fn files(definitions: &[Definition], only: Option<&str>) -> BTreeMap<PathBuf, Vec<String>> {
-    let said = |definition: &Definition| match definition {
-        Definition::About(about) => Some((about.subject.clone(), about.clone())),
-        _ => None,
-    };
-    let abouts: BTreeMap<Subject, About> = definitions.iter().filter_map(said).collect();
     let mut files: BTreeMap<PathBuf, Vec<String>> = BTreeMap::new();
-    for definition in definitions {
-        let (file, about) = match definition.id() {
-            DefinitionId::About(_) => continue,
-            DefinitionId::Grant(grant) => {
-                let file = format!("grants/{}@{}.yaml", grant.group, grant.version);
-                (Path::new(&grant.project).join(file), None)
-            }
-            DefinitionId::Of(subject) => {
-                let file = match &subject {
-                    Subject::Project(name) => Path::new(name).join("project.yaml"),
-                    Subject::Entity(name) => format!("entities/{name}.yaml").into(),
-                    Subject::Group(name) => {
-                        Path::new(&name.project).join(format!("groups/{}@{}.yaml", name.name, name.version))
-                    }
-                    Subject::Source(name) => format!("{}.yaml", name.replacen('/', "/sources/", 1)).into(),
-                    Subject::View(name) => {
-                        Path::new(&name.project).join(format!("views/{}@{}.yaml", name.name, name.version))
-                    }
-                };
-                (file, abouts.get(&subject))
-            }
-        };
+    for (id, document) in write_documents(definitions) {
+        let versioned =
+            |dir: &str, name: &FullName| format!("{}/{dir}/{}@{}.yaml", name.project, name.name, name.version);
+        let file = PathBuf::from(match &id {
+            DefinitionId::About(_) | DefinitionId::History(_) => continue,
+            DefinitionId::Grant(grant) => format!("{}/grants/{}@{}.yaml", grant.project, grant.group, grant.version),
+            DefinitionId::Of(Subject::Project(name)) => format!("{name}/project.yaml"),
+            DefinitionId::Of(Subject::Entity(name)) => format!("entities/{name}.yaml"),
+            DefinitionId::Of(Subject::Group(name)) => versioned("groups", name),
+            DefinitionId::Of(Subject::Source(name)) => format!("{}.yaml", name.replacen('/', "/sources/", 1)),
+            DefinitionId::Of(Subject::View(name)) => versioned("views", name),
+        });
         if only.is_none_or(|project| file.starts_with(project)) {
-            files.entry(file).or_default().push(write_definition(definition, about));
+            files.entry(file).or_default().push(document);
         }
     }
     files

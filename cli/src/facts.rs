@@ -97,11 +97,11 @@ fn reads_per_s(facts: &Facts) -> f64 {
     facts.readers.iter().map(|reader| reader.per_minute).fold(0, u64::saturating_add) as f64 / 60.0
 }
 
-fn line(name: &str, text: &str) -> String {
+pub(super) fn line(name: &str, text: &str) -> String {
     format!("\n{name:<12} {text}")
 }
 
-fn ago(us: i64) -> String {
+pub(super) fn ago(us: i64) -> String {
     let seconds = us.max(0) / 1_000_000;
     let units = [("days", 86_400), ("hours", 3_600), ("minutes", 60)];
     let (name, unit) = units.into_iter().find(|(_, unit)| seconds >= 2 * unit).unwrap_or(("s", 1));

@@ -17,7 +17,9 @@ mod export;
 mod facts;
 mod failure;
 mod files;
+mod forget;
 mod get;
+mod history;
 mod import;
 mod ingest;
 mod key;
@@ -26,6 +28,7 @@ mod list;
 mod load;
 mod memory;
 mod node;
+mod offline;
 mod options;
 mod partition;
 mod placement;
@@ -38,6 +41,7 @@ mod replica;
 mod restore;
 mod search;
 mod source;
+mod statistics;
 mod status;
 mod values;
 
@@ -104,6 +108,15 @@ enum Command {
     /// Show, pause, resume and rewind Kafka sources, and handle their dead letters.
     #[command(subcommand)]
     Source(source::SourceCommand),
+    /// Archive the changes of feature groups with history to Delta Lake tables.
+    Archive(offline::ArchiveCommand),
+    /// Show, backfill and repair the history of feature groups.
+    #[command(subcommand)]
+    History(history::HistoryCommand),
+    /// Join labels with the values that a view's features had at each label's time.
+    TrainingSet(offline::TrainingSetCommand),
+    /// Compare the online values of a view with its history, and explain the differences.
+    Compare(offline::CompareCommand),
     /// Write the rows of a feature group to a Parquet file.
     Dump(dump::DumpCommand),
     /// Back up the catalog, access rules and rows, or list, verify and prune backups.
@@ -114,7 +127,9 @@ enum Command {
     Get(get::GetCommand),
     /// Delete rows of a feature group by their keys.
     Delete(delete::DeleteCommand),
-    /// Remove a feature view, feature group, source or grant from the catalog.
+    /// Erase people from all feature groups and from history, and write a receipt.
+    Forget(forget::ForgetCommand),
+    /// Remove a feature view, feature group, source, grant or training set from the catalog.
     Drop(drop::DropCommand),
     /// Create, list and delete API keys.
     #[command(subcommand)]
@@ -128,10 +143,12 @@ enum Command {
     Search(search::SearchCommand),
     /// Show the lineage of features, from their sources to the models that read them.
     Lineage(lineage::LineageCommand),
-    /// List projects, entities, feature groups, views and sources.
+    /// List projects, entities, feature groups, views, sources and training sets.
     List(list::ListCommand),
     /// Show the schema, statistics and readers of a feature group or view, or the definition of a source.
     Describe(describe::DescribeCommand),
+    /// Show the distribution of each feature of a feature group or view, and its drift from a training set.
+    Statistics(statistics::StatisticsCommand),
     /// Show cluster health, nodes, partitions and replica moves.
     Status(status::StatusCommand),
     /// Show, pause and resume automatic replica placement.
@@ -175,14 +192,20 @@ impl Cli {
             Command::Load(command) => finish(Box::pin(command.run())),
             Command::Ingest(command) => command.run(),
             Command::Source(command) => command.run(),
+            Command::Archive(command) => command.run(),
+            Command::History(command) => command.run(),
+            Command::TrainingSet(command) => command.run(),
+            Command::Compare(command) => command.run(),
             Command::Dump(command) => finish(Box::pin(command.run())),
             Command::Backup(command) => finish(Box::pin(command.run())),
             Command::Restore(command) => finish(Box::pin(command.run())),
             Command::Get(command) => finish(Box::pin(command.run())),
             Command::Delete(command) => finish(Box::pin(command.run())),
+            Command::Forget(command) => finish(Box::pin(command.run())),
             Command::Drop(command) => finish(Box::pin(command.run())),
             Command::List(command) => finish(Box::pin(command.run())),
             Command::Describe(command) => finish(Box::pin(command.run())),
+            Command::Statistics(command) => finish(Box::pin(command.run())),
             Command::Status(command) => finish(Box::pin(command.run())),
             Command::Placement(command) => finish(Box::pin(command.run())).map_err(options::hint_upgrade),
             Command::Capacity(options) => finish(Box::pin(capacity::run(options))).map_err(options::hint_upgrade),

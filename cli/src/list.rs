@@ -3,7 +3,10 @@
 use clap::{Args, ValueEnum};
 use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
+use stoa::operator::REQUEST_LIMIT;
 use stoa_protocol::listing::{CatalogItem, ItemKind};
+use stoa_protocol::text::timestamp;
+use stoa_protocol::training::TrainingSet;
 
 use super::{Connect, say};
 
@@ -11,13 +14,13 @@ const EXAMPLES: &str = "Examples:
   stoa list
   stoa list shop/ --kind view";
 
-/// List projects, entities, feature groups, views and sources. Use `stoa describe` for details.
+/// List projects, entities, feature groups, views, sources and training sets. Use `stoa describe` for details.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct ListCommand {
     /// Only items whose name contains this string.
     name: Option<String>,
-    /// Only items of this kind.
+    /// Only items of this kind. Training sets are listed only with this option.
     #[arg(long, value_enum)]
     kind: Option<Kind>,
     /// Print JSON.
@@ -34,26 +37,25 @@ enum Kind {
     Group,
     View,
     Source,
-}
-
-impl From<Kind> for ItemKind {
-    fn from(kind: Kind) -> Self {
-        match kind {
-            Kind::Project => Self::Project,
-            Kind::Entity => Self::Entity,
-            Kind::Group => Self::Group,
-            Kind::View => Self::View,
-            Kind::Source => Self::Source,
-        }
-    }
+    TrainingSet,
 }
 
 impl ListCommand {
     /// Runs the command.
     pub async fn run(self) -> anyhow::Result<u8> {
         let client = self.connect.client().await?;
+        let kind = match self.kind {
+            None => None,
+            Some(Kind::Project) => Some(ItemKind::Project),
+            Some(Kind::Entity) => Some(ItemKind::Entity),
+            Some(Kind::Group) => Some(ItemKind::Group),
+            Some(Kind::View) => Some(ItemKind::View),
+            Some(Kind::Source) => Some(ItemKind::Source),
+            Some(Kind::TrainingSet) => {
+                return self.list_training_sets(client.training_sets(None, REQUEST_LIMIT).await?);
+            }
+        };
         let mut items = client.list().await?;
-        let kind = self.kind.map(ItemKind::from);
         items.retain(|item| kind.is_none_or(|kind| item.kind == kind));
         items.retain(|item| self.name.as_ref().is_none_or(|name| item.name.contains(name.as_str())));
         items.sort_by_cached_key(|item| (item.kind, by_version(&item.name)));
@@ -64,6 +66,45 @@ impl ListCommand {
         }
         Ok(0)
     }
+
+    fn list_training_sets(&self, mut sets: Vec<TrainingSet>) -> anyhow::Result<u8> {
+        sets.retain(|set| self.name.as_ref().is_none_or(|name| set.name.contains(name.as_str())));
+        match self.json {
+            true => say(&serde_json::Value::from_iter(sets.iter().map(training_set_json)).to_string())?,
+            false if sets.is_empty() => say("no matches in the catalog")?,
+            false => say(&training_set_table(&sets).to_string())?,
+        }
+        Ok(0)
+    }
+}
+
+fn training_set_table(sets: &[TrainingSet]) -> Table {
+    let mut table = Table::new();
+    table.load_style(UTF8_FULL_CONDENSED).set_header(["training set", "view", "rows", "mode", "created", "by"]);
+    for set in sets {
+        table.add_row([
+            set.name.clone(),
+            set.view.to_string(),
+            set.rows.to_string(),
+            if set.as_served { "as served" } else { "event time" }.to_owned(),
+            timestamp(set.created_us - set.created_us.rem_euclid(1_000_000)),
+            set.created_by.clone(),
+        ]);
+    }
+    table
+}
+
+fn training_set_json(set: &TrainingSet) -> serde_json::Value {
+    serde_json::json!({
+        "kind": "training_set",
+        "name": set.name,
+        "view": set.view.to_string(),
+        "location": set.location,
+        "rows": set.rows,
+        "as_served": set.as_served,
+        "created_us": set.created_us,
+        "created_by": set.created_by,
+    })
 }
 
 /// Version 10 comes after version 9.

@@ -17,7 +17,7 @@ use stoa_protocol::message::RoomAnswer;
 use stoa_protocol::placement::NodeState;
 use stoa_protocol::versions::PLACEMENT_VERSION;
 
-use super::{Connect, capacity, memory, note, placement, quotas, say};
+use super::{Connect, capacity, history, memory, note, placement, quotas, say};
 use stoa::operator::{NodeFault, Wait, mib};
 use stoa::survey::{Overview, by_partition, lacks};
 
@@ -83,12 +83,18 @@ impl StatusCommand {
         };
         // Nodes of earlier releases reject these two requests.
         let (rooms, open) = (successes(rooms), successes(open));
+        // Histories do not affect the health of the cluster, and are unknown while the metadata group has no leader.
+        let histories = client.histories(STATUS_DEADLINE).await.unwrap_or_default();
         if self.json {
-            say(&json(&overview, &rooms, &memory, &open).to_string())?;
+            let mut json = json(&overview, &rooms, &memory, &open);
+            json["histories"] = histories.iter().map(history::status::json).collect();
+            say(&json.to_string())?;
         } else {
             let usage = if self.memory { format!("\n{}", memory::text(&memory, &rooms)) } else { String::new() };
             let (tables, quotas) = (text(&overview, &rooms), quotas::text(open.values()));
-            say(&format!("{tables}{quotas}{}{usage}\n{}", rights(&overview, &open), summary(&overview)))?;
+            let warnings: String =
+                histories.iter().flat_map(history::status::warnings).map(|line| line + "\n").collect();
+            say(&format!("{tables}{quotas}{}{usage}\n{warnings}{}", rights(&overview, &open), summary(&overview)))?;
         }
         let in_service = |node| overview.node(node).is_none_or(|node| node.is_in_service());
         let lacks_memory = memory.iter().any(|(node, answer)| answer.is_err() && in_service(*node));

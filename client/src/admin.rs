@@ -18,6 +18,7 @@ use stoa_protocol::{ClusterMap, ErrorClass, NodeId, PartitionId, Wire};
 use crate::client::{Client, OPEN_DEADLINE};
 use crate::contact::check_map;
 use crate::error::{AdminError, CallError};
+use crate::records::upgrade_needed;
 use crate::writer::ask_root;
 
 impl<T: Transport> Client<T> {
@@ -34,7 +35,7 @@ impl<T: Transport> Client<T> {
         let result = ask_root(shared, Kind::Apply, &request, started.plus(deadline)).await;
         let answer: ApplyAnswer = result.map_err(|failure| {
             let waited = shared.now().since(started);
-            failed("definition request", failure.last, waited, failure.attempts)
+            upgrade_needed(failed("definition request", failure.last, waited, failure.attempts))
         })?;
         // What the caller does next may need the map that goes with the definitions.
         shared.hear_of_map(answer.version);

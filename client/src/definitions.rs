@@ -14,6 +14,7 @@ use stoa_protocol::search::{LineageAnswer, LineageRequest, SearchAnswer, SearchR
 use crate::admin::{check_deadline, failed};
 use crate::client::{Client, OPEN_DEADLINE};
 use crate::error::{AdminError, CallError};
+use crate::records::upgrade_needed;
 use crate::writer::ask_root;
 
 /// How often the definitions are asked for anew.
@@ -55,7 +56,8 @@ impl<T: Transport> Client<T> {
         let started = shared.now();
         let result = ask_root(shared, Kind::Change, request, started.plus(deadline)).await;
         let answer: ChangeAnswer = result
-            .map_err(|failure| failed("catalog update", failure.last, shared.now().since(started), failure.attempts))?;
+            .map_err(|failure| failed("catalog update", failure.last, shared.now().since(started), failure.attempts))
+            .map_err(upgrade_needed)?;
         shared.hear_of_map(answer.version);
         if request.gone.iter().any(|id| matches!(id, DefinitionId::Of(Subject::Group(_) | Subject::View(_)))) {
             self.wait_for_nodes(started.plus(deadline)).await;
@@ -68,7 +70,10 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`]: rejected as the change would be.
     pub async fn plan(&self, request: &ChangeRequest) -> Result<ChangeAnswer, AdminError> {
-        self.ask_catalog("plan request", Kind::Plan, request).await
+        self.ask_catalog("plan request", Kind::Plan, request).await.map_err(|error| {
+            let has_history = request.definitions.iter().any(|definition| definition.id().is_history());
+            if has_history { upgrade_needed(error) } else { error }
+        })
     }
 
     /// Finds projects, entities, groups, views and features by words, the best first. What others have defined is found within moments.
@@ -80,12 +85,18 @@ impl<T: Transport> Client<T> {
         answer.map_err(|error| failed("catalog search", error, OPEN_DEADLINE, 1))
     }
 
-    /// What a group, a view or one of their features is made of, and what is made of it.
+    /// What a group, a view or one of their features is made of, and what is made of it. History tables and training
+    /// sets are left out while the metadata group has no leader.
     ///
     /// # Errors
     /// [`AdminError`].
     pub async fn lineage(&self, request: &LineageRequest) -> Result<LineageAnswer, AdminError> {
-        self.ask_catalog("lineage request", Kind::Lineage, request).await
+        let mut answer: LineageAnswer = self.ask_catalog("lineage request", Kind::Lineage, request).await?;
+        match self.record_links(&answer).await {
+            Ok(links) => answer.below.extend(links),
+            Err(error) => tracing::warn!(%error, "the lineage omits history tables and training sets"),
+        }
+        Ok(answer)
     }
 
     /// Lists, adds or ends keys of a project.

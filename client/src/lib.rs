@@ -18,6 +18,7 @@
 //! | `writer.rs`, `group_writer.rs`, `fates.rs` | batches; many rows; what became of keys |
 //! | `pipeline.rs`, `lanes.rs` | many batches on their way, of writers and of loads |
 //! | `admin.rs`, `drops.rs` | definitions, placement, what nodes know of themselves; what leaves the catalog |
+//! | `forget.rs`, `erasures.rs` | erasing keys; the erasure lists |
 //! | `repartitions.rs` | splits and merges |
 //! | `definitions.rs` | definitions as files have them, search, lineage |
 //! | `changes.rs`, `change_source.rs`, `followers.rs` | the change stream; which replica tells it; for whom logs are held |
@@ -58,6 +59,7 @@ mod admin;
 mod admission;
 pub mod answer;
 pub mod arrow;
+mod backlog;
 mod backup;
 pub mod budget;
 mod change_source;
@@ -73,11 +75,13 @@ mod contact;
 mod definitions;
 mod distinct;
 pub mod drops;
+mod erasures;
 pub mod error;
 mod exchange;
 mod facts;
 mod fates;
 mod followers;
+mod forget;
 pub mod group_writer;
 pub mod history;
 mod housekeeper;
@@ -91,6 +95,7 @@ mod patience;
 pub mod peers;
 pub mod pipeline;
 pub mod plan;
+mod records;
 mod recovery;
 mod redefinition;
 mod repartitions;
@@ -114,8 +119,10 @@ pub use client::Client;
 pub use columnar::Columnar;
 pub use connect::credentials;
 pub use drops::Droppable;
+pub use erasures::ErasureFilter;
 pub use error::{AdminError, CallError, ConnectError, ReadError, RowsError, WriteError};
 pub use facts::Facts;
+pub use forget::{ErasedGroup, Forgotten};
 pub use group_writer::{BatchResult, GroupWriter, WriteRow, WriterOptions};
 pub use history::{HistoryError, HistoryReader};
 pub use multi_get::{Hedging, ReadStats};

@@ -589,3 +589,51 @@ tests:
               description: Read the reasons in the dead-letter topic, and fix the producer or the source's definition.
               runbook: docs/operations/runbook.md#stoasourcedeadletters
       - {alertname: StoaSourceDeadLetters, eval_time: 30m, exp_alerts: []}
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_history_state{job="stoa", instance="old", group="shop/ill@1", state="no_archiver"}', values: 1 1 stale}
+      - {series: 'stoa_history_state{job="stoa", instance="new", group="shop/ill@1", state="no_archiver"}', values: _x3 1x20}
+      - {series: 'stoa_history_state{job="stoa", instance="new", group="shop/brief@1", state="no_archiver"}', values: _x3 1 0x20}
+    alert_rule_test:
+      - {alertname: StoaHistoryNoArchiver, eval_time: 4m, exp_alerts: []}
+      - alertname: StoaHistoryNoArchiver
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: stoa, group: shop/ill@1}
+            exp_annotations:
+              summary: No archiver is writing the history of shop/ill@1.
+              description: Start `stoa archive` before the nodes discard the changes that it has not read.
+              runbook: docs/operations/runbook.md#stoahistorynoarchiver
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_history_state{job="stoa", instance="old", group="shop/ill@1", state="stalled"}', values: 1 1 stale}
+      - {series: 'stoa_history_state{job="stoa", instance="new", group="shop/ill@1", state="stalled"}', values: _x3 1x20}
+      - {series: 'stoa_history_state{job="stoa", instance="new", group="shop/brief@1", state="stalled"}', values: _x3 1 0x20}
+    alert_rule_test:
+      - {alertname: StoaHistoryStalled, eval_time: 4m, exp_alerts: []}
+      - alertname: StoaHistoryStalled
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: stoa, group: shop/ill@1}
+            exp_annotations:
+              summary: The archiver of shop/ill@1 cannot make progress.
+              description: Find the cause in `stoa history status`. The archiver continues once it is fixed.
+              runbook: docs/operations/runbook.md#stoahistorystalled
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_history_open_gaps{job="stoa", instance="old", group="shop/ill@1"}', values: 1 1 stale}
+      - {series: 'stoa_history_open_gaps{job="stoa", instance="new", group="shop/ill@1"}', values: _x3 1x20}
+      - {series: 'stoa_history_open_gaps{job="stoa", instance="new", group="shop/brief@1"}', values: _x3 1 0x20}
+    alert_rule_test:
+      - {alertname: StoaHistoryGap, eval_time: 2m, exp_alerts: []}
+      - alertname: StoaHistoryGap
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa, group: shop/ill@1}
+            exp_annotations:
+              summary: The history of shop/ill@1 has an open gap.
+              description: Review it with `stoa history gaps`, backfill what you can, and accept it.
+              runbook: docs/operations/runbook.md#stoahistorygap

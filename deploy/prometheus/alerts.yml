@@ -310,6 +310,34 @@ groups:
           description: Read the reasons in the dead-letter topic, and fix the producer or the source's definition.
           runbook: docs/operations/runbook.md#stoasourcedeadletters
 
+      # Only the metadata leader exports the history metrics, too.
+      - alert: StoaHistoryNoArchiver
+        expr: max without (instance, state) (max_over_time(stoa_history_state{state="no_archiver"}[2m])) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "No archiver is writing the history of {{ $labels.group }}."
+          description: Start `stoa archive` before the nodes discard the changes that it has not read.
+          runbook: docs/operations/runbook.md#stoahistorynoarchiver
+
+      - alert: StoaHistoryStalled
+        expr: max without (instance, state) (max_over_time(stoa_history_state{state="stalled"}[2m])) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The archiver of {{ $labels.group }} cannot make progress."
+          description: Find the cause in `stoa history status`. The archiver continues once it is fixed.
+          runbook: docs/operations/runbook.md#stoahistorystalled
+
+      - alert: StoaHistoryGap
+        expr: max without (instance) (max_over_time(stoa_history_open_gaps[2m])) > 0
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: "The history of {{ $labels.group }} has an open gap."
+          description: Review it with `stoa history gaps`, backfill what you can, and accept it.
+          runbook: docs/operations/runbook.md#stoahistorygap
+
       - alert: StoaNotScraped
         expr: absent(up{job="stoa"})
         for: 5m

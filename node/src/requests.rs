@@ -28,7 +28,7 @@ use crate::Node;
 use crate::auth::audit::differences;
 use crate::metadata::dropped::refuse_dropped;
 use crate::metadata::listing::list;
-use crate::metadata::older_clients::ListsSources;
+use crate::metadata::older_clients::ListsDefinitions;
 use crate::metadata::propose::Attempt;
 use crate::metadata::questions::check_size;
 use crate::write::writes::check_json_defaults;
@@ -487,12 +487,21 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 let (who, request) = asked!(Facts);
                 self.facts(&request, &who, &state).await.map(|answer| answer.to_bytes())
             }
+            ControlKind::Sample => {
+                let (caller, request) = decode_control::<of::Sample>(&body)?;
+                Box::pin(self.sample((from, caller), &request.message, &state)).await
+            }
             ControlKind::Examples => {
                 let (who, request) = asked!(Examples);
                 self.examples(request.group, &who, &state).map(|keys| keys.to_bytes())
             }
             ControlKind::Register => Box::pin(self.register(asked!(Register), attempt)).await,
             ControlKind::Followers => self.tell_followers(asked!(Followers)),
+            ControlKind::HistoryStart => self.history_start(asked!(HistoryStart)),
+            ControlKind::HistoryBacklog => {
+                let (_, Empty) = asked!(HistoryBacklog);
+                Ok(self.history_backlog().to_bytes())
+            }
             ControlKind::Release => self.release(asked!(Release)),
             ControlKind::Repartition => Box::pin(self.repartition(asked!(Repartition), attempt)).await,
             ControlKind::Repartitions => {
@@ -594,8 +603,29 @@ impl<D: Disk, T: Transport> Node<D, T> {
             ControlKind::Sources => Box::pin(self.source_status(asked!(Sources), limit)).await,
             ControlKind::ReportSources => Box::pin(self.report_sources(asked!(ReportSources), limit)).await,
             ControlKind::ControlSource => Box::pin(self.control_source(asked!(ControlSource), attempt)).await,
+            ControlKind::Histories => Box::pin(self.histories(&asked!(Histories).0, limit)).await,
+            ControlKind::ReportHistory => Box::pin(self.report_history(asked!(ReportHistory), attempt)).await,
+            ControlKind::FlushHistory => Box::pin(self.flush_history(asked!(FlushHistory), attempt)).await,
+            ControlKind::TrainingSets => Box::pin(self.training_sets(asked!(TrainingSets), limit)).await,
+            ControlKind::TrainingExports => Box::pin(self.training_exports(asked!(TrainingExports), limit)).await,
+            ControlKind::ChangeTraining => Box::pin(self.change_training(asked!(ChangeTraining), attempt)).await,
             ControlKind::Backup => Box::pin(self.backup_command(asked!(Backup), attempt)).await,
-            ControlKind::Restore => Box::pin(self.restore_rows(asked!(Restore), limit)).await.map(|()| Vec::new()),
+            ControlKind::Restore => {
+                let asked = asked!(Restore);
+                // The restore may just have added to the erasure lists.
+                self.wait_version(header.map_version, (limit / 2).min(BEHIND_LIMIT)).await?;
+                Box::pin(self.restore_rows(asked, limit)).await.map(|()| Vec::new())
+            }
+            ControlKind::Erase => Box::pin(self.erase(asked!(Erase), attempt)).await,
+            ControlKind::ErasureLists => Ok(crate::erasure::lists(&state, &asked!(ErasureLists).0).to_bytes()),
+            ControlKind::ErasurePage => crate::erasure::page(&state, asked!(ErasurePage)).map(|page| page.to_bytes()),
+            ControlKind::ErasurePlan => crate::erasure::plan(&state, asked!(ErasurePlan)).map(|plan| plan.to_bytes()),
+            ControlKind::Purge => {
+                let asked = asked!(Purge);
+                // The rows to delete are those of the list as the caller knows it.
+                self.wait_version(header.map_version, (limit / 2).min(BEHIND_LIMIT)).await?;
+                Box::pin(self.purge(asked, limit)).await.map(|purged| purged.to_bytes())
+            }
             ControlKind::Memory => {
                 let (who, Empty) = asked!(Memory);
                 let mut memory = self.memory();

@@ -297,10 +297,27 @@ pub enum DefinitionId {
     Grant(GrantDefinition),
     /// What is said of something.
     About(Subject),
+    /// The history setting of a feature group.
+    History(FullName),
 }
-crate::wire_enum!(DefinitionId { 1 => Of(x), 2 => Grant(x), 3 => About(x) });
+crate::wire_enum!(DefinitionId { 1 => Of(x), 2 => Grant(x), 3 => About(x), 4 => History(x) });
 
 impl DefinitionId {
+    /// The definition in whose YAML document this one is written.
+    #[must_use]
+    pub fn document(self) -> Self {
+        match self {
+            Self::About(subject) => Self::Of(subject),
+            Self::History(group) => Self::Of(Subject::Group(group)),
+            Self::Of(_) | Self::Grant(_) => self,
+        }
+    }
+
+    /// Whether it is a history setting, which releases before cluster version 12 cannot decode.
+    pub fn is_history(&self) -> bool {
+        matches!(self, Self::History(_))
+    }
+
     /// Whether it refers to a source, which releases before cluster version 11 cannot decode.
     pub fn is_source(&self) -> bool {
         matches!(self, Self::Of(Subject::Source(_)) | Self::About(Subject::Source(_)))
@@ -316,6 +333,7 @@ impl fmt::Display for DefinitionId {
                 write!(f, "grant of {project}/{group}@{version} to {to}: {}", features.join(", "))
             }
             Self::About(subject) => write!(f, "metadata of {subject}"),
+            Self::History(group) => write!(f, "history of group {group}"),
         }
     }
 }
@@ -336,6 +354,7 @@ impl Definition {
             Self::Source(x) => Subject::Source(x.full_name()),
             Self::Grant(grant) => return DefinitionId::Grant(grant.clone()),
             Self::About(about) => return DefinitionId::About(about.subject.clone()),
+            Self::History(history) => return DefinitionId::History(history.group.clone()),
         })
     }
 

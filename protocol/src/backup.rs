@@ -11,7 +11,7 @@ use crate::{FeatureGroupId, MapVersion, PartitionId};
 /// A definition together with its permissions. It is restored atomically, so it never exists without them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CatalogEntry {
-    /// A project, entity, feature group, view or source.
+    /// A project, entity, feature group, view, source or history setting.
     pub definition: Definition,
     /// The ID of a feature group in the cluster that exported it.
     pub group: Option<FeatureGroupId>,

@@ -381,9 +381,12 @@ pub enum Definition {
     About(crate::about::About),
     /// A Kafka topic that is written to a feature group.
     Source(crate::source::SourceDefinition),
+    /// Whether the changes of a feature group are archived.
+    History(crate::history::HistoryDefinition),
 }
 crate::wire_enum!(Definition {
     1 => Project(x), 2 => Entity(x), 3 => Group(x), 4 => Grant(x), 5 => View(x), 6 => About(x), 7 => Source(x),
+    8 => History(x),
 });
 
 impl Definition {

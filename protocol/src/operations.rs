@@ -3,15 +3,21 @@
 //! from it; a right to a project is checked where it is known which project a request is about.
 
 use crate::access::{AuditAnswer, AuditRequest, KeysAnswer, KeysRequest, OpenAnswer};
+use crate::backlog::BacklogAnswer;
 use crate::backup::{BackupCommand, CatalogExport, ExportRequest, RestoreRows};
 use crate::catalog::FeatureGroup;
 use crate::change::{ChangeAnswer, ChangeRequest, DefinitionsAnswer, DefinitionsRequest};
+use crate::change_position::ChangePosition;
 use crate::change_stream::{ChangesAnswer, ChangesRequest, FollowersAnswer, RegisterRequest, ReleaseRequest};
 use crate::codec::{DecodeError, Reader, Wire};
 use crate::drops::{DropAnswer, DropRequest};
+use crate::erasure::{
+    ErasureChange, ErasureChanged, ErasurePlanRequest, ListPage, ListPageRequest, ListsAnswer, PurgeRequest, Purged,
+};
 use crate::facts::{ExamplesRequest, FactsAnswer, FactsRequest};
 use crate::fate::{FatesAnswer, FatesRequest};
 use crate::health::{ClusterHealth, ClusterSummary, NodeReport, ProbeAnswer, ProbeRequest};
+use crate::history::{HistoriesAnswer, HistoryReport};
 use crate::ids::{FeatureGroupId, LogIndex, PartitionId};
 use crate::key::KeyBlock;
 use crate::listing::{ListAnswer, ListRequest};
@@ -30,11 +36,13 @@ use crate::recovery::{Inventory, RecoverRequest, RecoveryPlan};
 use crate::repartition::{
     NewestSessionsRequest, RepartitionReport, RepartitionRequest, RepartitionsAnswer, TransferRequest,
 };
+use crate::sample::{SampleAnswer, SampleRequest};
 use crate::scan::{ScanPage, ScanRequest};
 use crate::search::{LineageAnswer, LineageRequest, SearchAnswer, SearchRequest};
 use crate::source_status::{ReportAnswer, SourceControl, SourcesAnswer, SourcesRequest, WorkerReport};
 use crate::tagged::Tag;
 use crate::traffic::TrafficAnswer;
+use crate::training::{TrainingChange, TrainingSetsAnswer, TrainingSetsRequest};
 
 /// A random ID on a request that changes the metadata. A retry with the same ID gets the original response.
 pub const REQUEST_ID: Tag<u128> = Tag::new(1);
@@ -266,6 +274,34 @@ operations! {
         ReportSources = 82, WorkerReport => ReportAnswer, Write, Freely;
         /// Pauses, resumes or rewinds a source.
         ControlSource = 83, SourceControl => VersionAnswer, Write, Freely;
+        /// The status of feature groups with history, from the leader of the metadata group.
+        Histories = 90, Empty => HistoriesAnswer, Find, Freely;
+        /// Records the progress of an archiver.
+        ReportHistory = 91, (FeatureGroupId, HistoryReport) => Empty, Write, Freely;
+        /// Asks the archiver to commit all acknowledged writes, and returns a ticket.
+        FlushHistory = 92, FeatureGroupId => u64, Read, Freely;
+        /// Named training sets, from the leader of the metadata group.
+        TrainingSets = 93, TrainingSetsRequest => TrainingSetsAnswer, Find, Freely;
+        /// A page of the export records after a project and path, from the leader of the metadata group.
+        TrainingExports = 94, Option<(String, String)> => crate::training::TrainingExports, Find, Freely;
+        /// Saves or drops a training set, or records an export.
+        ChangeTraining = 95, TrainingChange => Empty, Read, Freely;
+        /// Adds keys to an erasure list.
+        Erase = 102, ErasureChange => ErasureChanged, Define, Freely;
+        /// The erasure lists, without their keys.
+        ErasureLists = 103, Empty => ListsAnswer, Find, Freely;
+        /// A page of an erasure list.
+        ErasurePage = 104, ListPageRequest => ListPage, Find, Freely;
+        /// What an erasure would affect.
+        ErasurePlan = 105, ErasurePlanRequest => crate::erasure::ErasurePlan, Find, Freely;
+        /// Deletes the rows of erased keys in one partition.
+        Purge = 106, PurgeRequest => Purged, Define, Freely;
+        /// How much log this node retains for each archiver.
+        HistoryBacklog = 98, Empty => BacklogAnswer, Find, Freely;
+        /// Whether a feature group has had history since its creation, and a position before its first write.
+        HistoryStart = 99, FeatureGroupId => (bool, Option<ChangePosition>), Find, Freely;
+        /// A random sample of a feature group's values, for statistics.
+        Sample = 108, SampleRequest => SampleAnswer, Read, Freely;
     }
     /// Requests between nodes. All except `Raft` and `Bundle` may end with tagged fields.
     Node(NodeKind) {

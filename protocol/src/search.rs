@@ -96,7 +96,7 @@ crate::wire_struct!(LineageRequest { of, feature });
 pub struct Link {
     /// What is read: `topic …`, `source …`, `group …`, `view …`, or a feature of these.
     pub from: String,
-    /// What reads it: `source …`, `group …`, `view …` or `model …`.
+    /// What reads it: `source …`, `group …`, `view …`, `model …`, `history …` or `training set …`.
     pub to: String,
 }
 crate::wire_struct!(Link { from, to });

@@ -38,5 +38,7 @@ pub const PLACEMENT_VERSION: u32 = 9;
 pub const BACKUP_VERSION: u32 = 10;
 /// From this cluster version on the catalog has Kafka sources, and the metadata group stores their checkpoints.
 pub const SOURCES_VERSION: u32 = 11;
+/// From this cluster version on feature groups may have history, and the metadata group stores training sets and erasures.
+pub const HISTORY_VERSION: u32 = 12;
 /// The cluster versions that this program speaks, the lowest and the highest.
-pub const SPOKEN_VERSIONS: (u32, u32) = (FIRST_VERSION, SOURCES_VERSION);
+pub const SPOKEN_VERSIONS: (u32, u32) = (FIRST_VERSION, HISTORY_VERSION);

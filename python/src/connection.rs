@@ -1,5 +1,6 @@
 //! A client, and what it opens.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,12 +12,13 @@ use stoa_protocol::about::{DefinitionId, FullName, Subject};
 use stoa_protocol::catalog::{Definition, KeyGiven, ViewFeature, ViewRole};
 use stoa_protocol::limits::VIEW_FEATURES_MAX;
 use stoa_protocol::message::ViewAnswer as ViewDefinition;
-use stoa_protocol::{FeatureGroup, FeatureView, KeyColumn, ViewId, Wire};
+use stoa_protocol::{FeatureGroup, FeatureGroupId, FeatureView, KeyColumn, ViewId, Wire};
 
 use crate::engine::{Engine, OfProcess};
 use crate::error::{invalid, of_admin, of_changes, of_connect, of_history, of_read, of_scan, of_write};
 use crate::group::Group;
 use crate::history::HistoryReader;
+use crate::records::{Export, History, NewSet, RECORD_DEADLINE, Report, SavedSet, view_name};
 use crate::streams::{Changes, Scan};
 use crate::view::View;
 
@@ -130,6 +132,16 @@ impl Connection {
         Ok(HistoryReader { reader: reader.map_err(of_history)?.into(), engine: self.engine.clone().into() })
     }
 
+    /// By feature group ID, the largest fraction of any node's retention limit that its archiver has not acknowledged.
+    fn history_backlog(&self, py: Python<'_>) -> PyResult<BTreeMap<u64, f64>> {
+        let mut fractions = BTreeMap::new();
+        for backlog in self.engine.wait(py, self.client.history_backlogs())? {
+            let largest: &mut f64 = fractions.entry(backlog.group.0).or_default();
+            *largest = largest.max(backlog.bytes as f64 / backlog.bytes_max as f64);
+        }
+        Ok(fractions)
+    }
+
     fn cluster_id(&self) -> String {
         self.client.map().cluster.to_string()
     }
@@ -150,6 +162,49 @@ impl Connection {
     fn acknowledge(&self, py: Python<'_>, name: &str, position: &[u8]) -> PyResult<()> {
         let position = decode("position", position)?;
         self.engine.wait(py, self.client.release_changes(name, &position, CONSUMER_DEADLINE))?.map_err(of_admin)
+    }
+
+    fn histories(&self, py: Python<'_>) -> PyResult<Vec<History>> {
+        let histories = self.engine.wait(py, self.client.histories(RECORD_DEADLINE))?.map_err(of_admin)?;
+        Ok(histories.into_iter().map(History::from).collect())
+    }
+
+    fn report_history(&self, py: Python<'_>, group_id: u64, report: Report) -> PyResult<()> {
+        let call = self.client.report_history(FeatureGroupId(group_id), report.into(), RECORD_DEADLINE);
+        self.engine.wait(py, call)?.map_err(of_admin)
+    }
+
+    fn request_history_flush(&self, py: Python<'_>, group_id: u64) -> PyResult<u64> {
+        let call = self.client.request_history_flush(FeatureGroupId(group_id), RECORD_DEADLINE);
+        self.engine.wait(py, call)?.map_err(of_admin)
+    }
+
+    fn save_training_set(&self, py: Python<'_>, record: NewSet) -> PyResult<()> {
+        self.engine.wait(py, self.client.save_training_set(record.try_into()?, RECORD_DEADLINE))?.map_err(of_admin)
+    }
+
+    fn training_sets(&self, py: Python<'_>, view: Option<&str>) -> PyResult<Vec<SavedSet>> {
+        let view = view.map(view_name).transpose()?;
+        let sets = self.engine.wait(py, self.client.training_sets(view.as_ref(), RECORD_DEADLINE))?;
+        Ok(sets.map_err(of_admin)?.into_iter().map(SavedSet::from).collect())
+    }
+
+    fn training_profile(&self, py: Python<'_>, name: &str) -> PyResult<String> {
+        Ok(self.engine.wait(py, self.client.training_set(name, RECORD_DEADLINE))?.map_err(of_admin)?.profile)
+    }
+
+    fn drop_training_set(&self, py: Python<'_>, name: &str) -> PyResult<()> {
+        self.engine.wait(py, self.client.drop_training_set(name, RECORD_DEADLINE))?.map_err(of_admin)
+    }
+
+    fn record_export(&self, py: Python<'_>, view: &str, path: String, training_set: Option<String>) -> PyResult<()> {
+        let call = self.client.record_export(view_name(view)?, path, training_set, RECORD_DEADLINE);
+        self.engine.wait(py, call)?.map_err(of_admin)
+    }
+
+    fn training_exports(&self, py: Python<'_>) -> PyResult<Vec<Export>> {
+        let found = self.engine.wait(py, self.client.training_exports(RECORD_DEADLINE))?.map_err(of_admin)?;
+        Ok(found.exports.into_iter().map(Export::from).collect())
     }
 
     /// A view that no catalog has, so that rights are checked by its features. Keys and features of part N are called `N.NAME`.

@@ -22,6 +22,9 @@ MORE = """
  features: [{group: shop/products@1, feature: price}]}
 ---
 {kind: source, project: shop, name: products, topic: products, format: json, group: shop/products@1}
+---
+{kind: feature_group, project: shop, name: stock, version: 1, entity: product, history: true,
+ features: [{name: units, type: Int32}]}
 """
 
 

@@ -1,6 +1,8 @@
 //! How files are read, where they leave it open.
 
 use clap::Args;
+use serde::{Serialize, Serializer};
+use serde_json::{Value, json};
 use stoa_files::csv::Delimiter;
 use stoa_files::{DateOrder, DecimalSign};
 use stoa_protocol::Unit;
@@ -10,7 +12,7 @@ use stoa_load::{ColumnMap, TextOptions};
 /// What the user says of the files. Nothing is needed where they tell it themselves.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "File format (detected by default)")]
-pub(super) struct ReadingArgs {
+pub struct ReadingArgs {
     /// Map a file column to a feature group column: --map "Customer ID=customer_id". Can be repeated.
     #[arg(long, value_name = "COLUMN=NAME")]
     pub map: Vec<ColumnMap>,
@@ -32,6 +34,21 @@ pub(super) struct ReadingArgs {
     /// Time=ms". Can be repeated.
     #[arg(long, value_name = "COLUMN=UNIT", value_parser = TextOptions::parse_unit)]
     unit: Vec<(String, Unit)>,
+}
+
+/// The keyword arguments of `Group.write` in Python.
+impl Serialize for ReadingArgs {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        json!({
+            "map": Value::from_iter(self.map.iter().map(|of| (of.column.as_str(), of.name.as_str()))),
+            "encoding": self.encoding,
+            "delimiter": self.delimiter.map(|delimiter| char::from(delimiter.byte())),
+            "decimal": self.decimal.map(|sign| if sign == DecimalSign::Comma { "comma" } else { "point" }),
+            "dates": self.dates.map(DateOrder::name),
+            "unit": Value::from_iter(self.unit.iter().map(|(column, unit)| (column.as_str(), unit.to_string()))),
+        })
+        .serialize(serializer)
+    }
 }
 
 impl ReadingArgs {

@@ -7,9 +7,11 @@ use stoa_protocol::backup::{CatalogEntry, RestoreSource};
 use stoa_protocol::change_position::ChangePosition;
 use stoa_protocol::codec::{DecodeError, Reader, get_list, put_list};
 use stoa_protocol::scan::HashRange;
+use stoa_protocol::tagged::{Tag, TaggedFields};
+use stoa_protocol::training::TrainingRecords;
 use stoa_protocol::{ClusterId, Wire, wire_struct};
 
-use crate::envelope::{FIRST_FORMAT, SOURCES_FORMAT};
+use crate::envelope::{FIRST_FORMAT, HISTORY_FORMAT, SOURCES_FORMAT};
 
 pub(crate) const BACKUPS: &str = "backups";
 pub(crate) const RUNNING: &str = "running";
@@ -174,31 +176,46 @@ pub(crate) fn catalog_name(backup: u64) -> String {
     format!("{}/catalog", numbered(DATA, backup))
 }
 
+/// The training sets and exports in [`SavedCatalog::fields`].
+pub(crate) const TRAINING: Tag<TrainingRecords> = Tag::new(1);
+
 /// The catalog at the end of a backup.
 #[derive(Debug)]
 pub(crate) struct SavedCatalog {
     pub entries: Vec<CatalogEntry>,
     /// The position of each source among the entries, from before any row was scanned.
     pub sources: Vec<RestoreSource>,
+    /// Metadata from outside the catalog.
+    pub fields: TaggedFields,
 }
 
 impl SavedCatalog {
     pub fn format(&self) -> u8 {
-        if self.sources.is_empty() { FIRST_FORMAT } else { SOURCES_FORMAT }
+        let has_history = self.entries.iter().any(|entry| entry.definition.id().is_history());
+        match self.sources.is_empty() {
+            _ if has_history || self.fields != TaggedFields::default() => HISTORY_FORMAT,
+            true => FIRST_FORMAT,
+            false => SOURCES_FORMAT,
+        }
     }
 }
 
 impl Wire for SavedCatalog {
     fn put(&self, out: &mut Vec<u8>) {
         put_list(&self.entries, out);
-        if self.format() == SOURCES_FORMAT {
+        if self.format() >= SOURCES_FORMAT {
             put_list(&self.sources, out);
         }
+        self.fields.put(out);
     }
 
     fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let entries = get_list(input, "entries")?;
-        Ok(Self { entries, sources: if input.left() == 0 { Vec::new() } else { get_list(input, "sources")? } })
+        let sources = if input.left() == 0 { Vec::new() } else { get_list(input, "sources")? };
+        let fields = TaggedFields::get(input)?;
+        fields.value(TRAINING)?;
+        fields.value(crate::erasures::ERASURES)?;
+        Ok(Self { entries, sources, fields })
     }
 }
 

@@ -12,7 +12,7 @@ use stoa_protocol::source_status::{Checkpoint, SourceStatus};
 use crate::Error;
 
 /// It covers an election.
-const DEADLINE: Duration = Duration::from_secs(30);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
 
 /// By `project/name`.
 pub(crate) type Statuses = BTreeMap<String, SourceStatus>;

@@ -31,9 +31,13 @@ impl Catalog {
 
     /// The entry for one of [`Catalog::definitions`]. Grants and annotations have none: they are part of others.
     pub fn export(&self, definition: Definition) -> Option<CatalogEntry> {
-        let DefinitionId::Of(subject) = definition.id() else { return None };
-        let about = self.about(&subject).cloned();
-        let mut entry = CatalogEntry { definition, group: None, about, grants: Vec::new(), keys: Vec::new() };
+        let mut entry = CatalogEntry { definition, group: None, about: None, grants: Vec::new(), keys: Vec::new() };
+        let subject = match entry.definition.id() {
+            DefinitionId::Of(subject) => subject,
+            DefinitionId::History(_) => return Some(entry),
+            DefinitionId::Grant(_) | DefinitionId::About(_) => return None,
+        };
+        entry.about = self.about(&subject).cloned();
         match subject {
             Subject::Project(name) => entry.keys.extend(self.keys_of(&name).cloned()),
             Subject::Group(name) => {
@@ -94,6 +98,10 @@ impl Catalog {
         self.define(&[Definition::Group(group.clone())], around)?;
         let Some(old) = old else { return Ok(Vec::new()) };
 
+        // History stays on, but does not count as from the creation: the restored rows are not in the change stream.
+        if let Some(history) = self.histories.remove(&old.group.id) {
+            self.define(&[Definition::History(history.definition.clone())], around)?;
+        }
         for source in self.sources_of(old.group.id).map(|known| known.definition.clone()).collect::<Vec<_>>() {
             self.define_source(&source, around).or_else(|error| {
                 let (name, why) = (source.full_name(), error.message);

@@ -15,6 +15,7 @@ use stoa_protocol::message::{GroupRequest, ViewAnswer, ViewRequest};
 use stoa_protocol::quota::Quota;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, ViewId};
 
+use crate::histories::KnownHistory;
 use crate::lineage::{subject_of, subject_of_view};
 use crate::named;
 use crate::rights::Who;
@@ -60,6 +61,8 @@ pub struct Catalog {
     pub(crate) sources: OrdMap<String, Arc<KnownSource>>,
     /// Their names by epoch.
     pub(crate) source_epochs: OrdMap<u64, String>,
+    /// The feature groups that have history.
+    pub(crate) histories: OrdMap<FeatureGroupId, Arc<KnownHistory>>,
     /// The numbers of groups and views by their names.
     group_ids: OrdMap<FullName, FeatureGroupId>,
     view_ids: OrdMap<FullName, ViewId>,
@@ -300,6 +303,7 @@ impl Catalog {
     pub(crate) fn remove_group(&mut self, id: FeatureGroupId) -> bool {
         let Some(known) = self.forget_group(id) else { return false };
         self.abouts.remove(&subject_of(&known.group));
+        self.histories.remove(&id);
         true
     }
 
@@ -406,9 +410,23 @@ impl Catalog {
         get_list(input, "sources")?.into_iter().for_each(|item: KnownSource| self.put_source(item));
         Ok(())
     }
+
+    /// The encoding of the history settings, which [`Self::pieces`] omits.
+    pub fn history_pieces(self) -> impl Iterator<Item = Vec<u8>> + Send {
+        pieces(self.histories.into_iter().map(|(_, item)| item))
+    }
+
+    /// Adds the settings of [`Self::history_pieces`].
+    ///
+    /// # Errors
+    /// If the input is malformed.
+    pub fn read_histories(&mut self, input: &mut Reader<'_>) -> Result<(), DecodeError> {
+        get_list(input, "histories")?.into_iter().for_each(|item: KnownHistory| self.put_history(item));
+        Ok(())
+    }
 }
 
-fn pieces<T: Wire>(items: impl ExactSizeIterator<Item = Arc<T>>) -> impl Iterator<Item = Vec<u8>> {
+pub(crate) fn pieces<T: Wire>(items: impl ExactSizeIterator<Item = Arc<T>>) -> impl Iterator<Item = Vec<u8>> {
     let count = u32::try_from(items.len()).expect("limits are far below").to_bytes();
     std::iter::once(count).chain(items.map(|item| item.to_bytes()))
 }

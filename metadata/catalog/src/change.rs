@@ -6,6 +6,7 @@ use stoa_planted::planted;
 use stoa_protocol::about::{About, DefinitionId, Subject};
 use stoa_protocol::catalog::{Definition, FeatureView, GrantDefinition};
 use stoa_protocol::change::ChangeRequest;
+use stoa_protocol::history::HistorySetting;
 use stoa_protocol::{ErrorBody, ErrorCode};
 
 use crate::catalog::Catalog;
@@ -45,7 +46,9 @@ impl Catalog {
         let sources = self.sources().skip(left).map(|known| Definition::Source(known.definition.clone()));
         let left = left.saturating_sub(self.sources.len());
         let abouts = self.abouts.values().skip(left).map(|about| Definition::About(about.as_ref().clone()));
-        projects.chain(entities).chain(groups).chain(grants).chain(views).chain(sources).chain(abouts)
+        let left = left.saturating_sub(self.abouts.len());
+        let histories = self.histories().skip(left).map(|known| Definition::History(known.definition.clone()));
+        projects.chain(entities).chain(groups).chain(grants).chain(views).chain(sources).chain(abouts).chain(histories)
     }
 
     /// One definition, as it was given.
@@ -64,6 +67,7 @@ impl Catalog {
             DefinitionId::Of(Subject::Source(name)) => Some(Definition::Source(self.source(name)?.definition.clone())),
             DefinitionId::Grant(grant) => self.has_grant(grant).then(|| Definition::Grant(grant.clone())),
             DefinitionId::About(subject) => self.about(subject).cloned().map(Definition::About),
+            DefinitionId::History(name) => Some(Definition::History(self.history_named(name)?.definition.clone())),
         }
     }
 
@@ -84,6 +88,7 @@ impl Catalog {
                 let about = about.over(self.about(&about.subject));
                 (definition.id(), if about.is_empty() { 0 } else { Definition::About(about).fingerprint() })
             }
+            Definition::History(history) if history.setting == HistorySetting::Off => (definition.id(), 0),
             _ => (definition.id(), definition.fingerprint()),
         });
         let wanted: BTreeMap<DefinitionId, u64> = wanted.chain(asked.gone.iter().map(|id| (id.clone(), 0))).collect();
@@ -104,7 +109,7 @@ impl Catalog {
         let mut gone: Vec<&DefinitionId> = asked.gone.iter().collect();
         gone.sort_by_key(|id| match id {
             DefinitionId::Of(Subject::View(_) | Subject::Source(_)) => 0,
-            DefinitionId::About(_) => 1,
+            DefinitionId::About(_) | DefinitionId::History(_) => 1,
             DefinitionId::Grant(_) => 2,
             DefinitionId::Of(Subject::Group(_)) => 3,
             DefinitionId::Of(Subject::Entity(_)) => 4,
@@ -168,6 +173,10 @@ impl Catalog {
                 self.need_granted(grant)?;
             }
             DefinitionId::About(subject) => self.put_about(About::nothing(subject.clone())),
+            DefinitionId::History(name) => {
+                let group = self.find_group(&name.project, &name.name, name.version)?.id;
+                self.histories.remove(&group);
+            }
         }
         Ok(true)
     }

@@ -10,6 +10,7 @@ use stoa_protocol::catalog::{Entity, GrantDefinition, ProjectDefinition};
 use stoa_protocol::{FeatureGroupId, ViewId};
 
 use crate::catalog::{Catalog, KnownGroup, KnownView};
+use crate::histories::KnownHistory;
 use crate::sources::KnownSource;
 
 /// Something that the catalog holds.
@@ -31,10 +32,12 @@ pub enum Item {
     Key(Arc<ApiKey>),
     /// A source.
     Source(Arc<KnownSource>),
+    /// The history setting of a feature group.
+    History(Arc<KnownHistory>),
 }
 stoa_protocol::wire_enum!(Item {
     1 => Project(x), 2 => Entity(x), 3 => Group(x), 4 => View(x), 5 => Grant(x), 6 => About(x), 7 => Key(x),
-    8 => Source(x),
+    8 => Source(x), 9 => History(x),
 });
 
 /// What names an item.
@@ -56,10 +59,12 @@ pub enum ItemId {
     Key(String),
     /// A source, by `project/name`.
     Source(String),
+    /// The history setting of a feature group.
+    History(FeatureGroupId),
 }
 stoa_protocol::wire_enum!(ItemId {
     1 => Project(x), 2 => Entity(x), 3 => Group(x), 4 => View(x), 5 => Grant(x), 6 => About(x), 7 => Key(x),
-    8 => Source(x),
+    8 => Source(x), 9 => History(x),
 });
 
 /// One difference.
@@ -79,6 +84,7 @@ impl Catalog {
         let gone = gone(&before.groups, &self.groups, |id| ItemId::Group(*id))
             .chain(gone(&before.views, &self.views, |id| ItemId::View(*id)))
             .chain(gone(&before.sources, &self.sources, |name| ItemId::Source(name.clone())))
+            .chain(gone(&before.histories, &self.histories, |group| ItemId::History(*group)))
             .chain(gone(&before.abouts, &self.abouts, |subject| ItemId::About(subject.clone())))
             .chain(gone(&before.keys, &self.keys, |prefix| ItemId::Key(prefix.clone())))
             .chain(gone(&before.projects, &self.projects, |name| ItemId::Project(name.clone())))
@@ -88,6 +94,7 @@ impl Catalog {
             .chain(there(&before.groups, &self.groups, Item::Group))
             .chain(there(&before.views, &self.views, Item::View))
             .chain(there(&before.sources, &self.sources, Item::Source))
+            .chain(there(&before.histories, &self.histories, Item::History))
             .chain(there(&before.abouts, &self.abouts, Item::About))
             .chain(there(&before.keys, &self.keys, Item::Key));
         let grants = before.grants.diff(&self.grants).map(|difference| match difference {
@@ -108,6 +115,8 @@ impl Catalog {
             Change::Put(Item::About(about)) => self.put_about(about),
             Change::Put(Item::Source(source)) => self.put_source(source),
             Change::Remove(ItemId::Source(name)) => self.remove_source(&name),
+            Change::Put(Item::History(history)) => self.put_history(history),
+            Change::Remove(ItemId::History(group)) => _ = self.histories.remove(&group),
             Change::Put(Item::Key(key)) => _ = self.keys.insert(key.prefix.clone(), key),
             Change::Remove(ItemId::About(subject)) => self.put_about(About::nothing(subject)),
             Change::Remove(ItemId::Key(prefix)) => _ = self.keys.remove(&prefix),

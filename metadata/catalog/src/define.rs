@@ -12,8 +12,8 @@ use stoa_protocol::codec::check_name;
 use stoa_protocol::evolution::evolve;
 use stoa_protocol::limits::{DESCRIPTION_BYTES_MAX, GROUP_FEATURES_MAX_BEFORE_5};
 use stoa_protocol::versions::{
-    CATALOG_VERSION, EVOLUTION_VERSION, EXPIRY_VERSION, FILE_COLUMNS_VERSION, FIRST_VERSION, ROLES_VERSION,
-    SOURCES_VERSION, STORAGE_VERSION, WIDE_VERSION,
+    CATALOG_VERSION, EVOLUTION_VERSION, EXPIRY_VERSION, FILE_COLUMNS_VERSION, FIRST_VERSION, HISTORY_VERSION,
+    ROLES_VERSION, SOURCES_VERSION, STORAGE_VERSION, WIDE_VERSION,
 };
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
@@ -30,6 +30,7 @@ pub const CATALOG_ITEMS_MAX_BEFORE_6: usize = 10_000;
 pub fn version_of(definition: &Definition) -> u32 {
     match definition {
         _ if definition.id().is_source() => SOURCES_VERSION,
+        Definition::History(_) => HISTORY_VERSION,
         Definition::About(_) => CATALOG_VERSION,
         Definition::View(view) if view.has_roles() => ROLES_VERSION,
         Definition::Group(_) if definition.has_units() => FILE_COLUMNS_VERSION,
@@ -50,6 +51,7 @@ impl Catalog {
         let (mut created, mut unchanged) = (0, 0);
         // What is said of a project may stand behind its groups.
         let pools = pools_named(definitions);
+        let first_new_id = *around.next_id;
         for definition in definitions {
             let new = match definition {
                 Definition::Project(project) => self.define_project(project, around)?,
@@ -61,6 +63,7 @@ impl Catalog {
                 Definition::View(view) => self.define_view(view, around)?,
                 Definition::About(about) => self.define_about(about)?,
                 Definition::Source(source) => self.define_source(source, around)?,
+                Definition::History(history) => self.define_history(history, first_new_id)?,
             };
             *if new { &mut created } else { &mut unchanged } += 1;
         }

@@ -10,6 +10,8 @@
 //! - [`rights`]: who may do what; `keys.rs`: keys that stand for a role.
 //! - `pools.rs`: on which nodes the rows of a project lie.
 //! - `sources.rs`: Kafka sources; `source_progress.rs`: their checkpoints.
+//! - `erasures.rs`: the hashes of erased keys.
+//! - `histories.rs`: the feature groups that are archived; `records.rs`: their status, training sets and exports.
 //! - `search.rs`, `lineage.rs`: what people ask.
 //! - [`changes`]: what one catalog has that another has not, as bytes.
 
@@ -19,9 +21,12 @@ pub mod change;
 pub mod changes;
 mod define;
 mod drops;
+mod erasures;
+mod histories;
 mod keys;
 mod lineage;
 mod pools;
+mod records;
 mod recovery;
 pub mod rights;
 mod search;
@@ -36,12 +41,15 @@ pub use catalog::{Catalog, KnownGroup, KnownView};
 pub use change::Changed;
 pub use changes::{Change, Item, ItemId};
 pub use define::{CATALOG_ITEMS_MAX, CATALOG_ITEMS_MAX_BEFORE_6, version_of};
+pub use erasures::{ErasureList, Erasures};
+pub use histories::KnownHistory;
 pub use pools::pools_named;
+pub use records::Records;
 pub use rights::{ADMINISTRATOR, Sight, Who};
 pub use search::SearchIndex;
 pub use source_progress::SourceProgress;
 pub use sources::KnownSource;
-pub use write::{json_as_yaml, write_definition};
+pub use write::{json_as_yaml, write_definition, write_document, write_documents};
 
 use std::collections::BTreeMap;
 

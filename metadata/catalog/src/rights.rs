@@ -146,9 +146,9 @@ impl Catalog {
                 who.is_administrator() || [&grant.project, &grant.to].iter().any(|of| self.role(who, of).is_some())
             }
             // A definition tells all of a group.
-            DefinitionId::Of(Subject::Group(name)) | DefinitionId::About(Subject::Group(name)) => {
-                who.is_administrator() || self.role(who, &name.project).is_some()
-            }
+            DefinitionId::Of(Subject::Group(name))
+            | DefinitionId::About(Subject::Group(name))
+            | DefinitionId::History(name) => who.is_administrator() || self.role(who, &name.project).is_some(),
             DefinitionId::Of(subject) | DefinitionId::About(subject) => self.sees(who, &subject),
         }
     }
@@ -207,6 +207,20 @@ impl Catalog {
                 format!("{who} requested features that are not in view {}", view.full_name()),
             ),
         }
+    }
+
+    /// Checks the permission to read every feature of a view.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Forbidden`], with whom to ask.
+    pub fn may_read_view(&self, who: &Who, view: &FeatureView) -> Result<(), ErrorBody> {
+        if self.role(who, &view.project).is_none() {
+            return self.forbid(who, &format!("read view {}", view.full_name()), &view.project);
+        }
+        self.groups_of(view).try_for_each(|group| {
+            let read = view.features.iter().filter(|feature| feature.group == group.id);
+            self.may_read(who, group.id, &read.map(|feature| feature.feature).collect::<Vec<_>>())
+        })
     }
 
     /// Checks that somebody may read features of a group, by their places.
@@ -497,6 +511,7 @@ impl Catalog {
 fn project_of(id: &DefinitionId) -> Option<String> {
     match id {
         DefinitionId::Grant(GrantDefinition { project, .. }) => Some(project.clone()),
+        DefinitionId::History(group) => Some(group.project.clone()),
         DefinitionId::Of(subject) | DefinitionId::About(subject) => subject.project().map(ToOwned::to_owned),
     }
 }

@@ -92,9 +92,8 @@ impl SearchIndex {
                     Some(known) => subject_of_view(&known.view),
                     None => continue,
                 },
-                Change::Put(Item::Grant(_) | Item::Key(_)) | Change::Remove(ItemId::Grant(_) | ItemId::Key(_)) => {
-                    continue;
-                }
+                Change::Put(Item::Grant(_) | Item::Key(_) | Item::History(_))
+                | Change::Remove(ItemId::Grant(_) | ItemId::Key(_) | ItemId::History(_)) => continue,
             });
         }
         changed.into_iter().for_each(|subject| self.index(&Arc::new(subject)));

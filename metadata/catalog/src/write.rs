@@ -1,17 +1,43 @@
 //! Definitions as files have them: what is written here is read as what it was.
 
-use stoa_protocol::about::About;
+use std::collections::BTreeMap;
+
+use stoa_protocol::about::{About, DefinitionId};
 use stoa_protocol::catalog::{
     Definition, Entity, Feature, GrantDefinition, GroupDefinition, OnExpired, ProjectDefinition, ViewDefinition,
     ViewEntity,
 };
+use stoa_protocol::history::HistorySetting;
 use stoa_protocol::limits::LATE_HORIZON_US_DEFAULT;
 use stoa_protocol::source::{Deletes, KeyFormat, SourceDefinition, StartPosition};
 use stoa_protocol::text;
 use stoa_protocol::value::Value;
 
+/// The document of each definition. Annotations and history settings are written into those of their subjects.
+pub fn write_documents(definitions: &[Definition]) -> Vec<(DefinitionId, String)> {
+    let (mut abouts, mut histories, mut own) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+    for definition in definitions {
+        let id = definition.id().document();
+        match definition {
+            Definition::About(about) => _ = abouts.insert(id, about),
+            Definition::History(history) => _ = histories.insert(id, history.setting),
+            _ => own.push((id, definition)),
+        }
+    }
+    let write = |(id, definition)| {
+        let text = write_document(definition, abouts.get(&id).copied(), histories.get(&id).copied());
+        (id, text)
+    };
+    own.into_iter().map(write).collect()
+}
+
 /// A document, without the line that divides it from others. `about` is what is said of what it defines.
 pub fn write_definition(definition: &Definition, about: Option<&About>) -> String {
+    write_document(definition, about, None)
+}
+
+/// As [`write_definition`], with the history setting of a feature group.
+pub fn write_document(definition: &Definition, about: Option<&About>, history: Option<HistorySetting>) -> String {
     let mut out = String::new();
     match definition {
         Definition::Project(ProjectDefinition { name, description }) => {
@@ -20,7 +46,7 @@ pub fn write_definition(definition: &Definition, about: Option<&About>) -> Strin
             said(&mut out, description, about);
         }
         Definition::Entity(entity) => write_entity(&mut out, entity, about),
-        Definition::Group(group) => write_group(&mut out, group, about),
+        Definition::Group(group) => write_group(&mut out, group, about, history),
         Definition::Grant(GrantDefinition { project, group, version, features, to }) => {
             line(&mut out, "kind", "grant");
             line(&mut out, "project", &scalar(project));
@@ -31,6 +57,7 @@ pub fn write_definition(definition: &Definition, about: Option<&About>) -> Strin
         Definition::View(view) => write_view(&mut out, view, about),
         Definition::Source(source) => write_source(&mut out, source),
         Definition::About(about) => said(&mut out, "", Some(about)),
+        Definition::History(history) => write_history(&mut out, history.setting),
     }
     out
 }
@@ -47,7 +74,7 @@ fn write_entity(out: &mut String, entity: &Entity, about: Option<&About>) {
     }
 }
 
-fn write_group(out: &mut String, group: &GroupDefinition, about: Option<&About>) {
+fn write_group(out: &mut String, group: &GroupDefinition, about: Option<&About>, history: Option<HistorySetting>) {
     line(out, "kind", "feature_group");
     full_name(out, &group.project, &group.name, group.version);
     said(out, &group.description, about);
@@ -70,6 +97,9 @@ fn write_group(out: &mut String, group: &GroupDefinition, about: Option<&About>)
     if group.late_horizon_us != LATE_HORIZON_US_DEFAULT {
         line(out, "late_horizon", &duration(group.late_horizon_us));
     }
+    if let Some(history) = history {
+        write_history(out, history);
+    }
     out.push_str("features:\n");
     for feature in &group.features {
         let more = about.and_then(|about| about.features.iter().find(|more| more.name == feature.name));
@@ -82,6 +112,11 @@ fn write_group(out: &mut String, group: &GroupDefinition, about: Option<&About>)
         }
         *out += &format!("  - {{{}}}\n", fields.join(", "));
     }
+}
+
+fn write_history(out: &mut String, setting: HistorySetting) {
+    let value = setting.retention_us().map_or_else(|| (setting == HistorySetting::On).to_string(), duration);
+    line(out, "history", &value);
 }
 
 fn feature_fields(feature: &Feature) -> Vec<String> {

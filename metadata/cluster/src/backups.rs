@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::backup::{BackupCommand, RestoreCatalog};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::tagged::Tag;
@@ -59,6 +60,13 @@ impl RootState {
             if let Some(old) = entry.group.filter(|old| old.0 < ID_MAX) {
                 // The backup's random ID also separates clusters that were restored from different backups.
                 self.next_id = self.next_id.max(old.0 + ID_MARGIN + restore.backup % ID_MARGIN);
+            }
+            // The profiles of a view with other features must not become readable through this one.
+            if let (DefinitionId::Of(Subject::View(name)), Definition::View(saved)) = (&id, &entry.definition)
+                && let Some(Definition::View(known)) = self.catalog.definition(&id)
+                && known.features != saved.features
+            {
+                self.records.drop_sets_of(|view| view == name);
             }
             self.place_pools(&Vec::from_iter(entry.about.clone().map(Definition::About)))?;
             let (catalog, mut around) = self.catalog_and_around();

@@ -9,19 +9,22 @@ use stoa_protocol::catalog::Definition;
 use stoa_protocol::change::ChangeRequest;
 use stoa_protocol::codec::{DecodeError, Reader, Wire, get_list, put_list};
 use stoa_protocol::drops::DropRequest;
+use stoa_protocol::erasure::ErasureChange;
 use stoa_protocol::map::{NodeInfo, ReplicaInfo};
 use stoa_protocol::message::{AbortMove, MoveReport, ReplaceNode, ReplaceReplica};
 use stoa_protocol::placement::LifecycleRequest;
 use stoa_protocol::repartition::RepartitionReport;
 use stoa_protocol::source_status::SourceControl;
 use stoa_protocol::versions::{
-    BACKUP_VERSION, CATALOG_VERSION, DROP_VERSION, FIRST_VERSION, MOVES_VERSION, PLACEMENT_VERSION,
+    BACKUP_VERSION, CATALOG_VERSION, DROP_VERSION, FIRST_VERSION, HISTORY_VERSION, MOVES_VERSION, PLACEMENT_VERSION,
     REPARTITION_VERSION, SOURCES_VERSION, WRITES_VERSION,
 };
 
 use super::followers::Register;
+use super::history_starts::AppliedIndexes;
 use super::lifecycle::Actions;
 use super::outcomes::Once;
+use super::records::Record;
 use super::repartitions::Repartitioning;
 use super::sources::StampedReport;
 
@@ -76,6 +79,12 @@ pub enum RootCommand {
     StopSource((u64, String)),
     /// Pauses, resumes or rewinds a source.
     ControlSource(SourceControl),
+    /// Changes the status of a history, a training set or an export, without raising the version.
+    Record(Record),
+    /// Adds to an erasure list.
+    Erase(ErasureChange),
+    /// Records where the history of feature groups that are created next will start.
+    MarkLogs(AppliedIndexes),
 }
 stoa_protocol::wire_enum!(RootCommand {
     1 => Form(x), 2 => Join(x), 3 => CreateSet(x), 4 => Define(x), 5 => RaiseVersion(x),
@@ -86,14 +95,29 @@ stoa_protocol::wire_enum!(RootCommand {
     20 => Backup(x),
     24 => Recover(x),
     25 => ReportSources(x), 26 => StopSource(x), 27 => ControlSource(x),
+    30 => Record(x),
+    36 => Erase(x),
+    40 => MarkLogs(x),
 });
 
 impl RootCommand {
+    /// Whether it can add or remove a feature group, a view or a history.
+    pub(crate) fn changes_definitions(&self) -> bool {
+        matches!(self, Self::Define(_) | Self::Change(_) | Self::Drop(_) | Self::Backup(_) | Self::Recover(_))
+    }
+
     /// The cluster version from which on it may be proposed: an earlier program cannot read it.
     pub fn version(&self) -> u32 {
         match self {
+            Self::Record(_) | Self::MarkLogs(_) => HISTORY_VERSION,
+            Self::Change(change) if names(change, DefinitionId::is_history) => HISTORY_VERSION,
+            Self::Backup(BackupCommand::RestoreCatalog(restore))
+                if restore.entries.iter().any(|entry| entry.definition.id().is_history()) =>
+            {
+                HISTORY_VERSION
+            }
             Self::ReportSources(_) | Self::StopSource(_) | Self::ControlSource(_) => SOURCES_VERSION,
-            Self::Change(change) if names_source(change) => SOURCES_VERSION,
+            Self::Change(change) if names(change, DefinitionId::is_source) => SOURCES_VERSION,
             Self::Backup(command) if restores_source(command) => SOURCES_VERSION,
             Self::Define(Definitions { definitions }) => {
                 definitions.iter().map(version_of).max().unwrap_or(FIRST_VERSION)
@@ -104,6 +128,7 @@ impl RootCommand {
             Self::Once(once) => once.command.version().max(PLACEMENT_VERSION),
             Self::Backup(_) => BACKUP_VERSION,
             Self::Recover(_) => BACKUP_VERSION,
+            Self::Erase(_) => HISTORY_VERSION,
             Self::Drop(_) => DROP_VERSION,
             Self::Register(_) => WRITES_VERSION,
             Self::Repartition(_) | Self::ReportRepartition(_) => REPARTITION_VERSION,
@@ -112,9 +137,9 @@ impl RootCommand {
     }
 }
 
-fn names_source(change: &ChangeRequest) -> bool {
-    change.definitions.iter().any(|definition| definition.id().is_source())
-        || change.gone.iter().chain(change.seen.iter().map(|seen| &seen.id)).any(DefinitionId::is_source)
+fn names(change: &ChangeRequest, is_meant: fn(&DefinitionId) -> bool) -> bool {
+    change.definitions.iter().any(|definition| is_meant(&definition.id()))
+        || change.gone.iter().chain(change.seen.iter().map(|seen| &seen.id)).any(is_meant)
 }
 
 fn restores_source(command: &BackupCommand) -> bool {

@@ -1,13 +1,20 @@
 //! Who follows the changes of which group, and how much log is held for them. How far they have come is not here: that changes all
 //! the time, and every change of the root state travels to all nodes and clients.
 
+use std::collections::BTreeMap;
+
 use stoa_protocol::change_stream::{
     FOLLOWERS_MAX, Follower, FollowersAnswer, GROUP_FOLLOWERS_MAX, HOLD_BYTES_MAX, RegisterRequest,
 };
 use stoa_protocol::codec::{Wire, check_name};
+use stoa_protocol::history::HISTORY_CONSUMER;
+use stoa_protocol::versions::HISTORY_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, MapVersion};
 
 use super::{RootState, refuse};
+
+/// The owner of the consumers that the cluster registers for history.
+const HISTORY_OWNER: &str = "the cluster";
 
 /// A request about a follower, and who makes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,6 +45,13 @@ impl RootState {
         }
         let place = self.followers.iter().position(|known| known.group == *group && known.name == *name);
         let known = place.map(|at| &self.followers[at]);
+        // A consumer that a user registered under this name before cluster version 12 stays the user's.
+        let is_reserved = name == HISTORY_CONSUMER && self.cluster_version >= HISTORY_VERSION;
+        if is_reserved && known.map_or(hold_bytes.is_some(), is_for_history) {
+            let message =
+                format!("the consumer name {name} is reserved; the feature group's `history` field controls it");
+            return refuse(ErrorCode::BadRequest, message);
+        }
         if let Some(known) = known.filter(|known| known.owner != asked.by && !asked.owns_project) {
             return refuse(ErrorCode::Forbidden, format!("consumer {name} belongs to {}", known.owner));
         }
@@ -45,15 +59,41 @@ impl RootState {
         match (place, *hold_bytes) {
             (Some(at), Some(bytes)) => self.followers[at].hold_bytes = bytes,
             (Some(at), None) => drop(self.followers.remove(at)),
-            (None, Some(bytes)) => self.add_follower(asked, bytes)?,
+            (None, Some(bytes)) => self.add_follower(*group, name, &asked.by, bytes)?,
             (None, None) => {}
         }
         let version = MapVersion(self.map.version.0 + u64::from(changes));
         Ok(FollowersAnswer { version, followers: self.followers_of(*group).cloned().collect() }.to_bytes())
     }
 
-    fn add_follower(&mut self, asked: &Register, hold_bytes: u64) -> Result<(), ErrorBody> {
-        let RegisterRequest { group, name, .. } = asked.request.clone();
+    /// Gives each feature group with history its consumer, and removes those of the others.
+    pub(crate) fn update_history_consumers(&mut self) -> Result<(), ErrorBody> {
+        self.followers.retain(|follower| !is_for_history(follower) || self.catalog.history(follower.group).is_some());
+        let named = self.followers.iter().filter(|follower| follower.name == HISTORY_CONSUMER);
+        let owners: BTreeMap<_, _> = named.map(|follower| (follower.group, follower.owner.clone())).collect();
+        for history in self.catalog.clone().histories() {
+            let added = match owners.get(&history.group) {
+                None => self.add_follower(history.group, HISTORY_CONSUMER, HISTORY_OWNER, HOLD_BYTES_MAX),
+                Some(owner) if owner == HISTORY_OWNER => Ok(()),
+                Some(owner) => {
+                    refuse(ErrorCode::Conflict, format!("{owner} has a consumer with that name; remove it first"))
+                }
+            };
+            added.or_else(|error| {
+                let (group, why) = (&history.definition.group, error.message);
+                refuse(error.code, format!("the history of {group} needs the consumer {HISTORY_CONSUMER}: {why}"))
+            })?;
+        }
+        Ok(())
+    }
+
+    fn add_follower(
+        &mut self,
+        group: FeatureGroupId,
+        name: &str,
+        owner: &str,
+        hold_bytes: u64,
+    ) -> Result<(), ErrorBody> {
         if self.catalog.group(group).is_none() {
             return refuse(ErrorCode::NotFound, format!("feature group {group} does not exist"));
         }
@@ -65,7 +105,7 @@ impl RootState {
             return refuse(ErrorCode::TooLarge, message);
         }
         let id = self.issue_id();
-        self.followers.push(Follower { id, group, name, owner: asked.by.clone(), hold_bytes });
+        self.followers.push(Follower { id, group, name: name.to_owned(), owner: owner.to_owned(), hold_bytes });
         Ok(())
     }
 
@@ -73,4 +113,8 @@ impl RootState {
     pub(crate) fn prune_followers(&mut self) {
         self.followers.retain(|follower| self.catalog.group(follower.group).is_some());
     }
+}
+
+fn is_for_history(follower: &Follower) -> bool {
+    follower.name == HISTORY_CONSUMER && follower.owner == HISTORY_OWNER
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use stoa_catalog::SourceProgress;
+use stoa_catalog::{Records, SourceProgress};
 use stoa_protocol::backup::RestoreSource;
 use stoa_protocol::message::VersionAnswer;
 use stoa_protocol::source_status::{ReportAnswer, SourceAction, SourceControl, WorkerReport};
@@ -26,10 +26,10 @@ pub struct StampedReport {
 stoa_protocol::wire_struct!(StampedReport { now_us, report });
 
 impl RootState {
-    /// The state without source progress: the part that the version identifies, and that every node copies.
+    /// The state without source progress and records: the part that the version identifies, and that every node copies.
     #[must_use]
     pub fn versioned(&self) -> Self {
-        Self { progress: SourceProgress::default(), ..self.clone() }
+        Self { progress: SourceProgress::default(), records: Records::default(), ..self.clone() }
     }
 
     /// Records a report, and returns the response. It changes only [`Self::progress`], so the version stays the same.

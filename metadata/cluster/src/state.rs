@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stoa_catalog::{Around, Catalog, Changed, SourceProgress};
+use stoa_catalog::{Around, Catalog, Changed, Erasures, Records, SourceProgress};
 use stoa_protocol::change::ChangeAnswer;
 use stoa_protocol::change_stream::Follower;
 use stoa_protocol::codec::{DecodeError, Reader, Wire, check_name, get_list, put_list};
 use stoa_protocol::drops::DropAnswer;
+use stoa_protocol::erasure::ErasureChanged;
 use stoa_protocol::limits::{NODES_MAX, SET_PARTITIONS_MAX};
 use stoa_protocol::map::{NodeInfo, PartitionInfo, PartitionSet, ReplicaInfo, SHARED_POOL};
 use stoa_protocol::message::{ApplyAnswer, MoveInfo};
@@ -26,7 +27,9 @@ use super::refuse;
 use crate::backups::BACKUPS;
 
 /// The version of the state's bytes.
-const FORMAT: u16 = 6;
+const FORMAT: u16 = 7;
+/// Bytes of this version have no histories, training sets or exports.
+const FORMAT_WITHOUT_HISTORIES: u16 = 6;
 /// Bytes of this version have no sources.
 const FORMAT_WITHOUT_SOURCES: u16 = 5;
 /// Bytes of this version have no splits and merges.
@@ -37,6 +40,8 @@ const FORMAT_WITHOUT_FOLLOWERS: u16 = 3;
 const FORMAT_WITHOUT_ABOUTS: u16 = 2;
 /// Bytes of this version have no moves.
 const FORMAT_WITHOUT_MOVES: u16 = 1;
+/// Set in the format number if the erasure lists come before the catalog.
+const HAS_ERASURES: u16 = 1 << 8;
 /// Zones that a cluster has at the most: three hold voters, the others may hold learners later.
 pub const ZONES_MAX: usize = 16;
 /// Nodes that a refusal names.
@@ -73,6 +78,10 @@ pub struct RootState {
     /// The checkpoints of sources. They change without a new version, and are empty in a node's
     /// [copy](Self::versioned).
     pub progress: SourceProgress,
+    /// The status of histories, training sets and exports. Like `progress`, they are not versioned or copied.
+    pub records: Records,
+    /// The hashes of erased keys.
+    pub erasures: Erasures,
     /// Optional fields. New metadata goes here and needs no new format number.
     pub fields: TaggedFields,
 }
@@ -82,18 +91,24 @@ impl RootState {
     pub fn pieces(self) -> impl Iterator<Item = Vec<u8>> + Send {
         let (mut head, mut tail) = (Vec::new(), Vec::new());
         self.put_around(&mut head, &mut tail);
-        let with_abouts = self.format() > FORMAT_WITHOUT_ABOUTS;
-        let sources = (self.format() > FORMAT_WITHOUT_SOURCES)
+        let format = self.format();
+        let with_abouts = format > FORMAT_WITHOUT_ABOUTS;
+        let sources = (format > FORMAT_WITHOUT_SOURCES)
             .then(|| self.catalog.clone().source_pieces().chain(self.progress.pieces()));
+        let histories = (format > FORMAT_WITHOUT_HISTORIES)
+            .then(|| self.catalog.clone().history_pieces().chain(self.records.pieces()));
         let catalog = self.catalog.pieces(with_abouts).chain(sources.into_iter().flatten());
-        std::iter::once(head).chain(catalog).chain(std::iter::once(tail))
+        let catalog = catalog.chain(histories.into_iter().flatten());
+        let erasures = (!self.erasures.is_empty()).then(|| self.erasures.pieces()).into_iter().flatten();
+        std::iter::once(head).chain(erasures).chain(catalog).chain(std::iter::once(tail))
     }
 
     /// A program of an earlier version reads the format that it knows for as long as the cluster has it.
     fn format(&self) -> u16 {
         let moved = !(self.moves.is_empty() && self.retired.is_empty() && self.root_gone.is_empty());
         match self.cluster_version {
-            _ if self.catalog.sources().next().is_some() => FORMAT,
+            _ if self.catalog.histories().next().is_some() || self.records != Records::default() => FORMAT,
+            _ if self.catalog.sources().next().is_some() => FORMAT_WITHOUT_HISTORIES,
             _ if !self.repartitions.is_empty() => FORMAT_WITHOUT_SOURCES,
             _ if !self.followers.is_empty() => FORMAT_WITHOUT_REPARTITIONS,
             CATALOG_VERSION.. => FORMAT_WITHOUT_FOLLOWERS,
@@ -106,7 +121,7 @@ impl RootState {
     /// What stands before the catalog, and what behind it.
     fn put_around(&self, out: &mut Vec<u8>, tail: &mut Vec<u8>) {
         let format = self.format();
-        format.put(out);
+        (format | if self.erasures.is_empty() { 0 } else { HAS_ERASURES }).put(out);
         self.map.put(out);
         self.cluster_version.put(out);
         put_list(&self.versions, out);
@@ -142,15 +157,22 @@ impl Wire for RootState {
 
     fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let format = u16::get(input)?;
+        let (format, has_erasures) = (format & !HAS_ERASURES, format & HAS_ERASURES != 0);
         if !(FORMAT_WITHOUT_MOVES..=FORMAT).contains(&format) {
             return Err(DecodeError::invalid("the cluster metadata format", format, format_args!("up to {FORMAT}")));
         }
         let (map, cluster_version, versions) = (Wire::get(input)?, Wire::get(input)?, get_list(input, "versions")?);
+        let erasures = if has_erasures { Erasures::read(input)? } else { Erasures::default() };
         let mut catalog = Catalog::read(input, format > FORMAT_WITHOUT_ABOUTS)?;
         let mut progress = SourceProgress::default();
         if format > FORMAT_WITHOUT_SOURCES {
             catalog.read_sources(input)?;
             progress = SourceProgress::read(input)?;
+        }
+        let mut records = Records::default();
+        if format > FORMAT_WITHOUT_HISTORIES {
+            catalog.read_histories(input)?;
+            records = Records::read(input)?;
         }
         let mut state = Self {
             map,
@@ -158,6 +180,8 @@ impl Wire for RootState {
             versions,
             catalog,
             progress,
+            records,
+            erasures,
             seeds: get_list(input, "seeds")?,
             next_id: Wire::get(input)?,
             moves: vec![],
@@ -187,6 +211,7 @@ impl Wire for RootState {
         state.fields.value(OUTCOMES)?;
         state.fields.value(crate::recovery::RECOVERIES)?;
         state.fields.value(BACKUPS)?;
+        state.fields.value(crate::history_starts::LOG_MARKS)?;
         Ok(state)
     }
 }
@@ -200,6 +225,8 @@ impl RootState {
             versions: vec![],
             catalog: Catalog::default(),
             progress: SourceProgress::default(),
+            records: Records::default(),
+            erasures: Erasures::default(),
             seeds: vec![],
             next_id: ROOT_PARTITION.0 + 1,
             moves: vec![],
@@ -215,7 +242,13 @@ impl RootState {
     /// Carries a command out; on an error the state may be half changed and must be thrown away.
     pub fn apply(&mut self, command: &RootCommand) -> Result<Vec<u8>, ErrorBody> {
         self.check_version(command)?;
+        let first_id = self.next_id;
         let response = self.dispatch(command)?;
+        if command.changes_definitions() {
+            self.update_history_consumers()?;
+            self.start_histories(first_id);
+            self.records.prune(&self.catalog);
+        }
         self.prune_placement();
         self.progress.prune(&self.catalog);
         Ok(response)
@@ -231,7 +264,17 @@ impl RootState {
                 self.catalog.stop_source(*epoch, reason);
                 Ok(Vec::new())
             }
+            RootCommand::Erase(change) => {
+                let changed = self.erasures.apply(change)?;
+                let version = MapVersion(self.map.version.0 + u64::from(changed > 0));
+                Ok(ErasureChanged { version, changed }.to_bytes())
+            }
+            RootCommand::Record(record) => self.record(record),
             RootCommand::ControlSource(control) => self.control_source(control),
+            RootCommand::MarkLogs(applied) => {
+                self.mark_logs(applied);
+                Ok(Vec::new())
+            }
             RootCommand::Lifecycle(request) => self.lifecycle(*request),
             RootCommand::Plan(plan) => {
                 self.apply_actions(&plan.actions);

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::bail;
+use stoa_catalog::write_document;
 use stoa_client::Client;
 use stoa_env::Transport;
 use stoa_protocol::about::{About, DefinitionId, Subject};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::change::{ChangeRequest, Seen};
-
-use super::write_definition;
+use stoa_protocol::history::{HistoryDefinition, HistorySetting};
 
 /// What goes of what no file has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,11 +22,19 @@ pub enum Delete {
     All,
 }
 
-/// A definition before and after a change, with what is said of it.
+/// A document before and after a change.
 #[derive(Debug, Default)]
 struct Pair {
-    before: (Option<Definition>, Option<Definition>),
-    after: (Option<Definition>, Option<Definition>),
+    before: Document,
+    after: Document,
+}
+
+/// The definitions that are written as one YAML document.
+#[derive(Debug, Default, PartialEq)]
+struct Document {
+    definition: Option<Definition>,
+    about: Option<About>,
+    history: Option<HistoryDefinition>,
 }
 
 /// A change to one definition.
@@ -71,17 +79,21 @@ impl Changes {
             let ids: BTreeSet<DefinitionId> = ids.into_iter().collect();
             known
                 .retain(|known| ids.contains(&known.id()) || of_project(known).is_some_and(|of| projects.contains(of)));
+        } else {
+            let group = |id| if let DefinitionId::Of(Subject::Group(name)) = id { Some(name) } else { None };
+            let groups: Vec<_> = known.iter().map(Definition::id).filter_map(group).collect();
+            known.extend(client.history_settings(&groups).await?.into_iter().map(Definition::History));
         }
         let mut pairs: BTreeMap<DefinitionId, Pair> = BTreeMap::new();
         for (definitions, is_after) in [(&known, false), (&wanted, true)] {
             for definition in definitions {
-                let (id, is_said) = match definition.id() {
-                    DefinitionId::About(subject) => (DefinitionId::Of(subject), true),
-                    id => (id, false),
-                };
-                let pair = pairs.entry(id).or_default();
+                let pair = pairs.entry(definition.id().document()).or_default();
                 let side = if is_after { &mut pair.after } else { &mut pair.before };
-                *(if is_said { &mut side.1 } else { &mut side.0 }) = Some(definition.clone());
+                match definition.clone() {
+                    Definition::About(about) => side.about = Some(about),
+                    Definition::History(history) => side.history = Some(history),
+                    definition => side.definition = Some(definition),
+                }
             }
         }
         for (id, pair) in &mut pairs {
@@ -98,7 +110,7 @@ impl Changes {
     fn need_groups(&self) -> anyhow::Result<()> {
         let mut groups: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
         for (id, pair) in &self.pairs {
-            if let (DefinitionId::Of(Subject::Group(name)), Some(_)) = (id, &pair.before.0) {
+            if let (DefinitionId::Of(Subject::Group(name)), Some(_)) = (id, &pair.before.definition) {
                 let (all, gone) = groups.entry(&name.project).or_default();
                 (*all, *gone) = (*all + 1, *gone + usize::from(pair.goes()));
             }
@@ -131,22 +143,31 @@ impl Changes {
         };
         let (mut seen, mut silent) = (Vec::new(), Vec::new());
         for (id, Pair { before, after }) in changing() {
-            let fingerprint = |known: &Option<Definition>| known.as_ref().map_or(0, Definition::fingerprint);
-            seen.push(Seen { id: id.clone(), fingerprint: fingerprint(&before.0) });
-            if let DefinitionId::Of(subject) = id
-                && before.1 != after.1
-                && after.0.is_some()
+            let mut note = |id, known: Option<Definition>| {
+                seen.push(Seen { id, fingerprint: known.as_ref().map_or(0, Definition::fingerprint) });
+            };
+            note(id.clone(), before.definition.clone());
+            if let DefinitionId::Of(Subject::Group(name)) = id
+                && before.history != after.history
+                && after.definition.is_some()
             {
-                seen.push(Seen { id: DefinitionId::About(subject.clone()), fingerprint: fingerprint(&before.1) });
+                note(DefinitionId::History(name.clone()), before.history.clone().map(Definition::History));
+            }
+            if let DefinitionId::Of(subject) = id
+                && before.about != after.about
+                && after.definition.is_some()
+            {
+                note(DefinitionId::About(subject.clone()), before.about.clone().map(Definition::About));
                 silent.extend((!is_said(subject)).then(|| Definition::About(About::nothing(subject.clone()))));
             }
         }
         let changes = |definition: &&Definition| {
-            let id = match definition.id() {
-                DefinitionId::About(subject) => DefinitionId::Of(subject),
-                id => id,
-            };
-            !self.pairs[&id].stays()
+            let pair = &self.pairs[&definition.id().document()];
+            match definition {
+                // `history: false` must not need cluster version 12.
+                Definition::History(_) => pair.before.history != pair.after.history,
+                _ => !pair.stays(),
+            }
         };
         // As they were given: what is said there may take back what was said before.
         let definitions = self.wanted.iter().filter(changes).cloned().chain(silent).collect();
@@ -175,7 +196,7 @@ impl Changes {
             (_, true) => "delete",
             _ => "change",
         };
-        let text = |side: &(Option<Definition>, Option<Definition>)| side.0.as_ref().map(|_| document(side));
+        let text = |side: &Document| side.definition.as_ref().map(|_| document(side));
         let all = self.pairs.iter().filter(|(_, pair)| !pair.stays());
         all.map(|(id, pair)| Change {
             action: action(pair),
@@ -194,26 +215,25 @@ impl Changes {
 
 impl Pair {
     /// Says what a document comes to: one that says nothing leaves what was said, unless what no file has goes; and who may do what, and
-    /// what is personal, stays until another one is said.
+    /// what is personal, stays until another one is said. So does history.
     fn settle(&mut self, id: &DefinitionId, deletes: bool) {
-        let (DefinitionId::Of(subject), Some(_)) = (id, &self.after.0) else { return };
-        let known = match &self.before.1 {
-            Some(Definition::About(known)) => Some(known),
-            _ => None,
+        let (DefinitionId::Of(subject), Some(_)) = (id, &self.after.definition) else { return };
+        let history = self.after.history.take().or_else(|| self.before.history.clone());
+        self.after.history = history.filter(|history| history.setting != HistorySetting::Off);
+        let known = self.before.about.as_ref();
+        let said = match &self.after.about {
+            Some(said) => said.over(known),
+            None if deletes => About::nothing(subject.clone()).over(known),
+            None => return self.after.about.clone_from(&self.before.about),
         };
-        let said = match &self.after.1 {
-            Some(Definition::About(said)) => said.over(known),
-            _ if deletes => About::nothing(subject.clone()).over(known),
-            _ => return self.after.1.clone_from(&self.before.1),
-        };
-        self.after.1 = (!said.is_empty()).then_some(Definition::About(said));
+        self.after.about = (!said.is_empty()).then_some(said);
     }
 
     fn is_new(&self) -> bool {
-        self.before.0.is_none()
+        self.before.definition.is_none()
     }
     fn goes(&self) -> bool {
-        self.after.0.is_none()
+        self.after.definition.is_none()
     }
     fn stays(&self) -> bool {
         self.before == self.after
@@ -238,17 +258,15 @@ fn of_project(definition: &Definition) -> Option<&str> {
         Definition::Grant(grant) => Some(&grant.project),
         Definition::View(view) => Some(&view.project),
         Definition::Source(source) => Some(&source.project),
+        Definition::History(history) => Some(&history.group.project),
         Definition::About(About { subject: subject @ (Subject::Group(_) | Subject::View(_)), .. }) => subject.project(),
         Definition::Project(_) | Definition::Entity(_) | Definition::About(_) => None,
     }
 }
 
-fn document((definition, said): &(Option<Definition>, Option<Definition>)) -> String {
-    let about = match said {
-        Some(Definition::About(about)) => Some(about),
-        _ => None,
-    };
-    definition.as_ref().map_or_else(String::new, |definition| write_definition(definition, about))
+fn document(Document { definition, about, history }: &Document) -> String {
+    let history = history.as_ref().map(|history| history.setting);
+    definition.as_ref().map_or_else(String::new, |definition| write_document(definition, about.as_ref(), history))
 }
 
 fn differences(before: &str, after: &str) -> String {

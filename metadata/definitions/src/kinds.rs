@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 
 use stoa_files::parse_value;
+use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::catalog::{
     Definition, Entity, Feature, FeatureGroup, GrantDefinition, GroupDefinition, KeyColumn, OnExpired,
     ProjectDefinition, Ttl, parse_full_name,
 };
 use stoa_protocol::codec::check_column_name;
+use stoa_protocol::history::{HistoryDefinition, HistorySetting};
 use stoa_protocol::key::KeyType;
 use stoa_protocol::limits::{
     COLUMN_NAME_BYTES_MAX, FEATURE_ALIASES_MAX, GROUP_FEATURES_MAX, KEY_COLUMNS_MAX, LATE_HORIZON_US_DEFAULT,
@@ -123,6 +125,7 @@ fn group(notes: &mut Notes<'_>, node: &Node) -> Option<GroupDefinition> {
         "ttl",
         "on_expired",
         "late_horizon",
+        "history",
         "features",
     ];
     let known = [&known[..], &OF_ALL, &OF_GROUPS].concat();
@@ -165,6 +168,24 @@ fn group(notes: &mut Notes<'_>, node: &Node) -> Option<GroupDefinition> {
     };
     fields.checked("features", check_group(&group))?;
     Some(group)
+}
+
+/// The `history` field of a feature group; `None` if it is omitted, or has an error, which is in `notes` then.
+pub(super) fn history(notes: &mut Notes<'_>, node: &Node, definition: &Definition) -> Option<HistoryDefinition> {
+    let DefinitionId::Of(Subject::Group(group)) = definition.id() else { return None };
+    let mut fields = Fields::known(notes, node, String::new())?;
+    let value = fields.value("history")?;
+    let setting = match &value.content {
+        Content::Bool(true) => Some(HistorySetting::On),
+        Content::Bool(false) => Some(HistorySetting::Off),
+        Content::Text(text) => parse_duration_us(text).map(HistorySetting::Retain).filter(|of| of.check().is_ok()),
+        _ => None,
+    };
+    if setting.is_none() {
+        let right = "expected true, false, or a retention period from 1s to 36500d, such as 400d";
+        fields.wrong("history", format!("found {}", value.describe()), right);
+    }
+    Some(HistoryDefinition { group, setting: setting? })
 }
 
 /// The column of the event time, by its name alone or with what its numbers count.

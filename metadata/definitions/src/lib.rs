@@ -27,4 +27,4 @@ pub use files::in_order;
 pub use files::load_files;
 pub use parse::{DEFINITIONS_BYTES_MAX, DOCUMENTS_MAX, load_definitions, parse_definitions};
 pub use sources::parse_start;
-pub use stoa_catalog::write_definition;
+pub use stoa_catalog::{write_definition, write_documents};

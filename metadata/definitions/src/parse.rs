@@ -10,7 +10,7 @@ use stoa_protocol::catalog::Definition;
 use super::about::about;
 use super::error::{DefinitionError, DefinitionErrors};
 use super::fields::Notes;
-use super::kinds::definition;
+use super::kinds::{definition, history};
 use super::node::{Node, Spot};
 
 /// Bytes of a file of definitions: some ten thousand features with their descriptions.
@@ -86,6 +86,7 @@ pub fn parse_definitions(file: &str, text: &str) -> Result<Vec<Definition>, Defi
         };
         let Some(found) = definition(&mut notes, &node) else { continue };
         let said = about(&mut notes, &node, &found).filter(|about| !about.is_empty());
+        let history = history(&mut notes, &node, &found);
         match first.entry(identity(&found)) {
             Entry::Occupied(first) => {
                 let problem = format!("{} is already defined in document {}", first.key(), first.get());
@@ -95,6 +96,7 @@ pub fn parse_definitions(file: &str, text: &str) -> Result<Vec<Definition>, Defi
                 new.insert(at + 1);
                 definitions.push(found);
                 definitions.extend(said.map(Definition::About));
+                definitions.extend(history.map(Definition::History));
             }
         }
     }
@@ -114,6 +116,7 @@ fn identity(definition: &Definition) -> String {
         Definition::View(x) => format!("feature view {}/{}@{}", x.project, x.name, x.version),
         Definition::Source(x) => format!("source {}", x.full_name()),
         Definition::About(x) => format!("metadata of {}", x.subject),
+        Definition::History(x) => format!("history of feature group {}", x.group),
     }
 }
 

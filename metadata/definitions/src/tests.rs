@@ -1,13 +1,8 @@
 //! The parser, the YAML writer and the JSON schema agree.
 
-use std::collections::BTreeMap;
-
-use stoa_protocol::about::DefinitionId;
-
-use stoa_protocol::about::About;
 use stoa_protocol::catalog::Definition;
 
-use crate::{parse_definitions, write_definition};
+use crate::{parse_definitions, write_documents};
 
 const ALL: &str = r#"
 kind: project
@@ -38,6 +33,7 @@ event_time: {column: "Event Time", unit: ms}
 ttl: 30d
 on_expired: serve_last
 late_horizon: 12h
+history: 400d
 features:
   - {name: units, type: Int32, default: 0, aliases: ["Units (sold)"], tags: [money], personal: true}
   - {name: price, type: "Decimal128(2)", default: "19.99", owner: finance}
@@ -103,15 +99,7 @@ dead_letter_topic: rejects
 
 /// The documents of definitions.
 fn documents(definitions: &[Definition]) -> Vec<String> {
-    let mut abouts: BTreeMap<DefinitionId, &About> = BTreeMap::new();
-    for definition in definitions {
-        if let Definition::About(about) = definition {
-            abouts.insert(DefinitionId::Of(about.subject.clone()), about);
-        }
-    }
-    let is_own = |definition: &&Definition| !matches!(definition, Definition::About(_));
-    let write = |definition: &Definition| write_definition(definition, abouts.get(&definition.id()).copied());
-    definitions.iter().filter(is_own).map(write).collect()
+    write_documents(definitions).into_iter().map(|(_, text)| text).collect()
 }
 
 #[test]

@@ -23,6 +23,7 @@ use stoa_env::{Disk, DiskFile, Transport};
 use stoa_protocol::about::{About, DefinitionId};
 use stoa_protocol::access::{AuditAnswer, AuditChain, AuditRequest};
 use stoa_protocol::catalog::Definition;
+use stoa_protocol::history::HistorySetting;
 use stoa_protocol::text::timestamp;
 use stoa_protocol::{ErrorBody, ErrorCode};
 
@@ -342,6 +343,8 @@ pub(crate) fn differences<'a>(
                 let said = about.over(catalog.about(&about.subject));
                 after.entry(DefinitionId::Of(about.subject.clone())).or_default().1 = Some(said);
             }
+            Definition::History(history)
+                if history.setting == HistorySetting::Off && catalog.definition(&definition.id()).is_none() => {}
             _ => after.entry(definition.id()).or_default().0 = Some(definition),
         }
     }

@@ -45,7 +45,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 export.next = Some((version, skip + examined));
                 break;
             }
-            if let DefinitionId::Of(subject) = definition.id()
+            if let DefinitionId::Of(subject) = definition.id().document()
                 && only.zip(subject.project()).is_none_or(|(only, project)| only == project)
                 && let Some(entry) = state.catalog.export(definition)
             {

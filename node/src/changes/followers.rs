@@ -8,10 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use stoa_catalog::Who;
-use stoa_env::{Bounds, Disk, Gauge, Taken, Transport, planted};
+use stoa_cluster::history_starts::LogMarks;
+use stoa_env::{BootTime, Bounds, Disk, Gauge, Taken, Transport, planted};
 use stoa_protocol::change_position::ChangePosition;
 use stoa_protocol::change_stream::{Follower, FollowersAnswer, HOLD_BYTES_MAX, RegisterRequest, ReleaseRequest};
 use stoa_protocol::codec::{Wire, check_name};
+use stoa_protocol::history::HISTORY_CONSUMER;
 use stoa_protocol::message::RoomAnswer;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, LogIndex, PartitionId};
 use stoa_raft::root::followers::Register;
@@ -32,6 +34,8 @@ pub(crate) struct Followers {
     requests: Gauge,
     /// By the followers' numbers.
     released: Mutex<BTreeMap<u64, Arc<ChangePosition>>>,
+    /// When each archiver's backlog was first reported as full since its last acknowledgement.
+    stalled_since: Mutex<BTreeMap<u64, BootTime>>,
     /// Whether there were any at the last look.
     were_any: AtomicBool,
     /// The newest follower when the node started, and the bytes of the log then: any of them may have been released.
@@ -39,7 +43,7 @@ pub(crate) struct Followers {
 }
 
 /// Replicas, each with the index after which its log is held.
-type Holds<D> = BTreeMap<PartitionId, (Arc<Hosted<D>>, LogIndex)>;
+pub(super) type Holds<D> = BTreeMap<PartitionId, (Arc<Hosted<D>>, LogIndex)>;
 
 impl Followers {
     pub(crate) fn new(bounds: &Bounds, state: &RootState, log_bytes: u64) -> Self {
@@ -47,6 +51,7 @@ impl Followers {
         Self {
             requests,
             released: Mutex::default(),
+            stalled_since: Mutex::default(),
             were_any: AtomicBool::new(false),
             at_start: (state.followers.last().map(|of| of.id), log_bytes),
         }
@@ -60,6 +65,10 @@ impl Followers {
             )
         };
         self.requests.take(1).ok_or_else(full)
+    }
+
+    pub(super) fn stalled_since(&self) -> MutexGuard<'_, BTreeMap<u64, BootTime>> {
+        self.stalled_since.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn released(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<ChangePosition>>> {
@@ -103,11 +112,14 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let Some((follower, start)) = follower.zip(start_of(&state, position.group)) else {
             return Err(ErrorBody::new(ErrorCode::NotFound, format!("the feature group has no consumer {name}")));
         };
-        if !owns_project && follower.owner != who.to_string() {
+        if name == HISTORY_CONSUMER && state.catalog.history(position.group).is_some() {
+            state.catalog.may_archive(&who, position.group)?;
+        } else if !owns_project && follower.owner != who.to_string() {
             return Err(ErrorBody::new(ErrorCode::Forbidden, format!("consumer {name} belongs to {}", follower.owner)));
         }
         position.check_leads_to(&start, &state.repartitions)?;
         self.followers.released().insert(follower.id, Arc::new(position));
+        self.followers.stalled_since().remove(&follower.id);
         Ok(Vec::new())
     }
 
@@ -119,11 +131,18 @@ impl<D: Disk, T: Transport> Node<D, T> {
             return;
         }
         self.followers.released().retain(|id, _| state.followers.binary_search_by_key(id, |of| of.id).is_ok());
-        let mut holds = Holds::new();
-        for (partition, (hosted, after)) in state.followers.iter().flat_map(|of| self.holds_of(&state, of)) {
-            holds.entry(partition).and_modify(|(_, held)| *held = after.min(*held)).or_insert((hosted, after));
+        let (marks, bytes_max) = (state.log_marks(), self.held_bytes_max());
+        let (mut holds, mut preferred) = (Holds::new(), Holds::new());
+        for follower in &state.followers {
+            let own = self.holds_of(&state, &marks, follower);
+            // Loads wait for an archiver that keeps up, so a consumer that has stopped must not displace its entries.
+            if is_archiver(&state, follower) && held_bytes(&own) < follower.hold_bytes.min(bytes_max) / 4 * 3 {
+                merge(&mut preferred, own.clone());
+            }
+            merge(&mut holds, own);
         }
-        shorten(&mut holds, self.held_bytes_max());
+        shorten(&mut preferred, bytes_max, &Holds::new());
+        shorten(&mut holds, bytes_max, &preferred);
         for hosted in hosted {
             hosted.replica.hold_log(holds.get(&hosted.replica.partition()).map(|(_, after)| *after));
         }
@@ -132,19 +151,31 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Whether a partition that has left is kept for somebody who needs its log from before an index on. It keeps all its rows too, so it goes
     /// when room runs out.
     pub(crate) fn is_followed(&self, state: &RootState, hosted: &Hosted<D>, until: LogIndex) -> bool {
-        let partition = hosted.replica.partition();
-        let needs = |follower| self.holds_of(state, follower).get(&partition).is_some_and(|(_, after)| *after < until);
+        let (partition, marks) = (hosted.replica.partition(), state.log_marks());
+        let needs =
+            |follower| self.holds_of(state, &marks, follower).get(&partition).is_some_and(|(_, after)| *after < until);
         state.followers.iter().any(needs) && self.held_bytes_max() > 0 && self.check_room_for_rows(hosted).is_ok()
     }
 
-    fn holds_of(&self, state: &RootState, follower: &Follower) -> Holds<D> {
-        let released = self.followers.released().get(&follower.id).cloned();
+    fn holds_of(&self, state: &RootState, marks: &LogMarks, follower: &Follower) -> Holds<D> {
         let (newest, log_bytes) = self.followers.at_start;
-        let forgotten = if released.is_none() && Some(follower.id) <= newest { log_bytes } else { 0 };
+        let has_released = self.followers.released().contains_key(&follower.id);
+        let forgotten = if !has_released && Some(follower.id) <= newest { log_bytes } else { 0 };
+        let mut holds = self.unreleased(state, marks, follower);
+        shorten(&mut holds, follower.hold_bytes + forgotten, &Holds::new());
+        holds
+    }
+
+    /// The entries that a follower may still ask for, regardless of any limit.
+    pub(super) fn unreleased(&self, state: &RootState, marks: &LogMarks, follower: &Follower) -> Holds<D> {
+        let released = self.followers.released().get(&follower.id).cloned();
         let from_start = || {
             let mut start = start_of(state, follower.group)?;
+            let created = marks.start_of(follower.group).filter(|created| {
+                is_archiver(state, follower) && created.check_leads_to(&start, &state.repartitions).is_ok()
+            });
             start.rewind(&state.unended().cloned().collect::<Vec<_>>());
-            Some(Arc::new(start))
+            Some(Arc::new(created.unwrap_or(start)))
         };
         let ahead = released.or_else(from_start).map(|position| logs_ahead(&position, state)).unwrap_or_default();
         let hold = |(partition, after): (PartitionId, LogIndex)| {
@@ -154,13 +185,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
             let filled = reader.opened().or_else(|| state.is_coming(partition).then(|| reader.applied()));
             Some((partition, (hosted, after.max(filled.unwrap_or_default()))))
         };
-        let mut holds = ahead.into_iter().filter_map(hold).collect();
-        shorten(&mut holds, follower.hold_bytes + forgotten);
-        holds
+        ahead.into_iter().filter_map(hold).collect()
     }
 
     /// Writes go before followers: nothing is held where the log or its device runs out of room.
-    fn held_bytes_max(&self) -> u64 {
+    pub(super) fn held_bytes_max(&self) -> u64 {
         let (log, log_max) = (self.env.wal.stats(), self.options.wal.max_live_bytes);
         if log.full || log.live_bytes > log_max / 4 * 3 {
             return 0;
@@ -199,11 +228,31 @@ fn logs_ahead(position: &ChangePosition, state: &RootState) -> BTreeMap<Partitio
     logs
 }
 
-/// Lets the oldest entries of the longest logs go, until all together are within so many bytes.
-fn shorten<D: Disk>(holds: &mut Holds<D>, bytes_max: u64) {
-    let lengths = holds.values().map(|(hosted, after)| hosted.replica.log_bytes_after(*after)).collect();
-    if let Some(each_max) = level(lengths, bytes_max) {
-        holds.values_mut().for_each(|(hosted, after)| *after = hosted.replica.log_within(*after, each_max));
+pub(super) fn is_archiver(state: &RootState, follower: &Follower) -> bool {
+    follower.name == HISTORY_CONSUMER && state.catalog.history(follower.group).is_some()
+}
+
+pub(super) fn held_bytes<D: Disk>(holds: &Holds<D>) -> u64 {
+    holds.values().map(|(hosted, after)| hosted.replica.log_bytes_after(*after)).sum()
+}
+
+fn merge<D: Disk>(holds: &mut Holds<D>, more: Holds<D>) {
+    for (partition, (hosted, after)) in more {
+        holds.entry(partition).and_modify(|(_, held)| *held = after.min(*held)).or_insert((hosted, after));
+    }
+}
+
+/// Lets the oldest entries of the longest logs go, until all together are within so many bytes. The entries of
+/// `preferred`, which are among them, stay; the others share what is left.
+fn shorten<D: Disk>(holds: &mut Holds<D>, bytes_max: u64, preferred: &Holds<D>) {
+    let kept =
+        |partition| preferred.get(&partition).map_or(0, |(hosted, after)| hosted.replica.log_bytes_after(*after));
+    let lengths =
+        holds.iter().map(|(id, (hosted, after))| hosted.replica.log_bytes_after(*after).saturating_sub(kept(*id)));
+    let Some(each_max) = level(lengths.collect(), bytes_max.saturating_sub(held_bytes(preferred))) else { return };
+    for (partition, (hosted, after)) in holds {
+        let within = hosted.replica.log_within(*after, kept(*partition) + each_max);
+        *after = preferred.get(partition).map_or(within, |(_, needed)| within.min(*needed));
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod dropped;
 pub(crate) mod follow;
+mod histories;
 pub mod listing;
 pub(crate) mod older_clients;
 pub(crate) mod propose;
@@ -10,4 +11,5 @@ pub(crate) mod replica;
 mod sources;
 pub(crate) mod state_file;
 pub(crate) mod tell;
+mod training;
 pub(crate) mod versions;

@@ -119,6 +119,6 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 }
 
-fn truncate(text: &mut String, bytes_max: usize) {
+pub(super) fn truncate(text: &mut String, bytes_max: usize) {
     text.truncate((0..=bytes_max).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0));
 }

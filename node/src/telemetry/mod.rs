@@ -1,8 +1,10 @@
 //! Metrics, statistics and traces.
 
 pub(crate) mod facts;
+mod histories;
 pub(crate) mod memory;
 pub mod metrics;
+mod sample;
 mod sources;
 pub(crate) mod traced;
 pub(crate) mod vitals;

@@ -11,7 +11,7 @@ use crate::Node;
 use crate::telemetry::metrics::register;
 
 /// A blocked metadata replica must not cost a scrape the node's other metrics.
-const WAIT_MAX: Duration = Duration::from_secs(2);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(2);
 
 impl<D: Disk, T: Transport> Node<D, T> {
     /// The metrics of all sources if this node leads the metadata group, and none otherwise.

@@ -14,6 +14,7 @@ mod newest;
 mod pace;
 mod placement;
 mod reads;
+mod records;
 mod recovery;
 mod repartitions;
 mod root;

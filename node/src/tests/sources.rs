@@ -165,7 +165,12 @@ async fn writers_run_and_control_a_source_readers_see_it_and_others_do_not() {
 }
 
 /// A request without tagged fields, as released clients send it.
-async fn untagged<A: Wire>(cluster: &Cluster, map_version: MapVersion, kind: Kind, request: &impl Wire) -> A {
+pub(super) async fn untagged<A: Wire>(
+    cluster: &Cluster,
+    map_version: MapVersion,
+    kind: Kind,
+    request: &impl Wire,
+) -> A {
     let header =
         FrameHeader { kind: kind as u16, request_id: 1, cluster: CLUSTER, map_version, remaining_us: 30_000_000 };
     let frame = encode_frame(&header, &encode_request(&Caller::default(), request));

@@ -66,6 +66,11 @@ impl Machine for RootMachine {
             // Reports are frequent and cannot fail, so the state is not copied, versioned or published.
             return Ok(self.state.record_progress(report).into());
         }
+        if let RootCommand::Record(record) = &command {
+            // Likewise. A record that is refused changes nothing.
+            self.state.check_version(&command)?;
+            return Ok(self.state.record(record)?.into());
+        }
         // Commands are taken whole or not at all: they change a copy, which shares the catalog with this one.
         let mut next = self.state.clone();
         let answer = next.apply(&command)?;

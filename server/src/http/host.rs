@@ -70,7 +70,10 @@ impl<T: Transport> Host for Node<RealDisk, T> {
     }
 
     fn metrics(&self) -> BoxFuture<'_, Vec<MetricFamily>> {
-        Box::pin(async { [self.gather_sources().await, self.gather()].concat() })
+        Box::pin(async {
+            let (sources, histories) = futures_util::future::join(self.gather_sources(), self.gather_histories()).await;
+            [sources, histories, self.gather()].concat()
+        })
     }
 
     fn spans(&self) -> Option<&SpanSink> {

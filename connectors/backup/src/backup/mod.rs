@@ -14,14 +14,19 @@ use stoa_client::{ChangePosition, Client, ScanError};
 use stoa_env::{Clock, Entropy, OsEntropy, RealClock, Transport};
 use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::backup::{BackupCommand, CatalogExport};
+use stoa_protocol::tagged::TaggedFields;
+use stoa_protocol::training::TrainingRecords;
 use stoa_protocol::{ClusterId, FeatureGroupId, PartitionSetId};
 use tokio::sync::Mutex;
 
 use self::claim::Claim;
 use self::group::Copier;
-use crate::manifest::{DataFile, GroupData, Manifest, SavedCatalog, UsedFile, catalog_name, group_hash, number_of};
+use crate::erasures::{ERASURES, SavedErasures, covers};
+use crate::manifest::{
+    DataFile, GroupData, Manifest, SavedCatalog, TRAINING, UsedFile, catalog_name, group_hash, number_of,
+};
 use crate::repository::Contents;
-use crate::sources::statuses;
+use crate::sources::{DEADLINE, statuses};
 use crate::{Error, JOBS, Phase, Repository};
 
 /// Feature groups that are created during a backup are scanned in another round.
@@ -211,7 +216,12 @@ impl<T: Transport> Run<'_, T> {
         let (groups, masks): (_, Vec<u64>) = groups_of(&catalog).filter_map(|(id, _)| copied.remove(&id)).unzip();
         let after = statuses(self.client, &catalog).await?;
         let sources = sources::saved(repository, &catalog, [&before, &after], started_us);
-        let saved = SavedCatalog { entries: catalog.entries, sources };
+        let mut saved = SavedCatalog { entries: catalog.entries, sources, fields: TaggedFields::default() };
+        let training = self.client.training_records(self.options.project.as_deref(), DEADLINE).await?;
+        saved.fields.set(TRAINING, (training != TrainingRecords::default()).then_some(&training));
+        let is_wanted = |list: &_| self.options.project.is_none() || covers(list, &saved.entries, &saved.entries);
+        let erasures = SavedErasures { lists: self.client.export_erasures(is_wanted).await? };
+        saved.fields.set(ERASURES, Some(&erasures).filter(|erasures| !erasures.lists.is_empty()));
         let catalog_bytes = repository.write_as(saved.format(), &catalog_name(number), saved).await?;
         Ok(Manifest {
             number,

@@ -2,6 +2,7 @@
 
 mod plan;
 mod sources;
+mod training;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,8 +20,9 @@ pub use self::plan::Action;
 use self::plan::Target;
 pub use self::sources::{Replay, SourceOutcome};
 use self::sources::{Sources, placeholder};
+use crate::erasures::covers;
 use crate::error::first_few;
-use crate::sources::statuses;
+use crate::sources::{DEADLINE, statuses};
 use crate::verify::SavedGroup;
 use crate::{Error, JOBS, Manifest, Phase, Repository};
 
@@ -34,7 +36,7 @@ pub enum Selection {
     /// Everything in the backup.
     #[default]
     All,
-    /// A project with its feature groups, views and sources, and any entities that are missing.
+    /// A project with its feature groups, views, sources and training sets, and any entities that are missing.
     Project(String),
     /// A feature group, and its project, entity and sources if they are missing.
     Group(FullName),
@@ -111,6 +113,10 @@ pub async fn restore<T: Transport>(
     let current = statuses(client, &target.catalog).await?;
     let sources = Sources::plan(manifest, &saved, &plan.steps, &current);
     sources.check_version(client).await?;
+    let training = training::select(&saved, &plan.steps, &target.catalog, &options.selection);
+    training::check_version(client, &plan.steps, &training).await?;
+    let mut erasures = repository.erasures(manifest, &saved).await?;
+    erasures.retain(|of| matches!(options.selection, Selection::All) || covers(&of.list, &filled, &saved.entries));
     let report = RestoreReport {
         actions: plan.steps.iter().map(|(entry, action)| (entry.definition.id(), action.clone())).collect(),
         sources: sources.outcomes(),
@@ -121,6 +127,10 @@ pub async fn restore<T: Transport>(
         return Ok(report);
     }
 
+    // First, so that no erased row is restored, and a cluster that is too old for them stays unchanged.
+    for list in &erasures {
+        client.change_erasures(list).await?;
+    }
     let write = async {
         sources.pause_existing(client).await?;
         for request in catalog_requests(manifest, &plan.steps) {
@@ -132,6 +142,7 @@ pub async fn restore<T: Transport>(
         for group in &groups {
             finished.push(restore_rows(client, repository, manifest, group).await?);
         }
+        client.restore_training_records(&training, DEADLINE).await?;
         sources.release(client).await?;
         // All at once, so that an interrupted restore has no finished feature group that would count as a conflict.
         client.backup_command(&BackupCommand::FinishRestore(FinishRestore { groups: finished })).await?;

@@ -168,7 +168,7 @@ fn subject(id: DefinitionId) -> Option<Subject> {
 
 impl Selection {
     fn includes(&self, id: &DefinitionId) -> bool {
-        match (self, id) {
+        match (self, &id.clone().document()) {
             (Self::All, _) => true,
             (Self::Project(name), DefinitionId::Of(subject)) => subject.project() == Some(name),
             (Self::Group(name), DefinitionId::Of(Subject::Group(group))) => name == group,

@@ -118,13 +118,8 @@ impl<'a> Sources<'a> {
 
     /// An older cluster would reject the sources only after feature groups had been replaced.
     pub async fn check_version<T: Transport>(&self, client: &Client<T>) -> Result<(), Error> {
-        if self.steps.iter().all(|step| step.current.is_some()) {
+        if self.steps.iter().all(|step| step.current.is_some()) || has_version(client, SOURCES_VERSION).await {
             return Ok(());
-        }
-        for node in &client.map().nodes {
-            if client.status(node.id, STATUS_DEADLINE).await.is_ok_and(|of| of.cluster_version >= SOURCES_VERSION) {
-                return Ok(());
-            }
         }
         Err(Error::Refused(format!(
             "nothing was restored: the backup has sources, which need cluster version {SOURCES_VERSION}; upgrade all nodes"
@@ -199,4 +194,14 @@ fn earlier(saved: &RestoreSource, current: &SourceStatus) -> Option<RestoreSourc
     };
     let checkpoints: Vec<_> = saved.checkpoints.iter().filter_map(earlier).collect();
     (checkpoints != own).then(|| RestoreSource { checkpoints, ..saved.clone() })
+}
+
+/// Whether a node confirms that the cluster has reached this version.
+pub(super) async fn has_version<T: Transport>(client: &Client<T>, version: u32) -> bool {
+    for node in &client.map().nodes {
+        if client.status(node.id, STATUS_DEADLINE).await.is_ok_and(|status| status.cluster_version >= version) {
+            return true;
+        }
+    }
+    false
 }

@@ -121,6 +121,8 @@ class FeatureGroup(_Versioned):
     late_horizon: timedelta | str | None = None
     sources: Sequence[str] | None = None
     freshness: timedelta | str | None = None
+    history: bool | timedelta | str | None = None
+    """`True` or a retention period archives the changes, and `False` stops that. `None` keeps the current setting."""
 
     def __getitem__(self, feature: str) -> "ViewFeature":
         names = [name for one in self.features if not one.dropped for name in (one.name, *(one.aliases or ()))]

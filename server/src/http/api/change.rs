@@ -3,7 +3,6 @@
 //! An `ETag` stands for a set of documents as the catalog has them, in whatever order. So that of a `GET`, and that of a plan, is good for
 //! `If-Match` of a change that has the same documents.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::Json;
@@ -20,7 +19,7 @@ use super::confirm::{Unconfirmed, confirm};
 use super::find::Kind;
 use super::named::Named;
 use super::sources::SourcePath;
-use crate::definitions::{Change, Changes, Delete, in_order, parse_definitions, write_definition};
+use crate::definitions::{Change, Changes, Delete, in_order, parse_definitions, write_documents};
 use crate::http::input::{At, Sent, With, has_tag, tag};
 use crate::http::problem::{Problem, Told};
 use crate::http::visitors::Asker;
@@ -61,7 +60,10 @@ pub(super) async fn get_definitions(asker: Asker, With(which): With<Which>) -> R
     };
     let only: Vec<_> =
         subject.iter().flat_map(|of| [DefinitionId::Of(of.clone()), DefinitionId::About(of.clone())]).collect();
-    let (all, wants_some) = (asker.client.definitions(&only).await?, subject.is_some() || which.project.is_some());
+    let (mut all, wants_some) = (asker.client.definitions(&only).await?, subject.is_some() || which.project.is_some());
+    if let Some(Subject::Group(name)) = subject {
+        all.extend(asker.client.history_settings(&[name]).await?.into_iter().map(Definition::History));
+    }
     let documents = apart(move || documents(&all, which.project.as_deref())).await?;
     if documents.is_empty() && wants_some {
         return Err(Problem::new(
@@ -73,19 +75,13 @@ pub(super) async fn get_definitions(asker: Asker, With(which): With<Which>) -> R
 }
 
 fn documents(all: &[Definition], project: Option<&str>) -> Vec<String> {
-    let said = all
-        .iter()
-        .filter_map(|one| if let Definition::About(about) = one { Some((&about.subject, about)) } else { None });
-    let said: BTreeMap<_, _> = said.collect();
-    let is_wanted = |of: Option<&str>| project.is_none() || of == project;
-    let document = |definition: &Definition| match definition.id() {
-        DefinitionId::Of(subject) if is_wanted(subject.project()) => {
-            Some(write_definition(definition, said.get(&subject).copied()))
-        }
-        DefinitionId::Grant(grant) if is_wanted(Some(&grant.project)) => Some(write_definition(definition, None)),
-        _ => None,
+    let is_wanted = |id: &DefinitionId| match id {
+        _ if project.is_none() => true,
+        DefinitionId::Of(subject) => subject.project() == project,
+        DefinitionId::Grant(grant) => Some(grant.project.as_str()) == project,
+        DefinitionId::About(_) | DefinitionId::History(_) => false,
     };
-    all.iter().filter_map(document).collect()
+    write_documents(all).into_iter().filter(|(id, _)| is_wanted(id)).map(|(_, text)| text).collect()
 }
 
 fn tag_of(documents: impl IntoIterator<Item: AsRef<str>>) -> String {
@@ -176,7 +172,7 @@ async fn changes(asker: &Asker, deleting: Deleting, sent: Sent) -> Result<Change
 }
 
 /// Megabytes of YAML take their time, and reads must not wait for that.
-async fn apart<V: Send + 'static>(work: impl FnOnce() -> V + Send + 'static) -> Result<V, Problem> {
+pub(super) async fn apart<V: Send + 'static>(work: impl FnOnce() -> V + Send + 'static) -> Result<V, Problem> {
     #[expect(clippy::disallowed_methods, reason = "no simulation has the port")]
     tokio::task::spawn_blocking(work).await.map_err(|error| Problem::new(ErrorCode::NotReady, error))
 }

@@ -31,6 +31,10 @@ pub struct Description {
     event_time: Option<String>,
     /// The TTL of the feature group's rows.
     ttl_us: Option<i64>,
+    /// Whether the feature group has history.
+    history: bool,
+    /// The retention period of that history.
+    history_retention_us: Option<i64>,
     /// Whether the caller may write its rows.
     may_write: bool,
     /// Whether the caller may change its definition.
@@ -81,6 +85,8 @@ pub(super) async fn get_group(asker: Asker, At(named): At<Named>) -> Answer<Desc
         entity: Some(group.entity.name),
         event_time: group.event_time,
         ttl_us: group.ttl.map(|ttl| ttl.after_us),
+        history: state.catalog.history(group.id).is_some(),
+        history_retention_us: state.catalog.history(group.id).and_then(|of| of.definition.setting.retention_us()),
         may_write: state.catalog.may_write(&asker.who, group.id).is_ok(),
         ..said(&state.catalog, &asker.who, Subject::Group(named.full()?))
     }))

@@ -174,7 +174,7 @@ pub struct OfFeature {
     feature: Option<String>,
 }
 
-/// Each name starts with `topic`, `source`, `group`, `feature`, `view` or `model`, followed by a space.
+/// Each name starts with `topic`, `source`, `group`, `feature`, `view`, `model`, `history` or `training set`, followed by a space.
 #[derive(Serialize, ToSchema)]
 pub struct Lineage {
     /// The requested object.

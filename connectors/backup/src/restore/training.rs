@@ -1,0 +1,63 @@
+//! Selects the training sets and exports to restore.
+
+use std::collections::BTreeMap;
+
+use stoa_client::Client;
+use stoa_env::Transport;
+use stoa_protocol::about::{DefinitionId, FullName, Subject};
+use stoa_protocol::backup::{CatalogEntry, CatalogExport};
+use stoa_protocol::catalog::Definition;
+use stoa_protocol::training::TrainingRecords;
+use stoa_protocol::versions::HISTORY_VERSION;
+
+use super::sources::has_version;
+use super::{Action, Selection};
+use crate::Error;
+use crate::manifest::{SavedCatalog, TRAINING};
+
+/// The exports of the selected projects, and the training sets whose view will have the features that it had.
+pub(super) fn select(
+    saved: &SavedCatalog,
+    steps: &[(CatalogEntry, Action)],
+    target: &CatalogExport,
+    selection: &Selection,
+) -> TrainingRecords {
+    // The field was validated when the catalog was decoded.
+    let mut records = saved.fields.value(TRAINING).ok().flatten().unwrap_or_default();
+    let existing: BTreeMap<_, _> = target.entries.iter().map(|of| (of.definition.id(), &of.definition)).collect();
+    let planned: BTreeMap<_, _> = steps.iter().map(|step| (step.0.definition.id(), step)).collect();
+    let is_restored = |view: &FullName| {
+        let id = DefinitionId::Of(Subject::View(view.clone()));
+        match (planned.get(&id).map(|(entry, action)| (&entry.definition, action)), existing.get(&id)) {
+            (Some((_, Action::Create | Action::Replace)), _) => true,
+            (Some((Definition::View(ours), _)), Some(Definition::View(theirs))) => ours.features == theirs.features,
+            _ => false,
+        }
+    };
+    records.sets.retain(|set| is_restored(&set.view));
+    records.exports.retain(|export| match selection {
+        Selection::All => true,
+        Selection::Project(name) => export.view.project == *name,
+        Selection::Group(_) => false,
+    });
+    records
+}
+
+/// Refuses, before anything is written, what the cluster cannot store yet.
+pub(super) async fn check_version<T: Transport>(
+    client: &Client<T>,
+    steps: &[(CatalogEntry, Action)],
+    records: &TrainingRecords,
+) -> Result<(), Error> {
+    let has_history = steps.iter().any(|(entry, _)| entry.definition.id().is_history());
+    if !has_history && records.sets.is_empty() && records.exports.is_empty() {
+        return Ok(());
+    }
+    if has_version(client, HISTORY_VERSION).await {
+        return Ok(());
+    }
+    Err(Error::Refused(format!(
+        "nothing was restored: the backup has history settings or training sets, which need cluster version \
+         {HISTORY_VERSION}; upgrade all nodes"
+    )))
+}

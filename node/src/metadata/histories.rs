@@ -1,0 +1,103 @@
+//! The status of histories. Only the metadata group's replicas have it, so its leader serves these requests.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use stoa_catalog::{Catalog, Records, Who};
+use stoa_cluster::records::{Record, RecordChange};
+use stoa_env::{Disk, Transport};
+use stoa_protocol::about::Subject;
+use stoa_protocol::history::{HistoriesAnswer, HistoryReport, HistoryStatus, check_location};
+use stoa_protocol::message::GroupRequest;
+use stoa_protocol::source_status::{PROBLEM_BYTES_MAX, WORKER_NAME_BYTES_MAX};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, MapVersion, Wire};
+use stoa_raft::root::{RootCommand, RootMachine};
+
+use super::propose::Attempt;
+use super::sources::truncate;
+use crate::Node;
+
+/// The catalog and the records at one log index.
+pub(super) struct Recorded {
+    pub catalog: Catalog,
+    pub records: Records,
+    version: MapVersion,
+    restoring: Vec<(FeatureGroupId, u64)>,
+}
+
+impl Recorded {
+    pub(super) fn of(machine: &RootMachine) -> Self {
+        let state = machine.state();
+        let (catalog, records) = (state.catalog.clone(), state.records.clone());
+        Self { catalog, records, version: state.map.version, restoring: state.backups().restoring }
+    }
+
+    /// Feature groups that are being restored are left out, so that an archiver copies their rows only once they are
+    /// complete.
+    fn histories(&self, who: &Who, now_us: i64) -> Vec<HistoryStatus> {
+        let restoring: BTreeSet<_> = self.restoring.iter().map(|(group, _)| group).collect();
+        let complete = self.catalog.histories().filter(|history| !restoring.contains(&history.group));
+        let seen = complete.filter(|history| self.catalog.sees(who, &Subject::Group(history.definition.group.clone())));
+        let mut all: Vec<_> = seen.map(|history| self.records.status(history, now_us)).collect();
+        all.iter_mut().for_each(|status| status.may_archive = self.catalog.may_archive(who, status.group_id).is_ok());
+        all.sort_by(|one, other| one.group.cmp(&other.group));
+        all
+    }
+
+    fn group(&self, id: FeatureGroupId) -> Result<&FeatureGroup, ErrorBody> {
+        let missing = || ErrorBody::new(ErrorCode::NotFound, format!("feature group {id} does not exist"));
+        self.catalog.group(id).map(|known| &known.group).ok_or_else(missing)
+    }
+}
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    /// The status of all histories if this node leads the metadata group. It contacts no other node.
+    pub(crate) async fn local_histories(&self) -> Option<Vec<HistoryStatus>> {
+        let root = self.root_replica().filter(|root| root.leads())?;
+        let recorded = root.ask_machine(Recorded::of).await.ok()?;
+        Some(recorded.histories(&Who::Node, self.env.context.clock.wall().0))
+    }
+
+    pub(crate) async fn histories(&self, who: &Who, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
+        let recorded = self.read_metadata(limit, Recorded::of).await?;
+        let histories = recorded.histories(who, self.env.context.clock.wall().0);
+        Ok(HistoriesAnswer { version: recorded.version, histories }.to_bytes())
+    }
+
+    pub(crate) async fn report_history(
+        &self,
+        (who, (group, mut report)): (Who, (FeatureGroupId, HistoryReport)),
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let recorded = self.read_metadata(attempt.limit, Recorded::of).await?;
+        recorded.catalog.may_archive(&who, recorded.group(group)?.id)?;
+        if !report.location.is_empty() {
+            check_location("the location of a history", &report.location)?;
+        }
+        for (text, bytes_max) in
+            [(&mut report.archiver, WORKER_NAME_BYTES_MAX), (&mut report.problem, PROBLEM_BYTES_MAX)]
+        {
+            truncate(text, bytes_max);
+            *text = text.replace(char::is_control, " ");
+        }
+        self.propose_record(RecordChange::Report((group, report)), attempt).await
+    }
+
+    pub(crate) async fn flush_history(
+        &self,
+        (who, group): (Who, FeatureGroupId),
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let recorded = self.read_metadata(attempt.limit, Recorded::of).await?;
+        let FeatureGroup { project, name, version, .. } = recorded.group(group)?;
+        let request = GroupRequest { project: project.clone(), name: name.clone(), version: *version };
+        recorded.catalog.open_group(&who, &request)?;
+        self.propose_record(RecordChange::Flush(group), attempt).await
+    }
+
+    /// Does not use [`RootCommand::Once`], which would raise the version. Every record can be applied twice.
+    pub(super) async fn propose_record(&self, change: RecordChange, attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
+        let record = Record { now_us: self.env.context.clock.wall().0, request: attempt.id, change };
+        self.change_catalog(RootCommand::Record(record), Attempt { id: None, ..attempt }).await
+    }
+}
