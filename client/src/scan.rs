@@ -170,6 +170,14 @@ impl<T: Transport> Scan<T> {
         Ok(None)
     }
 
+    /// Leaves out the keys whose partition hash is below `hash`, to take a sample. Keys may then be repeated.
+    pub fn skip_to(&mut self, hash: u64) {
+        if let Some(remaining) = self.cursor.remaining.filter(|remaining| remaining.first < hash) {
+            self.cursor.remaining = (hash <= remaining.last).then_some(HashRange { first: hash, ..remaining });
+            self.cursor.bookmarks.clear();
+        }
+    }
+
     /// The progress after the pages returned so far.
     pub fn cursor(&self) -> &ScanCursor {
         &self.cursor

@@ -50,6 +50,10 @@ impl Scan {
         self.peeked = None;
     }
 
+    fn skip_to(&mut self, hash: u64) {
+        self.scan.skip_to(hash);
+    }
+
     fn cursor(&self) -> Vec<u8> {
         self.peeked.as_ref().map_or(self.scan.cursor(), |(_, before)| before).to_bytes()
     }

@@ -22,6 +22,8 @@ from .errors import InvalidInput, NotFound, StoaError, _from_code
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
+    from .offline._history import History
+
 
 class Group(Handle[_native.Group]):
     """An open feature group. `keys` and `features` map names to types, in order."""
@@ -30,6 +32,13 @@ class Group(Handle[_native.Group]):
     def entity(self) -> str:
         """The name of the feature group's entity."""
         return self._open().entity()
+
+    @property
+    def history(self) -> History:
+        """The feature group's past rows. It needs `stoa[offline]`."""
+        from .offline._history import History
+
+        return History(self)
 
     def write(self, frame: Any, *, progress: Progress = True, **options: Unpack[WriteOptions]) -> WriteReport:
         """Writes a pandas, polars or Arrow frame, a dict of columns, a list of dicts, or a file, like `stoa load`.

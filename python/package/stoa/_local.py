@@ -4,6 +4,7 @@ import atexit
 import fcntl
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -12,6 +13,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
+from importlib.util import find_spec
 from pathlib import Path
 
 from ._client import Client
@@ -19,7 +21,11 @@ from ._program import PROGRAM
 from ._settings import DEV_DIRECTORY, of_dev
 from .errors import InvalidInput, StoaError, Unavailable
 
+HISTORY_DIRECTORY = "stoa-history"
+
 _LOG = "dev.log"
+_ARCHIVER_LOG = "archive.log"
+_ARCHIVER_LOCK = "archive.lock"
 # Longer than `stoa dev` itself waits for its nodes, so that its own words are heard.
 _WAIT_S_MAX = 90.0
 _LOOK_EVERY_S = 0.02
@@ -34,7 +40,7 @@ def local(
     """Connects to the cluster running in `directory`, or starts one. Its data persists there between runs.
 
     A cluster started by this call stops when this process exits for any reason, unless `keep` is set. `fresh` deletes
-    its existing data.
+    its existing data. If `stoa[offline]` is installed, history is archived to a subdirectory while the cluster runs.
     """
     place = Path(directory).expanduser().resolve()
     place.mkdir(parents=True, exist_ok=True)
@@ -42,11 +48,16 @@ def local(
         if (keep or fresh) and (own := _tied.pop((os.getpid(), place), None)):
             _end(own)
         if not _runs(place):
+            _wait_for_archiver(place)
+            if fresh and (place / HISTORY_DIRECTORY).exists():
+                shutil.rmtree(place / HISTORY_DIRECTORY)
             _start(place, keep=keep, fresh=fresh)
         elif fresh:
             raise InvalidInput(f"the cluster in {place} is running and may be in use; stop() it to use fresh=True")
         _wait((place / "certs" / "client-admin.pem").exists, f"the cluster in {place} has no certificates")
-        return LocalClient(place)
+        client = LocalClient(place)
+        _start_archiver(place)
+        return client
 
 
 class LocalClient(Client):
@@ -72,6 +83,7 @@ class LocalClient(Client):
                 with suppress(ProcessLookupError):
                     os.kill(int((self.directory / "lock").read_text()), signal.SIGTERM)
                 _wait(lambda: not _runs(self.directory), f"the cluster in {self.directory} has not stopped")
+            _wait_for_archiver(self.directory)
 
     def __repr__(self) -> str:
         state = ", closed" if self._link.is_closed else f", console at {self.console}" if self.console else ""
@@ -111,6 +123,34 @@ def _parent(command: list[str], log: Path, started: Future[subprocess.Popen[byte
         process.wait()
 
 
+def _start_archiver(place: Path) -> None:
+    """Starts one unless it runs already. It inherits its lock, and exits when the cluster does."""
+    if not (find_spec("deltalake") and find_spec("duckdb")):
+        return
+    with (place / _ARCHIVER_LOCK).open("ab") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return
+        with (place / _ARCHIVER_LOG).open("wb") as log:
+            process = subprocess.Popen(
+                [sys.executable, "-m", "stoa.offline._local_archiver", place, (place / "lock").read_text()],
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                # The notebook's directory may hold modules with the names of libraries, and its path may be modified.
+                cwd="/",
+                env=os.environ | {"PYTHONPATH": os.pathsep.join(filter(os.path.isabs, sys.path[1:]))},
+                pass_fds=[lock.fileno()],
+                start_new_session=True,
+            )
+    threading.Thread(target=process.wait, name="stoa archive", daemon=True).start()
+
+
+def _wait_for_archiver(place: Path) -> None:
+    _wait(lambda: not _runs(place, _ARCHIVER_LOCK), f"the archiver of {place} has not stopped")
+
+
 def _end(process: subprocess.Popen[bytes]) -> None:
     process.terminate()
     with suppress(subprocess.TimeoutExpired):
@@ -126,9 +166,9 @@ def _end_all() -> None:
             _end(process)
 
 
-def _runs(place: Path) -> bool:
+def _runs(place: Path, lock: str = "lock") -> bool:
     try:
-        with _locked(place / "lock", fcntl.LOCK_SH | fcntl.LOCK_NB):
+        with _locked(place / lock, fcntl.LOCK_SH | fcntl.LOCK_NB):
             return False
     except FileNotFoundError:
         return False

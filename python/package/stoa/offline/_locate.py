@@ -7,11 +7,9 @@ from typing import Any
 from .._link import Link
 from .._progress import Meter
 from ..errors import InvalidInput, NotFound, Unavailable
+from ._archiver import REPORT_EVERY_S
 from ._storage import Storage
 from ._table import Table
-
-REPORT_EVERY_S = 10.0
-"""How often an archiver reports, at least."""
 
 # Covers the start of an archiver, and a restart.
 _PATIENCE_S = 20.0

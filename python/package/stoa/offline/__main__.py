@@ -1,0 +1,33 @@
+"""The `stoa` commands that need Delta Lake. The program starts this module with the job in its environment."""
+
+import importlib
+import json
+import os
+import sys
+
+from .._client import connect
+from ..errors import StoaError
+
+_MODULES = {"archive": "_archiver", "training_set": "_training", "gaps": "_history"}
+_INTERRUPTED = 130
+
+
+def main() -> int:
+    job = json.loads(os.environ.pop("STOA_OFFLINE_JOB"))
+    module = importlib.import_module("." + _MODULES.get(job["command"], "_" + job["command"]), __package__)
+    try:
+        status: int = module.run_command(connect(), job)
+    except (StoaError, OSError) as error:
+        print(f"stoa: {error}", file=sys.stderr)
+        return 1
+    except KeyboardInterrupt:
+        return _INTERRUPTED
+    return status
+
+
+if __name__ == "__main__":
+    exit_status = main()
+    sys.stdout.flush()
+    sys.stderr.flush()
+    # Threads may still be waiting for storage.
+    os._exit(exit_status)

@@ -1,0 +1,219 @@
+"""Compares what a view serves with what a training set for the present would hold."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from contextlib import closing
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+
+from .._arrow import type_of
+from .._progress import Meter, Progress
+from ..errors import InvalidInput
+from ._duckdb import DuckDB
+from ._join import LabelTable, join
+from ._join_history import Pin
+from ._locate import open_tables
+from ._sample import sample_keys
+from ._schema import GroupSpec
+from ._table import Table
+
+if TYPE_CHECKING:
+    from .._client import Client
+    from .._view import View
+
+KEYS_MAX = 100_000
+_DIFFERENCES_FOUND = 3
+_EXAMPLES_PER_CAUSE = 3
+_TIMEOUT_S = 30.0
+
+CAUSES = {
+    "backfill": "the history has a backfilled event that is not online; run `stoa history refill`",
+    "future_event": "the served event is in the future, so training uses it only from then on or with as_served",
+    "expired_tombstone": "an event older than a delete arrived after the late horizon; raise late_horizon",
+    "awaiting_removal": "the row expired more than the late horizon ago, and is served until it is removed",
+    "missing_online": "the store has lost the row, or removed it under a shorter TTL; run `stoa history refill`",
+    "gap": "the history has a gap, in which this write or delete was lost",
+    "missing_in_history": "the history lacks the served event",
+    "unexplained": "both sides have the row, with different values",
+}
+
+
+@dataclass(frozen=True)
+class Difference:
+    key: dict[str, Any]
+    feature: str
+    online: Any
+    history: Any
+    cause: str
+    """A key of `CAUSES`."""
+
+    def __str__(self) -> str:
+        key = " ".join(f"{name}={value!r}" for name, value in self.key.items())
+        return f"{key} {self.feature}: online {self.online!r:.60}, history {self.history!r:.60}"
+
+
+@dataclass(frozen=True, repr=False)
+class Comparison:
+    view: str
+    keys: int
+    values: int
+    changing: int
+    """Values that changed during the comparison and were not compared."""
+    differences: list[Difference]
+
+    def __repr__(self) -> str:
+        outcome = f"{len(self.differences):,} differ" if self.differences else "all agree with history"
+        lines = [f"{self.view}: compared {self.values:,} values of {self.keys:,} keys; {outcome}"]
+        lines += [f"{self.changing:,} more changed during the comparison"] * bool(self.changing)
+        for cause, count in Counter(one.cause for one in self.differences).most_common():
+            examples = [one for one in self.differences if one.cause == cause][:_EXAMPLES_PER_CAUSE]
+            lines += [f"{count:,} {cause}: {CAUSES[cause]}", *(f"  {one}" for one in examples)]
+        return "\n".join(lines)
+
+
+def compare(view: View, keys: int, progress: Progress) -> Comparison:
+    """Reads online before and after the time of the comparison, so that concurrent writes are not differences."""
+    if not 1 <= keys <= KEYS_MAX:
+        raise InvalidInput(f"keys is {keys}; expected 1 to {KEYS_MAX:,}")
+    link, definition = view._link, view._open().definition()
+    view.get(_placeholders(view, 1), timeout=_TIMEOUT_S)
+    names = {group["id"]: group["name"] for group in definition["groups"]}
+    with closing(Meter(progress)) as meter:
+        tables = open_tables(link, names.values(), meter=meter)
+        roles = dict.fromkeys((column["group"], tuple(column["keys"])) for column in definition["columns"])
+        parts = [_Part(view, definition, *role, sample_keys(link, tables[names[role[0]]], keys)) for role in roles]
+        before = [part.read() for part in parts]
+        now_us = link.connection().now_us()
+        after = [part.read() for part in parts]
+        tables = open_tables(link, names.values(), meter=meter)
+        differences, changing = [], 0
+        for part, first, second in zip(parts, before, after, strict=True):
+            for found in part.compare(tables[part.spec.name], now_us, first, second, meter):
+                differences += [found] if found else []
+                changing += found is None
+    values = sum(len(part.keys) * len(part.columns) for part in parts) - changing
+    return Comparison(view.name, sum(len(part.keys) for part in parts), values, changing, differences)
+
+
+class _Part:
+    """The columns of one feature group in one role, and a sample of its keys."""
+
+    def __init__(
+        self, view: View, definition: Mapping[str, Any], group: int, names: tuple[str, ...], keys: pa.Table
+    ) -> None:
+        self._view, self.keys = view, keys.rename_columns(names)
+        self.spec = GroupSpec(next(one for one in definition["groups"] if one["id"] == group))
+        columns = [one for one in definition["columns"] if (one["group"], tuple(one["keys"])) == (group, names)]
+        self.columns = [column["name"] for column in columns]
+        self._definition = {
+            "keys": [(name, view.keys[name]) for name in names],
+            "groups": [self.spec.definition],
+            "columns": columns,
+        }
+
+    def read(self) -> pa.Table:
+        """The columns, and the row's `_status` and `_event` time."""
+        keys = _placeholders(self._view, len(self.keys)) | {name: self.keys[name] for name in self.keys.column_names}
+        answer = self._view.get(pa.table(keys), max_age=0, timeout=_TIMEOUT_S)
+        group = answer._group(self.columns[0])
+        statuses = [status.value.replace("null", "present") for status in answer.status(self.columns[0])]
+        rows = answer.to_arrow().select(self.columns).append_column("_status", pa.array(statuses, pa.string()))
+        return rows.append_column("_event", pa.array(answer._found.event_times(group), pa.int64()))
+
+    def compare(
+        self, table: Table, now_us: int, before: pa.Table, after: pa.Table, meter: Meter
+    ) -> Iterator[Difference | None]:
+        """Yields None for a value that was changing."""
+        expected, served = self._recompute(table, now_us, meter, as_served=False), None
+        moved = _differing(before["_event"], after["_event"]) | _differing(before["_status"], after["_status"])
+        for name in self.columns:
+            changed = moved | _differing(before[name], after[name])
+            for row in sorted(_differing(after[name], expected[name])):
+                if row in changed:
+                    yield None
+                    continue
+                served = served or self._recompute(table, now_us, meter, as_served=True)
+                online = after.select([name, "_status", "_event"]).slice(row, 1)
+                cause = self._cause(table, now_us, name, online, expected.slice(row, 1), served.slice(row, 1))
+                key = {key: _plain(self.keys[key].slice(row, 1)) for key in self.keys.column_names}
+                yield Difference(key, name, _plain(online[name]), _plain(expected[name].slice(row, 1)), cause)
+
+    def _recompute(self, table: Table, now_us: int, meter: Meter, *, as_served: bool) -> pa.Table:
+        count = len(self.keys)
+        labels = {"_row": pa.array(range(count), pa.int64()), "_time": pa.array([now_us] * count, pa.int64())}
+        labels |= {f"_key_{at}": column for at, column in enumerate(self.keys.columns)}
+        with closing(DuckDB(meter=meter)) as engine:
+            loaded = LabelTable.of(engine, engine.load([pa.table(labels)], count))
+            pins = {self.spec.name: Pin.of(table)}
+            joined = join(engine, self._definition, pins, loaded, as_served=as_served, details=True)
+            return pa.concat_tables(engine.read(f"SELECT * FROM {joined.relation} ORDER BY _row", KEYS_MAX))
+
+    def _cause(
+        self, table: Table, now_us: int, name: str, online: pa.Table, expected: pa.Table, served: pa.Table
+    ) -> str:
+        def detail(rows: pa.Table, which: str) -> Any:
+            return rows[f"{name}.{which}"][0].as_py()
+
+        status, event_us = online["_status"][0].as_py(), online["_event"][0].as_py()
+        head_us, was_backfilled = (
+            detail(served, "head_event_time"),
+            "backfill"
+            in (
+                detail(expected, "source"),
+                detail(expected, "head_source"),
+            ),
+        )
+        if not _differing(online[name], served[name]):
+            if max(head_us or now_us, event_us or now_us) > now_us:
+                return "future_event"
+            return "backfill" if was_backfilled else "expired_tombstone"
+        if status == "expired" and event_us == head_us and self.spec.serve_last:
+            return "awaiting_removal"
+        if table.state.gaps:
+            return "gap"
+        if status == "not_found" or (head_us is not None and event_us < head_us):
+            return "missing_online"
+        return "missing_in_history" if head_us is None or event_us > head_us else "unexplained"
+
+
+def _placeholders(view: View, count: int) -> dict[str, pa.Array]:
+    """Valid values for the keys of a view."""
+    values = {"String": "0", "Binary": b"0", "Bool": False}
+    return {name: pa.array([values.get(kind, 0)] * count, type_of(kind)) for name, kind in view.keys.items()}
+
+
+def _differing(online: pa.ChunkedArray, other: pa.ChunkedArray) -> set[int]:
+    """The rows in which two columns differ. NaN equals NaN."""
+    other = other.cast(online.type)
+    if online.equals(other):
+        return set()
+    pairs = zip(_values(online), _values(other), strict=True)
+    return {row for row, (one, two) in enumerate(pairs) if one != two and repr(one) != repr(two)}
+
+
+def _values(column: pa.ChunkedArray) -> list[Any]:
+    try:
+        return list(column.to_pylist())
+    except OverflowError:
+        # Python has only the years 1 to 9999.
+        return list(column.cast(pa.list_(pa.string()) if column.type.num_fields else pa.string()).to_pylist())
+
+
+def _plain(column: pa.ChunkedArray) -> Any:
+    return _values(column)[0]
+
+
+def run_command(client: Client, job: Mapping[str, Any]) -> int:
+    comparison = compare(client.view(job["view"]), job["keys"], progress=True)
+    if job.get("json"):
+        # NaN is not JSON, so it becomes a string, like dates and binary values.
+        text = json.dumps(vars(comparison) | {"differences": list(map(vars, comparison.differences))}, default=str)
+        print(json.dumps(json.loads(text, parse_constant=str)))
+    else:
+        print(comparison)
+    return _DIFFERENCES_FOUND if comparison.differences else 0

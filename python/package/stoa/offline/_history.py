@@ -1,0 +1,96 @@
+"""The history of one feature group."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from .._progress import Progress
+from ..errors import Forbidden
+from ._locate import open_tables, statuses_of
+from ._state import HistoryGap, State
+from ._table import Table
+
+if TYPE_CHECKING:
+    import os
+
+    from typing_extensions import Unpack
+
+    from .._client import Client
+    from .._group import Group
+    from .._write import WriteOptions
+    from ._backfill import BackfillReport
+    from ._refill import RefillReport
+
+
+class History:
+    """From `Group.history`."""
+
+    def __init__(self, group: Group) -> None:
+        self._group = group
+
+    @property
+    def location(self) -> str:
+        """The path or URL of the Delta Lake table."""
+        return self._table().storage.uri
+
+    @property
+    def gaps(self) -> list[HistoryGap]:
+        """The periods in which writes may be missing."""
+        return list(self._table().state.gaps)
+
+    def flush(self) -> None:
+        """Waits until the table holds every write that has been acknowledged."""
+        open_tables(self._group._link, [self._group.name])
+
+    def accept_gaps(self) -> None:
+        """Allows training sets despite the gaps so far."""
+        if not self._status()["may_archive"]:
+            raise Forbidden(f"accepting gaps of {self._group.name} needs the permissions for archiving it")
+        table = self._table()
+        seen = len(table.state.gaps)
+
+        def accept(state: State) -> State:
+            return replace(
+                state, gaps=(*(replace(gap, accepted=True) for gap in state.gaps[:seen]), *state.gaps[seen:])
+            )
+
+        if table.state.open_gaps:
+            table.update(accept)
+            # So that the archiver reports it.
+            self._group._link.connection().request_history_flush(table.spec.id)
+
+    def backfill(self, source: Any, *, progress: Progress = True, **options: Unpack[WriteOptions]) -> BackfillReport:
+        """Adds past rows to the history, and not to the online store. Takes what `Group.write` takes."""
+        from ._backfill import backfill
+
+        return backfill(self._group, source, progress=progress, **options)
+
+    def refill(
+        self, location: str | os.PathLike[str] | None = None, *, wait: bool = True, progress: Progress = True
+    ) -> RefillReport:
+        """Writes the newest values of the history, or of the table at `location`, to the online store."""
+        from ._refill import refill
+
+        return refill(self._group, location=location, wait=wait, progress=progress)
+
+    def __repr__(self) -> str:
+        return f"<stoa.History of {self._group.name}>"
+
+    def _status(self) -> dict[str, Any]:
+        return statuses_of(self._group._link, [self._group.name])[self._group.name]
+
+    def _table(self) -> Table:
+        name = self._group.name
+        return open_tables(self._group._link, [name], wait=not self._status()["location"])[name]
+
+
+def run_command(client: Client, job: Mapping[str, Any]) -> int:
+    history = History(client.group(job["group"]))
+    if job.get("accept"):
+        history.accept_gaps()
+    gaps = history.gaps
+    print(json.dumps(gaps, default=vars) if job.get("json") else "\n".join(map(str, gaps)) or "no gaps")
+    return 0

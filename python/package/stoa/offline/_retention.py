@@ -1,0 +1,68 @@
+"""Removes rows that no training set after a cutoff can choose."""
+
+from contextlib import closing
+from dataclasses import replace
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from ._duckdb import DuckDB
+from ._files import DataFile
+from ._state import State
+from ._table import Table
+
+_MEMORY_BYTES = 1 << 30
+_ORDERS_AT_ONCE = 1 << 20
+
+
+def apply_retention(table: Table, retention_us: int, now_us: int) -> None:
+    cutoff = now_us - retention_us
+    files = [file for file in table.files if _may_be_older(file, cutoff)]
+    if not files:
+        return
+
+    def note_cutoff(state: State) -> State:
+        return replace(state, retained_from_us=max(cutoff, state.retained_from_us or cutoff))
+
+    with closing(DuckDB(_MEMORY_BYTES)) as engine:
+        superseded = _superseded(engine, table, files, cutoff)
+        for file in files:
+            orders = engine.scan(table, [file], ["_order"])
+            query = f"SELECT _order FROM {superseded} SEMI JOIN {orders} f USING (_order)"
+            if found := pa.concat_tables(engine.read(query, _ORDERS_AT_ONCE))["_order"].combine_chunks():
+                writer = table.writer()
+                for rows in table.read(file):
+                    writer.write(rows.filter(pc.invert(pc.is_in(rows["_order"], found))))
+                table.update(note_cutoff, writer.close(), [file])
+
+
+def _may_be_older(file: DataFile, cutoff: int) -> bool:
+    event, arrival, order = (file.bounds.get(name, (None,))[0] for name in ("_event_time", "_arrival_time", "_order"))
+    may_be_backfilled = order is None or order < 0
+    return (event is None or event < cutoff) and (may_be_backfilled or arrival is None or arrival < cutoff)
+
+
+def _superseded(engine: DuckDB, table: Table, files: list[DataFile], cutoff: int) -> str:
+    """Among the rows that happened and arrived before the cutoff, those with a newer one that sets the same features.
+
+    As served, a backfilled row supersedes nothing, and a delete nothing that arrived after it.
+    """
+    columns = [*table.spec.keys, "_event_time", "_arrival_time", "_order", "_sequence", "_supplied", "_deleted"]
+    keys = ", ".join(map(engine.quote, table.spec.keys))
+    query = f"""
+        WITH ranked AS (
+            SELECT {keys}, _order, _supplied, _deleted, _arrival_time IS NOT NULL AS _arrived,
+                row_number() OVER (PARTITION BY {keys} ORDER BY _event_time, _sequence < 0, _sequence, _order) AS _rank
+            FROM {engine.scan(table, files, columns)}
+            WHERE epoch_us(_event_time) < {cutoff} AND coalesce(epoch_us(_arrival_time) < {cutoff}, TRUE)
+        ), marked AS (
+            SELECT *, coalesce(
+                _rank < max(_rank) FILTER (_deleted AND _arrived) OVER of_key
+                AND _order < arg_max(_order, _rank) FILTER (_deleted AND _arrived) OVER of_key, FALSE) AS _gone
+            FROM ranked WINDOW of_key AS (PARTITION BY {keys})
+        )
+        SELECT _order FROM marked
+        WINDOW alike AS (PARTITION BY {keys}, _supplied, _deleted, _gone)
+        QUALIFY _gone OR _rank < if(_arrived, max(_rank) FILTER (_arrived) OVER alike, max(_rank) OVER alike)
+        ORDER BY _order"""
+    return engine.store(query)
