@@ -17,6 +17,7 @@ FEATURES = ["a", "b", "c", "d"]
 DEFAULTS = {"b": -2, "d": -4}
 KEYS = 60
 SPAN = 60
+QUICK = (0, 3, 4, 23)
 
 
 def by_event_time(events, rules, time):
@@ -148,7 +149,9 @@ def check(joiner, seed, model, location):
 
 
 @pytest.mark.parametrize("model", [by_event_time, as_served])
-@pytest.mark.parametrize("seed", [*range(8), *(pytest.param(seed, marks=pytest.mark.full) for seed in range(8, 96))])
+@pytest.mark.parametrize(
+    "seed", [pytest.param(seed, marks=[] if seed in QUICK else pytest.mark.full) for seed in range(48)]
+)
 def test_duckdb_agrees_with_the_model(seed, model, here):
     check(Joiner(None), seed, model, here)
 

@@ -43,6 +43,8 @@ def start_spark(**settings):
         "spark.ui.enabled": False,
         "spark.ui.showConsoleProgress": False,
         "spark.sql.shuffle.partitions": 2,
+        # Compiling it takes longer than running these small queries.
+        "spark.sql.codegen.wholeStage": False,
         "spark.sql.session.timeZone": "America/St_Johns",
         "spark.driver.extraJavaOptions": "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC",
     }
@@ -59,9 +61,12 @@ class Joiner:
         """`labels` is an Arrow table, or a dict of columns, with the time column `t`. Returns an Arrow table."""
         labels = pa.table(labels)
         if self.spark:
+            from pyspark.sql.pandas.types import from_arrow_schema
+
             from stoa.offline._spark_job import SparkJob
 
-            job = SparkJob(self.spark, view, self.spark.createDataFrame(labels), "t")
+            frame = self.spark.createDataFrame(labels, from_arrow_schema(labels.schema, prefer_timestamp_ntz=True))
+            job = SparkJob(self.spark, view, frame, "t")
         else:
             job = DuckDBJob(view, labels, "t", None, None)
         joined = job.join(view, pins, as_served)

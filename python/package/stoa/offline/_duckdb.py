@@ -22,7 +22,7 @@ from ._files import DataFile
 from ._join_engine import same_keys
 from ._table import Table
 
-MEMORY_BYTES_DEFAULT = 4 << 30
+_MEMORY_BYTES_DEFAULT = 4 << 30
 # DuckDB needs buffers for each thread, whatever the size of the data.
 _MEMORY_BYTES_MIN = 128 << 20
 _THREAD_BYTES = 128 << 20
@@ -92,9 +92,8 @@ class DuckDB:
                 self._meter.show(("reading", done, max(done, total)))
         return parquet_relation([path])
 
-    def constant(self, row: pa.Table) -> str:
-        self.connection.register(name := self._name(), row)
-        return name
+    def constant(self, rows: pa.Table) -> str:
+        return self.load([rows], self._label_rows)
 
     def store(self, query: str, share: float = 0.0) -> str:
         self._run(f"CREATE TABLE {(name := self._name())} AS {query}", share)
@@ -151,9 +150,11 @@ class DuckDB:
     def _split(self, relation: str, keys: Sequence[str], count: int) -> list[str]:
         """Reads the relation once, however many buckets there are."""
         directory = self.directory / self._name()
-        # The hash's low and high bits would also partition the join, which would then get only a few partitions.
-        rows = f"SELECT *, (hash({', '.join(keys)}) >> 16) % 65521 % {count} AS _bucket FROM {relation} r"
-        self._run(f"COPY ({rows}) TO {_text(directory)} (FORMAT parquet, PARTITION_BY _bucket, COMPRESSION uncompressed)")
+        # DuckDB partitions by bits of the same hash. A prime keeps the buckets independent of those.
+        rows = f"SELECT *, hash({', '.join(keys)}) % 65521 % {count} AS _bucket FROM {relation} r"
+        self._run(
+            f"COPY ({rows}) TO {_text(directory)} (FORMAT parquet, PARTITION_BY _bucket, COMPRESSION uncompressed)"
+        )
         parts = [list(directory.glob(f"_bucket={at}/*")) for at in range(count)]
         return [parquet_relation(paths) if paths else f"(SELECT * FROM {relation} r LIMIT 0)" for paths in parts]
 
@@ -201,7 +202,7 @@ def _text(value: object) -> str:
 
 def _parse_memory(limit: int | str | None) -> int:
     if limit is None:
-        return min(MEMORY_BYTES_DEFAULT, os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") // 2)
+        return min(_MEMORY_BYTES_DEFAULT, os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") // 2)
     found = re.fullmatch(r"(\d+(?:\.\d+)?) *([kmgt]i?|)b?", str(limit).strip().lower())
     if not found or (size := int(float(found[1]) * _UNITS[found[2]])) < _MEMORY_BYTES_MIN:
         raise InvalidInput(f"the memory limit is {limit!r}; expected a size of at least 128MiB, such as 4GiB")

@@ -25,6 +25,7 @@ _ATTEMPTS_MAX = 5
 _DURATION_US_MAX = 1 << 61
 _INT64_MIN = f"CAST({-(1 << 63)} AS BIGINT)"
 _NARROW_TYPES = {"Int8": "TINYINT", "Int16": "SMALLINT", "Int32": "INT", "Float32": "FLOAT"}
+_ROW_COLUMNS = ("_event_time", "_arrival_time", "_order", "_sequence", "_supplied", "_deleted")
 _DETAILS = {"event_time": "_event", "arrival_time": "_arrival", "order": "_order", "source": "_source"}
 _DETAILS |= {"deleted": "_deleted"}
 
@@ -142,13 +143,8 @@ class _Source:
         as_served: bool,
         details: bool,
     ) -> None:
-        self._engine, self._spec, self._labels, self._as_served, self._details = (
-            engine,
-            spec,
-            labels,
-            as_served,
-            details,
-        )
+        self._engine, self._spec, self._labels = engine, spec, labels
+        self._as_served, self._details = as_served, details
         self._keys = [f"_key_{at}" for at in range(len(spec.keys))]
         self._horizon_us = min(spec.late_horizon_us, _DURATION_US_MAX)
         # The greatest age of a live value. Online, it expires at the microsecond of its TTL. By event time that
@@ -164,17 +160,8 @@ class _Source:
         if not self._files:
             return
         features = [feature.name for feature in pin.table.spec.features if feature.position in wanted]
-        columns = [
-            *spec.keys,
-            *features,
-            "_event_time",
-            "_arrival_time",
-            "_order",
-            "_sequence",
-            "_supplied",
-            "_deleted",
-        ]
-        self._scan = engine.scan(pin.table, self._files, columns + ["_source"] * details)
+        columns = [*spec.keys, *features, *_ROW_COLUMNS, *["_source"] * details]
+        self._scan = engine.scan(pin.table, self._files, columns)
         self._pinned = "TRUE"
         if not all(history.is_within(file, "_order", ranges) for file in self._files):
             self._pinned = " OR ".join(f"_order BETWEEN {first} AND {last}" for first, last in ranges)
@@ -191,7 +178,7 @@ class _Source:
         labels = f"(SELECT _row, _time, {renamed} FROM {self._labels.relation} l)"
         size = self._labels.rows + sum(file.rows for file in self._files)
         buckets = engine.buckets(labels, self._events(labels, sets), keys, size)
-        by_bucket = [self._winners(*bucket, sets, 0.8 * share / len(buckets)) for bucket in buckets]
+        by_bucket = [self._winners(*bucket, len(sets), 0.8 * share / len(buckets)) for bucket in buckets]
         chosen = []
         for one, parts in zip(sets, zip(*by_bucket, strict=True), strict=True):
             winners = " UNION ALL ".join(f"SELECT * FROM {part}" for part in parts)
@@ -209,13 +196,13 @@ class _Source:
             return history.files_by_event_time(files, None, self._labels.last_us)
         return history.files_by_event_time(files, self._labels.first_us - self.value_age_us, self._labels.last_us)
 
-    def _survey(self) -> tuple[set[str], bool]:
+    def _survey(self) -> tuple[list[str], bool]:
         """The values of `_supplied` in updates, and whether there are deletes."""
         known = history.constants_of(self._files, "_supplied")
         if known is not None and "" not in known:
-            return set(map(str, known)), False
+            return list(map(str, known)), False
         found = self._engine.fetch(f"SELECT DISTINCT _supplied, _deleted FROM {self._scan} h")
-        return {pattern for pattern, deleted in found if not deleted}, any(deleted for _, deleted in found)
+        return [pattern for pattern, deleted in found if not deleted], any(deleted for _, deleted in found)
 
     def _events(self, labels: str, sets: Sequence[FeatureSet]) -> str:
         """The rows of the labels' keys, without their values."""
@@ -230,26 +217,31 @@ class _Source:
             columns.append("0 AS _sequence")
         if self._as_served:
             columns.append(f"{engine.microseconds('_arrival_time')} AS _arrival")
-        if self._as_served or len(sets) > 1:
-            columns += ["_deleted" if self._has_deletes else "FALSE AS _deleted", *["_supplied"] * (len(sets) > 1)]
-        rows = f"SELECT {', '.join(columns)} FROM {self._scan} h WHERE {self._pinned}"
+            columns += ["_deleted"] * self._has_deletes
+        source = f"{self._scan} h"
+        if includes := {f"_in_{at}": one.is_in for at, one in enumerate(sets) if at}:
+            patterns = engine.constant(pa.table({"_pattern": self._patterns, **includes}))
+            source += f" LEFT JOIN {patterns} p ON _supplied = _pattern"
+            columns += [f"_deleted OR _in_{at} AS {history.replaces(at)}" for at in range(1, len(sets))]
+        rows = f"SELECT {', '.join(columns)} FROM {source} WHERE {self._pinned}"
         wanted = f"SELECT {keys}, max(_time) AS _last FROM {labels} l GROUP BY {keys}"
         early = "" if self._as_served else "WHERE e._event <= w._last"
         return f"(SELECT e.* FROM ({rows}) e JOIN ({wanted}) w ON {same_keys(self._keys, 'e', 'w')} {early})"
 
-    def _winners(self, labels: str, events: str, sets: Sequence[FeatureSet], share: float) -> list[str]:
+    def _winners(self, labels: str, events: str, sets: int, share: float) -> list[str]:
         engine, keys, stored = self._engine, self._keys, []
         ties = ["_sequence", "_order"] if self._has_sequences and not self._as_served else ["_order"]
         if self._as_served:
             share /= 2
             events = replay(engine, events, keys, sets, self._horizon_us if self._has_deletes else None, share)
             stored.append(events)
-            candidates = [f"(SELECT * FROM {events} e WHERE _wins_{at})" for at in range(len(sets))]
+            candidates = [f"(SELECT * FROM {events} e WHERE _wins_{at})" for at in range(sets)]
         else:
-            if len(sets) > 1:
+            if sets > 1:
                 stored.append(events := engine.store(f"SELECT * FROM {events} e"))
-            candidates = [f"(SELECT *, _event AS _clock FROM {events} e WHERE {one.condition})" for one in sets]
-        winners = [engine.store(engine.as_of(labels, one, keys, ties), share / len(sets)) for one in candidates]
+            conditions = map(history.replaces, range(sets))
+            candidates = [f"(SELECT *, _event AS _clock FROM {events} e WHERE {one})" for one in conditions]
+        winners = [engine.store(engine.as_of(labels, one, keys, ties), share / sets) for one in candidates]
         engine.drop(*stored)
         return winners
 

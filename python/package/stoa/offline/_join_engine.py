@@ -16,8 +16,8 @@ class Engine(Protocol):
     def scan(self, table: Table, files: Sequence[DataFile], columns: Sequence[str]) -> str:
         """A relation with at least those of the columns that are in some file."""
 
-    def constant(self, row: pa.Table) -> str:
-        """A relation with this row."""
+    def constant(self, rows: pa.Table) -> str:
+        """A relation with these few rows."""
 
     def store(self, query: str, share: float = 0.0) -> str:
         """Runs a query into a relation. `share` is its estimated part of the whole join, for progress."""

@@ -42,15 +42,8 @@ class FeatureSet:
     """Features that are always written together, so that one row has the values of all of them."""
 
     positions: tuple[int, ...]
-    patterns: tuple[str, ...] | None
-    """The values of `_supplied` that include them; None if every row does."""
-
-    @property
-    def condition(self) -> str:
-        """Whether a row replaces these features. The patterns have been parsed, so they hold no quotes."""
-        if self.patterns is None:
-            return "TRUE"
-        return "(_deleted OR _supplied IN (" + ", ".join(f"'{pattern}'" for pattern in self.patterns) + "))"
+    is_in: tuple[bool, ...]
+    """For each value of `_supplied`, whether it includes them."""
 
 
 def files_by_event_time(files: Iterable[DataFile], first_us: int | None, last_us: int) -> list[DataFile]:
@@ -81,11 +74,16 @@ def constants_of(files: Iterable[DataFile], column: str) -> set[object] | None:
     return {low for low, _ in bounds} if all(low == high for low, high in bounds) else None
 
 
-def feature_sets(positions: Iterable[int], patterns: Iterable[str]) -> list[FeatureSet]:
-    """The first set is that of the key's newest row, and may be empty. Features that no row supplies are in none."""
-    supplied = {pattern: set(decode_supplied(pattern)) for pattern in sorted(patterns)}
-    sets: dict[tuple[str, ...], list[int]] = {tuple(supplied): []}
+def feature_sets(positions: Iterable[int], patterns: Sequence[str]) -> list[FeatureSet]:
+    """The first set is that of every row, and may be empty. Features that no row supplies are in none."""
+    supplied = [set(decode_supplied(pattern)) for pattern in patterns]
+    sets: dict[tuple[bool, ...], list[int]] = {(True,) * len(patterns): []}
     for position in sorted(set(positions)):
-        if including := tuple(pattern for pattern, features in supplied.items() if position in features):
-            sets.setdefault(including, []).append(position)
-    return [FeatureSet(tuple(members), key if at else None) for at, (key, members) in enumerate(sets.items())]
+        if any(is_in := tuple(position in features for features in supplied)):
+            sets.setdefault(is_in, []).append(position)
+    return [FeatureSet(tuple(members), is_in) for is_in, members in sets.items()]
+
+
+def replaces(number: int) -> str:
+    """The condition that an event replaces the values of a set. Events have a column for each set but the first."""
+    return f"_replaces_{number}" if number else "TRUE"

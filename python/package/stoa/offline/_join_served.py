@@ -3,14 +3,12 @@
 from collections.abc import Sequence
 
 from ._join_engine import Engine, same_keys
-from ._join_history import FeatureSet
+from ._join_history import replaces
 
 _SO_FAR = "ROWS BETWEEN UNBOUNDED PRECEDING AND CURRENT ROW"
 
 
-def replay(
-    engine: Engine, events: str, keys: Sequence[str], sets: Sequence[FeatureSet], horizon_us: int | None, share: float
-) -> str:
+def replay(engine: Engine, events: str, keys: Sequence[str], sets: int, horizon_us: int | None, share: float) -> str:
     """Stores the events with their arrival as `_clock`, and as `_wins_N` whether they replaced the values of set N.
 
     `horizon_us` is how long a tombstone is remembered; None if there are no deletes.
@@ -29,7 +27,7 @@ def replay(
         arrived = f"(SELECT *, coalesce(max(_start) {in_order}, 0) AS _life FROM {marked} e)"
         ranking = f"_life, {ranking}"
     ranked = f"(SELECT *, row_number() OVER ({by_key} ORDER BY {ranking}) AS _rank FROM {arrived} e)"
-    wins = [f"_rank = max(CASE WHEN {one.condition} THEN _rank END) {in_order}" for one in sets]
+    wins = [f"_rank = max(CASE WHEN {replaces(at)} THEN _rank END) {in_order}" for at in range(sets)]
     columns = [*keys, "_clock", "_order", *(f"{test} AS _wins_{at}" for at, test in enumerate(wins))]
     replayed = engine.store(f"SELECT {', '.join(columns)} FROM {ranked} e", share)
     engine.drop(*stored)

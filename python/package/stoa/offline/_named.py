@@ -178,7 +178,9 @@ def drop(link: Link, name: str) -> None:
     # Whoever saved the record chose its location, so that alone must not decide what is deleted.
     is_ours = saved.location.endswith(f"/{DIRECTORY}/{saved.name}")
     paths = [entry.path for entry in saved.storage.list()] if is_ours else []
-    link.connection().drop_training_set(saved.name)
+    # A request that was retried finds it gone.
+    with suppress(NotFound):
+        link.connection().drop_training_set(saved.name)
     if paths:
         _delete(saved.storage, paths)
 

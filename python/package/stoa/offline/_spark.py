@@ -45,8 +45,8 @@ class Spark:
         schema = self._schema(map(table.spec.schema.field, columns))
         return self.register(self.read(table.storage, (file.path for file in files), schema))
 
-    def constant(self, row: pa.Table) -> str:
-        return self.register(self.session.createDataFrame(row, self._schema(row.schema)).hint("broadcast"))
+    def constant(self, rows: pa.Table) -> str:
+        return self.register(self.session.createDataFrame(rows, self._schema(rows.schema)).hint("broadcast"))
 
     def store(self, query: str, share: float = 0.0) -> str:
         return self.register(self.session.sql(query).localCheckpoint())
