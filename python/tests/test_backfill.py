@@ -4,7 +4,6 @@ import json
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
 from threading import Barrier
@@ -15,6 +14,7 @@ import pytest
 
 import stoa
 from offline_support import all_rows
+from stoa._program import PROGRAM
 from stoa.offline._storage import Storage
 from stoa.offline._table import Table
 from support import command, variables
@@ -146,17 +146,28 @@ def test_a_failed_backfill_leaves_nothing_behind(group, given, monkeypatch):
     assert (report.rows_added, report.rows_bad) == (40_000, 1)
 
 
-def test_it_starts_over_after_an_erasure(group):
-    passes = []
+def test_a_key_that_is_erased_during_a_backfill_is_left_out(client, define):
+    group, _ = define({"x": "Int8"}, {"backfilled_id": "Int64"}, event_time="at", history=True)
+    rows, receipts = frame_of([1, 2]).rename_columns({"id": "backfilled_id"}), []
 
     def erase_once(phase, *_):
-        if phase == "loading" and not passes:
-            passes.append(table_of(group).update(lambda state: replace(state, erasures=state.erasures + 1)))
+        if phase == "loading" and not receipts:
+            receipts.append(client.forget(group.entity, backfilled_id=[0]))
 
-    assert group.history.backfill(frame_of([1, 2]), progress=erase_once).rows_added == 2
-    table = table_of(group)
-    assert [one.block for one in table.state.backfills] == [1] and len(all_rows(table)) == 2
+    report = group.history.backfill(rows, progress=erase_once)
+    assert (report.rows_added, report.rows_erased) == (1, 1)
+    assert all_rows(table_of(group))["x"].to_pylist() == [2]
     assert not stray_files(group)
+
+
+def test_backfill_and_refill_need_the_permission_to_write(client, group):
+    group.history.backfill(frame_of([1]))
+    key = max(command(client, "key", "create", "backfiller", "--project=p", "--role=reader").split(), key=len)
+    with stoa.connect(client.seeds, certs=client.certs, api_key=key) as reader:
+        history = reader.group(group.name).history
+        for call in (lambda: history.backfill(frame_of([2])), lambda: history.refill(wait=False)):
+            with pytest.raises(stoa.Forbidden):
+                call()
 
 
 def test_event_times_are_required_and_cannot_be_in_the_future(define, group):
@@ -187,6 +198,10 @@ def test_the_commands_backfill_a_file_and_refill_the_store(client, define):
     group, view = define({"x": "Int8"}, event_time="at", history=True)
     Path("rows.csv").write_text("key|at|x\n1|03/04/2021|5\n1|04/03/2021|6\n2|01/01/2021|300\n")
     backfill = ["history", "backfill", group.name, "rows.csv", "--map", "key=id", "--dates", "day-first"]
+    refused = subprocess.run(
+        [PROGRAM, *backfill], env=variables(client) | {"STOA_PYTHON": sys.executable}, capture_output=True, text=True
+    )
+    assert refused.returncode == 1 and "use --on-bad skip" in refused.stderr
     report = json.loads(command(client, *backfill, "--on-bad", "skip", "--json"))
     assert (report["rows_added"], report["bad"][0]["row"]) == (2, 4)
     assert "1 written" in command(client, "history", "refill", group.name)
@@ -202,7 +217,9 @@ def test_the_file_can_be_in_object_storage(group, s3):
 MEASURED = """
 import resource, sys, stoa
 stoa.connect().group(sys.argv[1]).history.backfill("rows.parquet")
-print(sum(resource.getrusage(who).ru_maxrss for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN)) << 10)
+# ru_maxrss of this process would include its parent's.
+own = next(int(line.split()[1]) for line in open("/proc/self/status") if line.startswith("VmHWM"))
+print((own + resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss) * 1024)
 """
 
 

@@ -17,11 +17,11 @@ NOON = datetime(2024, 3, 2, 12, tzinfo=timezone.utc)
 
 
 def random_writes(chance, count):
-    """Partial rows, nulls and deletes, with many ties. Each write goes to a few keys."""
+    """Partial rows, nulls and deletes, with many ties. Each write goes to half of the keys."""
     writes = []
     for _ in range(count):
         features, events = chance.sample(list(FEATURES), chance.randint(1, 3)), []
-        for _ in (keys := chance.sample(KEYS, 40)):
+        for _ in (keys := chance.sample(KEYS, 80)):
             number = chance.randrange(10**6)
             values = [
                 chance.choice([{"a": number, "b": str(number), "c": number / 2}[f]] * 3 + [None]) for f in features
@@ -56,9 +56,9 @@ def test_a_refill_equals_the_writes_of_the_history_followed_by_those_of_the_stor
     target, view = define(dict(reversed(FEATURES.items())), event_time="at")
     reference, expected = define(FEATURES, event_time="at")
     for _ in range(2):
-        write(random_writes(chance, 8), source, reference)
+        write(random_writes(chance, 4), source, reference)
         source.history.flush()
-    write(random_writes(chance, 3), target, reference)
+    write(random_writes(chance, 2), target, reference)
 
     report = target.history.refill(source.history.location)
     assert report.rows_written and report.deletes_written and not report.left_out
@@ -66,7 +66,7 @@ def test_a_refill_equals_the_writes_of_the_history_followed_by_those_of_the_stor
     assert target.history.refill(source.history.location).rows_written == 0
     assert reads(view) == reads(expected)
     # Late events reveal the event time and sequence of each value, and the tombstones.
-    write(random_writes(chance, 6), target, reference)
+    write(random_writes(chance, 3), target, reference)
     assert reads(view) == reads(expected)
 
 
@@ -108,6 +108,8 @@ def test_backfilled_rows_reach_the_store_once_and_are_archived_again(define):
 
     assert group.history.refill().rows_written == 1
     assert view.get([1, 2]).to_dict() == {"a": [10, 3]}
+    labels = {"id": [1, 2], "now": [datetime.now(timezone.utc)] * 2}
+    assert view.training_set(labels, time="now").to_arrow()["a"].to_pylist() == [10, 3]
     again = group.history.refill()
     assert (again.history_rows, again.rows_written) == (5, 0) and "up to date" in repr(again)
 
@@ -152,11 +154,12 @@ def test_what_the_store_would_remove_is_left_out(define):
 def test_features_are_matched_by_name_and_type(define):
     features = {"gone": "Int32", "wider": "Int8", "narrower": "Int64", "other": "String"}
     row = {"id": 1, "_event_time": 5, "gone": 1, "wider": 2, "narrower": 3, "other": "4"}
-    location = table_with([row], features, keys={"id": "Int32"})
+    location = table_with([row, {"id": 1, "_event_time": 7, "gone": 5}], features, keys={"id": "Int32"})
     group, view = define({"other": "Int32", "new": "Int32", "narrower": "Int32", "wider": "Int64"})
 
     report = group.history.refill(location)
     assert view.get([1]).to_dict() == {"other": [None], "new": [None], "narrower": [None], "wider": [2]}
+    assert reads(view, [1])[0]["wider.event_time"].microsecond == 7
     assert sorted(report.left_out) == ["gone", "narrower", "new", "other"]
     assert "left out other: it is String in the history and Int32 in" in repr(report)
     with pytest.raises(stoa.InvalidInput, match=r"has the keys \(id Int32\), but .* has \(id String\)"):

@@ -19,9 +19,9 @@ const ROWS_PER_BATCH: usize = 1_000;
 
 /// Events that supply the same features.
 pub struct Events<'a> {
-    /// The keys, `_event_time` and the supplied features, by their exact names. Deletes need any one feature.
+    /// The keys, `_event_time` and the supplied features, by their exact names. If none is supplied, it has any one.
     pub frame: Frame,
-    /// The positions of those features.
+    /// The positions of the supplied features, ascending. Empty for deletes.
     pub features: &'a [u16],
     /// One for each row.
     pub sequences: &'a [u64],
@@ -65,12 +65,11 @@ impl<T: Transport> Replay<T> {
     pub fn batches_of(&self, events: Events<'_>) -> Result<Vec<ReadyBatch>, LoadFailure> {
         let Events { frame, features, mut sequences, op } = events;
         assert_eq!(frame.rows(), sequences.len() as u64, "one sequence for each row");
-        let mut layout = FeatureGroup { event_time: Some("_event_time".into()), ..self.group.clone() };
-        (0..).zip(&mut layout.features).for_each(|(at, feature)| feature.dropped = !features.contains(&at));
+        let layout = FeatureGroup { event_time: Some("_event_time".into()), ..self.group.clone() };
         // The leaders check for event times in the future.
         let source = SourceFile::of_frame(frame, "the history".as_ref(), &layout, LoadOptions::new(i64::MAX))?;
-        let supplied = if op == RowOp::Delete { Vec::new() } else { source.features() };
-        let mut batcher = Batcher::new(&self.group, &supplied, &self.set, ROWS_PER_BATCH)?;
+        assert!(features.is_empty() || source.features() == features, "the frame has the supplied features");
+        let mut batcher = Batcher::new(&self.group, features, &self.set, ROWS_PER_BATCH)?;
         let mut batches = Vec::new();
         for chunk in source.column_chunks()? {
             let mut chunk = chunk?;
@@ -79,7 +78,7 @@ impl<T: Transport> Replay<T> {
                 report.note_rows(chunk.len() as u64, chunk.bad.len() as u64, chunk.bad);
                 return Err(LoadFailure::BadRows(Box::new(report)));
             }
-            chunk.rows.columns.truncate(supplied.len());
+            chunk.rows.columns.truncate(features.len());
             let own = sequences.split_off(..chunk.len()).expect("the chunks have the rows of the frame");
             batches.extend(batcher.push_events(&chunk, op, own));
         }

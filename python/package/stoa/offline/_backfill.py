@@ -10,22 +10,29 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
-from typing import Any
+from functools import partial
+from typing import TYPE_CHECKING, Any, cast
 
 from .. import _native
 from .._client import Client
 from .._group import Group
+from .._program import Ended
 from .._progress import Meter, Progress
 from .._reports import BadRow, WriteReport, describe_bad_rows
 from .._write import WriteOptions, arguments_of, report_of, to_batch
 from ..errors import Forbidden, InvalidInput, StoaError
-from ._conversion import convert_file
+from ._conversion import EndedWithFlags, convert_file
 from ._files import FileWriter
 from ._locate import open_tables, statuses_of
 from ._schema import GroupSpec, rows_of
 from ._state import Backfill, State, first_order_of
 from ._table import CommitConflict, Table
 
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+# As for writes.
+_FUTURE_US_MAX = 300 * 10**6
 # An erasure forces a backfill to start over.
 _ATTEMPTS_MAX = 3
 
@@ -63,13 +70,26 @@ class BackfillReport:
         return "\n".join(lines)
 
 
-def backfill(group: Group, source: Any, *, progress: Progress = True, **options: Any) -> BackfillReport:
+def backfill(
+    group: Group, source: Any, *, progress: Progress = True, **options: "Unpack[WriteOptions]"
+) -> BackfillReport:
     """`source` and `options` are as for `Group.write`."""
-    link, native, meter = group._link, group._reopen(), Meter(progress)
+    return _backfill(group, source, options, Meter(progress), Ended)
+
+
+def run_command(client: Client, job: dict[str, Any]) -> int:
+    options = cast(WriteOptions, {name: value for name, value in job.items() if name in WriteOptions.__annotations__})
+    report = _backfill(client.group(job["group"]), job["file"], options, Meter(True), EndedWithFlags)
+    print(json.dumps(asdict(report)) if job.get("json") else report)
+    return 0
+
+
+def _backfill(group: Group, source: Any, options: WriteOptions, meter: Meter, ended: type[Ended]) -> BackfillReport:
+    link, native = group._link, group._reopen()
     status = statuses_of(link, [group.name])[group.name]
     if not status["may_archive"]:
         raise Forbidden(f"a backfill needs permission to write to {group.name}; ask the owner of its project")
-    convert = _converter(group, native, source, _with_load_time(group, native, WriteOptions(**options)))  # type: ignore[typeddict-item]
+    convert = _converter(group, native, source, _with_load_time(group, native, options), ended)
     try:
         # A backfill needs the archiver only to create the table.
         table = open_tables(link, [group.name], wait=not status["location"], meter=meter)[group.name]
@@ -85,28 +105,20 @@ def backfill(group: Group, source: Any, *, progress: Progress = True, **options:
         meter.close()
 
 
-def run_command(client: Client, job: dict[str, Any]) -> int:
-    options = {name: value for name, value in job.items() if name in WriteOptions.__annotations__}
-    report = backfill(client.group(job["group"]), job["file"], **options)
-    print(json.dumps(asdict(report)) if job.get("json") else report)
-    return 0
-
-
 def _with_load_time(group: Group, native: _native.Group, options: WriteOptions) -> WriteOptions:
     """No leader checks these rows, so the limit on future event times is applied here, by the cluster's clock."""
     now_us, at_us = group._link.connection().now_us(), arguments_of(options).get("at")
     if at_us is None and not native.event_time():
         raise InvalidInput(f"{group.name} has no event time column; pass at= (--at) to say when the rows were current")
-    if at_us is not None and (not isinstance(at_us, int) or at_us > now_us):
+    if at_us is not None and (not isinstance(at_us, int) or at_us > now_us + _FUTURE_US_MAX):
         raise InvalidInput(f"at is {options['at']}; expected a datetime in the past")
-    timed: Any = {**options, "at": now_us if at_us is None else at_us}
-    return timed  # type: ignore[no-any-return]
+    # Rows with their own event times are checked against the time of the load.
+    return cast(WriteOptions, {**options, "at": now_us if native.event_time() else at_us})
 
 
-def _converter(group: Group, native: _native.Group, source: Any, options: WriteOptions) -> _Convert:
+def _converter(group: Group, native: _native.Group, source: Any, options: WriteOptions, ended: type[Ended]) -> _Convert:
     if isinstance(source, str | os.PathLike):
-        file = os.path.expanduser(source)
-        return lambda start, emit: convert_file(group._link.settings, group.name, file, options, start, emit)
+        return partial(convert_file, group._link.settings, group.name, os.path.expanduser(source), options, ended)
     batch, arguments = to_batch(native, source, options), {"dry_run": False} | arguments_of(options)
     return lambda start, emit: report_of(_native.convert_frame(native, batch, arguments, start, emit), options)
 
@@ -116,7 +128,7 @@ class _CompletedBefore(Exception):
 
 
 class _Attempt:
-    def __init__(self, table: Table, native: _native.Group, options: dict[str, Any], meter: Meter) -> None:
+    def __init__(self, table: Table, native: _native.Group, options: WriteOptions, meter: Meter) -> None:
         self._table, self._native, self._meter = table, native, meter
         self._spec = GroupSpec(native.definition())
         self._name, self._dry_run = options.get("name"), bool(options.get("dry_run"))

@@ -3,7 +3,7 @@
 import json
 import subprocess
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from typing import IO
 
@@ -13,11 +13,19 @@ from .._settings import Settings
 from .._write import WriteOptions, run_load
 
 
+class EndedWithFlags(Ended):
+    """For the command line: its messages name flags instead of keyword arguments."""
+
+    def message(self, names: Mapping[str, str]) -> str:
+        return self.said.split("stoa: ", 1)[-1].strip() or super().message(names)
+
+
 def convert_file(
     settings: Settings,
     group: str,
     file: str,
     options: WriteOptions,
+    ended: type[Ended],
     start: Callable[[str, int | None], None],
     emit: Callable[[bytes], None],
 ) -> WriteReport:
@@ -40,7 +48,7 @@ def convert_file(
             report = _receive(process.stdout, start, emit)
             process.wait()
             errors.seek(0)
-            return Ended(process.returncode, report, errors.read(), failure.read())
+            return ended(process.returncode, report, errors.read(), failure.read())
 
     return run_load(options | {"dry_run": False}, run)
 

@@ -155,18 +155,18 @@ class _Refill:
     def _send(self, writer: _native.EventWriter, rows: pa.Table, missing: Missing) -> bool:
         times = rows["_event_time"].cast(pa.int64()).to_numpy()
         sequences = rows["_sequence"].to_numpy().view(np.uint64)
-        if missing.features:
+        if not missing.is_delete:
             self._rows += len(rows)
         else:
             self._deletes += len(rows)
             # A delete would win its tie if it arrived last. Just before its event, it removes only what is older.
-            is_tied = missing.is_tied.to_numpy(zero_copy_only=False)
+            is_tied = missing.is_tied.to_numpy()
             times = times - (is_tied & (sequences == 0))
             sequences = np.where(is_tied, np.minimum(sequences - np.uint64(1), _SEQUENCE_MAX), sequences)
         features = missing.features or [next(iter(self._positions.values()))]
         names = [*self._target.keys, *(self._target.features[at].name for at in features)]
         columns = {name: plain_array(rows[name]) for name in names} | {"_event_time": pa.array(times, TIME)}
-        return writer.write(pa.record_batch(columns), features, sequences, not missing.features)
+        return writer.write(pa.record_batch(columns), missing.features, sequences, missing.is_delete)
 
 
 def _check_keys(table: Table, target: GroupSpec) -> None:

@@ -36,7 +36,7 @@ WITH newest AS (
 )
 SELECT position, CASE WHEN is_delete THEN '' ELSE won::VARCHAR END, is_delete AND is_tied, is_expired AND NOT is_delete
 FROM ranked
-WHERE NOT is_stored AND bit_count(won) > 0
+WHERE NOT is_stored AND (bit_count(won) > 0 OR NOT has_newer)  -- the newest event also sets the row's event time
     AND (NOT is_delete OR hides_stored OR arrival >= {forgotten_before} OR (has_newer AND NOT is_expired))
 """
 
@@ -45,10 +45,11 @@ WHERE NOT is_stored AND bit_count(won) > 0
 class Missing:
     """History rows to write in the same way."""
 
-    positions: pa.Array
+    positions: pa.ChunkedArray
     features: list[int]
-    """The features that these rows win. Empty for deletes."""
-    is_tied: pa.Array
+    """The features that these rows win, ascending. Empty for deletes."""
+    is_delete: bool
+    is_tied: pa.ChunkedArray
     """For deletes: whether an upsert with the same event time and sequence must survive it."""
 
 
@@ -107,7 +108,7 @@ class Winners:
         for run in pc.value_counts(found["won"]).to_pylist():
             rows, offset = found.slice(offset, run["counts"]), offset + run["counts"]
             features = [one for at, bit in enumerate(run["values"]) if bit == "1" for one in self._classes[at]]
-            yield Missing(rows["position"].combine_chunks(), features, rows["is_tied"].combine_chunks())
+            yield Missing(rows["position"], sorted(features), not run["values"], rows["is_tied"])
 
     def _kind(self, supplied: Iterable[int] | None, *, is_stored: bool) -> int:
         return self._kinds.setdefault((None if supplied is None else frozenset(supplied), is_stored), len(self._kinds))
