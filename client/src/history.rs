@@ -5,11 +5,15 @@ use std::time::Duration;
 
 use stoa_env::{BootTime, Transport};
 use stoa_protocol::change_position::ChangePosition;
-use stoa_protocol::{DecodeError, ErrorBody, ErrorCode, FeatureGroup, LogIndex, MapVersion, PartitionId};
+use stoa_protocol::message::Kind;
+use stoa_protocol::{DecodeError, ErrorBody, ErrorCode, FeatureGroup, LogIndex, MapVersion, PartitionId, RowBatch};
 
+use crate::admin::failed;
 use crate::changes::{After, Change, Changes, ChangesError};
 use crate::chunks::{Chunk, ChunkBuilder};
-use crate::client::Client;
+use crate::client::{Client, OPEN_DEADLINE};
+use crate::erasures::ErasureFilter;
+use crate::records::upgrade_needed;
 use crate::scan::{Scan, ScanError};
 
 /// How often a read checks whether it has passed the barrier while no batches arrive.
@@ -55,6 +59,9 @@ pub struct HistoryReader<T: Transport> {
     definition: FeatureGroup,
     /// `definition` is at least as new as this version of the catalog.
     checked_at: MapVersion,
+    /// Batches with their arrival times. They are filtered only once the erasures are at least as new as they are.
+    received: Vec<(RowBatch, i64)>,
+    erasures: ErasureFilter,
     chunks: ChunkBuilder,
     gaps: Vec<Gap>,
     /// The position and the next order after the last successful read.
@@ -89,9 +96,18 @@ impl<T: Transport> Client<T> {
                 return Err(recreated(group));
             }
         }
+        let (is_owed, position) = match position {
+            Some(position) => (true, Some(position)),
+            None => self.history_start(&definition).await?,
+        };
         let after = position.clone().map_or(After::Now, After::Position);
         let (changes, gaps) = match (self.changes(group, after).await, position) {
             (Err(ChangesError::Position(_)), Some(lost)) => (self.changes(group, After::Now).await?, gaps_after(&lost)),
+            (Ok(changes), None) if is_owed => {
+                let mut start = changes.position().clone();
+                start.ranges.iter_mut().for_each(|range| range.index = LogIndex(0));
+                (changes, gaps_after(&start))
+            }
             (opened, _) => (opened?, Vec::new()),
         };
         if changes.definition().id != definition.id {
@@ -104,12 +120,20 @@ impl<T: Transport> Client<T> {
             changes,
             baseline: None,
             checked_at,
+            received: Vec::new(),
+            erasures: self.erasure_filter(&definition).await.map_err(ChangesError::from)?,
             chunks: ChunkBuilder::new(first_order),
             gaps,
             barrier: None,
             times_us: BTreeMap::new(),
             stalled_since: None,
         })
+    }
+
+    /// Whether a feature group has had history since its creation, and the position of that if it is still known.
+    async fn history_start(&self, group: &FeatureGroup) -> Result<(bool, Option<ChangePosition>), ChangesError> {
+        let answer = self.fetch_heard(Kind::HistoryStart, &group.id).await;
+        Ok(answer.map_err(|error| upgrade_needed(failed("history start lookup", error, OPEN_DEADLINE, 1)))?)
     }
 }
 
@@ -125,6 +149,7 @@ impl<T: Transport> HistoryReader<T> {
             true => self.collect_baseline(end, bytes_max).await,
             false => self.collect_changes(end, bytes_max).await,
         };
+        self.convert_received().await?;
         let is_empty = self.chunks.next_order() == self.next_order() && self.gaps.is_empty();
         match collected {
             Err(error @ HistoryError::Invalid(_)) => return Err(error),
@@ -195,6 +220,18 @@ impl<T: Transport> HistoryReader<T> {
         self.barrier.as_ref().is_some_and(is_past)
     }
 
+    async fn convert_received(&mut self) -> Result<(), HistoryError> {
+        if !self.received.is_empty() {
+            self.erasures.refresh(&self.client).await.map_err(ChangesError::from)?;
+        }
+        for (batch, arrival_us) in self.received.drain(..) {
+            if let Some(kept) = self.erasures.retain(batch, Some(arrival_us)) {
+                self.chunks.push(&self.definition, &kept, Some(arrival_us))?;
+            }
+        }
+        Ok(())
+    }
+
     async fn collect_changes(&mut self, end: BootTime, bytes_max: usize) -> Result<(), HistoryError> {
         let (mut bytes, seeks_barrier) = (0, self.barrier.is_some() && !self.passed_barrier());
         while !(seeks_barrier && self.is_past_barrier(self.changes.position())) {
@@ -204,8 +241,8 @@ impl<T: Transport> HistoryReader<T> {
                     adopt_if_newer(&mut self.definition, self.changes.definition());
                     let time_us = self.times_us.entry(partition).or_insert(i64::MIN);
                     *time_us = batch.stamp_us.max(*time_us);
-                    self.chunks.push(&self.definition, &batch.rows, Some(*time_us))?;
                     bytes += batch.rows.bytes().len();
+                    self.received.push((batch.rows, *time_us));
                 }
                 Ok(Some(Change::Gap { partition, first, last })) => self.gaps.push(Gap { partition, first, last }),
                 Ok(None) => self.stalled_since = None,
@@ -236,8 +273,8 @@ impl<T: Transport> HistoryReader<T> {
             };
             adopt_if_newer(&mut self.definition, scan.definition());
             for batch in page.rows.to_batches(scan.definition(), page.time_us)? {
-                self.chunks.push(&self.definition, &batch, Some(page.time_us))?;
                 bytes += batch.bytes().len();
+                self.received.push((batch, page.time_us));
             }
             if bytes >= bytes_max || self.now() >= end {
                 break;
@@ -290,4 +327,33 @@ fn gaps_after(position: &ChangePosition) -> Vec<Gap> {
 fn recreated(name: &str) -> HistoryError {
     let message = format!("feature group {name} was dropped, and its name now belongs to another one");
     HistoryError::Recreated(ErrorBody::new(ErrorCode::NotFound, message))
+}
+
+#[cfg(test)]
+mod tests {
+    use stoa_protocol::change_position::RangePosition;
+    use stoa_protocol::{ClusterId, FeatureGroupId};
+
+    use super::*;
+
+    fn position(ranges: &[(u64, u64, u64)]) -> ChangePosition {
+        let range = |&(first_hash, id, index): &(u64, u64, u64)| RangePosition {
+            first_hash,
+            partition: PartitionId(id),
+            index: LogIndex(index),
+        };
+        let ranges = ranges.iter().map(range).collect();
+        ChangePosition { cluster: ClusterId(1), group: FeatureGroupId(1), incarnation: 0, ranges }
+    }
+
+    #[test]
+    fn a_barrier_is_compared_across_splits_and_merges() {
+        let barrier = position(&[(0, 7, 5), (25, 8, 5), (50, 4, 5)]);
+        let reached = |ranges: &[_]| -> Vec<bool> {
+            (0..ranges.len()).map(|at| has_reached(&position(ranges), at, &barrier)).collect()
+        };
+        assert_eq!(reached(&[(0, 3, 99), (50, 4, 5)]), [false, true], "before the split of 3");
+        assert_eq!(reached(&[(0, 7, 5), (25, 8, 4), (50, 4, 6)]), [true, false, true]);
+        assert_eq!(reached(&[(0, 7, 4), (25, 10, 1)]), [false, true], "after the merge of 8 and 4");
+    }
 }

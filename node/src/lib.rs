@@ -6,6 +6,7 @@
 mod auth;
 mod backup;
 mod changes;
+mod erasure;
 mod health;
 mod metadata;
 mod placement;
@@ -257,6 +258,8 @@ pub struct Hosted<D: Disk> {
     pub(crate) behind: AtomicBool,
     /// An estimate of the keys read since the last health check.
     pub(crate) keys_read: AtomicU64,
+    /// Held for reading from a write's check against the erasure lists until it is done, so that an erasure can wait.
+    pub(crate) filtered_writes: tokio::sync::RwLock<()>,
 }
 
 impl<D: Disk> Hosted<D> {
@@ -271,6 +274,7 @@ impl<D: Disk> Hosted<D> {
             incarnation: 0,
             behind: AtomicBool::new(false),
             keys_read: AtomicU64::new(0),
+            filtered_writes: tokio::sync::RwLock::new(()),
         }
     }
 

@@ -65,7 +65,9 @@ impl<D: Disk> Replica<D> {
         let (EntryPayload::Normal(command), false) = (entry.payload, is_void) else { return Ok(None) };
         scan.scanned_bytes += command.bytes.len();
         match Command::decode(&command.bytes).map_err(|_| PartitionChanges::Unavailable)? {
-            Command::Write { stamp_us, batch, .. } | Command::WriteByRow { stamp_us, batch, .. }
+            Command::Write { stamp_us, batch, .. }
+            | Command::WriteByRow { stamp_us, batch, .. }
+            | Command::WriteRemainder { stamp_us, batch: Some(batch), .. }
                 if batch.group() == group.id =>
             {
                 // The node's catalog is behind the log, and does not know who may read the new features.

@@ -39,6 +39,7 @@ pub struct PartitionMachine {
 /// The cluster version from which on a command may be proposed: an earlier program cannot read it.
 fn version_of(command: &Command) -> u32 {
     match command {
+        Command::WriteRemainder { .. } => stoa_protocol::versions::HISTORY_VERSION,
         Command::Restore { .. } => BACKUP_VERSION,
         Command::Transfer { .. } => REPARTITION_VERSION,
         Command::Stamp { .. } | Command::Sweep(_) => EXPIRY_VERSION,

@@ -6,6 +6,7 @@ use stoa_protocol::message::SessionStep;
 use stoa_protocol::stored_rows::StoredRows;
 use stoa_protocol::{DecodeError, FeatureGroup, FeatureGroupId, Reader, RowBatch, Wire};
 
+use crate::sessions::content_hash;
 use crate::sweep::Sweep;
 use crate::transfer::Transfer;
 
@@ -17,6 +18,7 @@ const KIND_STAMP: u8 = 3;
 const KIND_SWEEP: u8 = 4;
 const KIND_TRANSFER: u8 = 5;
 const KIND_RESTORE: u8 = 6;
+const KIND_REMAINDER: u8 = 7;
 const FLAG_STEP: u8 = 1;
 const FLAG_VALUES: u8 = 2;
 const WRITE_HEADER_BYTES: usize = 40;
@@ -25,7 +27,7 @@ const WRITE_HEADER_BYTES: usize = 40;
 ///
 /// ```text
 ///  0  u8   version, 1
-///  1  u8   kind: 0 noop, 1 define, 2 write, 3 stamp, 4 sweep, 5 transfer, 6 restore
+///  1  u8   kind: 0 noop, 1 define, 2 write, 3 stamp, 4 sweep, 5 transfer, 6 restore, 7 write remainder
 ///  2  u8   flags: 1 the write has a step of a writer session; 2 of a define or a write, that each value has its own time
 ///  3  5 zeros
 ///  8  define: the feature group
@@ -34,6 +36,7 @@ const WRITE_HEADER_BYTES: usize = 40;
 ///     sweep:  i64 stamp, u64 feature group, u64 first hash, u64 last hash, u32 rows at the most
 ///     transfer:  i64 stamp, u8 which, then what that has
 ///     restore:   i64 stamp, u64 feature group, stored rows (cluster version 10)
+///     write remainder:  as a write, but at 40 u64 hash of the original batch, then the remaining rows, if any (version 12)
 /// ```
 ///
 /// Stamp and sweep belong to cluster version 3, as do definitions with a time to live; flag 2 belongs to version 5, transfers to 8. An entry is
@@ -63,6 +66,17 @@ pub enum Command {
         step: Option<SessionStep>,
         /// As of [`Command::Write`].
         batch: RowBatch,
+    },
+    /// A write from which the leader has dropped erased rows.
+    WriteRemainder {
+        /// As of [`Command::Write`].
+        stamp_us: i64,
+        /// As of [`Command::Write`].
+        step: Option<SessionStep>,
+        /// The hash of the original batch, so that its session recognizes a retry from before or after the erasure.
+        content: u64,
+        /// The remaining rows.
+        batch: Option<RowBatch>,
     },
     /// Raises the partition's time, and changes nothing else.
     Stamp {
@@ -99,10 +113,16 @@ impl Command {
         }
     }
 
+    /// Writes only the rows of a batch at the positions `kept`.
+    pub fn remainder(stamp_us: i64, step: Option<SessionStep>, batch: &RowBatch, kept: &[u32]) -> Self {
+        Self::WriteRemainder { stamp_us, step, content: content_hash(batch), batch: batch.select(kept) }
+    }
+
     /// The batch that it writes.
     pub fn batch(&self) -> Option<&RowBatch> {
         match self {
             Self::Write { batch, .. } | Self::WriteByRow { batch, .. } => Some(batch),
+            Self::WriteRemainder { batch, .. } => batch.as_ref(),
             _ => None,
         }
     }
@@ -131,6 +151,11 @@ impl Command {
                 stamp_us.put(&mut out);
                 step.unwrap_or(SessionStep { session: 0, sequence: 0 }).put(&mut out);
                 out.extend_from_slice(batch.bytes());
+            }
+            Self::WriteRemainder { stamp_us, step, content, batch } => {
+                put_head(KIND_REMAINDER, if step.is_some() { FLAG_STEP } else { 0 }, &mut out);
+                ((*stamp_us, step.unwrap_or(SessionStep { session: 0, sequence: 0 })), *content).put(&mut out);
+                batch.iter().for_each(|batch| out.extend_from_slice(batch.bytes()));
             }
             Self::Stamp { stamp_us } => {
                 put_head(KIND_STAMP, 0, &mut out);
@@ -167,6 +192,7 @@ impl Command {
         let known = match kind {
             KIND_WRITE => FLAG_STEP | FLAG_VALUES,
             KIND_DEFINE => FLAG_VALUES,
+            KIND_REMAINDER => FLAG_STEP,
             _ => 0,
         };
         if flags & !known != 0 {
@@ -184,15 +210,24 @@ impl Command {
                 group.check()?;
                 input.finish().map(|()| Self::Define(group))
             }
-            KIND_WRITE => {
+            KIND_WRITE | KIND_REMAINDER => {
                 let stamp_us = i64::get(&mut input)?;
                 let step = SessionStep::get(&mut input)?;
                 let nothing = SessionStep { session: 0, sequence: 0 };
                 if flags & FLAG_STEP == 0 && step != nothing {
                     return Err(DecodeError::invalid("an unused batch sequence number", "not zero", "zero"));
                 }
-                let batch = RowBatch::parse(bytes.slice(WRITE_HEADER_BYTES..))?;
-                Ok(Self::Write { stamp_us, step: (flags & FLAG_STEP != 0).then_some(step), batch })
+                let step = (flags & FLAG_STEP != 0).then_some(step);
+                if kind == KIND_WRITE {
+                    return Ok(Self::Write {
+                        stamp_us,
+                        step,
+                        batch: RowBatch::parse(bytes.slice(WRITE_HEADER_BYTES..))?,
+                    });
+                }
+                let content = u64::get(&mut input)?;
+                let batch = (input.left() > 0).then(|| RowBatch::parse(bytes.slice(input.position()..))).transpose()?;
+                Ok(Self::WriteRemainder { stamp_us, step, content, batch })
             }
             KIND_STAMP => {
                 let stamp_us = i64::get(&mut input)?;
@@ -214,7 +249,7 @@ impl Command {
                 let ((stamp_us, group), rows) = Wire::get(&mut input)?;
                 input.finish().map(|()| Self::Restore { stamp_us, group, rows })
             }
-            other => Err(DecodeError::invalid("a command's kind", other, "0 to 6")),
+            other => Err(DecodeError::invalid("a command's kind", other, "0 to 7")),
         }
     }
 }

@@ -93,6 +93,10 @@ impl Partition {
                 self.raise_time(*stamp_us);
                 self.write(index, *step, batch, Rule::ByRow)
             }
+            Command::WriteRemainder { stamp_us, step, content, batch } => {
+                self.raise_time(*stamp_us);
+                self.write_step(index, (*step, *content), batch.as_ref(), Rule::ByValue)
+            }
             Command::Stamp { stamp_us } => {
                 self.raise_time(*stamp_us);
                 Outcome::Noop
@@ -235,17 +239,18 @@ impl Partition {
             Command::Transfer { transfer: Transfer::Rows(import), .. } => self.thaw_imported(import),
             Command::Restore { group, rows, .. } => self.thaw_restored(*group, rows),
             Command::Noop | Command::Stamp { .. } | Command::Transfer { .. } => Ok(()),
+            Command::WriteRemainder { batch: None, .. } => Ok(()),
             Command::Define(group) | Command::DefineByRow(group) if self.changes_schema(group) => {
                 self.thaw_to(group.id, u64::MAX)
             }
             Command::Define(_) | Command::DefineByRow(_) => Ok(()),
             Command::Sweep(sweep) => self.thaw_to(sweep.group, sweep.last_hash),
-            Command::Write { batch, .. } | Command::WriteByRow { batch, .. } => {
-                match self.groups.get_mut(&batch.group()) {
-                    Some(writer) => writer.thaw_batch(&mut self.space, batch),
-                    None => Ok(()),
-                }
-            }
+            Command::Write { batch, .. }
+            | Command::WriteByRow { batch, .. }
+            | Command::WriteRemainder { batch: Some(batch), .. } => match self.groups.get_mut(&batch.group()) {
+                Some(writer) => writer.thaw_batch(&mut self.space, batch),
+                None => Ok(()),
+            },
         }
     }
 
@@ -364,14 +369,29 @@ impl Partition {
     }
 
     fn write(&mut self, index: LogIndex, step: Option<SessionStep>, batch: &RowBatch, rule: Rule) -> Outcome {
+        self.write_step(index, (step, step.map_or(0, |_| content_hash(batch))), Some(batch), rule)
+    }
+
+    /// Without a batch, only the session advances.
+    fn write_step(
+        &mut self,
+        index: LogIndex,
+        (step, content): (Option<SessionStep>, u64),
+        batch: Option<&RowBatch>,
+        rule: Rule,
+    ) -> Outcome {
         // Before anything else: a step that was applied stays applied, whatever has become of the schema since.
-        let content = step.map_or(0, |_| content_hash(batch));
         if let Some(outcome) = step.and_then(|step| self.settled(step, content)) {
             return outcome;
         }
         if let Some(error) = self.transfers.refusal() {
             return Outcome::Refused(error);
         }
+        let Some(batch) = batch else {
+            step.into_iter().for_each(|step| self.sessions.record(step, index, content));
+            let incarnation = self.shared.incarnation;
+            return Outcome::Wrote(WriteAnswer { index, incarnation, applied: 0, older: Vec::new(), repeated: false });
+        };
         let Some(writer) = self.groups.get_mut(&batch.group()) else {
             let message = format!("the partition has no feature group {}", batch.group());
             return Outcome::Refused(ErrorBody::new(ErrorCode::SchemaMismatch, message));

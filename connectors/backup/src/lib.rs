@@ -6,6 +6,7 @@
 
 mod backup;
 mod envelope;
+mod erasures;
 mod error;
 mod manifest;
 mod progress;

@@ -189,7 +189,8 @@ impl Columns {
                 known: join(names_of(group)),
             });
         }
-        if features.is_empty() {
+        // A list of keys is read as a group without features.
+        if features.is_empty() && !group.features.is_empty() {
             return Err(LoadError::NoFeatures {
                 path: path.to_owned(),
                 group: group.full_name(),

@@ -2,7 +2,7 @@
 //! else whole, which is small.
 //!
 //! ```text
-//! u32 length and the state with an empty catalog; then changes of the catalog up to the end
+//! u32 length and the state with an empty catalog and only the erasures that changed; then changes of the catalog up to the end
 //! ```
 
 use std::collections::VecDeque;
@@ -22,7 +22,8 @@ pub const REMEMBERED_MAX: usize = 64;
 
 /// The bytes that turn `before` into `after`, in pieces, so that the caller can yield between them.
 pub fn pieces<'a>(before: &'a RootState, after: &'a RootState) -> impl Iterator<Item = Vec<u8>> + 'a {
-    let around = RootState { catalog: Catalog::default(), ..after.versioned() };
+    let erasures = after.erasures.since(&before.erasures);
+    let around = RootState { catalog: Catalog::default(), erasures, ..after.versioned() };
     let mut out = Vec::new();
     put_bytes(&around.to_bytes(), &mut out);
     let mut changes = after.catalog.changes_since(&before.catalog).fuse();
@@ -49,7 +50,9 @@ impl<'a> Patch<'a> {
     pub fn new(before: &RootState, bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let mut input = Reader::new(bytes);
         let around: Vec<u8> = Wire::get(&mut input)?;
-        Ok(Self { input, state: RootState { catalog: before.catalog.clone(), ..RootState::from_bytes(&around)? } })
+        let around = RootState::from_bytes(&around)?;
+        let erasures = before.erasures.clone().with(around.erasures.clone());
+        Ok(Self { input, state: RootState { catalog: before.catalog.clone(), erasures, ..around } })
     }
 
     /// Applies the next piece, and returns the new state after the last one.

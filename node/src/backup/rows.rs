@@ -15,6 +15,7 @@ use stoa_store::Command;
 
 use crate::Node;
 use crate::changes::known_group;
+use crate::erasure::filter::Filter;
 use crate::replicas::upkeep::teach;
 
 impl<D: Disk, T: Transport> Node<D, T> {
@@ -52,6 +53,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
             let message = format!("partition {partition} is over its limit of {max} bytes; raise it or add partitions");
             return Err(ErrorBody::new(ErrorCode::TooLarge, message));
         }
+        let _filtered = hosted.filtered_writes.read().await;
+        let rows = match Filter::of(&self.state().erasures, group) {
+            Some(filter) => filter.retain(&rows)?,
+            None => rows,
+        };
         let entry = Command::Restore { stamp_us: stamp.us, group: group.id, rows: rows.convert(group)? }.encode();
         let outcome = hosted.replica.propose(entry, end.since(self.now())).await?.outcome;
         outcome.ok_or_else(|| ErrorBody::new(ErrorCode::OutcomeUnknown, "the entry carried no command"))?.map(drop)

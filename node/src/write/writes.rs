@@ -20,6 +20,7 @@ use stoa_raft::root::RootState;
 use stoa_raft::{PartitionMachine, partition_entry};
 use stoa_store::Command;
 
+use crate::erasure::filter::Filter;
 use crate::metadata::dropped::{dropped, refuse_dropped};
 use crate::replicas::upkeep::{lesson, teach};
 use crate::requests::BEHIND_LIMIT;
@@ -101,12 +102,21 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let mut span = Span::begin(SpanKind::Internal, || "replicate and apply".into());
         span.iter_mut().for_each(|span| span.attributes.push(("stoa.partition", request.partition.to_string())));
         let rows = batch.rows();
-        let command = Command::Write { stamp_us: stamp.us, step: request.step, batch };
+        let _filtered = hosted.filtered_writes.read().await;
+        let divided = Filter::of(&self.state().erasures, group).and_then(|filter| filter.divide(&batch));
+        let command = match &divided {
+            None => Command::Write { stamp_us: stamp.us, step: request.step, batch },
+            Some(divided) => Command::remainder(stamp.us, request.step, &batch, &divided.kept),
+        };
         let entry = partition_entry(command, self.state().cluster_version);
         match hosted.replica.propose_behind(lesson, entry, limit).await?.outcome {
             Some(Ok(bytes)) => {
                 self.metrics.written(rows, self.now().since(came));
-                Ok(WriteAnswer::from_bytes(&bytes)?)
+                let answer = WriteAnswer::from_bytes(&bytes)?;
+                Ok(match divided {
+                    None => answer,
+                    Some(divided) => divided.complete(answer),
+                })
             }
             // The lesson did not get into the log.
             Some(Err(error)) if first.is_some() && error.code == ErrorCode::SchemaMismatch => {

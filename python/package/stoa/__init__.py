@@ -11,7 +11,7 @@ from ._answer import Answer, Status
 from ._client import Client, connect
 from ._group import Group
 from ._local import LocalClient, local
-from ._reports import Applied, BadRow, Change, Plan, WriteReport
+from ._reports import Applied, BadRow, Change, Plan, Receipt, WriteReport
 from ._streams import ChangeBatch, Changes, Gap, Scan
 from ._view import View
 from .definitions import (
@@ -30,7 +30,7 @@ from .definitions import (
     ViewFeature,
     to_yaml,
 )
-from .errors import BadRows, Conflict, Forbidden, InvalidInput, NotFound, Overloaded, StoaError, Unavailable
+from .errors import BadRows, Conflict, Forbidden, IncompleteErasure, InvalidInput, NotFound, Overloaded, StoaError, Unavailable
 
 __version__ = _native.VERSION
 __all__ = [
@@ -54,6 +54,7 @@ __all__ = [
     "Gap",
     "Grant",
     "Group",
+    "IncompleteErasure",
     "InvalidInput",
     "LocalClient",
     "NotFound",
@@ -61,6 +62,7 @@ __all__ = [
     "Plan",
     "Project",
     "Quota",
+    "Receipt",
     "Role",
     "Scan",
     "Source",

@@ -21,6 +21,8 @@ _LOOK_EVERY_S = 0.02
 _SAID_BYTES_MAX = 1 << 20
 _OPTIONS = {
     r"--on-bad (\w+)": r'on_bad="\1"',
+    r"--no-wait-for-history": "wait_for_history=False",
+    r"--(include|exclude) (\w+)": r'\1="\2"',
     r"--ignore-unknown": "ignore_unknown=True",
     r'--(map|unit) "([^"]*)=([^"=]*)"': r'\1={"\2": "\3"}',
     r"--(dates|decimal) (\w+-first|point|comma)": r'\1="\2"',

@@ -2,7 +2,7 @@
 
 import difflib
 from dataclasses import dataclass
-from typing import Literal
+from typing import Any, Literal
 
 _BAD_ROWS_SHOWN = 20
 
@@ -86,3 +86,19 @@ class WriteReport:
         if self.warning:
             lines.append(self.warning)
         return "\n".join(lines)
+
+
+@dataclass(frozen=True)
+class Receipt:
+    """The result of `Client.forget`. It has no keys or values. After a dry run, it only names the feature groups."""
+
+    entity: str
+    erased_at: str | None
+    key_hashes: list[str]
+    groups: dict[str, int]
+    """The number of rows deleted from each feature group."""
+    history: list[dict[str, Any]]
+    """Each history table, with the number of rows erased from it."""
+    remaining: dict[str, list[dict[str, Any]]]
+    """What may still hold the keys or values, by kind."""
+    problems: list[str]

@@ -2,7 +2,7 @@
 
 import re
 
-from ._reports import WriteReport
+from ._reports import Receipt, WriteReport
 
 
 class StoaError(Exception):
@@ -31,6 +31,12 @@ class Forbidden(StoaError):
 
 class Conflict(StoaError):
     """The change conflicts with the catalog."""
+
+
+class IncompleteErasure(StoaError):
+    """Part of an erasure failed or was out of reach. `receipt.problems` says what. Repeat the call afterwards."""
+
+    receipt: Receipt
 
 
 class Unavailable(StoaError):

@@ -2,7 +2,7 @@
 
 use stoa_protocol::FeatureGroupId;
 use stoa_protocol::codec::put_bytes;
-use stoa_protocol::stored_rows::{RowLayout, StoredRows};
+use stoa_protocol::stored_rows::{RowHeader, RowLayout, StoredRows};
 
 use super::chunk::Layout;
 use super::chunk_writer::ChunkWriter;
@@ -65,5 +65,94 @@ impl Partition {
         }
         let layout = RowLayout::new(&writer.group.definition, writer.whole.known);
         Ok(Some(Scanned { rows: StoredRows::new(layout, out.into()).expect("each row has its length"), bookmark }))
+    }
+
+    /// Visits a page of keys from an index hash on, each with its newest event time and whether it is a row and not a
+    /// tombstone. Returns the hash to continue from, which unlike a bookmark reveals no key.
+    ///
+    /// # Errors
+    /// As for [`Self::scan`].
+    pub fn scan_keys(
+        &self,
+        group: FeatureGroupId,
+        first_hash: u64,
+        mut visit: impl FnMut(&[u8], i64, bool),
+    ) -> Result<Option<u64>, RestoreError> {
+        let Some(writer) = self.groups.get(&group) else { return Ok(None) };
+        // It must reach past the page, or the end of the page would look like that of the partition.
+        let live = LiveRows::starting_at(writer, &self.space, first_hash, 2 * PAGE_ROWS);
+        let mut rows = SortedRows::with_cold(live, writer, &self.space);
+        rows.skip_to(first_hash)?;
+
+        let mut encoder = ChunkWriter::new(group, Layout::Ranges, 0);
+        let (mut examined, mut bytes, mut last, mut next) = (0, 0, None, None);
+        while next.is_none() && rows.step(u64::MAX, &mut encoder)?.is_some() {
+            encoder.take_row(|key, row| {
+                let hash = Some(index_hash(self.space.seed, key));
+                if (examined >= PAGE_ROWS || bytes >= PAGE_BYTES) && hash != last {
+                    next = hash;
+                    return;
+                }
+                (examined, bytes, last) = (examined + 1, bytes + row.len(), hash);
+                let header = RowHeader::parse(row).expect("it was encoded above");
+                visit(key, header.event.0, header.deleted_us.is_none());
+            });
+        }
+        Ok(next)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use stoa_protocol::key::encode_number;
+    use stoa_protocol::message::SessionStep;
+    use stoa_protocol::{FeatureGroup, FeatureType, KeyType, LogIndex, RowBatch, RowBatchBuilder, Value};
+
+    use super::*;
+    use crate::{Command, Outcome, StoreOptions};
+
+    fn partition_and_batch(rows: i64) -> (Partition, RowBatch) {
+        let group = FeatureGroup::simple(1, "g", &[("id", KeyType::Int64)], &[("x", FeatureType::Int64)]);
+        let (mut partition, mut batch) =
+            (Partition::new(StoreOptions::default()).0, RowBatchBuilder::new(&group, &[0]));
+        partition.apply(LogIndex(1), &Command::Define(group));
+        for id in 0..rows {
+            batch.upsert(&encode_number(KeyType::Int64, id).unwrap(), id, 0, &[Value::Int(id)]).unwrap();
+        }
+        (partition, batch.finish().unwrap())
+    }
+
+    fn event_times(partition: &Partition) -> Vec<i64> {
+        let (mut times, mut next) = (Vec::new(), Some(0));
+        while let Some(from) = next {
+            next = partition.scan_keys(FeatureGroupId(1), from, |_, event_us, _| times.push(event_us)).unwrap();
+        }
+        times.sort_unstable();
+        times
+    }
+
+    #[test]
+    fn a_scan_of_keys_visits_each_once() {
+        let (mut partition, batch) = partition_and_batch(5 * PAGE_ROWS as i64);
+        partition.apply(LogIndex(2), &Command::Write { stamp_us: 0, step: None, batch });
+        assert_eq!(event_times(&partition), Vec::from_iter(0..5 * PAGE_ROWS as i64));
+    }
+
+    #[test]
+    fn a_session_recognizes_a_batch_whichever_rows_an_erasure_has_dropped() {
+        let (mut partition, batch) = partition_and_batch(3);
+        let step = |sequence| Some(SessionStep { session: 9, sequence });
+        let commands = [
+            (Command::remainder(0, step(1), &batch, &[]), (0, false)),
+            (Command::Write { stamp_us: 0, step: step(1), batch: batch.clone() }, (0, true)),
+            (Command::remainder(0, step(2), &batch, &[0, 2]), (2, false)),
+            (Command::remainder(0, step(2), &batch, &[0]), (0, true)),
+        ];
+        for (index, (command, expected)) in (2..).zip(commands) {
+            let outcome = partition.apply(LogIndex(index), &Command::decode(&command.encode()).unwrap());
+            let Outcome::Wrote(answer) = outcome else { panic!("{outcome:?}") };
+            assert_eq!((answer.applied, answer.repeated), expected);
+        }
+        assert_eq!(event_times(&partition), [0, 2]);
     }
 }

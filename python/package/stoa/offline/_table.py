@@ -114,18 +114,26 @@ class Table:
         Raises `CommitConflict` if `change` does, if a file to remove is gone, or if an erasure followed `add`'s writer.
         """
         for _ in range(_ATTEMPTS_MAX):
+            self._check_erasures(add)
             if self._try_commit(change(self.state), add, remove, data_change):
                 return
         raise CommitConflict(f"other writers keep changing {self.storage}")
 
     def commit(self, state: State, add: Sequence[DataFile] = (), remove: Sequence[DataFile] = ()) -> None:
         """Commits durably. After `CommitConflict` the table is refreshed; after other errors the outcome is unknown."""
+        self._check_erasures(add)
         if not self._try_commit(state, add, remove, data_change=True):
+            self._check_erasures(add)
             raise CommitConflict(f"another writer changed {self.storage}")
 
-    def _try_commit(self, state: State, add: Sequence[DataFile], remove: Sequence[DataFile], data_change: bool) -> bool:
+    def _check_erasures(self, add: Sequence[DataFile]) -> None:
+        """Files from before an erasure may hold its keys, and may have been stored after it deleted the leftovers."""
         if any(file.erasures != self.state.erasures for file in add):
+            for file in add:
+                self.storage.delete(file.path)
             raise CommitConflict(f"an erasure changed {self.storage}")
+
+    def _try_commit(self, state: State, add: Sequence[DataFile], remove: Sequence[DataFile], data_change: bool) -> bool:
         if remove and not {file.path for file in remove} <= {file.path for file in self.files}:
             raise CommitConflict(f"another writer replaced files of {self.storage}")
         previous = self.state.commits[-1]

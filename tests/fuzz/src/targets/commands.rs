@@ -119,6 +119,9 @@ impl Pair {
             (Outcome::Wrote(answer), Command::Write { batch, .. } | Command::WriteByRow { batch, .. }) => {
                 check_answer(answer, batch, index);
             }
+            (Outcome::Wrote(answer), Command::WriteRemainder { batch, .. }) => {
+                batch.iter().for_each(|batch| check_answer(answer, batch, index));
+            }
             (Outcome::Swept(removed), Command::Sweep(sweep)) => assert!(*removed <= sweep.rows_max),
             (Outcome::Transferred(_), Command::Transfer { .. } | Command::Restore { .. }) => {}
             (Outcome::Refused(error), _) => assert!(!error.message.is_empty()),

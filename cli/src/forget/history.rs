@@ -1,0 +1,101 @@
+//! Starts the Python package to erase keys from history tables, if there are any.
+
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use stoa_client::{Client, Forgotten};
+use stoa_env::QuicTransport;
+use stoa_protocol::KeyValue;
+use stoa_protocol::history::{HistoryState, HistoryStatus};
+
+use super::ForgetCommand;
+use super::receipt::{Receipt, TableRows};
+
+/// It covers an election.
+const DEADLINE: Duration = Duration::from_secs(30);
+/// An archiver reports every 10 s. It is not waited for once it has missed a report.
+const REPORT_AGE_US_MAX: i64 = 20_000_000;
+
+/// A line of the job's output.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Line {
+    Erased(TableRows),
+    Failed { problem: String },
+}
+
+pub(super) async fn erase(
+    client: &Client<QuicTransport>,
+    command: &ForgetCommand,
+    erasure: (&[Vec<KeyValue>], &Forgotten),
+    receipt: &mut Receipt,
+) {
+    let done = async { run(command, &client.histories(DEADLINE).await?, erasure, receipt) };
+    if let Err(error) = done.await {
+        receipt.problems.push(format!("history was not erased: {error:#}"));
+    }
+}
+
+fn run(
+    command: &ForgetCommand,
+    histories: &[HistoryStatus],
+    (keys, forgotten): (&[Vec<KeyValue>], &Forgotten),
+    receipt: &mut Receipt,
+) -> anyhow::Result<()> {
+    // An archiver reports a table before it reads rows, so one that has not reported yet will see the erasure.
+    let archived = || histories.iter().filter(|history| !history.report.location.is_empty());
+    let destinations: BTreeSet<&str> = archived().filter_map(|of| of.report.location.rsplitn(3, '/').nth(2)).collect();
+    if archived().next().is_none() && command.history.is_empty() {
+        return Ok(());
+    }
+    let affected = || archived().filter(|history| forgotten.plan.groups.contains(&history.group.to_string()));
+    let is_running = |history: &&HistoryStatus| {
+        history.state() == HistoryState::Archiving && history.report_age_us < Some(REPORT_AGE_US_MAX)
+    };
+    let scope = &forgotten.plan.scope;
+    let job = json!({
+        "command": "forget",
+        "columns": Vec::from_iter(scope.columns.iter().map(|column| json!([column.name, column.ty.to_string()]))),
+        "excluded": scope.excluded,
+        "erased_us": forgotten.erased_us,
+    });
+    // Keys are private, and none of this need fit the environment.
+    let column = |at: usize| Value::from_iter(keys.iter().map(|key| value(&key[at])));
+    let input = json!({
+        "keys": Vec::from_iter((0..scope.columns.len()).map(column)),
+        "until_us": Vec::from_iter(forgotten.keys.iter().map(|(_, until_us)| *until_us)),
+        "flush": Vec::from_iter(affected().filter(is_running).map(|history| history.group.to_string())),
+        "tables": Vec::from_iter(affected().map(|history| &history.report.location)),
+        "known_destinations": destinations,
+        "destinations": command.history,
+    });
+
+    let mut python = crate::offline::command(&command.connect, job)?;
+    let mut python = python.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("starting Python")?;
+    // If Python fails early, its exit status says more than the broken pipe.
+    let sent = python.stdin.take().expect("it was piped").write_all(input.to_string().as_bytes());
+    let output = python.wait_with_output()?;
+    for line in String::from_utf8_lossy(&output.stdout).lines() {
+        match serde_json::from_str(line).context("reading the results from Python")? {
+            Line::Erased(table) => receipt.history.push(table),
+            Line::Failed { problem } => receipt.problems.push(problem),
+        }
+    }
+    ensure!(output.status.success(), "Python ended with {}; it needs the package stoa[offline]", output.status);
+    Ok(sent?)
+}
+
+fn value(key: &KeyValue) -> Value {
+    match key {
+        KeyValue::Bool(flag) => (*flag).into(),
+        KeyValue::Int(number) | KeyValue::Timestamp(number) => (*number).into(),
+        KeyValue::Date(days) => (*days).into(),
+        KeyValue::String(text) => text.as_str().into(),
+        KeyValue::Binary(bytes) => String::from_iter(bytes.iter().map(|byte| format!("{byte:02x}"))).into(),
+    }
+}

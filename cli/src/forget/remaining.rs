@@ -1,0 +1,169 @@
+//! Finds the copies that an erasure does not reach.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use stoa_client::Forgotten;
+use stoa_env::QuicTransport;
+use stoa_protocol::history::HISTORY_CONSUMER;
+use stoa_protocol::listing::ItemKind;
+use stoa_protocol::text::timestamp;
+use stoa_protocol::{NodeId, PartitionId};
+
+use super::ForgetCommand;
+use super::receipt::{Receipt, Remaining};
+
+type Client = stoa_client::Client<QuicTransport>;
+/// Each item as JSON and as text.
+type Items = Vec<(Value, String)>;
+
+/// It covers an election.
+const DEADLINE: Duration = Duration::from_secs(30);
+
+const NODES: &str = "Node logs and snapshots, until further writes make the nodes compact them. There is no deadline.";
+const TOMBSTONES: &str = "Tombstones, which hold only the keys, until the late horizon.";
+const VERSIONS: &str = "Old object versions and file system snapshots of the history tables, until they expire.";
+const BACKUPS: &str = "Backups, and later ones that share their files. Take one with --full, then prune the others.";
+const SETS: &str = "The saved labels of named training sets, until you drop those.";
+const EXPORTS: &str = "Exported training sets, until you delete them or export them again.";
+const CONSUMERS: &str = "Whatever these change stream consumers have stored. They receive the deletes.";
+const TOPICS: &str = "Kafka topics and their dead letters, until Kafka's retention removes the records.";
+
+pub(super) async fn list(client: &Client, command: &ForgetCommand, forgotten: &Forgotten, receipt: &mut Receipt) {
+    let (now_us, plan) = (client.cluster_time_us().await, &forgotten.plan);
+    let groups = || plan.groups.iter().zip(&forgotten.groups);
+    let tombstones = groups().filter(|(_, erased)| !erased.partitions.is_empty()).map(|(name, erased)| {
+        let until = timestamp(now_us.saturating_add(erased.late_horizon_us));
+        (json!({"group": name, "until": until}), format!("{name}: {until}"))
+    });
+    let tables = receipt.history.iter().map(|erased| (json!({"table": erased.table}), erased.table.clone()));
+    let found = [
+        ("nodes", NODES, Ok(nodes(client, forgotten))),
+        ("tombstones", TOMBSTONES, Ok(tombstones.collect())),
+        ("storage_versions", VERSIONS, Ok(tables.collect())),
+        ("backups", BACKUPS, Ok(backups(command, forgotten, &mut receipt.problems).await)),
+        ("training_sets", SETS, training_sets(client, forgotten, &mut receipt.problems).await),
+        ("exports", EXPORTS, exports(client, forgotten).await),
+        ("consumers", CONSUMERS, consumers(client, forgotten).await),
+        ("kafka_topics", TOPICS, topics(client, forgotten).await),
+    ];
+    for (kind, note, items) in found {
+        match items {
+            Ok(items) if items.is_empty() => {}
+            Ok(items) => {
+                let (items, lines) = items.into_iter().unzip();
+                receipt.remaining.push(Remaining { kind, note, items, lines });
+            }
+            Err(error) => receipt.problems.push(format!("the {} were not listed: {error:#}", kind.replace('_', " "))),
+        }
+    }
+}
+
+fn nodes(client: &Client, forgotten: &Forgotten) -> Items {
+    let (map, mut nodes) = (client.map(), BTreeMap::<NodeId, BTreeSet<PartitionId>>::new());
+    for partition in forgotten.groups.iter().flat_map(|group| &group.partitions).filter_map(|id| map.partition(*id)) {
+        partition.replicas.iter().for_each(|replica| _ = nodes.entry(replica.node).or_default().insert(partition.id));
+    }
+    let item = |(node, partitions): (NodeId, BTreeSet<PartitionId>)| {
+        let line = format!(
+            "node {node}: partitions {}",
+            Vec::from_iter(partitions.iter().map(ToString::to_string)).join(", ")
+        );
+        (json!({"node": node.0, "partitions": Vec::from_iter(partitions.iter().map(|id| id.0))}), line)
+    };
+    nodes.into_iter().map(item).collect()
+}
+
+async fn backups(command: &ForgetCommand, forgotten: &Forgotten, problems: &mut Vec<String>) -> Items {
+    let mut items = Items::new();
+    if let Some(last) = forgotten.plan.last_backup_us.filter(|_| command.backups.is_empty()).map(timestamp) {
+        let line = format!("the last backup began at {last}; pass --backups DEST to list them");
+        items.push((json!({"destination": null, "started": last}), line));
+    }
+    let is_affected =
+        |project: &String| forgotten.plan.groups.iter().any(|name| name.split('/').next() == Some(project));
+    for destination in &command.backups {
+        let listed = match async { anyhow::Ok(command.access.open(destination)?.list().await?) }.await {
+            Ok(listed) if listed.is_empty() => Err("there are none".to_owned()),
+            listed => listed.map_err(|error| format!("{error:#}")),
+        };
+        let listed =
+            listed.inspect_err(|why| problems.push(format!("the backups in {destination} were not listed: {why}")));
+        for backup in listed.unwrap_or_default() {
+            // A backup with a damaged manifest still has its data files.
+            let manifest = backup.manifest.ok();
+            if manifest.as_ref().and_then(|of| of.project.as_ref()).is_none_or(is_affected) {
+                let started = manifest.map(|of| timestamp(of.started_us));
+                let line = format!(
+                    "{destination}: backup {} of {}",
+                    backup.number,
+                    started.as_deref().unwrap_or("an unknown date")
+                );
+                items.push((json!({"destination": destination, "backup": backup.number, "started": started}), line));
+            }
+        }
+    }
+    items
+}
+
+async fn training_sets(client: &Client, forgotten: &Forgotten, problems: &mut Vec<String>) -> anyhow::Result<Items> {
+    let mut hidden = BTreeSet::from_iter(&forgotten.plan.views);
+    if hidden.is_empty() {
+        return Ok(Items::new());
+    }
+    client
+        .list()
+        .await?
+        .iter()
+        .filter(|item| item.kind == ItemKind::View)
+        .for_each(|view| _ = hidden.remove(&view.name));
+    problems.extend(
+        hidden
+            .iter()
+            .map(|view| format!("the training sets and exports of {view} are visible only to its project and admin")),
+    );
+    let sets = client.training_sets(None, DEADLINE).await?.into_iter();
+    let affected = sets.filter(|set| forgotten.plan.views.contains(&set.view.to_string())).map(|set| {
+        let line = format!("{}: {}", set.name, set.location);
+        (json!({"name": set.name, "view": set.view.to_string(), "location": set.location}), line)
+    });
+    Ok(affected.collect())
+}
+
+async fn exports(client: &Client, forgotten: &Forgotten) -> anyhow::Result<Items> {
+    let (recorded, plan, mut items) = (client.training_exports(DEADLINE).await?, &forgotten.plan, Items::new());
+    for export in recorded.exports {
+        let (view, by, created) = (export.view.to_string(), export.created_by, timestamp(export.created_us));
+        if plan.views.contains(&view) || export.entities.iter().any(|entity| plan.entities.contains(entity)) {
+            let line = format!("{}, by {by} at {created}", export.path);
+            items.push((json!({"path": export.path, "view": view, "created": created, "created_by": by}), line));
+        }
+    }
+    if recorded.dropped > 0 {
+        let line = format!("{} older exports of any view, whose records were discarded", recorded.dropped);
+        items.push((json!({"path": null, "unrecorded": recorded.dropped}), line));
+    }
+    Ok(items)
+}
+
+async fn consumers(client: &Client, forgotten: &Forgotten) -> anyhow::Result<Items> {
+    let mut items = Items::new();
+    for group in &forgotten.plan.groups {
+        for consumer in client.followers(group).await?.into_iter().filter(|of| of.name != HISTORY_CONSUMER) {
+            let line = format!("{} of {group}, registered by {}", consumer.name, consumer.owner);
+            items.push((json!({"group": group, "name": consumer.name, "owner": consumer.owner}), line));
+        }
+    }
+    Ok(items)
+}
+
+async fn topics(client: &Client, forgotten: &Forgotten) -> anyhow::Result<Items> {
+    let sources = client.sources(None, DEADLINE).await?.sources.into_iter().map(|source| source.definition);
+    let affected = sources.filter(|source| forgotten.plan.groups.contains(&source.group.to_string())).map(|source| {
+        let (name, dead_letters) = (source.full_name(), source.dead_letter_topic());
+        let line = format!("{} and {dead_letters}, of source {name}", source.topic);
+        (json!({"source": name, "topic": source.topic, "dead_letter_topic": dead_letters}), line)
+    });
+    Ok(affected.collect())
+}

@@ -1,0 +1,242 @@
+//! Erases keys from the online store. The order of the steps matters:
+//!
+//! 1. The keys enter the erasure list, and every node confirms it. From then on, old events are dropped.
+//! 2. The leaders delete the stored rows.
+//! 3. The cutoff of a key that had rows dated in the future moves past them, so that they cannot be replayed either.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use stoa_env::Transport;
+use stoa_protocol::erasure::{
+    Erasure, ErasureChange, ErasurePlan, ErasurePlanRequest, ErasureScope, KeyHash, ListId, PURGE_KEYS_MAX,
+    PurgeRequest, PurgeRows, Purged, Salt,
+};
+use stoa_protocol::key::{KeyBlock, encode_key, key_prefix, partition_hash};
+use stoa_protocol::map::PartitionSet;
+use stoa_protocol::message::Kind;
+use stoa_protocol::{DecodeError, ErrorClass, FeatureGroup, KeyValue, MapVersion, NodeId, PartitionId};
+
+use crate::admin::failed;
+use crate::client::{Client, OPEN_DEADLINE};
+use crate::error::{AdminError, WriteError};
+use crate::records::upgrade_needed;
+use crate::writer::{Again, is_sealed};
+
+/// How long one request may take, and how long a feature group is retried. Both cover an election.
+const DEADLINE: Duration = Duration::from_secs(10);
+const PATIENCE: Duration = Duration::from_secs(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Feature groups, and partitions of each, that are worked on at a time.
+const AT_ONCE: usize = 4;
+
+/// What [`Client::forget`] did.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Forgotten {
+    /// The time of the erasure, in microseconds since 1970.
+    pub erased_us: i64,
+    /// For each key, in the order given, its hash in the erasure list and the newest event time that is erased.
+    pub keys: Vec<(KeyHash, i64)>,
+    /// The plan as of the erasure. It includes feature groups that were created after the plan that was given.
+    pub plan: ErasurePlan,
+    /// The result for each of its feature groups.
+    pub groups: Vec<ErasedGroup>,
+    /// Nodes that may not enforce the erasure yet, each with the reason.
+    pub unconfirmed: BTreeMap<NodeId, String>,
+}
+
+/// What [`Client::forget`] did in one feature group.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct ErasedGroup {
+    /// The number of rows deleted. It misses those of a request whose response was lost.
+    pub rows: u64,
+    /// The partitions that can have held the keys, and now have no rows of them.
+    pub partitions: BTreeSet<PartitionId>,
+    /// The feature group's late horizon, for which tombstones hold the keys.
+    pub late_horizon_us: i64,
+    /// Why rows may remain.
+    pub error: Option<WriteError>,
+    later: Vec<(KeyHash, i64)>,
+}
+
+/// One erasure, while its rows are deleted.
+struct Purge<'a, T: Transport> {
+    client: &'a Client<T>,
+    list: &'a ListId,
+    erased_us: i64,
+    keys: &'a [Vec<KeyValue>],
+}
+
+impl<T: Transport> Client<T> {
+    /// What erasing keys of an entity would affect.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected unless the caller is an operator or owns every affected project.
+    pub async fn plan_erasure(&self, request: &ErasurePlanRequest) -> Result<ErasurePlan, AdminError> {
+        let plan = self.fetch(Kind::ErasurePlan, request).await;
+        plan.map_err(|error| upgrade_needed(failed("erasure plan", error, OPEN_DEADLINE, 1)))
+    }
+
+    /// Erases keys of an entity from every feature group whose key contains them, and blocks their old events for
+    /// good. It does not rewrite history, as `stoa forget` does. Repeating the call finishes an interrupted one.
+    ///
+    /// # Errors
+    /// [`AdminError`]. Failures in single feature groups are in [`Forgotten::groups`].
+    pub async fn forget(&self, request: &ErasurePlanRequest, keys: &[Vec<KeyValue>]) -> Result<Forgotten, AdminError> {
+        let scope = self.plan_erasure(request).await?.scope;
+        let known = self.erasure_lists().await?.lists.into_iter().map(|list| list.id).find(|id| id.scope == scope);
+        let list =
+            known.unwrap_or_else(|| ListId { salt: Salt { bits: self.inner.shared.entropy.next_u128() }, scope });
+        let (hashes, erased_us) = (hashes(&list, keys)?, self.cluster_time_us().await);
+        let change = |cutoffs: &BTreeMap<KeyHash, i64>| {
+            let erased =
+                cutoffs.iter().map(|(hash, &until_us)| (*hash, Erasure { erased_us, until_us, lifted: false }));
+            ErasureChange { list: list.clone(), erased: erased.collect(), lifted: Vec::new() }
+        };
+        self.change_erasures(&change(&hashes.iter().map(|hash| (*hash, erased_us)).collect())).await?;
+        let mut unconfirmed = self.unconfirmed().await;
+
+        let plan = self.plan_erasure(request).await?;
+        let purge = Purge { client: self, list: &list, erased_us, keys };
+        let groups: Vec<_> = stream::iter(&plan.groups).map(|name| purge.group(name)).buffered(AT_ONCE).collect().await;
+        let (mut later, ours) = (BTreeMap::new(), BTreeSet::from_iter(&hashes));
+        for &(hash, us) in groups.iter().flat_map(|group| &group.later).filter(|(hash, _)| ours.contains(hash)) {
+            later.entry(hash).and_modify(|known| *known = us.max(*known)).or_insert(us);
+        }
+        if !later.is_empty() {
+            self.change_erasures(&change(&later)).await?;
+            unconfirmed.extend(self.unconfirmed().await);
+        }
+        let keys = hashes.iter().map(|hash| (*hash, later.get(hash).copied().unwrap_or(erased_us))).collect();
+        Ok(Forgotten { erased_us, keys, plan, groups, unconfirmed })
+    }
+
+    /// The erasure stands either way, so a failed check lists every node.
+    async fn unconfirmed(&self) -> BTreeMap<NodeId, String> {
+        let all = |error: AdminError| self.map().nodes.iter().map(|node| (node.id, error.to_string())).collect();
+        self.unconfirmed_nodes(DEADLINE).await.unwrap_or_else(all).into_iter().collect()
+    }
+
+    /// Lets feature groups without event time accept erased keys again. Events from before the erasure stay blocked
+    /// where they can be recognized. Returns the number of records changed.
+    ///
+    /// # Errors
+    /// [`AdminError`].
+    pub async fn lift_erasure(&self, scope: &ErasureScope, keys: &[Vec<KeyValue>]) -> Result<u64, AdminError> {
+        let mut changed = 0;
+        for list in self.erasure_lists().await?.lists.into_iter().filter(|list| list.id.scope.columns == scope.columns)
+        {
+            let lifted = hashes(&list.id, keys)?;
+            changed += self.change_erasures(&ErasureChange { list: list.id, erased: Vec::new(), lifted }).await?;
+        }
+        Ok(changed)
+    }
+}
+
+fn hashes(list: &ListId, keys: &[Vec<KeyValue>]) -> Result<Vec<KeyHash>, DecodeError> {
+    let types: Vec<_> = list.scope.columns.iter().map(|column| column.ty).collect();
+    let hash = |key: &Vec<KeyValue>| {
+        let mut bytes = Vec::new();
+        encode_key(&types, key, &mut bytes).map_err(|error| DecodeError::invalid("a key", "invalid", error))?;
+        Ok(list.salt.hash([&bytes[..]]))
+    };
+    keys.iter().map(hash).collect()
+}
+
+impl<T: Transport> Purge<'_, T> {
+    async fn group(&self, name: &str) -> ErasedGroup {
+        let mut erased = ErasedGroup::default();
+        erased.error = self.try_group(name, &mut erased).await.err();
+        erased
+    }
+
+    async fn try_group(&self, name: &str, erased: &mut ErasedGroup) -> Result<(), WriteError> {
+        let (shared, opened, mut end) = (&self.client.inner.shared, self.client.group(name).await?, None);
+        let group = opened.definition();
+        erased.late_horizon_us = group.late_horizon_us;
+        loop {
+            // After a split or merge, the map has new partitions in place of those that failed.
+            let map = self.client.map();
+            let set = map.set(group.set).ok_or_else(|| WriteError::NoPartition {
+                what: format!("no partition set {}", group.set),
+                map_version: map.version.0,
+            })?;
+            let mut work = self.work(group, set);
+            work.retain(|partition, _| !erased.partitions.contains(partition));
+            let purges = stream::iter(work).map(|(partition, rows)| self.partition(group, partition, rows));
+            let mut failure = None;
+            for (partition, purged, result) in purges.buffered(AT_ONCE).collect::<Vec<_>>().await {
+                erased.rows += purged.deleted;
+                erased.later.extend(purged.later);
+                match result {
+                    Ok(()) => _ = erased.partitions.insert(partition),
+                    Err(error) => failure = Some(error),
+                }
+            }
+            let Some(error) = failure else { return Ok(()) };
+            let is_final = error.class() == ErrorClass::Reject && !is_sealed(&error);
+            if is_final || shared.now() >= *end.get_or_insert(shared.now().plus(PATIENCE)) {
+                return Err(error);
+            }
+            shared.want_map(MapVersion(map.version.0 + 1));
+            stoa_env::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// The partitions that can hold the keys. Where a row's key has other columns too, they are scanned.
+    fn work(&self, group: &FeatureGroup, set: &PartitionSet) -> BTreeMap<PartitionId, Vec<PurgeRows>> {
+        let (types, positions) =
+            (group.entity.key_types(), self.list.scope.positions(&group.entity).unwrap_or_default());
+        let known: Vec<usize> = (0..types.len()).map_while(|at| positions.iter().position(|of| *of == at)).collect();
+        let (scan, partition_by) = (|| vec![PurgeRows::Scan(0)], usize::from(group.entity.partition_by));
+        if known.len() < partition_by {
+            return set.partitions.iter().map(|partition| (partition.id, scan())).collect();
+        }
+        let mut prefixes = BTreeMap::<_, Vec<Vec<u8>>>::new();
+        for key in self.keys {
+            let (values, mut bytes) = (Vec::from_iter(known.iter().map(|at| key[*at].clone())), Vec::new());
+            // An integer that does not fit this group's column has no rows.
+            if encode_key(&types[..known.len()], &values, &mut bytes).is_ok() {
+                let hash = partition_hash(key_prefix(&types, &bytes, partition_by).unwrap_or(&bytes));
+                set.partition_of(hash)
+                    .into_iter()
+                    .for_each(|of| prefixes.entry(of.id).or_default().push(bytes.clone()));
+            }
+        }
+        let block = |keys: &[Vec<u8>]| {
+            let mut block = KeyBlock::new();
+            keys.iter().for_each(|key| block.push(key));
+            PurgeRows::Keys(block)
+        };
+        let rows = |keys: Vec<Vec<u8>>| match known.len() == types.len() {
+            true => keys.chunks(PURGE_KEYS_MAX).map(block).collect(),
+            false => scan(),
+        };
+        prefixes.into_iter().map(|(partition, keys)| (partition, rows(keys))).collect()
+    }
+
+    async fn partition(
+        &self,
+        group: &FeatureGroup,
+        partition: PartitionId,
+        mut work: Vec<PurgeRows>,
+    ) -> (PartitionId, Purged, Result<(), WriteError>) {
+        let mut total = Purged::default();
+        while let Some(rows) = work.pop() {
+            let request =
+                PurgeRequest { partition, group: group.id, salt: self.list.salt, erased_us: self.erased_us, rows };
+            let Purged { deleted, later, next } =
+                match self.client.ask_leader(partition, Kind::Purge, &request, DEADLINE, Again::Freely).await {
+                    Ok(purged) => purged,
+                    Err(error) => return (partition, total, Err(error)),
+                };
+            total.deleted += deleted;
+            total.later.extend(later);
+            work.extend(next.map(PurgeRows::Scan));
+        }
+        (partition, total, Ok(()))
+    }
+}

@@ -1,0 +1,75 @@
+//! Drops erased events before the leader proposes them, so that they reach no log, snapshot or change stream.
+
+use stoa_catalog::{ErasureList, Erasures};
+use stoa_protocol::codec::put_bytes;
+use stoa_protocol::erasure::KeyHasher;
+use stoa_protocol::message::WriteAnswer;
+use stoa_protocol::stored_rows::{RowHeader, StoredRow, StoredRows, StoredValue};
+use stoa_protocol::{DecodeError, FeatureGroup, RowBatch, RowOp};
+
+/// The erasure lists that cover one feature group.
+pub(crate) struct Filter<'a> {
+    lists: Vec<(&'a ErasureList, KeyHasher)>,
+    has_event_time: bool,
+}
+
+/// The positions of a batch's rows, divided by the filter.
+pub(crate) struct Divided {
+    pub kept: Vec<u32>,
+    dropped: Vec<u32>,
+}
+
+impl<'a> Filter<'a> {
+    /// `None` if no list covers the group.
+    pub fn of(erasures: &'a Erasures, group: &FeatureGroup) -> Option<Self> {
+        if erasures.is_empty() {
+            return None;
+        }
+        let lists: Vec<_> = erasures.lists().filter_map(|list| Some((list, list.id().hasher(group)?))).collect();
+        (!lists.is_empty()).then_some(Self { lists, has_event_time: group.event_time.is_some() })
+    }
+
+    /// `None` if every row is kept.
+    pub fn divide(&self, batch: &RowBatch) -> Option<Divided> {
+        let is_kept =
+            |row: usize| batch.op(row) == RowOp::Delete || Some(batch.event_time(row)) > self.cutoff_us(batch.key(row));
+        let (kept, dropped): (_, Vec<u32>) = (0..batch.rows() as u32).partition(|row| is_kept(*row as usize));
+        (!dropped.is_empty()).then_some(Divided { kept, dropped })
+    }
+
+    /// Restored rows without their erased values.
+    pub fn retain(&self, rows: &StoredRows) -> Result<StoredRows, DecodeError> {
+        let mut out = Vec::with_capacity(rows.bytes().len());
+        for row in rows.iter() {
+            let RowHeader { key, event: (newest_us, _), .. } = RowHeader::parse(row)?;
+            match self.cutoff_us(key) {
+                None => put_bytes(row, &mut out),
+                Some(cutoff_us) if newest_us <= cutoff_us => {}
+                Some(cutoff_us) => {
+                    let mut row = StoredRow::decode(row, rows.layout())?;
+                    let erased =
+                        row.values.iter_mut().filter(|value| value.event.is_some_and(|(us, _)| us <= cutoff_us));
+                    erased.for_each(|value| *value = StoredValue { event: value.event, ..StoredValue::default() });
+                    row.encode(rows.layout(), &mut out);
+                }
+            }
+        }
+        StoredRows::new(rows.layout().clone(), out.into())
+    }
+
+    fn cutoff_us(&self, key: &[u8]) -> Option<i64> {
+        let erasures = self.lists.iter().filter_map(|(list, hasher)| list.get(hasher.hash(key)));
+        erasures.map(|erasure| erasure.cutoff_us(self.has_event_time)).max()
+    }
+}
+
+impl Divided {
+    /// Turns the response for the kept rows into that for the whole batch. Dropped rows count as superseded.
+    pub fn complete(self, mut answer: WriteAnswer) -> WriteAnswer {
+        if !answer.repeated {
+            answer.older = answer.older.iter().map(|at| self.kept[*at as usize]).chain(self.dropped).collect();
+            answer.older.sort_unstable();
+        }
+        answer
+    }
+}

@@ -1,0 +1,115 @@
+//! Erasure: the requests about the lists, the [filter](filter) that enforces them on writes, and the deletion of rows.
+
+pub(crate) mod filter;
+mod purge;
+
+use std::collections::BTreeSet;
+
+use stoa_catalog::Who;
+use stoa_env::{Disk, Transport};
+use stoa_protocol::erasure::{
+    CHANGE_KEYS_MAX, ErasureChange, ErasurePlan, ErasurePlanRequest, ErasureScope, ListPage, ListPageRequest,
+    ListSummary, ListsAnswer,
+};
+use stoa_protocol::limits::{EVENT_FUTURE_US_MAX, KEY_COLUMNS_MAX};
+use stoa_protocol::{Entity, ErrorBody, ErrorCode, text};
+use stoa_raft::root::{RootCommand, RootState};
+
+use crate::Node;
+use crate::metadata::propose::Attempt;
+
+/// The most entities that a scope can exclude.
+const EXCLUDED_MAX: usize = 256;
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    /// Adds to an erasure list. The audit record has neither keys nor hashes.
+    pub(crate) async fn erase(
+        &self,
+        (who, change): (Who, ErasureChange),
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let ErasureChange { list, erased, lifted } = &change;
+        check_scope(&list.scope)?;
+        self.state().catalog.may_erase(&who, &list.scope)?;
+        if erased.len() + lifted.len() > CHANGE_KEYS_MAX {
+            return Err(ErrorBody::new(
+                ErrorCode::TooLarge,
+                format!("a request can erase up to {CHANGE_KEYS_MAX} keys"),
+            ));
+        }
+        // A cutoff far in the future would block its key until then. The leaders' clocks may be ahead of this one.
+        let latest_us = self.env.context.clock.wall().0.saturating_add(2 * EVENT_FUTURE_US_MAX);
+        let newest_us = erased.iter().map(|(_, erasure)| erasure.until_us.max(erasure.erased_us)).max();
+        if let Some(us) = newest_us.filter(|us| *us > latest_us) {
+            let message = format!("the erasure is dated {}; check the clocks", text::timestamp(us));
+            return Err(ErrorBody::new(ErrorCode::EventInFuture, message));
+        }
+        let columns: Vec<&String> = list.scope.columns.iter().map(|column| &column.name).collect();
+        let details = serde_json::json!({
+            "columns": columns, "excluded": list.scope.excluded, "erased": erased.len(), "lifted": lifted.len(),
+        });
+        let number = self.audit(&who, "erase", details).await?;
+        let done = self.change_catalog(RootCommand::Erase(change), attempt).await;
+        self.audit_outcome(&who, number, &done).await;
+        done
+    }
+}
+
+fn check_scope(scope: &ErasureScope) -> Result<(), ErrorBody> {
+    if !(1..=KEY_COLUMNS_MAX).contains(&scope.columns.len()) || scope.excluded.len() > EXCLUDED_MAX {
+        let message = format!(
+            "an erasure needs 1 to {KEY_COLUMNS_MAX} key columns, and can exclude up to {EXCLUDED_MAX} entities"
+        );
+        return Err(ErrorBody::new(ErrorCode::BadRequest, message));
+    }
+    let mut names = scope.columns.iter().map(|column| &column.name).chain(&scope.excluded);
+    Ok(names.try_for_each(|name| stoa_protocol::codec::check_name("a key column or entity", name))?)
+}
+
+pub(crate) fn lists(state: &RootState, who: &Who) -> ListsAnswer {
+    let visible = state.erasures.lists().filter(|list| state.catalog.sees_erasures(who, &list.id().scope));
+    let lists = visible.map(|list| ListSummary { id: list.id().clone(), revision: list.revision() }).collect();
+    ListsAnswer { version: state.map.version, lists }
+}
+
+pub(crate) fn page(state: &RootState, (who, request): (Who, ListPageRequest)) -> Result<ListPage, ErrorBody> {
+    let list = state.erasures.list(request.salt)?;
+    match state.catalog.sees_erasures(&who, &list.id().scope) {
+        true => Ok(list.page(&request)),
+        false => Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} may not read this erasure list"))),
+    }
+}
+
+pub(crate) fn plan(state: &RootState, (who, request): (Who, ErasurePlanRequest)) -> Result<ErasurePlan, ErrorBody> {
+    let catalog = &state.catalog;
+    let find = |name: &String| {
+        let message = || format!("there is no entity {name}; see `stoa list --kind entity`");
+        catalog.entity(name).ok_or_else(|| ErrorBody::new(ErrorCode::NotFound, message()))
+    };
+    let columns = find(&request.entity)?.keys.clone();
+    let excluded = BTreeSet::from_iter(request.excluded);
+    excluded.iter().try_for_each(|name| find(name).map(drop))?;
+    if excluded.contains(&request.entity) {
+        return Err(ErrorBody::new(ErrorCode::BadRequest, format!("cannot exclude {} itself", request.entity)));
+    }
+    let scope = ErasureScope { columns, excluded: excluded.into_iter().collect() };
+    check_scope(&scope)?;
+    catalog.may_erase(&who, &scope)?;
+
+    let groups = || catalog.groups_in(&scope);
+    let views = groups().flat_map(|group| catalog.readers(group.id)).map(|known| known.view.full_name());
+    let is_mismatched = |entity: &&Entity| {
+        let has_names = scope.columns.iter().all(|wanted| entity.keys.iter().any(|key| key.name == wanted.name));
+        has_names && scope.positions(entity).is_none() && !scope.excluded.contains(&entity.name)
+    };
+    let used = catalog.groups().map(|known| &known.group.entity);
+    let distinct = |names: BTreeSet<String>| Vec::from_iter(names);
+    Ok(ErasurePlan {
+        groups: distinct(groups().map(|group| group.full_name()).collect()),
+        views: distinct(views.collect()),
+        entities: distinct(groups().map(|group| group.entity.name.clone()).collect()),
+        mismatched: distinct(used.filter(is_mismatched).map(|entity| entity.name.clone()).collect()),
+        last_backup_us: state.backups().last_us,
+        scope,
+    })
+}

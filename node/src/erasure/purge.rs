@@ -1,0 +1,149 @@
+//! Deletes the stored rows of erased keys. The leader finds them itself, so the caller needs no permission to read.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use stoa_catalog::{ErasureList, Who};
+use stoa_env::{BootTime, Disk, Transport};
+use stoa_protocol::erasure::{ERASURE_SEQUENCE, KeyHash, KeyHasher, PURGE_KEYS_MAX, PurgeRequest, PurgeRows, Purged};
+use stoa_protocol::key::KeyBlock;
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, RowBatchBuilder};
+use stoa_raft::PartitionMachine;
+use stoa_store::{Command, Fate};
+
+use crate::changes::known_group;
+use crate::{Hosted, Node};
+
+/// A request stops scanning after this long, or once it has found this many rows.
+const SCAN_LIMIT: Duration = Duration::from_millis(500);
+const FOUND_MAX: usize = 2_048;
+
+/// Recognizes the keys of one erasure.
+struct Examiner {
+    list: ErasureList,
+    hasher: KeyHasher,
+    erased_us: i64,
+}
+
+/// A row or tombstone of an erased key.
+struct Found {
+    key: Vec<u8>,
+    hash: KeyHash,
+    until_us: i64,
+    event_us: i64,
+    is_row: bool,
+}
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    pub(crate) async fn purge(
+        &self,
+        (who, request): (Who, PurgeRequest),
+        limit: Duration,
+    ) -> Result<Purged, ErrorBody> {
+        let PurgeRequest { partition, group, salt, erased_us, rows } = request;
+        let (hosted, state, end) = (self.hosted_leader(partition)?, self.state(), self.now().plus(limit));
+        let group = known_group(&state, group)?;
+        state.catalog.may_define(&who, &group.project)?;
+        let list = state.erasures.list(salt)?.clone();
+        let hasher = list.id().hasher(group).ok_or_else(|| {
+            ErrorBody::new(ErrorCode::BadRequest, format!("the erasure list does not cover {}", group.full_name()))
+        })?;
+        self.audit_bulk(&who, "erase rows", &group.project).await?;
+        self.settle_writes(&hosted, end).await?;
+
+        let examiner = Arc::new(Examiner { list, hasher, erased_us });
+        let (found, next) = match rows {
+            PurgeRows::Keys(keys) => (look_up(&hosted, group.id, &keys, &examiner)?, None),
+            PurgeRows::Scan(first) => self.find(&hosted, group.id, first, examiner).await?,
+        };
+        let mut later = BTreeMap::new();
+        for row in found.iter().filter(|row| row.event_us > row.until_us) {
+            later.entry(row.hash).and_modify(|us| *us = row.event_us.max(*us)).or_insert(row.event_us);
+        }
+        let Some(known) = hosted.view.definition(group.id) else { return Ok(Purged::default()) };
+        let (mut builder, mut batches, mut deleted) = (RowBatchBuilder::new(&known, &[]), Vec::new(), 0);
+        for row in found.iter().filter(|row| row.is_row) {
+            if builder.is_full(row.key.len()) {
+                batches.extend(std::mem::replace(&mut builder, RowBatchBuilder::new(&known, &[])).finish());
+            }
+            builder.delete(&row.key, row.until_us.max(row.event_us), ERASURE_SEQUENCE);
+            deleted += 1;
+        }
+        for batch in batches.into_iter().chain(builder.finish()) {
+            self.commit(&hosted, Command::Write { stamp_us: self.stamp(&hosted).us, step: None, batch }, end).await?;
+        }
+        Ok(Purged { deleted, later: later.into_iter().collect(), next })
+    }
+
+    /// Scans from an index position on, one page between two commands. Also returns where to continue.
+    async fn find(
+        &self,
+        hosted: &Hosted<D>,
+        group: FeatureGroupId,
+        first: u64,
+        examiner: Arc<Examiner>,
+    ) -> Result<(Vec<Found>, Option<u64>), ErrorBody> {
+        let (mut found, mut from, end) = (Vec::new(), first, self.now().plus(SCAN_LIMIT));
+        loop {
+            let examiner = examiner.clone();
+            let read = move |machine: &PartitionMachine| {
+                let mut page = Vec::new();
+                let visit = |key: &[u8], event_us, is_row| page.extend(examiner.examine(key, event_us, is_row));
+                machine.partition().scan_keys(group, from, visit).map(|next| (page, next))
+            };
+            let scanned = hosted.replica.ask_machine(read).await?;
+            let (page, next) = scanned.map_err(|error| ErrorBody::new(ErrorCode::ReplicaOut, error.to_string()))?;
+            found.extend(page);
+            match next {
+                Some(next) if found.len() < FOUND_MAX && self.now() < end => from = next,
+                _ => return Ok((found, next)),
+            }
+        }
+    }
+
+    /// Returns once every write that passed the filter before this node had the erasure has been applied, or never
+    /// will be.
+    async fn settle_writes(&self, hosted: &Hosted<D>, end: BootTime) -> Result<(), ErrorBody> {
+        // Such writes are with Raft once they have released the lock, and so before the next entry.
+        let busy = |_| ErrorBody::new(ErrorCode::NotReady, "earlier writes to the partition have not finished");
+        drop(stoa_env::timeout(end.since(self.now()) / 2, hosted.filtered_writes.write()).await.map_err(busy)?);
+        let stamp = self.first_stamp(hosted, end.since(self.now())).await;
+        self.commit(hosted, Command::Stamp { stamp_us: stamp.us }, end).await?;
+        if !hosted.is_open(&hosted.view.reader()) {
+            return Err(ErrorBody::new(ErrorCode::NotReady, "the partition is being split or merged"));
+        }
+        hosted.check_whole()
+    }
+
+    async fn commit(&self, hosted: &Hosted<D>, command: Command, end: BootTime) -> Result<(), ErrorBody> {
+        let outcome = hosted.replica.propose(command.encode(), end.since(self.now())).await?.outcome;
+        outcome.transpose().map(drop)
+    }
+}
+
+fn look_up<D: Disk>(
+    hosted: &Hosted<D>,
+    group: FeatureGroupId,
+    keys: &KeyBlock,
+    examiner: &Examiner,
+) -> Result<Vec<Found>, ErrorBody> {
+    if keys.len() > PURGE_KEYS_MAX {
+        return Err(ErrorBody::new(ErrorCode::TooLarge, format!("a request can purge up to {PURGE_KEYS_MAX} keys")));
+    }
+    let reader = hosted.view.reader();
+    let find = |key| match reader.fate(group, key) {
+        Fate::None => None,
+        Fate::Row { event_time } => examiner.examine(key, event_time, true),
+        Fate::Deleted { event_time, .. } => examiner.examine(key, event_time, false),
+    };
+    Ok(keys.iter().filter_map(find).collect())
+}
+
+impl Examiner {
+    fn examine(&self, key: &[u8], event_us: i64, is_row: bool) -> Option<Found> {
+        let hash = self.hasher.hash(key);
+        let erasure = self.list.get(hash).filter(|erasure| erasure.erased_us >= self.erased_us)?;
+        Some(Found { key: key.to_vec(), hash, until_us: erasure.until_us, event_us, is_row })
+    }
+}

@@ -1,0 +1,268 @@
+"""`stoa forget` and `Client.forget`."""
+
+import json
+import subprocess
+from datetime import datetime, timedelta, timezone
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pyarrow.parquet as pq
+import pytest
+
+import stoa
+from stoa import Entity, Feature, FeatureGroup, _local
+from stoa.offline._archiver import Archiver, Options
+from stoa.offline._storage import Storage
+from stoa.offline._table import Table
+
+from offline_support import all_rows
+from support import command, variables
+
+KEY, VALUE = "erased-person-7f3a", "erased-value-91c2"
+
+
+def start(directory):
+    """A cluster without an archiver."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(_local, "_start_archiver", lambda _: None)
+        return stoa.local(directory)
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    """The tests that need no history come first, and run without Python."""
+    with TemporaryDirectory() as directory:
+        client = start(directory)
+        client.apply(stoa.Project("p"))
+        yield client
+        client.stop()
+
+
+def forget(client, *arguments):
+    """Returns the exit status, the output and the messages."""
+    program = [stoa._program.PROGRAM, "forget", *arguments]
+    environment = variables(client) | {"STOA_PYTHON": "/nonexistent/python"}
+    done = subprocess.run(program, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True)
+    return done.returncode, done.stdout, done.stderr
+
+
+def define(client, name, entity, **more):
+    more = {"project": "p", "event_time": "at", **more}
+    group = FeatureGroup(name, entity=entity, features=[Feature("x", "String")], **more)
+    client.apply(entity, group)
+    return client.group(group)
+
+
+def ago(**units):
+    return datetime.now(timezone.utc) - timedelta(**units)
+
+
+def write(group, at, x="v", **keys):
+    rows = len(next(iter(keys.values())))
+    return group.write({**keys, "x": [x] * rows, **({"at": [at] * rows} if at else {})})
+
+
+def keys_in(group, column):
+    return sorted(key for batch in group.scan() for key in batch[column].to_pylist())
+
+
+def test_keys_leave_every_group_that_contains_them_and_old_events_stay_out(cluster, here):
+    person = Entity("person", keys={"person_id": "Int64"})
+    by_person = Entity("basket", keys={"person_id": "Int32", "item": "Int64"}, partition_by=["person_id"])
+    by_both = Entity("visit", keys={"item": "Int64", "person_id": "Int64"})
+    plain, later = (define(cluster, "plain", person, version=version, late_horizon="0s") for version in (1, 2))
+    baskets, visits = (define(cluster, entity.name, entity, late_horizon="0s") for entity in (by_person, by_both))
+    items = define(cluster, "items", Entity("item", keys={"item": "Int64"}))
+    old, future = ago(days=1), ago(minutes=-3)
+    # More rows than one page of a scan has.
+    pairs = {"person_id": [at % 4 for at in range(12_000)], "item": list(range(12_000))}
+    write(plain, old, person_id=[1, 2, 3])
+    write(later, future, person_id=[1])
+    write(items, old, item=[1, 2])
+    for group in (baskets, visits):
+        write(group, old, **pairs)
+    plain.register_consumer("mirror")
+    cluster.apply(stoa.Source("people", topic="people", format="json", group=plain.name))
+
+    assert "p/visit@1" in forget(cluster, "person", "--dry-run")[1]
+    status, _, said = forget(cluster, "person", "person_id=1,2")
+    assert (status, "--yes" in said, keys_in(plain, "person_id")) == (1, True, [1, 2, 3])
+
+    (here / "requests.csv").write_text("Person ID,reason\n1,a\n2,b\n2,c\n")
+    status, summary, said = forget(cluster, "person", "--from=requests.csv", "--yes")
+    assert status == 0, said
+    assert "Erased 2 keys" in summary and "mirror of p/plain@1" in summary and "people.dlq" in summary
+    receipt = json.loads(next(here.glob("erasure-*.json")).read_text())
+    rows = {one["group"]: one["rows"] for one in receipt["groups"]}
+    assert rows == {plain.name: 2, later.name: 1, baskets.name: 6_000, visits.name: 6_000}
+    assert [one["kind"] for one in receipt["remaining"]] == ["nodes", "tombstones", "consumers", "kafka_topics"]
+    assert len(receipt["remaining"][0]["items"]) == 3
+
+    # With a late horizon of 0, only the erasure list keeps these out.
+    newest = define(cluster, "plain", person, version=3)
+    changes = newest.changes()
+    report = write(newest, old, "replayed", person_id=[1, 2, 3])
+    assert (report.rows_written, report.rows_unchanged) == (1, 2)
+    assert write(newest, future, "replayed", person_id=[1]).rows_written == 0
+    assert write(plain, old, "replayed", person_id=[1, 2]).rows_written == 0
+    for group in (baskets, visits):
+        write(group, old, "replayed", **{name: values[:400] for name, values in pairs.items()})
+        assert keys_in(group, "person_id") == [0] * 3_000 + [3] * 3_000
+    assert [keys_in(group, "person_id") for group in (plain, later, newest)] == [[3], [], [3]]
+    assert keys_in(items, "item") == [1, 2]
+    assert next(iter(changes)).rows["person_id"].to_pylist() == [3]
+
+    # A person who comes back is not erased again along with someone else.
+    assert write(visits, ago(seconds=0), person_id=[2], item=[-1]).rows_written == 1
+    assert cluster.forget("person", person_id=0).groups[visits.name] == 3_000
+    assert keys_in(visits, "person_id") == [2] + [3] * 3_000
+
+
+@pytest.mark.filterwarnings("ignore:.*superseded")
+def test_a_group_without_event_time_refuses_a_key_until_its_erasure_is_lifted(cluster):
+    group = define(cluster, "timeless", Entity("account", keys={"login": "String"}), event_time=None)
+    write(group, None, login=["007", "7", " a,b "])
+    assert cluster.forget("account", ["007", " a,b "]).groups == {group.name: 2}
+    write(group, None, "replayed", login=["007", " a,b "])
+    assert keys_in(group, "login") == ["7"]
+    assert cluster.lift_erasure("account", login=["007", "never erased"]) == 1
+    write(group, None, "new", login=["007", " a,b "])
+    assert keys_in(group, "login") == ["007", "7"]
+
+
+def test_entities_that_only_share_a_column_name_need_a_decision(cluster):
+    kinds = {"buyer": "Int64", "shelf": "Int64", "client": "Int64", "coupon": "String"}
+    groups = {name: define(cluster, name, Entity(name, keys={"id": kind})) for name, kind in kinds.items()}
+    for group in groups.values():
+        write(group, ago(days=1), id=[5])
+    with pytest.raises(stoa.InvalidInput, match='include="client"'):
+        cluster.forget("buyer", id=5)
+    with pytest.raises(stoa.InvalidInput, match="no key column region"):
+        cluster.forget("buyer", id=5, region="north")
+    with pytest.raises(stoa.InvalidInput, match="nothing was erased"):
+        cluster.forget("buyer", id=["5", "five"], include="client", exclude="shelf")
+    with pytest.raises(stoa.IncompleteErasure, match="coupon has these key columns with another type") as raised:
+        cluster.forget("buyer", id=5, include="client", exclude="shelf")
+    assert raised.value.receipt.groups == {"p/buyer@1": 1, "p/client@1": 1}
+    assert write(groups["shelf"], ago(hours=1), id=[5]).rows_written == 1
+
+
+def test_a_restore_brings_back_neither_rows_nor_a_shorter_list(cluster, here):
+    member = Entity("member", keys={"member_id": "Int64"})
+    cluster.apply(stoa.Project("club"))
+    group = define(cluster, "members", member, project="club", late_horizon="0s")
+    write(group, ago(days=1), member_id=[1, 2])
+    command(cluster, "backup", "backups", "--project=club")
+    receipt = cluster.forget("member", member_id=1, backups="backups")
+    assert [one["backup"] for one in receipt.remaining["backups"]] == [1]
+    command(cluster, "restore", "backups", "--merge")
+    assert keys_in(group, "member_id") == [2]
+
+    command(cluster, "backup", "backups", "--project=club")
+    other = start(here / "other")
+    try:
+        command(other, "restore", "backups", "--backup=1")
+        assert keys_in(other.group(group.name), "member_id") == [2]
+        other.stop()
+        other = start(here / "other")
+        assert write(other.group(group.name), ago(hours=1), member_id=[1, 2]).rows_written == 1
+    finally:
+        other.stop()
+
+
+def test_only_admin_or_the_owner_of_every_project_may_erase(cluster):
+    patient = Entity("patient", keys={"patient_id": "String"})
+    visit = Entity("ward", keys={"ward": "Int8", "patient_id": "String"})
+    cluster.apply(stoa.Project("clinic", access={"owners": ["app"]}))
+    cluster.apply(stoa.Project("lab", access={"owners": ["someone"], "writers": ["app"]}))
+    with stoa.connect(cluster.seeds, certs=cluster.certs, principal="app") as app:
+        wards = app.group(define(cluster, "wards", visit, project="clinic").name)
+        write(wards, ago(days=1), ward=[1, 1, 1], patient_id=[KEY, "second", "third"])
+        cluster.apply(patient)
+        assert app.forget("patient", patient_id="second").groups == {wards.name: 1}
+        define(cluster, "tests", patient, project="lab")
+        with pytest.raises(stoa.Forbidden, match="owner of every project"):
+            app.forget("patient", patient_id=KEY)
+        with pytest.raises(stoa.Forbidden):
+            keys_in(cluster.group(wards.name), "patient_id")
+        assert cluster.forget("patient", patient_id=KEY).groups == {wards.name: 1, "lab/tests@1": 0}
+        assert keys_in(wards, "patient_id") == ["third"]
+    audit = command(cluster, "audit", "export")
+    assert '"patient_id"' in audit and KEY not in audit
+
+
+def archive(client, destination):
+    assert Archiver(client._link, Options(str(destination), once=True)).run() == []
+
+
+def files_with(directory, text):
+    """Searches every file as it is, and Parquet files also as decoded rows and metadata."""
+    found = []
+    for file in filter(Path.is_file, directory.rglob("*")):
+        content = file.read_bytes()
+        if content.startswith(b"PAR1"):
+            parquet = pq.ParquetFile(file)
+            content += repr((parquet.read().to_pylist(), parquet.metadata.to_dict())).encode()
+        if text.encode() in content or text.encode().hex().encode() in content:
+            found.append(file)
+    return found
+
+
+def test_no_byte_of_history_keeps_a_key_or_its_values(cluster, here):
+    user, history = Entity("user", keys={"email": "String"}), here / "history"
+    click = Entity("click", keys={"page": "Int64", "email": "String"})
+    users, dropped, off = (define(cluster, name, user, history=True) for name in ("users", "dropped", "off"))
+    clicks = define(cluster, "clicks", click, history=True)
+    cluster.apply(stoa.FeatureView("v", project="p", entities=[user], features=[stoa.ViewFeature(users.name, "x")]))
+    for group, more in ((users, {}), (dropped, {}), (off, {}), (clicks, {"page": [1]})):
+        write(group, ago(days=90), VALUE, email=[KEY], **more)
+        write(group, ago(days=90), email=["kept"], **more)
+    write(users, ago(days=400), email=["kept"])
+    write(users, ago(minutes=-3), VALUE, email=[KEY])
+    archive(cluster, history)
+    cluster.drop("group", dropped.name)
+    define(cluster, "off", user, history=False)
+    cluster._link.connection().record_export("p/v@1", "/exports/train.parquet", None)
+
+    # A replaced file, a file that was never committed, a checkpoint, and a row that is not archived yet.
+    table = Table(Storage(history / "p/users_v1"))
+    rows, writers = all_rows(table), [table.writer(), table.writer()]
+    for writer in writers:
+        writer.write(rows)
+    table.update(lambda state: state, writers[0].close(), table.files)
+    writers[1].close()
+    table.delta.create_checkpoint()
+    untouched = min(table.files, key=lambda file: file.month)
+    write(users, ago(days=1), VALUE, email=[KEY])
+    assert len(files_with(history, KEY)) == len(files_with(history, VALUE)) == 9
+
+    status, summary, _ = forget(cluster, "user", f"email={KEY}", "--yes")
+    assert status == 3 and "history was not erased" in summary
+    # Otherwise the flush would wait until the archiver's last report is old.
+    gone = {"location": "", "archiver": "a", "rows": 0, "open_gaps": 0, "problem": "stopped", "flush_done": 0}
+    for status in cluster._link.connection().histories():
+        cluster._link.connection().report_history(status["group_id"], gone)
+    receipt = cluster.forget("user", email=KEY, receipt="receipt.json")
+    erased = {one["group"]: one["rows"] for one in receipt.history}
+    assert erased == {users.name: 2, dropped.name: 1, off.name: 1, clicks.name: 1}
+    assert [one["path"] for one in receipt.remaining["exports"]] == ["/exports/train.parquet"]
+
+    archive(cluster, history)
+    users.history.backfill({"email": [KEY, "kept"], "at": [ago(days=5)] * 2, "x": [VALUE, "v"]}, progress=False)
+    assert files_with(here, KEY) == files_with(here, VALUE) == []
+    table.refresh()
+    assert all_rows(table)["email"].to_pylist() == ["kept"] * 3
+    assert untouched in table.files
+
+
+def test_rows_that_a_running_archiver_has_not_committed_are_erased(client):
+    group = define(client, "subscribers", Entity("subscriber", keys={"subscriber": "String"}), history=True)
+    write(group, ago(days=1), VALUE, subscriber=[KEY])
+    group.history.flush()
+    write(group, ago(hours=1), VALUE, subscriber=[KEY])
+    [erased] = client.forget("subscriber", subscriber=KEY).history
+    write(group, ago(seconds=0), "returned", subscriber=[KEY])
+    group.history.flush()
+    assert erased["rows"] >= 1
+    assert all_rows(Table(Storage(group.history.location)))["x"].to_pylist() == ["returned"]
+    assert files_with(Path(group.history.location), VALUE) == []

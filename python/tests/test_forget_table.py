@@ -1,0 +1,94 @@
+"""Erasing keys from one history table."""
+
+from datetime import date
+
+import pytest
+
+from stoa.offline import _forget
+from stoa.offline._forget import Erasure, erase
+from stoa.offline._storage import Storage
+from stoa.offline._table import CommitConflict, Table
+
+from offline_support import all_rows, append, create_table, definition_of
+
+ERASED_US = 1_000
+SEVEN = Erasure({"id": "Int64"}, [[7]], [ERASED_US + 100], ERASED_US)
+
+
+def row(key, x, event_us=1, **more):
+    return {"id": key, "x": x, "_event_time": event_us, **more}
+
+
+def data_files(table):
+    return {entry.path for entry in table.storage.list() if entry.path.startswith("_month=")}
+
+
+@pytest.fixture
+def table(here):
+    return create_table(here / "t", definition_of({"x": "Int64"}, {"id": "Int16"}))
+
+
+def test_only_events_that_are_newer_and_arrived_later_stay(table):
+    late = ERASED_US + 500
+    rows = [
+        row(8, 0),
+        row(7, 1, ERASED_US + 100, _arrival_time=late),
+        row(7, 2, late, _arrival_time=ERASED_US),
+        row(7, 3, late, _arrival_time=None),
+        row(7, 4, late, _deleted=True, _sequence=-1),
+        row(7, 5, late),
+    ]
+    append(table, rows)
+    assert erase(table, SEVEN)["rows"] == 4
+    assert all_rows(table)["x"].to_pylist() == [0, 5]
+
+
+def test_all_columns_of_a_key_must_match(here):
+    keys = {"day": "Date", "shop": "Int8", "token": "Binary"}
+    table = create_table(here / "t", definition_of({"x": "Int64"}, keys, event_time=None))
+    pairs = [(day, token) for day in (2, 3) for token in (b"\x00", b"\xff")]
+    rows = [{"day": date(1970, 1, day), "shop": 1, "token": token, "_event_time": 10**6} for day, token in pairs]
+    append(table, [one | {"x": x} for x, one in enumerate(rows)])
+    erase(table, Erasure({"token": "Binary", "day": "Date"}, [["00", "ff"], [1, 2]], [0, 0], 0))
+    assert all_rows(table)["x"].to_pylist() == [1, 2]
+
+
+def test_rows_that_are_committed_during_an_erasure_are_erased_too(table, monkeypatch):
+    append(table, [row(7, 1), row(8, 2)])
+    other, rewrite = Table(table.storage), _forget._rewrite
+
+    def overtaken(*arguments):
+        if other.state.order == 2:
+            append(other, [row(7, 3), row(8, 4)])
+        return rewrite(*arguments)
+
+    monkeypatch.setattr(_forget, "_rewrite", overtaken)
+    assert erase(table, SEVEN)["rows"] == 2
+    assert all_rows(table)["x"].to_pylist() == [2, 4]
+    assert data_files(table) == {file.path for file in table.files}
+
+
+def test_a_writer_from_before_an_erasure_neither_commits_nor_leaves_its_files(table):
+    append(table, [row(7, 1)])
+    other = Table(table.storage)
+    writer = other.writer()
+    writer.write(all_rows(other))
+    erase(table, SEVEN)
+    with pytest.raises(CommitConflict):
+        other.update(lambda state: state, writer.close())
+    assert data_files(table) == set()
+
+
+def test_repeating_an_interrupted_erasure_deletes_the_replaced_files(table, monkeypatch):
+    append(table, [row(7, 1), row(8, 2)])
+    before = data_files(table)
+
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
+        patch.setattr(Storage, "delete", interrupt)
+        erase(table, SEVEN)
+    assert before < data_files(table)
+    assert erase(table, SEVEN) == {"rows": 0, "files_rewritten": 0, "files_deleted": 1}
+    assert not before & data_files(table)
