@@ -151,6 +151,14 @@ def test_what_the_store_would_remove_is_left_out(define):
     assert view.get(range(1, 6)).status("b") == ["not_found", "expired", "present", "not_found", "not_found"]
 
 
+@pytest.mark.full
+def test_the_table_can_be_in_object_storage(define, s3):
+    group, view = define({"a": "Int32"})
+    append(create_table(s3.url("table"), definition_of({"a": "Int32"})), [{"id": 1, "_event_time": 5, "a": 2}])
+    group.history.refill(s3.url("table"))
+    assert view.get([1]).to_dict() == {"a": [2]}
+
+
 def test_features_are_matched_by_name_and_type(define):
     features = {"gone": "Int32", "wider": "Int8", "narrower": "Int64", "other": "String"}
     row = {"id": 1, "_event_time": 5, "gone": 1, "wider": 2, "narrower": 3, "other": "4"}

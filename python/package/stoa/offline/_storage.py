@@ -94,8 +94,11 @@ class Storage:
         source = io.BytesIO(data) if isinstance(data, bytes) else data
         with self.errors():
             if not self.is_local:
-                with self._s3.open_output_stream(path) as upload:
-                    shutil.copyfileobj(source, upload, _COPY_BYTES)
+                # The public method wraps this in a pyarrow file, which passes it buffers that it rejects.
+                upload = self._s3._handler.open_output_stream(path, None)
+                shutil.copyfileobj(source, upload, _COPY_BYTES)
+                # Not after an error, since closing publishes the object.
+                upload.close()
                 return
             target = Path(self.uri, path)
             self.make_directory(os.path.dirname(path))
