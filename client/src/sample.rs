@@ -8,7 +8,7 @@ use stoa_env::Transport;
 use stoa_protocol::map::PartitionInfo;
 use stoa_protocol::message::Kind;
 use stoa_protocol::sample::{SampleAnswer, SampleRequest};
-use stoa_protocol::{FeatureGroup, NodeId, PartitionId};
+use stoa_protocol::{ErrorCode, FeatureGroup, NodeId, PartitionId};
 
 use crate::client::Client;
 use crate::error::AdminError;
@@ -68,6 +68,9 @@ impl<T: Transport> Client<T> {
                     Ok(part) => {
                         part.partitions.iter().for_each(|partition| _ = sample.partitions_missing.remove(partition));
                         sample.parts.push(part);
+                    }
+                    Err(AdminError::Rejected { what, error }) if error.to_body().code == ErrorCode::Forbidden => {
+                        return Err(AdminError::Rejected { what, error });
                     }
                     Err(error) => _ = failed.insert(node, error),
                 }

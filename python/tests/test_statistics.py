@@ -204,6 +204,7 @@ def test_a_profile_samples_many_keys():
     assert x["quantiles"] == pytest.approx([2_000 * percent for percent in PERCENTILES], abs=4_000)
 
 
+@pytest.mark.full
 def test_a_wide_profile_loses_detail_and_then_features(monkeypatch):
     types = {f"f{n}": "Float64" for n in range(70)}
     random = np.random.default_rng(2)

@@ -46,7 +46,10 @@ export function measured(kind, value, digits = 4) {
   const number = Number(value);
   const time = new Date(kind === "date" ? Math.round(number) * 86_400_000 : number / 1000);
   if ((kind === "date" || kind === "timestamp") && !Number.isNaN(time.getTime()))
-    return time.toISOString().replace(/(T00:00:00|:00)?\.\d+Z$/, "").replace("T", " ");
+    return time
+      .toISOString()
+      .replace(/(T00:00:00|:00)?\.\d+Z$/, "")
+      .replace("T", " ");
   const size = Math.abs(number);
   if (size >= 1e15 || (size > 0 && size < 1e-4)) return Number(number.toPrecision(digits)).toExponential();
   const precision = Math.max(digits, Math.floor(Math.log10(size || 1)) + 1);

@@ -54,9 +54,14 @@ export async function configureHistory(which) {
   const isOn = current !== "false";
   const fields = [
     h("label", "row", h("input", { type: "checkbox", name: "keep", checked: isOn }), "Keep history for training sets"),
-    field("Retention", "retention", { value: isOn && current !== "true" ? current : "" }, "Such as 90d. Leave empty to keep everything."),
+    field(
+      "Retention",
+      "retention",
+      { value: isOn && current !== "true" ? current : "" },
+      "Such as 90d. Leave empty to keep everything.",
+    ),
   ];
   return form(fields, "Review", async ({ keep, retention }) =>
-    review(withFields(await exported(which), { history: keep ? retention.trim() || true : undefined })),
+    review(withFields(await exported(which), { history: keep ? retention.trim() || true : false })),
   );
 }

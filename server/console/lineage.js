@@ -3,7 +3,7 @@
 import { ROOT } from "./api.js";
 import { h, svg } from "./dom.js";
 
-const COLUMNS = [["topic"], ["source"], ["group"], ["feature", "history"], ["view"], ["model", "training set"]];
+const COLUMNS = [["topic"], ["source"], ["group"], ["feature"], ["history", "view"], ["model", "training set"]];
 const [HEIGHT, GAP_X, GAP_Y, LETTER, LETTERS_MAX] = [50, 56, 12, 7.3, 32];
 /** A longer column ends in one box for all the rest, which unfolds it. */
 const BOXES_MAX = 7;
@@ -19,7 +19,8 @@ export function lineagePicture(lineage, boxesMax = BOXES_MAX) {
   );
   // A source without a topic is only an annotation of a feature group, and has no page.
   const kafkaSources = links.filter(({ from }) => from.startsWith("topic ")).map(({ to }) => boxes[to]);
-  const isOutside = (/** @type {Box} */ box) => ["topic", "source", "history", "model"].includes(box.kind) && !kafkaSources.includes(box);
+  const isOutside = (/** @type {Box} */ box) =>
+    ["topic", "source", "history", "model"].includes(box.kind) && !kafkaSources.includes(box);
   const curves = [...new Set(links.map(({ from, to }) => curve(boxes[from], boxes[to])))].map((d) => svg("path", { d }));
   /** @param {Event} event */
   function unfold(event) {

@@ -14,7 +14,13 @@ export async function overview() {
   const first = await ask("overview");
   if (!first.totals.projects) return welcome();
   const { projects, views, groups, features, training_sets } = first.totals;
-  const figures = { Projects: projects, Views: views, "Feature groups": groups, Features: features, "Training sets": training_sets };
+  const figures = {
+    Projects: projects,
+    Views: views,
+    "Feature groups": groups,
+    Features: features,
+    "Training sets": training_sets,
+  };
   return [
     pairs(Object.fromEntries(Object.entries(figures).map(([name, value]) => [name, whole(value)])), "card figures"),
     !first.complete && note("Training sets and history status are unavailable at the moment."),
@@ -67,12 +73,20 @@ function project(one) {
   return h(
     "article",
     { class: "card project", "aria-label": `Project ${one.name}` },
-    h("header", "", h("h2", "", link("project", one.name)), h("p", "muted clamp", one.description), one.owner && h("small", "muted", one.owner)),
+    h(
+      "header",
+      "",
+      h("h2", "", link("project", one.name)),
+      h("p", "muted clamp", one.description),
+      one.owner && h("small", "muted", `Owner: ${one.owner}`),
+    ),
     h(
       "div",
       "stack",
       h("div", "row apart", h("h3", "", "Views"), all("view", one.view_count, one.views.length)),
-      one.views.length ? h("div", "views", one.views.map(view)) : note("No views. A view selects the features that a model reads."),
+      one.views.length
+        ? h("div", "views", one.views.map(view))
+        : note("No views. A view selects the features that a model reads."),
     ),
     h(
       "div",
@@ -128,7 +142,9 @@ function welcome() {
     h(
       "div",
       "zones",
-      steps.map(([title, text, command], at) => h("div", "stack zone", h("h2", "", `${at + 1}. ${title}`), note(text), code(command))),
+      steps.map(([title, text, command], at) =>
+        h("div", "stack zone", h("h2", "", `${at + 1}. ${title}`), note(text), code(command)),
+      ),
     ),
   ];
 }

@@ -3,7 +3,7 @@
 import { fill, h, svg } from "./dom.js";
 import { measured, percent, whole } from "./format.js";
 
-const [HEIGHT, TOP, BOTTOM] = [220, 8, 196];
+const [HEIGHT, TOP, BOTTOM] = [276, 8, 252];
 const TICKS_MAX = 7;
 const SPARK = { width: 132, height: 26, bars: 12 };
 
@@ -45,7 +45,15 @@ export function histogram(feature) {
     svg("text", { x: x(at), y: HEIGHT - 6, "text-anchor": "middle", class: n % 2 ? "minor" : undefined }, text),
   );
   const cursor = svg("rect", { class: "cursor", y: TOP, width: `${width}%`, height: BOTTOM - TOP });
-  const plot = svg("svg", { height: HEIGHT, "aria-hidden": "true" }, cursor, grid, svg("g", "training", outline), columns, labels);
+  const plot = svg(
+    "svg",
+    { height: HEIGHT, "aria-hidden": "true" },
+    cursor,
+    grid,
+    columns,
+    svg("g", "training", outline),
+    labels,
+  );
   const legend = h("div", "row legend");
   const slider = { tabindex: 0, role: "slider", "aria-label": `Histogram of ${feature.name}`, "aria-valuemax": bars.length - 1 };
   const frame = h("div", slider, plot);
@@ -104,7 +112,12 @@ export function frequencies(feature) {
       feature.training && h("td", "", percent(training)),
     ),
   );
-  const titles = ["Value", "Share", h("span", "state series-0", "Live"), feature.training && h("span", "state series-1", "Training")];
+  const titles = [
+    "Value",
+    "Share",
+    h("span", "state series-0", "Live"),
+    feature.training && h("span", "state series-1", "Training"),
+  ];
   const head = titles.map((title) => title && h("th", { scope: "col" }, title));
   return h("table", "frequencies", h("thead", "", h("tr", "", head)), h("tbody", "", rows));
 }
@@ -116,12 +129,24 @@ export function sparkline(feature) {
   const y = (/** @type {number} */ share) => SPARK.height - (share / most) * (SPARK.height - 1);
   const columns = bars.map(({ live, isRest }, at) => {
     const height = live && Math.max(1, SPARK.height - y(live));
-    return svg("rect", { class: isRest ? "bar rest" : "bar", x: at * width + 0.5, y: SPARK.height - height, width: width - 1, height });
+    return svg("rect", {
+      class: isRest ? "bar rest" : "bar",
+      x: at * width + 0.5,
+      y: SPARK.height - height,
+      width: width - 1,
+      height,
+    });
   });
   const steps = bars.map(({ training }) => `V${y(training ?? 0)}h${width}`).join("");
   return svg(
     "svg",
-    { class: "sparkline", width: SPARK.width, height: SPARK.height, role: "img", "aria-label": `Distribution of ${feature.name}` },
+    {
+      class: "sparkline",
+      width: SPARK.width,
+      height: SPARK.height,
+      role: "img",
+      "aria-label": `Distribution of ${feature.name}`,
+    },
     svg("path", { class: "grid", d: `M0 ${SPARK.height + 0.5}H${SPARK.width}` }),
     columns,
     bars.some(({ training }) => training) && svg("path", { class: "outline", d: `M0 ${SPARK.height}${steps}V${SPARK.height}` }),
@@ -140,8 +165,16 @@ function barsOf(feature) {
     training: training_share,
   });
   return [
-    ...feature.histogram.map((bin) => ({ ...shares(bin), label: range(feature, bin), isRest: bin.from == null || bin.to == null })),
-    ...feature.values.map((one) => ({ ...shares(one), label: one.value === "" ? '""' : (one.value ?? "Other"), isRest: one.value == null })),
+    ...feature.histogram.map((bin) => ({
+      ...shares(bin),
+      label: range(feature, bin),
+      isRest: bin.from == null || bin.to == null,
+    })),
+    ...feature.values.map((one) => ({
+      ...shares(one),
+      label: one.value === "" ? '""' : (one.value ?? "Other"),
+      isRest: one.value == null,
+    })),
   ];
 }
 

@@ -31,7 +31,11 @@ export async function comparison(filter, parameters) {
   }));
   const readable = sets.filter((set) => set.may_read);
   const wanted = parameters.get("against");
-  return { sets, error, chosen: wanted === "" ? "" : ((readable.find(({ name }) => name === wanted) ?? readable[0])?.name ?? "") };
+  return {
+    sets,
+    error,
+    chosen: wanted === "" ? "" : ((readable.find(({ name }) => name === wanted) ?? readable[0])?.name ?? ""),
+  };
 }
 
 /** The section of a feature's page. @param {string} path @param {Feature} feature @param {Comparison} compared */
@@ -52,10 +56,11 @@ export function featureTable(kind, described, compared) {
     const statisticsOf = loader(`${kind}s/${described.name}`, against, status);
     const readable = described.features.filter((one) => one.may_read);
     for (const { name } of readable.slice(0, BATCH)) statisticsOf(name);
-    const head = ["Name", "Type", "Distribution", "Median or top value", "Nulls", ...(against ? ["Drift"] : [])];
+    const head = ["Name", "Type", "Distribution", "Median or mode", "Nulls", ...(against ? ["Drift"] : [])];
     const rows = longTable([...head, kind === "view" ? "Feature group" : "Owner"], described.features, (one) => {
       const cells = head.slice(2).map(() => h("div"));
-      if (one.may_read) statisticsOf(one.name).then((found) => found && brief(found).forEach((cell, at) => cells[at] && fill(cells[at], cell)));
+      if (one.may_read)
+        statisticsOf(one.name).then((found) => found && brief(found).forEach((cell, at) => cells[at] && fill(cells[at], cell)));
       else fill(cells[0], note("No access"));
       const address = `${one.group}.${one.feature}${compared.sets.length ? `?against=${against}` : ""}`;
       return [
@@ -76,9 +81,16 @@ export function featureTable(kind, described, compared) {
 
 /** @param {string} view @param {Comparison} compared */
 export function trainingSets(view, { sets, error }) {
-  if (error) return section("Training sets", failure(error, () => refresh()));
+  if (error)
+    return section(
+      "Training sets",
+      failure(error, () => refresh()),
+    );
   if (!sets.length)
-    return section("Training sets", empty("No named training sets", "Save one with `stoa training-set --name` to monitor drift."));
+    return section(
+      "Training sets",
+      empty("No named training sets", "Save one with `stoa training-set --name` to monitor drift."),
+    );
   const row = (/** @type {TrainingSet} */ set) => [
     set.may_read ? h("a", { href: `${ROOT}#/view/${view}?against=${set.name}` }, set.name) : set.name,
     whole(set.rows),
@@ -138,7 +150,10 @@ function loader(path, against, status) {
         batch = { names, done: previous };
       }
       batch.names.push(name);
-      known.set(name, batch.done.then(() => loaded.find((one) => one.name === name)));
+      known.set(
+        name,
+        batch.done.then(() => loaded.find((one) => one.name === name)),
+      );
     }
     return /** @type {Promise<FeatureStatistics | undefined>} */ (known.get(name));
   };
@@ -162,7 +177,8 @@ const incomplete = ({ complete }) => !complete && note("Some partitions are unav
 function brief(feature) {
   const { kind, live, values } = feature;
   const top = values.find(({ value, count }) => value != null && count > 0)?.value;
-  const typical = kind === "category" ? top != null && h("code", "clamp", top) : live.quantiles.length > 0 && measured(kind, live.quantiles[3]);
+  const typical =
+    kind === "category" ? top != null && h("code", "clamp", top) : live.quantiles.length > 0 && measured(kind, live.quantiles[3]);
   return [
     live.sampled ? sparkline(feature) : note("No rows"),
     typical ? [kind === "length" && h("span", "muted", "length "), typical] : "–",
@@ -182,9 +198,13 @@ function driftBadge(drift) {
 function details(feature, against) {
   const { kind, live, training } = feature;
   const expired = feature.expired > 0 && ` ${count(feature.expired, "expired row")} left out.`;
-  if (!live.sampled && !training) return empty("No rows to sample", expired || "Statistics appear once the feature group has rows.");
+  if (!live.sampled && !training)
+    return empty("No rows to sample", expired || "Statistics appear once the feature group has rows.");
   const hasValues = feature.histogram.length + feature.values.length > 0;
-  const title = { category: "Most frequent values", length: feature.type.includes("Array") ? "Length in items" : "Length in bytes" };
+  const title = {
+    category: "Most frequent values",
+    length: feature.type.includes("Array") ? "Length in items" : "Length in bytes",
+  };
   const plot = h(
     "div",
     "card padded stack",
@@ -206,7 +226,9 @@ function details(feature, against) {
   const rows = [
     row("Sample size", ({ sampled }) => whole(sampled)),
     row("Nulls", ({ nulls, sampled }) => share(nulls, sampled)),
-    ...(feature.type.startsWith("Float") ? [row("NaN or infinite", ({ non_finite, sampled }) => share(non_finite, sampled))] : []),
+    ...(feature.type.startsWith("Float")
+      ? [row("NaN or infinite", ({ non_finite, sampled }) => share(non_finite, sampled))]
+      : []),
   ];
   if (kind !== "category")
     rows.push(

@@ -122,7 +122,14 @@ type GroupHistory = {
   rows: number;
   open_gaps: number;
 };
-type ViewOverview = { name: string; description: string; deprecated: boolean; features: number; models: string[]; training_sets: number };
+type ViewOverview = {
+  name: string;
+  description: string;
+  deprecated: boolean;
+  features: number;
+  models: string[];
+  training_sets: number;
+};
 type ProjectOverview = {
   name: string;
   description: string;

@@ -244,6 +244,70 @@ def test_what_a_worker_reports_is_shown_as_text(page: Page, cluster: Cluster) ->
     expect(page.get_by_role("main").get_by_role("status")).to_contain_text(MARKUP)
 
 
+def test_the_overview_leads_to_a_histogram_by_keyboard(page: Page) -> None:
+    page.goto("/")
+    shop = page.get_by_role("article", name="Project shop")
+    expect(shop).to_contain_text(re.compile(r"rank@1.*3 features · 0 training sets.*products@1"))
+    expect(page.get_by_role("article")).to_have_count(1)
+    for key in ("ArrowDown", "ArrowDown", "Enter"):
+        page.keyboard.press(key)
+    expect(region(page, "Features").get_by_role("img", name="Distribution of price")).to_be_visible()
+    expect(region(page, "Features")).to_contain_text("Sample of 3 online rows")
+    region(page, "Features").get_by_role("link", name="units_28d").click()
+    histogram = page.get_by_role("slider", name="Histogram of units_28d")
+    histogram.press("End")
+    expect(histogram).to_have_attribute("aria-valuetext", re.compile(r"Live 33.3 % \(1\)"))
+    expect(histogram).not_to_have_attribute("aria-valuenow", "0")
+
+
+@pytest.mark.full
+def test_a_training_set_is_selected_and_its_values_are_shown_as_text(page: Page, cluster: Cluster) -> None:
+    made = {"rows": 500, "as_served": False, "created_us": 0, "created_by": MARKUP, "may_read": True}
+    sets = [made | {"name": "shop/april"}, made | {"name": "shop/march"}]
+    page.route("**/v1/training-sets?*", lambda route: route.fulfill(json={"training_sets": sets}))
+
+    def compare(route: Route) -> None:
+        report = cluster.ask("GET", "/v1/views/shop/rank@1/statistics?features=title").json()
+        (title,) = report["features"]
+        level = "major" if "march" in route.request.url else "none"
+        title |= {"training": title["live"], "drift": {"psi": 0.5, "level": level}}
+        title["values"] = [{"value": MARKUP, "count": 3, "training_share": 0.25}]
+        route.fulfill(json=report)
+
+    page.route("**/statistics?*against=*", compare)
+    page.goto("/#/view/shop/rank@1")
+    expect(region(page, "Training sets")).to_contain_text(MARKUP)
+    row = region(page, "Features").get_by_role("row").filter(has=page.get_by_role("link", name="title"))
+    expect(row).to_contain_text(f"{MARKUP}0 %no drift")
+    page.get_by_label("Compare with").select_option("shop/march")
+    expect(row).to_contain_text("major drift PSI 0.50")
+    row.get_by_role("link", name="title").click()
+    expect(region(page, "Distribution")).to_contain_text(re.compile(f"major drift.*{re.escape(MARKUP)}100 %25 %"))
+    page.get_by_label("Compare with").select_option("Nothing")
+    page.reload()
+    expect(region(page, "Distribution")).to_contain_text("Other100 %")
+
+
+@pytest.mark.full
+def test_history_is_configured_and_survives_other_edits(page: Page, cluster: Cluster) -> None:
+    page.goto("/#/group/shop/products@1")
+    expect(region(page, "History")).to_contain_text("Only the newest values")
+    press(page, "Configure history")
+    page.get_by_label("Keep history").check()
+    enter(page, {"Retention": "90d"})
+    press(page, "Review", "Apply")
+    expect(region(page, "History")).to_contain_text(re.compile("no archiver.*90 days.*stoa archive"))
+    change(page, "Edit details", {"Owner": "archivists"}, "archivists")
+    assert "history: 90d" in cluster.ask("GET", "/v1/definitions?project=shop").text
+    page.goto("/#/")
+    page.get_by_role("group", name="History problems").get_by_role("link", name="shop/products@1").click()
+    press(page, "Configure history")
+    expect(page.get_by_label("Retention")).to_have_value("90d")
+    page.get_by_label("Keep history").uncheck()
+    press(page, "Review", "Apply")
+    expect(region(page, "History")).to_contain_text("Only the newest values")
+
+
 def test_every_operation_has_a_form_and_reads_can_be_tried(page: Page, cluster: Cluster) -> None:
     page.goto("/docs")
     for path, more in (("row", {"keys": "product_id=1"}), ("read", {"Body": '{"keys": {"product_id": 1}}'})):
@@ -273,6 +337,8 @@ def test_pages_fit_and_axe_finds_no_serious_fault(page: Page, theme: str, width:
 
     titles = {"docs": "Try", "#/": "Find", "#/sign-in": "Sign", "#/cluster": "Cluster", "#/change": "Projects"}
     titles |= {"#/sources": "Sources", "#/source/shop/feed": "feed"}
+    if os.environ.get("STOA_TEST_FULL"):
+        titles |= {f"#/feature/shop/products@1.{name}": name for name in ("price", "title")}
     for address, title in {**titles, "#/view/shop/rank@1": "rank"}.items():
         page.goto(f"/{address}")
         expect(page.locator("h1")).to_contain_text(title)

@@ -10,7 +10,7 @@ from cluster import Cluster, until
 CATALOG = """
 {kind: project, name: crm, description: Customers, access: {owners: [admin], audit_reads: 1}}
 ---
-{kind: project, name: ads, access: {owners: [admin], quota: {rows_per_s: 1}}}
+{kind: project, name: ads, access: {owners: [admin]}, quota: {rows_per_s: 1}}
 ---
 {kind: project, name: other, access: {owners: [admin]}}
 ---
@@ -42,7 +42,7 @@ PEOPLE = "/v1/groups/crm/people@1"
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("statistics")) as cluster:
+    with Cluster(tmp_path_factory.mktemp("statistics"), http="guests: true") as cluster:
         cluster.apply(CATALOG)
         yield cluster
 
@@ -52,7 +52,10 @@ def keys(cluster: Cluster) -> dict[str, str]:
     keys = {role: cluster.key("crm", role) for role in ("owner", "reader")}
     rows = [{"id": n, "points": n, "visits": 1, "income": 77_000 + n} for n in range(100)]
     cluster.ask("POST", f"{PEOPLE}/write", keys["owner"], json={"rows": rows}).raise_for_status()
-    until("the rows", lambda: cluster.ask("GET", f"{PEOPLE}/statistics", keys["owner"]).json()["features"][0]["stored"] == 100)
+    until(
+        "the rows",
+        lambda: cluster.ask("GET", f"{PEOPLE}/statistics", keys["owner"]).json()["features"][0]["stored"] == 100,
+    )
     return keys | {project: cluster.key(project, "reader") for project in ("ads", "other")}
 
 
@@ -93,13 +96,13 @@ def test_the_overview_shows_what_the_caller_may_see(cluster: Cluster, keys: dict
     assert "crm" not in json.dumps(other)
 
 
-def test_the_overview_is_paged(cluster: Cluster, keys: dict[str, str]) -> None:
-    names = [f"team_{n:02}" for n in range(19)]
+def test_the_overview_is_paged(cluster: Cluster) -> None:
+    names = [f"team_{n:02}" for n in range(20)]
     cluster.apply("\n---\n".join(f"{{kind: project, name: {name}}}" for name in names))
-    until("the projects", lambda: cluster.ask("GET", "/v1/overview", keys["other"]).json()["totals"]["projects"] == 20)
-    first = cluster.ask("GET", "/v1/overview", keys["other"]).json()
-    second = cluster.ask("GET", "/v1/overview", keys["other"], params={"after": first["next"]}).json()
-    assert [project["name"] for page in (first, second) for project in page["projects"]] == ["other", *names]
+    until("the projects", lambda: cluster.ask("GET", "/v1/overview").json()["totals"]["projects"] == 20)
+    first = cluster.ask("GET", "/v1/overview").json()
+    second = cluster.ask("GET", "/v1/overview", params={"after": first["next"]}).json()
+    assert [project["name"] for page in (first, second) for project in page["projects"]] == names
     assert second["next"] is None
 
 

@@ -47,7 +47,8 @@ def describe(data: Any, view: Mapping[str, Any]) -> pd.DataFrame:
 
     def record(summary: _Summary) -> list[Any]:
         unit = {"date": "D", "timestamp": "us"}.get(summary.feature.kind)
-        numbers = [summary.min, summary.max, summary.mean, *(summary.quantiles or [None] * len(PERCENTILES))]
+        quantiles: Sequence[float | None] = summary.quantiles or [None for _ in PERCENTILES]
+        numbers = [summary.min, summary.max, summary.mean, *quantiles]
         shown = [math.nan if n is None else _time(n, unit) if unit else n for n in numbers]
         values = {value: count for value, count, _ in summary.categories}
         frequent = values if summary.feature.kind == "category" else None
