@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use stoa_client::pipeline::BATCHES_IN_FLIGHT_MAX;
@@ -13,6 +14,7 @@ use stoa_env::{Clock, RealClock, Transport};
 use stoa_protocol::{FeatureGroup, PartitionId};
 
 use super::judge::Judge;
+use super::pacer::HISTORY_TIMEOUT;
 use super::preview::read_all;
 use super::reading::apart;
 use super::run::partitions_of;
@@ -39,16 +41,32 @@ pub async fn write_frame<T: Transport>(
     request: &LoadRequest,
     progress: Arc<dyn Progress>,
 ) -> Result<LoadReport, LoadFailure> {
+    write_frame_with_history_timeout(group, frame, request, Some(HISTORY_TIMEOUT), progress).await
+}
+
+/// Like [`write_frame`], with the timeout of [`OpenLoad::set_history_timeout`]. Small frames never wait.
+///
+/// # Errors
+/// As for [`write_frame`].
+pub async fn write_frame_with_history_timeout<T: Transport>(
+    group: &Group<T>,
+    frame: &Frame,
+    request: &LoadRequest,
+    history_timeout: Option<Duration>,
+    progress: Arc<dyn Progress>,
+) -> Result<LoadReport, LoadFailure> {
+    let history_timeout = history_timeout.filter(|_| frame.rows() > FRAME_ROWS_DIRECT_MAX as u64);
     if request.name.is_none() && frame.rows() <= FRAME_ROWS_DIRECT_MAX.min(request.rows_per_batch) as u64 {
         return write_directly(group, frame, request, &*progress).await;
     }
-    let report = write_in_session(group, frame, request, progress.clone()).await?;
+    let report = write_in_session(group, frame, request, history_timeout, progress.clone()).await?;
     if request.name.is_some() || !report.was_loaded_before() {
         return Ok(report);
     }
     // Whoever reruns a notebook cell wants its values back, whatever was written since.
     let name = Some(format!("repeated at {}", RealClock.wall().0));
-    write_in_session(group, frame, &LoadRequest { name, ..request.clone() }, Arc::new(Repeated(progress))).await
+    let request = LoadRequest { name, ..request.clone() };
+    write_in_session(group, frame, &request, history_timeout, Arc::new(Repeated(progress))).await
 }
 
 /// Like [`preview`](super::preview), for a frame.
@@ -72,11 +90,13 @@ async fn write_in_session<T: Transport>(
     group: &Group<T>,
     frame: &Frame,
     request: &LoadRequest,
+    history_timeout: Option<Duration>,
     progress: Arc<dyn Progress>,
 ) -> Result<LoadReport, LoadFailure> {
     let (frame, name) = (frame.clone(), request.file.clone());
     let open = move |group: &_, options| SourceFile::of_frame(frame, &name, group, options);
     let mut load = OpenLoad::open_with(group.clone(), request, open).await?;
+    load.set_history_timeout(history_timeout);
     if request.on_bad == OnBad::Abort {
         load.check(progress.clone()).await?;
     }
@@ -167,6 +187,10 @@ impl Progress for Repeated {
 
     fn acknowledged(&self, rows: u64, total: Option<u64>) {
         self.0.acknowledged(rows, total);
+    }
+
+    fn waiting_for_history(&self) {
+        self.0.waiting_for_history();
     }
 
     fn is_cancelled(&self) -> bool {

@@ -45,6 +45,8 @@ pub struct Lanes<T: Transport> {
     task: tokio::task::JoinHandle<Option<()>>,
     /// The partition of the last batch that came.
     last: Option<PartitionId>,
+    /// Of all batches that came.
+    bytes: u64,
     transport: PhantomData<fn() -> T>,
 }
 
@@ -59,6 +61,8 @@ struct Told {
 struct Sums {
     acknowledged: BTreeMap<PartitionId, Acknowledged>,
     rows: u64,
+    /// Of the batches that are no longer on their way.
+    bytes: u64,
     rows_older: u64,
     fates: Fates,
     first_failure: Option<LaneFailure>,
@@ -70,14 +74,20 @@ impl<T: Transport> Lanes<T> {
         let told = Arc::new(Told { sums: Mutex::default(), progress, total });
         let (batches, coming) = mpsc::channel(1);
         let task = spawn("load", write_all(group, session, coming, told.clone()));
-        Self { told, batches: Some(batches), task, last: None, transport: PhantomData }
+        Self { told, batches: Some(batches), task, last: None, bytes: 0, transport: PhantomData }
     }
 
     /// Hands a batch over, once there is room for it; false if the load has failed.
     pub async fn send(&mut self, batch: ReadyBatch) -> bool {
         self.last = Some(batch.partition);
+        self.bytes += batch.batch.bytes().len() as u64;
         let batches = self.batches.as_ref().expect("it is there until the end");
         batches.send(batch).await.is_ok()
+    }
+
+    /// The bytes of the batches that are still on their way; 0 once the load has failed.
+    pub fn pending_bytes(&self) -> u64 {
+        if self.told.has_failed() || self.task.is_finished() { 0 } else { self.bytes - self.told.sums().bytes }
     }
 
     /// Waits for all batches, and adds up what became of them. The failure that was known first.
@@ -156,6 +166,7 @@ struct Wrote {
 impl Told {
     fn take<T: Transport>(&self, judge: &mut Judge<T>, step: Step, outcome: Result<WriteAnswer, WriteError>) {
         let Step { ready: ReadyBatch { partition, sequence, lines, batch }, before } = step;
+        self.sums().bytes += batch.bytes().len() as u64;
         let older = match outcome {
             Err(error) => return self.fail(partition, error.to_string()),
             // Behind a batch that has failed none counts, whatever became of one that was sent ahead.

@@ -6,6 +6,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use stoa_client::{Client, Group, WriteError};
 use stoa_env::{Clock, RealClock, Transport};
@@ -14,6 +15,7 @@ use stoa_protocol::map::PartitionSet;
 use stoa_protocol::{FeatureGroup, PartitionId};
 
 use super::lanes::{LaneFailure, Lanes};
+use super::pacer::{HISTORY_TIMEOUT, Pacer};
 use super::reading::{Input, Item, Output, ReadEnd, apart, read_on_a_thread};
 use super::report::{BAD_ROWS_SHOWN, LoadReport};
 use super::{
@@ -120,6 +122,8 @@ pub trait Progress: Send + Sync + 'static {
     fn acknowledged(&self, rows: u64, total: Option<u64>);
     /// Receives every invalid row once, in input order. A report keeps only the first few.
     fn bad_rows(&self, _rows: &[BadRow]) {}
+    /// Called repeatedly while the load waits for history to be archived.
+    fn waiting_for_history(&self) {}
     /// Return true after dropping a load, to stop the thread that checks its input.
     fn is_cancelled(&self) -> bool {
         false
@@ -159,6 +163,7 @@ pub struct OpenLoad<T: Transport> {
     rows_per_batch: usize,
     /// If that is known.
     rows_total: Option<u64>,
+    history_timeout: Option<Duration>,
     report: LoadReport,
 }
 
@@ -214,7 +219,14 @@ impl<T: Transport> OpenLoad<T> {
         let report =
             LoadReport { began_us: request.at_us.is_none().then(|| session.at_us()), ..LoadReport::of(&source) };
         let (rows_per_batch, rows_total) = (request.rows_per_batch, source.rows_total());
-        Ok(Self { group: opened, set, source: Arc::new(source), session, rows_per_batch, rows_total, report })
+        let (source, history_timeout) = (Arc::new(source), Some(HISTORY_TIMEOUT));
+        Ok(Self { group: opened, set, source, session, rows_per_batch, rows_total, history_timeout, report })
+    }
+
+    /// Sets how long the load waits for an archiver that makes no progress; the default is [`HISTORY_TIMEOUT`]. With
+    /// `None` it never waits, and may cause gaps in history.
+    pub fn set_history_timeout(&mut self, timeout: Option<Duration>) {
+        self.history_timeout = timeout;
     }
 
     /// The group that is loaded into.
@@ -253,12 +265,13 @@ impl<T: Transport> OpenLoad<T> {
     /// # Errors
     /// [`LoadFailure`], with a report of what was written until then.
     pub async fn write(self, progress: Arc<dyn Progress>) -> Result<LoadReport, LoadFailure> {
-        let Self { group, set, source, session, rows_per_batch, rows_total, report } = self;
+        let Self { group, set, source, session, rows_per_batch, rows_total, history_timeout, report } = self;
         let batcher = Batcher::new(group.definition(), &source.features(), &set, rows_per_batch)?;
         let batcher = batcher.counted(group.client().bounds_registry());
+        let pacer = history_timeout.map(|timeout| (Pacer::new(group.clone(), timeout), progress.clone()));
         let lanes = Lanes::new(group, session, progress.clone(), rows_total);
         let input = read_on_a_thread(move |send| read_batches(&source, batcher, &*progress, send))?;
-        transfer(input, lanes, report).await
+        transfer(input, lanes, pacer, report).await
     }
 }
 
@@ -326,12 +339,21 @@ fn read_batches(
 async fn transfer<T: Transport>(
     mut items: Input,
     mut lanes: Lanes<T>,
+    mut pacer: Option<(Pacer<T>, Arc<dyn Progress>)>,
     mut report: LoadReport,
 ) -> Result<LoadReport, LoadFailure> {
-    let mut failure = None;
+    let (mut failure, mut stalled) = (None, None);
     loop {
         match items.next().await {
             Item::Batch(batch) => {
+                if let Some((pacer, progress)) = &mut pacer
+                    && let Err(error) =
+                        pacer.admit(batch.batch.bytes().len(), || lanes.pending_bytes(), &**progress).await
+                {
+                    let (partition, sequence) = (batch.partition, batch.sequence);
+                    stalled = Some(LaneFailure { partition, sequence, error: error.to_string() });
+                    break;
+                }
                 if !lanes.send(batch).await {
                     break;
                 }
@@ -346,7 +368,8 @@ async fn transfer<T: Transport>(
     }
     // Ends the reader if it is still at it.
     drop(items);
-    let failed = lanes.finish(&mut report).await;
+    let failed = lanes.finish(&mut report).await.or(stalled);
+    report.notes.extend(pacer.and_then(|(pacer, _)| pacer.note()));
     match (failed, failure) {
         (Some(LaneFailure { partition, sequence, error }), _) => {
             Err(LoadFailure::Write { partition, sequence, error, report: Box::new(report) })

@@ -1,6 +1,7 @@
 //! Requests for the changes of a group. Any replica answers out of its log; a request that finds nothing waits for the next entry.
 
 pub(crate) mod followers;
+mod history;
 mod scan;
 
 use std::collections::BTreeSet;

@@ -67,11 +67,21 @@ impl<D: Disk, T: Transport> Node<D, T> {
         kind: Kind,
         request: &impl Wire,
     ) -> BoxFuture<'_, BTreeMap<NodeId, Result<A, CallError>>> {
+        self.ask_others_within(nodes, kind, request, REPORT_LIMIT)
+    }
+
+    pub(crate) fn ask_others_within<A: Wire + Send + 'static>(
+        &self,
+        nodes: &[NodeId],
+        kind: Kind,
+        request: &impl Wire,
+        limit: Duration,
+    ) -> BoxFuture<'_, BTreeMap<NodeId, Result<A, CallError>>> {
         let body = bytes::Bytes::from(encode_request(&Caller::default(), request));
         let ask = |&node: &NodeId| {
             let body = body.clone();
             async move {
-                let answer = self.env.peers.call(node, HELD_CALLS, kind, &body, REPORT_LIMIT).await;
+                let answer = self.env.peers.call(node, HELD_CALLS, kind, &body, limit).await;
                 let decoded = answer.and_then(|bytes| {
                     Tagged::from_bytes(&bytes).map_err(|error| CallError::BadAnswer { node, why: error.to_string() })
                 });

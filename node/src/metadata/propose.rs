@@ -51,6 +51,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     ) -> Result<Vec<u8>, ErrorBody> {
         let end = self.now().plus(limit);
         self.wait_raised(&command, limit).await;
+        Box::pin(self.mark_logs_before(&command, end.since(self.now()))).await?;
         self.propose_once(command, Attempt { limit: end.since(self.now()), id }).await
     }
 

@@ -25,7 +25,7 @@ class Meter:
 
     def watch(self, said: str) -> None:
         """Reads the progress bar of `stoa load`."""
-        bars = re.findall(r"(checking|loading) \D*(\d+)/([1-9]\d*) rows", said.replace(",", ""))
+        bars = re.findall(r"(checking|loading|waiting for history) \D*(\d+)/([1-9]\d*) rows", said.replace(",", ""))
         self.show((bars[-1][0], int(bars[-1][1]), int(bars[-1][2])) if bars else None)
 
     def show(self, progress: tuple[str, int, int] | None) -> None:
@@ -41,6 +41,6 @@ class Meter:
 
     def _draw(self, phase: str, rows: int, total: int) -> None:
         if time.monotonic() >= self._due:
-            line = f"{phase:9}{'█' * (_WIDTH * rows // total):░<{_WIDTH}} {rows:,}/{total:,} rows".ljust(self._drawn)
+            line = f"{phase:8} {'█' * (_WIDTH * rows // total):░<{_WIDTH}} {rows:,}/{total:,} rows".ljust(self._drawn)
             print("\r" + line, end="", file=sys.stderr, flush=True)
             self._due, self._drawn = time.monotonic() + _REDRAW_S, len(line)
