@@ -4,12 +4,11 @@ from datetime import date
 
 import pytest
 
+from offline_support import all_rows, append, create_table, definition_of
 from stoa.offline import _forget
 from stoa.offline._forget import Erasure, erase
 from stoa.offline._storage import Storage
 from stoa.offline._table import CommitConflict, Table
-
-from offline_support import all_rows, append, create_table, definition_of
 
 ERASED_US = 1_000
 SEVEN = Erasure({"id": "Int64"}, [[7]], [ERASED_US + 100], ERASED_US)
@@ -91,4 +90,18 @@ def test_repeating_an_interrupted_erasure_deletes_the_replaced_files(table, monk
         erase(table, SEVEN)
     assert before < data_files(table)
     assert erase(table, SEVEN) == {"rows": 0, "files_rewritten": 0, "files_deleted": 1}
+    assert not before & data_files(table)
+
+
+@pytest.mark.full
+def test_tables_in_a_bucket_are_found_and_erased(s3):
+    table = create_table(s3.url("history/p/g_v1"), definition_of({"x": "Int64"}))
+    append(table, [row(7, 1), row(8, 2)])
+    before = data_files(table)
+    job = {"tables": [], "known_destinations": [s3.url("history")], "destinations": []}
+    [refused] = _forget._erase_all("another cluster", SEVEN, job)
+    assert "--history" in refused["problem"] and data_files(table) == before
+    [erased] = _forget._erase_all("test", SEVEN, job)
+    table.refresh()
+    assert (erased["rows"], all_rows(table)["x"].to_pylist()) == (1, [2])
     assert not before & data_files(table)

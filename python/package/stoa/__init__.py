@@ -30,7 +30,17 @@ from .definitions import (
     ViewFeature,
     to_yaml,
 )
-from .errors import BadRows, Conflict, Forbidden, IncompleteErasure, InvalidInput, NotFound, Overloaded, StoaError, Unavailable
+from .errors import (
+    BadRows,
+    Conflict,
+    Forbidden,
+    IncompleteErasure,
+    InvalidInput,
+    NotFound,
+    Overloaded,
+    StoaError,
+    Unavailable,
+)
 
 __version__ = _native.VERSION
 __all__ = [

@@ -136,7 +136,9 @@ class Client:
         lists = {"include": include, "exclude": exclude, "history": history, "backups": backups}
         return _erasure.forget(self._link, entity, _erasure.keys_of(people, keys), lists, receipt, dry_run)
 
-    def lift_erasure(self, entity: str, people: Any = None, /, *, exclude: str | Sequence[str] = (), **keys: Any) -> int:
+    def lift_erasure(
+        self, entity: str, people: Any = None, /, *, exclude: str | Sequence[str] = (), **keys: Any
+    ) -> int:
         """Lets feature groups without event time accept erased keys again. Returns the number of erasures lifted."""
         return _erasure.lift(self._link, entity, _erasure.keys_of(people, keys), exclude)
 
