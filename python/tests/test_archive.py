@@ -3,7 +3,7 @@
 import json
 import os
 import random
-import shutil
+import tarfile
 import threading
 import time
 from collections import Counter
@@ -12,6 +12,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import numpy as np
+import pyarrow as pa
 import pytest
 
 import stoa
@@ -166,8 +167,23 @@ def test_a_storage_failure_is_reported_and_loses_nothing(nodes):
     assert (rows_at(group.history.location, "x"), nodes.status(group)["problem"]) == ([(1,)], "")
 
 
+@pytest.mark.full
+def test_a_second_archiver_stands_by_until_the_first_is_gone(nodes):
+    group = nodes.define("standby", {"x": "Int32"}, history=True)
+    first = nodes.archiver("--to", "history", "--name", "first")
+    eventually(lambda: nodes.status(group)["archiver"] == "first")
+    nodes.archiver("--to", "history", "--name", "second")
+    eventually(lambda: "standing by while first" in (nodes.directory / "archivers.log").read_text())
+    write(group, {"id": [1], "at": [AT], "x": [1]})
+    first.kill()
+    group.history.flush()
+    assert (rows_at(group.history.location, "x"), nodes.status(group)["archiver"]) == ([(1,)], "second")
+
+
 def test_the_first_history_format_opens():
-    shutil.copytree(Path(__file__).parents[2] / "tests/fixtures/history-1", "copy")
+    fixture = pa.input_stream(Path(__file__).parents[2] / "tests/fixtures/history-1.tar.zst", compression="zstd")
+    with fixture, tarfile.open(fileobj=fixture, mode="r|") as archive:
+        archive.extractall("copy", filter="data")
     table = Table(Storage("copy"))
     assert rows_at("copy", "id", "x", "name", "_source", "_deleted") == [
         (1, 0.5, "backfilled", "backfill", False),
@@ -206,7 +222,8 @@ def survive(kills, to, victims, s3=None):
         batches.append(None)
 
     def start_archiver():
-        return nodes.archiver("--to", to, "--interval", "0.05")
+        # With one name, neither stands by.
+        return nodes.archiver("--to", to, "--interval", "0.05", "--name", "same")
 
     def archived():
         return Table(Storage(to).child("p/g_v1")).state.order

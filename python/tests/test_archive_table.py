@@ -78,6 +78,20 @@ def test_two_compactions_do_not_both_succeed(table):
     assert all_rows(other).equals(before)
 
 
+@pytest.mark.parametrize(
+    ("torn", "size", "left"),
+    [("*.checkpoint.parquet", 0, 2), ("*.checkpoint.parquet", 99, 2), ("_last_checkpoint", 0, 2), ("*2.json", 99, 1)],
+)
+def test_a_log_that_a_power_loss_has_torn_opens(table, torn, size, left):
+    append(table, [row(1, 1, x=1.0)])
+    table.delta.create_checkpoint()
+    append(table, [row(2, 1, x=1.0)])
+    os.truncate(next(Path(table.storage.uri, "_delta_log").glob(torn)), size)
+    table.refresh()
+    append(table, [row(3, 1, x=1.0)])
+    assert all_rows(table)["_order"].to_pylist() == list(range(1, left + 2))
+
+
 def test_rows_are_split_by_month_and_size(table, monkeypatch):
     monkeypatch.setattr(_files, "_BUFFER_BYTES_MAX", 20_000)
     monkeypatch.setattr(_files, "_OPEN_FILES_MAX", 3)

@@ -20,8 +20,9 @@ from ..errors import InvalidInput, StoaError, Unavailable
 if TYPE_CHECKING:
     from ._group_archiver import GroupArchiver
 
-REPORT_EVERY_S = 10.0
-"""How often an archiver reports, at least."""
+REPORT_EVERY_S = 4.0
+SILENT_S_MAX = 15.0
+"""An archiver that has not reported for this long is taken to have stopped."""
 
 _POLL_S = 0.2
 _IDLE_POLL_S = 0.5
@@ -51,7 +52,7 @@ class Archiver:
         self.stopping = threading.Event()
 
     def run(self) -> list[str]:
-        """Runs until `stopping` is set or, with `once`, until all is archived. Returns the unsolved problems."""
+        """Runs until `stopping` is set or, with `once`, until all is archived. Returns what is not, and why."""
         threading.Thread(target=self._watch_backlog, name="backlog", daemon=True).start()
         self._poll()
         while not self.stopping.wait(_POLL_S if self._workers else _IDLE_POLL_S):
@@ -65,7 +66,7 @@ class Archiver:
             worker.stopping.set()
         for worker in self._workers.values():
             worker.join(max(end - time.monotonic(), 0))
-        return [f"{worker.group}: {worker.problem}" for worker in self._workers.values() if worker.problem]
+        return [f"{one.group}: {one.problem or 'interrupted'}" for one in self._workers.values() if not one.is_complete]
 
     def check(self) -> None:
         """Fails if the options cannot work."""

@@ -21,6 +21,8 @@ STATISTICS_COLUMNS = ("_event_time", "_arrival_time", "_order", "_sequence", "_s
 """Only these have statistics in the Delta log, which keeps keys and values out of it."""
 
 FILE_BYTES_MAX = 128 << 20
+COLUMN_BYTES = 1024
+"""The memory that an Arrow array takes apart from its values."""
 _BUFFER_BYTES_MAX = 64 << 20
 _OPEN_FILES_MAX = 64
 _OPEN_BYTES_MAX = 512 << 20
@@ -85,7 +87,7 @@ def read_file(storage: Storage, file: DataFile, schema: pa.Schema) -> Iterator[p
         names = [name for name in schema.names if name in present]
         groups = [parquet.metadata.row_group(at) for at in range(parquet.num_row_groups)]
         row_bytes = max([16 * len(schema), *(one.total_byte_size // max(one.num_rows, 1) for one in groups)])
-        # Dictionary encoding hides the size of repeated values, but a row group was in memory when it was written.
+        # Dictionary encoding hides the size of repeated values, so a piece never spans row groups.
         for at in range(len(groups)):
             for batch in parquet.iter_batches(max(_READ_BYTES // row_bytes, 1), [at], names, use_threads=False):
                 yield conform(pa.Table.from_batches([batch]), schema)
@@ -106,7 +108,7 @@ class FileWriter:
         step = max(len(rows) * _BUFFER_BYTES_MAX // max(rows.nbytes + 8 * len(rows) * len(self._schema), 1), 1)
         for start in range(0, len(rows), step):
             self._buffer.append(conform(rows.slice(start, step), self._schema))
-            self._buffered_bytes += self._buffer[-1].nbytes
+            self._buffered_bytes += self._buffer[-1].nbytes + COLUMN_BYTES * len(self._schema)
             if self._buffered_bytes >= _BUFFER_BYTES_MAX:
                 self._flush()
 

@@ -7,12 +7,14 @@ from typing import Any
 from .._link import Link
 from .._progress import Meter
 from ..errors import InvalidInput, NotFound, Unavailable
-from ._archiver import REPORT_EVERY_S
+from ._archiver import SILENT_S_MAX
 from ._storage import Storage
 from ._table import Table
 
-# Covers the start of an archiver, and a restart.
-_PATIENCE_S = 20.0
+# After the last healthy report. It covers a takeover by another archiver.
+_PATIENCE_S = 30.0
+# For an archiver that is just starting.
+_START_S = 20.0
 _POLL_S = 0.02
 _POLL_S_MAX = 0.25
 
@@ -49,7 +51,7 @@ def statuses_of(link: Link, groups: list[str]) -> dict[str, dict[str, Any]]:
 
 def _flush(link: Link, statuses: dict[str, dict[str, Any]], meter: Meter | None) -> dict[str, dict[str, Any]]:
     tickets = {name: link.connection().request_history_flush(one["group_id"]) for name, one in statuses.items()}
-    last_healthy, pause = dict.fromkeys(tickets, time.monotonic()), _POLL_S
+    last_healthy, pause = dict.fromkeys(tickets, time.monotonic() + _START_S - _PATIENCE_S), _POLL_S
     while True:
         statuses = statuses_of(link, list(tickets))
         waiting = {name: status for name, status in statuses.items() if status["flush_done"] < tickets[name]}
@@ -57,7 +59,7 @@ def _flush(link: Link, statuses: dict[str, dict[str, Any]], meter: Meter | None)
             return statuses
         for name, status in waiting.items():
             age_us = status["report_age_us"]
-            is_running = age_us is not None and age_us < 2e6 * REPORT_EVERY_S
+            is_running = age_us is not None and age_us < SILENT_S_MAX * 1e6
             if is_running and not status["problem"]:
                 last_healthy[name] = max(last_healthy[name], time.monotonic() - age_us / 1e6)
             elif time.monotonic() - last_healthy[name] > _PATIENCE_S:

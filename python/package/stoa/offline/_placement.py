@@ -7,7 +7,7 @@ from typing import Any
 
 from .._link import Link
 from ..errors import Conflict, NotFound
-from ._archiver import REPORT_EVERY_S, Options
+from ._archiver import Options
 from ._schema import GroupSpec
 from ._state import HistoryGap, State
 from ._storage import Storage
@@ -28,26 +28,23 @@ def table_for(link: Link, options: Options, status: Mapping[str, Any]) -> Table:
         except NotFound:
             break
         if (table.state.cluster, table.spec.id) == (cluster, spec.id):
-            _check_not_elsewhere(storage, status, is_copy=True, is_adopted=name in options.adopt)
+            if table.state.position is None and storage.uri != status["location"] and name not in options.adopt:
+                _check_not_elsewhere(storage, status)
             return table
         earlier = table
     if earlier and name in options.adopt:
         return _adopt(earlier, cluster, spec, connection.now_us())
-    _check_not_elsewhere(storage, status, is_copy=False, is_adopted=name in options.adopt)
+    if name not in options.adopt:
+        _check_not_elsewhere(storage, status)
     table = Table.create(storage, State(cluster, spec.definition))
     if (table.state.cluster, table.spec.id) != (cluster, spec.id):
         raise CommitConflict(f"another archiver created {storage}")
     return table
 
 
-def _check_not_elsewhere(storage: Storage, status: Mapping[str, Any], *, is_copy: bool, is_adopted: bool) -> None:
-    """A feature group has one consumer, so two tables would take changes away from each other."""
-    location, age_us = status["location"], status["report_age_us"]
-    if not location or is_adopted:
-        return
-    if location != storage.uri and age_us is not None and age_us < 2e6 * REPORT_EVERY_S:
-        raise Conflict(f"it is being archived to {location} by {status['archiver']}; stop that archiver first")
-    if not is_copy:
+def _check_not_elsewhere(storage: Storage, status: Mapping[str, Any]) -> None:
+    """A second table would lack everything that the first one has acknowledged."""
+    if location := status["location"]:
         found = "which is missing; restore it" if location == storage.uri else f"so copy that table to {storage}"
         raise Conflict(f"its history is at {location}, {found}, or start a new table with --adopt {status['group']}")
 

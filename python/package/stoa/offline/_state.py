@@ -1,7 +1,7 @@
 """What Stoa records with each commit to a history table."""
 
 import json
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta, timezone
 from typing import Any, Literal
 
@@ -10,7 +10,7 @@ from ..errors import StoaError
 FORMAT = 1
 
 BLOCK_ROWS = 1 << 40
-"""A backfill numbers its rows within one block of `_order`."""
+"""A backfill or a baseline numbers its rows within one block of `_order`."""
 _FIRST_BLOCK_ORDER = -(1 << 62)
 
 _CAUSES = {
@@ -71,6 +71,10 @@ class State:
     @property
     def open_gaps(self) -> list[HistoryGap]:
         return [gap for gap in self.gaps if not gap.accepted]
+
+    def with_definition(self, definition: dict[str, Any]) -> "State":
+        """Another writer may have committed a newer one already."""
+        return self if definition["schema_version"] < self.group["schema_version"] else replace(self, group=definition)
 
     def to_json(self) -> bytes:
         return json.dumps({"format": FORMAT, **vars(self)}, default=vars).encode()

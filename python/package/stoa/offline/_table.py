@@ -17,6 +17,7 @@ from ._files import STATISTICS_COLUMNS, DataFile, FileWriter, files_of, read_fil
 from ._schema import MONTH, GroupSpec
 from ._state import State
 from ._storage import Storage
+from ._torn_log import remove_torn_files
 
 STATE_DIRECTORY = "_stoa"
 
@@ -68,10 +69,10 @@ class Table:
         """Moves to the newest commit."""
         with self.storage.errors():
             try:
-                delta = DeltaTable(self.storage.uri, storage_options=self.storage.options)
+                delta, number = self._load()
             except (TableNotFoundError, FileNotFoundError):
                 raise NotFound(f"there is no history table at {self.storage}") from None
-            if (number := delta.transaction_version(_APPLICATION)) is None:
+            if number is None:
                 raise StoaError(f"{self.storage} is a Delta Lake table that Stoa did not create")
             try:
                 state = State.from_json(self.storage.read(_state_path(number)))
@@ -125,6 +126,15 @@ class Table:
         if not self._try_commit(state, add, remove, data_change=True):
             self._check_erasures(add)
             raise CommitConflict(f"another writer changed {self.storage}")
+
+    def _load(self) -> tuple[DeltaTable, int | None]:
+        try:
+            delta = DeltaTable(self.storage.uri, storage_options=self.storage.options)
+            return delta, delta.transaction_version(_APPLICATION)
+        except Exception:
+            if not (self.storage.is_local and remove_torn_files(self.storage)):
+                raise
+        return self._load()
 
     def _check_erasures(self, add: Sequence[DataFile]) -> None:
         """Files from before an erasure may hold its keys, and may have been stored after it deleted the leftovers."""
