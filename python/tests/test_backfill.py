@@ -6,7 +6,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
-from threading import Barrier
+from threading import Barrier, get_ident
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -47,7 +47,8 @@ def stray_files(group):
 
 
 def assert_backfill_equals_write(group, source, **options):
-    report, written = group.history.backfill(source, **options), group.write(source, **options)
+    # Without a name, a small write has no session, and a retry would be archived twice.
+    report, written = group.history.backfill(source, **options), group.write(source, name="once", **options)
     group.history.flush()
     rows = all_rows(table_of(group))
     backfilled, streamed = rows.slice(0, report.rows_added), rows.slice(report.rows_added).sort_by("id")
@@ -116,7 +117,7 @@ def test_two_equal_backfills_at_once_add_the_rows_once_beside_the_archiver(group
     def meanwhile(phase, *_):
         if phase == "loading":
             both_started.wait()
-            group.write(frame_of([9]))
+            group.write(frame_of([9]), name=str(get_ident()))
             group.history.flush()
 
     with ThreadPoolExecutor(2) as pool:
@@ -146,6 +147,7 @@ def test_a_failed_backfill_leaves_nothing_behind(group, given, monkeypatch):
     assert (report.rows_added, report.rows_bad) == (40_000, 1)
 
 
+@pytest.mark.full
 def test_a_key_that_is_erased_during_a_backfill_is_left_out(client, define):
     group, _ = define({"x": "Int8"}, {"backfilled_id": "Int64"}, event_time="at", history=True)
     rows, receipts = frame_of([1, 2]).rename_columns({"id": "backfilled_id"}), []
@@ -170,6 +172,7 @@ def test_backfill_and_refill_need_the_permission_to_write(client, group):
                 call()
 
 
+@pytest.mark.full
 def test_event_times_are_required_and_cannot_be_in_the_future(define, group):
     untimed, _ = define({"x": "Int8"}, history=True)
     rows, tomorrow = {"id": [1], "x": [1]}, datetime.now(timezone.utc) + timedelta(days=1)
@@ -194,6 +197,7 @@ def test_mistakes_are_named(define, group):
         group.history.backfill({"id": [1], "x": [1]})
 
 
+@pytest.mark.full
 def test_the_commands_backfill_a_file_and_refill_the_store(client, define):
     group, view = define({"x": "Int8"}, event_time="at", history=True)
     Path("rows.csv").write_text("key|at|x\n1|03/04/2021|5\n1|04/03/2021|6\n2|01/01/2021|300\n")

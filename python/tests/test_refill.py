@@ -103,7 +103,7 @@ def test_every_type_of_key_and_value_is_refilled_exactly(define):
 
 def test_backfilled_rows_reach_the_store_once_and_are_archived_again(define):
     group, view = define({"a": "Int32"}, event_time="at", history=True)
-    group.write({"id": [1], "at": [NOON], "a": [10]})
+    group.write({"id": [1], "at": [NOON], "a": [10]}, name="once")
     group.history.backfill({"id": [1, 2, 2], "at": [NOON] * 3, "a": [1, 2, 3]})
 
     assert group.history.refill().rows_written == 1
