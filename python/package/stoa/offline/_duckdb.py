@@ -152,9 +152,8 @@ class DuckDB:
         directory = self.directory / self._name()
         # DuckDB partitions by bits of the same hash. A prime keeps the buckets independent of those.
         rows = f"SELECT *, hash({', '.join(keys)}) % 65521 % {count} AS _bucket FROM {relation} r"
-        self._run(
-            f"COPY ({rows}) TO {_text(directory)} (FORMAT parquet, PARTITION_BY _bucket, COMPRESSION uncompressed)"
-        )
+        options = "FORMAT parquet, PARTITION_BY _bucket, COMPRESSION uncompressed, DICTIONARY_SIZE_LIMIT 0"
+        self._run(f"COPY ({rows}) TO {_text(directory)} ({options})")
         parts = [list(directory.glob(f"_bucket={at}/*")) for at in range(count)]
         return [parquet_relation(paths) if paths else f"(SELECT * FROM {relation} r LIMIT 0)" for paths in parts]
 
