@@ -70,6 +70,20 @@ def test_a_refill_equals_the_writes_of_the_history_followed_by_those_of_the_stor
     assert reads(view) == reads(expected)
 
 
+def test_a_delete_that_the_store_had_forgotten_is_not_repeated(define):
+    def event(key, time, day, **more):
+        return {"id": key, "_event_time": time, "_arrival_time": day * DAY_US, **more}
+
+    rows = [event(key, 5, 1, a=1, b=1) for key in (1, 2)] + [event(key, 10, 2, _deleted=True) for key in (1, 2)]
+    # The late horizon is a week.
+    rows += [event(1, 5, 30, a=2), event(2, 5, 3, a=2), event(2, 20, 30, b=3)]
+    group, view = define({"a": "Int32", "b": "Int32"}, event_time="at")
+    location = table_with(rows)
+    for _ in range(2):
+        group.history.refill(location)
+        assert view.get([1, 2], max_age=0).to_dict() == {"a": [2, None], "b": [None, 3]}
+
+
 def test_every_type_of_key_and_value_is_refilled_exactly(define):
     columns = {
         "Int8": [-128, None],

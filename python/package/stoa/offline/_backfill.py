@@ -35,6 +35,10 @@ if TYPE_CHECKING:
 _FUTURE_US_MAX = 300 * 10**6
 # An erasure forces a backfill to start over.
 _ATTEMPTS_MAX = 3
+_TIES_NOTE = (
+    "these rows do not replace online writes with the same key and event time, including those of a refill; to correct "
+    "such rows, load the input instead"
+)
 
 _Start = Callable[[str, int | None], None]
 _Convert = Callable[[_Start, Callable[[bytes], None]], WriteReport]
@@ -110,6 +114,8 @@ def _with_load_time(group: Group, native: _native.Group, options: WriteOptions) 
     now_us, at_us = group._link.connection().now_us(), arguments_of(options).get("at")
     if at_us is None and not native.event_time():
         raise InvalidInput(f"{group.name} has no event time column; pass at= (--at) to say when the rows were current")
+    if at_us is not None and native.event_time():
+        raise InvalidInput(f"{group.name} takes its event times from {native.event_time()}; leave out at= (--at)")
     if at_us is not None and (not isinstance(at_us, int) or at_us > now_us + _FUTURE_US_MAX):
         raise InvalidInput(f"at is {options['at']}; expected a datetime in the past")
     # Rows with their own event times are checked against the time of the load.
@@ -147,17 +153,23 @@ class _Attempt:
                 with suppress(StoaError):
                     self._writer.discard()
         erased = read.rows_read - read.rows_bad - self._added
-        details = read.bad, read.notes, read.ignored_columns
+        state = self._table.state
+        may_correct_refill = self._added and state.order and len(state.backfills) > (not self._dry_run)
+        details = read.bad, read.notes + [_TIES_NOTE] * bool(may_correct_refill), read.ignored_columns
         return BackfillReport(read.rows_read, self._added, read.rows_bad, erased, *details, dry_run=self._dry_run)
 
     def _start(self, fingerprint: str, rows: int | None) -> None:
         self._name, self._total = str(self._name or fingerprint), rows or 0
         self._check(self._table.state)
         if not self._dry_run:
-            self._table.update(lambda state: replace(state, blocks=state.blocks + 1))
-            self._block, self._writer = self._table.state.blocks - 1, self._table.writer(self._spec)
+            self._table.update(self._reserve)
+            self._writer = self._table.writer(self._spec)
         # This fetches the erasure list after the writer has noted `State.erasures`, so no erasure escapes both.
         self._rows = _native.BackfillRows(self._native, first_order_of(self._block))
+
+    def _reserve(self, state: State) -> State:
+        self._block = state.blocks
+        return replace(state, blocks=state.blocks + 1)
 
     def _add(self, batch: bytes) -> None:
         for chunk in self._rows.convert(batch):
@@ -170,9 +182,8 @@ class _Attempt:
     def _commit(self, writer: FileWriter) -> None:
         def publish(state: State) -> State:
             self._check(state)
-            is_newer = self._spec.schema_version > state.group["schema_version"]
             backfills = (*state.backfills, Backfill(self._block, str(self._name), self._added))
-            return replace(state, backfills=backfills, group=self._spec.definition if is_newer else state.group)
+            return replace(state, backfills=backfills).with_definition(self._spec.definition)
 
         files = writer.close()
         self._table.refresh()

@@ -22,7 +22,7 @@ def replay(engine: Engine, events: str, keys: Sequence[str], sets: int, horizon_
         stored.append(arrived := engine.store(f"SELECT * FROM {arrived} e"))
         # An event after a fresh start outranks all before it. The greatest of those is the tombstone, so a feature
         # that has not been written since then finds a delete.
-        starts = _fresh_starts(engine, arrived, keys, horizon_us)
+        starts = fresh_starts(engine, arrived, keys, horizon_us)
         marked = f"(SELECT e.*, s._start FROM {arrived} e LEFT JOIN ({starts}) s ON e._order = s._start)"
         arrived = f"(SELECT *, coalesce(max(_start) {in_order}, 0) AS _life FROM {marked} e)"
         ranking = f"_life, {ranking}"
@@ -34,7 +34,7 @@ def replay(engine: Engine, events: str, keys: Sequence[str], sets: int, horizon_
     return replayed
 
 
-def _fresh_starts(engine: Engine, events: str, keys: Sequence[str], horizon_us: int) -> str:
+def fresh_starts(engine: Engine, events: str, keys: Sequence[str], horizon_us: int) -> str:
     """A query for the `_order` of the events that found their key's tombstone forgotten.
 
     That depends on the fresh starts before, so it takes a fold. A fresh start changes no result unless an event is

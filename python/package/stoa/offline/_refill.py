@@ -98,7 +98,7 @@ class _Refill:
             ranges = self._read_history(winners)
             if winners.history_rows:
                 self._read_stored(stored, winners)
-                for done, total in winners.rank(now_us):
+                for done, total in winners.rank(now_us, self._table.spec.late_horizon_us):
                     self._meter.show(("ranking", done, total))
                 expired = winners.count_expired()
                 self._write(winners, ranges)

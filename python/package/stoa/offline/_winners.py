@@ -12,6 +12,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ._duckdb import DuckDB
+from ._join_served import fresh_starts
 from ._schema import GroupSpec
 
 # Events that are ranked at a time.
@@ -77,9 +78,10 @@ class Winners:
         kinds = pc.if_else(rows["_deleted"], self._kind(None, is_stored=True), self._kind(supplied, is_stored=True))
         self._add(rows, kinds, pa.repeat(_STORED_ORDER, len(rows)), pa.nulls(len(rows), pa.int64()))
 
-    def rank(self, now_us: int) -> Iterator[tuple[int, int]]:
-        """Yields the events ranked so far and their total. There must be some."""
+    def rank(self, now_us: int, horizon_us: int) -> Iterator[tuple[int, int]]:
+        """Yields the events ranked so far and their total. There must be some. `horizon_us` is the history's."""
         self._create_kinds()
+        self._drop_forgotten(horizon_us)
         execute, target = self._engine.fetch, self._target
         execute("CREATE TABLE unsorted (position BIGINT, won VARCHAR, is_tied BOOLEAN, is_expired BOOLEAN)")
         buckets, forgotten_before = -(-self._events // _BUCKET_ROWS), now_us - target.late_horizon_us
@@ -110,6 +112,26 @@ class Winners:
             features = [one for at, bit in enumerate(run["values"]) if bit == "1" for one in self._classes[at]]
             yield Missing(rows["position"], sorted(features), not run["values"], rows["is_tied"])
 
+    def _drop_forgotten(self, horizon_us: int) -> None:
+        """A key that was written after its tombstone expired started afresh, and may have older events now."""
+        engine, keys = self._engine, ", ".join(self._keys.values())
+        arrived = "events JOIN kinds USING (kind) WHERE NOT is_stored AND arrival IS NOT NULL"
+        events = engine.store(f"""
+            SELECT {keys}, ordinal AS _order, time AS _event, sequence AS _sequence, is_delete AS _deleted,
+                max(arrival) OVER (PARTITION BY {keys} ORDER BY ordinal) AS _clock
+            FROM {arrived} AND ({keys}) IN (SELECT ({keys}) FROM {arrived} AND is_delete)""")
+        starts = fresh_starts(engine, events, list(self._keys.values()), horizon_us)
+        forgotten = f"""
+            SELECT {keys}, any_value(_last) AS _last, max(_event) FILTER (_deleted AND _order < _last) AS _deleted_at
+            FROM (SELECT e.*, max(_start) OVER (PARTITION BY {keys}) AS _last
+                FROM {events} e LEFT JOIN ({starts}) s ON e._order = s._start)
+            WHERE _last IS NOT NULL GROUP BY {keys}"""
+        engine.fetch(f"""
+            DELETE FROM events e USING ({forgotten}) f
+            WHERE {" AND ".join(f"e.{key} = f.{key}" for key in self._keys.values())}
+                AND e.ordinal < f._last AND e.time <= f._deleted_at""")
+        engine.drop(events)
+
     def _kind(self, supplied: Iterable[int] | None, *, is_stored: bool) -> int:
         return self._kinds.setdefault((None if supplied is None else frozenset(supplied), is_stored), len(self._kinds))
 
@@ -118,7 +140,7 @@ class Winners:
             "time": rows["_event_time"].cast(pa.int64()),
             "sequence": rows["_sequence"].to_numpy().view(np.uint64),
             "ordinal": order,
-            "arrival": pc.if_else(rows["_deleted"], rows["_arrival_time"].cast(pa.int64()), None),
+            "arrival": rows["_arrival_time"].cast(pa.int64()),
             "kind": kinds.cast(pa.int32()),
             "position": positions,
         }
