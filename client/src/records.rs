@@ -107,10 +107,14 @@ impl<T: Transport> Client<T> {
     /// Removes the record of a training set. Its files stay.
     ///
     /// # Errors
-    /// [`AdminError`]: rejected unless the caller saved it or owns its project. `NotFound` can also mean that an
-    /// attempt whose response was lost has removed it.
+    /// [`AdminError`]: rejected unless it exists, and the caller saved it or owns its project.
     pub async fn drop_training_set(&self, name: &str, deadline: Duration) -> Result<(), AdminError> {
-        self.change_training(TrainingChange::Drop(name.to_owned()), deadline).await
+        // The list needs no permission to read the view. For a missing name, the second request gives the error.
+        let set = match self.training_sets(None, deadline).await?.into_iter().find(|set| set.name == name) {
+            Some(set) => set,
+            None => self.training_set(name, deadline).await?,
+        };
+        self.change_training(TrainingChange::Drop((set.name, set.created_us)), deadline).await
     }
 
     /// Records that features of a view were written to a file.

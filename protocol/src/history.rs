@@ -60,7 +60,7 @@ crate::wire_struct!(HistoryDefinition { group, setting });
 pub struct HistoryReport {
     /// The URI of the table. If it is empty, the stored location, rows and gaps are kept.
     pub location: String,
-    /// The archiver's name.
+    /// The archiver's name; empty if it is exiting or cannot open the table.
     pub archiver: String,
     /// The rows in the table.
     pub rows: u64,
@@ -108,8 +108,8 @@ impl HistoryStatus {
     /// Its state. Open gaps do not affect it.
     pub fn state(&self) -> HistoryState {
         match self.report_age_us {
-            Some(..=ARCHIVER_EXPIRY_US) if self.report.problem.is_empty() => HistoryState::Archiving,
-            Some(..=ARCHIVER_EXPIRY_US) => HistoryState::Stalled,
+            Some(..=ARCHIVER_EXPIRY_US) if !self.report.problem.is_empty() => HistoryState::Stalled,
+            Some(..=ARCHIVER_EXPIRY_US) if !self.report.archiver.is_empty() => HistoryState::Archiving,
             _ => HistoryState::NoArchiver,
         }
     }
@@ -122,7 +122,7 @@ pub enum HistoryState {
     Archiving,
     /// An archiver reports a problem, and keeps retrying.
     Stalled,
-    /// No archiver has reported recently.
+    /// No archiver has reported recently, or the last one has exited.
     NoArchiver,
 }
 

@@ -282,8 +282,8 @@ operations! {
         FlushHistory = 92, FeatureGroupId => u64, Read, Freely;
         /// Named training sets, from the leader of the metadata group.
         TrainingSets = 93, TrainingSetsRequest => TrainingSetsAnswer, Find, Freely;
-        /// A page of the export records after a project and path, from the leader of the metadata group.
-        TrainingExports = 94, Option<(String, String)> => crate::training::TrainingExports, Find, Freely;
+        /// A page of the export records after a key, from the leader of the metadata group.
+        TrainingExports = 94, Option<crate::training::ExportKey> => crate::training::TrainingExports, Find, Freely;
         /// Saves or drops a training set, or records an export.
         ChangeTraining = 95, TrainingChange => Empty, Read, Freely;
         /// Adds keys to an erasure list.

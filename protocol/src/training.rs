@@ -10,7 +10,7 @@ pub const TRAINING_SETS_MAX: usize = 10_000;
 pub const PROFILE_BYTES_MAX: usize = 256 << 10;
 /// The size of all profiles together.
 pub const PROFILES_BYTES_MAX: usize = 64 << 20;
-/// Export records in a cluster. Beyond this, the oldest are discarded and counted.
+/// Export records in a cluster. Beyond this, the oldest of the project with the most are discarded and counted.
 pub const EXPORTS_MAX: usize = 10_000;
 
 /// A training set that can be reproduced.
@@ -59,12 +59,15 @@ fn check_training_set_name(name: &str, view: &FullName) -> Result<(), DecodeErro
     }
 }
 
+/// The project, creator and path of an export. The path alone is not enough, because it may be local to a machine.
+pub type ExportKey = (String, (String, String));
+
 /// A file to which a training set was written. Erasure receipts list these.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TrainingExport {
     /// The view whose features it has. The view may have been dropped since.
     pub view: FullName,
-    /// The file's path or URI. A later export to it from the same project replaces this record.
+    /// The file's path or URI. A later export with the same [key](Self::key) replaces this record.
     pub path: String,
     /// The named training set, if it is one.
     pub training_set: Option<String>,
@@ -78,9 +81,9 @@ pub struct TrainingExport {
 crate::wire_struct!(TrainingExport { view, path, training_set, entities: list, created_us, created_by });
 
 impl TrainingExport {
-    /// What identifies it: the project and the path.
-    pub fn key(&self) -> (String, String) {
-        (self.view.project.clone(), self.path.clone())
+    /// What identifies it.
+    pub fn key(&self) -> ExportKey {
+        (self.view.project.clone(), (self.created_by.clone(), self.path.clone()))
     }
 
     /// Checks the name and the sizes.
@@ -141,8 +144,9 @@ crate::wire_struct!(TrainingRecords { sets: list, exports: list, exports_dropped
 pub enum TrainingChange {
     /// Adds a training set whose name is free.
     Save(TrainingSet),
-    /// Removes the training set with this name, if there is one.
-    Drop(String),
+    /// Removes the training set with this name and creation time, if there is one. A delayed retry thus cannot remove a
+    /// later one with the same name.
+    Drop((String, i64)),
     /// Records an export.
     Export(TrainingExport),
     /// Adds the records of a backup, except for training sets whose name is taken or whose view is missing.

@@ -82,7 +82,7 @@ def test_history_changes_only_when_it_is_given(admin, team):
 
     kept = replace(silent, history=timedelta(days=400))
     assert "-history: true\n  +history: 400d" in str(admin.plan(kept))
-    admin.apply(kept)
+    admin.apply(kept, delete=True)
     assert (team.history()["from_creation"], team.history()["retention_us"]) == (True, 400 * 86_400 * 10**6)
     assert "kept for 400d" in command(admin, "describe", kept.full_name)
     command(admin, "export", "files", f"--only={team.name}")
@@ -130,6 +130,8 @@ def test_status_names_what_needs_attention(admin, team):
         return ended.returncode, ended.stdout.rpartition("@1: ")[2].strip()
 
     assert status() == (1, "no archiver is running; start one with `stoa archive --to DEST`")
+    native(admin).report_history(team.id, REPORT | {"archiver": ""})
+    assert status()[0] == 1
     native(admin).report_history(team.id, REPORT)
     assert status()[0] == 0
     assert "history file:///h/t" in command(admin, "lineage", team.group.full_name)
@@ -160,6 +162,9 @@ def test_training_sets_follow_the_permissions_of_their_view(admin, team):
         with pytest.raises(stoa.Forbidden, match="only API key anna"):
             native(bert).drop_training_set(plain["name"])
         native(anna).drop_training_set(plain["name"])
+        for client in (anna, bert):
+            native(client).record_export(team.plain.full_name, "/tmp/local.parquet", None)
+        assert len(native(bert).training_exports()) == 2
     with Team(admin, "outside").connect("owner") as stranger:
         native(admin).record_export(team.all.full_name, "/a.parquet", None)
         assert native(stranger).training_sets(None) == native(stranger).training_exports() == []
@@ -178,6 +183,7 @@ def test_training_sets_are_listed_and_go_with_their_view(admin, team):
         assert f"training set {team.name}/a" in command(admin, "lineage", subject.full_name)
     assert "training set" not in command(admin, "lineage", team.all.full_name)
     command(admin, "drop", "training-set", f"{team.name}/a")
+    assert "there is no training set" in run(admin, "drop", "training-set", f"{team.name}/a").stderr
     listed = json.loads(command(admin, "list", team.name, "--kind=training-set", "--json"))
     assert [(one["name"], one["created_by"]) for one in listed] == [(f"{team.name}/b", "admin")]
 

@@ -284,3 +284,60 @@ async fn directories_of_version_11_open_with_sources_and_checkpoints() -> anyhow
     };
     tokio::time::timeout(4 * LIMIT, opens("version-11", more)).await?
 }
+
+/// What the cluster of `version-12.tar.zst` and its backup have in common.
+async fn has_the_records_of_version_12(client: &Client<QuicTransport>) -> anyhow::Result<()> {
+    let histories = client.histories(LIMIT).await?;
+    let settings = histories.iter().map(|history| (history.group.name.as_str(), history.retention_us));
+    ensure!(settings.eq([("profile", None), ("visits", Some(400 * DAY_US))]), "{histories:?}");
+    let sets = client.training_sets(None, LIMIT).await?;
+    ensure!(sets.iter().map(|set| &set.name).eq(["crm/april", "crm/march"]), "{sets:?}");
+    ensure!(client.training_set("crm/march", LIMIT).await?.profile == r#"{"rows": 3}"#);
+    let exports = client.training_exports(LIMIT).await?.exports;
+    ensure!(exports.iter().map(|of| &of.path).eq(["/data/march.parquet", "/data/unnamed.parquet"]), "{exports:?}");
+
+    // Visitor 1 was erased, so an event from before that stays out.
+    let writer = client.group("crm/visits@1").await?.writer(&["pages"], WriterOptions::default())?;
+    let pages = |id: i64| WriteRow {
+        key: vec![id.into()],
+        event_time: FIRST_MOMENT + 1,
+        sequence: 0,
+        values: Some(vec![Value::Int(9)]),
+    };
+    for batch in writer.write_rows(&[pages(1), pages(3)]).await? {
+        batch.result?;
+    }
+    let mut rows = Rows::new(&["visitor_id"]);
+    (1..=3_i64).try_for_each(|id| rows.push(&[id.into()]))?;
+    let options = ReadOptions { deadline: Duration::from_secs(20), ..ReadOptions::default() }.linearizable();
+    let answer = client.view("crm/visits_now@1").await?.get(&rows, &options).await?;
+    let found: Vec<Value> = (0..3).flat_map(|row| answer.columns().map(move |column| column.to_value(row))).collect();
+    ensure!(found == [Value::Null, Value::Int(2_111), Value::Int(9)], "{found:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn directories_of_version_12_open_with_histories_training_sets_and_erasures() -> anyhow::Result<()> {
+    let more = async |dir: &Path| {
+        let client = administrator(vec![NODES[0].parse()?], &dir.join("certs")).await?;
+        has_the_records_of_version_12(&client).await?;
+        let [profile, visits] = &client.histories(LIMIT).await?[..] else { anyhow::bail!("expected two histories") };
+        ensure!(!profile.from_creation && visits.from_creation);
+        let report = &visits.report;
+        ensure!((report.location.as_str(), report.rows) == ("s3://history/crm/visits_v1", 5), "{report:?}");
+        ensure!(report.flush_done > 0 && report.flush_done == visits.flush_requested, "{visits:?}");
+        Ok(())
+    };
+    tokio::time::timeout(4 * LIMIT, opens("version-12", more)).await?
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_format_3_restores() -> anyhow::Result<()> {
+    let cluster = start("released_backup_3", PROGRAM, 1).await?;
+    let file = std::fs::File::open(repository("tests/fixtures/backup-3.tar.zst"))?;
+    tar::Archive::new(zstd::Decoder::new(file)?).unpack(cluster.dir())?;
+    let client = administrator(cluster.seeds(), &cluster.certs()).await?;
+    raised(&client).await?;
+    run(&cluster, &["restore", "backup-3"]).await?.succeeded()?;
+    has_the_records_of_version_12(&client).await
+}

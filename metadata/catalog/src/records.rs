@@ -11,7 +11,8 @@ use stoa_protocol::about::FullName;
 use stoa_protocol::codec::{DecodeError, Reader, Wire, get_list};
 use stoa_protocol::history::{HistoryReport, HistoryStatus};
 use stoa_protocol::training::{
-    EXPORTS_MAX, PROFILES_BYTES_MAX, TRAINING_SETS_MAX, TrainingChange, TrainingExport, TrainingRecords, TrainingSet,
+    EXPORTS_MAX, ExportKey, PROFILES_BYTES_MAX, TRAINING_SETS_MAX, TrainingChange, TrainingExport, TrainingRecords,
+    TrainingSet,
 };
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
@@ -25,8 +26,7 @@ pub struct Records {
     sets: OrdMap<String, Arc<SavedSet>>,
     /// The size of the profiles in `sets`.
     profile_bytes: usize,
-    /// By [`TrainingExport::key`].
-    exports: OrdMap<(String, String), Arc<TrainingExport>>,
+    exports: OrdMap<ExportKey, Arc<TrainingExport>>,
     exports_dropped: u64,
 }
 
@@ -92,7 +92,7 @@ impl Records {
     }
 
     /// The exports after a [key](TrainingExport::key), sorted.
-    pub fn exports(&self, after: Option<(String, String)>) -> impl Iterator<Item = &TrainingExport> {
+    pub fn exports(&self, after: Option<ExportKey>) -> impl Iterator<Item = &TrainingExport> {
         self.exports.range(following(after)).map(|(_, export)| export.as_ref())
     }
 
@@ -113,7 +113,11 @@ impl Records {
     ) -> Result<(), ErrorBody> {
         match change {
             TrainingChange::Save(set) => self.save(set, request, catalog)?,
-            TrainingChange::Drop(name) => self.remove_set(name),
+            TrainingChange::Drop((name, created_us)) => {
+                if self.training_set(name).is_some_and(|set| set.created_us == *created_us) {
+                    self.remove_set(name);
+                }
+            }
             TrainingChange::Export(export) => self.add_export(export),
             TrainingChange::Restore(records) => *self = self.restored(records, catalog)?,
         }
@@ -197,11 +201,18 @@ impl Records {
     fn add_export(&mut self, export: &TrainingExport) {
         self.exports.insert(export.key(), Arc::new(export.clone()));
         if self.exports.len() > EXPORTS_MAX
-            && let Some(oldest) = self.exports.values().min_by_key(|export| export.created_us)
+            && let Some(oldest) = self.export_to_discard()
         {
-            self.exports.remove(&oldest.key());
+            self.exports.remove(&oldest);
             self.exports_dropped = self.exports_dropped.saturating_add(1);
         }
+    }
+
+    /// The oldest of the project that has the most, so that one project cannot push out the records of all others.
+    fn export_to_discard(&self) -> Option<ExportKey> {
+        let all: Vec<_> = self.exports(None).collect();
+        let most = all.chunk_by(|one, next| one.view.project == next.view.project).max_by_key(|of| of.len())?;
+        most.iter().min_by_key(|export| export.created_us).map(|export| export.key())
     }
 
     fn restored(&self, saved: &TrainingRecords, catalog: &Catalog) -> Result<Self, ErrorBody> {

@@ -134,8 +134,9 @@ mod tests {
         }))
     }
 
-    fn export(path: usize, created_us: i64) -> RecordChange {
-        let (view, path, created_by) = (name(), path.to_string(), "anna".into());
+    fn export(project: &str, path: usize, created_us: i64) -> RecordChange {
+        let (view, path, created_by) =
+            (FullName { project: project.into(), ..name() }, path.to_string(), "anna".into());
         let export = TrainingExport { view, path, training_set: None, entities: vec![], created_us, created_by };
         RecordChange::Training(TrainingChange::Export(export))
     }
@@ -219,7 +220,7 @@ mod tests {
         let before = state.versioned();
         assert_eq!(state.to_bytes()[..2], [6, 0], "the previous release can read it");
         state.apply(&define(history(HistorySetting::Retain(5_000_000)))).unwrap();
-        for change in [RecordChange::Flush(group), save("a", 9), export(1, 1)] {
+        for change in [RecordChange::Flush(group), save("a", 9), export("shop", 1, 1)] {
             record(&mut state, 1, change).unwrap();
         }
         assert_eq!(RootState::from_bytes(&state.to_bytes()).unwrap(), state);
@@ -239,7 +240,10 @@ mod tests {
         assert_eq!(record(&mut state, 1, save("s0", 1)), Ok(vec![]));
         assert_eq!(record(&mut state, 2, save("s0", 1)).unwrap_err().code, ErrorCode::Conflict);
         assert_eq!(record(&mut state, 2, save("more", 1)).unwrap_err().code, ErrorCode::TooLarge);
-        record(&mut state, 2, RecordChange::Training(TrainingChange::Drop("shop/s0".into()))).unwrap();
+        let drop = |created_us| RecordChange::Training(TrainingChange::Drop(("shop/s0".into(), created_us)));
+        record(&mut state, 2, drop(-1)).unwrap();
+        assert!(state.records.training_set("shop/s0").is_some(), "an earlier one with its name was meant");
+        record(&mut state, 2, drop(0)).unwrap();
         record(&mut state, 2, save("more", 1)).unwrap();
 
         state.apply(&restore(view("x"))).unwrap();
@@ -249,10 +253,11 @@ mod tests {
     }
 
     #[test]
-    fn exports_are_replaced_by_path_and_the_oldest_are_discarded() {
+    fn exports_are_replaced_by_path_and_the_oldest_of_the_largest_project_are_discarded() {
         let (mut state, _) = cluster();
-        for (created_us, path) in (0..).zip((0..EXPORTS_MAX).chain([0, EXPORTS_MAX])) {
-            record(&mut state, 0, export(path, created_us)).unwrap();
+        record(&mut state, 0, export("small", 2, -1)).unwrap();
+        for (created_us, path) in (0..).zip((0..EXPORTS_MAX - 1).chain([0, EXPORTS_MAX])) {
+            record(&mut state, 0, export("shop", path, created_us)).unwrap();
         }
         let has = |path| state.records.exports(None).any(|export| export.path == path);
         assert_eq!((["0", "1", "2"].map(has), state.records.exports_dropped()), ([true, false, true], 1));

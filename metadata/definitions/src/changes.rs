@@ -70,15 +70,17 @@ impl Changes {
                 _ => None,
             };
             let ids = definitions.iter().flat_map(|definition| [Some(definition.id()), said(definition)]).flatten();
-            ids.collect::<BTreeSet<_>>()
+            // Older nodes cannot decode the ID of a history setting, so those are fetched separately.
+            ids.filter(|id| !id.is_history()).collect::<BTreeSet<_>>()
         };
         let ids: Vec<DefinitionId> = all_of(&wanted).into_iter().collect();
         let mut known = client.definitions(if deletes { &[] } else { &ids }).await?;
         if deletes {
             let projects: BTreeSet<&str> = wanted.iter().filter_map(project_defined).collect();
             let ids: BTreeSet<DefinitionId> = ids.into_iter().collect();
-            known
-                .retain(|known| ids.contains(&known.id()) || of_project(known).is_some_and(|of| projects.contains(of)));
+            known.retain(|known| {
+                ids.contains(&known.id().document()) || of_project(known).is_some_and(|of| projects.contains(of))
+            });
         } else {
             let group = |id| if let DefinitionId::Of(Subject::Group(name)) = id { Some(name) } else { None };
             let groups: Vec<_> = known.iter().map(Definition::id).filter_map(group).collect();

@@ -10,7 +10,7 @@ use stoa_env::{Disk, Transport};
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::message::ViewRequest;
 use stoa_protocol::training::{
-    TrainingChange, TrainingExport, TrainingExports, TrainingSet, TrainingSetsAnswer, TrainingSetsRequest,
+    ExportKey, TrainingChange, TrainingExport, TrainingExports, TrainingSet, TrainingSetsAnswer, TrainingSetsRequest,
 };
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 
@@ -59,7 +59,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     pub(crate) async fn training_exports(
         &self,
-        (who, after): (Who, Option<(String, String)>),
+        (who, after): (Who, Option<ExportKey>),
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
         let Recorded { catalog, records, .. } = self.read_metadata(limit, Recorded::of).await?;
@@ -100,12 +100,9 @@ fn admit(
             (set.created_us, set.created_by) = (now_us, who.to_string());
             ("training set", json!({"saved": set.name, "view": set.view.to_string(), "location": set.location}))
         }
-        TrainingChange::Drop(name) => {
-            // A name that is free now may be taken by the time the command is applied.
-            let missing = || ErrorBody::new(ErrorCode::NotFound, format!("there is no training set {name}"));
-            let set = records.training_set(name).filter(|set| catalog.sees(who, &Subject::View(set.view.clone())));
-            let set = set.ok_or_else(missing)?;
-            if set.created_by != who.to_string() {
+        TrainingChange::Drop((name, created_us)) => {
+            let set = records.training_set(name).filter(|set| set.created_us == *created_us);
+            if let Some(set) = set.filter(|set| set.created_by != who.to_string()) {
                 catalog.may_define(who, &set.view.project).map_err(|_| {
                     let (creator, project) = (&set.created_by, &set.view.project);
                     let message =

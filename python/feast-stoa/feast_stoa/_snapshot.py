@@ -76,4 +76,6 @@ def _group(document: dict[str, Any]) -> stoa.FeatureGroup:
     ]
     del document["kind"]
     document.update(version=int(document["version"]), features=features)
+    if document.get("history") == "true":
+        document["history"] = True
     return stoa.FeatureGroup(**document)
