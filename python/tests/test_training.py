@@ -130,6 +130,7 @@ def test_a_named_set_keeps_its_rows(client, shop):
         view.training_set(LABELS, "t", name="../kept")
 
 
+@pytest.mark.full
 def test_a_named_set_warns_after_an_erasure_and_refuses_after_retention(client, define):
     group, view = define({"x": "Int16"}, {"trained": "Int64"}, event_time="at", history=True)
     group.history.backfill({"trained": [1, 2, 2], "at": [day(5), day(2), day(3)], "x": [15, 22, 23]})

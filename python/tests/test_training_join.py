@@ -219,6 +219,38 @@ def test_string_keys_are_converted_as_in_reads(here):
         assert build(table, labels).to_arrow()["x"].to_pylist() == expected
 
 
+def test_the_other_columns_of_a_csv_file_lose_nothing(shop, here):
+    rows = [
+        "user_id;t;zip;order;country;price;n;;",
+        f"1;2024-01-01;00123;{2**70};NA;1,5;{2**60 + 1};;",
+        "1;2024-01-01;4;5;;NA;;;",
+    ]
+    (here / "labels.csv").write_text("\n".join(rows))
+    assert build(shop, "labels.csv").to_pandas().iloc[0, 2:-1].tolist() == ["00123", str(2**70), "NA", 1.5, 2**60 + 1]
+    (here / "labels.csv").write_text("user_id,t,city\n1,2024-01-01,Köln\n", "latin-1")
+    with pytest.raises(stoa.InvalidInput, match="CSV in UTF-8"):
+        build(shop, "labels.csv")
+
+
+def test_a_directory_of_labels_has_the_columns_of_all_its_files(here):
+    table = create_table(here / "t", definition_of({"x": "Int8"}, {"id": "String"}))
+    append(table, [{"id": key, "_event_time": 0, "x": at} for at, key in enumerate(["7", "007"])])
+    for key, columns in (("007", {"y": [None]}), ("7", {"y": [1], "z": ["new"]})):
+        os.makedirs(f"labels/id={key}")
+        pq.write_table(pa.table({"t": [NOON]} | columns), f"labels/id={key}/part.parquet")
+    result = build(table, "labels").to_arrow().drop_columns("t")
+    assert result.to_pydict() == {"y": [None, 1], "z": [None, "new"], "id": ["007", "7"], "x": [1, 0]}
+    with pytest.raises(stoa.InvalidInput, match="is a Delta Lake table"):
+        build(table, "t")
+
+
+def test_a_time_without_a_zone_is_utc_even_if_the_local_clock_skips_it(joiner, here):
+    table, skipped = create_table(here, definition_of({"x": "Int8"})), NOON_US - 570 * 60 * 10**6
+    append(table, [{"id": 1, "_event_time": skipped + later, "x": later} for later in (0, 1)])
+    for at in ([datetime(2024, 3, 10, 2, 30)], ["2024-03-10 02:30"]):
+        assert joiner(view_of(table), pins_of(table), {"id": [1], "t": at})["x"].to_pylist() == [0]
+
+
 def test_parquet_labels_stream_to_a_file_in_order(shop, here, monkeypatch):
     monkeypatch.setattr(_labels, "_KEY_ROWS", 700)
     monkeypatch.setattr(_labels, "_PART_ROWS", 300)

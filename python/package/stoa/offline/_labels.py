@@ -11,12 +11,11 @@ from typing import Any, NamedTuple
 import numpy as np
 import pandas as pd
 import pyarrow as pa
-import pyarrow.csv
-import pyarrow.dataset
 
 from .. import _frames
 from .._keys import is_a
 from ..errors import InvalidInput, NotFound, StoaError
+from ._label_files import open_parquet, read_csv
 from ._label_values import convert, convert_time, find_columns
 from ._storage import Storage
 
@@ -49,7 +48,13 @@ class Labels:
             yield part.drop_columns(unnamed).replace_schema_metadata()
 
     def to_pandas(self) -> pd.DataFrame:
-        return pa.concat_tables(self.stored_parts()).to_pandas()
+        table = pa.concat_tables(self.stored_parts())
+        frame = table.to_pandas()
+        for name in table.column_names:
+            # As floats, they would lose digits.
+            if pa.types.is_integer(table[name].type) and name in frame and frame[name].dtype.kind == "f":
+                frame[name] = pd.array(table[name].to_pandas(integer_object_nulls=True).to_numpy())
+        return frame
 
     def keys_and_times(self) -> Iterator[pa.Table]:
         """The relation that the join takes."""
@@ -114,11 +119,7 @@ class _ParquetLabels(Labels):
     """They are read twice, for the join and for the output, and never all at once."""
 
     def __init__(self, source: str | list[str], view: Mapping[str, Any], time: str) -> None:
-        # Spark's timestamps would overflow as nanoseconds.
-        options = pyarrow.dataset.ParquetReadOptions(coerce_int96_timestamp_unit="us")
-        parquet = pyarrow.dataset.ParquetFileFormat(options, pre_buffer=False)
-        is_directory = isinstance(source, str) and os.path.isdir(source)
-        self._dataset = pyarrow.dataset.dataset(source, format=parquet, partitioning="hive" if is_directory else None)
+        self._dataset = open_parquet(source, view, time)
         self._versions = self._current_versions()
         self.columns = find_columns(self._dataset.schema.names, view, time)
         self.rows = self._dataset.count_rows()
@@ -193,27 +194,15 @@ def _open_path(path: str, view: Mapping[str, Any], time: str, scratch: Path) -> 
             return _ParquetLabels(local, view, time)
         with open(local, "rb") as file:
             is_parquet = file.read(4) == b"PAR1"
-        return _ParquetLabels(local, view, time) if is_parquet else _read_csv(local, view, time)
+        return (
+            _ParquetLabels(local, view, time)
+            if is_parquet
+            else open_labels(read_csv(local, view, time), view, time, scratch)
+        )
     except FileNotFoundError:
         raise NotFound(f"there is no file of labels at {path}") from None
     except (pa.ArrowException, OSError, UnicodeDecodeError) as error:
         raise InvalidInput(f"cannot read {path} as Parquet or as CSV in UTF-8: {error}") from None
-
-
-def _read_csv(path: str, view: Mapping[str, Any], time: str) -> Labels:
-    with pa.input_stream(path) as file:
-        header = file.read(1 << 16).split(b"\n")[0]
-    delimiter = max(",;\t|", key=lambda one: header.count(one.encode()))
-    parsing = pyarrow.csv.ParseOptions(delimiter=delimiter, newlines_in_values=True)
-    with pyarrow.csv.open_csv(path, parse_options=parsing) as reader:
-        columns = find_columns(reader.schema.names, view, time)
-    # As text, so that a String key keeps its leading zeros.
-    kinds = dict(columns.values())
-    as_text = pyarrow.csv.ConvertOptions(column_types=dict.fromkeys(kinds, pa.string()))
-    table = pyarrow.csv.read_csv(path, parse_options=parsing, convert_options=as_text)
-    for name, kind in kinds.items():
-        table = table.set_column(table.column_names.index(name), name, convert(name, table[name], kind))
-    return _TableLabels(table, columns)
 
 
 def _array(name: str, values: Any, kind: str | None) -> Any:

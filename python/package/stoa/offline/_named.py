@@ -17,6 +17,7 @@ from typing import Any
 from .._link import Link
 from ..errors import Conflict, InvalidInput, NotFound, StoaError
 from ._job import Job
+from ._join import Joined
 from ._join_history import Pin
 from ._storage import Storage
 from ._table import Table
@@ -62,17 +63,19 @@ class Recipe:
     tables: dict[str, PinnedTable]
     """By feature group name."""
     checksum: int
+    rows: int
     labels: list[str]
     """Paths relative to the recipe."""
 
     @staticmethod
-    def of(view: dict[str, Any], time: str, as_served: bool, pins: Mapping[str, Pin], checksum: int) -> "Recipe":
+    def of(view: dict[str, Any], time: str, as_served: bool, pins: Mapping[str, Pin], joined: Joined) -> "Recipe":
         tables = {
             name: PinnedTable(table.id, pin.order, list(pin.blocks), table.state.erasures, table.state.retained_from_us)
             for name, pin in pins.items()
             for table in [pin.table]
         }
-        return Recipe(next(iter(pins.values())).table.state.cluster, view, time, as_served, tables, checksum, [])
+        cluster = next(iter(pins.values())).table.state.cluster
+        return Recipe(cluster, view, time, as_served, tables, joined.checksum, joined.report.rows, [])
 
     @staticmethod
     def read(saved: SavedTrainingSet) -> "Recipe":
@@ -85,6 +88,8 @@ class Recipe:
             ) from None
         if (found := fields.pop("format")) > FORMAT:
             raise StoaError(f"{saved.name} has format {found}, and this release supports {FORMAT}; upgrade stoa")
+        if (fields["view"]["name"], fields["rows"], fields["as_served"]) != (saved.view, saved.rows, saved.as_served):
+            raise NotFound(f"{saved.name} was not saved completely; remove it with drop_training_set({saved.name!r})")
         return Recipe(**fields | {"tables": {name: PinnedTable(**one) for name, one in fields["tables"].items()}})
 
     def pins(self, name: str, tables: Mapping[str, Table]) -> dict[str, Pin]:
@@ -108,6 +113,8 @@ class Recipe:
             raise Conflict(f"{name} cannot be reproduced: {cause}; build a new training set")
         if erased:
             effect = "its rows are not affected" if checksum == self.checksum else "their features are now null"
+            if checksum != self.checksum and cutoffs:
+                effect += f". Retention of {', '.join(cutoffs)} may also have removed values that it used"
             message = f"keys were erased from {', '.join(erased)} after {name} was saved; {effect}"
             # At the caller of `View.training_set` or `Client.training_set`.
             warnings.warn(message, stacklevel=5)
@@ -155,7 +162,7 @@ def save(link: Link, name: str, recipe: Recipe, job: Job, beside: Table) -> None
     with suppress(FileNotFoundError):
         if json.loads(storage.read(_RECIPE))["cluster"] != recipe.cluster:
             raise Conflict(f"{storage} holds a training set of another cluster; choose another name")
-    record = {"name": name, "view": recipe.view["name"], "location": storage.uri, "rows": job.table.rows}
+    record = {"name": name, "view": recipe.view["name"], "location": storage.uri, "rows": recipe.rows}
     record |= {"as_served": recipe.as_served, "profile": job.profile()}
     is_registered = False
     try:

@@ -67,7 +67,8 @@ def _time(engine: Spark, labels: str, name: str, given: str) -> str:
     column = engine.quote(name)
 
     def of_naive(value: str) -> str:
-        return f"timestampdiff(MICROSECOND, TIMESTAMP_NTZ '1970-01-01 00:00:00', {value})"
+        # Spark's casts and date arithmetic would take it through the session's zone, which lacks some local times.
+        return f"unix_micros(try_cast(concat(CAST({value} AS STRING), 'Z') AS TIMESTAMP))"
 
     if _is_number(given):
         value = _epoch(engine, labels, name, given)

@@ -65,7 +65,7 @@ def build(link: Link, view: View, labels: Any, time: str, options: Options) -> A
         _check_retention(tables, job)
         if name:
             own = [table for group, table in tables.items() if group.partition("/")[0] == name.partition("/")[0]]
-            recipe = Recipe.of(definition, time, options.as_served, pins, joined.checksum)
+            recipe = Recipe.of(definition, time, options.as_served, pins, joined)
             _named.save(link, name, recipe, job, [*own, *tables.values()][0])
         return _result(link, job, definition, name)
 
