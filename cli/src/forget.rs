@@ -14,6 +14,7 @@ use serde_json::json;
 use stoa::cli::keys::KEYS_HELP;
 use stoa_client::Client;
 use stoa_env::QuicTransport;
+use stoa_files::ColumnMap;
 use stoa_protocol::KeyValue;
 use stoa_protocol::erasure::{ErasurePlan, ErasurePlanRequest};
 
@@ -46,6 +47,9 @@ pub struct ForgetCommand {
     /// Read the keys from a CSV or Parquet file that has the entity's key columns.
     #[arg(long, value_name = "FILE", conflicts_with = "keys")]
     from: Option<PathBuf>,
+    /// Map a column of that file to a key column: --map "Customer ID=customer_id". Can be repeated.
+    #[arg(long, value_name = "COLUMN=NAME", requires = "from")]
+    map: Vec<ColumnMap>,
     /// Confirm that another entity with the same key columns identifies the same people. Can be repeated.
     #[arg(long, value_name = "ENTITY")]
     include: Vec<String>,
@@ -83,7 +87,7 @@ impl ForgetCommand {
         let request = ErasurePlanRequest { entity: self.entity.clone(), excluded: self.exclude.clone() };
         let plan = client.plan_erasure(&request).await?;
         let keys = match &self.from {
-            Some(file) => keys::of_file(&self.entity, &plan.scope.columns, file)?,
+            Some(file) => keys::of_file(&self.entity, &plan.scope.columns, file, &self.map)?,
             None => keys::of_arguments(&self.entity, &plan.scope.columns, &self.keys)?,
         };
         if self.dry_run {

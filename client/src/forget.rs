@@ -51,7 +51,7 @@ pub struct Forgotten {
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct ErasedGroup {
-    /// The number of rows deleted. It misses those of a request whose response was lost.
+    /// The number of rows deleted in [`Self::partitions`]. After a retry, it can be inexact.
     pub rows: u64,
     /// The partitions that can have held the keys, and now have no rows of them.
     pub partitions: BTreeSet<PartitionId>,
@@ -169,10 +169,12 @@ impl<T: Transport> Purge<'_, T> {
             let purges = stream::iter(work).map(|(partition, rows)| self.partition(group, partition, rows));
             let mut failure = None;
             for (partition, purged, result) in purges.buffered(AT_ONCE).collect::<Vec<_>>().await {
-                erased.rows += purged.deleted;
                 erased.later.extend(purged.later);
                 match result {
-                    Ok(()) => _ = erased.partitions.insert(partition),
+                    Ok(()) => {
+                        erased.rows += purged.deleted;
+                        erased.partitions.insert(partition);
+                    }
                     Err(error) => failure = Some(error),
                 }
             }

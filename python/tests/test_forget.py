@@ -248,9 +248,9 @@ def test_no_byte_of_history_keeps_a_key_or_its_values(cluster, here):
     status, summary, _ = forget(cluster, "user", f"email={KEY}", "--yes")
     assert status == 3 and "history was not erased" in summary
     # Otherwise the flush would wait until the archiver's last report is old.
-    gone = {"location": "", "archiver": "a", "rows": 0, "open_gaps": 0, "problem": "stopped", "flush_done": 0}
+    gone = {"location": "", "rows": 0, "open_gaps": 0, "problem": "stopped", "flush_done": 0}
     for status in cluster._link.connection().histories():
-        cluster._link.connection().report_history(status["group_id"], gone)
+        cluster._link.connection().report_history(status["group_id"], gone | {"archiver": status["archiver"]})
     receipt = cluster.forget("user", email=KEY, receipt="receipt.json")
     erased = {one["group"]: one["rows"] for one in receipt.history}
     # A write that is retried can be archived more than once.

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{bail, ensure};
 use stoa::cli::keys::parse_keys;
-use stoa_files::{CHUNK_ROWS_MAX, LoadOptions, SourceFile};
+use stoa_files::{CHUNK_ROWS_MAX, ColumnMap, LoadOptions, SourceFile};
 use stoa_protocol::key::decode_key;
 use stoa_protocol::{FeatureGroup, KeyColumn, KeyValue};
 
@@ -28,10 +28,16 @@ pub(super) fn of_arguments(
 }
 
 /// Reads the file by the rules of a load, so that a key that was loaded is found again.
-pub(super) fn of_file(entity: &str, columns: &[KeyColumn], path: &Path) -> anyhow::Result<Vec<Vec<KeyValue>>> {
+pub(super) fn of_file(
+    entity: &str,
+    columns: &[KeyColumn],
+    path: &Path,
+    map: &[ColumnMap],
+) -> anyhow::Result<Vec<Vec<KeyValue>>> {
     let columns: Vec<_> = columns.iter().map(|column| (column.name.as_str(), column.ty)).collect();
     let group = FeatureGroup { project: "entity".into(), ..FeatureGroup::simple(0, entity, &columns, &[]) };
-    let (file, types) = (SourceFile::open(path, &group, LoadOptions::new(0))?, group.entity.key_types());
+    let options = LoadOptions { map: map.to_vec(), ..LoadOptions::new(0) };
+    let (file, types) = (SourceFile::open(path, &group, options)?, group.entity.key_types());
     let mut keys = BTreeSet::new();
     for chunk in file.chunks(CHUNK_ROWS_MAX)? {
         let chunk = chunk?;

@@ -62,13 +62,14 @@ impl<D: Disk, T: Transport> Node<D, T> {
             later.entry(row.hash).and_modify(|us| *us = row.event_us.max(*us)).or_insert(row.event_us);
         }
         let Some(known) = hosted.view.definition(group.id) else { return Ok(Purged::default()) };
-        let (mut builder, mut batches, mut deleted) = (RowBatchBuilder::new(&known, &[]), Vec::new(), 0);
+        // Tombstones of this erasure are from an attempt whose response was lost.
+        let deleted = found.iter().filter(|row| row.is_row || row.event_us == erased_us).count() as u64;
+        let (mut builder, mut batches) = (RowBatchBuilder::new(&known, &[]), Vec::new());
         for row in found.iter().filter(|row| row.is_row) {
             if builder.is_full(row.key.len()) {
                 batches.extend(std::mem::replace(&mut builder, RowBatchBuilder::new(&known, &[])).finish());
             }
             builder.delete(&row.key, row.until_us.max(row.event_us), ERASURE_SEQUENCE);
-            deleted += 1;
         }
         for batch in batches.into_iter().chain(builder.finish()) {
             self.commit(&hosted, Command::Write { stamp_us: self.stamp(&hosted).us, step: None, batch }, end).await?;
