@@ -140,6 +140,7 @@ def test_live_statistics_of_a_small_group_equal_numpy(client, define):
     assert "email" not in text
 
 
+@pytest.mark.full
 def test_a_large_group_is_sampled_evenly(client, define):
     group, _ = define({"position": "Int64"})
     write(client, group, pa.table({"id": range(30_000), "position": range(30_000)}))
@@ -287,6 +288,7 @@ def test_missing_rows_and_popular_keys_are_not_drift(client, define):
     assert [one["drift"] for one in features.values()] == [{"level": "none", "psi": pytest.approx(0, abs=0.001)}] * 2
 
 
+@pytest.mark.full
 def test_small_samples_are_inconclusive_unless_the_drift_is_obvious(client, define):
     random = np.random.default_rng(4)
     group, view = define({f"f{n}": "Float64" for n in range(70)})
