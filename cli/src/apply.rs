@@ -72,7 +72,9 @@ async fn change(client: &Client<QuicTransport>, wanted: Vec<Definition>, delete:
     if changes.is_empty() {
         return Ok((0, stay, 0, client.map().version));
     }
-    let answer = client.change(&changes.request(), APPLY_DEADLINE).await?;
+    let request = changes.request();
+    let answer = client.change(&request, APPLY_DEADLINE).await?;
+    crate::forget::warn_of_erasures(client, &request.definitions).await;
     Ok((new + differ, stay, go, answer.version))
 }
 

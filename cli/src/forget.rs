@@ -16,6 +16,7 @@ use stoa_client::Client;
 use stoa_env::QuicTransport;
 use stoa_files::ColumnMap;
 use stoa_protocol::KeyValue;
+use stoa_protocol::catalog::Definition;
 use stoa_protocol::erasure::{ErasurePlan, ErasurePlanRequest};
 
 use self::receipt::Receipt;
@@ -56,6 +57,9 @@ pub struct ForgetCommand {
     /// Leave an entity alone although it has these key columns. Can be repeated.
     #[arg(long, value_name = "ENTITY")]
     exclude: Vec<String>,
+    /// Leave the history tables of an entity alone, such as one that was dropped. Can be repeated.
+    #[arg(long, value_name = "ENTITY")]
+    exclude_history: Vec<String>,
     /// Also erase the history tables under this destination. Those that are being archived to are found without it.
     /// Can be repeated.
     #[arg(long, value_name = "DEST")]
@@ -67,7 +71,7 @@ pub struct ForgetCommand {
     #[arg(long, value_name = "FILE")]
     receipt: Option<PathBuf>,
     /// Erase nothing, and let feature groups without event time accept these erased keys again.
-    #[arg(long, conflicts_with_all = ["history", "backups", "receipt"])]
+    #[arg(long, conflicts_with_all = ["history", "exclude_history", "backups", "receipt"])]
     lift: bool,
     /// List the affected feature groups, and change nothing.
     #[arg(long, conflicts_with = "yes")]
@@ -81,11 +85,37 @@ pub struct ForgetCommand {
     connect: Connect,
 }
 
+/// Warns about entities among new definitions that an erasure list applies to. A failed check is ignored.
+pub(crate) async fn warn_of_erasures(client: &Client<QuicTransport>, definitions: &[Definition]) {
+    let entities = Vec::from_iter(definitions.iter().filter_map(|definition| match definition {
+        Definition::Entity(entity) => Some(entity),
+        _ => None,
+    }));
+    if entities.is_empty() {
+        return;
+    }
+    let scopes = client.erasure_scopes().await.unwrap_or_default();
+    for entity in entities {
+        if let Some(scope) = scopes.iter().find(|scope| scope.positions(entity).is_some()) {
+            let columns = Vec::from_iter(scope.columns.iter().map(|column| column.name.as_str())).join(", ");
+            note(&format!(
+                "warning: `stoa forget` has erased keys by {columns}, and entity {} drops old rows of these keys too; \
+                 rename its key column if it identifies something else",
+                entity.name
+            ));
+        }
+    }
+}
+
 impl ForgetCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
         let client = self.connect.client().await?;
         let request = ErasurePlanRequest { entity: self.entity.clone(), excluded: self.exclude.clone() };
         let plan = client.plan_erasure(&request).await?;
+        if let Some(name) = self.exclude_history.iter().find(|name| plan.entities.contains(name)) {
+            ensure!(*name != self.entity, "cannot exclude {name} itself");
+            bail!("entity {name} has feature groups that would be erased; to leave it alone, pass --exclude {name}");
+        }
         let keys = match &self.from {
             Some(file) => keys::of_file(&self.entity, &plan.scope.columns, file, &self.map)?,
             None => keys::of_arguments(&self.entity, &plan.scope.columns, &self.keys)?,
@@ -93,12 +123,11 @@ impl ForgetCommand {
         if self.dry_run {
             return self.show(&plan, keys.len()).map(|()| 0);
         }
-        if self.lift {
-            self.confirm(&plan, keys.len())?;
-            return self.lift(&client, &plan, &keys).await;
-        }
         self.check_namesakes(&client, &plan).await?;
         self.confirm(&plan, keys.len())?;
+        if self.lift {
+            return self.lift(&client, &plan, &keys).await;
+        }
 
         // Created first, so that a wrong path is noticed while nothing has changed.
         let directory = self.receipt.as_ref().and_then(|path| path.parent()).filter(|path| *path != "");
@@ -184,7 +213,12 @@ impl ForgetCommand {
         plan: &ErasurePlan,
         keys: &[Vec<KeyValue>],
     ) -> anyhow::Result<u8> {
-        let lifted = client.lift_erasure(&plan.scope, keys).await?;
+        let lifted = client.lift_erasure(&self.entity, &plan.scope, keys).await?;
+        let mut scopes = client.erasure_scopes().await?;
+        scopes.retain(|scope| scope.columns == plan.scope.columns && !scope.excluded.contains(&self.entity));
+        for name in self.exclude.iter().filter(|name| scopes.iter().any(|scope| !scope.excluded.contains(name))) {
+            note(&format!("warning: erasures that also apply to {name} were not lifted; that needs --include {name}"));
+        }
         for (node, reason) in client.unconfirmed_nodes(stoa::operator::CONFIRM_LIMIT).await? {
             note(&format!("warning: node {node} drops rows of these keys until it catches up ({reason})"));
         }

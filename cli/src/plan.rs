@@ -37,7 +37,9 @@ impl PlanCommand {
         let changes = Changes::find(&client, wanted, self.files.deletes()).await?;
         if !changes.is_empty() {
             // What the catalog would refuse is no plan.
-            client.plan(&changes.request()).await?;
+            let request = changes.request();
+            client.plan(&request).await?;
+            crate::forget::warn_of_erasures(&client, &request.definitions).await;
         }
         match self.json {
             true => say(&serde_json::json!(changes.list()).to_string())?,

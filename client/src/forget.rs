@@ -120,15 +120,33 @@ impl<T: Transport> Client<T> {
         self.unconfirmed_nodes(DEADLINE).await.unwrap_or_else(all).into_iter().collect()
     }
 
-    /// Lets feature groups without event time accept erased keys again. Events from before the erasure stay blocked
-    /// where they can be recognized. Returns the number of records changed.
+    /// The scopes of the erasure lists that the caller may read.
     ///
     /// # Errors
     /// [`AdminError`].
-    pub async fn lift_erasure(&self, scope: &ErasureScope, keys: &[Vec<KeyValue>]) -> Result<u64, AdminError> {
+    pub async fn erasure_scopes(&self) -> Result<Vec<ErasureScope>, AdminError> {
+        Ok(self.erasure_lists().await?.lists.into_iter().map(|list| list.id.scope).collect())
+    }
+
+    /// Lets feature groups without event time accept erased keys again. Events from before the erasure stay blocked
+    /// where they can be recognized. Returns the number of records changed. A list is left alone if it excludes the
+    /// entity, or applies to one that `scope` excludes.
+    ///
+    /// # Errors
+    /// [`AdminError`].
+    pub async fn lift_erasure(
+        &self,
+        entity: &str,
+        scope: &ErasureScope,
+        keys: &[Vec<KeyValue>],
+    ) -> Result<u64, AdminError> {
+        let is_within = |of: &ErasureScope| {
+            of.columns == scope.columns
+                && !of.excluded.iter().any(|name| name == entity)
+                && scope.excluded.iter().all(|name| of.excluded.contains(name))
+        };
         let mut changed = 0;
-        for list in self.erasure_lists().await?.lists.into_iter().filter(|list| list.id.scope.columns == scope.columns)
-        {
+        for list in self.erasure_lists().await?.lists.into_iter().filter(|list| is_within(&list.id.scope)) {
             let lifted = hashes(&list.id, keys)?;
             changed += self.change_erasures(&ErasureChange { list: list.id, erased: Vec::new(), lifted }).await?;
         }

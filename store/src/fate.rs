@@ -31,9 +31,14 @@ impl PartitionReader {
     /// What became of a canonical key in a group, by the time that the partition's log says. Rows that cannot be read, as
     /// their part of the last snapshot is damaged, count as none: reads say what is wrong with them.
     pub fn fate(&self, group: FeatureGroupId, key: &[u8]) -> Fate {
+        self.try_fate(group, key).unwrap_or(Fate::None)
+    }
+
+    /// Like [`Self::fate`], but `None` if the key's part of the last snapshot is damaged.
+    pub fn try_fate(&self, group: FeatureGroupId, key: &[u8]) -> Option<Fate> {
         let time_us = self.time_us();
         let guard = self.shared.epochs.pin(self.home);
-        let Some(group) = self.shared.groups.load(&guard).get(&group) else { return Fate::None };
+        let Some(group) = self.shared.groups.load(&guard).get(&group) else { return Some(Fate::None) };
         let hash = index_hash(self.shared.seed, key);
         let mut version = RowBuffer::default();
         let load_live = |version: &mut RowBuffer| {
@@ -43,12 +48,13 @@ impl PartitionReader {
         };
         let is_there = load_live(&mut version)
             || match group.cold.as_ref().map(|cold| cold.lookup(hash, key)) {
-                Some(Ok(Lookup::Row(row))) => row.lay_out(&group.plan, &mut version).is_ok(),
+                Some(Ok(Lookup::Row(row))) => row.lay_out(&group.plan, &mut version).map(|()| true).ok()?,
                 // It may have come into the index after that was asked.
                 Some(Ok(Lookup::Thawed)) => load_live(&mut version),
+                Some(Err(_)) => return None,
                 _ => false,
             };
-        if is_there { fate_of(group, &version, time_us) } else { Fate::None }
+        Some(if is_there { fate_of(group, &version, time_us) } else { Fate::None })
     }
 }
 

@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 use stoa_client::{Client, Forgotten};
 use stoa_env::QuicTransport;
 use stoa_protocol::KeyValue;
-use stoa_protocol::history::{HistoryState, HistoryStatus};
+use stoa_protocol::catalog::Definition;
+use stoa_protocol::history::{HistorySetting, HistoryState, HistoryStatus};
 
 use super::ForgetCommand;
 use super::receipt::{Receipt, TableRows};
@@ -27,6 +28,7 @@ const REPORT_AGE_US_MAX: i64 = 20_000_000;
 enum Line {
     Erased(TableRows),
     Failed { problem: String },
+    Searched { searched: String, training_sets: Vec<String> },
 }
 
 pub(super) async fn erase(
@@ -35,10 +37,45 @@ pub(super) async fn erase(
     erasure: (&[Vec<KeyValue>], &Forgotten),
     receipt: &mut Receipt,
 ) {
-    let done = async { run(command, &client.histories(DEADLINE).await?, erasure, receipt) };
+    let done = async {
+        let histories = client.histories(DEADLINE).await?;
+        run(command, &histories, erasure, receipt)?;
+        if command.history.is_empty() {
+            receipt.problems.extend(unlocated(client, &histories, &erasure.1.plan.groups).await?.iter().map(|name| {
+                format!(
+                    "{name} has history, but no archiver has reported its table, as after a restore; pass --history \
+                     DEST, or run `stoa archive` first"
+                )
+            }));
+        }
+        anyhow::Ok(())
+    };
     if let Err(error) = done.await {
         receipt.problems.push(format!("history was not erased: {error:#}"));
     }
+}
+
+/// Those of `groups` that have history at an unknown location. `histories` omits groups that are being restored.
+async fn unlocated(
+    client: &Client<QuicTransport>,
+    histories: &[HistoryStatus],
+    groups: &[String],
+) -> anyhow::Result<Vec<String>> {
+    let located = histories.iter().filter(|of| !of.report.location.is_empty()).map(|of| of.group.to_string());
+    let located: BTreeSet<String> = located.collect();
+    let others: BTreeSet<&String> = groups.iter().filter(|name| !located.contains(*name)).collect();
+    let mut found = Vec::new();
+    for project in others.iter().filter_map(|name| name.split('/').next()).collect::<BTreeSet<_>>() {
+        for entry in client.export_catalog(Some(project)).await?.entries {
+            if let Definition::History(history) = entry.definition
+                && history.setting != HistorySetting::Off
+                && others.contains(&history.group.to_string())
+            {
+                found.push(history.group.to_string());
+            }
+        }
+    }
+    Ok(found)
 }
 
 fn run(
@@ -61,7 +98,8 @@ fn run(
     let job = json!({
         "command": "forget",
         "columns": Vec::from_iter(scope.columns.iter().map(|column| json!([column.name, column.ty.to_string()]))),
-        "excluded": scope.excluded,
+        "included": Vec::from_iter(forgotten.plan.entities.iter().chain(&command.include).chain([&command.entity])),
+        "excluded": Vec::from_iter(scope.excluded.iter().chain(&command.exclude_history)),
         "erased_us": forgotten.erased_us,
     });
     // Keys are private, and none of this need fit the environment.
@@ -84,6 +122,10 @@ fn run(
         match serde_json::from_str(line).context("reading the results from Python")? {
             Line::Erased(table) => receipt.history.push(table),
             Line::Failed { problem } => receipt.problems.push(problem),
+            Line::Searched { searched, training_sets } => {
+                receipt.searched.push(searched);
+                receipt.saved_sets.extend(training_sets);
+            }
         }
     }
     ensure!(output.status.success(), "Python ended with {}; it needs the package stoa[offline]", output.status);

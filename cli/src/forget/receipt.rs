@@ -25,6 +25,12 @@ pub(super) struct Receipt {
     pub remaining: Vec<Remaining>,
     /// What failed or was out of reach.
     pub problems: Vec<String>,
+    /// The history destinations that were searched.
+    #[serde(skip)]
+    pub searched: Vec<String>,
+    /// The directories of named training sets under them.
+    #[serde(skip)]
+    pub saved_sets: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -76,6 +82,8 @@ impl Receipt {
             groups: groups().map(|(name, erased)| GroupRows { group: name.clone(), rows: erased.rows }).collect(),
             history: Vec::new(),
             remaining: Vec::new(),
+            searched: Vec::new(),
+            saved_sets: Vec::new(),
             problems: failed.chain(unconfirmed).chain(mismatched).collect(),
         }
     }

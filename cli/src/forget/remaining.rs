@@ -25,7 +25,8 @@ const NODES: &str = "Node logs and snapshots, until further writes make the node
 const TOMBSTONES: &str = "Tombstones, which hold only the keys, until the late horizon.";
 const VERSIONS: &str = "Old object versions and file system snapshots of the history tables, until they expire.";
 const BACKUPS: &str = "Backups, and later ones that share their files. Take one with --full, then prune the others.";
-const SETS: &str = "The saved labels of named training sets, until you drop those.";
+const SETS: &str = "The labels and profiles of named training sets, until you drop them and delete these directories.";
+const ELSEWHERE: &str = "History tables under other destinations, and copies of tables. Name them with --history DEST.";
 const EXPORTS: &str = "Exported training sets, until you delete them or export them again.";
 const CONSUMERS: &str = "Whatever these change stream consumers have stored. They receive the deletes.";
 const TOPICS: &str = "Kafka topics and their dead letters, until Kafka's retention removes the records.";
@@ -38,12 +39,17 @@ pub(super) async fn list(client: &Client, command: &ForgetCommand, forgotten: &F
         (json!({"group": name, "until": until}), format!("{name}: {until}"))
     });
     let tables = receipt.history.iter().map(|erased| (json!({"table": erased.table}), erased.table.clone()));
+    let searched = match receipt.searched.is_empty() {
+        true => "no destination was searched".to_owned(),
+        false => format!("searched only {}", receipt.searched.join(", ")),
+    };
     let found = [
         ("nodes", NODES, Ok(nodes(client, forgotten))),
         ("tombstones", TOMBSTONES, Ok(tombstones.collect())),
         ("storage_versions", VERSIONS, Ok(tables.collect())),
+        ("other_history", ELSEWHERE, Ok(vec![(json!({"searched": receipt.searched}), searched)])),
         ("backups", BACKUPS, Ok(backups(command, forgotten, &mut receipt.problems).await)),
-        ("training_sets", SETS, training_sets(client, forgotten, &mut receipt.problems).await),
+        ("training_sets", SETS, training_sets(client, forgotten, &receipt.saved_sets, &mut receipt.problems).await),
         ("exports", EXPORTS, exports(client, forgotten).await),
         ("consumers", CONSUMERS, consumers(client, forgotten).await),
         ("kafka_topics", TOPICS, topics(client, forgotten).await),
@@ -77,8 +83,11 @@ fn nodes(client: &Client, forgotten: &Forgotten) -> Items {
 
 async fn backups(command: &ForgetCommand, forgotten: &Forgotten, problems: &mut Vec<String>) -> Items {
     let mut items = Items::new();
-    if let Some(last) = forgotten.plan.last_backup_us.filter(|_| command.backups.is_empty()).map(timestamp) {
-        let line = format!("the last backup began at {last}; pass --backups DEST to list them");
+    if command.backups.is_empty() {
+        // The cluster has no record of backups of single projects.
+        let last = forgotten.plan.last_backup_us.map(timestamp);
+        let known = last.as_ref().map(|last| format!(" (the last of the whole cluster began at {last})"));
+        let line = format!("backups were not searched{}; pass --backups DEST to list them", known.unwrap_or_default());
         items.push((json!({"destination": null, "started": last}), line));
     }
     let is_affected =
@@ -107,9 +116,14 @@ async fn backups(command: &ForgetCommand, forgotten: &Forgotten, problems: &mut 
     items
 }
 
-async fn training_sets(client: &Client, forgotten: &Forgotten, problems: &mut Vec<String>) -> anyhow::Result<Items> {
+async fn training_sets(
+    client: &Client,
+    forgotten: &Forgotten,
+    directories: &[String],
+    problems: &mut Vec<String>,
+) -> anyhow::Result<Items> {
     let mut hidden = BTreeSet::from_iter(&forgotten.plan.views);
-    if hidden.is_empty() {
+    if hidden.is_empty() && directories.is_empty() {
         return Ok(Items::new());
     }
     client
@@ -123,12 +137,15 @@ async fn training_sets(client: &Client, forgotten: &Forgotten, problems: &mut Ve
             .iter()
             .map(|view| format!("the training sets and exports of {view} are visible only to its project and admin")),
     );
-    let sets = client.training_sets(None, DEADLINE).await?.into_iter();
-    let affected = sets.filter(|set| forgotten.plan.views.contains(&set.view.to_string())).map(|set| {
+    let sets = client.training_sets(None, DEADLINE).await?;
+    let unrecorded = directories.iter().filter(|path| !sets.iter().any(|set| set.location == **path)).map(|path| {
+        (json!({"name": null, "view": null, "location": path}), format!("{path}, of a dropped or hidden training set"))
+    });
+    let affected = sets.iter().filter(|set| forgotten.plan.views.contains(&set.view.to_string())).map(|set| {
         let line = format!("{}: {}", set.name, set.location);
         (json!({"name": set.name, "view": set.view.to_string(), "location": set.location}), line)
     });
-    Ok(affected.collect())
+    Ok(affected.chain(unrecorded).collect())
 }
 
 async fn exports(client: &Client, forgotten: &Forgotten) -> anyhow::Result<Items> {

@@ -89,6 +89,27 @@ impl Erasures {
         Ok(changed as u32)
     }
 
+    /// Checks a change by a project owner. A quarter of each limit is reserved for operators, so that one project
+    /// cannot end erasure for all others.
+    ///
+    /// # Errors
+    /// [`ErrorCode::TooLarge`] if the change would use the reserve.
+    pub fn check_reserve(&self, change: &ErasureChange) -> Result<(), ErrorBody> {
+        let (keys_max, lists_max) = (ERASURES_MAX / 4 * 3, ERASURE_LISTS_MAX / 4 * 3);
+        let list = self.lists.get(&change.list.salt);
+        let added = change.erased.iter().filter(|(hash, _)| list.is_none_or(|list| list.get(*hash).is_none())).count();
+        let held: usize = self.lists().map(|of| of.records.len()).sum();
+        if added > 0 && ((held + added) as u64 > keys_max || (list.is_none() && self.lists.len() >= lists_max)) {
+            let message = format!(
+                "the cluster has {held} erased keys in {} lists; beyond {keys_max} keys or {lists_max} lists, only \
+                 {ADMINISTRATOR} may erase",
+                self.lists.len()
+            );
+            return refuse(ErrorCode::TooLarge, message);
+        }
+        Ok(())
+    }
+
     /// Only the records that differ from those of an earlier state.
     #[must_use]
     pub fn since(&self, before: &Self) -> Self {
@@ -250,6 +271,22 @@ mod tests {
         let first = page(0, KeyHash::default());
         assert_eq!([first.erased, page(0, first.next.unwrap()).erased].concat().len() as u64, many);
         assert_eq!(page(1, KeyHash::default()).erased, change(1, 3..5, 20).erased);
+    }
+
+    #[test]
+    fn owners_cannot_use_the_last_quarter_of_either_limit() {
+        for (lists, keys, allowed, refused) in [
+            (192, 1, change(0, 0..2, 2), change(999, 0..1, 2)),
+            (150, 10_000, change(0, 0..2, 2), change(0, 0..10_001, 2)),
+        ] {
+            let mut erasures = Erasures::default();
+            erasures.apply(&change(0, 0..keys, 1)).unwrap();
+            let first = erasures.lists[&Salt { bits: 0 }].clone();
+            erasures.lists.extend((1..lists).map(|bits| (Salt { bits }, first.clone())));
+            assert_eq!(erasures.check_reserve(&allowed), Ok(()));
+            assert_eq!(erasures.check_reserve(&refused).unwrap_err().code, ErrorCode::TooLarge);
+            assert!(erasures.apply(&refused).is_ok());
+        }
     }
 
     #[test]

@@ -31,6 +31,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let ErasureChange { list, erased, lifted } = &change;
         check_scope(&list.scope)?;
         self.state().catalog.may_erase(&who, &list.scope)?;
+        if self.state().catalog.may_operate(&who).is_err() {
+            self.state().erasures.check_reserve(&change)?;
+        }
         if erased.len() + lifted.len() > CHANGE_KEYS_MAX {
             return Err(ErrorBody::new(
                 ErrorCode::TooLarge,

@@ -133,18 +133,25 @@ fn look_up<D: Disk>(
         return Err(ErrorBody::new(ErrorCode::TooLarge, format!("a request can purge up to {PURGE_KEYS_MAX} keys")));
     }
     let reader = hosted.view.reader();
-    let find = |key| match reader.fate(group, key) {
-        Fate::None => None,
-        Fate::Row { event_time } => examiner.examine(key, event_time, true),
-        Fate::Deleted { event_time, .. } => examiner.examine(key, event_time, false),
-    };
-    Ok(keys.iter().filter_map(find).collect())
+    let damaged = || ErrorBody::new(ErrorCode::ReplicaOut, "the leader's snapshot of these rows is damaged");
+    let mut found = Vec::new();
+    for key in keys.iter() {
+        found.extend(match reader.try_fate(group, key).ok_or_else(damaged)? {
+            Fate::None => None,
+            Fate::Row { event_time } => examiner.examine(key, event_time, true),
+            Fate::Deleted { event_time, .. } => examiner.examine(key, event_time, false),
+        });
+    }
+    Ok(found)
 }
 
 impl Examiner {
     fn examine(&self, key: &[u8], event_us: i64, is_row: bool) -> Option<Found> {
         let hash = self.hasher.hash(key);
-        let erasure = self.list.get(hash).filter(|erasure| erasure.erased_us >= self.erased_us)?;
-        Some(Found { key: key.to_vec(), hash, until_us: erasure.until_us, event_us, is_row })
+        let erasure = self.list.get(hash)?;
+        // A later erasure may have finished, and its keys may have new rows since.
+        let is_erased =
+            erasure.erased_us == self.erased_us || (erasure.erased_us > self.erased_us && event_us <= erasure.until_us);
+        is_erased.then(|| Found { key: key.to_vec(), hash, until_us: erasure.until_us, event_us, is_row })
     }
 }

@@ -2,8 +2,10 @@
 
 import json
 import os
+import re
 import tempfile
 import textwrap
+import warnings
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from operator import methodcaller
 from pathlib import Path
@@ -121,6 +123,7 @@ class Client:
         *,
         include: str | Sequence[str] = (),
         exclude: str | Sequence[str] = (),
+        exclude_history: str | Sequence[str] = (),
         history: _erasure.Paths = (),
         backups: _erasure.Paths = (),
         receipt: str | os.PathLike[str] | None = None,
@@ -134,13 +137,21 @@ class Client:
         something was out of reach; repeating the call is safe.
         """
         lists = {"include": include, "exclude": exclude, "history": history, "backups": backups}
+        lists["exclude-history"] = exclude_history
         return _erasure.forget(self._link, entity, _erasure.keys_of(people, keys), lists, receipt, dry_run)
 
     def lift_erasure(
-        self, entity: str, people: Any = None, /, *, exclude: str | Sequence[str] = (), **keys: Any
+        self,
+        entity: str,
+        people: Any = None,
+        /,
+        *,
+        include: str | Sequence[str] = (),
+        exclude: str | Sequence[str] = (),
+        **keys: Any,
     ) -> int:
         """Lets feature groups without event time accept erased keys again. Returns the number of erasures lifted."""
-        return _erasure.lift(self._link, entity, _erasure.keys_of(people, keys), exclude)
+        return _erasure.lift(self._link, entity, _erasure.keys_of(people, keys), include, exclude)
 
     def training_set(
         self, name: str, *, spark: Any = None, memory_limit: int | str | None = None, progress: Progress = True
@@ -207,6 +218,8 @@ class Client:
         ended = _program.run(self._link.settings, arguments)
         if ended.status:
             raise ended.error(names)
+        for message in re.findall(r"warning: (`stoa forget` .*)", ended.said):
+            warnings.warn(message, stacklevel=4)
         return ended.output
 
 

@@ -54,11 +54,11 @@ def forget(
     return done
 
 
-def lift(link: Link, entity: str, keys: Any, exclude: Paths) -> int:
+def lift(link: Link, entity: str, keys: Any, include: Paths, exclude: Paths) -> int:
     excluded = _options("exclude", exclude)
     with tempfile.TemporaryDirectory(prefix="stoa-") as directory:
         source = _keys_option(link, entity, keys, directory, excluded)
-        return int(_run(link, entity, ["--lift", "--yes", *excluded, source])["lifted"])
+        return int(_run(link, entity, ["--lift", "--yes", *_options("include", include), *excluded, source])["lifted"])
 
 
 def keys_of(people: Any, keys: Mapping[str, Any]) -> Any:

@@ -117,6 +117,18 @@ pub async fn restore<T: Transport>(
     training::check_version(client, &plan.steps, &training).await?;
     let mut erasures = repository.erasures(manifest, &saved).await?;
     erasures.retain(|of| matches!(options.selection, Selection::All) || covers(&of.list, &filled, &saved.entries));
+    if !erasures.is_empty() {
+        let (known, existing) = (client.erasure_scopes().await?, &target.catalog.entries);
+        let others =
+            existing.iter().filter(|entry| !filled.iter().any(|of| of.definition.id() == entry.definition.id()));
+        for entry in others {
+            let mut new = erasures.iter().filter(|of| !known.contains(&of.list.scope));
+            if new.any(|of| covers(&of.list, std::slice::from_ref(entry), existing)) {
+                let name = entry.definition.id();
+                repository.progress.warn(&format!("the backup's erased keys will also be blocked in the {name}"));
+            }
+        }
+    }
     let report = RestoreReport {
         actions: plan.steps.iter().map(|(entry, action)| (entry.definition.id(), action.clone())).collect(),
         sources: sources.outcomes(),

@@ -6,6 +6,7 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -17,6 +18,7 @@ from .._client import Client
 from ..errors import NotFound, StoaError
 from ._files import DataFile
 from ._locate import open_tables
+from ._named import DIRECTORY
 from ._schema import MONTH, TIME, GroupSpec
 from ._storage import Storage
 from ._table import STATE_DIRECTORY, CommitConflict, Table
@@ -26,6 +28,7 @@ _ATTEMPTS_MAX = 50
 _ERASURE_SEQUENCE = -1
 # A destination has tables at PROJECT/NAME. A table can be given instead.
 _STATE_FILE = re.compile(rf"(?:([^/]+/[^/]+)/)?{STATE_DIRECTORY}/\d+\.json")
+_SET_FILE = re.compile(rf"({DIRECTORY}/[^/]+/[^/]+)/.+")
 
 
 class Erasure:
@@ -37,10 +40,9 @@ class Erasure:
         keys: Sequence[Sequence[Any]],
         until_us: Sequence[int],
         erased_us: int,
-        excluded: Sequence[str] = (),
     ) -> None:
         self._types = {name: _compared_as(kind) for name, kind in columns.items()}
-        self._erased_at, self._excluded = pa.scalar(erased_us, TIME), excluded
+        self._erased_at = pa.scalar(erased_us, TIME)
         arrays = {
             name: pa.array(map(bytes.fromhex, values) if columns[name] == "Binary" else values, self._types[name])
             for name, values in zip(columns, keys, strict=True)
@@ -51,7 +53,7 @@ class Erasure:
 
     def covers(self, spec: GroupSpec) -> bool:
         types = {name: _compared_as(kind) for name, kind in spec.keys.items()}
-        return self._types.items() <= types.items() and spec.definition["entity"] not in self._excluded
+        return self._types.items() <= types.items()
 
     def matches(self, spec: GroupSpec, rows: pa.Table) -> "np.ndarray[Any, Any]":
         """For each row, whether it is erased. Only events that are newer and arrived after the erasure are not."""
@@ -71,9 +73,9 @@ class Erasure:
 
 
 def run_command(client: Client, job: Mapping[str, Any]) -> int:
-    """Reads the keys and locations from standard input, and prints a line of JSON for each table and each problem."""
+    """Reads the keys and locations from standard input, and prints a line of JSON for each result and each problem."""
     job = {**job, **json.load(sys.stdin)}
-    erasure = Erasure(dict(job["columns"]), job["keys"], job["until_us"], job["erased_us"], job["excluded"])
+    erasure = Erasure(dict(job["columns"]), job["keys"], job["until_us"], job["erased_us"])
     if job["flush"]:
         # Without the flush, the archiver's next commit fails, and it reads its uncommitted rows again without the keys.
         with suppress(StoaError):
@@ -119,32 +121,40 @@ def _rewrite(table: Table, file: DataFile, erasure: Erasure) -> tuple[int, list[
     """The number of erased rows in a file and, if there are any, the files that hold its other rows."""
     if not any(erasure.matches(table.spec, rows).any() for rows in table.read(file, erasure.columns)):
         return 0, []
-    count, writer = 0, table.writer()
-    for rows in table.read(file):
-        erased = erasure.matches(table.spec, rows)
-        count += int(erased.sum())
-        writer.write(rows.filter(~erased))
-    return count, writer.close()
+    count = 0
+    with table.writer() as writer:
+        for rows in table.read(file):
+            erased = erasure.matches(table.spec, rows)
+            count += int(erased.sum())
+            writer.write(rows.filter(~erased))
+        return count, writer.close()
 
 
 def _erase_all(cluster: str, erasure: Erasure, job: Mapping[str, Any]) -> Iterator[dict[str, Any]]:
     """A failure in one table does not keep the others from being erased."""
     # Whether each table was found under a destination that the caller named.
     found = dict.fromkeys(job["tables"], False)
-    for destination in [*job["known_destinations"], *job["destinations"]]:
+    for destination in dict.fromkeys([*job["known_destinations"], *job["destinations"]]):
         is_named = destination in job["destinations"]
         try:
-            tables = _tables_under(Storage(destination))
-            if is_named and not tables:
-                raise NotFound("it holds no history tables")
+            tables, sets = _search(Storage(destination))
+            if not tables:
+                raise NotFound("it holds no history tables that this machine can see")
             found |= dict.fromkeys(tables, is_named)
+            yield {"searched": destination, "training_sets": sorted(sets)}
         except (StoaError, OSError) as error:
             yield {"problem": f"history under {destination} was not searched: {error}"}
     for location, is_named in sorted(found.items()):
         try:
             table = Table(Storage(location))
-            if not erasure.covers(table.spec):
+            entity = table.spec.definition["entity"]
+            if not erasure.covers(table.spec) or entity in job["excluded"]:
                 continue
+            if entity not in job["included"]:
+                raise StoaError(
+                    f"its entity {entity} has these key columns but was not in the plan; pass --include {entity} if "
+                    f"it identifies the same people, or --exclude-history {entity} if not"
+                )
             if table.state.cluster != cluster and not is_named:
                 raise StoaError(f"it belongs to another cluster; to erase it too, pass --history {location}")
             yield {"table": location, "group": table.spec.name, **erase(table, erasure)}
@@ -152,12 +162,18 @@ def _erase_all(cluster: str, erasure: Erasure, job: Mapping[str, Any]) -> Iterat
             yield {"problem": f"the history table {location} was not erased: {error}"}
 
 
-def _tables_under(destination: Storage) -> set[str]:
+def _search(destination: Storage) -> tuple[set[str], set[str]]:
+    """The locations of the tables and of the named training sets under a destination."""
     paths = {entry.path for entry in destination.list()}
+    if destination.is_local:
+        # A listing does not follow symbolic links to projects and tables.
+        for pattern in (f"*/*/{STATE_DIRECTORY}/*", "*/*/_delta_log/*", f"{DIRECTORY}/*/*/labels/*"):
+            paths |= {str(path.relative_to(destination.uri)) for path in Path(destination.uri).glob(pattern)}
     # A table whose creation was interrupted has a state, but neither a log nor rows.
     with_log = {path.partition("_delta_log/")[0].rstrip("/") for path in paths if "_delta_log/" in path}
     with_state = {match[1] or "" for match in map(_STATE_FILE.fullmatch, paths) if match}
-    return {destination.uri_of(path) for path in with_state & with_log}
+    sets = {match[1] for match in map(_SET_FILE.fullmatch, paths) if match}
+    return set(map(destination.uri_of, with_state & with_log)), set(map(destination.uri_of, sets))
 
 
 def _compared_as(kind: str) -> pa.DataType:
