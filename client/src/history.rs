@@ -18,6 +18,8 @@ use crate::scan::{Scan, ScanError};
 
 /// How often a read checks whether it has passed the barrier while no batches arrive.
 const BARRIER_POLL: Duration = Duration::from_millis(5);
+/// How long setting a barrier may take. It covers an election; meanwhile the healthy partitions are not read.
+const BARRIER_LIMIT: Duration = Duration::from_secs(5);
 /// How long a partition may stall before that is an error. It exceeds the stream's wait before it reports a gap, which
 /// would start over if the caller opened another reader.
 const STALL_PATIENCE: Duration = Duration::from_secs(15);
@@ -35,6 +37,9 @@ pub enum HistoryError {
     /// Rows cannot be decoded, or the position belongs to another cluster.
     #[error(transparent)]
     Invalid(#[from] DecodeError),
+    /// A barrier could not be set in time. The reader remains usable.
+    #[error("a partition did not confirm its commit index within {} s; it may have no quorum", BARRIER_LIMIT.as_secs())]
+    NoBarrier,
     /// The name now belongs to another feature group.
     #[error("{}", .0.message)]
     Recreated(ErrorBody),
@@ -73,8 +78,8 @@ pub struct HistoryReader<T: Transport> {
 }
 
 impl<T: Transport> Client<T> {
-    /// Opens a reader after `position`, which numbers its rows from `first_order`. Without a position it starts at the
-    /// feature group's creation if history was defined with it, and otherwise now.
+    /// Opens a reader after `position`, which numbers its rows from `first_order`. Without a position it starts where
+    /// history was enabled, or now if the feature group has none.
     ///
     /// If the logs of the position are gone, it starts now and reports gaps.
     ///
@@ -101,22 +106,24 @@ impl<T: Transport> Client<T> {
             None => self.history_start(&definition).await?,
         };
         let after = position.clone().map_or(After::Now, After::Position);
-        let (changes, gaps) = match (self.changes(group, after).await, position) {
-            (Err(ChangesError::Position(_)), Some(lost)) => (self.changes(group, After::Now).await?, gaps_after(&lost)),
+        let (changes, lost) = match (self.changes(group, after).await, position) {
+            (Err(ChangesError::Position(_)), Some(lost)) => (self.changes(group, After::Now).await?, Some(lost)),
             (Ok(changes), None) if is_owed => {
                 let mut start = changes.position().clone();
                 start.ranges.iter_mut().for_each(|range| range.index = LogIndex(0));
-                (changes, gaps_after(&start))
+                (changes, Some(start))
             }
-            (opened, _) => (opened?, Vec::new()),
+            (opened, _) => (opened?, None),
         };
+        let gaps = lost.as_ref().map(gaps_after).unwrap_or_default();
         if changes.definition().id != definition.id {
             return Err(recreated(group));
         }
         Ok(HistoryReader {
             client: self.clone(),
             definition: changes.definition().clone(),
-            returned: (changes.position().clone(), first_order),
+            // The position stays before the gaps until a read has returned them.
+            returned: (lost.unwrap_or_else(|| changes.position().clone()), first_order),
             changes,
             baseline: None,
             checked_at,
@@ -130,7 +137,7 @@ impl<T: Transport> Client<T> {
         })
     }
 
-    /// Whether a feature group has had history since its creation, and the position of that if it is still known.
+    /// Whether a feature group has had history since its creation, and where history began if that is still known.
     async fn history_start(&self, group: &FeatureGroup) -> Result<(bool, Option<ChangePosition>), ChangesError> {
         let answer = self.fetch_heard(Kind::HistoryStart, &group.id).await;
         Ok(answer.map_err(|error| upgrade_needed(failed("history start lookup", error, OPEN_DEADLINE, 1)))?)
@@ -204,7 +211,8 @@ impl<T: Transport> HistoryReader<T> {
     /// [`HistoryError`], for example if a partition has no quorum.
     pub async fn set_barrier(&mut self) -> Result<(), HistoryError> {
         self.refresh_definition().await?;
-        let barrier = self.client.committed_position(&self.definition).await?;
+        let committed = stoa_env::timeout(BARRIER_LIMIT, self.client.committed_position(&self.definition)).await;
+        let barrier = committed.map_err(|_| HistoryError::NoBarrier)??;
         self.changes.hurry_to(barrier.clone());
         self.barrier = Some(barrier);
         Ok(())

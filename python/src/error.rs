@@ -54,6 +54,7 @@ pub fn of_history(error: HistoryError) -> PyErr {
     match error {
         HistoryError::Changes(error) => of_changes(error),
         HistoryError::Scan(error) => of_scan(error),
+        HistoryError::NoBarrier => exception("Unavailable", None, error),
         HistoryError::Recreated(error) => of_class(ErrorClass::Reject, Some(error.code), error.message),
         _ => invalid(error),
     }

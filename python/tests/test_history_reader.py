@@ -207,6 +207,14 @@ def test_the_backlog_counts_what_was_written_since_the_creation_and_not_acknowle
     eventually(lambda: cluster.native.history_backlog()[id] < 0.01)
 
 
+def test_history_that_is_enabled_later_starts_there(cluster):
+    group = cluster.define(name="later")
+    write(group, {"id": [1], "x": [b"before"]})
+    cluster.define(name="later", history=True)
+    write(group, {"id": [2], "x": [b"after"]})
+    assert ids_of(cluster.reader(group)) == [2]
+
+
 def test_a_recreated_group_is_not_found(cluster):
     group = cluster.define(name="recreated", history=True)
     reader = cluster.reader(group)

@@ -1,17 +1,18 @@
-//! Where the change stream of a feature group starts that had history from its creation.
+//! Where the change stream of a feature group's history starts.
 //!
 //! The feature groups of a partition set share their logs, so a stream from index 0 would report everything that was
 //! compacted before the group existed as a gap. Instead:
 //! 1. Before it proposes a definition with history, a node asks the replicas what they have applied, and commits that as
 //!    a mark.
-//! 2. A new feature group starts at the newest mark of its set. Every entry up to there was committed before the group
-//!    existed, so none is a write to it.
+//! 2. The history starts at the newest mark of its set. Every entry up to there was committed before history was
+//!    enabled, so none is a write to a feature group that was created along with it.
 //!
 //! A mark that is old or too low, because a replica did not respond, can cause a false gap but never hides a real one.
 
 use std::collections::BTreeMap;
 
 use stoa_protocol::change_position::ChangePosition;
+use stoa_protocol::history::HISTORY_CONSUMER;
 use stoa_protocol::map::PartitionSet;
 use stoa_protocol::tagged::Tag;
 use stoa_protocol::{FeatureGroupId, LogIndex, PartitionId, PartitionSetId};
@@ -49,7 +50,7 @@ struct Mark {
 stoa_protocol::wire_struct!(Mark { set, position, groups: list });
 
 impl LogMarks {
-    /// A position before every write to a feature group. It may be forgotten once the group has been archived.
+    /// A position before every write since history was enabled. It may be forgotten once rows have been archived.
     pub fn start_of(&self, group: FeatureGroupId) -> Option<ChangePosition> {
         let mark = self.marks.iter().find(|mark| mark.groups.contains(&group))?;
         Some(ChangePosition { group, ..mark.position.clone() })
@@ -74,14 +75,15 @@ impl RootState {
         self.fields.set(LOG_MARKS, Some(&LogMarks { marks }));
     }
 
-    /// Gives a start position to the feature groups with history that a command has created, with IDs from `first_id`.
+    /// Gives a start position to the histories that a command has enabled. Their consumers have IDs from `first_id`.
     pub(crate) fn start_histories(&mut self, first_id: u64) {
-        let groups = self.catalog.histories().map(|history| history.group);
-        let created: Vec<_> = groups.filter(|group| group.0 >= first_id).collect();
+        let consumers = self.followers.iter().filter(|of| of.id >= first_id && of.name == HISTORY_CONSUMER);
+        let created: Vec<_> = consumers.map(|consumer| consumer.group).collect();
         if created.is_empty() {
             return;
         }
         let LogMarks { mut marks } = self.log_marks();
+        marks.iter_mut().for_each(|mark| mark.groups.retain(|group| !created.contains(group)));
         for group in created {
             let Some(set) = self.catalog.group(group).and_then(|known| self.map.set(known.group.set)) else { continue };
             let fits = |mark: &Mark| mark.set == set.id && mark.position.incarnation == set.incarnation;
@@ -103,7 +105,6 @@ impl RootState {
     }
 
     fn awaits_archiver(&self, group: FeatureGroupId) -> bool {
-        let history = self.catalog.history(group).filter(|history| history.from_creation);
-        history.is_some_and(|history| self.records.status(history, 0).report.rows == 0)
+        self.catalog.history(group).is_some_and(|history| self.records.status(history, 0).report.rows == 0)
     }
 }

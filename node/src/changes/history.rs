@@ -28,7 +28,7 @@ const PROBE_LIMIT: Duration = Duration::from_millis(500);
 const BACKLOG_BYTES_MIN: u64 = 1 << 20;
 
 impl<D: Disk, T: Transport> Node<D, T> {
-    /// Commits a [mark](stoa_cluster::history_starts) if `command` would create a feature group with history.
+    /// Commits a [mark](stoa_cluster::history_starts) if `command` would enable the history of a feature group.
     pub(crate) async fn mark_logs_before(&self, command: &RootCommand, limit: Duration) -> Result<(), ErrorBody> {
         let definitions = match command {
             RootCommand::Define(define) => &define.definitions,
@@ -36,9 +36,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
             _ => return Ok(()),
         };
         let state = self.state();
-        let is_new = |group: &FullName| state.catalog.group_named(&group.project, &group.name, group.version).is_none();
-        let creates_history = |definition: &Definition| matches!(definition, Definition::History(of) if of.setting != HistorySetting::Off && is_new(&of.group));
-        if !definitions.iter().any(creates_history) || state.check_version(command).is_err() {
+        let is_new = |group: &FullName| {
+            let known = state.catalog.group_named(&group.project, &group.name, group.version);
+            known.is_none_or(|known| state.catalog.history(known.group.id).is_none())
+        };
+        let enables_history = |definition: &Definition| matches!(definition, Definition::History(of) if of.setting != HistorySetting::Off && is_new(&of.group));
+        if !definitions.iter().any(enables_history) || state.check_version(command).is_err() {
             return Ok(());
         }
         let applied = self.applied_indexes(&state, PROBE_LIMIT.min(limit / 4)).await;
@@ -62,12 +65,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
     }
 
-    /// Whether a feature group has had history since its creation, and the position of that if it is still known.
+    /// Whether a feature group has had history since its creation, and where history began if that is still known.
     pub(crate) fn history_start(&self, (who, group): (Who, FeatureGroupId)) -> Result<Vec<u8>, ErrorBody> {
         let state = self.state();
         followed(&state, &who, group)?;
-        let from_creation = state.catalog.history(group).is_some_and(|history| history.from_creation);
-        Ok((from_creation, state.log_marks().start_of(group).filter(|_| from_creation)).to_bytes())
+        let history = state.catalog.history(group);
+        let from_creation = history.is_some_and(|history| history.from_creation);
+        Ok((from_creation, state.log_marks().start_of(group).filter(|_| history.is_some())).to_bytes())
     }
 
     pub(crate) fn history_backlog(&self) -> BacklogAnswer {
