@@ -1,6 +1,7 @@
 """`stoa forget` and `Client.forget`."""
 
 import json
+import shutil
 import subprocess
 from contextlib import closing
 from datetime import datetime, timedelta, timezone
@@ -15,6 +16,9 @@ from offline_support import all_rows
 from processes import Nodes
 from stoa import Entity, Feature, FeatureGroup, _local
 from stoa.offline._archiver import Archiver, Options
+from stoa.offline._locate import statuses_of
+from stoa.offline._refill import refill
+from stoa.offline._run import Run
 from stoa.offline._storage import Storage
 from stoa.offline._table import Table
 from support import command, variables
@@ -96,7 +100,8 @@ def test_keys_leave_every_group_that_contains_them_and_old_events_stay_out(clust
     receipt = json.loads(next(here.glob("erasure-*.json")).read_text())
     rows = {one["group"]: one["rows"] for one in receipt["groups"]}
     assert rows == {plain.name: 2, later.name: 1, baskets.name: 6_000, visits.name: 6_000}
-    assert [one["kind"] for one in receipt["remaining"]] == ["nodes", "tombstones", "consumers", "kafka_topics"]
+    kinds = ["nodes", "tombstones", "other_history", "backups", "consumers", "kafka_topics"]
+    assert [one["kind"] for one in receipt["remaining"]] == kinds
     assert len(receipt["remaining"][0]["items"]) == 3
 
     # With a late horizon of 0, only the erasure list keeps these out.
@@ -146,6 +151,24 @@ def test_entities_that_only_share_a_column_name_need_a_decision(cluster):
         cluster.forget("buyer", id=5, include="client", exclude="shelf")
     assert raised.value.receipt.groups == {"p/buyer@1": 1, "p/client@1": 1}
     assert write(groups["shelf"], ago(hours=1), id=[5]).rows_written == 1
+
+
+@pytest.mark.filterwarnings("ignore:.*superseded")
+def test_lifting_an_erasure_leaves_those_of_other_entities(cluster):
+    guest, room = (Entity(name, keys={"number": "Int64"}) for name in ("guest", "room"))
+    guests = define(cluster, "guests", guest, event_time=None)
+    cluster.forget("guest", number=6)
+    with pytest.warns(UserWarning, match="entity room drops old rows"):
+        rooms = define(cluster, "rooms", room, event_time=None)
+    cluster.forget("guest", number=7, exclude="room")
+    cluster.forget("room", number=[7, 8], exclude="guest")
+    with pytest.raises(stoa.InvalidInput, match='exclude="guest"'):
+        cluster.lift_erasure("room", number=7)
+    assert cluster.lift_erasure("room", number=[6, 7], exclude="guest") == 1
+    for group in (guests, rooms):
+        write(group, None, number=[6, 7, 8])
+    assert (keys_in(guests, "number"), keys_in(rooms, "number")) == ([8], [7])
+    assert cluster.lift_erasure("room", number=[6, 7], include="guest") == 1
 
 
 def test_a_restore_does_not_bring_erased_rows_back(cluster, here):
@@ -204,6 +227,13 @@ def archive(client, destination):
     assert Archiver(client._link, Options(str(destination), once=True)).run() == []
 
 
+def stop_archiving(client):
+    """Otherwise a flush would wait until the archiver's last report is old."""
+    gone = {"location": "", "rows": 0, "open_gaps": 0, "problem": "stopped", "flush_done": 0}
+    for status in client._link.connection().histories():
+        client._link.connection().report_history(status["group_id"], gone | {"archiver": status["archiver"]})
+
+
 def files_with(directory, text):
     """Searches every file as it is, and Parquet files also as decoded rows and metadata."""
     found = []
@@ -217,8 +247,92 @@ def files_with(directory, text):
     return found
 
 
-def test_no_byte_of_history_keeps_a_key_or_its_values(cluster, here):
-    user, history = Entity("user", keys={"email": "String"}), here / "history"
+@pytest.fixture
+def history(cluster, here):
+    """A destination. Later tests do not archive the feature groups of this one."""
+    yield here / "history"
+    for view in cluster.names("view"):
+        cluster.drop("view", view)
+    for status in cluster._link.connection().histories():
+        cluster.drop("group", status["group"])
+
+
+def test_the_table_of_a_dropped_group_of_another_entity_needs_a_decision(cluster, history):
+    groups = [define(cluster, name, Entity(name, keys={"code": "Int64"}), history=True) for name in ("payer", "part")]
+    for group in groups:
+        write(group, ago(days=1), code=[7])
+    archive(cluster, history)
+    stop_archiving(cluster)
+    cluster.drop("group", "p/part@1")
+    labels = history / "_training_sets/p/dropped/labels"
+    labels.mkdir(parents=True)
+    (labels / "0.parquet").touch()
+
+    with pytest.raises(stoa.IncompleteErasure, match="--include part .* --exclude-history part"):
+        cluster.forget("payer", code=7)
+    receipt = cluster.forget("payer", code=7, exclude_history="part")
+    assert set(all_rows(Table(Storage(history / "p/part_v1")))["code"].to_pylist()) == {7}
+    assert receipt.remaining["other_history"] == [{"searched": [str(history)]}]
+    assert [one["location"] for one in receipt.remaining["training_sets"]] == [str(labels.parent)]
+    cluster.forget("payer", code=7, include="part")
+    assert len(all_rows(Table(Storage(history / "p/part_v1")))) == 0
+
+
+def test_history_whose_location_a_restore_has_lost_is_a_problem(cluster, history):
+    cluster.apply(stoa.Project("inn"))
+    group = define(cluster, "stays", Entity("lodger", keys={"lodger": "String"}), project="inn", history=True)
+    write(group, ago(days=1), VALUE, lodger=[KEY])
+    archive(cluster, history)
+    command(cluster, "backup", "backups", "--project=inn")
+    cluster.drop("group", group.name)
+    command(cluster, "restore", "backups", "--merge")
+    with pytest.raises(stoa.IncompleteErasure, match="inn/stays@1 has history, but no archiver has reported"):
+        cluster.forget("lodger", lodger=KEY)
+    assert files_with(history, VALUE)
+    cluster.forget("lodger", lodger=KEY, history=history)
+    assert files_with(history, VALUE) == []
+
+
+@pytest.mark.full
+def test_an_archiver_reads_nothing_until_it_has_reported_its_table(cluster, history, monkeypatch):
+    group = define(cluster, "trips", Entity("rider", keys={"rider": "Int64"}), history=True)
+    report, read, failures, locations = stoa._native.Connection.report_history, Run.read, [1, 2, 3], set()
+
+    def unreliable(*arguments):
+        if failures and failures.pop():
+            raise stoa.Unavailable("no leader")
+        report(*arguments)
+
+    def watched(run):
+        locations.add(statuses_of(cluster._link, [group.name])[group.name]["location"])
+        read(run)
+
+    monkeypatch.setattr(stoa._native.Connection, "report_history", unreliable)
+    monkeypatch.setattr(Run, "read", watched)
+    archive(cluster, history)
+    assert locations == {str(history / "p/trips_v1")}
+
+
+@pytest.mark.full
+def test_a_refill_from_a_copy_of_the_table_does_not_bring_the_person_back(cluster, history, here):
+    reader = Entity("reader", keys={"card": "String"})
+    group = define(cluster, "loans", reader, history=True, late_horizon="0s")
+    write(group, ago(days=1), VALUE, card=[KEY])
+    write(group, ago(days=1), card=["kept"])
+    archive(cluster, history)
+    stop_archiving(cluster)
+    shutil.copytree(history / "p/loans_v1", here / "copy")
+    cluster.forget("reader", card=KEY)
+    # A new version has no tombstone either.
+    for target in (group, define(cluster, "loans", reader, version=2, history=True)):
+        refill(target, location=here / "copy", progress=False)
+        assert keys_in(target, "card") == ["kept"]
+    archive(cluster, history)
+    assert files_with(here / "copy", VALUE) and files_with(history, VALUE) == files_with(history, KEY) == []
+
+
+def test_no_byte_of_history_keeps_a_key_or_its_values(cluster, history, here):
+    user = Entity("user", keys={"email": "String"})
     click = Entity("click", keys={"page": "Int64", "email": "String"})
     users, dropped, off = (define(cluster, name, user, history=True) for name in ("users", "dropped", "off"))
     clicks = define(cluster, "clicks", click, history=True)
@@ -247,10 +361,7 @@ def test_no_byte_of_history_keeps_a_key_or_its_values(cluster, here):
 
     status, summary, _ = forget(cluster, "user", f"email={KEY}", "--yes")
     assert status == 3 and "history was not erased" in summary
-    # Otherwise the flush would wait until the archiver's last report is old.
-    gone = {"location": "", "rows": 0, "open_gaps": 0, "problem": "stopped", "flush_done": 0}
-    for status in cluster._link.connection().histories():
-        cluster._link.connection().report_history(status["group_id"], gone | {"archiver": status["archiver"]})
+    stop_archiving(cluster)
     receipt = cluster.forget("user", email=KEY, receipt="receipt.json")
     erased = {one["group"]: one["rows"] for one in receipt.history}
     # A write that is retried can be archived more than once.

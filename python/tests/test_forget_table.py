@@ -5,13 +5,15 @@ from datetime import date
 import pytest
 
 from offline_support import all_rows, append, create_table, definition_of
-from stoa.offline import _forget
+from stoa.offline import _files, _forget
 from stoa.offline._forget import Erasure, erase
+from stoa.offline._maintenance import compact
 from stoa.offline._storage import Storage
 from stoa.offline._table import CommitConflict, Table
 
 ERASED_US = 1_000
 SEVEN = Erasure({"id": "Int64"}, [[7]], [ERASED_US + 100], ERASED_US)
+JOB = {"tables": [], "destinations": [], "included": ["e"], "excluded": []}
 
 
 def row(key, x, event_us=1, **more):
@@ -78,6 +80,35 @@ def test_a_writer_from_before_an_erasure_neither_commits_nor_leaves_its_files(ta
     assert data_files(table) == set()
 
 
+def test_a_compaction_that_an_erasure_overtakes_leaves_no_file(table, monkeypatch):
+    for x in range(8):
+        append(table, [row(7, x)])
+    other = Table(table.storage)
+    read = other.read
+
+    def overtaken(file):
+        rows = list(read(file))
+        erase(table, SEVEN)
+        return rows
+
+    # The first input fills an output file, and the second is gone.
+    monkeypatch.setattr(other, "read", overtaken)
+    monkeypatch.setattr(_files, "_BUFFER_BYTES_MAX", 1)
+    monkeypatch.setattr(_files, "FILE_BYTES_MAX", 1)
+    with pytest.raises(FileNotFoundError):
+        compact(other)
+    assert data_files(table) == set()
+
+
+def test_a_destination_is_searched_through_links_and_must_have_tables(table, here):
+    append(table, [row(7, 1)])
+    (here / "linked/p").mkdir(parents=True)
+    (here / "linked/p/g_v1").symlink_to(table.storage.uri)
+    job = JOB | {"known_destinations": [str(here / "missing"), str(here / "linked")]}
+    missing, _, erased = _forget._erase_all("test", SEVEN, job)
+    assert "missing was not searched" in missing["problem"] and erased["rows"] == 1
+
+
 def test_repeating_an_interrupted_erasure_deletes_the_replaced_files(table, monkeypatch):
     append(table, [row(7, 1), row(8, 2)])
     before = data_files(table)
@@ -98,10 +129,10 @@ def test_tables_in_a_bucket_are_found_and_erased(s3):
     table = create_table(s3.url("history/p/g_v1"), definition_of({"x": "Int64"}))
     append(table, [row(7, 1), row(8, 2)])
     before = data_files(table)
-    job = {"tables": [], "known_destinations": [s3.url("history")], "destinations": []}
-    [refused] = _forget._erase_all("another cluster", SEVEN, job)
+    job = JOB | {"known_destinations": [s3.url("history")]}
+    _, refused = _forget._erase_all("another cluster", SEVEN, job)
     assert "--history" in refused["problem"] and data_files(table) == before
-    [erased] = _forget._erase_all("test", SEVEN, job)
+    _, erased = _forget._erase_all("test", SEVEN, job)
     table.refresh()
     assert (erased["rows"], all_rows(table)["x"].to_pylist()) == (1, [2])
     assert not before & data_files(table)

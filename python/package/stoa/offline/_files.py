@@ -94,7 +94,10 @@ def read_file(storage: Storage, file: DataFile, schema: pa.Schema) -> Iterator[p
 
 
 class FileWriter:
-    """Writes rows to new files, by month, in bounded memory. They are invisible until they are committed."""
+    """Writes rows to new files, by month, in bounded memory. They are invisible until they are committed.
+
+    An exception in a `with` block deletes them, since an erasure may have overtaken the writer. Commit after the block.
+    """
 
     def __init__(self, storage: Storage, schema: pa.Schema, erasures: int, compression: str) -> None:
         self._storage, self._schema, self._erasures, self._compression = storage, schema, erasures, compression
@@ -102,6 +105,13 @@ class FileWriter:
         self._buffered_bytes = 0
         self._open: dict[str, _OpenFile] = {}
         self._written: list[DataFile] = []
+
+    def __enter__(self) -> "FileWriter":
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind:
+            self.discard()
 
     def write(self, rows: pa.Table) -> None:
         """Columns that `rows` lacks are null."""
@@ -143,8 +153,9 @@ class FileWriter:
             file.parquet.close()
             size = file.temporary.tell()
             file.temporary.seek(0)
+            # First, since a write that fails may still have stored the file.
+            self._written.append(DataFile(path, size, month, file.rows, file.bounds, self._erasures))
             self._storage.write(path, file.temporary)
-        self._written.append(DataFile(path, size, month, file.rows, file.bounds, self._erasures))
 
 
 class _OpenFile:

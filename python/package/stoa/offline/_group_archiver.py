@@ -44,6 +44,8 @@ class GroupArchiver(threading.Thread):
         self._flush_done: int = status["flush_done"]
         self._summary: dict[str, Any] | None = None
         """Set while this archiver is the active one."""
+        self._location = ""
+        """The table that the cluster has confirmed since this archiver became the active one."""
         self._reported = self._barrier_failed = -math.inf
         self._failing_since: float | None = None
 
@@ -75,7 +77,7 @@ class GroupArchiver(threading.Thread):
             return False
         if self._summary or self._reported == -math.inf:
             log.info("%s: standing by while %s archives it to %s", self.group, name, self.status["location"])
-        self._summary, self._reported = None, time.monotonic()
+        self._summary, self._location, self._reported = None, "", time.monotonic()
         self._cancel_baseline()
         return True
 
@@ -84,8 +86,10 @@ class GroupArchiver(threading.Thread):
         self._summarize(table)
         if is_new:
             log.info("%s: archiving to %s", self.group, table.storage)
+        if not table.storage.uri == self._location == self.status["location"]:
             # An erasure must be able to find every table that may get rows from before it.
-            self._report()
+            self._report(required=True)
+            self._location = table.storage.uri
         return table
 
     def _follow(self, run: Run) -> None:
@@ -185,7 +189,7 @@ class GroupArchiver(threading.Thread):
         rows = sum(file.rows for file in table.files)
         self._summary = {"location": table.storage.uri, "rows": rows, "open_gaps": len(table.state.open_gaps)}
 
-    def _report(self, name: str | None = None) -> None:
+    def _report(self, name: str | None = None, required: bool = False) -> None:
         """Without a table it has no name, so that an archiver with the right destination need not stand by."""
         self._reported = time.monotonic()
         summary = self._summary or {"location": "", "rows": 0, "open_gaps": 0}
@@ -194,6 +198,8 @@ class GroupArchiver(threading.Thread):
         try:
             self._link.connection().report_history(self.status["group_id"], report)
         except StoaError as error:
+            if required:
+                raise
             log.debug("%s: cannot report: %s", self.group, error)
             # Again soon: someone may be waiting for the flush.
             self._reported -= REPORT_EVERY_S * 0.8

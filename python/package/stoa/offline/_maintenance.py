@@ -66,11 +66,12 @@ class Maintenance:
 
 def compact(table: Table) -> None:
     while files := next(_mergeable(table.files), None):
-        writer = table.writer()
-        for file in files:
-            for rows in table.read(file):
-                writer.write(rows)
-        table.update(lambda state: state, writer.close(), files, data_change=False)
+        with table.writer() as writer:
+            for file in files:
+                for rows in table.read(file):
+                    writer.write(rows)
+            merged = writer.close()
+        table.update(lambda state: state, merged, files, data_change=False)
 
 
 def delete_unused(table: Table) -> None:

@@ -30,10 +30,11 @@ def apply_retention(table: Table, retention_us: int, now_us: int) -> None:
             orders = engine.scan(table, [file], ["_order"])
             query = f"SELECT _order FROM {superseded} SEMI JOIN {orders} f USING (_order)"
             if found := pa.concat_tables(engine.read(query, _ORDERS_AT_ONCE))["_order"].combine_chunks():
-                writer = table.writer()
-                for rows in table.read(file):
-                    writer.write(rows.filter(pc.invert(pc.is_in(rows["_order"], found))))
-                table.update(note_cutoff, writer.close(), [file])
+                with table.writer() as writer:
+                    for rows in table.read(file):
+                        writer.write(rows.filter(pc.invert(pc.is_in(rows["_order"], found))))
+                    kept = writer.close()
+                table.update(note_cutoff, kept, [file])
 
 
 def _may_be_older(file: DataFile, cutoff: int) -> bool:

@@ -25,6 +25,9 @@ _COMBINE_BYTES = 8 << 20
 class Run:
     """After an exception from `read`, `commit` or `refresh`, discard it."""
 
+    _rows: list[pa.Table]
+    _gap: HistoryGap | None
+
     def __init__(self, link: Link, table: Table, from_creation: bool) -> None:
         self._link, self.table = link, table
         self._base = state = table.state
@@ -85,10 +88,11 @@ class Run:
 
     def commit(self, reserve: bool = False) -> int:
         """Returns the next `_order`. `reserve` leaves a block from there for a baseline, and ends this run."""
-        writer = self.table.writer(self._spec, compression="snappy")
-        for rows in self._rows:
-            writer.write(rows)
         position, next_order = self._reader.position().hex(), self._reader.next_order()
+        with self.table.writer(self._spec, compression="snappy") as writer:
+            for rows in self._rows:
+                writer.write(rows)
+            files = writer.close()
         order = next_order - 1 + BLOCK_ROWS * reserve
 
         def change(state: State) -> State:
@@ -97,7 +101,7 @@ class Run:
             state = replace(state, position=position, order=order, complete_us=self._complete_us, gaps=gaps)
             return state.with_definition(self._spec.definition)
 
-        self.table.update(change, writer.close())
+        self.table.update(change, files)
         self._base = self.table.state
         # Someone else's commit can follow ours at once.
         if (self._base.position, self._base.order) != (position, order):
@@ -130,8 +134,7 @@ class Run:
         self._column_bytes = COLUMN_BYTES * sum(map(len, alike))
 
     def _clear(self) -> None:
-        self._rows: list[pa.Table] = []
-        self._gap: HistoryGap | None = None
+        self._rows, self._gap = [], None
         self._row_bytes = self._column_bytes = 0
         self._committed = time.monotonic()
 

@@ -38,6 +38,8 @@ class Table:
     def __init__(self, storage: Storage) -> None:
         """Raises `NotFound` if there is no table."""
         self.storage = storage
+        self._files: list[DataFile] | None = None
+        self._files = None
         self.refresh()
 
     @staticmethod
@@ -188,7 +190,7 @@ class Table:
 
     def _adopt(self, state: State) -> None:
         self.state, self.spec = state, GroupSpec(state.group)
-        self._files: list[DataFile] | None = None
+        self._files = None
 
 
 def _number_after(number: int) -> int:
