@@ -139,7 +139,7 @@ macro_rules! wire_int {
         }
     )*};
 }
-wire_int!(u8, u16, u32, u64, u128, i8, i16, i32, i64, i128);
+wire_int!(u8, u16, u32, u64, u128, i8, i16, i32, i64, i128, f64);
 
 impl Wire for bool {
     fn put(&self, out: &mut Vec<u8>) {
