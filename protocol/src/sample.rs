@@ -1,6 +1,6 @@
-//! Random samples of a feature group's values, from which statistics are computed.
+//! Samples of a feature group's values, from which statistics are computed.
 //!
-//! A sample has no keys, and its features are sorted independently, so rows cannot be reassembled from it.
+//! A sample has no keys, and its features are sorted independently. A sample of one row still reveals that row.
 
 use crate::ids::{FeatureGroupId, PartitionId};
 use crate::key::partition_hash;

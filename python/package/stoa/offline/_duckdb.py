@@ -44,7 +44,7 @@ class DuckDB:
         self._numbers = itertools.count()
         self._done, self._label_rows = 0.0, 0
         self.directory = Path(tempfile.mkdtemp(prefix="stoa-training-"))
-        self.connection = duckdb.connect(
+        database = duckdb.connect(
             config={
                 "autoinstall_known_extensions": False,
                 "autoload_known_extensions": False,
@@ -53,7 +53,9 @@ class DuckDB:
                 "memory_limit": f"{self._memory_bytes}B",
             }
         )
-        self.close = weakref.finalize(self, _close, self.connection, self.directory, os.getpid())
+        # In Jupyter, the first connection refuses to track progress without ipywidgets.
+        self.connection = database.cursor()
+        self.close = weakref.finalize(self, _close, database, self.directory, os.getpid())
         [(cores,)] = self.fetch("SELECT current_setting('threads')")
         self.connection.execute(
             f"SET GLOBAL threads = {min(cores, self._memory_bytes // _THREAD_BYTES)}; SET GLOBAL TimeZone = 'UTC';"
