@@ -60,12 +60,12 @@ def archive_once(nodes, *arguments):
 def test_a_local_cluster_archives_every_write_through_schema_changes(client):
     def apply(*features):
         group = stoa.FeatureGroup(
-            "evolving", project="p", entity=entity, features=features, event_time="at", history=True
+            "archived", project="p", entity=entity, features=features, event_time="at", history=True
         )
         client.apply(entity, group)
         return client.group(group)
 
-    entity, half = stoa.Entity("evolving", keys={"id": "Int64"}), stoa.Feature("half", "Float32", storage="float16")
+    entity, half = stoa.Entity("archived", keys={"id": "Int64"}), stoa.Feature("half", "Float32", storage="float16")
     group = apply(stoa.Feature("x", "Float32"), stoa.Feature("old", "Int8"), half)
     write(group, [{"id": 1, "at": AT, "x": 0.1, "old": 1, "half": 0.1}])
     write(group, [{"id": 1, "at": AT, "x": None}])
@@ -84,7 +84,7 @@ def test_a_local_cluster_archives_every_write_through_schema_changes(client):
         (None, None, None, None, "", True),
         (0.1, None, None, "n", "0,3", False),
     ]
-    assert (group.history.gaps, Path(group.history.location).name) == ([], "evolving_v1")
+    assert (group.history.gaps, Path(group.history.location).name) == ([], "archived_v1")
 
 
 @pytest.mark.full
@@ -114,6 +114,7 @@ def test_history_that_starts_late_has_a_baseline_and_a_gap(nodes):
     assert gap["accepted"]
 
 
+@pytest.mark.full
 def test_changes_that_were_lost_are_reported_and_repaired(nodes):
     group = nodes.define("lost", {"x": "Int32", "blob": "Binary"}, history=True)
     archive_once(nodes, "history")
