@@ -2,6 +2,7 @@
 
 import io
 import os
+import re
 import shutil
 import uuid
 from collections.abc import Iterator
@@ -78,7 +79,9 @@ class Storage:
         except (FileNotFoundError, InterruptedError, StoaError):
             raise
         except (OSError, DeltaError) as error:
-            raise Unavailable(f"cannot access {self.uri}: {error}") from error
+            # deltalake draws the causes as a coloured tree.
+            causes = re.sub(r"\s*\n\s*(\x1b\[\d+m)?↳(\x1b\[\d+m)?", ":", str(error).strip())
+            raise Unavailable(f"cannot access {self.uri}: {causes}") from error
 
     def open(self, path: str) -> pa.NativeFile:
         """Opens a file for random access. On S3, do not let Arrow read it from its own threads."""
