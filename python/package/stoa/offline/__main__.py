@@ -4,6 +4,7 @@ import importlib
 import json
 import os
 import sys
+import warnings
 
 from .._client import connect
 from ..errors import StoaError
@@ -15,6 +16,7 @@ _INTERRUPTED = 130
 def main() -> int:
     job = json.loads(os.environ.pop("STOA_OFFLINE_JOB"))
     module = importlib.import_module("." + _MODULES.get(job["command"], "_" + job["command"]), __package__)
+    warnings.showwarning = lambda message, *_, **__: print(f"warning: {message}", file=sys.stderr)
     try:
         status: int = module.run_command(connect(), job)
     except (StoaError, OSError) as error:
