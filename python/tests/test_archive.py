@@ -3,6 +3,7 @@
 import json
 import os
 import random
+import shutil
 import tarfile
 import threading
 import time
@@ -151,6 +152,8 @@ def test_a_destination_changes_only_with_its_table_or_on_request(nodes):
         write(group, {"id": [x], "at": [AT], "x": [x]})
         archive_once(nodes, "first", *adopt)
     assert rows_at("first/p/moved_v1", "x") == [(1,)]
+    shutil.rmtree("first/p/moved_v1")
+    archive_once(nodes, "first")
     assert rows_at("first/p/moved_v1.2", "x", "_source") == [(2, "stream"), (3, "stream"), (3, "baseline")]
     assert [gap.cause for gap in group.history.gaps] == ["adopted"]
 
@@ -179,6 +182,20 @@ def test_a_second_archiver_stands_by_until_the_first_is_gone(nodes):
     first.kill()
     group.history.flush()
     assert (rows_at(group.history.location, "x"), nodes.status(group)["archiver"]) == ([(1,)], "second")
+
+
+@pytest.mark.full
+def test_an_archiver_that_keeps_failing_lets_another_take_over(nodes):
+    group = nodes.define("handover", {"x": "Int32"}, history=True)
+    nodes.archiver("--to", "first", "--name", "first", "--interval", "0.2")
+    eventually(lambda: nodes.status(group)["archiver"] == "first")
+    group.history.flush()
+    Path("first").rename("second")
+    nodes.archiver("--to", "second", "--name", "second")
+    write(group, {"id": [1], "at": [AT], "x": [1]})
+    eventually(lambda: nodes.status(group)["archiver"] == "second")
+    group.history.flush()
+    assert (rows_at("second/p/handover_v1", "x"), group.history.gaps) == ([(1,)], [])
 
 
 def test_the_first_history_format_opens():

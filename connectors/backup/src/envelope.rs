@@ -164,9 +164,9 @@ mod tests {
         assert!(problem(seal(FIRST_FORMAT, "a", CONTENT, Some(&key)), Some(&other)).contains("wrong encryption key"));
         assert!(problem(seal(FIRST_FORMAT, "a", CONTENT, Some(&key)), None).contains("--key-file"));
         assert!(problem(seal(FIRST_FORMAT, "a", CONTENT, None), Some(&key)).contains("not encrypted"));
-        let mut newer = b"STOABAK\x03\0".to_vec();
+        let mut newer = b"STOABAK\x63\0".to_vec();
         newer.extend(checksum("a", &newer));
-        assert!(problem(newer, None).contains("format version 3"));
+        assert!(problem(newer, None).contains("format version 99"));
     }
 
     proptest::proptest! {

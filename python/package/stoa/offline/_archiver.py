@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from .._client import Client
 from .._link import Link
-from ..errors import InvalidInput, StoaError, Unavailable
+from ..errors import Forbidden, InvalidInput, StoaError, Unavailable
 
 if TYPE_CHECKING:
     from ._group_archiver import GroupArchiver
@@ -75,9 +75,12 @@ class Archiver:
 
         if not self._options.interval > 0:
             raise InvalidInput(f"--interval is {self._options.interval}; expected a positive number of seconds")
-        for name, status in statuses_of(self._link, [*self._options.groups, *self._options.adopt]).items():
+        # A feature group to adopt may not have been created or restored yet.
+        awaited = () if self._options.once else self._options.adopt
+        names = [name for name in (*self._options.groups, *self._options.adopt) if name not in awaited]
+        for name, status in statuses_of(self._link, names).items():
             if not status["may_archive"]:
-                raise InvalidInput(f"archiving {name} needs the writer or owner role and access to all its features")
+                raise _denied([name])
         storage, probe = Storage(self._options.to), f".stoa-probe-{os.urandom(8).hex()}"
         try:
             storage.write(probe, b"probe")
@@ -123,6 +126,10 @@ class Archiver:
                         worker.backlog = backlog.get(group_id, 0.0)
 
 
+def _denied(names: Sequence[str]) -> Forbidden:
+    return Forbidden(f"archiving {', '.join(names)} needs the writer or owner role and access to all features")
+
+
 def start_logging() -> None:
     logging.Formatter.converter = time.gmtime
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s", datefmt="%Y-%m-%dT%H:%M:%SZ")
@@ -134,8 +141,13 @@ def run_command(client: Client, job: Mapping[str, Any]) -> int:
     given = {name: job[name] for name in Options.__annotations__ if job.get(name) is not None}
     archiver = Archiver(client._link, Options(**given))
     archiver.check()
-    if not client._link.connection().histories():
+    statuses = client._link.connection().histories()
+    if not statuses:
         log.info("no feature group has history yet; add `history: true` to a definition")
+    if not job.get("groups") and (denied := [one["group"] for one in statuses if not one["may_archive"]]):
+        if job.get("once") and len(denied) == len(statuses):
+            raise _denied(denied)
+        log.warning("%s", _denied(denied))
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda *_: threading.Thread(target=archiver.stopping.set).start())
     problems = archiver.run()

@@ -41,6 +41,7 @@ class GroupArchiver(threading.Thread):
         self._link, self._options = link, options
         self._maintenance = Maintenance(self.group, options.interval)
         self._baseline: Baseline | None = None
+        self._baseline_failed = False
         self._flush_done: int = status["flush_done"]
         self._summary: dict[str, Any] | None = None
         """Set while this archiver is the active one."""
@@ -64,6 +65,10 @@ class GroupArchiver(threading.Thread):
                 failing_s = self._fail(error)
                 if self._options.once and (failing_s > _ONCE_PATIENCE_S or not isinstance(error, Unavailable)):
                     break
+                if failing_s > SILENT_S_MAX and self._summary:
+                    # Lets an archiver that stands by take over.
+                    self._summary, self._location = None, ""
+                    self._report()
                 self.stopping.wait(min(0.1 + failing_s / 2, _RETRY_S_MAX))
         self._cancel_baseline()
         if self._summary:
@@ -160,6 +165,8 @@ class GroupArchiver(threading.Thread):
 
     def _start_baseline(self, run: Run) -> None:
         first_order = run.commit(reserve=True)
+        if not self._baseline_failed:
+            self.problem, self._failing_since = "", None
         if run.needs_baseline:
             self._baseline = Baseline(self._link, run.table.storage, run.table.state.gaps[-1], first_order)
             self._baseline.start()
@@ -167,6 +174,7 @@ class GroupArchiver(threading.Thread):
     def _is_repairing(self, run: Run) -> bool:
         if self._baseline and not self._baseline.is_alive():
             error, self._baseline = self._baseline.error, None
+            self._baseline_failed = error is not None and not isinstance(error, CommitConflict)
             if error:
                 raise error
             run.refresh()

@@ -58,6 +58,9 @@ def _flush(link: Link, statuses: dict[str, dict[str, Any]], meter: Meter | None)
         if not waiting:
             return statuses
         for name, status in waiting.items():
+            if status["flush_requested"] < tickets[name]:
+                # The cluster has forgotten the request, as after a recovery.
+                tickets[name] = link.connection().request_history_flush(status["group_id"])
             age_us = status["report_age_us"]
             is_running = age_us is not None and age_us < SILENT_S_MAX * 1e6
             if is_running and not status["problem"]:

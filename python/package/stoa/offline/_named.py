@@ -150,7 +150,9 @@ def find(link: Link, name: str) -> SavedTrainingSet:
     """The project can be left out if the name is unique without it."""
     found = [one for one in list_saved(link) if name in (one.name, one.name.partition("/")[2])]
     if not found:
-        raise NotFound(f"there is no training set {name}; list them with training_sets() or `stoa list`")
+        raise NotFound(
+            f"there is no training set {name}; list them with training_sets() or `stoa list --kind training-set`"
+        )
     if len(found) > 1:
         raise InvalidInput(f"several training sets are named {name}; use {' or '.join(one.name for one in found)}")
     return found[0]

@@ -1,5 +1,6 @@
 """Which table under a destination belongs to a feature group."""
 
+import re
 from collections.abc import Mapping
 from dataclasses import replace
 from itertools import count
@@ -7,7 +8,7 @@ from typing import Any
 
 from .._link import Link
 from ..errors import Conflict, NotFound
-from ._archiver import Options
+from ._archiver import Options, log
 from ._schema import GroupSpec
 from ._state import HistoryGap, State
 from ._storage import Storage
@@ -20,9 +21,11 @@ def table_for(link: Link, options: Options, status: Mapping[str, Any]) -> Table:
     cluster, spec = connection.cluster_id(), GroupSpec(connection.group(name).definition())
     if spec.id != status["group_id"]:
         raise NotFound(f"{name} was recreated")
-    earlier = None
-    for number in count(1):
-        storage = Storage(options.to).child(name.replace("@", "_v") + (f".{number}" if number > 1 else ""))
+    earlier, stem = None, name.replace("@", "_v")
+    # The tables before the reported one may have been deleted.
+    reported = re.search(rf"/{re.escape(stem)}\.(\d+)$", status["location"])
+    for number in count(int(reported[1]) if reported else 1):
+        storage = Storage(options.to).child(stem + (f".{number}" if number > 1 else ""))
         try:
             table = Table(storage)
         except NotFound:
@@ -30,6 +33,8 @@ def table_for(link: Link, options: Options, status: Mapping[str, Any]) -> Table:
         if (table.state.cluster, table.spec.id) == (cluster, spec.id):
             if table.state.position is None and storage.uri != status["location"] and name not in options.adopt:
                 _check_not_elsewhere(storage, status)
+            if name in options.adopt and not any(gap.cause == "adopted" for gap in table.state.gaps):
+                log.warning("%s: --adopt has no effect, because it already has the table %s", name, storage)
             return table
         earlier = table
     if earlier and name in options.adopt:

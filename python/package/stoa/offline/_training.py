@@ -58,6 +58,8 @@ def build(link: Link, view: View, labels: Any, time: str, options: Options) -> A
         definition = view._open().definition()
         if not options.accept_gaps:
             _check_gaps(tables)
+        if name and any(not gap.repaired for table in tables.values() for gap in table.state.gaps):
+            raise Conflict(f"a gap is still being repaired, so {name} would not be reproducible; wait for the archiver")
         pins = {group: Pin.of(table) for group, table in tables.items()}
         _check_retention(tables, job)
         joined = job.join(definition, pins, options.as_served)
