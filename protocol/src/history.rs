@@ -12,7 +12,7 @@ pub const HISTORY_CONSUMER: &str = "stoa_history";
 pub const RETENTION_US_MIN: i64 = 1_000_000;
 /// The longest retention period, in microseconds: 36,500 days.
 pub const RETENTION_US_MAX: i64 = 36_500 * 86_400 * 1_000_000;
-/// An archiver reports every 10 s. It counts as gone after this many microseconds without a report.
+/// An archiver reports every few seconds. It counts as gone after this many microseconds without a report.
 pub const ARCHIVER_EXPIRY_US: i64 = 120_000_000;
 /// The length of a path or URI. With this, the status of all histories fits one frame.
 pub const LOCATION_BYTES_MAX: usize = 2_048;

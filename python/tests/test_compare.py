@@ -79,6 +79,21 @@ def test_each_difference_has_its_cause(client, define):
     }
 
 
+def test_an_added_feature_can_be_older_than_a_delete_only_online(client):
+    entity, features = stoa.Entity("grown", keys={"id": "Int64"}), [stoa.Feature(name, "Int8") for name in "xy"]
+    before, after = (
+        stoa.FeatureGroup("grown", project="p", entity=entity, features=features[:n], event_time="at", history=True)
+        for n in (1, 2)
+    )
+    client.apply(entity, before)
+    client.group(before).delete([1], at=ago(hours=2))
+    client.group(before).write({"id": [1], "at": [ago(hours=1)], "x": [1]})
+    client.apply(after, view := stoa.FeatureView("grown", project="p", entities=[entity], features=[after]))
+    client.group(after).write({"id": [1], "at": [ago(hours=3)], "y": [2]})
+    [found] = client.view(view).compare().differences
+    assert (found.feature, found.online, found.history, found.cause) == ("y", 2, None, "added_feature")
+
+
 def test_a_view_without_history_is_told_how_to_get_it(doubles):
     with pytest.raises(stoa.InvalidInput, match="history: true"):
         doubles.compare()

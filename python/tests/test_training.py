@@ -60,6 +60,8 @@ def test_as_served_equals_recorded_online_reads(client):
         client.apply(entity, brief, last, definition)
         view, groups = client.view(definition), [client.group(brief), client.group(last)]
         end, rounds = time.monotonic() + 2, len(recorded) + 3
+        # An added feature is not written with events from before earlier deletes, which test_compare.py covers.
+        added = (time.time_ns() // 10**8 + 3) * 10**5
         while time.monotonic() < end or len(recorded) < rounds:
             # Rarely written keys have the time to expire.
             chosen = rng.choices(keys, [2**-key for key in keys], k=4)
@@ -67,12 +69,15 @@ def test_as_served_equals_recorded_online_reads(client):
                 names = rng.sample(list(group.features), rng.randint(1, len(group.features)))
                 now = time.time_ns() // 10**8 * 10**5
                 stamps = [(now - rng.randrange(-2, 25) * 10**5, rng.choice([0, 0, 2**63])) for _ in chosen]
+                stamps = [(max(at, added) if "c" in names else at, sequence) for at, sequence in stamps]
                 values = [[makers[name]() if rng.random() < 0.9 else None for name in names] for _ in chosen]
                 events = [
                     (*stamp, None if rng.random() < 0.2 else row) for stamp, row in zip(stamps, values, strict=True)
                 ]
                 group._open().put(names, [chosen], events)
-            before = time.time_ns() // 1000
+            # Values expire at multiples of 100 ms, and a replica's clock is a little behind.
+            while (before := time.time_ns() // 1000) % 10**5 < 30_000:
+                time.sleep(0.01)
             recorded.append((before, view.get(keys, max_age=0, timeout=60).to_arrow(), time.time_ns() // 1000))
             time.sleep(0.05)
 

@@ -36,6 +36,7 @@ CAUSES = {
     "future_event": "the served event is in the future, so training uses it only from then on or with as_served",
     "expired_tombstone": "an event older than a delete arrived after the late horizon; raise late_horizon",
     "awaiting_removal": "the row expired more than the late horizon ago, and is served until it is removed",
+    "added_feature": "a feature that was added after the key's delete was written with an event from before it",
     "missing_online": "the store has lost the row, or removed it under a shorter TTL; run `stoa history refill`",
     "gap": "the history has a gap, in which this write or delete was lost",
     "missing_in_history": "the history lacks the served event",
@@ -174,6 +175,8 @@ class _Part:
             return "backfill" if was_backfilled else "expired_tombstone"
         if status == "expired" and event_us == head_us and self.spec.serve_last:
             return "awaiting_removal"
+        if status == "present" and event_us == head_us and detail(served, "deleted") and self.spec.schema_version > 1:
+            return "added_feature"
         if table.state.gaps:
             return "gap"
         if status == "not_found" or (head_us is not None and event_us < head_us):
