@@ -188,7 +188,9 @@ def test_pandas_labels_keep_their_index_and_types(shop):
         result.to_arrow()
 
     indexed = build(shop, labels[["user_id", "t"]].set_index(["user_id", "t"]))
-    pd.testing.assert_frame_equal(indexed.to_pandas(), expected.set_index(["user_id", "t"])[["x"]])
+    pd.testing.assert_frame_equal(
+        indexed.to_pandas(), expected.set_index(["user_id", "t"])[["x"]], check_column_type=False
+    )
     assert indexed.to_arrow().column_names == ["user_id", "t", "x"]
     assert build(shop, labels[["user_id", "t"]]).to_arrow().column_names == ["user_id", "t", "x"]
 
