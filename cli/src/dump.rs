@@ -1,6 +1,6 @@
 //! `stoa dump`: the rows of a feature group as a Parquet file.
 
-mod file;
+pub(crate) mod file;
 
 use std::io::IsTerminal;
 use std::path::PathBuf;

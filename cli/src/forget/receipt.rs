@@ -1,6 +1,7 @@
 //! The receipt of an erasure, as JSON and as text. It has no keys or values.
 
 use std::fmt;
+use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 
@@ -9,6 +10,8 @@ use stoa_client::{Client, Forgotten};
 use stoa_env::QuicTransport;
 use stoa_protocol::text::timestamp;
 use tempfile::NamedTempFile;
+
+use crate::dump::file::directory_of;
 
 /// Items of one kind that the text lists. The file has all.
 const LISTED_MAX: usize = 20;
@@ -96,7 +99,7 @@ impl Receipt {
         draft.write_all((serde_json::to_string_pretty(self)? + "\n").as_bytes())?;
         draft.as_file().sync_all()?;
         draft.persist(path)?;
-        Ok(())
+        Ok(File::open(directory_of(path))?.sync_all()?)
     }
 }
 
