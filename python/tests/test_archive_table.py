@@ -14,7 +14,7 @@ import pytest
 import stoa
 from offline_support import DAY_US, all_rows, append, create_table, definition_of
 from stoa.offline import _files
-from stoa.offline._maintenance import compact, delete_unused
+from stoa.offline._maintenance import Maintenance, compact, delete_unused
 from stoa.offline._retention import apply_retention
 from stoa.offline._schema import decode_supplied, encode_supplied
 from stoa.offline._storage import Storage
@@ -163,6 +163,18 @@ def test_retention_keeps_the_last_value_of_each_feature_before_the_cutoff(table)
     left = {names[order] for order in all_rows(table)["_order"].to_pylist()}
     assert left == {name for name in rows if name.startswith("kept")}
     assert Table(table.storage).state.retained_from_us == 90 * DAY_US
+
+
+def test_a_damaged_file_is_reported_and_does_not_stop_retention(table):
+    append(table, [row(1, 1, x=1.0), row(1, 2, x=2.0)])
+    for key in range(8):
+        append(table, [row(key, 95, x=3.0)])
+    lost = next(file for file in table.files if file.month == "1970-04")
+    table.storage.delete(lost.path)
+    [failure] = Maintenance("p/g@1", 60).run(table.storage, 10 * DAY_US, 100 * DAY_US)
+    assert failure.startswith("compaction failed") and lost.path in failure
+    table.refresh()
+    assert [file.rows for file in table.files if file.month == "1970-01"] == [1]
 
 
 @pytest.mark.parametrize("location", ["data[1]", "gs://bucket/path", "s3://"])

@@ -153,7 +153,8 @@ class GroupArchiver(threading.Thread):
         is_awaited = self.problem or ticket > self._flush_done
         self._flush_done, self.problem, self._failing_since = max(ticket, self._flush_done), "", None
         if self._options.once:
-            self._maintenance.run(run.table.storage, self.status["retention_us"], run.now_us())
+            if failures := self._maintenance.run(run.table.storage, self.status["retention_us"], run.now_us()):
+                raise StoaError("; ".join(failures))
             self.is_complete = True
         elif is_awaited:
             self._report()

@@ -34,7 +34,7 @@ class Maintenance:
         self._group, self._interval_s = group, interval_s
         self._thread: threading.Thread | None = None
         self._started = time.monotonic()
-        self._cleaned = self._retained = -math.inf
+        self._finished: dict[str, float] = {}
         self._commit = 0
 
     def start_if_due(self, table: Table, retention_us: int | None, now_us: Callable[[], int]) -> None:
@@ -45,23 +45,42 @@ class Maintenance:
             self._thread = threading.Thread(target=self.run, args=(table.storage, retention_us, now_us()), daemon=True)
             self._thread.start()
 
-    def run(self, storage: Storage, retention_us: int | None, now_us: int) -> None:
-        try:
-            with _running:
-                table = Table(storage)
-                compact(table)
-                if retention_us and time.monotonic() - self._retained >= min(retention_us / 1e7, _RETAIN_EVERY_S_MAX):
-                    from ._retention import apply_retention
+    def run(self, storage: Storage, retention_us: int | None, now_us: int) -> list[str]:
+        """Returns the failures. One task's failure does not keep the others from running."""
+        tasks: dict[str, Callable[[Table], None]] = {"compaction": compact}
+        if retention_us and self._is_due("retention", min(retention_us / 1e7, _RETAIN_EVERY_S_MAX)):
+            from ._retention import apply_retention
 
-                    apply_retention(table, retention_us, now_us)
-                    self._retained = time.monotonic()
-                if time.monotonic() - self._cleaned >= _CLEAN_EVERY_S:
-                    delete_unused(table)
-                    self._cleaned = time.monotonic()
-        except (CommitConflict, FileNotFoundError) as error:
-            log.debug("%s: maintenance was overtaken: %s", self._group, error)
-        except Exception as error:
-            log.warning("%s: maintenance failed and will be retried: %s", self._group, error)
+            tasks["retention"] = lambda table: apply_retention(table, retention_us, now_us)
+        if self._is_due("cleanup", _CLEAN_EVERY_S):
+            tasks["cleanup"] = delete_unused
+        failures = []
+        for name, task in tasks.items():
+            try:
+                with _running:
+                    _run_task(task, Table(storage))
+                self._finished[name] = time.monotonic()
+            except CommitConflict as error:
+                log.debug("%s: %s was overtaken: %s", self._group, name, error)
+            except Exception as error:
+                failures.append(f"{name} failed: {error}")
+                log.warning("%s: %s", self._group, failures[-1])
+        return failures
+
+    def _is_due(self, name: str, every_s: float) -> bool:
+        return time.monotonic() - self._finished.get(name, -math.inf) >= every_s
+
+
+def _run_task(task: Callable[[Table], None], table: Table) -> None:
+    """A missing file is damage, unless an erasure has deleted it."""
+    erasures = table.state.erasures
+    try:
+        task(table)
+    except FileNotFoundError as error:
+        table.refresh()
+        if table.state.erasures == erasures:
+            raise
+        raise CommitConflict(f"an erasure changed {table.storage}") from error
 
 
 def compact(table: Table) -> None:

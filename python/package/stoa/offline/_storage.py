@@ -109,25 +109,25 @@ class Storage:
             try:
                 with partial.open("wb") as file:
                     shutil.copyfileobj(source, file, _COPY_BYTES)
-                _sync(partial)
+                sync_path(partial)
                 partial.rename(target)
             finally:
                 partial.unlink(missing_ok=True)
-            _sync(target.parent)
+            sync_path(target.parent)
 
     def make_directory(self, path: str = "") -> None:
         if self.is_local:
             directory = Path(self.uri, path)
             for missing in reversed([one for one in (directory, *directory.parents) if not one.is_dir()]):
                 missing.mkdir(exist_ok=True)
-                _sync(missing.parent)
+                sync_path(missing.parent)
 
     def sync(self, path: str) -> None:
         """Makes a file that deltalake wrote durable, if it exists."""
         if self.is_local:
             with suppress(FileNotFoundError):
-                _sync(Path(self.uri, path))
-                _sync(Path(self.uri, path).parent)
+                sync_path(Path(self.uri, path))
+                sync_path(Path(self.uri, path).parent)
 
     def list(self, directory: str = "") -> list[Entry]:
         """All files under a directory, at any depth."""
@@ -180,7 +180,7 @@ def _s3_options() -> dict[str, str]:
     return options | {"AWS_EC2_METADATA_DISABLED": "true"}
 
 
-def _sync(path: Path) -> None:
+def sync_path(path: Path) -> None:
     descriptor = os.open(path, os.O_RDONLY)
     try:
         os.fsync(descriptor)

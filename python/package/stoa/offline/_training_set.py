@@ -22,7 +22,7 @@ from . import _statistics
 from ._duckdb import DuckDB
 from ._join import Joined, TrainingReport, features_of
 from ._labels import Labels
-from ._storage import Storage
+from ._storage import Storage, sync_path
 
 if TYPE_CHECKING:
     import polars as pl
@@ -146,6 +146,7 @@ class TrainingSet:
                     file.flush()
                     os.fsync(file.fileno())
                     partial.replace(target)
+                    sync_path(target.parent)
                 finally:
                     partial.unlink(missing_ok=True)
         except OSError as error:
