@@ -189,7 +189,7 @@ def test_pandas_labels_keep_their_index_and_types(shop):
 
     indexed = build(shop, labels[["user_id", "t"]].set_index(["user_id", "t"]))
     pd.testing.assert_frame_equal(
-        indexed.to_pandas(), expected.set_index(["user_id", "t"])[["x"]], check_column_type=False
+        indexed.to_pandas(), expected.set_index(["user_id", "t"])[["x"]].set_axis(["x"], axis=1)
     )
     assert indexed.to_arrow().column_names == ["user_id", "t", "x"]
     assert build(shop, labels[["user_id", "t"]]).to_arrow().column_names == ["user_id", "t", "x"]
