@@ -1,0 +1,111 @@
+{{/*
+Takes (list ROOT COMPONENT POD), where POD is the YAML of a pod template with one container. Adds what all pods share:
+labels, image, security settings, logging and the extension points under .Values.COMPONENT. Fields of POD take precedence.
+*/}}
+{{- define "stoa.pod" -}}
+{{- $root := first . -}}
+{{- $component := index . 1 -}}
+{{- $values := get $root.Values $component -}}
+{{- $pod := last . | fromYaml -}}
+{{- with $pod.Error }}{{ fail . }}{{ end -}}
+
+{{- $container := mergeOverwrite (include "stoa.containerDefaults" (list $root $values) | fromYaml) (first $pod.spec.containers) -}}
+{{- $env := append $container.env (dict "name" "STOA_LOG_FORMAT" "value" $root.Values.logging.format) -}}
+{{- with $root.Values.logging.filter }}{{ $env = append $env (dict "name" "STOA_LOG" "value" .) }}{{ end -}}
+{{- $_ := set $container "env" $env -}}
+{{- include "stoa.extend" (list $container "env" "name" (print $component ".extraEnv") $values.extraEnv) -}}
+{{- include "stoa.extend" (list $container "volumeMounts" "mountPath" (print $component ".extraVolumeMounts") $values.extraVolumeMounts) -}}
+{{- include "stoa.extend" (list $pod.spec "volumes" "name" (print $component ".extraVolumes") $values.extraVolumes) -}}
+{{- $_ = set $pod.spec "containers" (list $container) -}}
+{{- mergeOverwrite (include "stoa.podDefaults" (list $root $component) | fromYaml) $pod | toYaml -}}
+{{- end }}
+
+{{/* Takes (list OBJECT FIELD KEY VALUES-PATH ITEMS), and appends ITEMS to the list OBJECT.FIELD, in which KEY is unique. */}}
+{{- define "stoa.extend" -}}
+{{- $object := first . }}{{ $field := index . 1 }}{{ $key := index . 2 }}{{ $path := index . 3 -}}
+{{- range $item := last . -}}
+  {{- $items := get $object $field | default list -}}
+  {{- range $items -}}
+    {{- if eq (get . $key) (get $item $key) }}{{ fail (printf "%s: the %s %s is already in use" $path $key (get . $key)) }}{{ end -}}
+  {{- end -}}
+  {{- $_ := set $object $field (append $items $item) -}}
+{{- end -}}
+{{- end }}
+
+{{- define "stoa.podDefaults" -}}
+{{- $root := first . -}}
+{{- $values := get $root.Values (last .) -}}
+metadata:
+  labels: {{ merge (include "stoa.labels" . | fromYaml) ($values.podLabels | default dict) | toJson }}
+  {{- with $values.podAnnotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
+spec:
+  serviceAccountName: {{ include "stoa.fullname" $root }}-{{ last . }}
+  automountServiceAccountToken: false
+  enableServiceLinks: false
+  securityContext: {{ toJson $root.Values.podSecurityContext }}
+  {{- with $root.Values.image.pullSecrets }}
+  imagePullSecrets:
+    {{- range . }}
+    - name: {{ quote . }}
+    {{- end }}
+  {{- end }}
+  {{- range $key, $value := pick $values "nodeSelector" "tolerations" "priorityClassName" }}
+  {{- if $value }}
+  {{ $key }}: {{ toJson $value }}
+  {{- end }}
+  {{- end }}
+{{- end }}
+
+{{- define "stoa.containerDefaults" -}}
+{{- $root := first . -}}
+{{- $values := last . -}}
+image: {{ include "stoa.image" $root | quote }}
+imagePullPolicy: {{ $root.Values.image.pullPolicy }}
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+{{- with $values.resources }}
+resources: {{ toJson . }}
+{{- end }}
+{{- with $values.extraEnvFrom }}
+envFrom: {{ toJson . }}
+{{- end }}
+{{- end }}
+
+{{/*
+The POD of a component that runs a `stoa` command as a client. Takes a dict with root, component, principal, args and
+restartPolicy. If `secret` is not empty, that Secret is mounted at `secretPath`.
+*/}}
+{{- define "stoa.clientPod" -}}
+spec:
+  restartPolicy: {{ .restartPolicy }}
+  containers:
+    - name: {{ .component }}
+      command: [stoa]
+      {{- /* The kubelet would expand $(NAME) and $$. */}}
+      args: {{ concat .args (get .root.Values .component).extraArgs | toJson | replace "$" "$$" }}
+      env:
+        - {name: STOA_SEEDS, value: {{ include "stoa.seeds" .root | quote }}}
+        - {name: STOA_CERTS, value: /etc/stoa/tls}
+        - {name: STOA_PRINCIPAL, value: {{ quote .principal }}}
+        - {name: HOME, value: /tmp}
+      volumeMounts:
+        - {name: tls, mountPath: /etc/stoa/tls, readOnly: true}
+        - {name: tmp, mountPath: /tmp}
+        {{- if .secret }}
+        - {name: secret, mountPath: {{ .secretPath }}, readOnly: true}
+        {{- end }}
+  volumes:
+    - name: tls
+      secret: {secretName: {{ get (include "stoa.clients" .root | fromJson) .principal }}, defaultMode: 0440}
+    - name: tmp
+      emptyDir: {}
+    {{- with .secret }}
+    - name: secret
+      secret: {secretName: {{ quote . }}, defaultMode: 0440}
+    {{- end }}
+{{- end }}

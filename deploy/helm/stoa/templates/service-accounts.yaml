@@ -1,0 +1,13 @@
+{{- range $component, $values := pick .Values "node" "controller" "backup" "archiver" "ingest" }}
+{{- if dig "enabled" true $values }}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  {{- include "stoa.metadata" (list $ $component) | nindent 2 }}
+  {{- with $values.serviceAccountAnnotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+{{- end }}
+{{- end }}

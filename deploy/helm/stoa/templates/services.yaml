@@ -1,0 +1,28 @@
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "stoa.metadata" (list . "node" (print (include "stoa.fullname" .) "-nodes")) | nindent 2 }}
+spec:
+  clusterIP: None
+  # Nodes must find each other before they can become ready.
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "stoa.labels" (list . "node") | nindent 4 }}
+  ports:
+    - {name: stoa-tcp, port: 7001, protocol: TCP}
+    - {name: stoa-udp, port: 7001, protocol: UDP}
+    - {name: metrics, port: 8080, protocol: TCP, appProtocol: https}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "stoa.metadata" (list . "node" (include "stoa.fullname" .)) | nindent 2 }}
+  {{- with .Values.service.annotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  selector:
+    {{- include "stoa.labels" (list . "node") | nindent 4 }}
+  ports:
+    - {name: https, port: 8080, protocol: TCP, appProtocol: https}

@@ -1,0 +1,32 @@
+# Amazon EKS. Change the region, and set image.repository to your registry.
+zones:
+  - {name: a, nodeSelector: {topology.kubernetes.io/zone: eu-north-1a}}
+  - {name: b, nodeSelector: {topology.kubernetes.io/zone: eu-north-1b}}
+  - {name: c, nodeSelector: {topology.kubernetes.io/zone: eu-north-1c}}
+
+# One node per machine with 8 vCPUs and 64 GiB, leaving room for system pods.
+maxNodes: 8
+resources:
+  requests: {cpu: 7, memory: 54Gi}
+  limits: {cpu: 7, memory: 54Gi}
+
+storage:
+  # EKS does not create this class. docs/reference/helm-values.md has its definition.
+  className: gp3
+  initialSize: 150Gi
+  maxSize: 1Ti
+  # EBS limits how often a volume can be modified, so grow early and in large steps.
+  growAtPercent: 60
+  growByPercent: 100
+
+node:
+  # A moved node must load its rows again, so do not move nodes to consolidate machines.
+  podAnnotations:
+    karpenter.sh/do-not-disrupt: "true"
+    cluster-autoscaler.kubernetes.io/safe-to-evict: "false"
+
+controller:
+  replicas: 2
+
+logging:
+  format: json
