@@ -1,0 +1,89 @@
+//! Looks for evidence that a volume is gone. A pod that is merely unschedulable, as in a zone outage, is not evidence.
+
+use k8s_openapi::api::core::v1::{Event, Node, PersistentVolume};
+use kube::Api;
+use kube::api::ListParams;
+
+use super::{Kubernetes, PAGE};
+use crate::settings::Settings;
+use crate::world::{Pod, Set};
+
+impl Kubernetes {
+    pub(super) async fn find_lost_volumes(&self, settings: &Settings, set: &mut Set) {
+        for claim in set.claims.iter_mut().filter(|claim| claim.lost.is_none()) {
+            let pod = set.pods.iter().find(|pod| pod.ordinal == claim.ordinal && pod.awaits_volume);
+            let Some((pod, volume)) = pod.zip(claim.volume.as_deref()) else { continue };
+            let evidence = match self.failed_mount(pod, volume).await {
+                Ok(None) if settings.inspect_volumes => self.missing_machine(volume).await,
+                other => other,
+            };
+            match evidence {
+                Ok(evidence) => claim.lost = evidence,
+                Err(error) => tracing::warn!(volume, %error, "cannot inspect a volume"),
+            }
+        }
+    }
+
+    async fn failed_mount(&self, pod: &Pod, volume: &str) -> kube::Result<Option<String>> {
+        let fields = format!("type=Warning,involvedObject.uid={}", pod.object.uid.as_deref().unwrap_or_default());
+        let events = self.api::<Event>().list(&ListParams::default().fields(&fields).limit(PAGE)).await?;
+        let failures =
+            events.into_iter().filter(|of| matches!(of.reason.as_deref(), Some("FailedMount" | "FailedAttachVolume")));
+        Ok(failures.filter_map(|event| event.message).find(|message| says_gone(message, volume)))
+    }
+
+    async fn missing_machine(&self, volume: &str) -> kube::Result<Option<String>> {
+        let volume = Api::<PersistentVolume>::all(self.client.clone()).get_opt(volume).await?;
+        let Some(label) = volume.and_then(machine_label) else { return Ok(None) };
+        let params = ListParams::default().labels(&label).limit(1);
+        let machines = Api::<Node>::all(self.client.clone()).list_metadata(&params).await?;
+        let is_gone = machines.items.is_empty() && machines.metadata.continue_.is_none_or(|token| token.is_empty());
+        Ok(is_gone.then(|| format!("its machine, {label}, no longer exists")))
+    }
+}
+
+fn says_gone(message: &str, volume: &str) -> bool {
+    let Some((_, cause)) = message.split_once(&format!("\"{volume}\"")) else { return false };
+    // Drivers use the same status code for a missing machine or device.
+    let cause = cause.to_lowercase();
+    let is_other = ["instance", "device", "csinode"].iter().any(|word| cause.contains(word));
+    cause.contains("volume.notfound") || (!is_other && (cause.contains("notfound") || cause.contains("does not exist")))
+}
+
+/// The label of the only machine that can mount a local volume.
+fn machine_label(volume: PersistentVolume) -> Option<String> {
+    let [term] = &volume.spec?.node_affinity?.required?.node_selector_terms[..] else { return None };
+    term.match_expressions.iter().flatten().find_map(|rule| {
+        let is_machine = matches!(rule.key.rsplit('/').next()?, "hostname" | "node" | "nodename" | "nodeid");
+        let [value] = rule.values.as_deref()? else { return None };
+        (is_machine && rule.operator == "In").then(|| format!("{}={value}", rule.key))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_zonal_volume_belongs_to_no_machine() {
+        let label = |key: &str| {
+            let terms = json!([{"matchExpressions": [{"key": key, "operator": "In", "values": ["x"]}]}]);
+            let volume = json!({"spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": terms}}}});
+            machine_label(serde_json::from_value(volume).unwrap())
+        };
+        assert_eq!(label("kubernetes.io/hostname").unwrap(), "kubernetes.io/hostname=x");
+        assert_eq!(label("topology.ebs.csi.aws.com/zone"), None);
+    }
+
+    #[test]
+    fn only_the_absence_of_this_volume_counts() {
+        let gone = |volume: &str, cause: &str| says_gone(&format!("failed for volume \"{volume}\" : {cause}"), "pv-1");
+        assert!(gone("pv-1", "could not attach to instance: InvalidVolume.NotFound"));
+        assert!(gone("pv-1", "path \"/mnt/a\" does not exist"));
+        assert!(!gone("pv-10", "path \"/mnt/a\" does not exist"));
+        assert!(!gone("pv-1", "rpc error: code = NotFound desc = Instance \"i-1\" not found"));
+        assert!(!gone("pv-1", "timed out"));
+    }
+}

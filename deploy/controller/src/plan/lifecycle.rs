@@ -1,0 +1,112 @@
+//! The cluster as a whole: its creation, its version and its health.
+
+use super::{Action, Decision};
+use crate::state::State;
+use crate::units::Seconds;
+use crate::world::World;
+
+pub fn create(world: &World, supported: u32) -> Decision {
+    let name = world.settings.object("state");
+    match &world.cluster {
+        Ok(cluster) => {
+            let (cluster_id, formed) = (cluster.id.clone(), cluster.formed);
+            let state = State { cluster_id, formed, version_pin: cluster.version, ..State::default() };
+            Decision::act("StateRestored", format!("Restoring {name} from the running cluster"), Action::Save(state))
+        }
+        Err(why) if world.pods().any(|(_, pod)| pod.started) => {
+            Decision::warn("ClusterUnreachable", format!("Cannot restore {name} from the running cluster: {why}"))
+        }
+        Err(_) => {
+            let state = State { version_pin: supported, ..State::default() };
+            Decision::act("ClusterCreated", format!("Generating a cluster ID in {name}"), Action::CreateCluster(state))
+        }
+    }
+}
+
+pub fn form(world: &World) -> Option<Decision> {
+    let message = "The cluster has formed. Bootstrap is now disabled, so empty volumes cannot form a second one";
+    (world.cluster.as_ref().ok()?.formed && !world.state.formed)
+        .then(|| Decision::act("ClusterFormed", message, Action::Save(world.state.with(|state| state.formed = true))))
+}
+
+/// Keeps the pin between the cluster's version and the image's, and raises it when an upgrade is finalized.
+pub fn pin_version(world: &World, supported: u32) -> Option<Decision> {
+    let state = &world.state;
+    let version = match &world.cluster {
+        Ok(cluster) => cluster.version,
+        Err(_) if state.formed => return None,
+        Err(_) => 0,
+    };
+    let pin = state.version_pin.min(supported).max(version);
+    if pin != state.version_pin {
+        let message = format!("Pinning cluster version {pin}; the image supports {supported}");
+        return Some(Decision::act("VersionPinned", message, Action::Save(state.with(|new| new.version_pin = pin))));
+    }
+    let is_upgraded = supported > pin && world.pods().all(|(set, pod)| set.revision.is_none() || set.is_current(pod));
+    let is_healthy = world.is_rolled_out() && world.health().is_some_and(|health| health.is_healthy());
+    let upgrade = &world.settings.upgrade;
+    let is_stable = is_healthy && world.pods().all(|(_, pod)| world.elapsed(pod.since, upgrade.min_ready));
+    match state.upgraded_at {
+        Some(_) if !is_upgraded => {
+            let message = format!("The pod template has changed; the cluster stays at version {pin}");
+            let state = state.with(|new| new.upgraded_at = None);
+            Some(Decision::act("FinalizationCancelled", message, Action::Save(state)))
+        }
+        None if is_upgraded && is_healthy => {
+            let when = match upgrade.finalize_after {
+                Seconds::NEVER => "you set upgrade.finalizeAfter".into(),
+                Seconds(seconds) => format!("it is finalized in {seconds} s"),
+            };
+            let message = format!("All pods are upgraded. The upgrade can be rolled back until {when}");
+            let state = state.with(|new| new.upgraded_at = Some(world.now));
+            Some(Decision::act("UpgradeComplete", message, Action::Save(state)))
+        }
+        Some(since) if is_stable && world.elapsed(since, upgrade.finalize_after) => {
+            let message = format!("Raising the cluster version from {pin} to {supported}. This cannot be undone");
+            let state = State { version_pin: supported, upgraded_at: None, finalized_at: world.now, ..state.clone() };
+            Some(Decision::act("UpgradeFinalized", message, Action::Save(state)))
+        }
+        _ => None,
+    }
+}
+
+/// Says why the cluster is not healthy. That is expected for a while after a pod was created or stopped.
+pub fn report(world: &World) -> Option<Decision> {
+    let (reason, message) = match &world.cluster {
+        Err(why) => ("ClusterUnreachable", pod_problem(world).map_or(why.clone(), |pod| format!("{why}; {pod}"))),
+        Ok(_) => ("ClusterUnhealthy", pod_problem(world).or_else(|| node_problem(world))?),
+    };
+    let unready = world.pods().filter(|(_, pod)| !pod.ready).map(|(_, pod)| pod.since).min();
+    let since = unready.or(world.pods().map(|(_, pod)| pod.since).max()).unwrap_or(world.now);
+    Some(match world.elapsed(since, world.settings.upgrade.stalled_after) {
+        true => Decision::warn(reason, message),
+        false => Decision::wait("WaitingForNodes", message),
+    })
+}
+
+/// Describes the first pod that is missing or not ready.
+pub fn pod_problem(world: &World) -> Option<String> {
+    let unready = world.pods().find(|(_, pod)| !pod.ready).map(|(set, pod)| {
+        let fault = world.node(set, pod.ordinal).and_then(|node| node.faults.first()).map(ToString::to_string);
+        let why = pod.problem.clone().or(fault).unwrap_or("it has not passed its readiness probe".into());
+        format!("pod {} is not ready: {why}", pod.object.name)
+    });
+    unready.or_else(|| {
+        world.sets.iter().find_map(|set| {
+            let missing = (0..world.size(set)).find(|ordinal| set.pod(*ordinal).is_none())?;
+            Some(format!("pod {}-{missing} does not exist", set.object.name))
+        })
+    })
+}
+
+fn node_problem(world: &World) -> Option<String> {
+    let Some(health) = world.health() else { return Some("the metadata group has no leader".into()) };
+    let fault = health.nodes.iter().find_map(|node| {
+        let (id, fault) = (node.info.id, node.faults.first()?);
+        Some(match world.sets.iter().any(|set| set.ordinal_of(id).is_some()) {
+            true => format!("node {id}: {fault}"),
+            false => format!("node {id} has no StatefulSet; restore pools.{} or remove the node", node.pool),
+        })
+    });
+    fault.or_else(|| health.nodes.iter().find_map(|node| node.stop_blockers.first().cloned()))
+}

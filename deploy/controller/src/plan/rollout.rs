@@ -1,0 +1,139 @@
+//! Replaces outdated pods: one at a time, zone by zone, and only when Stoa says that the node can stop.
+
+use stoa_protocol::NodeId;
+use stoa_protocol::health::Cause;
+
+use super::lifecycle::pod_problem;
+use super::{Action, Decision};
+use crate::world::{Pod, Set, World};
+
+/// The node that `start-node.sh` gives the version pin.
+const PINNED: NodeId = NodeId(1);
+/// The kubelet reports a new pod as not ready within this time.
+const FIRST_STATUS_S: i64 = 5;
+
+pub fn plan(world: &World) -> Option<Decision> {
+    if let Some(set) = world.sets.iter().find(|set| set.revision.is_none()) {
+        return Some(Decision::wait("RolloutWaiting", "Kubernetes is processing the StatefulSet").on(&set.object));
+    }
+    if let Some((set, why)) = world.sets.iter().find_map(|set| Some((set, too_old(world, set)?))) {
+        return Some(Decision::warn("RollbackRefused", why).on(&set.object));
+    }
+    let mut outdated = world.pods().filter(|(set, pod)| {
+        let stays = pod.deleted_at.is_none() && pod.ordinal < world.size(set);
+        stays && (!set.is_current(pod) || has_old_pin(world, set, pod))
+    });
+    // A failed pod may recover on its old template, so it is not traded for a template that is failing too.
+    let is_replaceable = |set, pod: &Pod| is_viable(world, set) || never_worked(world, pod);
+    if let Some((_, pod)) = outdated.clone().find(|(set, pod)| has_failed(world, set, pod) && is_replaceable(set, pod))
+    {
+        let why = pod.problem.as_deref().unwrap_or("not ready");
+        let message = format!("Replacing {}, which is outdated and has failed: {why}", pod.object.name);
+        return Some(Decision::act("ReplacingFailedPod", message, Action::DeletePod).on(&pod.object));
+    }
+
+    let (set, pod) = outdated.clone().next()?;
+    let last_created = world.pods().map(|(_, pod)| pod.created_at).max()?;
+    let is_stalled = world.elapsed(last_created, world.settings.upgrade.stalled_after);
+    let Some(why) = blocker(world, set, pod).or_else(|| upgraded_fault(world)) else { return Some(restart(set, pod)) };
+    // A pod can be ready and still be what blocks the others. The new template may be its fix.
+    let is_culprit = |(set, pod): &(&Set, &Pod)| {
+        let is_faulty = world.node(set, pod.ordinal).is_some_and(|node| !node.faults.is_empty());
+        let is_last = world.pods().all(|(set, other)| set.is_current(other) || other.object == pod.object);
+        is_stalled && is_faulty && blocker(world, set, pod).is_none() && (is_last || upgraded_fault(world).is_none())
+    };
+    if let Some((set, pod)) = outdated.find(is_culprit) {
+        return Some(restart(set, pod));
+    }
+    let message = format!("Not restarting {} yet: {why}", pod.object.name);
+    let decision = match is_stalled && world.pods().all(|(_, pod)| !is_stopping(world, pod)) {
+        true => Decision::warn("RolloutStalled", message),
+        false => Decision::wait("RolloutWaiting", message),
+    };
+    Some(decision.on(&set.object))
+}
+
+/// Whether more pods may be created from a pool's template: it has worked, or has not been tried yet.
+pub fn is_viable(world: &World, set: &Set) -> bool {
+    // A pod without a volume says nothing about its template.
+    let has_volume = |set: &Set, pod: &Pod| !set.claims.iter().any(|of| of.ordinal == pod.ordinal && of.lost.is_some());
+    let pods = world.pods().filter(|(other, pod)| other.pool == set.pool && has_volume(other, pod));
+    let mut current = pods.clone().filter(|(set, pod)| set.is_current(pod)).peekable();
+    let is_untried = current.peek().is_none()
+        && pods.clone().all(|(_, pod)| !is_stopping(world, pod))
+        && world.pool(set).all(|set| set.pods.len() >= world.size(set) as usize);
+    // The first pod of a pool that is down cannot become ready alone.
+    let is_down = is_pool_down(world, set);
+    too_old(world, set).is_none() && (is_untried || current.any(|(_, pod)| pod.ready || (pod.started && is_down)))
+}
+
+/// Whether a pod has not been ready once since its creation, a long time ago.
+fn never_worked(world: &World, pod: &Pod) -> bool {
+    let has_changed = pod.since - pod.created_at > FIRST_STATUS_S;
+    !has_changed && pod.problem.is_some() && world.elapsed(pod.since, world.settings.upgrade.stalled_after)
+}
+
+fn restart(set: &Set, pod: &Pod) -> Decision {
+    let purpose = if set.is_current(pod) { "finalize the upgrade" } else { "apply the new pod template" };
+    let (name, zone, node) = (&pod.object.name, &set.zone, set.node_id(pod.ordinal));
+    let message = format!("Restarting {name} in zone {zone} to {purpose}; node {node} can stop");
+    Decision::act("RestartingPod", message, Action::EvictPod).on(&pod.object)
+}
+
+fn too_old(world: &World, set: &Set) -> Option<String> {
+    let version = match &world.cluster {
+        Ok(cluster) => cluster.version,
+        Err(_) => world.state.version_pin,
+    };
+    (world.state.formed && set.cluster_version < version).then(|| {
+        format!(
+            "The cluster was finalized at version {version}, but clusterVersion is {}. Return to the newer release \
+             before any pod is recreated",
+            set.cluster_version
+        )
+    })
+}
+
+fn has_old_pin(world: &World, set: &Set, pod: &Pod) -> bool {
+    let is_behind = world.cluster.as_ref().is_ok_and(|cluster| cluster.version < world.state.version_pin);
+    is_behind && set.node_id(pod.ordinal) == PINNED && pod.created_at <= world.state.finalized_at
+}
+
+/// A pod on an unreachable machine stays terminating, and then counts as down.
+fn is_stopping(world: &World, pod: &Pod) -> bool {
+    pod.deleted_at.is_some_and(|since| !world.elapsed(since, world.settings.upgrade.stalled_after))
+}
+
+fn is_pool_down(world: &World, set: &Set) -> bool {
+    world.pool(set).flat_map(|set| &set.pods).all(|pod| !pod.ready)
+}
+
+/// A running node may be voting even though its pod is not ready.
+fn has_failed(world: &World, set: &Set, pod: &Pod) -> bool {
+    let answers = world.node(set, pod.ordinal).map(|node| node.faults.iter().all(|of| of.cause != Cause::Unreachable));
+    if !pod.started && answers != Some(true) {
+        return true;
+    }
+    // Readiness alone does not show an outage: the kubelets may only have lost the API server.
+    let is_outage = is_pool_down(world, set) && world.health().is_none();
+    !pod.ready
+        && world.elapsed(pod.since, world.settings.upgrade.min_ready)
+        && world.pods().all(|(_, other)| !is_stopping(world, other))
+        && (answers == Some(false) || is_outage || world.stop_blocker(set, pod.ordinal).is_none())
+}
+
+fn blocker(world: &World, set: &Set, pod: &Pod) -> Option<String> {
+    let min_ready = world.settings.upgrade.min_ready;
+    let recent = world.pods().find(|(_, other)| other.object != pod.object && !world.elapsed(other.since, min_ready));
+    pod_problem(world)
+        .or(recent.map(|(_, other)| format!("pod {} must stay ready for {} s", other.object.name, min_ready.0)))
+        .or_else(|| world.stop_blocker(set, pod.ordinal))
+}
+
+/// `can-stop` would let a faulty release spread through the rest of its zone.
+fn upgraded_fault(world: &World) -> Option<String> {
+    world.pods().filter(|(set, pod)| set.is_current(pod)).find_map(|(set, pod)| {
+        let fault = world.node(set, pod.ordinal)?.faults.iter().find(|fault| fault.cause != Cause::MemoryFull)?;
+        Some(format!("pod {} is unhealthy: {fault}", pod.object.name))
+    })
+}
