@@ -25,6 +25,8 @@ pub struct State {
     pub finalized_at: i64,
     /// The number of pods in each StatefulSet.
     pub sizes: BTreeMap<String, u32>,
+    /// Since when a StatefulSet has been overloaded.
+    pub overloaded: BTreeMap<String, i64>,
     /// The nodes that the controller is draining, with their incarnations. Other drains are an operator's.
     pub draining: BTreeMap<u64, u64>,
     /// The last removed incarnation of each node.

@@ -77,8 +77,9 @@ pub struct Pod {
     pub deleted_at: Option<i64>,
     /// Whether the node's container is running and has passed its startup probe.
     pub started: bool,
-    /// Whether it is unscheduled, or has not got as far as pulling its image.
-    pub awaits_volume: bool,
+    pub scheduled: bool,
+    /// Whether its container has exited or cannot be created, which is usually due to the template.
+    pub failing: bool,
     /// False while it is terminating.
     pub ready: bool,
     /// When `ready` last changed.
@@ -127,6 +128,16 @@ impl World {
             (_, None) => Some("the metadata group has no leader".into()),
             _ => self.node(set, ordinal)?.stop_blockers.first().cloned(),
         }
+    }
+
+    /// Whether a pod that is not ready does not matter: a new node that is waiting for a machine, or an old pod whose
+    /// replicas have been rebuilt elsewhere.
+    pub fn is_idle(&self, set: &Set, pod: &Pod) -> bool {
+        let is_empty = match self.node(set, pod.ordinal) {
+            None => !pod.scheduled && pod.ordinal > 0,
+            Some(node) => !node.is_in_service() && !set.is_current(pod),
+        };
+        !pod.ready && is_empty && self.health().is_some()
     }
 
     /// In the order of a rolling upgrade.

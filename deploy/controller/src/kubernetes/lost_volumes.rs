@@ -1,6 +1,7 @@
 //! Looks for evidence that a volume is gone. A pod that is merely unschedulable, as in a zone outage, is not evidence.
 
 use k8s_openapi::api::core::v1::{Event, Node, PersistentVolume};
+use k8s_openapi::jiff::Timestamp;
 use kube::Api;
 use kube::api::ListParams;
 
@@ -8,10 +9,13 @@ use super::{Kubernetes, PAGE};
 use crate::settings::Settings;
 use crate::world::{Pod, Set};
 
+/// Kubernetes retries a failed mount about every two minutes.
+const RECENT_S: i64 = 180;
+
 impl Kubernetes {
     pub(super) async fn find_lost_volumes(&self, settings: &Settings, set: &mut Set) {
         for claim in set.claims.iter_mut().filter(|claim| claim.lost.is_none()) {
-            let pod = set.pods.iter().find(|pod| pod.ordinal == claim.ordinal && pod.awaits_volume);
+            let pod = set.pods.iter().find(|pod| pod.ordinal == claim.ordinal && !pod.started);
             let Some((pod, volume)) = pod.zip(claim.volume.as_deref()) else { continue };
             let evidence = match self.failed_mount(pod, volume).await {
                 Ok(None) if settings.inspect_volumes => self.missing_machine(volume).await,
@@ -27,9 +31,8 @@ impl Kubernetes {
     async fn failed_mount(&self, pod: &Pod, volume: &str) -> kube::Result<Option<String>> {
         let fields = format!("type=Warning,involvedObject.uid={}", pod.object.uid.as_deref().unwrap_or_default());
         let events = self.api::<Event>().list(&ListParams::default().fields(&fields).limit(PAGE)).await?;
-        let failures =
-            events.into_iter().filter(|of| matches!(of.reason.as_deref(), Some("FailedMount" | "FailedAttachVolume")));
-        Ok(failures.filter_map(|event| event.message).find(|message| says_gone(message, volume)))
+        let now = Timestamp::now().as_second();
+        Ok(events.into_iter().find(|event| says_gone(event, volume, now)).and_then(|event| event.message))
     }
 
     async fn missing_machine(&self, volume: &str) -> kube::Result<Option<String>> {
@@ -42,12 +45,18 @@ impl Kubernetes {
     }
 }
 
-fn says_gone(message: &str, volume: &str) -> bool {
-    let Some((_, cause)) = message.split_once(&format!("\"{volume}\"")) else { return false };
-    // Drivers use the same status code for a missing machine or device.
+fn says_gone(event: &Event, volume: &str, now: i64) -> bool {
+    let is_mount = matches!(event.reason.as_deref(), Some("FailedMount" | "FailedAttachVolume"));
+    let persists =
+        event.count >= Some(2) && event.last_timestamp.as_ref().is_some_and(|at| now - at.0.as_second() <= RECENT_S);
+    let Some((_, cause)) = event.message.as_deref().and_then(|text| text.split_once(&format!("\"{volume}\""))) else {
+        return false;
+    };
+    // The status code NotFound is not enough: drivers also use it for a missing machine or device.
     let cause = cause.to_lowercase();
-    let is_other = ["instance", "device", "csinode"].iter().any(|word| cause.contains(word));
-    cause.contains("volume.notfound") || (!is_other && (cause.contains("notfound") || cause.contains("does not exist")))
+    let words: Vec<&str> = cause.rsplit([':', '=']).next().unwrap_or_default().split_whitespace().collect();
+    let is_named = matches!(words[..], ["path", _, "does", "not", "exist"] | ["volume" | "disk", _, "not", "found"]);
+    is_mount && persists && (is_named || cause.contains("invalidvolume.notfound"))
 }
 
 /// The label of the only machine that can mount a local volume.
@@ -79,7 +88,15 @@ mod tests {
 
     #[test]
     fn only_the_absence_of_this_volume_counts() {
-        let gone = |volume: &str, cause: &str| says_gone(&format!("failed for volume \"{volume}\" : {cause}"), "pv-1");
+        let reported = |volume: &str, cause: &str, count: u32, now| {
+            let (message, at) = (format!("failed for volume \"{volume}\" : {cause}"), "1970-01-01T00:00:00Z");
+            let event = json!({"reason": "FailedMount", "message": message, "count": count, "lastTimestamp": at});
+            says_gone(&serde_json::from_value(event).unwrap(), "pv-1", now)
+        };
+        let gone = |volume, cause| reported(volume, cause, 2, 60);
+        let missing = "rpc error: code = NotFound desc = Volume \"v-1\" not found";
+        assert!(gone("pv-1", missing) && !reported("pv-1", missing, 1, 60) && !reported("pv-1", missing, 2, 600));
+        assert!(!gone("pv-1", "rpc error: code = NotFound desc = node m-1 not found"));
         assert!(gone("pv-1", "could not attach to instance: InvalidVolume.NotFound"));
         assert!(gone("pv-1", "path \"/mnt/a\" does not exist"));
         assert!(!gone("pv-10", "path \"/mnt/a\" does not exist"));

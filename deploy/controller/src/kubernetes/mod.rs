@@ -79,8 +79,13 @@ impl Kubernetes {
             "app.kubernetes.io/instance": settings.instance,
             "app.kubernetes.io/managed-by": MANAGER,
         });
-        let empty =
-            json!({"apiVersion": K::API_VERSION, "kind": K::KIND, "metadata": {"name": name, "labels": labels}});
+        // Argo CD may take objects with these labels for its own.
+        let annotations = json!({
+            "argocd.argoproj.io/sync-options": "Prune=false,Delete=false",
+            "argocd.argoproj.io/compare-options": "IgnoreExtraneous",
+        });
+        let metadata = json!({"name": name, "labels": labels, "annotations": annotations});
+        let empty = json!({"apiVersion": K::API_VERSION, "kind": K::KIND, "metadata": metadata});
         self.api().patch(name, &PatchParams::apply(MANAGER), &Patch::Apply(empty)).await
     }
 }

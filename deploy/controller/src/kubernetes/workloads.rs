@@ -11,6 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use kube::api::{DeleteParams, EvictParams, Patch, PatchParams, Preconditions};
 use serde_json::json;
+use stoa_protocol::versions::SPOKEN_VERSIONS;
 
 use super::{Kind, Kubernetes, object};
 use crate::settings::Settings;
@@ -105,7 +106,8 @@ fn set(set: &StatefulSet, settings: &Settings) -> anyhow::Result<Option<Set>> {
         first_node: field(set.annotations(), "first-node")?,
         replicas: spec.replicas.unwrap_or(1).try_into()?,
         revision: status.and_then(|status| status.update_revision.clone()),
-        cluster_version: field(template.unwrap_or(&Data::new()), "cluster-version")?,
+        // The image may be older than the chart. The controller runs from the same image as the nodes.
+        cluster_version: SPOKEN_VERSIONS.1.min(field(template.unwrap_or(&Data::new()), "cluster-version")?),
         certified: 0,
         pods: Vec::new(),
         claims: Vec::new(),
@@ -129,9 +131,11 @@ fn pod(mut pod: core::Pod, ordinal: u32) -> Pod {
         created_at,
         deleted_at,
         started: container.is_some_and(|container| container.ready || container.started == Some(true)),
-        awaits_volume: container.is_none_or(|container| {
-            let reason = container.state.as_ref().and_then(|state| state.waiting.as_ref()?.reason.as_deref());
-            matches!(reason, Some("ContainerCreating" | "PodInitializing"))
+        scheduled: pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some()),
+        failing: container.and_then(|container| container.state.as_ref()).is_some_and(|state| {
+            let waiting = state.waiting.as_ref().and_then(|waiting| waiting.reason.as_deref());
+            state.terminated.is_some()
+                || waiting.is_some_and(|why| !["ContainerCreating", "PodInitializing"].contains(&why))
         }),
         ready: deleted_at.is_none() && condition("Ready").is_some_and(|ready| ready.status == "True"),
         since: deleted_at.or(changed_at).unwrap_or(created_at),

@@ -3,7 +3,7 @@
 use super::{Action, Decision};
 use crate::state::State;
 use crate::units::Seconds;
-use crate::world::World;
+use crate::world::{Pod, Set, World};
 
 pub fn create(world: &World, supported: u32) -> Decision {
     let name = world.settings.object("state");
@@ -72,9 +72,10 @@ pub fn pin_version(world: &World, supported: u32) -> Option<Decision> {
 
 /// Says why the cluster is not healthy. That is expected for a while after a pod was created or stopped.
 pub fn report(world: &World) -> Option<Decision> {
+    let pod = pod_problem(world, |_, _| false);
     let (reason, message) = match &world.cluster {
-        Err(why) => ("ClusterUnreachable", pod_problem(world).map_or(why.clone(), |pod| format!("{why}; {pod}"))),
-        Ok(_) => ("ClusterUnhealthy", pod_problem(world).or_else(|| node_problem(world))?),
+        Err(why) => ("ClusterUnreachable", pod.map_or(why.clone(), |pod| format!("{why}; {pod}"))),
+        Ok(_) => ("ClusterUnhealthy", pod.or_else(|| node_problem(world))?),
     };
     let unready = world.pods().filter(|(_, pod)| !pod.ready).map(|(_, pod)| pod.since).min();
     let since = unready.or(world.pods().map(|(_, pod)| pod.since).max()).unwrap_or(world.now);
@@ -84,11 +85,15 @@ pub fn report(world: &World) -> Option<Decision> {
     })
 }
 
-/// Describes the first pod that is missing or not ready.
-pub fn pod_problem(world: &World) -> Option<String> {
-    let unready = world.pods().find(|(_, pod)| !pod.ready).map(|(set, pod)| {
-        let fault = world.node(set, pod.ordinal).and_then(|node| node.faults.first()).map(ToString::to_string);
-        let why = pod.problem.clone().or(fault).unwrap_or("it has not passed its readiness probe".into());
+/// Describes the first pod that is missing or not ready, other than those to skip.
+pub fn pod_problem(world: &World, skip: impl Fn(&Set, &Pod) -> bool) -> Option<String> {
+    let unready = world.pods().find(|(set, pod)| !pod.ready && !skip(set, pod)).map(|(set, pod)| {
+        let why = pod.problem.as_deref().unwrap_or_else(|| match world.node(set, pod.ordinal) {
+            None if pod.started && world.elapsed(pod.since, world.settings.upgrade.stalled_after) => {
+                "it has not joined a cluster; if you removed its node, delete its claim and the pod"
+            }
+            node => node.and_then(|node| node.faults.first()).map_or("it is starting", |fault| &fault.detail),
+        });
         format!("pod {} is not ready: {why}", pod.object.name)
     });
     unready.or_else(|| {

@@ -5,6 +5,7 @@ pub mod certificates;
 mod lifecycle;
 mod rollout;
 mod scaling;
+mod target;
 #[cfg(test)]
 pub mod tests;
 mod volumes;

@@ -1,7 +1,7 @@
 //! Replaces outdated pods: one at a time, zone by zone, and only when Stoa says that the node can stop.
 
 use stoa_protocol::NodeId;
-use stoa_protocol::health::Cause;
+use stoa_protocol::health::{Cause, Fault};
 
 use super::lifecycle::pod_problem;
 use super::{Action, Decision};
@@ -9,8 +9,6 @@ use crate::world::{Pod, Set, World};
 
 /// The node that `start-node.sh` gives the version pin.
 const PINNED: NodeId = NodeId(1);
-/// The kubelet reports a new pod as not ready within this time.
-const FIRST_STATUS_S: i64 = 5;
 
 pub fn plan(world: &World) -> Option<Decision> {
     if let Some(set) = world.sets.iter().find(|set| set.revision.is_none()) {
@@ -23,8 +21,10 @@ pub fn plan(world: &World) -> Option<Decision> {
         let stays = pod.deleted_at.is_none() && pod.ordinal < world.size(set);
         stays && (!set.is_current(pod) || has_old_pin(world, set, pod))
     });
-    // A failed pod may recover on its old template, so it is not traded for a template that is failing too.
-    let is_replaceable = |set, pod: &Pod| is_viable(world, set) || never_worked(world, pod);
+    // A failed pod may recover on its old template, so at first it is not traded for one that may be bad.
+    let is_replaceable = |set, pod: &Pod| {
+        is_viable(world, set) || (pod.failing && world.elapsed(pod.since, world.settings.upgrade.stalled_after))
+    };
     if let Some((_, pod)) = outdated.clone().find(|(set, pod)| has_failed(world, set, pod) && is_replaceable(set, pod))
     {
         let why = pod.problem.as_deref().unwrap_or("not ready");
@@ -32,18 +32,20 @@ pub fn plan(world: &World) -> Option<Decision> {
         return Some(Decision::act("ReplacingFailedPod", message, Action::DeletePod).on(&pod.object));
     }
 
-    let (set, pod) = outdated.clone().next()?;
+    let (set, pod) = outdated.clone().find(|(set, pod)| !world.is_idle(set, pod))?;
     let last_created = world.pods().map(|(_, pod)| pod.created_at).max()?;
     let is_stalled = world.elapsed(last_created, world.settings.upgrade.stalled_after);
-    let Some(why) = blocker(world, set, pod).or_else(|| upgraded_fault(world)) else { return Some(restart(set, pod)) };
+    let Some(why) = blocker(world, set, pod).or_else(|| upgraded_fault(world)) else {
+        return Some(restart(world, set, pod));
+    };
     // A pod can be ready and still be what blocks the others. The new template may be its fix.
     let is_culprit = |(set, pod): &(&Set, &Pod)| {
         let is_faulty = world.node(set, pod.ordinal).is_some_and(|node| !node.faults.is_empty());
-        let is_last = world.pods().all(|(set, other)| set.is_current(other) || other.object == pod.object);
+        let is_last = world.pods().all(|(of, other)| of.is_current(other) || of.zone == set.zone);
         is_stalled && is_faulty && blocker(world, set, pod).is_none() && (is_last || upgraded_fault(world).is_none())
     };
     if let Some((set, pod)) = outdated.find(is_culprit) {
-        return Some(restart(set, pod));
+        return Some(restart(world, set, pod));
     }
     let message = format!("Not restarting {} yet: {why}", pod.object.name);
     let decision = match is_stalled && world.pods().all(|(_, pod)| !is_stopping(world, pod)) {
@@ -64,20 +66,25 @@ pub fn is_viable(world: &World, set: &Set) -> bool {
         && world.pool(set).all(|set| set.pods.len() >= world.size(set) as usize);
     // The first pod of a pool that is down cannot become ready alone.
     let is_down = is_pool_down(world, set);
-    too_old(world, set).is_none() && (is_untried || current.any(|(_, pod)| pod.ready || (pod.started && is_down)))
+    let works = |(set, pod): (&Set, &Pod)| {
+        let is_stable = pod.ready && world.elapsed(pod.since, world.settings.upgrade.min_ready);
+        // These are caused by the absence of other nodes.
+        let is_sound = own_fault(world, set, pod)
+            .is_none_or(|fault| matches!(fault.cause, Cause::NoQuorum | Cause::MetadataStale));
+        (is_stable && is_sound) || (pod.started && is_down)
+    };
+    let is_everywhere = pods.clone().all(|(set, pod)| set.is_current(pod));
+    too_old(world, set).is_none() && (is_untried || is_everywhere || current.any(works))
 }
 
-/// Whether a pod has not been ready once since its creation, a long time ago.
-fn never_worked(world: &World, pod: &Pod) -> bool {
-    let has_changed = pod.since - pod.created_at > FIRST_STATUS_S;
-    !has_changed && pod.problem.is_some() && world.elapsed(pod.since, world.settings.upgrade.stalled_after)
-}
-
-fn restart(set: &Set, pod: &Pod) -> Decision {
+fn restart(world: &World, set: &Set, pod: &Pod) -> Decision {
     let purpose = if set.is_current(pod) { "finalize the upgrade" } else { "apply the new pod template" };
     let (name, zone, node) = (&pod.object.name, &set.zone, set.node_id(pod.ordinal));
     let message = format!("Restarting {name} in zone {zone} to {purpose}; node {node} can stop");
-    Decision::act("RestartingPod", message, Action::EvictPod).on(&pod.object)
+    // An idle pod uses up the disruption budget. That also keeps everyone else from evicting a pod.
+    let action =
+        if world.pods().any(|(set, pod)| world.is_idle(set, pod)) { Action::DeletePod } else { Action::EvictPod };
+    Decision::act("RestartingPod", message, action).on(&pod.object)
 }
 
 fn too_old(world: &World, set: &Set) -> Option<String> {
@@ -87,7 +94,7 @@ fn too_old(world: &World, set: &Set) -> Option<String> {
     };
     (world.state.formed && set.cluster_version < version).then(|| {
         format!(
-            "The cluster was finalized at version {version}, but clusterVersion is {}. Return to the newer release \
+            "The cluster was finalized at version {version}, but this release supports {}. Return to the newer release \
              before any pod is recreated",
             set.cluster_version
         )
@@ -125,15 +132,20 @@ fn has_failed(world: &World, set: &Set, pod: &Pod) -> bool {
 fn blocker(world: &World, set: &Set, pod: &Pod) -> Option<String> {
     let min_ready = world.settings.upgrade.min_ready;
     let recent = world.pods().find(|(_, other)| other.object != pod.object && !world.elapsed(other.since, min_ready));
-    pod_problem(world)
+    pod_problem(world, |set, pod| world.is_idle(set, pod))
         .or(recent.map(|(_, other)| format!("pod {} must stay ready for {} s", other.object.name, min_ready.0)))
         .or_else(|| world.stop_blocker(set, pod.ordinal))
+}
+
+/// Full memory is not the template's fault.
+fn own_fault<'a>(world: &'a World, set: &Set, pod: &Pod) -> Option<&'a Fault> {
+    world.node(set, pod.ordinal)?.faults.iter().find(|fault| fault.cause != Cause::MemoryFull)
 }
 
 /// `can-stop` would let a faulty release spread through the rest of its zone.
 fn upgraded_fault(world: &World) -> Option<String> {
     world.pods().filter(|(set, pod)| set.is_current(pod)).find_map(|(set, pod)| {
-        let fault = world.node(set, pod.ordinal)?.faults.iter().find(|fault| fault.cause != Cause::MemoryFull)?;
+        let fault = own_fault(world, set, pod)?;
         Some(format!("pod {} is unhealthy: {fault}", pod.object.name))
     })
 }

@@ -6,20 +6,13 @@
 //! 4. Record the smaller size and the removed data directory.
 //! 5. Lower the StatefulSet's replica count.
 
-use stoa_protocol::NodeId;
 use stoa_protocol::health::ClusterHealth;
 use stoa_protocol::placement::NodeState;
 
+use super::target::{Target, draining, target, track_overload};
 use super::{Action, Decision, rollout};
 use crate::state::State;
 use crate::world::{Pod, Set, World};
-
-struct Target {
-    size: u32,
-    /// Whether `maxNodes` lowered it.
-    is_capped: bool,
-    why: String,
-}
 
 pub fn plan(world: &World, set: &Set) -> Option<Decision> {
     let size = world.size(set);
@@ -44,6 +37,9 @@ fn resize(world: &World, set: &Set, health: &ClusterHealth) -> Option<Decision> 
     let (size, name, target) = (world.size(set), &set.object.name, target(world, set, health));
     let members = health.nodes.iter().filter(|of| world.state.removed.get(&of.info.id.0) != Some(&of.info.incarnation));
     let needed = members.filter_map(|node| set.ordinal_of(node.info.id)).max().map_or(0, |last| last + 1);
+    if let Some(decision) = track_overload(world, set, &target) {
+        return Some(decision);
+    }
     if let Some(ordinal) = draining(world, set) {
         return Some(continue_drain(world, set, ordinal, &target, needed));
     }
@@ -76,34 +72,6 @@ fn resize(world: &World, set: &Set, health: &ClusterHealth) -> Option<Decision> 
     }
     let message = format!("{name} has reached maxNodes ({size}) and needs more nodes ({})", target.why);
     target.is_capped.then(|| Decision::warn("ScaleLimitReached", message))
-}
-
-fn draining(world: &World, set: &Set) -> Option<u32> {
-    world.state.draining.keys().find_map(|node| set.ordinal_of(NodeId(*node)))
-}
-
-fn target(world: &World, set: &Set, health: &ClusterHealth) -> Target {
-    let mut advice = health.planner.iter().flat_map(|planner| &planner.capacity);
-    let advice = advice.find(|advice| advice.pool == set.pool && advice.zone == set.zone);
-    let (min, max) = (set.limits.min_nodes.max(1), set.limits.max_nodes.max(1));
-    let (wanted, mut why) = match advice.and_then(|advice| Some((advice.wanted, advice.reasons.first()?))) {
-        Some((wanted, reason)) if wanted >= min => (wanted, format!("{}: {}", reason.signal, reason.detail)),
-        Some(_) => (min, format!("minNodes is {min}")),
-        None => (world.size(set).max(min), format!("minNodes is {min}")),
-    };
-    // Lost nodes, and those that an operator has drained, have a pod but carry no load.
-    let mut usable = (0..).filter(|ordinal| {
-        draining(world, set) == Some(*ordinal)
-            || world.node(set, *ordinal).is_none_or(|of| of.state == NodeState::Active)
-    });
-    let size = usable.nth(wanted as usize - 1).map_or(wanted, |last| last + 1);
-    if size > wanted {
-        why += &format!("; lost or drained nodes: {}", size - wanted);
-    }
-    if world.size(set) > max {
-        why = format!("maxNodes is {max}");
-    }
-    Target { size: size.min(max), is_capped: size > max, why }
 }
 
 fn start_drain(world: &World, set: &Set, health: &ClusterHealth, target: &Target) -> Decision {

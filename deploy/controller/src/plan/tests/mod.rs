@@ -67,7 +67,10 @@ fn a_release_that_is_ready_but_unhealthy_stops_after_one_pod_and_is_fixed() {
         model.deploy("v2", 11);
         model.run(20);
         model.faults.insert(NodeId(4), Cause::Network);
+        model.wanted = 3;
         model.run(1_000);
+        assert_eq!(model.decided("ScalingOut"), NONE);
+        model.wanted = 2;
         assert_eq!(model.decided("RestartingPod"), ["a-1"]);
         model.deploy(next, 11);
         model.run(1_000);
@@ -117,6 +120,38 @@ fn scaling_stays_within_bounds_and_reuses_retained_volumes() {
         model.run(1_000);
         model.assert_settled(size);
     }
+}
+
+#[test]
+fn a_short_spike_adds_no_node_but_delays_scale_in() {
+    let mut model = Model::install("v1", 2);
+    (model.wanted, model.peak) = (4, 4);
+    model.run(10);
+    model.wanted = 1;
+    model.run(600);
+    assert_eq!(model.decided("ScalingOut"), NONE);
+    model.assert_settled(2);
+}
+
+#[test]
+fn a_new_pod_without_a_machine_does_not_block_a_rollout() {
+    let mut model = Model::install("v1", 1);
+    (model.wanted, model.stuck) = (2, [NodeId(5)].into());
+    model.run(200);
+    model.deploy("v2", 11);
+    model.run(1_000);
+    assert!(model.world.pods().all(|(_, pod)| pod.revision == "v2"));
+}
+
+#[test]
+fn a_bad_image_does_not_spread_once_its_node_is_rebuilt_elsewhere() {
+    let mut model = Model::install("v1", 2);
+    model.deploy("crash", 11);
+    model.run(600);
+    let node = model.members.get_mut(&NodeId(4)).unwrap();
+    (node.state, node.replicas) = (NodeState::Lost, 0);
+    model.run(600);
+    assert_eq!(model.world.pods().filter(|(_, pod)| pod.revision == "crash").count(), 1);
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! A small model of Kubernetes and Stoa that carries out the planner's actions and checks that each is safe. It has no
-//! disruption budget and accepts any request, so nothing covers for a wrong decision.
+//! A small model of Kubernetes and Stoa that carries out the planner's actions and checks that each is safe. It refuses
+//! no request, so nothing covers for a wrong decision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,9 +22,10 @@ pub struct Model {
     pub world: World,
     pub members: BTreeMap<NodeId, NodeHealth>,
     pub wanted: u32,
+    pub peak: u32,
     pub version: u32,
     pub faults: BTreeMap<NodeId, Cause>,
-    /// Nodes whose pods cannot start.
+    /// Nodes whose pods have no machine.
     pub stuck: BTreeSet<NodeId>,
     /// Kills the controller between a request to Stoa and the write that follows it.
     pub crashes: bool,
@@ -65,8 +66,20 @@ impl Model {
             World { now: 1, sets: sets.collect(), settings, state: State::default(), cluster: Err("down".into()) };
         let (members, faults, stuck, log, disks, removed) = Default::default();
         let wanted = nodes_per_zone;
-        let mut model =
-            Self { world, members, wanted, version: 1, faults, stuck, crashes: false, log, disks, removed, pin: 0 };
+        let mut model = Self {
+            world,
+            members,
+            wanted,
+            peak: 0,
+            version: 1,
+            faults,
+            stuck,
+            crashes: false,
+            log,
+            disks,
+            removed,
+            pin: 0,
+        };
         model.run(600);
         model.log.clear();
         model
@@ -140,7 +153,8 @@ impl Model {
                 }
                 self.pin = if id.0 == 1 { state.version_pin } else { self.pin };
             }
-            pod.problem = (!runs).then(|| "not running".into());
+            pod.scheduled = !self.stuck.contains(&id);
+            pod.failing = pod.scheduled && pod.revision.starts_with("crash");
             let joins = runs && pod.deleted_at.is_none() && !self.removed.contains(&self.disks[&id]);
             let ready = joins && !pod.revision.starts_with("unready");
             if ready {
@@ -168,7 +182,7 @@ impl Model {
             };
             node.faults = Vec::from_iter(cause.map(|cause| Fault::new(cause, cause.name())));
             (node.state, node.replicas) = match (node.state, node.replicas) {
-                (NodeState::Active, _) if cause.is_none() => (NodeState::Active, 6),
+                (NodeState::Active, _) if cause.is_none() => (NodeState::Active, 12),
                 (NodeState::Draining, 0) => (NodeState::Drained, 0),
                 (NodeState::Draining, replicas) => (NodeState::Draining, replicas - 1),
                 other => other,
@@ -184,8 +198,10 @@ impl Model {
             pool: set.pool.clone(),
             zone: set.zone.clone(),
             nodes: 0,
-            wanted: self.wanted,
-            reasons: vec![CapacityReason { signal: "cpu".into(), nodes: self.wanted, detail: "busy".into() }],
+            wanted: self.wanted.max(self.peak),
+            reasons: [("recent_peak", self.peak), ("cpu", self.wanted)]
+                .map(|(signal, nodes)| CapacityReason { signal: signal.into(), nodes, detail: String::new() })
+                .into(),
         });
         let health = ClusterHealth {
             map_version: MapVersion(1),
@@ -205,6 +221,8 @@ impl Model {
         let (zone, ordinal) =
             name.split_once('-').map_or((name, 0), |(zone, ordinal)| (zone, ordinal.parse().unwrap()));
         let others_are_up = self.zones_down().iter().all(|down| down == zone);
+        let has_budget = self.world.pods().all(|(_, pod)| pod.ready);
+        assert!(action != Action::EvictPod || has_budget, "the budget would refuse {decision:?}");
         let set = self.world.sets.iter_mut().find(|set| set.zone == zone).unwrap();
         let id = set.node_id(ordinal);
         let is_empty = self.members.get(&id).is_none_or(|node| node.replicas == 0);
