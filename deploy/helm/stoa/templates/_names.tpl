@@ -26,6 +26,7 @@ name: {{ ternary (last .) (print (include "stoa.fullname" $root) "-" (last .)) (
 namespace: {{ $root.Release.Namespace | quote }}
 labels:
   {{- include "stoa.labels" (slice . 0 2) | nindent 2 }}
+  app.kubernetes.io/managed-by: {{ $root.Release.Service }}
 {{- end }}
 
 {{- define "stoa.nodeDomain" -}}

@@ -8,6 +8,7 @@ metadata:
   namespace: {{ quote $.Release.Namespace }}
   labels:
     {{- $labels | nindent 4 }}
+    app.kubernetes.io/managed-by: {{ $.Release.Service }}
   annotations:
     stoa.internal/first-node: {{ quote $set.firstNode }}
 spec:

@@ -50,6 +50,7 @@ metadata:
   name: {{ $clusterRole }}
   labels:
     {{- include "stoa.labels" (list . "controller") | nindent 4 }}
+    app.kubernetes.io/managed-by: {{ .Release.Service }}
 rules:
   - {apiGroups: [""], resources: [persistentvolumes], verbs: [get]}
   - {apiGroups: [""], resources: [nodes], verbs: [list]}
@@ -60,6 +61,7 @@ metadata:
   name: {{ $clusterRole }}
   labels:
     {{- include "stoa.labels" (list . "controller") | nindent 4 }}
+    app.kubernetes.io/managed-by: {{ .Release.Service }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $clusterRole }}}
 subjects:
   - {kind: ServiceAccount, name: {{ $name }}-controller, namespace: {{ quote .Release.Namespace }}}
