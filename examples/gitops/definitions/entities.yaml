@@ -1,0 +1,3 @@
+kind: entity
+name: product
+keys: [{name: product_id, type: Int64}]
