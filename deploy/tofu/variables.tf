@@ -22,7 +22,7 @@ variable "create_namespace" {
 }
 
 variable "availability_zones" {
-  description = "Availability zones for Stoa's zones a, b and c. By default the scheduler chooses."
+  description = "Availability zones for Stoa's zones a, b and c. Set them in production; otherwise two zones may share one."
   type        = list(string)
   default     = null
 

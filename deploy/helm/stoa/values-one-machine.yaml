@@ -1,5 +1,4 @@
 # For development on kind, minikube or k3s. All three zones share the machine, so the data does not survive its loss.
-zoneIsolation: preferred
 maxNodes: 1
 
 resources:

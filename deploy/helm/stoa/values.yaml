@@ -17,13 +17,11 @@ clusterDomain: cluster.local
 
 # Exactly three. Their names and order are fixed after installation. In production, pin each to an availability zone:
 #   {name: a, nodeSelector: {topology.kubernetes.io/zone: eu-north-1a}}
+# Otherwise the scheduler keeps them apart only while it has room.
 zones:
   - name: a
   - name: b
   - name: c
-# With "required", two zones never share an availability zone. Machines without the label topology.kubernetes.io/zone
-# are exempt. Use "preferred" if your machines have the label but span fewer than three availability zones.
-zoneIsolation: required
 
 # The keys from here to `pools` configure the shared pool, and are the defaults of the other pools.
 
@@ -77,7 +75,7 @@ node:
 # `controller`, `backup`, `archiver` and `ingest` also accept nodeSelector, tolerations, and the keys of `node` from
 # priorityClassName on.
 controller:
-  # Stops the controller from acting. The nodes keep serving.
+  # A paused controller only renews certificates. The nodes keep serving.
   paused: false
   # One is active and the others stand by.
   replicas: 1

@@ -3,6 +3,11 @@ image:
   # Update this together with vendor/stoa.
   tag: 0.1.0
 
+zones:
+  - {name: a, nodeSelector: {topology.kubernetes.io/zone: eu-north-1a}}
+  - {name: b, nodeSelector: {topology.kubernetes.io/zone: eu-north-1b}}
+  - {name: c, nodeSelector: {topology.kubernetes.io/zone: eu-north-1c}}
+
 minNodes: 1
 maxNodes: 6
 

@@ -109,8 +109,9 @@ nodeSelector: {{ toJson . }}
 {{- with $set.pool.tolerations }}
 tolerations: {{ toJson . }}
 {{- end }}
+# Only node selectors are binding. A required affinity would exclude machines without the label. With a required
+# anti-affinity, a new pod could enter an availability zone while its owner restarts, and lock it out of its volume.
 affinity:
-  # Only preferred, because a required affinity excludes machines without the label.
   podAffinity:
     preferredDuringSchedulingIgnoredDuringExecution:
       - weight: 100
@@ -119,13 +120,8 @@ affinity:
     preferredDuringSchedulingIgnoredDuringExecution:
       - weight: 100
         podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: {{ $otherZones }}}
-    {{- if eq $root.Values.zoneIsolation "preferred" }}
       - weight: 100
         podAffinityTerm: {topologyKey: topology.kubernetes.io/zone, labelSelector: {{ $otherZones }}}
-    {{- else }}
-    requiredDuringSchedulingIgnoredDuringExecution:
-      - {topologyKey: topology.kubernetes.io/zone, labelSelector: {{ $otherZones }}}
-    {{- end }}
 # Replaces the scheduler's default, which would spread one zone's pods over all availability zones. The high skew keeps
 # this preference weaker than the affinity.
 topologySpreadConstraints:

@@ -11,6 +11,7 @@ metadata:
     app.kubernetes.io/managed-by: {{ $.Release.Service }}
   annotations:
     stoa.internal/first-node: {{ quote $set.firstNode }}
+    argocd.argoproj.io/sync-options: Prune=false
 spec:
   # The controller sets `replicas` and replaces pods. Rolling updates would stop all zones at once.
   updateStrategy: {type: OnDelete}
@@ -30,6 +31,9 @@ spec:
         name: data
         labels:
           {{- $labels | nindent 10 }}
+        annotations:
+          argocd.argoproj.io/sync-options: Prune=false,Delete=false
+          argocd.argoproj.io/compare-options: IgnoreExtraneous
       spec:
         accessModes: [ReadWriteOnce]
         {{- with $set.pool.storage.className }}
