@@ -1,0 +1,184 @@
+"""What the chart renders and refuses, without a Kubernetes cluster."""
+
+import json
+import re
+import tomllib
+
+import pytest
+import yaml
+
+from chart import CHART, VARIANTS, render, settings, template
+from harness.tools import REPOSITORY, CommandError, run
+
+AUTOSCALED = "serviceMonitor: {enabled: true}\ningest: {enabled: true, brokers: ['k:1'], "
+REFUSALS = {
+    "minNodes: 5": "minNodes: 5 is above maxNodes, 4",
+    "storage: {minSize: 1Ti}": "storage.minSize: 1Ti is above maxSize",
+    "resources: {limits: {cpu: 1500m}}": "resources.limits.cpu: 1500m",
+    "resources: {limits: {memory: 2G}}": "resources.requests.memory: 2Gi",
+    "zones: [{name: a}, {name: b}, {name: a}]": "zones: the name a",
+    "pools: {shared: {id: 1}}": "pools.shared:",
+    "pools: {p: {id: 1}, q: {id: 1}}": "pools.q.id: 1 is also the id of pools.p",
+    "pools: {p: {id: 1, storage: {maxSize: 1Gi}}}": "pools.p.storage.initialSize:",
+    f"pools: {{{'p' * 46}: {{id: 1}}}}": "longer than 52 characters",
+    "{pools: {shared_x: {id: 1}}, zones: [{name: a}, {name: x_a}, {name: c}]}": "named stoa-shared-x-a",
+    "fullnameOverride: 1st": "fullnameOverride:",
+    "tls: {clients: [a_b, a-b]}": "tls.clients: two Secrets would be named stoa-client-a-b",
+    "tls: {caSecret: stoa-client-app}": "tls.caSecret:",
+    "config: {data_dir: /x}": "config.data_dir: the chart manages this key",
+    "config: {capacity: {max_nodes: 3}}": "config.capacity.max_nodes: the chart manages this key; use maxNodes",
+    "node: {extraEnv: [{name: POD_IP}]}": "node.extraEnv: the name POD_IP",
+    "backup: {enabled: true}": "backup.destination:",
+    "archiver: {enabled: true, destination: /ab, extraVolumeMounts: [{name: a, mountPath: /a}]}": "archiver.dest",
+    "ingress: {enabled: true}": "ingress.host:",
+    "alerts: {enabled: true}": "alerts.enabled: needs serviceMonitor",
+    "{alerts: {enabled: true, disabled: [Typo]}, serviceMonitor: {enabled: true}}": "no alert named Typo",
+    "ingest: {enabled: true}": "ingest.brokers:",
+    AUTOSCALED + "autoscaling: {enabled: true}}": "ingest.autoscaling.prometheusUrl:",
+    AUTOSCALED + "replicas: 0, autoscaling: {enabled: true, prometheusUrl: 'http://p'}}": "ingest.replicas:",
+}
+
+
+@pytest.fixture(scope="module", autouse=True)
+def helm(need):
+    need("helm")
+
+
+@pytest.fixture(scope="module")
+def everything(helm):
+    return render("-n", "prod", "-f", VARIANTS["all"])
+
+
+def pod(workload):
+    return workload["spec"]["template"]["spec"]
+
+
+@pytest.mark.parametrize("variant", VARIANTS)
+def test_lint_passes(variant):
+    assert "0 chart(s) failed" in run("helm", "lint", "--strict", CHART, "-f", VARIANTS[variant])
+
+
+def test_rendering_is_deterministic():
+    assert len({template("-f", VARIANTS["all"], *options) for options in ([], [], ["--is-upgrade"])}) == 1
+
+
+@pytest.mark.parametrize(("values", "message"), REFUSALS.items(), ids=REFUSALS.values())
+def test_inconsistent_values_are_refused_by_name(values, message):
+    with pytest.raises(CommandError, match=re.escape(message)):
+        template(values=values)
+
+
+def test_the_schema_names_every_invalid_value():
+    invalid = {
+        "replicaCount: 3": "replicaCount",
+        "maxNodes: 334": "/maxNodes",
+        "zones: [{name: a}]": "/zones",
+        "image: {repository: 'stoa:1'}": "/image/repository",
+        "storage: {maxSize: 5GB}": "/storage/maxSize",
+        "upgrade: {minReady: never}": "/upgrade/minReady",
+        "pools: {Ranking: {id: 1}}": "Ranking",
+        "config: {raft: {heartbeat: 1}}": "heartbeat",
+        "networkPolicy: {clients: [{}]}": "/networkPolicy/clients/0",
+    }
+    with pytest.raises(CommandError) as error:
+        template(values="\n".join(invalid))
+    assert [name for name in invalid.values() if f"'{name}'" not in str(error.value)] == []
+
+
+def test_the_schema_has_every_documented_configuration_key():
+    reference = (REPOSITORY / "docs/reference/configuration.md").read_text()
+    keys = re.findall(r"^\| `([a-z0-9_.]+)` \|", reference, re.MULTILINE)
+    assert "http.login.url" in keys
+    config = json.loads((CHART / "values.schema.json").read_text())["definitions"]["config"]
+    for key in keys:
+        schema = config
+        for part in key.split("."):
+            if "$ref" not in schema:
+                assert part in schema["properties"], f"add config.{key} to values.schema.json"
+                schema = schema["properties"][part]
+
+
+def test_versions_match_the_source():
+    source = (REPOSITORY / "protocol/src/versions.rs").read_text()
+    highest = re.search(r"SPOKEN_VERSIONS.* = \(\w+, (\w+)\)", source)[1]
+    assert f" {highest}: u32 = {yaml.safe_load(VARIANTS['default'].read_text())['clusterVersion']};" in source
+    package = tomllib.loads((REPOSITORY / "Cargo.toml").read_text())["workspace"]["package"]
+    assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == package["version"]
+    assert f"/rust:{package['rust-version']}-" in (REPOSITORY / "Dockerfile").read_text()
+
+
+def test_controller_settings_and_optional_components_restart_no_node():
+    changed = render(
+        "--set=minNodes=2,maxNodes=9,storage.minSize=1Ti,storage.maxSize=2Ti,tls.clients={x},pools.p.id=1",
+        "--set=controller.paused=true,serviceMonitor.enabled=true,backup.enabled=true,backup.destination=s3://b",
+    )
+    assert changed["StatefulSet/stoa-shared-a"] == render()["StatefulSet/stoa-shared-a"]
+
+
+def test_a_pool_inherits_what_it_does_not_override(everything):
+    pool, shared = everything["StatefulSet/stoa-low-latency-b"], everything["StatefulSet/stoa-shared-b"]
+    assert pool["metadata"]["annotations"]["stoa.internal/first-node"] == "7002"
+    assert pod(pool)["containers"][0]["resources"]["limits"] == {"cpu": 2, "memory": "8Gi"}
+    assert pod(shared)["containers"][0]["resources"]["limits"] == {"cpu": 2, "memory": "2Gi"}
+    assert ("tolerations" in pod(shared), "tolerations" in pod(pool)) == (True, False)
+    pools = settings(everything["ConfigMap/stoa-controller"])["pools"]
+    assert pools["low_latency"]["storage"] == pools["shared"]["storage"] | {"maxSize": "1Ti"}
+
+
+def test_large_numbers_stay_integers():
+    text = template("-f", VARIANTS["all"])
+    assert "keys_per_s: 3000000000\n" in text
+    assert not re.search(r"\de\+\d", text)
+
+
+def test_the_controller_can_write_only_its_own_secrets(everything):
+    rules = [rule for rule in everything["Role/stoa-controller"]["rules"] if "secrets" in rule["resources"]]
+    clients = {f"stoa-client-{name}" for name in ("admin", "archiver", "ingest", "prometheus", "web-shop")}
+    nodes = {f"stoa-{pool}-{zone}-tls" for pool in ("shared", "low-latency") for zone in "abc"}
+    assert [set(rule["resourceNames"]) for rule in rules] == [{"company-ca"}, clients | nodes]
+    assert rules[0]["verbs"] == ["get"]
+
+
+def test_empty_client_lists_admit_only_the_release():
+    objects = render(values="networkPolicy: {clients: [], httpClients: []}").values()
+    (rule,) = [rule for each in objects if each["kind"] == "NetworkPolicy" for rule in each["spec"].get("ingress", [])]
+    assert [peer["podSelector"]["matchLabels"]["app.kubernetes.io/instance"] for peer in rule["from"]] == ["stoa"]
+    assert {port["protocol"] for port in rule["ports"] if port["port"] == 7001} == {"TCP", "UDP"}
+
+
+def test_the_alerts_are_a_copy_of_those_for_prometheus():
+    original, copy = REPOSITORY / "deploy/prometheus/alerts.yml", CHART / "files/alerts.yml"
+    assert copy.read_text() == original.read_text(), f"run: cp {original} {copy}"
+
+
+def test_alerts_and_worker_scaling_see_only_their_own_release(everything, need, tmp_path):
+    ours, theirs = (f'job="stoa",namespace="{name}",service="stoa-nodes"' for name in ("prod", "other"))
+    series = {
+        f"up{{{ours}}}": 0,
+        f"stoa_ready{{{theirs}}}": 0,
+        'stoa_controller_leader{namespace="other",service="stoa-controller"}': 1,
+        'stoa_controller_warning{namespace="prod",service="stoa-controller",reason="VolumeLost"}': 1,
+    }
+    for scope, source, running, lag in [
+        (ours, "stoa_shop/up", 1, 5),
+        (ours, "shop/prices", 0, 10),
+        (ours, "shop/unselected", 1, 20),
+        (theirs, "shop/prices", 1, 40),
+    ]:
+        series[f'stoa_source_lag_records{{{scope},source="{source}"}}'] = lag
+        series[f'stoa_source_state{{{scope},source="{source}",state="running"}}'] = running
+    firing = ("StoaNodeDown", "StoaControllerDown", "StoaControllerWarning")
+    expected = {
+        "count by (alertname) (ALERTS)": [{"labels": f'{{alertname="{name}"}}', "value": 1} for name in firing],
+        everything["ScaledObject/stoa-ingest"]["spec"]["triggers"][0]["metadata"]["query"]: [{"value": 5}],
+    }
+    test = {
+        "interval": "1m",
+        "input_series": [{"series": name, "values": f"{value}+0x20"} for name, value in series.items()],
+        "promql_expr_test": [{"expr": q, "eval_time": "15m", "exp_samples": each} for q, each in expected.items()],
+    }
+    rules = json.dumps(everything["PrometheusRule/stoa-alerts"]["spec"])
+    (tmp_path / "rules.yml").write_text(rules)
+    (tmp_path / "test.yml").write_text(json.dumps({"rule_files": ["rules.yml"], "tests": [test]}))
+    assert "SUCCESS" in run(need("promtool"), "test", "rules", tmp_path / "test.yml")
+    assert "StoaReadsSlow" not in rules
