@@ -126,7 +126,7 @@ fn scaling_stays_within_bounds_and_reuses_retained_volumes() {
 fn a_short_spike_adds_no_node_but_delays_scale_in() {
     let mut model = Model::install("v1", 2);
     (model.wanted, model.peak) = (4, 4);
-    model.run(10);
+    model.run(20);
     model.wanted = 1;
     model.run(600);
     assert_eq!(model.decided("ScalingOut"), NONE);
