@@ -9,7 +9,7 @@ from .api import Json, timestamp
 from .probe import Probe
 
 # The kubelet waits from 10 s to 5 minutes, which would be most of a test's time.
-BACKOFF_SECONDS_MAX = 8
+BACKOFF_SECONDS_MAX = 2
 
 
 class StartError(Exception):

@@ -14,7 +14,7 @@ _DEVICES = ("/dev/null", "/dev/random", "/dev/urandom", "/dev/zero")
 def image_mounts(programs: Mapping[str, Path | str], host_paths: Sequence[Path]) -> list[Mount]:
     directory = Path(tempfile.mkdtemp(prefix="image-", dir=SCRATCH))
     directory.chmod(0o755)
-    sources = {str(path): str(path) for path in (*_SYSTEM, *_DEVICES, *host_paths) if Path(path).exists()}
+    sources = {path: path for path in (*_SYSTEM, *_DEVICES, *map(str, host_paths)) if Path(path).exists()}
     sources["/usr/local/bin"] = str(directory)
     for name, program in programs.items():
         # A copy, so that rebuilding the program does not affect a running test.

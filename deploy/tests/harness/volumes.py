@@ -61,7 +61,7 @@ class Volumes:
                 self._token = self._token or self._request_token()
                 return {source["path"]: self._token.encode()}
             case "projected":
-                parts = [self._files(*part, references) for each in source["sources"] for part in each.items()]
+                parts = [self._files(key, each[key], references) for each in source["sources"] for key in each]
                 return {path: content for part in parts for path, content in part.items()}
         raise NotImplementedError(f"{kind} volumes")
 
