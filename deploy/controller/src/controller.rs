@@ -124,7 +124,7 @@ impl Controller {
         };
         match timeout(ACTION_LIMIT, attempt).await.context("timed out").flatten() {
             Ok(()) => {
-                self.events.finish(object, decision);
+                self.events.finish(&self.kubernetes, object, decision).await;
                 self.failures.remove(&key(decision));
             }
             Err(error) => {

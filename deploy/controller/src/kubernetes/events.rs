@@ -18,7 +18,7 @@ const REPEAT_AFTER: Duration = Duration::from_secs(600);
 const UPDATE_AFTER: Duration = Duration::from_secs(30);
 const MESSAGE_CHARS_MAX: usize = 1_000;
 /// Events must not hold up actions.
-const LIMIT: Duration = Duration::from_secs(2);
+const LIMIT: Duration = Duration::from_secs(4);
 
 #[derive(Default)]
 pub struct Events {
@@ -33,7 +33,6 @@ impl Events {
         if self.recent.get(&key).is_some_and(|(last, at)| last == message || at.elapsed() < UPDATE_AFTER) {
             return;
         }
-        self.recent.insert(key, (message.clone(), Instant::now()));
         match effect {
             Effect::Warn => tracing::warn!(reason, "{message}"),
             _ => tracing::info!(reason, "{message}"),
@@ -63,14 +62,15 @@ impl Events {
             ..Event::default()
         };
         match tokio::time::timeout(LIMIT, kubernetes.api().create(&PostParams::default(), &event)).await {
-            Ok(Ok(_)) => {}
+            Ok(Ok(_)) => _ = self.recent.insert(key, (message.clone(), Instant::now())),
             Ok(Err(error)) => tracing::warn!(%error, "cannot create an event"),
             Err(_) => tracing::warn!("creating an event timed out"),
         }
     }
 
-    /// After an action has succeeded, the next one like it is a new event.
-    pub fn finish(&mut self, object: &Object, decision: &Decision) {
+    /// Records a successful action if that failed before. The next one like it is a new event.
+    pub async fn finish(&mut self, kubernetes: &Kubernetes, object: &Object, decision: &Decision) {
+        self.record(kubernetes, object, decision).await;
         self.recent.remove(&(decision.reason, object.name.clone()));
     }
 }
