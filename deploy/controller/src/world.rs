@@ -56,6 +56,8 @@ pub struct Set {
     pub limits: Pool,
     pub first_node: u64,
     pub replicas: u32,
+    /// When its spec or status last changed.
+    pub changed_at: i64,
     /// The revision of its pod template, once Kubernetes has computed it.
     pub revision: Option<String>,
     /// The highest cluster version that the template's image supports.

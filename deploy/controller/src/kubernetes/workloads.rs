@@ -90,6 +90,10 @@ fn seconds(time: Option<&Time>) -> Option<i64> {
     time.map(|time| time.0.as_second())
 }
 
+fn changed_at(of: &impl ResourceExt) -> i64 {
+    of.managed_fields().iter().filter_map(|change| seconds(change.time.as_ref())).max().unwrap_or_default()
+}
+
 /// Absent while Helm is adding or deleting it.
 fn set(set: &StatefulSet, settings: &Settings) -> anyhow::Result<Option<Set>> {
     let (pool, spec) = (field::<String>(set.labels(), "pool")?, set.spec.as_ref().context("it has no spec")?);
@@ -108,6 +112,7 @@ fn set(set: &StatefulSet, settings: &Settings) -> anyhow::Result<Option<Set>> {
         revision: status.and_then(|status| status.update_revision.clone()),
         // The image may be older than the chart. The controller runs from the same image as the nodes.
         cluster_version: SPOKEN_VERSIONS.1.min(field(template.unwrap_or(&Data::new()), "cluster-version")?),
+        changed_at: changed_at(set),
         certified: 0,
         pods: Vec::new(),
         claims: Vec::new(),
@@ -156,7 +161,6 @@ fn problem(container: &ContainerStatus) -> Option<String> {
 fn claim(mut claim: PersistentVolumeClaim, ordinal: u32) -> Claim {
     let (spec, status) = (claim.spec.take().unwrap_or_default(), claim.status.take().unwrap_or_default());
     let size = |sizes: Option<BTreeMap<String, Quantity>>| Bytes::try_from(sizes?.remove("storage")?.0).ok();
-    let changes = claim.managed_fields().iter().filter_map(|change| seconds(change.time.as_ref()));
     let phase = status.phase.unwrap_or_default();
     Claim {
         object: object(&claim),
@@ -164,7 +168,7 @@ fn claim(mut claim: PersistentVolumeClaim, ordinal: u32) -> Claim {
         volume: spec.volume_name,
         requested: size(spec.resources.and_then(|resources| resources.requests)).unwrap_or_default(),
         capacity: size(status.capacity).filter(|_| phase == "Bound"),
-        changed_at: changes.max().unwrap_or_default(),
+        changed_at: changed_at(&claim),
         deleted: claim.metadata.deletion_timestamp.is_some(),
         lost: (phase == "Lost").then(|| "its PersistentVolume was deleted".into()),
     }

@@ -100,6 +100,13 @@ fn certificates_change_only_when_they_are_due_or_their_names_change() {
 }
 
 #[test]
+fn certificates_that_are_about_to_expire_do_not_wait_for_the_delay() {
+    let mut fixture = Fixture::new();
+    fixture.pki.authority = None;
+    assert!(fixture.advance(90 * DAY - 60).contains(&"CertificateRenewed"));
+}
+
+#[test]
 fn a_users_ca_is_never_replaced() {
     let mut fixture = Fixture::new();
     fixture.tls.ca_secret = "company".into();

@@ -87,7 +87,7 @@ fn update_secret(pki: &Pki, authority: &Authority, holder: &Holder, tls: &Tls, n
     if issued.authority != authority.id {
         let distributed_at = pki.trust.0.get(&authority.id).and_then(|current| current.distributed_at);
         let is_trusted = distributed_at.is_some_and(|since| now - since >= tls.trust_delay.0);
-        if is_trusted || left <= 0 || !pki.trust.0.contains_key(&issued.authority) {
+        if is_trusted || left <= lifetime / 10 || !pki.trust.0.contains_key(&issued.authority) {
             return renew("the CA has changed");
         }
     } else if left <= lifetime / 3 {

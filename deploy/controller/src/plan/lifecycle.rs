@@ -78,7 +78,11 @@ pub fn report(world: &World) -> Option<Decision> {
         Ok(_) => ("ClusterUnhealthy", pod.or_else(|| node_problem(world))?),
     };
     let unready = world.pods().filter(|(_, pod)| !pod.ready).map(|(_, pod)| pod.since).min();
-    let since = unready.or(world.pods().map(|(_, pod)| pod.since).max()).unwrap_or(world.now);
+    let resized = world.sets.iter().map(|set| match set.revision.is_some() && set.replicas == world.size(set) {
+        true => set.changed_at,
+        false => world.now,
+    });
+    let since = unready.or(world.pods().map(|(_, pod)| pod.since).chain(resized).max()).unwrap_or(world.now);
     Some(match world.elapsed(since, world.settings.upgrade.stalled_after) {
         true => Decision::warn(reason, message),
         false => Decision::wait("WaitingForNodes", message),

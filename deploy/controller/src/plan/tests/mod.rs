@@ -120,6 +120,7 @@ fn scaling_stays_within_bounds_and_reuses_retained_volumes() {
         model.run(1_000);
         model.assert_settled(size);
     }
+    assert_eq!(model.decided("ClusterUnhealthy"), NONE);
 }
 
 #[test]

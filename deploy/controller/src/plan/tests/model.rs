@@ -56,6 +56,7 @@ impl Model {
             limits: settings.pools["shared"].clone(),
             first_node,
             replicas: 1,
+            changed_at: 0,
             revision: Some(revision.into()),
             cluster_version: 11,
             certified: 4,
@@ -241,7 +242,7 @@ impl Model {
             Action::SetReplicas(replicas) => {
                 let mut stopped = (*replicas..set.replicas).map(|ordinal| set.node_id(ordinal));
                 assert!(stopped.all(|node| !self.members.contains_key(&node)), "a member is stopped: {decision:?}");
-                set.replicas = *replicas;
+                (set.replicas, set.changed_at) = (*replicas, self.world.now);
             }
             Action::EvictPod | Action::DeletePod => {
                 let pod = set.pods.iter_mut().find(|pod| pod.ordinal == ordinal).unwrap();
