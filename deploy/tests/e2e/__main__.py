@@ -60,7 +60,7 @@ def parse_options() -> argparse.Namespace:
 
 
 def run(options: argparse.Namespace, plane: ControlPlane, kubelet: Kubelet) -> None:
-    chosen = [steps.install, *(step for name, step in STEPS.items() if name in options.steps and name != "install")]
+    chosen = [step for name, step in STEPS.items() if name in ("install", *options.steps)]
     if options.inject:
         chosen.append(FAULTS[options.inject])
     elif not options.steps:

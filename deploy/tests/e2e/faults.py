@@ -1,13 +1,8 @@
 """Faults for `--inject`. Each must fail the test, which shows that its invariant is really checked."""
 
 import json
-import shutil
-
-from harness import provisioner
-from harness.tools import run
 
 from .scenario import Scenario
-from .steps.lifecycle import uninstalled
 
 
 def rolling_update(test: Scenario) -> None:
@@ -15,24 +10,29 @@ def rolling_update(test: Scenario) -> None:
     spec = {"updateStrategy": {"type": "RollingUpdate"}, "template": {"metadata": {"annotations": {"changed": "yes"}}}}
     names = [name.removesuffix("-0") for name in test.release.pods() if name.endswith("-0")]
     test.release.kubectl("patch", "statefulsets", *names, "--patch", json.dumps({"spec": spec}))
+    _await_failure(test)
 
 
 def network_loss(test: Scenario) -> None:
     """All nodes lose their network: reads fail."""
     for pod in test.release.pods().values():
         pod.network.unplug()
+    _await_failure(test)
 
 
-def stale_volumes(test: Scenario) -> None:
-    """All volumes revert to an earlier copy: acknowledged rows are lost."""
-    volumes = [provisioner.directory(claim) for claim in test.release.claims().values()]
-    with uninstalled(test):
-        for volume in volumes:
-            run("cp", "--archive", volume / "data", volume / "copy")
-    with uninstalled(test):
-        for volume in volumes:
-            shutil.rmtree(volume / "data")
-            (volume / "copy").rename(volume / "data")
+def lost_write(test: Scenario) -> None:
+    """A row that the continuous reads never ask for is deleted: an acknowledged write is lost."""
+    test.release.stoa("delete", "shared/items@1", "id=1000")
 
 
-FAULTS = {fault.__name__: fault for fault in (rolling_update, network_loss, stale_volumes)}
+def wrong_read(test: Scenario) -> None:
+    """A row that they do ask for is deleted: a read is wrong."""
+    test.release.stoa("delete", "shared/items@1", "id=0")
+    _await_failure(test)
+
+
+def _await_failure(test: Scenario) -> None:
+    test.wait("an invariant to fail", lambda: False)
+
+
+FAULTS = {fault.__name__: fault for fault in (rolling_update, network_loss, lost_write, wrong_read)}

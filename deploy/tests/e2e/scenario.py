@@ -16,6 +16,7 @@ from .release import Release
 from .workload import Workload
 from .zones import ZoneMonitor
 
+CRASHING_IMAGE = "stoa:crashing"
 # Shorter than a step of the kubelet, so that no restart goes unseen.
 _SAMPLE_SECONDS = 0.1
 
@@ -146,6 +147,9 @@ class Scenario:
             self._printed += 1
         self.plane.check()
         self.kubelet.check()
+        for pod in (*self.release.pods().values(), *self.release.pods("controller").values()):
+            container = pod.containers[0]
+            assert not container.crashes or container.spec["image"] == CRASHING_IMAGE, f"{pod.name} crashed"
         if self._errors:
             raise self._errors[0]
         if not self._zones.paused:

@@ -45,7 +45,7 @@ features: [{{group: {project}/items@1, feature: value}}]
 class Workload:
     def __init__(self, plane: ControlPlane, release: Release, pool: str, read_deadline_ms: int) -> None:
         """Creates a project in `pool`, with the pool's name, and returns once reads and writes run."""
-        self.name = f"workload-{pool}"
+        self.name = f"workload-{pool}".replace("_", "-")
         self.excused_reads = 0
         self.slowest_read_ms = 0
         definitions = SCRATCH / f"{self.name}.yaml"

@@ -10,6 +10,7 @@ from .probe import Probe
 
 # The kubelet waits from 10 s to 5 minutes, which would be most of a test's time.
 BACKOFF_SECONDS_MAX = 2
+_KILLED = 128 + 9
 
 
 class StartError(Exception):
@@ -26,6 +27,8 @@ class Container:
         # From a process's first successful readiness probe until it is signalled or exits.
         self.in_service = False
         self.starts = 0
+        # Unsuccessful exits, other than by SIGKILL.
+        self.crashes = 0
         self._ip, self._launch = ip, launch
         self._grace_seconds = pod["spec"]["terminationGracePeriodSeconds"]
         self._policy = pod["spec"]["restartPolicy"]
@@ -53,7 +56,7 @@ class Container:
         if self.process:
             self._terminate(grace_seconds)
         elif self.exit_code is None:
-            self.exit_code = 137
+            self.exit_code = _KILLED
 
     def kill(self) -> None:
         self.in_service = False
@@ -100,6 +103,7 @@ class Container:
     def _exited(self, code: int) -> None:
         result = {"exitCode": code, "reason": "Error" if code else "Completed", "finishedAt": timestamp()}
         self._state = {"terminated": self._state["running"] | result}
+        self.crashes += code not in (0, _KILLED)
         self.process = None
         self.ready = self.in_service = self._started = False
         if self._policy == "Never" or (self._policy == "OnFailure" and code == 0):

@@ -3,15 +3,15 @@
 from collections.abc import Callable
 
 from ..scenario import Scenario
-from .lifecycle import full_stop, install, pod_deletion, reinstall
+from .lifecycle import full_stop, install, planned_stop, pod_deletion, reinstall
 from .scaling import dedicated_pool, scale_in, scale_out, scale_out_again
 from .security import ca_retirement, ca_rotation, certificate_renewal, default_values, permissions
 from .upgrades import bad_upgrade, configuration_change, missing_image, upgrade
 from .volumes import volume_growth, volume_loss
 
-__all__ = ["FULL", "SHORT", "install"]
+Step = Callable[[Scenario], None]
 
-FULL: list[Callable[[Scenario], None]] = [
+FULL: list[Step] = [
     install,
     permissions,
     upgrade,
@@ -28,11 +28,12 @@ FULL: list[Callable[[Scenario], None]] = [
     scale_out_again,
     dedicated_pool,
     full_stop,
+    planned_stop,
     reinstall,
     default_values,
     ca_retirement,
 ]
-SHORT = [
+SHORT: list[Step] = [
     install,
     permissions,
     upgrade,
@@ -41,6 +42,6 @@ SHORT = [
     volume_loss,
     scale_out,
     scale_in,
-    certificate_renewal,
     full_stop,
+    certificate_renewal,
 ]

@@ -9,7 +9,8 @@ from pathlib import Path
 from ..scenario import Scenario
 
 OLD_VERSION = 11
-VALIDITY_SECONDS = 180
+# About the length of the short form. A third of it must suffice to renew and reload all certificates on a busy machine.
+VALIDITY_SECONDS = 210
 KEYS_PER_SECOND = 2000
 
 VALUES = {
@@ -68,6 +69,17 @@ def full_stop(test: Scenario) -> None:
         for pod in pods:
             pod.force_delete()
     assert claim_ids(test) == claims, "a claim was replaced"
+
+
+def planned_stop(test: Scenario) -> None:
+    """A paused controller lets the cluster be scaled to zero. Resuming it brings all nodes back."""
+    test.release.apply({"controller": {"paused": True}})
+    test.wait("the controller to pause", lambda: test.release.status()["phase"] == "Paused")
+    with test.outage():
+        test.release.kubectl("scale", "statefulsets", "--selector=app.kubernetes.io/component=node", "--replicas=0")
+        test.wait("all nodes to stop", lambda: not test.release.pods())
+        test.hold("no node starts", lambda: not test.release.pods())
+        test.release.apply({"controller": {"paused": False}})
 
 
 def reinstall(test: Scenario) -> None:

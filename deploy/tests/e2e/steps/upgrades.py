@@ -2,7 +2,7 @@
 
 from harness.api import Json
 
-from ..scenario import Scenario
+from ..scenario import CRASHING_IMAGE, Scenario
 from .lifecycle import OLD_VERSION, programs
 
 
@@ -39,7 +39,7 @@ def configuration_change(test: Scenario) -> None:
 
 def bad_upgrade(test: Scenario) -> None:
     """An image whose node crashes stops after one pod, and `helm rollback` repairs it."""
-    test.kubelet.add_image("stoa:crashing", programs() | {"stoa": "#!/bin/sh\necho 'broken on purpose'\nexit 1\n"})
+    test.kubelet.add_image(CRASHING_IMAGE, programs() | {"stoa": "#!/bin/sh\necho 'broken on purpose'\nexit 1\n"})
     _stall_and_roll_back(test, "crashing")
 
 
