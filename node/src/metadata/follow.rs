@@ -67,7 +67,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if let Some(why) = self.cannot_speak(&state) {
             return self.fail(why);
         }
-        state.map.nodes.iter().filter(|n| n.id != self.info.id).for_each(|n| self.env.peers.learn(n.id, n.addr));
+        self.learn_addresses(&state);
         if !state.has_same_cluster(&self.state()) {
             self.save_state(state.clone()).await;
         }
@@ -78,8 +78,14 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 self.told.history().note(&state);
                 *known = state;
             }
+            // A concurrent call may have set the addresses of an older version while this one was being saved.
+            self.learn_addresses(known);
             newer
         });
+    }
+
+    fn learn_addresses(&self, state: &RootState) {
+        state.map.nodes.iter().filter(|n| n.id != self.info.id).for_each(|n| self.env.peers.learn(n.id, n.addr));
     }
 }
 

@@ -174,6 +174,20 @@ async fn a_node_that_is_not_in_the_map_starts_nothing_that_is_placed_on_it() {
     until("the replicas start", || ids(&node).len() == 2).await;
 }
 
+#[tokio::test]
+async fn older_metadata_that_arrives_during_a_save_does_not_restore_old_addresses() {
+    let mut cluster = Cluster::new(1, 3);
+    let node = cluster.start(4).await;
+    let old = placed(node.info(), 1);
+    let mut new = old.clone();
+    new.map.version.0 += 1;
+    let moved = new.map.nodes.iter_mut().find(|other| other.id != node.info().id).unwrap();
+    moved.addr = addr(99);
+    let moved = moved.id;
+    tokio::join!(node.take_state(Arc::new(new)), node.take_state(Arc::new(old)));
+    assert_eq!(node.env.peers.addr(moved), Some(addr(99)));
+}
+
 /// The node's segments, oldest first.
 fn segments(dir: &Path) -> Vec<std::path::PathBuf> {
     let names = std::fs::read_dir(dir.join("wal")).unwrap().map(|entry| entry.unwrap().path());
