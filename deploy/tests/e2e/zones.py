@@ -25,12 +25,22 @@ class ZoneMonitor:
         self._members |= up
         if paused or self.paused:
             return
-        for name in stopped:
+        self._forget_removed(stopped)
+        if len(self._zones_down()) > 1:
+            # The node that was asked may not have heard of a removal yet.
+            self._forget_removed(self._down())
+        assert len(self._zones_down()) < 2, f"several zones are down: {', '.join(sorted(self._down()))}"
+
+    def _down(self) -> set[str]:
+        return self._members.keys() - self._up
+
+    def _zones_down(self) -> set[str]:
+        return {label(self._members[name], "stoa.internal/zone") for name in self._down()}
+
+    def _forget_removed(self, names: set[str]) -> None:
+        for name in names:
             if self._was_removed(self._members[name]):
                 del self._members[name]
-        down = sorted(self._members.keys() - up.keys())
-        zones = {label(self._members[name], "stoa.internal/zone") for name in down}
-        assert len(zones) < 2, f"{len(zones)} zones are down: {', '.join(down)}"
 
     def _was_removed(self, pod: Pod) -> bool:
         if pod.name.endswith("-0"):

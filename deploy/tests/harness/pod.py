@@ -6,7 +6,7 @@ import threading
 from contextlib import suppress
 
 from . import runtime
-from .api import REQUEST_ERRORS, Json, path_of, timestamp
+from .api import REQUEST_ERRORS, ApiError, Json, path_of, timestamp
 from .container import Container, StartError
 from .control_plane import ControlPlane
 from .network import GATEWAY, PodNetwork
@@ -63,7 +63,13 @@ class Pod:
         self._halted.set()
 
     def force_delete(self) -> None:
-        self._plane.api.delete(path_of("pods", self.manifest), gracePeriodSeconds=0, preconditions={"uid": self.uid})
+        path = path_of("pods", self.manifest)
+        try:
+            self._plane.api.delete(path, gracePeriodSeconds=0, preconditions={"uid": self.uid})
+        except ApiError as error:
+            # Already deleted, or replaced.
+            if error.status not in (404, 409):
+                raise
 
     def _step(self) -> None:
         grace_seconds = self.manifest["metadata"].get("deletionGracePeriodSeconds")

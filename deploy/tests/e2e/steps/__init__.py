@@ -42,6 +42,6 @@ SHORT: list[Step] = [
     volume_loss,
     scale_out,
     scale_in,
-    full_stop,
     certificate_renewal,
+    full_stop,
 ]
