@@ -19,6 +19,7 @@ from stoa.offline._retention import apply_retention
 from stoa.offline._schema import decode_supplied, encode_supplied
 from stoa.offline._storage import Storage
 from stoa.offline._table import CommitConflict, Table
+from training_support import Joiner, pins_of, times, view_of
 
 FEATURES = {"x": "Float32", "note": "String"}
 
@@ -163,6 +164,26 @@ def test_retention_keeps_the_last_value_of_each_feature_before_the_cutoff(table)
     left = {names[order] for order in all_rows(table)["_order"].to_pylist()}
     assert left == {name for name in rows if name.startswith("kept")}
     assert Table(table.storage).state.retained_from_us == 90 * DAY_US
+
+
+def test_retention_keeps_what_was_served_after_a_tombstone_expired(table):
+    def arrived(day, event):
+        return event | {"_arrival_time": day * DAY_US}
+
+    def served():
+        labels = {"id": [1, 2, 3], "t": times([95 * DAY_US] * 3)}
+        view = view_of((table, ["id"], ""), keys={"id": "Int64"})
+        return Joiner(None)(view, pins_of(table), labels, as_served=True)["x"].to_pylist()
+
+    deleted_again = [arrived(30, row(1, 5, x=1.0)), arrived(31, row(1, 6, _deleted=True))]
+    blocked_at_first = [arrived(11, row(2, 8, x=1.0)), arrived(30, row(2, 5, x=2.0))]
+    blocked_by_a_row = [row(3, 11, note="a"), arrived(30, row(3, 5, x=1.0)), row(3, 40, note="b"), row(3, 41, note="c")]
+    append(table, [row(key, 10, _deleted=True) for key in (1, 2, 3)])
+    append(table, deleted_again + blocked_at_first + blocked_by_a_row)
+    assert served() == [None, 2.0, None]
+    apply_retention(table, 10 * DAY_US, 100 * DAY_US)
+    assert served() == [None, 2.0, None]
+    assert "b" not in all_rows(table)["note"].to_pylist()
 
 
 def test_a_damaged_file_is_reported_and_does_not_stop_retention(table):

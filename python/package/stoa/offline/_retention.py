@@ -46,24 +46,29 @@ def _may_be_older(file: DataFile, cutoff: int) -> bool:
 def _superseded(engine: DuckDB, table: Table, files: list[DataFile], cutoff: int) -> str:
     """Among the rows that happened and arrived before the cutoff, those with a newer one that sets the same features.
 
-    As served, a backfilled row supersedes nothing, and a delete nothing that arrived after it.
+    As served, a backfilled row supersedes nothing, and a delete nothing that arrived after it. If an event is
+    older than its key's newest delete and arrived after the late horizon, the rows until then decide its effect.
     """
     columns = [*table.spec.keys, "_event_time", "_arrival_time", "_order", "_sequence", "_supplied", "_deleted"]
     keys = ", ".join(map(engine.quote, table.spec.keys))
+    of_deletes = "FILTER (_deleted AND _arrived) OVER of_key"
     query = f"""
         WITH ranked AS (
             SELECT {keys}, _order, _supplied, _deleted, _arrival_time IS NOT NULL AS _arrived,
+                epoch_us(_arrival_time) AS _arrival,
                 row_number() OVER (PARTITION BY {keys} ORDER BY _event_time, _sequence < 0, _sequence, _order) AS _rank
             FROM {engine.scan(table, files, columns)}
             WHERE epoch_us(_event_time) < {cutoff} AND coalesce(epoch_us(_arrival_time) < {cutoff}, TRUE)
         ), marked AS (
-            SELECT *, coalesce(
-                _rank < max(_rank) FILTER (_deleted AND _arrived) OVER of_key
-                AND _order < arg_max(_order, _rank) FILTER (_deleted AND _arrived) OVER of_key, FALSE) AS _gone
+            SELECT *, coalesce(_rank < max(_rank) {of_deletes}, FALSE) AS _older,
+                _older AND _order < arg_max(_order, _rank) {of_deletes} AS _gone,
+                _older AND _arrival - arg_max(_arrival, _rank) {of_deletes} > {table.spec.late_horizon_us} AS _late
             FROM ranked WINDOW of_key AS (PARTITION BY {keys})
         )
         SELECT _order FROM marked
-        WINDOW alike AS (PARTITION BY {keys}, _supplied, _deleted, _gone)
-        QUALIFY _gone OR _rank < if(_arrived, max(_rank) FILTER (_arrived) OVER alike, max(_rank) OVER alike)
+        WINDOW of_key AS (PARTITION BY {keys}), alike AS (PARTITION BY {keys}, _supplied, _deleted, _gone)
+        QUALIFY _gone OR (
+            _rank < if(_arrived, max(_rank) FILTER (_arrived) OVER alike, max(_rank) OVER alike)
+            AND NOT coalesce(_arrived AND _order <= max(_order) FILTER (_late) OVER of_key, FALSE))
         ORDER BY _order"""
     return engine.store(query)
