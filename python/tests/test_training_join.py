@@ -234,6 +234,12 @@ def test_the_other_columns_of_a_csv_file_lose_nothing(shop, here):
         build(shop, "labels.csv")
 
 
+def test_a_point_among_decimal_commas_is_not_read_as_a_decimal_point(shop, here):
+    (here / "labels.csv").write_text("user_id;t;amount;share\n1;2024-01-01;1.234;0.5\n1;2024-01-01;12,5;1\n")
+    result = build(shop, "labels.csv").to_arrow().select(["amount", "share"])
+    assert result.to_pydict() == {"amount": ["1.234", "12,5"], "share": [0.5, 1.0]}
+
+
 def test_a_directory_of_labels_has_the_columns_of_all_its_files(here):
     table = create_table(here / "t", definition_of({"x": "Int8"}, {"id": "String"}))
     append(table, [{"id": key, "_event_time": 0, "x": at} for at, key in enumerate(["7", "007"])])

@@ -72,7 +72,9 @@ def _infer(text: pa.ChunkedArray, delimiter: str) -> pa.ChunkedArray:
     attempts = [(values, kind) for kind in (pa.date32(), pa.timestamp("us"), TIME)]
     if not pc.any(pc.match_substring_regex(values, _NOT_A_NUMBER)).as_py():
         is_whole = pc.all(pc.match_substring_regex(values, _INTEGER)).as_py()
-        numbers = pc.replace_substring(values, ",", ".") if delimiter == ";" else values
+        # Among decimal commas, a point may separate thousands.
+        has_point = pc.any(pc.match_substring(values, ".")).as_py()
+        numbers = pc.replace_substring(values, ",", ".") if delimiter == ";" and not has_point else values
         attempts = [(numbers, pa.int64() if is_whole else pa.float64()), (values, pa.bool_()), *attempts]
     for column, kind in attempts:
         with suppress(pa.ArrowInvalid):
