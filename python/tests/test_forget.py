@@ -278,6 +278,20 @@ def test_the_table_of_a_dropped_group_of_another_entity_needs_a_decision(cluster
     assert len(all_rows(Table(Storage(history / "p/part_v1")))) == 0
 
 
+def test_a_local_cluster_erases_its_tables_when_no_group_has_history_any_more(request):
+    client, entity = stoa.local(), stoa.Entity("e", keys={"id": "Int64"})
+    request.addfinalizer(client.stop)
+    definition = {"project": "p", "entity": entity, "features": [stoa.Feature("x", "Int8")]}
+    client.apply(stoa.Project("p"), entity, stoa.FeatureGroup("g", history=True, **definition))
+    group = client.group("p/g@1")
+    group.write({"id": [1, 2], "x": [1, 2]}, name="once")
+    group.history.flush()
+    storage = Storage(group.history.location)
+    client.apply(stoa.FeatureGroup("g", history=False, **definition))
+    client.forget("e", id=1)
+    assert all_rows(Table(storage))["id"].to_pylist() == [2]
+
+
 def test_history_whose_location_a_restore_has_lost_is_a_problem(cluster, history):
     cluster.apply(stoa.Project("inn"))
     group = define(cluster, "stays", Entity("lodger", keys={"lodger": "String"}), project="inn", history=True)

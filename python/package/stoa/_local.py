@@ -85,6 +85,11 @@ class LocalClient(Client):
                 _wait(lambda: not _runs(self.directory), f"the cluster in {self.directory} has not stopped")
             _wait_for_archiver(self.directory)
 
+    def _idle_history(self) -> list[Path]:
+        destination = self.directory / HISTORY_DIRECTORY
+        has_tables = any(destination.glob("*/*/_delta_log"))
+        return [destination] if has_tables and not self._link.connection().histories() else []
+
     def __repr__(self) -> str:
         state = ", closed" if self._link.is_closed else f", console at {self.console}" if self.console else ""
         return f"<stoa.LocalClient of {self.directory}{state}>"
