@@ -131,7 +131,7 @@ impl CompareCommand {
     }
 }
 
-/// The options of a command with its name, as `python/package/stoa/offline/_cli.py` expects them.
+/// The options of a command with its name, as `python/package/stoa/offline/__main__.py` expects them.
 pub fn job(name: &str, options: &impl Serialize) -> anyhow::Result<serde_json::Value> {
     let mut job = serde_json::to_value(options)?;
     job["command"] = name.into();
@@ -149,7 +149,7 @@ pub fn command(connect: &Connect, job: serde_json::Value) -> anyhow::Result<Comm
     check_installed()?;
     let found = connect.find(Path::new(stoa::dev::DIR))?;
     let seeds = Vec::from_iter(found.seeds.iter().map(ToString::to_string)).join(",");
-    let mut command = Command::new(python());
+    let mut command = interpreter();
     command.args(["-m", "stoa.offline"]).env("STOA_OFFLINE_JOB", job.to_string());
     command.env("STOA_SEEDS", seeds).env("STOA_CERTS", found.certs).env("STOA_ZONE", found.zone);
     command.env("STOA_PRINCIPAL", &connect.principal).env("STOA_PROJECT", &connect.project);
@@ -164,7 +164,7 @@ pub fn command(connect: &Connect, job: serde_json::Value) -> anyhow::Result<Comm
 
 fn check_installed() -> anyhow::Result<()> {
     let python = python();
-    let probe = Command::new(&python).args(["-c", HAS_PACKAGE]).stdin(Stdio::null()).output();
+    let probe = interpreter().args(["-c", HAS_PACKAGE]).stdin(Stdio::null()).output();
     let python = python.display();
     match probe {
         Ok(probe) if probe.status.success() => Ok(()),
@@ -175,6 +175,13 @@ fn check_installed() -> anyhow::Result<()> {
             bail!("this command needs Python and its package stoa, but {python} cannot be started ({error}); {INSTALL}")
         }
     }
+}
+
+/// Python would otherwise import modules from the current directory. Version 3.10 ignores the variable.
+fn interpreter() -> Command {
+    let mut command = Command::new(python());
+    command.env("PYTHONSAFEPATH", "1");
+    command
 }
 
 fn python() -> OsString {

@@ -224,3 +224,9 @@ def test_a_command_says_how_to_install_python_and_the_package(admin, here):
         assert ended.returncode == 1
         assert cause in ended.stderr
         assert 'pip install "stoa[offline]"' in ended.stderr
+
+
+def test_a_command_imports_nothing_from_the_current_directory(admin, here):
+    (here / "random.py").write_text("raise SystemExit('imported')")
+    ended = run(admin, "compare", "nowhere/nothing@1", STOA_PYTHON=sys.executable)
+    assert "nowhere" in ended.stderr
