@@ -1,7 +1,7 @@
 //! Reads everything that decisions depend on, and carries out actions against exactly that state.
 
 use anyhow::Context;
-use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Secret};
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Secret};
 use k8s_openapi::jiff::Timestamp;
 use stoa_env::{Entropy, OsEntropy};
 use stoa_protocol::placement::LifecycleRequest;
@@ -87,7 +87,7 @@ impl Observation {
             }
             Action::SetReplicas(replicas) => Ok(kubernetes.set_replicas(object, *replicas).await?),
             Action::EvictPod => Ok(kubernetes.evict(object).await?),
-            Action::DeletePod => Ok(kubernetes.delete::<Pod>(object).await?),
+            Action::DeletePod => Ok(kubernetes.delete_pod(object).await?),
             Action::ResizeClaim(size) => Ok(kubernetes.resize(object, *size).await?),
             Action::DeleteClaim => Ok(kubernetes.delete::<PersistentVolumeClaim>(object).await?),
             Action::CreateAuthority => write_secret(Authority::generate(now)?).await,

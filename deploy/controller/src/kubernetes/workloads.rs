@@ -70,6 +70,11 @@ impl Kubernetes {
         self.api::<core::Pod>().evict(&pod.name, &params).await.map(drop)
     }
 
+    /// The resource version of a crashing pod changes constantly, so only its identity is checked.
+    pub async fn delete_pod(&self, pod: &Object) -> kube::Result<()> {
+        self.delete::<core::Pod>(&Object { version: None, ..pod.clone() }).await
+    }
+
     pub async fn delete<K: Kind>(&self, object: &Object) -> kube::Result<()> {
         let unchanged = Preconditions { uid: object.uid.clone(), resource_version: object.version.clone() };
         self.api::<K>().delete(&object.name, &DeleteParams::default().preconditions(unchanged)).await.map(drop)
