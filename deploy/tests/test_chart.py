@@ -25,6 +25,7 @@ REFUSALS = {
     "fullnameOverride: 1st": "fullnameOverride:",
     "tls: {clients: [a_b, a-b]}": "tls.clients: two Secrets would be named stoa-client-a-b",
     "tls: {caSecret: stoa-client-app}": "tls.caSecret:",
+    "tls: {validity: 90s}": "tls.validity: 90s must be at least five times tls.trustDelay",
     "config: {data_dir: /x}": "config.data_dir: the chart manages this key",
     "config: {capacity: {max_nodes: 3}}": "config.capacity.max_nodes: the chart manages this key; use maxNodes",
     "node: {extraEnv: [{name: POD_IP}]}": "node.extraEnv: the name POD_IP",

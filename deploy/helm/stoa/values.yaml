@@ -95,7 +95,7 @@ upgrade:
 tls:
   # A Secret with a CA's tls.crt and tls.key, for example from cert-manager. Default: the controller creates a CA.
   caSecret: ""
-  # Certificates are renewed after two thirds of this.
+  # Certificates are renewed after two thirds of this. At least five times trustDelay.
   validity: 90d
   # How long a new CA is distributed before it signs certificates.
   trustDelay: 10m

@@ -2,6 +2,7 @@
 {{- include "stoa.validateNames" . -}}
 {{- include "stoa.validatePools" . -}}
 {{- include "stoa.validateConfig" . -}}
+{{- include "stoa.validateTls" .Values.tls -}}
 {{- include "stoa.validateComponents" . -}}
 {{- include "stoa.validateUpgrade" . -}}
 
@@ -77,6 +78,13 @@
 {{- end -}}
 {{- end -}}
 
+{{- /* A renewal must reach every pod before the previous certificate expires, also while the CA is being rotated. */ -}}
+{{- define "stoa.validateTls" -}}
+{{- if lt (include "stoa.seconds" .validity | int64) (include "stoa.seconds" .trustDelay | mul 5) -}}
+  {{- fail (printf "tls.validity: %s must be at least five times tls.trustDelay, %s, or certificates could expire in use" .validity .trustDelay) -}}
+{{- end -}}
+{{- end -}}
+
 {{- define "stoa.validateComponents" -}}
 {{- range $component, $values := pick .Values "controller" "backup" "archiver" "ingest" -}}
   {{- include "stoa.validateResources" (list (print $component ".") .resources) -}}
@@ -130,6 +138,10 @@
     {{- end -}}
   {{- end -}}
 {{- end -}}
+{{- end -}}
+
+{{- define "stoa.seconds" -}}
+{{- mul (regexFind "[0-9]+" . | atoi) (get (dict "s" 1 "m" 60 "h" 3600 "d" 86400) (trunc -1 .)) -}}
 {{- end -}}
 
 {{- /* A Kubernetes quantity as a plain number. */ -}}
