@@ -57,9 +57,12 @@ impl Controller {
     }
 
     pub async fn run(&mut self) {
+        let mut has_failed = false;
         loop {
             let pass = timeout(PASS_LIMIT, self.pass()).await.context("the Kubernetes API did not answer").flatten();
-            if let Some(error) = pass.as_ref().err().filter(|error| !is_conflict(error)) {
+            // One conflict is routine, but one that repeats stops the controller like any other error.
+            let is_repeated = std::mem::replace(&mut has_failed, pass.is_err());
+            if let Some(error) = pass.as_ref().err().filter(|error| is_repeated || !is_conflict(error)) {
                 let warning = Decision::warn("ReconcileFailed", describe(error));
                 let object = Object { kind: "ConfigMap", name: self.settings.clone(), ..Object::default() };
                 self.events.record(&self.kubernetes, &object, &warning).await;
