@@ -70,3 +70,21 @@ pub async fn serve(report: watch::Receiver<Report>) -> anyhow::Result<()> {
         tokio::spawn(async move { drop((tokio::time::timeout(CONNECTION_LIMIT, connection).await, slot)) });
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_metrics_have_the_series_that_the_alerts_use() {
+        let series = |report: Report| {
+            let body = report.respond("/metrics").unwrap().into_body();
+            Vec::from_iter(body.lines().filter(|line| !line.starts_with('#')).map(String::from))
+        };
+        assert_eq!(series(Report::new()), ["stoa_controller_leader 0"]);
+        assert_eq!(
+            series(Report { leads: true, warnings: ["VolumeLost"].into(), ..Report::new() }),
+            ["stoa_controller_leader 1", r#"stoa_controller_warning{reason="VolumeLost"} 1"#]
+        );
+    }
+}
