@@ -24,6 +24,19 @@ pub fn credentials(dir: impl AsRef<Path>, principal: &str) -> Result<Credentials
     Credentials::from_pem_files(&file("ca.pem".into()), &cert, &key, RealClock.wall())
 }
 
+/// For a client with an API key or token: as [`credentials`], or `ca.pem` alone if the directory has neither of the
+/// principal's files.
+///
+/// # Errors
+/// [`CredentialsError`], which names the file at fault.
+pub fn credentials_or_ca(dir: impl AsRef<Path>, principal: &str) -> Result<Credentials, CredentialsError> {
+    let dir = dir.as_ref();
+    match ["pem", "key"].iter().any(|extension| dir.join(format!("client-{principal}.{extension}")).exists()) {
+        true => credentials(dir, principal),
+        false => Credentials::from_ca_file(dir.join("ca.pem"), RealClock.wall()),
+    }
+}
+
 impl Client<QuicTransport> {
     /// Connects to the cluster that any of `seeds` belongs to, as the principal that the credentials name. `zone` is
     /// where this client runs; `project` is the one on whose behalf it asks. Runs on the tokio runtime around it.
@@ -82,11 +95,31 @@ impl Client<QuicTransport> {
         Self::connect_as(seeds, zone, caller, credentials).await
     }
 
+    /// As [`connect_with_key`](Self::connect_with_key), with an OpenID Connect token. Replace it with
+    /// [`set_token`](Self::set_token) before it expires.
+    ///
+    /// # Errors
+    /// As [`connect_to`](Self::connect_to), and if the token is invalid.
+    pub async fn connect_with_token(
+        seeds: Vec<Address>,
+        zone: &str,
+        project: &str,
+        credentials: Credentials,
+        token: &str,
+    ) -> Result<Self, ConnectError> {
+        let caller = Caller { project: project.to_owned(), principal: token_principal(token) };
+        Self::connect_as(seeds, zone, caller, credentials).await
+    }
+
+    /// Whether this client has a certificate, and not only the CA.
+    pub fn has_certificate(&self) -> bool {
+        !self.inner.shared.transport.identity().is_anonymous()
+    }
+
     /// Asks with the rights of an OpenID Connect token from now on, and no others; so do the views and groups that are open. Call it again
     /// with the next token before this one ends.
     pub fn set_token(&self, token: &str) {
-        let token = token.trim().trim_start_matches(TOKEN_MARK);
-        self.inner.shared.caller.send_modify(|caller| caller.principal = format!("{TOKEN_MARK}{token}"));
+        self.inner.shared.caller.send_modify(|caller| caller.principal = token_principal(token));
     }
 
     async fn connect_as(
@@ -102,4 +135,8 @@ impl Client<QuicTransport> {
         let (clock, entropy) = (Arc::new(RealClock), Arc::new(OsEntropy));
         Self::of(transport, seeds, zone, caller, clock, entropy, bounds).await
     }
+}
+
+fn token_principal(token: &str) -> String {
+    format!("{TOKEN_MARK}{}", token.trim().trim_start_matches(TOKEN_MARK))
 }

@@ -117,7 +117,7 @@ pub use changes::{After, Change, Changes, ChangesError};
 pub use chunks::{Chunk, ChunkBuilder};
 pub use client::Client;
 pub use columnar::Columnar;
-pub use connect::credentials;
+pub use connect::{credentials, credentials_or_ca};
 pub use drops::Droppable;
 pub use erasures::ErasureFilter;
 pub use error::{AdminError, CallError, ConnectError, ReadError, RowsError, WriteError};

@@ -174,6 +174,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             let caller = Caller::get(&mut Reader::new(body)).unwrap_or_default();
             let who = match (self.gate.who(from, &caller, &self.state().catalog), from) {
                 (Ok(who), _) => who.to_string(),
+                (Err(_), _) if from.is_anonymous() => crate::auth::anonymous::AUDIT_NAME.to_owned(),
                 (Err(_), PeerIdentity::Client(principal)) => principal.clone(),
                 (Err(_), PeerIdentity::Node(node)) => format!("a caller of node {node}"),
             };
@@ -208,6 +209,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let Some(kind) = Kind::from_number(header.kind) else {
             return Err(ErrorBody::new(ErrorCode::BadRequest, format!("there is no request of kind {}", header.kind)));
         };
+        self.authenticate_request(from, kind, &body)?;
         let first_contact = header.cluster == ClusterId(0) && matches!(kind, Kind::Map | Kind::Ping);
         if header.cluster != self.options.cluster && !first_contact {
             let message =

@@ -55,15 +55,20 @@ impl Connection {
         let Settings { seeds, certs, principal, zone, project, api_key, token } = settings;
         let seeds = seeds.iter().map(|seed| seed.parse().map_err(|why| invalid(format!("the seed {seed:?}: {why}"))));
         let seeds: Vec<Address> = seeds.collect::<PyResult<_>>()?;
-        let me = stoa_client::credentials(certs, &principal).map_err(invalid)?;
+        let has_secret = api_key.is_some() || token.is_some();
+        let load = if has_secret { stoa_client::credentials_or_ca } else { stoa_client::credentials };
+        let me = load(certs, &principal).map_err(invalid)?;
         if api_key.as_ref().is_some_and(|key| !key.starts_with(stoa_protocol::access::KEY_MARK)) {
             return Err(invalid("api_key is not a valid API key; create one with `stoa key create`"));
         }
         let engine = Engine::start()?;
         let client = engine.wait(py, async {
-            match &api_key {
-                Some(key) => Client::connect_with_key(seeds, &zone, &project, me, key).await,
-                None => Client::connect_to(seeds, &zone, &project, me).await,
+            match (&api_key, &token) {
+                (Some(key), _) => Client::connect_with_key(seeds, &zone, &project, me, key).await,
+                (None, Some(token)) if me.identity().is_anonymous() => {
+                    Client::connect_with_token(seeds, &zone, &project, me, token).await
+                }
+                (None, _) => Client::connect_to(seeds, &zone, &project, me).await,
             }
         })?;
         let client = client.map_err(of_connect)?;

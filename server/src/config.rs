@@ -21,6 +21,7 @@
 mod http;
 mod oidc;
 mod placement;
+mod tls;
 mod variables;
 
 use std::fs::File;
@@ -86,6 +87,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// Where the certificates are.
     pub tls: TlsConfig,
+    /// Whether native clients need a certificate.
+    pub client_certificates: stoa_env::transport::ClientCertificates,
     /// The first members of the root group: three nodes in three zones.
     pub root: Vec<RootMember>,
     /// How the default partition set is made.
@@ -637,7 +640,7 @@ struct ConfigFile {
     listen: Listen,
     advertise: Option<Called>,
     data_dir: PathBuf,
-    tls: TlsFile,
+    tls: tls::TlsFile,
     root: Vec<RootFile>,
     #[serde(default)]
     bootstrap: BootstrapConfig,
@@ -667,16 +670,6 @@ struct ClusterFile {
     name: String,
     id: String,
     version_max: Option<u32>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct TlsFile {
-    dir: Option<PathBuf>,
-    create: Option<bool>,
-    ca: Option<PathBuf>,
-    cert: Option<PathBuf>,
-    key: Option<PathBuf>,
 }
 
 #[derive(Deserialize)]
@@ -731,6 +724,7 @@ impl ConfigFile {
             listen: self.listen.0,
             advertise: self.advertise.map_or_else(|| self.listen.0.into(), |called| called.0),
             data_dir: base.join(self.data_dir),
+            client_certificates: self.tls.client_certificates,
             tls: self.tls.resolve(base)?,
             root: self.root.into_iter().map(member).collect(),
             bootstrap: self.bootstrap,
@@ -747,31 +741,6 @@ impl ConfigFile {
             partitions: self.partitions,
             threads: self.threads,
         })
-    }
-}
-
-impl TlsFile {
-    fn resolve(self, base: &Path) -> Result<TlsConfig, ConfigProblem> {
-        match (self.dir, self.create, self.ca, self.cert, self.key) {
-            (Some(dir), create, None, None, None) => {
-                Ok(TlsConfig::Dir { dir: base.join(dir), create: create.unwrap_or(false) })
-            }
-            (None, None, Some(ca), Some(cert), Some(key)) => {
-                Ok(TlsConfig::Files { ca: base.join(ca), cert: base.join(cert), key: base.join(key) })
-            }
-            (dir, create, ca, cert, key) => {
-                let given = [
-                    ("dir", dir.is_some()),
-                    ("create", create.is_some()),
-                    ("ca", ca.is_some()),
-                    ("cert", cert.is_some()),
-                    ("key", key.is_some()),
-                ];
-                let given: Vec<_> = given.iter().filter(|(_, is)| *is).map(|(name, _)| *name).collect();
-                let given = if given.is_empty() { "nothing".into() } else { given.join(", ") };
-                Err(ConfigProblem::Tls { given })
-            }
-        }
     }
 }
 

@@ -30,12 +30,17 @@ pub struct Cluster {
 impl Cluster {
     pub fn connect(runtime: &Handle, options: &ClusterOptions) -> anyhow::Result<Self> {
         let ClusterOptions { zone, project, .. } = options;
-        let credentials = stoa_client::credentials(&options.certs, &options.principal)
-            .context("reading the certificates (--certs, --principal)")?;
+        let has_secret = options.api_key.is_some() || options.token.is_some();
+        let load = if has_secret { stoa_client::credentials_or_ca } else { stoa_client::credentials };
+        let credentials =
+            load(&options.certs, &options.principal).context("reading the certificates (--certs, --principal)")?;
         let seeds = options.seeds.iter().map(|seed| seed.parse::<Address>()).collect::<Result<_, _>>()?;
-        let client = match &options.api_key {
-            Some(key) => runtime.block_on(Client::connect_with_key(seeds, zone, project, credentials, key)),
-            None => runtime.block_on(Client::connect_to(seeds, zone, project, credentials)),
+        let client = match (&options.api_key, &options.token) {
+            (Some(key), _) => runtime.block_on(Client::connect_with_key(seeds, zone, project, credentials, key)),
+            (None, Some(token)) if credentials.identity().is_anonymous() => {
+                runtime.block_on(Client::connect_with_token(seeds, zone, project, credentials, token))
+            }
+            (None, _) => runtime.block_on(Client::connect_to(seeds, zone, project, credentials)),
         };
         let client = client.with_context(|| format!("connecting to {} (--seeds)", options.seeds.join(", ")))?;
         options.token.iter().for_each(|token| client.set_token(token));

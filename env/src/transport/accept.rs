@@ -15,6 +15,7 @@ use rustls::pki_types::CertificateDer;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinError;
 
+use super::anonymous;
 use super::complaints::Complaints;
 use super::credentials::identity_of;
 use super::limits::{
@@ -49,6 +50,7 @@ pub(super) struct Acceptor<H> {
     connections: Arc<Semaphore>,
     clients: Arc<Semaphore>,
     handshakes: Arc<Semaphore>,
+    unauthenticated: Arc<Semaphore>,
     pub counted: Counted,
     failures: Complaints,
     pub options: QuicOptions,
@@ -59,6 +61,8 @@ pub(super) struct Counted {
     connections: Gauge,
     clients: Gauge,
     handshakes: Gauge,
+    unauthenticated: Gauge,
+    pub unauthenticated_requests: Gauge,
     pub client_requests: Gauge,
     pub client_answers: Gauge,
 }
@@ -81,6 +85,11 @@ impl<H: Handler> Acceptor<H> {
                 connections: gauge("transport: inbound connections", options.inbound_connections_max),
                 clients: gauge("transport: inbound connections of clients", options.inbound_clients_max),
                 handshakes: gauge("transport: handshakes", HANDSHAKES_MAX),
+                unauthenticated: gauge("transport: slots of unauthenticated connections", anonymous::SLOTS_MAX),
+                unauthenticated_requests: gauge(
+                    "transport: bytes of large unauthenticated requests",
+                    anonymous::REQUEST_BYTES_MAX,
+                ),
                 client_requests: gauge(
                     "transport: bytes of large requests of clients that are read",
                     options.client_request_bytes_max,
@@ -93,6 +102,7 @@ impl<H: Handler> Acceptor<H> {
             connections: Arc::new(Semaphore::new(options.inbound_connections_max)),
             clients: Arc::new(Semaphore::new(options.inbound_clients_max)),
             handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
+            unauthenticated: Arc::new(Semaphore::new(anonymous::SLOTS_MAX)),
             failures: Complaints::default(),
             options,
         })
@@ -109,6 +119,12 @@ impl<H: Handler> Acceptor<H> {
     pub fn enter_client(&self) -> Option<Permit> {
         let place = self.clients.clone().try_acquire_owned().ok()?;
         Some((self.counted.clients.hold(1), place))
+    }
+
+    /// Slots for a connection that has not authenticated yet, if enough are free.
+    pub fn enter_unauthenticated(&self, slots: u32) -> Option<Permit> {
+        let permit = self.unauthenticated.clone().try_acquire_many_owned(slots).ok()?;
+        Some((self.counted.unauthenticated.hold(slots.into()), permit))
     }
 
     /// Refuses the connection, asks it to prove its address, or starts its task.
@@ -144,6 +160,16 @@ impl<H: Handler> Acceptor<H> {
             tracing::error!(from = %addr, "a connection completed the handshake without an identity or channel");
             return connection.close(CloseCode::NotAllowed.code(), b"no identity or channel");
         };
+        let first = match from.is_anonymous() {
+            false => None,
+            true => match self.authenticate(&connection, channel).await {
+                Ok(first) => Some(first),
+                Err((code, why)) => {
+                    self.complain(addr, why);
+                    return connection.close(code.code(), why.as_bytes());
+                }
+            },
+        };
         let client_place = match (&from, channel) {
             (PeerIdentity::Node(_), _) => None,
             (PeerIdentity::Client(principal), Channel::Client) => {
@@ -159,7 +185,43 @@ impl<H: Handler> Acceptor<H> {
             }
         };
         let place = Place { _connection: connection_place, _client: client_place };
-        self.requests(connection, Arc::new(from), channel, place).await;
+        self.requests(connection, Arc::new(from), channel, place, first).await;
+    }
+
+    /// Reads the requests of a client without a certificate one at a time, and returns the first that authenticates.
+    async fn authenticate(
+        &self,
+        connection: &Connection,
+        channel: Channel,
+    ) -> Result<(Reply, Bytes), (CloseCode, &'static str)> {
+        if channel != Channel::Client {
+            return Err((CloseCode::NotAllowed, "the channel is restricted to nodes"));
+        }
+        let _slots = self.enter_unauthenticated(anonymous::QUIC_SLOTS).ok_or((CloseCode::Busy, anonymous::TOO_MANY))?;
+        let places = self.large_request_places();
+        let large = LargeRequests { places: &places, bytes: Some(&self.counted.unauthenticated_requests) };
+        let attempts = async {
+            for _ in 0..anonymous::ATTEMPTS_MAX {
+                let (send, mut recv) = connection.accept_bi().await.ok()?;
+                let mut reply = Reply { send, open: true };
+                match read_whole(&mut recv, self.options.frame_bytes_max, Some(large)).await {
+                    Ok(request) => match self.handler.authenticate(&request) {
+                        Ok(()) => return Some((reply, request)),
+                        Err(refusal) => reply.send(refusal).await,
+                    },
+                    Err(WholeError::TooLarge(_)) => reply.refuse(&mut recv, ResetCode::RequestTooLarge),
+                    Err(WholeError::TooMany) => reply.refuse(&mut recv, ResetCode::RequestsTooMany),
+                    Err(WholeError::Read(_)) => {}
+                }
+            }
+            None
+        };
+        let first = tokio::time::timeout(anonymous::AUTHENTICATE_WITHIN, attempts).await;
+        first.ok().flatten().ok_or((CloseCode::NotAllowed, anonymous::NOT_AUTHENTICATED))
+    }
+
+    fn large_request_places(&self) -> Places {
+        Places::new(&self.options.bounds, "transport: large requests of a connection", LARGE_REQUESTS_MAX)
     }
 
     /// Says that a handshake failed. Anybody can make one fail, so it is not said of each.
@@ -177,6 +239,7 @@ impl<H: Handler> Acceptor<H> {
         from: Arc<PeerIdentity>,
         channel: Channel,
         _place: Place,
+        first: Option<(Reply, Bytes)>,
     ) {
         let limits = ChannelLimits::of(channel);
         connection.set_max_concurrent_bi_streams(VarInt::from_u32(limits.streams_max));
@@ -184,11 +247,7 @@ impl<H: Handler> Acceptor<H> {
         let line = Arc::new(Line {
             from,
             channel,
-            large_requests: Places::new(
-                &self.options.bounds,
-                "transport: large requests of a connection",
-                LARGE_REQUESTS_MAX,
-            ),
+            large_requests: self.large_request_places(),
             answer_bytes: Places::new(
                 &self.options.bounds,
                 "transport: bytes of answers that a connection has not taken",
@@ -197,6 +256,9 @@ impl<H: Handler> Acceptor<H> {
         });
         let counted = self.options.bounds.gauge(limits.requests, u64::from(limits.streams_max));
         let mut requests = JoinSet::new();
+        if let Some((reply, request)) = first {
+            requests.spawn(self.clone().respond(line.clone(), reply, request));
+        }
         loop {
             tokio::select! {
                 biased;
@@ -236,6 +298,11 @@ impl<H: Handler> Acceptor<H> {
             Err(_) => return reply.refuse(&mut recv, ResetCode::RequestTooSlow),
         };
         drop(recv);
+        self.respond(line, reply, request).await;
+    }
+
+    async fn respond(self: Arc<Self>, line: Arc<Line>, mut reply: Reply, request: Bytes) {
+        let limit = self.options.frame_bytes_max;
         let handling = self.handler.clone().handle(line.from.clone(), line.channel, request);
         let Ok(answer) = tokio::time::timeout(self.options.answer_within, handling).await else {
             tracing::error!(from = ?line.from, channel = ?line.channel, "request handler timed out and was cancelled");
@@ -332,8 +399,10 @@ impl Drop for Reply {
 
 /// Identity and channel of a connection whose handshake is done.
 fn proven(connection: &Connection) -> Option<(PeerIdentity, Channel)> {
-    let chain = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
-    let identity = identity_of(chain.first()?).ok()?;
+    let identity = match connection.peer_identity() {
+        Some(chain) => identity_of(chain.downcast::<Vec<CertificateDer<'static>>>().ok()?.first()?).ok()?,
+        None => PeerIdentity::ANONYMOUS,
+    };
     let handshake = connection.handshake_data()?.downcast::<HandshakeData>().ok()?;
     Some((identity, channel_of(handshake.protocol.as_deref()?)?))
 }

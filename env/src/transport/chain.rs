@@ -65,7 +65,7 @@ impl<'a> Certificate<'a> {
     }
 }
 
-/// Neither list is empty. `own` starts with the leaf.
+/// `own` starts with the leaf. Neither list is empty, except `own` for [`Chain::check_authorities`].
 pub(super) struct Chain<'a> {
     pub authorities: Vec<Certificate<'a>>,
     pub own: Vec<Certificate<'a>>,
@@ -88,6 +88,18 @@ impl Chain<'_> {
         // A CA that is not valid yet stays, because unchanged files are not loaded again.
         let trust = self.trust(self.authorities.iter().filter(|ca| ca.not_after >= now))?;
         Ok((trust, (wall(first.not_before), wall(first.not_after))))
+    }
+
+    /// Returns the CAs to trust, and the validity period of the valid one that expires last.
+    pub fn check_authorities(&self, now: WallTime) -> Result<(Trust, (WallTime, WallTime)), CredentialsError> {
+        let now = now.0.div_euclid(1_000_000);
+        let last = self.authorities.iter().max_by_key(|ca| (ca.validity_error(now).is_none(), ca.not_after));
+        let last = last.expect("a bundle has at least one certificate");
+        if let Some(error) = last.validity_error(now) {
+            return Err(error);
+        }
+        let trust = self.trust(self.authorities.iter().filter(|ca| ca.not_after >= now))?;
+        Ok((trust, (wall(last.not_before), wall(last.not_after))))
     }
 
     fn issuers(&self) -> impl Iterator<Item = &Certificate<'_>> {

@@ -103,35 +103,39 @@ pub enum CredentialsError {
 }
 
 /// A proven identity and the CA that others must be signed by. Cheap to clone; the private key is never printed.
+/// A client that authenticates with an API key or token can have [the CA alone](Self::from_ca_file).
 #[derive(Clone)]
 pub struct Credentials {
     pub(super) trust: Arc<Trust>,
     pub(super) chain: Vec<CertificateDer<'static>>,
-    pub(super) key: Arc<PrivateKeyDer<'static>>,
+    pub(super) key: Option<Arc<PrivateKeyDer<'static>>>,
     identity: PeerIdentity,
     validity: (WallTime, WallTime),
     files: Option<Arc<Files>>,
 }
 
-/// The CA, certificate and key files, with the contents that were loaded.
+/// The CA file, then the certificate and key files if there are any, with the contents that were loaded.
 struct Files {
-    paths: [PathBuf; 3],
-    contents: [Vec<u8>; 3],
+    paths: Vec<PathBuf>,
+    contents: Vec<Vec<u8>>,
 }
 
 impl Files {
-    fn read(paths: [PathBuf; 3]) -> Result<Self, CredentialsError> {
-        let [ca, cert, key] = &paths;
-        let contents = [read(ca, A_CERTIFICATE)?, read(cert, A_CERTIFICATE)?, read(key, A_KEY)?];
+    fn read(paths: Vec<PathBuf>) -> Result<Self, CredentialsError> {
+        let files = paths.iter().zip([A_CERTIFICATE, A_CERTIFICATE, A_KEY]);
+        let contents = files.map(|(path, expected)| read(path, expected)).collect::<Result<_, _>>()?;
         Ok(Self { paths, contents })
     }
 
     fn load(self, expected: Option<&PeerIdentity>, now: WallTime) -> Result<Credentials, CredentialsError> {
-        let names = self.paths.each_ref().map(|path| path.display().to_string());
-        let [ca, cert, key] = [0, 1, 2].map(|at| Source { name: &names[at], pem: &self.contents[at] });
-        let credentials = Credentials::load(ca, cert, key, expected, now)?;
+        let names: Vec<_> = self.paths.iter().map(|path| path.display().to_string()).collect();
+        let source = |at: usize| Source { name: &names[at], pem: &self.contents[at] };
+        let credentials = match names.len() {
+            1 => Credentials::load_ca(source(0), now)?,
+            _ => Credentials::load(source(0), source(1), source(2), expected, now)?,
+        };
         // The working directory may change. Symbolic links stay unresolved: Kubernetes renews files by replacing one.
-        let paths = self.paths.map(|path| std::path::absolute(&path).unwrap_or(path));
+        let paths = self.paths.into_iter().map(|path| std::path::absolute(&path).unwrap_or(path)).collect();
         Ok(Credentials { files: Some(Arc::new(Self { paths, contents: self.contents })), ..credentials })
     }
 }
@@ -150,7 +154,21 @@ impl Credentials {
     /// # Errors
     /// [`CredentialsError`], which names the file at fault.
     pub fn from_pem_files(ca: &Path, cert: &Path, key: &Path, now: WallTime) -> Result<Self, CredentialsError> {
-        Files::read([ca, cert, key].map(Path::to_owned))?.load(None, now)
+        Files::read([ca, cert, key].map(Path::to_owned).into())?.load(None, now)
+    }
+
+    /// Credentials without a certificate, for a client that authenticates with an API key or token. The nodes must
+    /// have `tls.client_certificates: optional`. A client reloads the file when it changes.
+    ///
+    /// # Errors
+    /// [`CredentialsError`], if the file has no CA certificate that is valid at `now`.
+    pub fn from_ca_file(ca: impl AsRef<Path>, now: WallTime) -> Result<Self, CredentialsError> {
+        Files::read(vec![ca.as_ref().to_owned()])?.load(None, now)
+    }
+
+    /// As [`Credentials::from_ca_file`], from PEM text.
+    pub fn from_ca_pem(ca: impl AsRef<[u8]>, now: WallTime) -> Result<Self, CredentialsError> {
+        Self::load_ca(Source { name: "the CA", pem: ca.as_ref() }, now)
     }
 
     /// New credentials for the same identity, if these came from files that have changed.
@@ -177,8 +195,16 @@ impl Credentials {
     }
 
     /// The validity period of the first certificate to expire in this process's chain: leaf, intermediate or root.
+    /// Without a certificate, that of the last CA to expire.
     pub fn validity(&self) -> (WallTime, WallTime) {
         self.validity
+    }
+
+    fn load_ca(ca: Source<'_>, now: WallTime) -> Result<Self, CredentialsError> {
+        let (bundle, identity) = (certificates(ca)?, PeerIdentity::ANONYMOUS);
+        let authorities = Certificate::parse_all(ca.name, &bundle)?;
+        let (trust, validity) = Chain { authorities, own: Vec::new(), identity: &identity }.check_authorities(now)?;
+        Ok(Self { trust: Arc::new(trust), chain: Vec::new(), key: None, identity, validity, files: None })
     }
 
     fn load(
@@ -199,7 +225,7 @@ impl Credentials {
             return Err(wrong_identity(format!("it was issued to {identity:?}, but this process is {expected:?}")));
         }
         let (trust, validity) = Chain { authorities, own, identity: &identity }.check(now)?;
-        Ok(Self { trust: Arc::new(trust), chain, key: Arc::new(private), identity, validity, files: None })
+        Ok(Self { trust: Arc::new(trust), chain, key: Some(Arc::new(private)), identity, validity, files: None })
     }
 }
 

@@ -6,6 +6,7 @@
 
 mod accept;
 mod address;
+mod anonymous;
 mod chain;
 mod complaints;
 pub mod credentials;
@@ -29,6 +30,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 pub use self::address::{Address, NoAddress};
+pub use self::anonymous::ClientCertificates;
 pub use self::limits::Over;
 pub use self::real::RealTransport;
 pub use self::tls::{caller_of, https_config};
@@ -63,8 +65,19 @@ pub enum Channel {
 pub enum PeerIdentity {
     /// A node of this cluster.
     Node(u64),
-    /// A client, with the principal that its certificate names.
+    /// A client, with the principal that its certificate names; empty if it has no certificate.
     Client(String),
+}
+
+impl PeerIdentity {
+    /// A client without a certificate. No certificate can name an empty principal.
+    pub const ANONYMOUS: Self = Self::Client(String::new());
+
+    /// Whether this is a client without a certificate.
+    #[inline]
+    pub fn is_anonymous(&self) -> bool {
+        matches!(self, Self::Client(principal) if principal.is_empty())
+    }
 }
 
 /// Why a call gave no answer. `NotSent` and `NoRoom` say that the peer has not acted on the request, `AnswerDropped` that it
@@ -170,6 +183,15 @@ pub trait Handler: Send + Sync + 'static {
         channel: Channel,
         request: Bytes,
     ) -> impl Future<Output = Bytes> + Send;
+
+    /// Checks the credentials in a request from a client without a certificate. No other method sees a connection's
+    /// requests until one has passed; the handler must check later ones itself. Must not block or panic.
+    ///
+    /// # Errors
+    /// The response to send instead.
+    fn authenticate(&self, _request: &Bytes) -> Result<(), Bytes> {
+        Err(Bytes::new())
+    }
 
     /// `None` unless this is a request that [`answer_now`](Self::answer_now) may answer. Must not panic.
     fn haste(&self, _request: &[u8]) -> Option<Haste> {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use quinn::{ApplicationClose, ConnectError, ConnectionClose, ConnectionError, TransportErrorCode, VarInt};
 
 use super::TransportError;
+use super::anonymous::CERTIFICATE_REQUIRED;
 use super::stream::ResetCode;
 
 /// Why a side closed a whole connection.
@@ -132,12 +133,14 @@ enum Refuser {
 fn alert(addr: SocketAddr, code: TransportErrorCode, text: String, refuser: Refuser) -> Option<TransportError> {
     const NO_APPLICATION_PROTOCOL: u64 = 120;
     const INTERNAL_ERROR: u64 = 80;
+    const NO_CERTIFICATE: u64 = 116;
     let alert = u64::from(code).checked_sub(0x100).filter(|alert| *alert < 0x100)?;
     match alert {
         NO_APPLICATION_PROTOCOL => {
             let reason = "the peer does not support protocol stoa/1 on this channel".to_owned();
             Some(TransportError::NotSent { addr, reason })
         }
+        NO_CERTIFICATE => Some(TransportError::Untrusted { addr, reason: CERTIFICATE_REQUIRED.to_owned() }),
         INTERNAL_ERROR => Some(TransportError::NotSent { addr, reason: format!("TLS failed: {text}") }),
         _ => {
             let text = if text.is_empty() { format!("TLS alert {alert}") } else { text };

@@ -5,6 +5,7 @@
 //! | `quic.rs` | the endpoint; one call |
 //! | `pool.rs` | outbound connections |
 //! | `accept.rs` | inbound connections and their requests |
+//! | `anonymous.rs` | limits on connections without a client certificate |
 //! | `complaints.rs` | how often the log hears of handshakes that failed |
 //! | `stream.rs` | one message on one stream, reset codes |
 //! | `outcome.rs` | what quinn's errors mean to a caller |
@@ -43,7 +44,7 @@ use super::pool::Pool;
 use super::stream::{ResetCode, WholeError, read_whole};
 use super::timers::InStep;
 use super::tls::{reset_key, server_config};
-use super::{Channel, Handler, Peer, TransportError};
+use super::{Channel, ClientCertificates, Handler, Peer, TransportError};
 use crate::{Entropy, TaskGroup};
 
 /// One socket and its connections. All ends when it is dropped.
@@ -58,12 +59,12 @@ pub(super) struct Quic {
 /// What new connections of others are taken with.
 struct Accepting {
     credentials: Credentials,
-    serving: bool,
+    serving: Option<ClientCertificates>,
 }
 
 impl Quic {
     pub fn on(socket: UdpSocket, credentials: Credentials, options: QuicOptions) -> std::io::Result<Self> {
-        let mut config = EndpointConfig::new(reset_key(&credentials));
+        let mut config = EndpointConfig::new(reset_key(&credentials, &*options.entropy));
         let entropy = options.entropy.clone();
         config
             .max_udp_payload_size(options.udp_payload_bytes_max)
@@ -73,23 +74,23 @@ impl Quic {
             .min_reset_interval(Duration::from_millis(1));
         let endpoint = Endpoint::new(config, None, socket, Arc::new(InStep(options.clock.clone())))?;
         let pool = Arc::new(Pool::new(endpoint.clone(), &credentials, options.clone()));
-        let accepting = Mutex::new(Accepting { credentials, serving: false });
+        let accepting = Mutex::new(Accepting { credentials, serving: None });
         Ok(Self { endpoint, pool, tasks: TaskGroup::new(), accepting, options })
     }
 
-    pub fn serve<H: Handler>(&self, node: Arc<Acceptor<H>>) {
+    pub fn serve<H: Handler>(&self, node: Arc<Acceptor<H>>, clients: ClientCertificates) {
         let mut accepting = self.accepting();
-        assert!(!accepting.serving, "a transport serves one handler");
-        accepting.serving = true;
-        self.accept_with(&accepting.credentials);
+        assert!(accepting.serving.is_none(), "a transport serves one handler");
+        accepting.serving = Some(clients);
+        self.accept_with(&accepting.credentials, clients);
         self.tasks.spawn("accept", accept(self.endpoint.clone(), node));
     }
 
     pub fn renew(&self, credentials: Credentials) {
         let mut accepting = self.accepting();
         self.pool.renew(&credentials);
-        if accepting.serving {
-            self.accept_with(&credentials);
+        if let Some(clients) = accepting.serving {
+            self.accept_with(&credentials, clients);
         }
         accepting.credentials = credentials;
     }
@@ -109,8 +110,8 @@ impl Quic {
         self.accepting.lock().unwrap_or_else(|e| e.into_inner())
     }
 
-    fn accept_with(&self, credentials: &Credentials) {
-        let tls = QuicServerConfig::try_from(server_config(credentials, &self.options.clock));
+    fn accept_with(&self, credentials: &Credentials, clients: ClientCertificates) {
+        let tls = QuicServerConfig::try_from(server_config(credentials, &self.options.clock, clients));
         let mut config =
             ServerConfig::with_crypto(Arc::new(tls.expect("the provider has QUIC's initial suite, AES-128-GCM")));
         config

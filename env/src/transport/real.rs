@@ -1,13 +1,14 @@
 //! The real [`Transport`]: QUIC between nodes, and for clients TLS over TCP or QUIC, whichever gets through.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
+use super::ClientCertificates;
 use super::accept::Acceptor;
 use super::limits::Over;
 use super::outcome::Stage;
@@ -55,6 +56,8 @@ struct Shared {
     listener: Mutex<Option<TcpListener>>,
     /// What connections over TCP are taken with.
     accepting: watch::Sender<Arc<rustls::ServerConfig>>,
+    /// Set when it starts to serve.
+    clients: OnceLock<ClientCertificates>,
     tasks: TaskGroup,
     identity: PeerIdentity,
     credentials: Arc<Current>,
@@ -111,7 +114,8 @@ impl RealTransport {
         let shared = Shared {
             dialer: Dialer::new(&credentials, options.clone()),
             listener: Mutex::new(listener),
-            accepting: watch::Sender::new(accepting(&credentials, &options)),
+            accepting: watch::Sender::new(accepting(&credentials, &options, ClientCertificates::Required)),
+            clients: OnceLock::new(),
             tasks: TaskGroup::new(),
             identity: credentials.identity().clone(),
             credentials: Current::new(credentials.clone()),
@@ -129,10 +133,17 @@ impl RealTransport {
     /// # Panics
     /// If called twice, or on a transport of [`client_only`](Self::client_only) with a client's credentials.
     pub fn serve<H: Handler>(&self, handler: Arc<H>) {
+        self.serve_with(handler, ClientCertificates::Required);
+    }
+
+    /// As [`serve`](Self::serve), and can also accept clients without a certificate.
+    pub fn serve_with<H: Handler>(&self, handler: Arc<H>, clients: ClientCertificates) {
         let shared = &self.shared;
         assert!(matches!(shared.identity, PeerIdentity::Node(_)), "only a node serves");
         let node = Acceptor::new(handler, shared.options.clone());
-        shared.quic.serve(node.clone());
+        shared.quic.serve(node.clone(), clients);
+        shared.clients.get_or_init(|| clients);
+        shared.credentials.reinstall(|credentials| shared.accept_tcp_with(credentials));
         if let Some(listener) = shared.listener.lock().unwrap_or_else(PoisonError::into_inner).take() {
             shared.tasks.spawn("listen", listen(listener, node, shared.accepting.subscribe()));
         }
@@ -178,8 +189,12 @@ impl RealTransport {
     }
 }
 
-fn accepting(credentials: &Credentials, options: &QuicOptions) -> Arc<rustls::ServerConfig> {
-    let mut config = server_config(credentials, &options.clock);
+fn accepting(
+    credentials: &Credentials,
+    options: &QuicOptions,
+    clients: ClientCertificates,
+) -> Arc<rustls::ServerConfig> {
+    let mut config = server_config(credentials, &options.clock, clients);
     config.alpn_protocols = vec![alpn(Channel::Client).to_vec()];
     Arc::new(config)
 }
@@ -215,8 +230,13 @@ impl Transport for RealTransport {
 impl Shared {
     fn install(&self, credentials: Credentials) {
         self.dialer.renew(&credentials);
-        self.accepting.send_replace(accepting(&credentials, &self.options));
+        self.accept_tcp_with(&credentials);
         self.quic.renew(credentials);
+    }
+
+    fn accept_tcp_with(&self, credentials: &Credentials) {
+        let clients = self.clients.get().copied().unwrap_or_default();
+        self.accepting.send_replace(accepting(credentials, &self.options, clients));
     }
 
     fn prefers_tcp(&self, channel: Channel) -> bool {

@@ -29,6 +29,11 @@ impl Current {
         *state = State { credentials, reload_error: None };
     }
 
+    /// Calls `install` with the current credentials, under the same lock.
+    pub fn reinstall(&self, install: impl FnOnce(&Credentials)) {
+        install(&self.lock().credentials);
+    }
+
     /// Over TCP a peer cannot say why it rejects a certificate, and many client programs collect no log.
     #[cold]
     pub fn explain(&self, mut error: TransportError, now: WallTime) -> TransportError {
@@ -49,12 +54,12 @@ impl Current {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let (old, now) = (self.lock().credentials.clone(), clock.wall());
-            let old_key = old.key.clone();
+            let old_trust = old.trust.clone();
             #[allow(clippy::disallowed_methods, reason = "never simulated, and a slow volume must not delay requests")]
             let Ok(loaded) = tokio::task::spawn_blocking(move || old.reloaded(now)).await else { continue };
             let mut state = self.lock();
             // An explicit renewal in the meantime takes precedence.
-            if !Arc::ptr_eq(&old_key, &state.credentials.key) {
+            if !Arc::ptr_eq(&old_trust, &state.credentials.trust) {
                 continue;
             }
             match loaded {

@@ -22,8 +22,10 @@ use rustls::{
 };
 
 use super::credentials::{ANY_NODE_NAME, Credentials, identity_of, node_name, unix};
-use super::{Channel, PeerIdentity};
-use crate::Clock;
+use super::{Channel, ClientCertificates, PeerIdentity};
+use crate::{Clock, Entropy};
+
+const KEY_CHECKED: &str = "the key was checked against the certificate when the credentials were loaded";
 
 /// All channels, in the order of their numbers.
 pub(super) const CHANNELS: [Channel; 4] = [Channel::Liveness, Channel::Append, Channel::Snapshot, Channel::Client];
@@ -112,8 +114,13 @@ impl fmt::Debug for Trust {
 }
 
 /// TLS of a node that accepts connections.
-pub(super) fn server_config(credentials: &Credentials, clock: &Arc<dyn Clock>) -> rustls::ServerConfig {
-    accepting(credentials, clock, Arc::new(DialerVerifier { trust: credentials.trust.clone(), is_needed: true }))
+pub(super) fn server_config(
+    credentials: &Credentials,
+    clock: &Arc<dyn Clock>,
+    clients: ClientCertificates,
+) -> rustls::ServerConfig {
+    let is_needed = clients == ClientCertificates::Required;
+    accepting(credentials, clock, Arc::new(DialerVerifier { trust: credentials.trust.clone(), is_needed }))
 }
 
 /// The same for HTTPS, where a caller may prove itself in other ways than by a certificate.
@@ -130,12 +137,15 @@ pub fn caller_of(tls: &rustls::ServerConnection) -> Option<PeerIdentity> {
 }
 
 fn accepting(credentials: &Credentials, clock: &Arc<dyn Clock>, verifier: Arc<DialerVerifier>) -> rustls::ServerConfig {
-    let mut config = rustls::ServerConfig::builder_with_details(Arc::new(provider()), calendar(clock))
+    let builder = rustls::ServerConfig::builder_with_details(Arc::new(provider()), calendar(clock))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("the provider has suites of TLS 1.3")
-        .with_client_cert_verifier(verifier)
-        .with_single_cert(credentials.chain.clone(), credentials.key.clone_key())
-        .expect("the key was checked against the certificate when the credentials were loaded");
+        .with_client_cert_verifier(verifier);
+    let mut config = match &credentials.key {
+        Some(key) => builder.with_single_cert(credentials.chain.clone(), key.clone_key()).expect(KEY_CHECKED),
+        // An empty resolver fails every handshake.
+        None => builder.with_cert_resolver(Arc::new(rustls::server::ResolvesServerCertUsingSni::new())),
+    };
     config.alpn_protocols = CHANNELS.iter().map(|channel| alpn(*channel).to_vec()).collect();
     config.send_tls13_tickets = 0;
     config.max_early_data_size = 0;
@@ -150,13 +160,15 @@ pub(super) fn client_config(
     channel: Channel,
 ) -> rustls::ClientConfig {
     let verifier = Arc::new(NodeVerifier { trust: credentials.trust.clone() });
-    let mut config = rustls::ClientConfig::builder_with_details(Arc::new(provider()), calendar(clock))
+    let builder = rustls::ClientConfig::builder_with_details(Arc::new(provider()), calendar(clock))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("the provider has suites of TLS 1.3")
         .dangerous() // stricter than the default, not laxer: see `NodeVerifier`
-        .with_custom_certificate_verifier(verifier)
-        .with_client_auth_cert(credentials.chain.clone(), credentials.key.clone_key())
-        .expect("the key was checked against the certificate when the credentials were loaded");
+        .with_custom_certificate_verifier(verifier);
+    let mut config = match &credentials.key {
+        Some(key) => builder.with_client_auth_cert(credentials.chain.clone(), key.clone_key()).expect(KEY_CHECKED),
+        None => builder.with_no_client_auth(),
+    };
     config.alpn_protocols = vec![alpn(channel).to_vec()];
     config.resumption = rustls::client::Resumption::disabled();
     config.enable_early_data = false;
@@ -165,9 +177,12 @@ pub(super) fn client_config(
 
 /// The key of stateless resets, derived from the private key: a restarted node can then tell its peers at their first
 /// packet that their old connections are gone, instead of leaving them to the idle time.
-pub(super) fn reset_key(credentials: &Credentials) -> Arc<dyn HmacKey> {
+pub(super) fn reset_key(credentials: &Credentials, entropy: &dyn Entropy) -> Arc<dyn HmacKey> {
+    let Some(key) = &credentials.key else {
+        return Arc::new(Sha256Key(OkmBlock::new(&entropy.next_u128().to_le_bytes())));
+    };
     let secret = Sha256Key(OkmBlock::new(b"stoa: key of stateless resets, 1"));
-    Arc::new(Sha256Key(OkmBlock::new(secret.tag(credentials.key.secret_der()).as_ref())))
+    Arc::new(Sha256Key(OkmBlock::new(secret.tag(key.secret_der()).as_ref())))
 }
 
 /// HMAC-SHA256 with the provider's implementation.

@@ -26,6 +26,10 @@ impl<D: Disk, T: Transport> Handler for Node<D, T> {
         self.handle_frame(&from, request).await
     }
 
+    fn authenticate(&self, request: &Bytes) -> Result<(), Bytes> {
+        self.authenticate_connection(request)
+    }
+
     fn haste(&self, request: &[u8]) -> Option<Haste> {
         let header = glance(request).filter(|header| header.kind == Kind::Read as u16)?;
         let patience = Duration::from_micros(header.remaining_us);

@@ -42,8 +42,9 @@ def connect(
     """Connects to a cluster through any of `seeds` (HOST:PORT).
 
     `certs` is the directory with ca.pem, client-PRINCIPAL.pem and client-PRINCIPAL.key. Reads prefer replicas in
-    `zone`. With `api_key` or `token`, the client has only that credential's permissions. Omitted arguments default to
-    STOA_SEEDS, STOA_CERTS and so on, then to the `stoa dev` cluster in the current directory.
+    `zone`. With `api_key` or `token`, the client has only that credential's permissions, and ca.pem is enough if the
+    cluster allows it. Omitted arguments default to STOA_SEEDS, STOA_CERTS and so on, then to the `stoa dev` cluster in
+    the current directory.
     """
     certs = certs or os.getenv("STOA_CERTS")
     usual = (None if certs else of_dev(Path(DEV_DIRECTORY))) or Settings([], "certs")

@@ -31,8 +31,8 @@ pub struct Connect {
     /// Zone that this command runs in. Reads prefer replicas in this zone.
     #[arg(long, env = "STOA_ZONE", default_value = "")]
     pub zone: String,
-    /// Directory with ca.pem, client-PRINCIPAL.pem and client-PRINCIPAL.key. [default: from `stoa dev` in this
-    /// directory, otherwise certs]
+    /// Directory with ca.pem, client-PRINCIPAL.pem and client-PRINCIPAL.key. With an API key or token, ca.pem is enough
+    /// if the cluster allows it. [default: from `stoa dev` in this directory, otherwise certs]
     #[arg(long, env = "STOA_CERTS")]
     pub certs: Option<PathBuf>,
     /// The principal whose certificate is used.
@@ -53,24 +53,28 @@ impl Connect {
     /// Makes first contact.
     pub async fn client(&self) -> anyhow::Result<Client<QuicTransport>> {
         let found = self.find(Path::new(dev::DIR))?;
-        let credentials =
-            stoa_client::credentials(&found.certs, &self.principal).with_context(|| match found.certs.exists() {
-                true => "reading the certificates (--certs, --principal)",
-                false => {
-                    "reading the certificates (--certs, --principal); `stoa dev` starts a local cluster that needs \
+        let has_secret = self.api_key.is_some() || self.token.is_some();
+        let load = if has_secret { stoa_client::credentials_or_ca } else { stoa_client::credentials };
+        let credentials = load(&found.certs, &self.principal).with_context(|| match found.certs.exists() {
+            true => "reading the certificates (--certs, --principal)",
+            false => {
+                "reading the certificates (--certs, --principal); `stoa dev` starts a local cluster that needs \
              neither option"
-                }
-            })?;
+            }
+        })?;
         if found.is_dev && self.seeds.is_empty() {
             wait_for_dev(&found.seeds).await?;
         }
         let (seeds, zone, project) = (found.seeds.clone(), &found.zone, &self.project);
-        let client = match &self.api_key {
-            Some(key) if !key.starts_with(KEY_MARK) => {
+        let client = match (&self.api_key, &self.token) {
+            (Some(key), _) if !key.starts_with(KEY_MARK) => {
                 bail!("invalid API key (--api-key): it must start with {KEY_MARK}")
             }
-            Some(key) => Client::connect_with_key(seeds, zone, project, credentials, key).await,
-            None => Client::connect_to(seeds, zone, project, credentials).await,
+            (Some(key), _) => Client::connect_with_key(seeds, zone, project, credentials, key).await,
+            (None, Some(token)) if credentials.identity().is_anonymous() => {
+                Client::connect_with_token(seeds, zone, project, credentials, token).await
+            }
+            (None, _) => Client::connect_to(seeds, zone, project, credentials).await,
         };
         if let (Ok(client), Some(token)) = (&client, &self.token) {
             client.set_token(token);

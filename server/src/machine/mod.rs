@@ -102,7 +102,7 @@ impl<T: Transport> RealNode<T> {
         if let Some(spans) = spans {
             node.spans.get_or_init(|| spans);
         }
-        transport.serve(node.clone());
+        transport.serve_with(node.clone(), config.client_certificates);
         port.iter().try_for_each(|port| port.serve(node.clone()))?;
         upkeep.spawn("sample load", load::watch(Arc::downgrade(&node), config.data_dir.clone()));
         upkeep.spawn("keep the last hour", telemetry::turn(Arc::downgrade(&node)));

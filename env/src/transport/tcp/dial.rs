@@ -13,6 +13,7 @@ use tokio::sync::watch;
 
 pub(in crate::transport) use super::link::Link;
 use super::pipe::Pipe;
+use crate::transport::anonymous::CERTIFICATE_REQUIRED;
 use crate::transport::limits::SMALL_REQUEST_BYTES;
 use crate::transport::tls::{client_config, server_name};
 use crate::{BootTime, Channel, Credentials, Gauge, Peer, QuicOptions, TaskGroup, TransportError};
@@ -151,6 +152,9 @@ fn not_connected(addr: SocketAddr, error: &io::Error) -> TransportError {
             addr,
             reason: "the peer refused our certificate: see its log for the reason".to_owned(),
         },
+        Some(AlertReceived(AlertDescription::CertificateRequired)) => {
+            TransportError::Untrusted { addr, reason: CERTIFICATE_REQUIRED.to_owned() }
+        }
         _ => TransportError::NotSent { addr, reason: error.to_string() },
     }
 }

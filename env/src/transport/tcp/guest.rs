@@ -4,15 +4,17 @@ use std::borrow::Cow;
 use std::io::{self, ErrorKind, Read};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use mio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::messages::{FRAME, Head, Messages, PING, RESET};
 use super::pipe::{Pipe, closed};
 use crate::transport::accept::{Counted, Permit};
+use crate::transport::anonymous::{ATTEMPTS_MAX, AUTHENTICATE_WITHIN, NOT_AUTHENTICATED, Unauthenticated};
 use crate::transport::limits::{ANSWER_BYTES_MAX, ChannelLimits, SMALL_REQUEST_BYTES};
 use crate::transport::stream::ResetCode;
-use crate::{BootTime, Channel, PeerIdentity, QuicOptions, Taken};
+use crate::{BootTime, Channel, Gauge, Handler, PeerIdentity, QuicOptions, Taken};
 
 /// Answers, and their bytes, that are written together: few system calls, and the client has something to do meanwhile.
 const TOGETHER: (usize, usize) = (16, 96 << 10);
@@ -22,6 +24,7 @@ pub(super) struct Arrival {
     pub socket: TcpStream,
     pub pipe: Pipe,
     pub from: Arc<PeerIdentity>,
+    pub unauthenticated: Option<Unauthenticated>,
     /// Its place among the node's connections, which its handlers keep.
     pub place: Arc<[Permit; 2]>,
     pub _file: OwnedSemaphorePermit,
@@ -63,6 +66,7 @@ impl<'a> Guest<'a> {
         &mut self,
         buffer: &mut [u8],
         now: BootTime,
+        handler: &impl Handler,
         mut admit: impl FnMut(u16, Cow<'_, [u8]>, &mut Vec<u8>) -> bool,
     ) -> io::Result<bool> {
         let count = match self.arrival.socket.read(buffer) {
@@ -74,14 +78,30 @@ impl<'a> Guest<'a> {
         let (mut reset, mut refused, mut refusal, mut refusals) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         arrival.pipe.receive(&buffer[..count], |mut piece| {
             loop {
+                let large = match arrival.unauthenticated {
+                    Some(_) => &counted.unauthenticated_requests,
+                    None => &counted.client_requests,
+                };
                 let wants = |head: Head| {
-                    let room =
-                        || room(head, *open, options, counted).map_err(|code| reset.push((head.call, code))).ok();
+                    let room = || room(head, *open, options, large).map_err(|code| reset.push((head.call, code))).ok();
                     *reading = (head.kind == FRAME).then(room).flatten().map(|taken| (now, taken));
                     reading.is_some()
                 };
-                let Some((head, body)) = messages.take(&mut piece, wants) else { break };
+                let Some((head, mut body)) = messages.take(&mut piece, wants) else { break };
                 (*open, *reading) = (*open + 1, None);
+                if let Some(state) = &mut arrival.unauthenticated {
+                    state.attempts += 1;
+                    if state.attempts > ATTEMPTS_MAX {
+                        break;
+                    }
+                    let request = Bytes::from(body.into_owned());
+                    if let Err(response) = handler.authenticate(&request) {
+                        refused.push((head.call, refusals.len()..refusals.len() + response.len()));
+                        refusals.extend_from_slice(&response);
+                        continue;
+                    }
+                    (arrival.unauthenticated, body) = (None, Cow::Owned(request.into()));
+                }
                 if !admit(head.call, body, &mut refusal) {
                     refused.push((head.call, refusals.len()..refusals.len() + refusal.len()));
                     refusals.extend_from_slice(&refusal);
@@ -91,6 +111,10 @@ impl<'a> Guest<'a> {
         reset.into_iter().for_each(|(call, code)| self.reset(call, code));
         for (call, bytes) in refused {
             self.reply(call, Ok(&refusals[bytes]));
+        }
+        if self.arrival.unauthenticated.as_ref().is_some_and(|state| state.attempts > ATTEMPTS_MAX) {
+            self.flush(now)?;
+            return Err(io::Error::other(NOT_AUTHENTICATED));
         }
         Ok(count == buffer.len())
     }
@@ -129,6 +153,9 @@ impl<'a> Guest<'a> {
         if self.reading.as_ref().is_some_and(|(since, _)| now.since(*since) > self.options.request_within) {
             return Err(io::Error::other("timed out waiting for a complete request"));
         }
+        if self.arrival.unauthenticated.as_ref().is_some_and(|state| now.since(state.since) > AUTHENTICATE_WITHIN) {
+            return Err(io::Error::other(NOT_AUTHENTICATED));
+        }
         self.arrival.pipe.tick(self.options)?;
         self.flush(now)?;
         match self.stuck.as_ref().is_some_and(|(since, _)| now.since(*since) > self.options.reply_within) {
@@ -153,16 +180,11 @@ impl<'a> Guest<'a> {
 }
 
 /// Room for a request beside `open` others.
-fn room<'a>(
-    head: Head,
-    open: u32,
-    options: &QuicOptions,
-    counted: &'a Counted,
-) -> Result<Option<Taken<'a>>, ResetCode> {
+fn room<'a>(head: Head, open: u32, options: &QuicOptions, large: &'a Gauge) -> Result<Option<Taken<'a>>, ResetCode> {
     match head.bytes as usize {
         bytes if bytes > options.frame_bytes_max => Err(ResetCode::RequestTooLarge),
         _ if open >= ChannelLimits::of(Channel::Client).streams_max => Err(ResetCode::RequestsTooMany),
         ..=SMALL_REQUEST_BYTES => Ok(None),
-        bytes => counted.client_requests.take(bytes as u64).map(Some).ok_or(ResetCode::RequestsTooMany),
+        bytes => large.take(bytes as u64).map(Some).ok_or(ResetCode::RequestsTooMany),
     }
 }

@@ -14,9 +14,10 @@ use super::guest::Arrival;
 use super::pipe::Pipe;
 use super::server::Server;
 use crate::transport::accept::{Acceptor, report};
+use crate::transport::anonymous::{TCP_SLOTS, TOO_MANY, Unauthenticated};
 use crate::transport::credentials::identity_of;
 use crate::transport::limits::HANDSHAKES_UNPROVEN_MAX;
-use crate::{Handler, JoinSet};
+use crate::{Handler, JoinSet, PeerIdentity};
 
 /// The pause after the system has given no connection: it has no file descriptor left, as a rule.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -74,10 +75,23 @@ async fn shake_hands<H: Handler>(
     let (connection, _handshake) = node.enter().ok_or_else(|| io::Error::other("too many connections are open"))?;
     let tls = ServerConnection::new(config).map_err(io::Error::other)?;
     let pipe = tokio::time::timeout(node.options.handshake_within, Pipe::open(tls.into(), &socket)).await??;
-    let leaf = pipe.tls.peer_certificates().and_then(<[_]>::first).filter(|_| pipe.tls.alpn_protocol().is_some());
-    let from =
-        leaf.and_then(|leaf| identity_of(leaf).ok()).ok_or_else(|| io::Error::other("no identity or channel"))?;
+    pipe.tls.alpn_protocol().ok_or_else(|| io::Error::other("no channel"))?;
+    let (from, unauthenticated) = match pipe.tls.peer_certificates().and_then(<[_]>::first) {
+        Some(leaf) => (identity_of(leaf).map_err(io::Error::other)?, None),
+        None => {
+            let slots = node.enter_unauthenticated(TCP_SLOTS).ok_or_else(|| io::Error::other(TOO_MANY))?;
+            let since = node.options.clock.boot();
+            (PeerIdentity::ANONYMOUS, Some(Unauthenticated { since, attempts: 0, _slots: slots }))
+        }
+    };
     let client = node.enter_client().ok_or_else(|| io::Error::other("too many client connections are open"))?;
     let socket = mio::net::TcpStream::from_std(socket.into_std()?);
-    Ok(Arrival { socket, pipe, from: Arc::new(from), place: Arc::new([connection, client]), _file: file })
+    Ok(Arrival {
+        socket,
+        pipe,
+        from: Arc::new(from),
+        unauthenticated,
+        place: Arc::new([connection, client]),
+        _file: file,
+    })
 }

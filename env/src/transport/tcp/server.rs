@@ -267,7 +267,7 @@ impl<'a, H: Handler> Thread<'a, H> {
         let Self { node, guests, queue, now, .. } = self;
         let Some(guest) = guests.get_mut(&token) else { return };
         let mut others = Vec::new();
-        let received = guest.receive(buffer, *now, |call, bytes, refusal| {
+        let received = guest.receive(buffer, *now, &*node.handler, |call, bytes, refusal| {
             let haste = node.handler.haste(&bytes).filter(|_| bytes.len() <= SMALL_REQUEST_BYTES);
             let waits = haste.filter(|haste| queue.lets_in(*haste, *now));
             if waits.is_none() && matches!(haste, Some(Haste::Urgent(_))) {

@@ -114,6 +114,9 @@ impl Gate {
             return self.bearer(token);
         }
         let who = match from {
+            _ if from.is_anonymous() => {
+                return forbidden("a client without a certificate must send an API key or token".into());
+            }
             PeerIdentity::Node(_) if named.is_empty() => Who::Node,
             PeerIdentity::Node(_) => Who::Principal(named.to_owned()),
             PeerIdentity::Client(principal) if named.is_empty() || named == principal => {
