@@ -75,6 +75,18 @@ impl Who {
         names.iter().map(move |name| if is_borrowed(name) { "" } else { name })
     }
 
+    /// Whether a project's `personal` list includes this caller. `key:NAME` matches only that project's API keys, and
+    /// `*` matches no API key.
+    fn reads_personal(&self, project: &str, access: &Access) -> bool {
+        const KEY: &str = "key:";
+        match self {
+            Self::Key { name, project: own, .. } => {
+                own == project && access.personal.iter().any(|entry| entry.strip_prefix(KEY) == Some(name))
+            }
+            _ => self.names().any(|name| access.reads_personal(if name.starts_with(KEY) { "" } else { name })),
+        }
+    }
+
     /// Whether this is the administrator or a node.
     pub fn is_administrator(&self) -> bool {
         matches!(self, Self::Node) || matches!(self, Self::Principal(name) if name == ADMINISTRATOR)
@@ -270,7 +282,7 @@ impl Catalog {
     /// The personal features of a group, unless somebody has the right to those.
     fn withheld(&self, who: &Who, group: &FeatureGroup) -> BTreeSet<u16> {
         let has_right = self.role(who, &group.project) == Some(Role::Owner)
-            || self.access(&group.project).is_none_or(|access| who.names().any(|name| access.reads_personal(name)));
+            || self.access(&group.project).is_none_or(|access| who.reads_personal(&group.project, access));
         let about = if has_right { None } else { self.about(&subject_of(group)) };
         let said = about.into_iter().flat_map(|about| &about.features);
         let personal: BTreeSet<&String> =
