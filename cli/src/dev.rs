@@ -84,6 +84,7 @@ impl DevCommand {
                 tls: None,
                 guests: !self.no_guests,
                 open_metrics: None,
+                metrics_readers: None,
                 drain_s: 0,
                 login: None,
                 rondb: false,

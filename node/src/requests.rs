@@ -155,7 +155,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 if matches!(from, PeerIdentity::Client(_)) || kind.is_some_and(|kind| kind.right() != Right::BeNode) {
                     self.note_refusal(from, kind, body, &error);
                 }
-                self.error_frame(header.request_id, error)
+                self.error_frame(header.request_id, self.gate.explain(body, error))
             }
         }
     }

@@ -39,7 +39,7 @@ use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_protocol::{ClusterId, NodeId};
 use stoa_raft::{RaftTiming, TimingError};
 
-pub use http::{HttpConfig, LoginConfig, TracesConfig, WebUrl};
+pub use http::{ClientAuthMethod, HttpConfig, LoginConfig, TracesConfig, WebUrl};
 pub use oidc::{KeySource, OidcConfig};
 pub use placement::{CapacityConfig, PlacementConfig, ScheduleEntry};
 

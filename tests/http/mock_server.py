@@ -10,12 +10,16 @@ from threading import Thread
 
 @contextmanager
 def serving(answer: Callable[[str, str, Message, bytes], object]) -> Iterator[str]:
-    """Gives its address. `answer` gets that, and the path, headers and body of each request, and gives JSON."""
+    """Gives its address. `answer` gets that, and the path, headers and body of each request, and gives JSON.
+
+    For a status other than 200, it returns a tuple of the status and the JSON.
+    """
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             body = answer(url, self.path, self.headers, self.rfile.read(int(self.headers.get("content-length", 0))))
-            self.wfile.write(b"HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n" + json.dumps(body).encode())
+            status, body = body if isinstance(body, tuple) else (200, body)
+            self.wfile.write(b"HTTP/1.1 %d Mock\r\nconnection: close\r\n\r\n" % status + json.dumps(body).encode())
 
         do_POST = do_GET
 

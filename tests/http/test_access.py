@@ -138,18 +138,31 @@ def test_a_person_signs_in_at_the_issuer_in_the_browser_that_began_it(crm):
 
 
 def test_over_tls_a_certificate_says_who_asks_unless_it_is_of_a_node(tmp_path):
-    def who(name):
+    def get(name, path, node=1):
         tls = ssl.create_default_context(cafile=cluster.certs / "ca.pem")
         if name:
             tls.load_cert_chain(cluster.certs / f"{name}.pem", cluster.certs / f"{name}.key")
         line = HTTPConnection("127.0.0.1")
         with tls.wrap_socket(
-            socket.create_connection(("127.0.0.1", cluster.ports[1])), server_hostname="node.stoa.internal"
+            socket.create_connection(("127.0.0.1", cluster.ports[node])), server_hostname="node.stoa.internal"
         ) as line.sock:
-            line.request("GET", "/v1/session")
-            return json.load(line.getresponse())["who"]
+            line.request("GET", path)
+            return line.getresponse().read().decode()
 
-    with Cluster(tmp_path, "tls: true") as cluster:
+    def who(name):
+        return json.loads(get(name, "/v1/session"))["who"]
+
+    cluster = Cluster(tmp_path, "tls: true, open_metrics: false")
+    cluster.http += ", metrics_readers: []"
+    cluster.configure(2, cluster.seeds[1])
+    with cluster:
         until("the node", lambda: who("client-app") == "app")
         assert who("") is None and who("node-2") is None
         assert "https://" in cluster.ask("GET", "/livez").text
+        # Certificates see the metrics of closed projects unless `metrics_readers` is set.
+        cluster.load_example()
+        cluster.apply("{kind: project, name: shop, access: {owners: [anna]}}")
+        until("metrics", lambda: "shop/" in get("client-app", "/metrics"))
+        until("metrics", lambda: "shop/" in get("client-admin", "/metrics", 2))
+        filtered = get("client-app", "/metrics", 2)
+        assert "stoa_ready" in filtered and "shop/" not in filtered

@@ -13,7 +13,7 @@ use stoa_protocol::traffic::{AGES_S, DURATIONS_S, INTERVALS_MAX, Interval, Traff
 /// Views, and groups, that have series of their own: up to 65 each. All further ones are [`OTHER`].
 pub(crate) const NAMED_MAX: usize = 200;
 /// No view or group is called so.
-pub(crate) const OTHER: &str = "other";
+pub const OTHER: &str = "other";
 const LEVELS: [&str; 3] = ["local", "bounded", "linearizable"];
 
 /// The counters and histograms of one node.

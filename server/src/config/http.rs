@@ -1,5 +1,6 @@
 //! The HTTP port of a node, and where its spans go.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -22,6 +23,8 @@ pub struct HttpConfig {
     pub guests: bool,
     /// Whether metrics, which name views and groups, are told to anybody; unless given, on loopback.
     pub open_metrics: Option<bool>,
+    /// Who sees the metrics of all projects, besides `admin`. Default: every certificate holder.
+    pub metrics_readers: Option<Vec<String>>,
     /// For how long a node that is told to end says that it is not ready, and answers all the same.
     #[serde(default = "drain_s")]
     pub drain_s: u8,
@@ -41,7 +44,7 @@ fn drain_s() -> u8 {
     2
 }
 
-/// The console as a client of the issuer. Its id there is `oidc.audience`.
+/// The console as a client of the issuer.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LoginConfig {
@@ -51,6 +54,21 @@ pub struct LoginConfig {
     pub secret_file: Option<PathBuf>,
     /// What is asked for; `openid email profile` unless given.
     pub scope: Option<String>,
+    /// The client ID, which is also an accepted audience. Default: `oidc.audience`.
+    pub client_id: Option<String>,
+    /// How to send the secret. Default: as the issuer's discovery document says.
+    pub auth_method: Option<ClientAuthMethod>,
+}
+
+/// How the console authenticates to the issuer's token endpoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ClientAuthMethod {
+    /// In the `Authorization` header.
+    ClientSecretBasic,
+    /// In the request body.
+    ClientSecretPost,
 }
 
 /// A collector of OpenTelemetry.
@@ -64,6 +82,9 @@ pub struct TracesConfig {
     /// One of so many HTTP requests that come without a trace begins one; none unless given.
     #[serde(default)]
     pub one_in: u64,
+    /// Headers for each request to the collector.
+    #[serde(default)]
+    pub headers: BTreeMap<String, String>,
 }
 
 /// An `http://` or `https://` address, without a slash at its end.

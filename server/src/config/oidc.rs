@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
-use stoa_node::gate::IssuerOptions;
+use stoa_node::gate::{ClaimRules, IssuerOptions};
 use ureq::http::Uri;
 
 /// An issuer of tokens (OpenID Connect).
@@ -22,6 +22,18 @@ pub struct OidcConfig {
     pub user_claim: Option<String>,
     /// The claim that lists the holder's groups; `groups` unless given.
     pub groups_claim: Option<String>,
+    /// Other accepted audiences.
+    #[serde(default)]
+    pub extra_audiences: Vec<String>,
+    /// The claim with the audience in tokens that have no `aud`.
+    pub fallback_audience_claim: Option<String>,
+    /// The claim that names the holder in tokens that lack `user_claim`.
+    pub fallback_user_claim: Option<String>,
+    /// Whether to accept an email address if the token does not say whether it is verified.
+    #[serde(default)]
+    pub assume_email_verified: bool,
+    /// A file with a bearer token for the key server, read at each fetch.
+    pub keys_token_file: Option<PathBuf>,
 }
 
 /// Where a JSON Web Key Set is.
@@ -70,12 +82,25 @@ impl From<OidcConfig> for IssuerOptions {
 }
 
 impl OidcConfig {
+    pub(crate) fn claim_rules(&self) -> ClaimRules {
+        let mut rules = ClaimRules::default();
+        rules.extra_audiences.clone_from(&self.extra_audiences);
+        rules.fallback_audience_claim.clone_from(&self.fallback_audience_claim);
+        rules.fallback_user_claim.clone_from(&self.fallback_user_claim);
+        rules.assume_email_verified = self.assume_email_verified;
+        rules
+    }
+
     /// With paths that are relative to `base`.
     pub(super) fn resolve(mut self, base: &Path) -> Self {
         if let KeySource::File(path) = &mut self.keys {
             *path = base.join(&*path);
         }
-        Self { ca: self.ca.map(|ca| base.join(ca)), ..self }
+        Self {
+            ca: self.ca.map(|ca| base.join(ca)),
+            keys_token_file: self.keys_token_file.map(|file| base.join(file)),
+            ..self
+        }
     }
 }
 

@@ -145,7 +145,7 @@ impl Front {
     }
 
     fn span(&self, request: &Request<Incoming>) -> Option<Box<Span>> {
-        let one_in = self.door.config.traces.as_ref().filter(|_| request.uri().path().starts_with("/v1/"))?.one_in;
+        let one_in = self.door.config.traces.as_ref().filter(|_| is_traced(request.uri().path()))?.one_in;
         let sink = self.door.inside.get()?.host().spans()?.clone();
         let trace = match text(request.headers(), "traceparent") {
             Some(header) => Trace::of_header(header, sink)?,
@@ -176,6 +176,11 @@ impl Front {
             set(headers, header::CONNECTION, "close");
         }
     }
+}
+
+/// API requests are traced; health checks and the console's files are not.
+fn is_traced(path: &str) -> bool {
+    path.starts_with("/v1/") || path.strip_prefix("/0.1.0/").is_some_and(|rest| !matches!(rest, "ping" | "health"))
 }
 
 /// Unless the handler has said otherwise.

@@ -13,6 +13,7 @@ use stoa_protocol::ErrorCode;
 use stoa_protocol::traffic::DURATIONS_S;
 
 use super::Door;
+use super::metrics_filter::{hide_closed_projects, sees_all};
 use super::problem::Problem;
 use super::visitors::{Asker, names_this_machine};
 use crate::node::metrics::register;
@@ -48,9 +49,8 @@ async fn metrics(
     asker: Result<Asker, Problem>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    if !door.http.open_metrics.unwrap_or(door.http.listen.ip().is_loopback() && names_this_machine(&headers)) {
-        asker?;
-    }
+    let is_open = door.http.open_metrics.unwrap_or(door.http.listen.ip().is_loopback() && names_this_machine(&headers));
+    let asker = if is_open { None } else { Some(asker?) };
     let own = &door.metrics;
     own.ready.set(ready(&door).is_ok().into());
     own.connections.set(door.connections.count() as i64);
@@ -60,6 +60,9 @@ async fn metrics(
         None => Vec::new(),
     };
     all.extend(own.registry.gather());
+    if let Some(asker) = asker.filter(|asker| !sees_all(&door.http, &asker.who)) {
+        hide_closed_projects(&mut all, &asker.inside().state().catalog, &asker.who);
+    }
     let text = TextEncoder.encode_to_string(&all).expect("a registry gives no empty family");
     Ok(([(header::CONTENT_TYPE, prometheus::TEXT_FORMAT)], text).into_response())
 }

@@ -54,7 +54,11 @@ impl<T: Transport> Host for Node<RealDisk, T> {
 
     fn who(&self, caller: &Caller) -> Result<Who, ErrorBody> {
         let who = self.gate.who(&PeerIdentity::Node(Node::info(self).id.0), caller, &self.state().catalog);
-        who.inspect_err(|error| self.audit_refusal("a caller by HTTP", "SignIn", &error.message))
+        who.inspect_err(|error| {
+            if error.retry_after_ms == 0 {
+                self.audit_refusal("a caller by HTTP", "SignIn", &error.message);
+            }
+        })
     }
 
     fn at_once(&self, request: &Bytes) -> Option<Bytes> {

@@ -6,6 +6,8 @@
 //! | `listen.rs`, `connections.rs` | sockets and TLS; how many there may be, and how slow |
 //! | `front.rs` | what every request passes: cross-site checks, the deadline, traces, compression, headers |
 //! | `visitors.rs`, `sessions.rs`, `login.rs` | who asks; cookies; signing in at an issuer |
+//! | `oidc_client.rs`, `session_token.rs` | requests to the issuer; renewing a session's token |
+//! | `metrics_filter.rs` | which metrics a caller sees |
 //! | `host.rs` | the node, and the way to it and to the others |
 //! | `input.rs`, `problem.rs` | bodies and parameters; errors |
 //! | `api/`, `openapi.rs` | all under `/v1`; its description |
@@ -21,9 +23,12 @@ mod host;
 mod input;
 mod listen;
 mod login;
+mod metrics_filter;
+mod oidc_client;
 mod openapi;
 mod problem;
 mod rondb;
+mod session_token;
 mod sessions;
 mod visitors;
 

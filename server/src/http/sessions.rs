@@ -1,19 +1,21 @@
 //! People who have signed in to the console. The cookie is a number by chance; the key or token stays in this node's memory.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::http::{HeaderMap, header};
 use stoa_env::{BootTime, Clock, RealClock};
+use stoa_protocol::ErrorCode;
 
 use super::front::forwarded_prefix;
 use super::input::text;
 use super::problem::Problem;
+use super::session_token::SessionToken;
 use super::{Door, digest, lock};
 
 const COOKIE: &str = "stoa_session";
-/// A working day. A session ends earlier with its key or token.
+/// A working day. A session ends earlier with its key, or with a token that cannot be renewed.
 const LASTS: Duration = Duration::from_hours(12);
 /// Beyond so many the oldest ends: of the same person, if there is one.
 const SESSIONS_MAX: usize = 4_096;
@@ -25,24 +27,36 @@ pub(super) struct Sessions(Mutex<BTreeMap<[u8; 32], Session>>);
 
 struct Session {
     who: String,
-    principal: String,
+    token: SessionToken,
     until: BootTime,
 }
 
 impl Sessions {
     /// The key or token of a request's session.
-    pub fn principal(&self, headers: &HeaderMap) -> Option<String> {
+    pub fn token(&self, headers: &HeaderMap) -> Option<SessionToken> {
         let key = digest(cookie(headers, COOKIE)?);
-        lock(&self.0)
-            .get(&key)
-            .filter(|session| RealClock.boot() < session.until)
-            .map(|session| session.principal.clone())
+        lock(&self.0).get(&key).filter(|session| RealClock.boot() < session.until).map(|session| session.token.clone())
     }
 }
 
 impl Door {
+    /// The current key or token of a request's session. The session ends if the issuer refuses to renew it.
+    pub(super) async fn session_principal(self: &Arc<Self>, headers: &HeaderMap) -> Result<Option<String>, Problem> {
+        let Some(token) = self.sessions.token(headers) else { return Ok(None) };
+        token.principal(self).await.map(Some).inspect_err(|problem| {
+            if problem.error.code == ErrorCode::Forbidden {
+                self.sign_out(headers);
+            }
+        })
+    }
+
     /// Begins a session in the place of the request's, if its key or token is good; gives `Set-Cookie`.
-    pub(super) async fn sign_in(&self, principal: String, headers: &HeaderMap) -> Result<String, Problem> {
+    pub(super) async fn sign_in(
+        &self,
+        principal: String,
+        refresh_token: Option<String>,
+        headers: &HeaderMap,
+    ) -> Result<String, Problem> {
         let who = self.visitors.find(self.inside()?, principal.clone()).await?.who.to_string();
         self.sign_out(headers);
         let (secret, now, mut all) =
@@ -53,7 +67,8 @@ impl Door {
         {
             all.remove(&oldest);
         }
-        all.insert(digest(&secret), Session { who, principal, until: now.plus(LASTS) });
+        let token = SessionToken::new(who.clone(), principal, refresh_token);
+        all.insert(digest(&secret), Session { who, token, until: now.plus(LASTS) });
         Ok(self.session_cookie(&secret, LASTS, headers))
     }
 

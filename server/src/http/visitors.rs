@@ -12,7 +12,7 @@ use stoa_client::Client;
 use stoa_env::{BootTime, Clock, RealClock};
 use stoa_protocol::access::{KEY_MARK, TOKEN_MARK};
 use stoa_protocol::message::Caller;
-use stoa_protocol::{ErrorCode, MapVersion};
+use stoa_protocol::{ErrorBody, ErrorCode, MapVersion};
 
 use super::api::OpenViews;
 use super::front::Call;
@@ -22,13 +22,15 @@ use super::problem::Problem;
 use super::{Door, digest, lock};
 
 /// The principal of those who bring nothing, where they are let in.
-const GUEST: &str = "guest";
+pub(super) const GUEST: &str = "guest";
 /// Beyond so many, all are forgotten.
 const VISITORS_MAX: usize = 1_024;
 /// So long after its end a key or token may still find things in the catalog. Rows and changes are judged by the node, each time.
 const PROOF_LASTS: Duration = Duration::from_secs(1);
 /// After so long without a request somebody's open views are given up.
 const KEPT: Duration = Duration::from_secs(60);
+/// Covers the pause between two fetches of the issuer's keys, and one fetch.
+const KEY_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Each with the end of its proof.
 #[derive(Default)]
@@ -54,7 +56,7 @@ impl Visitors {
             other => other.map(|(known, _)| known),
         };
         let caller = Caller { project: String::new(), principal };
-        let who = inside.host().who(&caller).map_err(|error| match error.code {
+        let who = authenticate(inside, &caller).await.map_err(|error| match error.code {
             ErrorCode::Forbidden => Problem::unknown_caller(error.message),
             _ => error.into(),
         })?;
@@ -72,6 +74,19 @@ impl Visitors {
         all.retain(|_, (_, until)| has_room && now < until.plus(KEPT));
         all.insert(key, (visitor.clone(), now.plus(PROOF_LASTS)));
         Ok(visitor)
+    }
+}
+
+/// Waits briefly if the node is fetching a token's signing key: browsers and many HTTP clients do not retry.
+async fn authenticate(inside: &Inside, caller: &Caller) -> Result<Who, ErrorBody> {
+    let until = RealClock.boot().plus(KEY_WAIT_MAX);
+    loop {
+        match inside.host().who(caller) {
+            Err(error) if error.retry_after_ms > 0 && RealClock.boot() < until => {
+                tokio::time::sleep(Duration::from_millis(error.retry_after_ms.into())).await;
+            }
+            result => return result,
+        }
     }
 }
 
@@ -101,8 +116,11 @@ impl FromRequestParts<Arc<Door>> for Asker {
 
     async fn from_request_parts(parts: &mut Parts, door: &Arc<Door>) -> Result<Self, Problem> {
         let call: Arc<Call> = parts.extensions.get().cloned().expect("every request has passed the front");
-        let principal = bearer(&parts.headers)?
-            .or_else(|| door.sessions.principal(&parts.headers))
+        let secret = match bearer(&parts.headers)? {
+            None => door.session_principal(&parts.headers).await?,
+            given => given,
+        };
+        let principal = secret
             .or_else(|| call.principal.as_deref().filter(|name| !name.is_empty()).map(str::to_owned))
             .or_else(|| (door.http.guests && names_this_machine(&parts.headers)).then(|| GUEST.to_owned()))
             .ok_or_else(|| {

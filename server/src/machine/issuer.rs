@@ -17,6 +17,8 @@ use crate::node::gate::Issuer;
 
 /// How often a file is read, and a server is asked that has failed or seems to have a new key.
 const LOOK_EVERY: Duration = Duration::from_secs(3);
+/// The shortest pause between fetches: anyone can send a token with an unknown key ID.
+const FETCH_PAUSE: Duration = Duration::from_secs(1);
 /// How often a server is asked otherwise: so long a key stays good that it has withdrawn.
 const FETCH_EVERY: Duration = Duration::from_mins(5);
 /// Bytes of a key set: some hundred keys with their certificates.
@@ -36,7 +38,7 @@ pub(super) fn watch<T: Transport>(
         }
     };
     let kept = copy.as_deref().and_then(|copy| read(copy).ok()).unwrap_or_default();
-    let issuer = Issuer::new(config.clone(), &kept).map_err(|_| "the node has just started".to_owned());
+    let issuer = parse(&config, &kept).map_err(|_| "the node has just started".to_owned());
     let known = issuer.is_ok().then_some(kept);
     node.gate.trust(issuer);
     follow(Arc::downgrade(node), config, copy, known)
@@ -48,8 +50,10 @@ async fn follow<T: Transport>(
     copy: Option<PathBuf>,
     mut known: Option<Vec<u8>>,
 ) {
+    let Some(fetches) = node.upgrade().map(|node| node.gate.key_fetches.clone()) else { return };
     let mut failed = false;
     loop {
+        fetches.start();
         let (of, to) = (config.clone(), copy.clone());
         let found = apart("issuer", move || load(of, to.as_deref())).await.unwrap_or_else(|error| Err(error.into()));
         let Some(strong) = node.upgrade() else { return };
@@ -72,14 +76,23 @@ async fn follow<T: Transport>(
             }
         }
         drop(strong);
+        if !failed {
+            fetches.succeed();
+        }
+        let earliest = RealClock.boot().plus(FETCH_PAUSE);
         let due = RealClock.boot().plus(if failed || copy.is_none() { Duration::ZERO } else { FETCH_EVERY });
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
-            if node.upgrade().is_none_or(|node| node.gate.take_lacks_key()) || RealClock.boot() >= due {
+            let is_wanted = tokio::time::timeout(LOOK_EVERY, fetches.wanted()).await.is_ok();
+            if is_wanted || node.upgrade().is_none_or(|node| node.gate.take_lacks_key()) || RealClock.boot() >= due {
                 break;
             }
         }
+        tokio::time::sleep(earliest.since(RealClock.boot())).await;
     }
+}
+
+fn parse(config: &OidcConfig, key_set: &[u8]) -> serde_json::Result<Issuer> {
+    Ok(Issuer::new(config.clone(), key_set)?.with_rules(config.claim_rules()))
 }
 
 fn load(config: OidcConfig, copy: Option<&Path>) -> anyhow::Result<(Issuer, Vec<u8>)> {
@@ -89,8 +102,7 @@ fn load(config: OidcConfig, copy: Option<&Path>) -> anyhow::Result<(Issuer, Vec<
             fetch(&config, url).with_context(|| format!("fetching {}", url.host().unwrap_or_default()))?
         }
     };
-    let issuer =
-        Issuer::new(config, &bytes).context("oidc.keys is not a JSON Web Key Set; use the issuer's jwks_uri")?;
+    let issuer = parse(&config, &bytes).context("oidc.keys is not a JSON Web Key Set; use the issuer's jwks_uri")?;
     if let Some(copy) = copy.filter(|copy| read(copy).ok().as_ref() != Some(&bytes)) {
         // In place: half a copy is as none, and better than one with keys that were withdrawn.
         let written =
@@ -112,7 +124,12 @@ fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
 
 fn fetch(config: &OidcConfig, url: &Uri) -> anyhow::Result<Vec<u8>> {
     // Keys come from where the operator has said, and from nowhere that a server points to.
-    let mut answer = crate::web::agent(url, config.ca.as_deref()).context("oidc.ca")?.get(url).call()?;
+    let mut request = crate::web::agent(url, config.ca.as_deref()).context("oidc.ca")?.get(url);
+    if let Some(file) = &config.keys_token_file {
+        let token = std::fs::read_to_string(file).context("reading oidc.keys_token_file")?;
+        request = request.header("authorization", format!("Bearer {}", token.trim()));
+    }
+    let mut answer = request.call()?;
     anyhow::ensure!(
         answer.status().is_success(),
         "the server returned {}; use the direct URL of the key set",

@@ -10,10 +10,11 @@
 //! - [`code`]: the program's pages stay in memory.
 //! - [`heap`]: the allocator, and the size of its pages.
 //! - [`mapping`]: what both ask of the kernel.
-//! - [`telemetry`]: the last hour, and spans.
+//! - [`telemetry`]: the last hour, and spans; [`collector`]: their delivery.
 
 mod certificates;
 mod code;
+mod collector;
 mod data_dir;
 mod heap;
 mod issuer;
@@ -96,8 +97,9 @@ impl<T: Transport> RealNode<T> {
         node.start_placement(config.placement_options());
         data_dir.sign();
         let upkeep = TaskGroup::new();
-        if let Some(oidc) = &config.oidc {
-            upkeep.spawn("follow the issuer", issuer::watch(&node, oidc.clone(), &config.data_dir));
+        if let Some(mut oidc) = config.oidc.clone() {
+            oidc.extra_audiences.extend(config.http.as_ref().and_then(|http| http.login.as_ref()?.client_id.clone()));
+            upkeep.spawn("follow the issuer", issuer::watch(&node, oidc, &config.data_dir));
         }
         if let Some(spans) = spans {
             node.spans.get_or_init(|| spans);

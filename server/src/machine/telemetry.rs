@@ -1,5 +1,6 @@
 //! What a node keeps and sends of its own work: the intervals of the last hour, and spans as OTLP in JSON.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -9,6 +10,7 @@ use stoa_env::trace::{Span, SpanSink};
 use stoa_env::{Clock, RealClock, RealDisk, Transport};
 use stoa_protocol::traffic::INTERVAL_US;
 
+use super::collector::Collector;
 use crate::config::{Config, TracesConfig};
 use crate::node::Node;
 
@@ -30,8 +32,7 @@ pub(super) async fn turn<T: Transport>(node: Weak<Node<RealDisk, T>>) {
 
 /// Starts a thread that sends spans, until the last handle of the sink is gone.
 pub(super) fn export(traces: &TracesConfig, of: &Config) -> anyhow::Result<SpanSink> {
-    let url = format!("{}/v1/traces", traces.endpoint.0.trim_end_matches("/v1/traces"));
-    let agent = crate::web::agent(&url.parse()?, traces.ca.as_deref())?;
+    let mut collector = Collector::new(traces)?;
     let resource = attributes(&[
         ("service.name", "stoa".into()),
         ("service.namespace", of.cluster_name.clone()),
@@ -39,20 +40,27 @@ pub(super) fn export(traces: &TracesConfig, of: &Config) -> anyhow::Result<SpanS
         ("cloud.availability_zone", of.zone.clone()),
     ]);
     let (put, waiting) = sync_channel(WAITING_MAX);
+    let overflow = Arc::new(AtomicU64::new(0));
+    let dropped = overflow.clone();
     std::thread::Builder::new().name("traces".into()).spawn(move || {
-        let mut has_failed = false;
+        let mut was_full = false;
         while let Ok(first) = waiting.recv() {
             std::thread::sleep(GATHER);
             let spans: Vec<Value> = std::iter::once(first).chain(waiting.try_iter().take(WAITING_MAX)).collect();
             let scope = json!({"scope": {"name": "stoa"}, "spans": spans});
             let body = json!({"resourceSpans": [{"resource": {"attributes": resource}, "scopeSpans": [scope]}]});
-            let sent = agent.post(&url).content_type("application/json").send(body.to_string());
-            if let (false, Err(error)) = (std::mem::replace(&mut has_failed, sent.is_err()), sent) {
-                tracing::warn!(%error, "cannot export spans to traces.endpoint; dropping them until it recovers");
+            collector.export(&body.to_string());
+            let spans = dropped.swap(0, Ordering::Relaxed);
+            if !std::mem::replace(&mut was_full, spans > 0) && spans > 0 {
+                tracing::warn!(spans, "the queue for traces.endpoint is full; dropping spans until it has room");
             }
         }
     })?;
-    Ok(Arc::new(move |span| drop(put.try_send(otlp(span)))))
+    Ok(Arc::new(move |span| {
+        if put.try_send(otlp(span)).is_err() {
+            overflow.fetch_add(1, Ordering::Relaxed);
+        }
+    }))
 }
 
 fn otlp(span: &Span) -> Value {

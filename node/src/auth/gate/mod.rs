@@ -2,8 +2,10 @@
 //!
 //! - `passes.rs`: reads are judged once for each caller, view and version of the catalog.
 //! - `quotas.rs`: what projects use; `readers.rs`: who reads what.
-//! - `tokens.rs`: what an issuer says of who somebody is.
+//! - `tokens.rs`, `claims.rs`: what an issuer says of who somebody is; `key_fetches.rs`: signing key rotation.
 
+mod claims;
+mod key_fetches;
 mod passes;
 mod quotas;
 mod readers;
@@ -19,14 +21,19 @@ use stoa_catalog::{Catalog, Who};
 use stoa_env::{Clock, PeerIdentity};
 use stoa_protocol::access::{ApiKey, KEY_MARK, KEY_PREFIX_BYTES, TOKEN_MARK};
 use stoa_protocol::message::Caller;
-use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
+use stoa_protocol::{ErrorBody, ErrorCode, NodeId, Reader, Wire};
 
+pub use claims::ClaimRules;
+pub use key_fetches::KeyFetches;
 pub use passes::Admitted;
 use passes::Passes;
 use quotas::{Charged, Quotas};
 use readers::Readers;
 use tokens::BadToken;
 pub use tokens::{Issuer, IssuerOptions};
+
+/// The retry delay for a token whose key is being fetched: about one request to the issuer.
+const KEY_FETCH_RETRY_MS: u32 = 100;
 
 /// The gate of one node.
 pub struct Gate {
@@ -39,6 +46,8 @@ pub struct Gate {
     issuers: AtomicU64,
     /// Whether a token has come that none of the keys has signed.
     lacks_key: AtomicBool,
+    /// The progress of fetching the issuer's keys.
+    pub key_fetches: Arc<KeyFetches>,
     pub(crate) quotas: Quotas,
     pub(crate) readers: Readers,
 }
@@ -49,6 +58,8 @@ struct Proven {
     who: Who,
     /// When the proof ends, in microseconds since 1970-01-01T00:00:00Z.
     until_us: Option<i64>,
+    /// Why the caller may have fewer permissions than expected.
+    hint: Option<String>,
 }
 
 fn forbidden<T>(message: String) -> Result<T, ErrorBody> {
@@ -65,6 +76,7 @@ impl Gate {
             issuer: RwLock::new(forbidden(format!("node {node} does not accept tokens: `oidc` is not configured"))),
             issuers: AtomicU64::new(0),
             lacks_key: AtomicBool::new(false),
+            key_fetches: Arc::default(),
             quotas: Quotas::default(),
             readers: Readers::default(),
         }
@@ -90,6 +102,18 @@ impl Gate {
     /// Who asks: a caller speaks for itself, and nodes for anybody. A key or a token counts for what it stands for, whoever brings it.
     pub fn who(&self, from: &PeerIdentity, caller: &Caller, catalog: &Catalog) -> Result<Who, ErrorBody> {
         self.prove(from, caller, catalog).map(|proven| proven.who)
+    }
+
+    /// If a request was denied and its token has no groups, adds the reason to the message.
+    pub(crate) fn explain(&self, body: &[u8], mut error: ErrorBody) -> ErrorBody {
+        if error.code == ErrorCode::Forbidden
+            && let Ok(caller) = Caller::get(&mut Reader::new(body))
+            && let Some(token) = caller.principal.strip_prefix(TOKEN_MARK)
+            && let Ok(Proven { hint: Some(hint), .. }) = self.bearer(token)
+        {
+            error.message = format!("{} ({hint})", error.message);
+        }
+        error
     }
 
     /// Takes a request for the project that it counts for, if that has a quota. `named` is the project that the caller names.
@@ -128,7 +152,7 @@ impl Gate {
                 ));
             }
         };
-        Ok(Proven { who, until_us: None })
+        Ok(Proven { who, until_us: None, hint: None })
     }
 
     fn holder(&self, whole: &str, key: &str, catalog: &Catalog) -> Result<Proven, ErrorBody> {
@@ -145,12 +169,21 @@ impl Gate {
         Ok(Proven {
             who: Who::Key { name: name.clone(), project: project.clone(), role: *role },
             until_us: *expires_us,
+            hint: None,
         })
     }
 
     fn bearer(&self, token: &str) -> Result<Proven, ErrorBody> {
         let issuer = self.issuer.read().unwrap_or_else(PoisonError::into_inner);
-        issuer.as_ref().map_err(Clone::clone)?.holder(token, self.clock.wall().0).or_else(|why| {
+        let issuer = issuer.as_ref().map_err(Clone::clone)?;
+        issuer.holder(token, self.clock.wall().0).or_else(|why| {
+            if why == BadToken::Unsigned && issuer.lacks_key_of(token) && self.key_fetches.request(token) {
+                let message = format!("cannot verify the token yet: {why}; node {} is fetching them again", self.node);
+                return Err(ErrorBody {
+                    retry_after_ms: KEY_FETCH_RETRY_MS,
+                    ..ErrorBody::new(ErrorCode::NotReady, message)
+                });
+            }
             self.lacks_key.fetch_or(why == BadToken::Unsigned, Ordering::Relaxed);
             forbidden(format!("invalid token: {why}"))
         })

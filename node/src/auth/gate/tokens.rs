@@ -7,10 +7,10 @@ use jsonwebtoken::{DecodingKey, Validation};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use stoa_catalog::Who;
-use stoa_protocol::about::ABOUT_TEXT_BYTES_MAX;
 use stoa_protocol::access::TOKEN_BYTES_MAX;
 
 use super::Proven;
+use super::claims::{ClaimRules, Claims};
 
 /// How far the issuer's calendar may be from this node's, in microseconds.
 const LEEWAY_US: i64 = 30_000_000;
@@ -33,6 +33,7 @@ pub struct IssuerOptions {
 /// An issuer with the keys that it has now.
 pub struct Issuer {
     config: IssuerOptions,
+    rules: ClaimRules,
     keys: Vec<(Option<String>, DecodingKey)>,
 }
 
@@ -51,6 +52,13 @@ pub(super) enum BadToken {
     Early,
     #[error("claim {0} is missing or malformed")]
     Claim(String),
+    #[error("the issuer has not verified the email address")]
+    EmailUnverified,
+    #[error(
+        "it has no email_verified claim; use another oidc.user_claim, or set oidc.assume_email_verified if users \
+         cannot choose their address"
+    )]
+    EmailStatusMissing,
     #[error("expected a signed JSON Web Token of at most {TOKEN_BYTES_MAX} bytes")]
     Form,
 }
@@ -74,7 +82,23 @@ impl Issuer {
             Some((key.common.key_id, checks))
         };
         let set: KeySet = serde_json::from_slice(key_set.strip_prefix("\u{feff}".as_bytes()).unwrap_or(key_set))?;
-        Ok(Self { config: config.into(), keys: set.keys.into_iter().filter_map(usable).collect() })
+        Ok(Self {
+            config: config.into(),
+            rules: ClaimRules::default(),
+            keys: set.keys.into_iter().filter_map(usable).collect(),
+        })
+    }
+
+    /// Also applies these rules to claims.
+    #[must_use]
+    pub fn with_rules(self, rules: ClaimRules) -> Self {
+        Self { rules, ..self }
+    }
+
+    /// Whether the token names a key ID that is not in the key set.
+    pub(super) fn lacks_key_of(&self, token: &str) -> bool {
+        let named = jsonwebtoken::decode_header(token).ok().and_then(|header| header.kid);
+        named.is_some() && self.keys.iter().all(|(id, _)| *id != named)
     }
 
     /// How many keys it signs with.
@@ -85,6 +109,8 @@ impl Issuer {
     /// Who holds a token.
     pub(super) fn holder(&self, token: &str, now_us: i64) -> Result<Proven, BadToken> {
         let claims = self.claims(token)?;
+        let holder = Claims { values: &claims, options: &self.config, rules: &self.rules };
+        holder.check_audience()?;
         let wrong = |claim: &str| BadToken::Claim(claim.to_owned());
         let moment =
             |claim| claims.get(claim).and_then(Value::as_f64).map(|s| (s * 1e6) as i64).ok_or_else(|| wrong(claim));
@@ -95,22 +121,12 @@ impl Issuer {
         if claims.contains_key("nbf") && now_us < moment("nbf")?.saturating_sub(LEEWAY_US) {
             return Err(BadToken::Early);
         }
-        let of_user = self.config.user_claim.as_deref().unwrap_or("sub");
-        let user = claims.get(of_user).and_then(|user| name("user", user)).ok_or_else(|| wrong(of_user))?;
-        // Many issuers let people enter any address.
-        let is_unproven = claims.get("email_verified").is_some_and(|verified| verified != true && verified != "true");
-        if of_user == "email" && is_unproven {
-            return Err(wrong("email_verified"));
-        }
-        let groups = match claims.get(self.config.groups_claim.as_deref().unwrap_or("groups")) {
-            Some(Value::Array(groups)) => groups,
-            one => one.map_or(&[][..], std::slice::from_ref),
-        };
-        let names = std::iter::once(user).chain(groups.iter().filter_map(|group| name("group", group)));
-        Ok(Proven { who: Who::Token(names.collect()), until_us: Some(until_us) })
+        let mut names = vec![holder.user()?];
+        let hint = holder.groups().map(|groups| names.extend(groups)).err();
+        Ok(Proven { who: Who::Token(names), until_us: Some(until_us), hint })
     }
 
-    /// What a token says, if the issuer has said it to this cluster.
+    /// What a token says, if the issuer has signed it.
     fn claims(&self, token: &str) -> Result<Map<String, Value>, BadToken> {
         if token.len() > TOKEN_BYTES_MAX {
             return Err(BadToken::Form);
@@ -118,9 +134,9 @@ impl Issuer {
         let header = jsonwebtoken::decode_header(token).map_err(|_| BadToken::Form)?;
         // The library refuses an algorithm that is not of the key's family.
         let mut rules = Validation::new(header.alg);
-        rules.set_required_spec_claims(&["iss", "aud"]);
+        rules.set_required_spec_claims(&["iss"]);
         rules.set_issuer(&[&self.config.issuer]);
-        rules.set_audience(&[&self.config.audience]);
+        rules.validate_aud = false;
         rules.validate_exp = false;
         let named = self.keys.iter().filter(|(id, _)| id.is_none() || header.kid.is_none() || *id == header.kid);
         for (_, key) in named.take(TRIED_MAX) {
@@ -128,19 +144,12 @@ impl Issuer {
                 Ok(token) => Ok(token.claims),
                 Err(ErrorKind::InvalidSignature | ErrorKind::InvalidAlgorithm) => continue,
                 Err(ErrorKind::InvalidIssuer) => Err(BadToken::Issuer(self.config.issuer.clone())),
-                Err(ErrorKind::InvalidAudience) => Err(BadToken::Audience(self.config.audience.clone())),
                 Err(ErrorKind::MissingRequiredClaim(claim)) => Err(BadToken::Claim(claim)),
                 Err(_) => Err(BadToken::Form),
             };
         }
         Err(BadToken::Unsigned)
     }
-}
-
-/// As it stands in a list of access, if it can stand there.
-fn name(kind: &str, claim: &Value) -> Option<String> {
-    let text = claim.as_str().filter(|text| !text.is_empty() && !text.chars().any(char::is_control))?;
-    Some(format!("{kind}:{text}")).filter(|name| name.len() <= ABOUT_TEXT_BYTES_MAX)
 }
 
 #[cfg(test)]
@@ -203,7 +212,8 @@ pub(super) mod tests {
     fn an_address_names_somebody_unless_the_issuer_doubts_it() {
         let mut issuer = issuer("keys");
         issuer.config.user_claim = Some("email".into());
+        issuer.rules.assume_email_verified = true;
         assert_eq!(holder(&issuer, "RS256", 2_000).unwrap().to_string(), "user:anna@shop.example");
-        assert_eq!(holder(&issuer, "unproven address", 2_000), Err(BadToken::Claim("email_verified".into())));
+        assert_eq!(holder(&issuer, "unproven address", 2_000), Err(BadToken::EmailUnverified));
     }
 }

@@ -75,7 +75,7 @@ pub(super) async fn get_session(
     Ok(Json(Session {
         roles: roles.collect(),
         who: who.map(|who| who.to_string()),
-        signed_in: door.sessions.principal(&headers).is_some(),
+        signed_in: door.sessions.token(&headers).is_some(),
         has_login: door.http.login.is_some(),
     }))
 }
@@ -87,7 +87,7 @@ pub(super) async fn get_session(
 pub(super) async fn sign_in(State(door): State<Arc<Door>>, headers: HeaderMap) -> Result<Response, Problem> {
     let principal =
         bearer(&headers)?.ok_or_else(|| Problem::unknown_caller("sign in with `Authorization: Bearer KEY`"))?;
-    Ok((StatusCode::NO_CONTENT, [(header::SET_COOKIE, door.sign_in(principal, &headers).await?)]).into_response())
+    Ok((StatusCode::NO_CONTENT, [(header::SET_COOKIE, door.sign_in(principal, None, &headers).await?)]).into_response())
 }
 
 /// Sign out
