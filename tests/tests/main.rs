@@ -54,6 +54,7 @@ mod tokens;
 mod two_of_three_killed;
 mod two_programs;
 mod two_teams;
+mod without_certificate;
 mod wrong_clocks;
 
 /// The program under test.

@@ -214,6 +214,9 @@ impl<H: Handler> Acceptor<H> {
                     Err(WholeError::Read(_)) => {}
                 }
             }
+            // Closing now could discard the last response.
+            let _one_too_many = connection.accept_bi().await;
+            connection.close(CloseCode::NotAllowed.code(), anonymous::NOT_AUTHENTICATED.as_bytes());
             None
         };
         let first = tokio::time::timeout(anonymous::AUTHENTICATE_WITHIN, attempts).await;
