@@ -13,7 +13,7 @@ scrape_configs:
       ca_file: ca.pem
       # Every node certificate includes this name.
       server_name: node.stoa.internal
-    # An API key of any project works. Use a project that has no feature groups.
+    # Use an API key of a project without feature groups. To see closed projects, list it in http.metrics_readers.
     authorization: {credentials_file: stoa.key}
     static_configs:
       - targets: ["10.0.1.1:8443", "10.0.2.1:8443", "10.0.3.1:8443"]

@@ -126,6 +126,21 @@ def test_a_pool_inherits_what_it_does_not_override(everything):
     assert pools["low_latency"]["storage"] == pools["shared"]["storage"] | {"maxSize": "1Ti"}
 
 
+def test_sign_in_settings_reach_the_nodes():
+    def node_config(**values):
+        nodes = render(values=json.dumps(values))["StatefulSet/stoa-shared-a"]
+        return yaml.safe_load(nodes["spec"]["template"]["metadata"]["annotations"]["stoa.internal/config"])
+
+    assert node_config()["tls"] == {"dir": "/etc/stoa/tls"}
+    config = {
+        "oidc": {"issuer": "i", "audience": "a", "keys": "k", "extra_audiences": ["b"], "assume_email_verified": True},
+        "traces": {"endpoint": "https://collector", "headers": {"x-api-key": "${COLLECTOR_KEY}"}},
+    }
+    rendered = node_config(tls={"clientCertificates": "optional"}, config=config)
+    assert rendered["tls"]["client_certificates"] == "optional"
+    assert {name: rendered[name] for name in config} == config
+
+
 def test_large_numbers_stay_integers():
     text = template("-f", VARIANTS["all"])
     assert "keys_per_s: 3000000000\n" in text

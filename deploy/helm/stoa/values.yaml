@@ -104,6 +104,8 @@ tls:
   # Principals that get a certificate, each in the Secret FULLNAME-client-PRINCIPAL. The chart adds admin and those of
   # the enabled components.
   clients: [app]
+  # "optional" lets native clients connect with only ca.pem and an API key or token. A change restarts the nodes.
+  clientCertificates: required
 
 rbac:
   # Lets the controller read PersistentVolumes and Nodes, to recognize a local volume whose machine is gone.

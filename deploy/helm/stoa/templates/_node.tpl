@@ -85,7 +85,7 @@ zone: {{ quote $set.zone.name }}
 pool: {{ quote $set.pool.name }}
 listen: "${STOA_HOST}:7001"
 data_dir: /var/lib/stoa/data
-tls: {dir: /etc/stoa/tls}
+tls: {dir: /etc/stoa/tls{{ if eq (toString $root.Values.tls.clientCertificates) "optional" }}, client_certificates: optional{{ end }}}
 root:
   {{- range $index, $seed := include "stoa.seeds" $root | splitList "," }}
   - {node: {{ add1 $index }}, zone: {{ (index $root.Values.zones $index).name | quote }}, addr: {{ quote $seed }}}
