@@ -183,7 +183,7 @@ def test_the_cli_needs_only_the_ca_with_a_key_or_token(
     assert "client-admin.pem" in cluster.run(*GET, ca).stderr
     key = cluster.stoa("key", "create", "brief", "--project=crm", "--role=reader").strip()
     until("the key", lambda: "4711" in cluster.run(*GET, ca, "--api-key", key).stdout)
-    deleted = cluster.run("key", "delete", key[:17], "--project=crm", ca, "--api-key", keys["crm/owner"])
+    deleted = cluster.run("key", "delete", key[5:17], "--project=crm", ca, "--api-key", keys["crm/owner"])
     assert deleted.returncode == 0 and "without a certificate" not in deleted.stderr, deleted.stderr
     assert "unknown API key" in cluster.run(*GET, ca, "--api-key", key).stderr
 

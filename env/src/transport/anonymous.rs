@@ -18,7 +18,7 @@ pub enum ClientCertificates {
     Optional,
 }
 
-/// Slots for unauthenticated connections, each worth at most 1 MiB of buffers. A valid client needs one for a round trip.
+/// Slots for unauthenticated connections, each worth at most 1 MiB of buffers. Valid clients leave quickly.
 pub(super) const SLOTS_MAX: usize = 256;
 /// A TCP connection buffers one small request.
 pub(super) const TCP_SLOTS: u32 = 1;
