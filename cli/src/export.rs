@@ -53,7 +53,7 @@ fn files(definitions: &[Definition], only: Option<&str>) -> BTreeMap<PathBuf, Ve
         let versioned =
             |dir: &str, name: &FullName| format!("{}/{dir}/{}@{}.yaml", name.project, name.name, name.version);
         let file = PathBuf::from(match &id {
-            DefinitionId::About(_) | DefinitionId::History(_) => continue,
+            DefinitionId::About(_) | DefinitionId::History(_) | DefinitionId::Location(_) => continue,
             DefinitionId::Grant(grant) => format!("{}/grants/{}@{}.yaml", grant.project, grant.group, grant.version),
             DefinitionId::Of(Subject::Project(name)) => format!("{name}/project.yaml"),
             DefinitionId::Of(Subject::Entity(name)) => format!("entities/{name}.yaml"),

@@ -16,6 +16,7 @@ mod dump;
 mod export;
 mod facts;
 mod failure;
+mod federation;
 mod files;
 mod forget;
 mod get;
@@ -164,6 +165,9 @@ enum Command {
     /// List, split and merge partitions.
     #[command(subcommand)]
     Partition(partition::PartitionCommand),
+    /// Join clusters under one catalog, show their state, and move projects between them.
+    #[command(subcommand)]
+    Federation(federation::FederationCommand),
     /// Print a shell completion script.
     Completions(completions::CompletionsCommand),
     /// Run a ranking workload on retail features in three zones, and kill one zone.
@@ -212,6 +216,7 @@ impl Cli {
             Command::Recover(command) => finish(Box::pin(command.run())).map_err(options::hint_upgrade),
             Command::Replica(command) => finish(Box::pin(command.run())),
             Command::Partition(command) => finish(Box::pin(command.run())),
+            Command::Federation(command) => finish(Box::pin(command.run())),
             Command::Completions(command) => command.run(),
             Command::Demo(command) => finish(Box::pin(command.run())),
         }

@@ -82,6 +82,34 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`WriteError`]: rejected unless the caller is an operator. Some rows may have been written.
     pub async fn restore_rows(&self, group: &FeatureGroup, rows: &StoredRows) -> Result<(), WriteError> {
+        self.send_rows(group, rows, (Kind::Restore, Again::Freely)).await
+    }
+
+    /// Replaces rows of a mirror. A request whose outcome is unknown is not repeated: it could arrive after later writes.
+    ///
+    /// # Errors
+    /// [`WriteError`]: rejected unless the caller is the mirror's writer. Some rows may have been written.
+    pub async fn replace_rows(&self, group: &FeatureGroup, rows: &StoredRows) -> Result<(), WriteError> {
+        if rows.iter().all(|row| row.len() <= BATCH_BYTES_MAX) {
+            return self.send_rows(group, rows, (Kind::Replace, Again::Never)).await;
+        }
+        // A row that exceeds a log entry is replaced by its first part, and then merged with the others.
+        let mut firsts = Vec::new();
+        for row in rows.iter() {
+            let parts = StoredRow::decode(row, rows.layout())?.split(BATCH_BYTES_MAX / 2);
+            parts[0].encode(rows.layout(), &mut firsts);
+        }
+        self.send_rows(group, &StoredRows::new(rows.layout().clone(), firsts.into())?, (Kind::Replace, Again::Never))
+            .await?;
+        self.restore_rows(group, rows).await
+    }
+
+    async fn send_rows(
+        &self,
+        group: &FeatureGroup,
+        rows: &StoredRows,
+        (kind, again): (Kind, Again),
+    ) -> Result<(), WriteError> {
         let shared = &self.inner.shared;
         let route = |rows: &StoredRows| {
             let routes = shared.routes();
@@ -92,7 +120,7 @@ impl<T: Transport> Client<T> {
             requests(group, set, rows).map_err(WriteError::Name)
         };
         let send = |request: RestoreRows| async move {
-            (self.ask_leader(request.partition, Kind::Restore, &request, DEADLINE, Again::Freely).await, request)
+            (self.ask_leader(request.partition, kind, &request, DEADLINE, again).await, request)
         };
         let (mut queue, mut sent, mut progress) = (route(rows)?, FuturesUnordered::new(), shared.now());
         loop {
@@ -105,7 +133,9 @@ impl<T: Transport> Client<T> {
                 None => return Ok(()),
                 Some((Ok(Empty), _)) => progress = shared.now(),
                 Some((Err(error), _))
-                    if error.class() == ErrorClass::Reject || shared.now().since(progress) > PATIENCE =>
+                    if error.class() == ErrorClass::Reject
+                        || (again == Again::Never && error.may_have_happened())
+                        || shared.now().since(progress) > PATIENCE =>
                 {
                     return Err(error);
                 }

@@ -32,6 +32,7 @@ pub(crate) struct ChangeSource {
     /// Whether all replicas were asked in vain since the last answer.
     pub(crate) is_stalled: bool,
     pub(crate) paused_until: BootTime,
+    pub(crate) found_at: Option<BootTime>,
     /// Who was asked in vain, with the index after which its log begins if that was why.
     missed: BTreeMap<NodeId, Option<LogIndex>>,
     missed_at: BootTime,
@@ -68,6 +69,7 @@ impl ChangeSource {
 
     pub(crate) fn on_found(&mut self, through: LogIndex, now: BootTime) {
         (self.after, self.is_stalled, self.lacking_since) = (Some(through), false, None);
+        self.found_at = Some(now);
         if now.since(self.missed_at) >= DETOUR {
             self.missed.clear();
         }

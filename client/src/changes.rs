@@ -18,7 +18,6 @@ use stoa_protocol::{
 use crate::change_source::{ChangeSource, Step};
 use crate::client::{Client, OPEN_DEADLINE};
 use crate::error::{AdminError, CallError};
-use crate::history::has_reached;
 use crate::scan::{Scan, ScanError};
 
 /// How long an answer is waited for: the node's own wait, and twice that for the way.
@@ -243,8 +242,13 @@ impl<T: Transport> Changes<T> {
         self.partitions(|source| source.is_stalled)
     }
 
+    /// The longest time since a replica responded for a partition, once one has for each.
+    pub fn silence(&self) -> Option<Duration> {
+        self.sources.iter().map(|source| source.found_at).min().flatten().map(|at| self.now().since(at))
+    }
+
     /// Advances to a committed position without waiting for long polls to end.
-    pub(crate) fn hurry_to(&mut self, position: ChangePosition) {
+    pub fn hurry_to(&mut self, position: ChangePosition) {
         self.hurry_to = Some(position);
         self.hang_up();
     }
@@ -399,7 +403,7 @@ impl<T: Transport> Changes<T> {
         let first = shared.entropy.next_u64() % ranges.len() as u64;
         ranges.rotate_left(first as usize);
         ranges.iter().for_each(|at| self.sources[*at].is_asked = true);
-        let is_behind = |target| ranges.iter().any(|at| !has_reached(&self.position, *at, target));
+        let is_behind = |target| ranges.iter().any(|at| !self.position.range_has_reached(*at, target));
         let wait_ms = if self.hurry_to.as_ref().is_some_and(is_behind) { HURRIED_WAIT_MS } else { CHANGES_WAIT_MS_MAX };
         let request = ChangesRequest {
             group: self.position.group,

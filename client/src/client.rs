@@ -13,6 +13,7 @@ use stoa_protocol::operations::{CLIENT_VERSION, Encoded};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_protocol::{ClusterMap, ErrorClass, FeatureGroup, Wire};
+use tokio::sync::watch;
 
 use crate::contact::first_contact;
 use crate::error::{CallError, ConnectError, ReadError, WriteError};
@@ -59,6 +60,8 @@ impl<T: Transport> Clone for Client<T> {
 pub(crate) struct Inner<T> {
     pub(crate) shared: Arc<Shared<T>>,
     pub(crate) tasks: Arc<TaskGroup>,
+    /// For another cluster of the federation, the client that it was reached through.
+    pub(crate) origin: Option<Arc<Inner<T>>>,
 }
 
 impl<T: Transport> Client<T> {
@@ -105,17 +108,22 @@ impl<T: Transport> Client<T> {
         bounds: Bounds,
     ) -> Result<Self, ConnectError> {
         let map = first_contact(&transport, &seeds, &caller, &*clock, &*entropy).await?;
-        let shared = Arc::new(Shared::new(transport, clock, entropy, caller, zone, map, bounds));
+        Ok(Self::start(Shared::new(transport, clock, entropy, watch::Sender::new(caller), zone, map, bounds), seeds))
+    }
+
+    pub(crate) fn start(shared: Shared<T>, seeds: Vec<Address>) -> Self {
+        let shared = Arc::new(shared);
         let tasks = TaskGroup::new();
         tasks.spawn("client housekeeper", housekeep(shared.clone(), seeds));
-        Ok(Self { inner: Arc::new(Inner { shared, tasks: Arc::new(tasks) }) })
+        Self { inner: Arc::new(Inner { shared, tasks: Arc::new(tasks), origin: None }) }
     }
 
     /// A client on the same connections that asks as somebody else: for a service that is handed the keys or tokens of its own callers.
     #[must_use]
     pub fn on_behalf(&self, caller: Caller) -> Self {
-        let Inner { shared, tasks } = &*self.inner;
-        Self { inner: Arc::new(Inner { shared: Arc::new(shared.on_behalf(caller)), tasks: tasks.clone() }) }
+        let Inner { shared, tasks, origin } = &*self.inner;
+        let shared = Arc::new(shared.on_behalf(watch::Sender::new(caller)));
+        Self { inner: Arc::new(Inner { shared, tasks: tasks.clone(), origin: origin.clone() }) }
     }
 
     /// Goes by this map if it is newer: for a client inside of a node, which hears of maps first.
@@ -138,14 +146,17 @@ impl<T: Transport> Client<T> {
         &self.inner.shared.bounds
     }
 
-    /// Opens a view by its full name, such as `shop/rank_products@1`.
+    /// Opens a view by its full name, such as `shop/rank_products@1`. In a federation it reads from the cluster of its
+    /// project, and follows the project when that moves.
     ///
     /// # Errors
     /// [`ReadError`] if the name is none, the cluster has no such view, or no node answers within [`OPEN_DEADLINE`].
     pub async fn view(&self, name: &str) -> Result<View<T>, ReadError> {
-        let definition = self.view_definition(name).await?;
-        self.wait_for_sets(&definition.groups).await;
-        self.view_of(&definition).map(View::following)
+        parse_full_name("the name of a view", name)?;
+        let client = Box::pin(self.find_view(name)).await.map_err(|error| view_not_opened(name, error))?;
+        let definition = client.view_definition(name).await?;
+        client.wait_for_sets(&definition.groups).await;
+        client.view_of(&definition).map(View::following)
     }
 
     pub(crate) async fn view_definition(&self, name: &str) -> Result<ViewDefinition, ReadError> {
@@ -169,7 +180,8 @@ impl<T: Transport> Client<T> {
         Group::new(self.clone(), definition)
     }
 
-    /// Opens a feature group for writing by its full name, such as `shop/product_activity@1`.
+    /// Opens a feature group for writing by its full name, such as `shop/product_activity@1`. In a federation, call
+    /// this on [`Client::for_project`].
     ///
     /// # Errors
     /// [`WriteError`] if the name is none, the cluster has no such group, or no node answers within [`OPEN_DEADLINE`].
@@ -195,7 +207,7 @@ impl<T: Transport> Client<T> {
 
     /// Hears of the newest definitions, whoever has made them: from then on no node that is behind them answers in their place.
     /// Where the root group gives no answer, what this client has heard of has to do.
-    async fn hear_of_newest(&self) {
+    pub(crate) async fn hear_of_newest(&self) {
         let shared = &*self.inner.shared;
         let started = shared.now();
         if !shared.root_answers(started) {

@@ -76,7 +76,7 @@ pub(crate) async fn first_contact<T: Transport>(
     }
 }
 
-async fn ask_for_map<T: Transport>(
+pub(crate) async fn ask_for_map<T: Transport>(
     transport: &T,
     addr: SocketAddr,
     caller: &Caller,
@@ -113,12 +113,7 @@ pub(crate) fn check_map(from: SocketAddr, cluster: ClusterId, body: &[u8]) -> Re
 pub(crate) async fn keep_contact<T: Transport>(shared: &Shared<T>, seeds: &[Address]) {
     loop {
         stoa_env::sleep(LOOK_EVERY).await;
-        let nodes = shared.routes().nodes();
-        let is_lost = {
-            let state = shared.nodes();
-            nodes.iter().all(|node| state.peers.is_ejected(*node))
-        };
-        if !is_lost {
+        if !shared.is_lost() {
             continue;
         }
         let caller = shared.caller.borrow().clone();

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use stoa_env::{BootTime, Transport};
+use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::catalog::{Definition, FeatureGroup, parse_full_name};
 use stoa_protocol::change::{ChangeRequest, Seen};
 use stoa_protocol::drops::{DropAnswer, DropRequest, GrantDrop};
 use stoa_protocol::message::{GroupRequest, Kind, ViewAnswer, ViewRequest};
-use stoa_protocol::{FeatureGroupId, Wire};
+use stoa_protocol::{ErrorCode, FeatureGroupId, Wire};
 
 use crate::admin::{check_deadline, failed};
 use crate::client::Client;
@@ -77,8 +78,14 @@ impl<T: Transport> Client<T> {
 
     /// A source has no permanent ID, so the change is conditional on its definition.
     async fn drop_source(&self, name: &str, deadline: Duration) -> Result<DropAnswer, AdminError> {
-        let found = self.sources(Some(name), deadline).await?.sources.into_iter();
-        let found = found.map(|source| Definition::Source(source.definition));
+        let found = match self.sources(Some(name), deadline).await {
+            // A home cluster has only the definition of a source that runs in a member.
+            Err(AdminError::Rejected { error, .. }) if error.to_body().code == ErrorCode::WrongCluster => {
+                self.definitions(&[DefinitionId::Of(Subject::Source(name.to_owned()))]).await?
+            }
+            listed => listed?.sources.into_iter().map(|source| Definition::Source(source.definition)).collect(),
+        };
+        let found = found.into_iter();
         let seen: Vec<Seen> = found.map(|source| Seen { id: source.id(), fingerprint: source.fingerprint() }).collect();
         let gone = seen.iter().map(|seen| seen.id.clone()).collect();
         let answer = self.change(&ChangeRequest { definitions: Vec::new(), gone, seen }, deadline).await?;

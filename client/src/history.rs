@@ -224,7 +224,7 @@ impl<T: Transport> HistoryReader<T> {
     }
 
     fn is_past_barrier(&self, position: &ChangePosition) -> bool {
-        let is_past = |barrier| (0..position.ranges.len()).all(|at| has_reached(position, at, barrier));
+        let is_past = |barrier| position.has_reached(barrier);
         self.barrier.as_ref().is_some_and(is_past)
     }
 
@@ -310,17 +310,6 @@ impl<T: Transport> HistoryReader<T> {
     }
 }
 
-/// Whether range `at` of a position is at or after `barrier` for all of its keys. A partition that replaces others in a
-/// split or merge has a higher ID, and is only read after them.
-pub(crate) fn has_reached(position: &ChangePosition, at: usize, barrier: &ChangePosition) -> bool {
-    let (range, next) = (position.ranges[at], position.ranges.get(at + 1));
-    let first = barrier.ranges.partition_point(|of| of.first_hash <= range.first_hash).saturating_sub(1);
-    let overlapping = barrier.ranges[first..].iter();
-    overlapping
-        .take_while(|of| next.is_none_or(|next| of.first_hash < next.first_hash))
-        .all(|of| (range.partition, range.index) >= (of.partition, of.index))
-}
-
 fn adopt_if_newer(known: &mut FeatureGroup, other: &FeatureGroup) {
     if other.schema_version > known.schema_version {
         known.clone_from(other);
@@ -358,7 +347,7 @@ mod tests {
     fn a_barrier_is_compared_across_splits_and_merges() {
         let barrier = position(&[(0, 7, 5), (25, 8, 5), (50, 4, 5)]);
         let reached = |ranges: &[_]| -> Vec<bool> {
-            (0..ranges.len()).map(|at| has_reached(&position(ranges), at, &barrier)).collect()
+            (0..ranges.len()).map(|at| position(ranges).range_has_reached(at, &barrier)).collect()
         };
         assert_eq!(reached(&[(0, 3, 99), (50, 4, 5)]), [false, true], "before the split of 3");
         assert_eq!(reached(&[(0, 7, 5), (25, 8, 4), (50, 4, 6)]), [true, false, true]);

@@ -14,7 +14,7 @@
 //! | `exchange.rs`, `shared.rs`, `housekeeper.rs` | one frame and its answer; the client's state; pings and maps |
 //! | `client.rs`, `connect.rs`, `contact.rs` | a client, over any transport; over the network; how it finds the cluster |
 //! | `view.rs`, `answer.rs`, `columnar.rs` | reads; their columns, value by value and whole |
-//! | `redefinition.rs` | following a view that is dropped and defined again |
+//! | `redefinition.rs` | following a view that is redefined, or moves to another cluster |
 //! | `writer.rs`, `group_writer.rs`, `fates.rs` | batches; many rows; what became of keys |
 //! | `pipeline.rs`, `lanes.rs` | many batches on their way, of writers and of loads |
 //! | `admin.rs`, `drops.rs` | definitions, placement, what nodes know of themselves; what leaves the catalog |
@@ -22,6 +22,7 @@
 //! | `repartitions.rs` | splits and merges |
 //! | `definitions.rs` | definitions as files have them, search, lineage |
 //! | `changes.rs`, `change_source.rs`, `followers.rs` | the change stream; which replica tells it; for whom logs are held |
+//! | `federation.rs`, `locate.rs` | the administration of a federation; finding the cluster of a project |
 //! | `sample.rs` | random samples of values, for statistics |
 //! | `scan.rs`, `arrow.rs` | scans; scanned and changed rows in Arrow's layout |
 //! | `history.rs`, `chunks.rs` | the archiver's reader; batches as rows of a history table |
@@ -80,6 +81,7 @@ pub mod error;
 mod exchange;
 mod facts;
 mod fates;
+mod federation;
 mod followers;
 mod forget;
 pub mod group_writer;
@@ -89,6 +91,7 @@ mod in_flight;
 mod lanes;
 pub mod latency;
 pub mod leaders;
+mod locate;
 mod mixing;
 pub mod multi_get;
 mod patience;

@@ -240,7 +240,8 @@ impl<T: Transport> Client<T> {
 }
 
 /// Turns the rejection by a node that knows neither the kind of a request nor history settings into `WrongVersion`.
-pub(crate) fn upgrade_needed(mut error: AdminError) -> AdminError {
+pub(crate) fn upgrade_needed(error: AdminError) -> AdminError {
+    let mut error = crate::federation::upgrade_needed(error);
     const UNKNOWN: [&str; 3] = ["there is no request of kind", "tag of Definition is 8;", "tag of DefinitionId is 4;"];
     if let AdminError::Rejected { error: call, .. } = &mut error
         && let CallError::Refused { error: body, .. } = &mut **call
@@ -254,7 +255,7 @@ pub(crate) fn upgrade_needed(mut error: AdminError) -> AdminError {
 }
 
 /// A cluster before version 12 has no records.
-fn or_empty<V: Default>(result: Result<V, AdminError>) -> Result<V, AdminError> {
+pub(crate) fn or_empty<V: Default>(result: Result<V, AdminError>) -> Result<V, AdminError> {
     match &result {
         Err(AdminError::Rejected { error, .. })
             if error.refusal().is_some_and(|body| body.code == ErrorCode::WrongVersion) =>

@@ -178,6 +178,11 @@ impl<T: Transport> Scan<T> {
         }
     }
 
+    /// Makes the remaining pages at least as new as a later position of the feature group's change stream.
+    pub fn require(&mut self, position: &ChangePosition) {
+        self.cursor.position.clone_from(position);
+    }
+
     /// The progress after the pages returned so far.
     pub fn cursor(&self) -> &ScanCursor {
         &self.cursor

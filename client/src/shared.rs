@@ -19,6 +19,7 @@ use crate::cluster_clock::ClusterClock;
 use crate::coalesce::Queues;
 use crate::error::CallError;
 use crate::exchange::{Ask, exchange};
+use crate::locate::Clusters;
 use crate::multi_get::{SECTION_ATTEMPTS_MAX, World};
 use crate::patience::Patience;
 use crate::peers::{PeerFailure, Peers};
@@ -57,8 +58,9 @@ pub(crate) struct Common<T> {
     pub(crate) transport: T,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,
-    cluster: ClusterId,
-    zone: String,
+    pub(crate) cluster: ClusterId,
+    pub(crate) clusters: Clusters<T>,
+    pub(crate) zone: String,
     salt: u64,
     routes: watch::Sender<Arc<Routes>>,
     nodes: Mutex<NodesState>,
@@ -125,7 +127,7 @@ impl<T: Transport> Shared<T> {
         transport: T,
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
-        caller: Caller,
+        caller: watch::Sender<Caller>,
         zone: &str,
         map: ClusterMap,
         bounds: Bounds,
@@ -133,6 +135,7 @@ impl<T: Transport> Shared<T> {
         let salt = entropy.next_u64();
         let common = Common {
             cluster: map.cluster,
+            clusters: Clusters::new(caller.clone()),
             routes: watch::Sender::new(Arc::new(Routes::new(map, zone, salt))),
             next_request: AtomicU64::new(entropy.next_u64()),
             zone: zone.to_owned(),
@@ -152,11 +155,11 @@ impl<T: Transport> Shared<T> {
             entropy,
             salt,
         };
-        Self { caller: watch::Sender::new(caller), queues: Queues::default(), common: Arc::new(common) }
+        Self { caller, queues: Queues::default(), common: Arc::new(common) }
     }
 
-    pub(crate) fn on_behalf(&self, caller: Caller) -> Self {
-        Self { caller: watch::Sender::new(caller), queues: Queues::default(), common: self.common.clone() }
+    pub(crate) fn on_behalf(&self, caller: watch::Sender<Caller>) -> Self {
+        Self { caller, queues: Queues::default(), common: self.common.clone() }
     }
 
     pub(crate) fn now(&self) -> BootTime {
@@ -204,6 +207,12 @@ impl<T: Transport> Shared<T> {
 
     pub(crate) fn nodes(&self) -> MutexGuard<'_, NodesState> {
         self.nodes.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+    }
+
+    /// Whether every node is ejected.
+    pub(crate) fn is_lost(&self) -> bool {
+        let (nodes, state) = (self.routes().nodes(), self.nodes());
+        nodes.iter().all(|node| state.peers.is_ejected(*node))
     }
 
     /// Runs a step of a state machine on what is known of the nodes.

@@ -162,7 +162,11 @@ impl<T: Transport> View<T> {
 
     /// A handle that follows the view's name.
     pub(crate) fn following(self) -> Self {
-        Self { binding: Binding::Catalog, redefinition: Some(Arc::new(Redefinition::new(self.plan.clone()))), ..self }
+        Self {
+            binding: Binding::Catalog,
+            redefinition: Some(Redefinition::start(self.clone(), self.plan.clone())),
+            ..self
+        }
     }
 
     /// A handle that stays with this definition.
@@ -181,7 +185,8 @@ impl<T: Transport> View<T> {
     /// # Errors
     /// As for [`Client::view`].
     pub async fn fetch_definition(&self) -> Result<ViewDefinition, ReadError> {
-        Client { inner: self.inner.clone() }.view_definition(&self.plan.name).await
+        let inner = self.redefinition.as_ref().and_then(|of| of.client()).unwrap_or_else(|| self.inner.clone());
+        Client { inner }.view_definition(&self.plan.name).await
     }
 
     /// Reads the features of these rows. The answer is there by the deadline; what no replica gave by then is

@@ -298,6 +298,7 @@ async fn search_leader<T: Transport, R: Wire, A: Wire>(
             Kind::Write => shared.patience.limit(others, sent),
             Kind::Lifecycle => crate::cluster::ASSESSMENT_LIMIT,
             Kind::Restore | Kind::Backup | Kind::Erase | Kind::Purge => crate::backup::ATTEMPT_LIMIT,
+            Kind::Federate | Kind::Sync | Kind::Fence => crate::backup::ATTEMPT_LIMIT,
             _ => NODE_LIMIT,
         };
         // Half of the time is left for a successor, should this one be cut off from its followers.

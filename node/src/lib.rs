@@ -7,6 +7,7 @@ mod auth;
 mod backup;
 mod changes;
 mod erasure;
+mod federation;
 mod health;
 mod metadata;
 mod placement;
@@ -380,6 +381,7 @@ pub struct Node<D: Disk, T: Transport> {
     health: health::Health,
     recovery: recovery::Recovery,
     bulk_audit: backup::BulkAudit,
+    federated: federation::Federated,
     pub(crate) unwritten: Unwritten,
     pub(crate) searched: Searched,
     pub(crate) rights: Rights,
@@ -491,6 +493,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             health: health::Health::default(),
             recovery: recovery::Recovery::default(),
             bulk_audit: backup::BulkAudit::default(),
+            federated: federation::Federated::default(),
             unwritten,
             searched: Searched::default(),
             rights: Rights::default(),

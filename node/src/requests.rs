@@ -24,7 +24,6 @@ use stoa_protocol::{ClusterId, ClusterMap, ErrorBody, ErrorCode, MapVersion, Nod
 use stoa_raft::root::{RootCommand, RootState};
 use stoa_raft::{Epochs, NODE_BYTES_MAX, RaftAnswer, RaftCall, answer_bundle, open_envelope, open_message, seal};
 
-use crate::Node;
 use crate::auth::audit::differences;
 use crate::metadata::dropped::refuse_dropped;
 use crate::metadata::listing::list;
@@ -32,6 +31,7 @@ use crate::metadata::older_clients::ListsDefinitions;
 use crate::metadata::propose::Attempt;
 use crate::metadata::questions::check_size;
 use crate::write::writes::check_json_defaults;
+use crate::{Node, federation};
 
 /// Requests of clients that this node answers at once, over all connections. A read that waits for nothing takes some
 /// hundred microseconds, so that so many are there only if they wait: for other nodes, for a commit, for a device. Each
@@ -175,6 +175,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             let who = match (self.gate.who(from, &caller, &self.state().catalog), from) {
                 (Ok(who), _) => who.to_string(),
                 (Err(_), _) if from.is_anonymous() => crate::auth::anonymous::AUDIT_NAME.to_owned(),
+                (Err(_), _) if from.cluster().is_some() => "a node of another cluster".to_owned(),
                 (Err(_), PeerIdentity::Client(principal)) => principal.clone(),
                 (Err(_), PeerIdentity::Node(node)) => format!("a caller of node {node}"),
             };
@@ -439,6 +440,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                     return Ok(response[..].into());
                 }
                 let who = self.gate.who(from, &caller, catalog)?;
+                federation::check_kind(&who, kind)?;
                 if of::$kind::KIND.right() == Right::Operate {
                     catalog.may_operate(&who)?;
                 }
@@ -543,6 +545,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 let (project, who, request) = asked!(Fates, for);
                 refuse_dropped(&state, request.group)?;
                 catalog.may_read(&who, request.group, &[])?;
+                catalog.check_readable(request.group, &[])?;
                 let _charged = self.gate.charge(catalog, &who, &project, request.keys.len(), body.len())?;
                 self.fates(&request, limit).await.map(|answer| answer.to_bytes())
             }
@@ -612,11 +615,17 @@ impl<D: Disk, T: Transport> Node<D, T> {
             ControlKind::TrainingExports => Box::pin(self.training_exports(asked!(TrainingExports), limit)).await,
             ControlKind::ChangeTraining => Box::pin(self.change_training(asked!(ChangeTraining), attempt)).await,
             ControlKind::Backup => Box::pin(self.backup_command(asked!(Backup), attempt)).await,
-            ControlKind::Restore => {
-                let asked = asked!(Restore);
+            ControlKind::Locate => Ok(federation::locate(catalog, &asked!(Locate).1).to_bytes()),
+            ControlKind::Federation => Box::pin(self.federation_status(&asked!(Federation).0, limit)).await,
+            ControlKind::Federate => Box::pin(self.federate(asked!(Federate), attempt)).await,
+            ControlKind::Sync => Box::pin(self.sync(asked!(Sync), limit)).await,
+            ControlKind::Progress => Box::pin(self.progress(asked!(Progress), attempt)).await,
+            ControlKind::Fence => Box::pin(self.fence_writes(asked!(Fence), limit)).await.map(|index| index.to_bytes()),
+            ControlKind::Restore | ControlKind::Replace => {
+                let asked = asked!(Restore, for);
                 // The restore may just have added to the erasure lists.
                 self.wait_version(header.map_version, (limit / 2).min(BEHIND_LIMIT)).await?;
-                Box::pin(self.restore_rows(asked, limit)).await.map(|()| Vec::new())
+                Box::pin(self.restore_rows(asked, kind, limit)).await.map(|()| Vec::new())
             }
             ControlKind::Erase => Box::pin(self.erase(asked!(Erase), attempt)).await,
             ControlKind::ErasureLists => Ok(crate::erasure::lists(&state, &asked!(ErasureLists).0).to_bytes()),

@@ -299,8 +299,10 @@ pub enum DefinitionId {
     About(Subject),
     /// The history setting of a feature group.
     History(FullName),
+    /// The location of a project.
+    Location(String),
 }
-crate::wire_enum!(DefinitionId { 1 => Of(x), 2 => Grant(x), 3 => About(x), 4 => History(x) });
+crate::wire_enum!(DefinitionId { 1 => Of(x), 2 => Grant(x), 3 => About(x), 4 => History(x), 5 => Location(x) });
 
 impl DefinitionId {
     /// The definition in whose YAML document this one is written.
@@ -309,6 +311,7 @@ impl DefinitionId {
         match self {
             Self::About(subject) => Self::Of(subject),
             Self::History(group) => Self::Of(Subject::Group(group)),
+            Self::Location(project) => Self::Of(Subject::Project(project)),
             Self::Of(_) | Self::Grant(_) => self,
         }
     }
@@ -316,6 +319,11 @@ impl DefinitionId {
     /// Whether it is a history setting, which releases before cluster version 12 cannot decode.
     pub fn is_history(&self) -> bool {
         matches!(self, Self::History(_))
+    }
+
+    /// Whether it is a location, which releases before cluster version 13 cannot decode.
+    pub fn is_location(&self) -> bool {
+        matches!(self, Self::Location(_))
     }
 
     /// Whether it refers to a source, which releases before cluster version 11 cannot decode.
@@ -334,6 +342,7 @@ impl fmt::Display for DefinitionId {
             }
             Self::About(subject) => write!(f, "metadata of {subject}"),
             Self::History(group) => write!(f, "history of group {group}"),
+            Self::Location(project) => write!(f, "location of project {project}"),
         }
     }
 }
@@ -355,6 +364,7 @@ impl Definition {
             Self::Grant(grant) => return DefinitionId::Grant(grant.clone()),
             Self::About(about) => return DefinitionId::About(about.subject.clone()),
             Self::History(history) => return DefinitionId::History(history.group.clone()),
+            Self::Location(location) => return DefinitionId::Location(location.project.clone()),
         })
     }
 

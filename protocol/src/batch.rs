@@ -24,6 +24,7 @@
 //! A column that is missing leaves the feature of existing rows as it was; a value that is absent makes it null.
 
 mod builder;
+mod repack;
 mod retain;
 mod select;
 

@@ -383,10 +383,12 @@ pub enum Definition {
     Source(crate::source::SourceDefinition),
     /// Whether the changes of a feature group are archived.
     History(crate::history::HistoryDefinition),
+    /// The clusters of a federation that hold a project's rows.
+    Location(crate::federation::LocationDefinition),
 }
 crate::wire_enum!(Definition {
     1 => Project(x), 2 => Entity(x), 3 => Group(x), 4 => Grant(x), 5 => View(x), 6 => About(x), 7 => Source(x),
-    8 => History(x),
+    8 => History(x), 9 => Location(x),
 });
 
 impl Definition {

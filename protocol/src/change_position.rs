@@ -72,6 +72,21 @@ impl ChangePosition {
         later.check_fits(other)
     }
 
+    /// Whether all keys are at or after another position of the same feature group.
+    pub fn has_reached(&self, other: &Self) -> bool {
+        (0..self.ranges.len()).all(|at| self.range_has_reached(at, other))
+    }
+
+    /// The same for one range. Partitions that replace others have higher IDs.
+    pub fn range_has_reached(&self, at: usize, other: &Self) -> bool {
+        let (range, next) = (self.ranges[at], self.ranges.get(at + 1));
+        let first = other.ranges.partition_point(|of| of.first_hash <= range.first_hash).saturating_sub(1);
+        let overlapping = other.ranges[first..].iter();
+        overlapping
+            .take_while(|of| next.is_none_or(|next| of.first_hash < next.first_hash))
+            .all(|of| (range.partition, range.index) >= (of.partition, of.index))
+    }
+
     fn replace<'p>(&mut self, old: impl Iterator<Item = &'p Part>, new: impl Iterator<Item = RangePosition>) -> bool {
         let old: Vec<PartitionId> = old.map(|part| part.partition).collect();
         let is_old = |ranges: &[RangePosition]| ranges.iter().map(|range| &range.partition).eq(&old);

@@ -85,7 +85,7 @@ codes! {
     Sealed = 2004,
     /// The request is malformed or of an unknown kind.
     BadRequest = 3001,
-    /// The request is addressed to another cluster.
+    /// The request is addressed to another cluster, or another cluster of the federation must handle it.
     WrongCluster = 3002,
     /// The protocol version or cluster version is not supported.
     WrongVersion = 3003,

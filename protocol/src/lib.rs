@@ -26,6 +26,8 @@ pub mod evolution;
 pub mod facts;
 pub mod fate;
 pub mod feature;
+pub mod federation;
+pub mod federation_status;
 pub mod field_path;
 pub mod fixed_map;
 mod float16;

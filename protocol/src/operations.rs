@@ -16,6 +16,11 @@ use crate::erasure::{
 };
 use crate::facts::{ExamplesRequest, FactsAnswer, FactsRequest};
 use crate::fate::{FatesAnswer, FatesRequest};
+use crate::federation::{
+    ClusterInfo, FederationCommand, FederationOutcome, FenceRequest, MirrorCheckpoint, ProgressRequest, SyncPage,
+    SyncRequest,
+};
+use crate::federation_status::FederationStatus;
 use crate::health::{ClusterHealth, ClusterSummary, NodeReport, ProbeAnswer, ProbeRequest};
 use crate::history::{HistoriesAnswer, HistoryReport};
 use crate::ids::{FeatureGroupId, LogIndex, PartitionId};
@@ -302,6 +307,20 @@ operations! {
         HistoryStart = 99, FeatureGroupId => (bool, Option<ChangePosition>), Find, Freely;
         /// A random sample of a feature group's values, for statistics.
         Sample = 108, SampleRequest => SampleAnswer, Read, Freely;
+        /// The primary cluster of a project, if this cluster is federated and knows the project.
+        Locate = 110, String => Option<ClusterInfo>, Find, Freely;
+        /// The state of the federation, from the leader of the metadata group.
+        Federation = 111, Empty => FederationStatus, Look, Freely;
+        /// Changes the federation.
+        Federate = 112, FederationCommand => FederationOutcome, Define, Freely;
+        /// Changes to a member's share of the catalog, from the leader of the metadata group.
+        Sync = 113, SyncRequest => SyncPage, Look, Freely;
+        /// Loads or stores the progress of the federation agent.
+        Progress = 114, ProgressRequest => Option<MirrorCheckpoint>, Operate, Freely;
+        /// Replaces rows of a mirror, whatever their event times.
+        Replace = 115, RestoreRows => Empty, Operate, InSession;
+        /// Ends the writes to a feature group that is being moved.
+        Fence = 116, FenceRequest => LogIndex, Read, Freely;
     }
     /// Requests between nodes. All except `Raft` and `Bundle` may end with tagged fields.
     Node(NodeKind) {

@@ -40,5 +40,7 @@ pub const BACKUP_VERSION: u32 = 10;
 pub const SOURCES_VERSION: u32 = 11;
 /// From this cluster version on feature groups may have history, and the metadata group stores training sets and erasures.
 pub const HISTORY_VERSION: u32 = 12;
+/// From this cluster version on clusters can form a federation and mirror rows.
+pub const FEDERATION_VERSION: u32 = 13;
 /// The cluster versions that this program speaks, the lowest and the highest.
-pub const SPOKEN_VERSIONS: (u32, u32) = (FIRST_VERSION, HISTORY_VERSION);
+pub const SPOKEN_VERSIONS: (u32, u32) = (FIRST_VERSION, FEDERATION_VERSION);

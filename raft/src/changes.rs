@@ -80,7 +80,11 @@ impl<D: Disk> Replica<D> {
                 Ok(Some(LoggedBatch { index, stamp_us, rows }))
             }
             // Restored rows are not a batch. Consumers see a gap, and repair it with a scan.
-            Command::Restore { group: restored, .. } if restored == group.id => Err(PartitionChanges::Gone(index)),
+            Command::Restore { group: restored, .. } | Command::Replace { group: restored, .. }
+                if restored == group.id =>
+            {
+                Err(PartitionChanges::Gone(index))
+            }
             _ => Ok(None),
         }
     }

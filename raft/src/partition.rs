@@ -40,6 +40,7 @@ pub struct PartitionMachine {
 fn version_of(command: &Command) -> u32 {
     match command {
         Command::WriteRemainder { .. } => stoa_protocol::versions::HISTORY_VERSION,
+        Command::Replace { .. } => stoa_protocol::versions::FEDERATION_VERSION,
         Command::Restore { .. } => BACKUP_VERSION,
         Command::Transfer { .. } => REPARTITION_VERSION,
         Command::Stamp { .. } | Command::Sweep(_) => EXPIRY_VERSION,

@@ -19,6 +19,7 @@ const KIND_SWEEP: u8 = 4;
 const KIND_TRANSFER: u8 = 5;
 const KIND_RESTORE: u8 = 6;
 const KIND_REMAINDER: u8 = 7;
+const KIND_REPLACE: u8 = 8;
 const FLAG_STEP: u8 = 1;
 const FLAG_VALUES: u8 = 2;
 const WRITE_HEADER_BYTES: usize = 40;
@@ -27,7 +28,7 @@ const WRITE_HEADER_BYTES: usize = 40;
 ///
 /// ```text
 ///  0  u8   version, 1
-///  1  u8   kind: 0 noop, 1 define, 2 write, 3 stamp, 4 sweep, 5 transfer, 6 restore, 7 write remainder
+///  1  u8   kind: 0 noop, 1 define, 2 write, 3 stamp, 4 sweep, 5 transfer, 6 restore, 7 write remainder, 8 replace
 ///  2  u8   flags: 1 the write has a step of a writer session; 2 of a define or a write, that each value has its own time
 ///  3  5 zeros
 ///  8  define: the feature group
@@ -36,6 +37,7 @@ const WRITE_HEADER_BYTES: usize = 40;
 ///     sweep:  i64 stamp, u64 feature group, u64 first hash, u64 last hash, u32 rows at the most
 ///     transfer:  i64 stamp, u8 which, then what that has
 ///     restore:   i64 stamp, u64 feature group, stored rows (cluster version 10)
+///     replace:   as a restore (version 13)
 ///     write remainder:  as a write, but at 40 u64 hash of the original batch, then the remaining rows, if any (version 12)
 /// ```
 ///
@@ -99,6 +101,15 @@ pub enum Command {
         /// The feature group.
         group: FeatureGroupId,
         /// The rows, in the partition's current schema.
+        rows: StoredRows,
+    },
+    /// Rows from the source of a mirror, which replace the existing ones whatever their event times.
+    Replace {
+        /// As of [`Command::Restore`].
+        stamp_us: i64,
+        /// As of [`Command::Restore`].
+        group: FeatureGroupId,
+        /// As of [`Command::Restore`].
         rows: StoredRows,
     },
 }
@@ -165,8 +176,8 @@ impl Command {
                 put_head(KIND_SWEEP, 0, &mut out);
                 sweep.put(&mut out);
             }
-            Self::Restore { stamp_us, group, rows } => {
-                put_head(KIND_RESTORE, 0, &mut out);
+            Self::Restore { stamp_us, group, rows } | Self::Replace { stamp_us, group, rows } => {
+                put_head(if matches!(self, Self::Restore { .. }) { KIND_RESTORE } else { KIND_REPLACE }, 0, &mut out);
                 (*stamp_us, *group).put(&mut out);
                 rows.put(&mut out);
             }
@@ -245,9 +256,12 @@ impl Command {
                 let (stamp_us, transfer) = Wire::get(&mut input)?;
                 input.finish().map(|()| Self::Transfer { stamp_us, transfer })
             }
-            KIND_RESTORE => {
+            KIND_RESTORE | KIND_REPLACE => {
                 let ((stamp_us, group), rows) = Wire::get(&mut input)?;
-                input.finish().map(|()| Self::Restore { stamp_us, group, rows })
+                input.finish().map(|()| match kind {
+                    KIND_RESTORE => Self::Restore { stamp_us, group, rows },
+                    _ => Self::Replace { stamp_us, group, rows },
+                })
             }
             other => Err(DecodeError::invalid("a command's kind", other, "0 to 7")),
         }

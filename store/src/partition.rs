@@ -13,6 +13,7 @@ use stoa_protocol::message::{SessionAnswer, SessionStep, WriteAnswer};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex, RowBatch, Wire};
 use xxhash_rust::xxh3::xxh3_128;
 
+use self::restore::Existing;
 use crate::digest::{Digest, state_digest};
 use crate::group_writer::{GroupWriter, Rule};
 use crate::groups::Groups;
@@ -107,9 +108,12 @@ impl Partition {
                 let removed = writer.map_or(0, |writer| writer.sweep(&mut self.space, sweep, index));
                 Outcome::Swept(removed)
             }
-            Command::Restore { stamp_us, group, rows } => {
+            Command::Restore { stamp_us, group, rows } | Command::Replace { stamp_us, group, rows } => {
                 self.raise_time(*stamp_us);
-                self.restore_rows(index, *group, rows).map_or_else(Outcome::Refused, |()| Outcome::Transferred(index))
+                let existing =
+                    if matches!(command, Command::Replace { .. }) { Existing::Replace } else { Existing::Merge };
+                self.restore_rows(index, *group, rows, existing)
+                    .map_or_else(Outcome::Refused, |()| Outcome::Transferred(index))
             }
             Command::Transfer { stamp_us, transfer } => {
                 self.raise_time(*stamp_us);
@@ -237,7 +241,9 @@ impl Partition {
     fn thaw_for(&mut self, command: &Command) -> Result<(), RestoreError> {
         match command {
             Command::Transfer { transfer: Transfer::Rows(import), .. } => self.thaw_imported(import),
-            Command::Restore { group, rows, .. } => self.thaw_restored(*group, rows),
+            Command::Restore { group, rows, .. } | Command::Replace { group, rows, .. } => {
+                self.thaw_restored(*group, rows)
+            }
             Command::Noop | Command::Stamp { .. } | Command::Transfer { .. } => Ok(()),
             Command::WriteRemainder { batch: None, .. } => Ok(()),
             Command::Define(group) | Command::DefineByRow(group) if self.changes_schema(group) => {

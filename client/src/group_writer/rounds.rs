@@ -26,6 +26,15 @@ impl<T: Transport> GroupWriter<T> {
         Ok(self.write_jobs(self.cut(batch, &rows)?).await)
     }
 
+    /// As [`write_batch`](Self::write_batch) for several batches, in order. The results do not list their rows.
+    ///
+    /// # Errors
+    /// As for [`write_batch`](Self::write_batch).
+    pub async fn write_batches(&self, batches: &[RowBatch]) -> Result<Vec<BatchResult>, WriteError> {
+        let jobs: Result<Vec<_>, _> = batches.iter().map(|batch| self.cut(batch, &[])).collect();
+        Ok(self.write_jobs(jobs?.into_iter().flatten().collect()).await)
+    }
+
     pub(super) async fn write_jobs(&self, mut jobs: Vec<Job>) -> Vec<BatchResult> {
         let (client, mut results) = (&self.group.client, Vec::with_capacity(jobs.len()));
         for round in 1..=ROUNDS_MAX {

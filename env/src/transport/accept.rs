@@ -17,7 +17,8 @@ use tokio::task::JoinError;
 
 use super::anonymous;
 use super::complaints::Complaints;
-use super::credentials::identity_of;
+use super::credentials::unix;
+use super::federation::Authorities;
 use super::limits::{
     ANSWER_BYTES_MAX, ChannelLimits, HANDSHAKES_MAX, HANDSHAKES_UNPROVEN_MAX, LARGE_REQUESTS_MAX, QuicOptions,
 };
@@ -47,6 +48,7 @@ pub(super) async fn accept<H: Handler>(endpoint: Endpoint, node: Arc<Acceptor<H>
 /// What all inbound connections of a node share, over QUIC and over TCP.
 pub(super) struct Acceptor<H> {
     pub handler: Arc<H>,
+    accepted: Arc<Authorities>,
     connections: Arc<Semaphore>,
     clients: Arc<Semaphore>,
     handshakes: Arc<Semaphore>,
@@ -77,10 +79,11 @@ struct Place {
 }
 
 impl<H: Handler> Acceptor<H> {
-    pub fn new(handler: Arc<H>, options: QuicOptions) -> Arc<Self> {
+    pub fn new(handler: Arc<H>, accepted: Arc<Authorities>, options: QuicOptions) -> Arc<Self> {
         let gauge = |name, bound| options.bounds.node_gauge(name, bound as u64);
         Arc::new(Self {
             handler,
+            accepted,
             counted: Counted {
                 connections: gauge("transport: inbound connections", options.inbound_connections_max),
                 clients: gauge("transport: inbound connections of clients", options.inbound_clients_max),
@@ -106,6 +109,11 @@ impl<H: Handler> Acceptor<H> {
             failures: Complaints::default(),
             options,
         })
+    }
+
+    /// The identity of a certificate chain that has passed the handshake.
+    pub fn identify(&self, chain: &[CertificateDer<'_>]) -> Option<PeerIdentity> {
+        self.accepted.identify(chain, unix(self.options.clock.wall()))
     }
 
     /// The places of a connection and of its handshake, if both are free.
@@ -155,7 +163,7 @@ impl<H: Handler> Acceptor<H> {
             Err(_) => return self.complain(addr, "timed out"),
         };
         drop(handshake);
-        let Some((from, channel)) = proven(&connection) else {
+        let Some((from, channel)) = proven(&self, &connection) else {
             // TLS has let it through, so our own two checks disagree.
             tracing::error!(from = %addr, "a connection completed the handshake without an identity or channel");
             return connection.close(CloseCode::NotAllowed.code(), b"no identity or channel");
@@ -401,9 +409,9 @@ impl Drop for Reply {
 }
 
 /// Identity and channel of a connection whose handshake is done.
-fn proven(connection: &Connection) -> Option<(PeerIdentity, Channel)> {
+fn proven<H: Handler>(node: &Acceptor<H>, connection: &Connection) -> Option<(PeerIdentity, Channel)> {
     let identity = match connection.peer_identity() {
-        Some(chain) => identity_of(chain.downcast::<Vec<CertificateDer<'static>>>().ok()?.first()?).ok()?,
+        Some(chain) => node.identify(&chain.downcast::<Vec<CertificateDer<'static>>>().ok()?)?,
         None => PeerIdentity::ANONYMOUS,
     };
     let handshake = connection.handshake_data()?.downcast::<HandshakeData>().ok()?;

@@ -109,6 +109,8 @@ pub struct Credentials {
     pub(super) trust: Arc<Trust>,
     pub(super) chain: Vec<CertificateDer<'static>>,
     pub(super) key: Option<Arc<PrivateKeyDer<'static>>>,
+    /// Set by the transport that uses these credentials.
+    pub(super) accepted: Option<Arc<super::federation::Authorities>>,
     identity: PeerIdentity,
     validity: (WallTime, WallTime),
     files: Option<Arc<Files>>,
@@ -200,11 +202,29 @@ impl Credentials {
         self.validity
     }
 
+    /// The CA certificates that are trusted, in DER.
+    pub fn authorities(&self) -> &[Vec<u8>] {
+        &self.trust.authorities
+    }
+
+    /// The same identity, for connections to a cluster with another CA.
+    pub(super) fn trusting(&self, trust: Arc<Trust>) -> Self {
+        Self { trust, files: None, ..self.clone() }
+    }
+
     fn load_ca(ca: Source<'_>, now: WallTime) -> Result<Self, CredentialsError> {
         let (bundle, identity) = (certificates(ca)?, PeerIdentity::ANONYMOUS);
         let authorities = Certificate::parse_all(ca.name, &bundle)?;
         let (trust, validity) = Chain { authorities, own: Vec::new(), identity: &identity }.check_authorities(now)?;
-        Ok(Self { trust: Arc::new(trust), chain: Vec::new(), key: None, identity, validity, files: None })
+        Ok(Self {
+            trust: Arc::new(trust),
+            chain: Vec::new(),
+            key: None,
+            accepted: None,
+            identity,
+            validity,
+            files: None,
+        })
     }
 
     fn load(
@@ -225,7 +245,15 @@ impl Credentials {
             return Err(wrong_identity(format!("it was issued to {identity:?}, but this process is {expected:?}")));
         }
         let (trust, validity) = Chain { authorities, own, identity: &identity }.check(now)?;
-        Ok(Self { trust: Arc::new(trust), chain, key: Some(Arc::new(private)), identity, validity, files: None })
+        Ok(Self {
+            trust: Arc::new(trust),
+            chain,
+            key: Some(Arc::new(private)),
+            accepted: None,
+            identity,
+            validity,
+            files: None,
+        })
     }
 }
 

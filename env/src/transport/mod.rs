@@ -10,6 +10,7 @@ mod anonymous;
 mod chain;
 mod complaints;
 pub mod credentials;
+mod federation;
 mod limits;
 mod outcome;
 mod pool;
@@ -31,6 +32,7 @@ use bytes::Bytes;
 
 pub use self::address::{Address, NoAddress};
 pub use self::anonymous::ClientCertificates;
+pub use self::federation::{PeerCluster, share_authority};
 pub use self::limits::Over;
 pub use self::real::RealTransport;
 pub use self::tls::{caller_of, https_config};
@@ -159,6 +161,20 @@ pub trait Transport: Clone + Send + Sync + 'static {
     /// Whether a small request could go out now by its best way, without a handshake. A transport without connections says yes.
     fn is_connected(&self, _to: Peer, _channel: Channel) -> bool {
         true
+    }
+
+    /// Whether [`Self::for_cluster`] is implemented.
+    fn reaches_other_clusters(&self) -> bool {
+        false
+    }
+
+    /// A transport with the same identity that trusts only the CA certificates of another cluster, given in DER.
+    /// Calling it again for that cluster updates the certificates.
+    ///
+    /// # Errors
+    /// Why there is none.
+    fn for_cluster(&self, _id: u128, _authorities: &[Vec<u8>]) -> Result<Self, String> {
+        Err("this transport cannot reach other clusters".to_owned())
     }
 }
 

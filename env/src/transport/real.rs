@@ -1,5 +1,6 @@
 //! The real [`Transport`]: QUIC between nodes, and for clients TLS over TCP or QUIC, whichever gets through.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
@@ -10,6 +11,7 @@ use tokio::sync::watch;
 
 use super::ClientCertificates;
 use super::accept::Acceptor;
+use super::federation::{Authorities, PeerCluster, trust_of};
 use super::limits::Over;
 use super::outcome::Stage;
 use super::quic::Quic;
@@ -17,7 +19,7 @@ use super::reload::Current;
 use super::socket::{bind_any, bind_both};
 use super::tcp::dial::{Dialer, Link};
 use super::tcp::listen::listen;
-use super::tls::{alpn, server_config};
+use super::tls::{Trust, alpn, server_config};
 use crate::{
     BindError, Channel, Credentials, Handler, Peer, PeerIdentity, QuicOptions, TaskGroup, Transport, TransportError,
 };
@@ -61,6 +63,9 @@ struct Shared {
     tasks: TaskGroup,
     identity: PeerIdentity,
     credentials: Arc<Current>,
+    accepted: Arc<Authorities>,
+    /// The transports to other clusters. They follow this one's renewals. Locked after `credentials`.
+    others: Mutex<BTreeMap<u128, (Arc<Trust>, RealTransport)>>,
     options: QuicOptions,
 }
 
@@ -108,10 +113,14 @@ impl RealTransport {
     fn on(
         socket: std::net::UdpSocket,
         listener: Option<TcpListener>,
-        credentials: Credentials,
+        mut credentials: Credentials,
         options: QuicOptions,
     ) -> std::io::Result<Self> {
+        let accepted = Authorities::new(credentials.trust.clone());
+        credentials.accepted = Some(accepted.clone());
         let shared = Shared {
+            accepted,
+            others: Mutex::default(),
             dialer: Dialer::new(&credentials, options.clone()),
             listener: Mutex::new(listener),
             accepting: watch::Sender::new(accepting(&credentials, &options, ClientCertificates::Required)),
@@ -140,7 +149,7 @@ impl RealTransport {
     pub fn serve_with<H: Handler>(&self, handler: Arc<H>, clients: ClientCertificates) {
         let shared = &self.shared;
         assert!(matches!(shared.identity, PeerIdentity::Node(_)), "only a node serves");
-        let node = Acceptor::new(handler, shared.options.clone());
+        let node = Acceptor::new(handler, shared.accepted.clone(), shared.options.clone());
         shared.quic.serve(node.clone(), clients);
         shared.clients.get_or_init(|| clients);
         shared.credentials.reinstall(|credentials| shared.accept_tcp_with(credentials));
@@ -154,10 +163,16 @@ impl RealTransport {
     ///
     /// # Panics
     /// If the credentials are another's.
-    pub fn renew(&self, credentials: Credentials) {
+    pub fn renew(&self, mut credentials: Credentials) {
         let shared = &self.shared;
+        credentials.accepted = Some(shared.accepted.clone());
         assert_eq!(*credentials.identity(), shared.identity, "credentials are renewed for the one who had them");
         shared.credentials.replace(credentials, |credentials| shared.install(credentials));
+    }
+
+    /// Also accepts new connections from these clusters, and from no others.
+    pub fn accept_clusters(&self, clusters: Vec<PeerCluster>) {
+        self.shared.accepted.set_others(clusters);
     }
 
     /// The socket's address, with the port that the system chose.
@@ -219,6 +234,31 @@ impl Transport for RealTransport {
             .map_err(|error| self.shared.credentials.explain(error, self.shared.options.clock.wall()))
     }
 
+    fn reaches_other_clusters(&self) -> bool {
+        true
+    }
+
+    fn for_cluster(&self, id: u128, authorities: &[Vec<u8>]) -> Result<Self, String> {
+        self.shared.credentials.reinstall(|own| {
+            let mut others = self.shared.others.lock().unwrap_or_else(PoisonError::into_inner);
+            let known = others.get(&id).cloned();
+            if let Some((_, transport)) = known.as_ref().filter(|(trust, _)| trust.authorities == authorities) {
+                return Ok(transport.clone());
+            }
+            let trust = Arc::new(trust_of(authorities)?);
+            let transport = match known {
+                Some((_, transport)) => {
+                    transport.renew(own.trusting(trust.clone()));
+                    transport
+                }
+                None => Self::client_only(own.trusting(trust.clone()), self.shared.options.clone())
+                    .map_err(|error| error.to_string())?,
+            };
+            others.insert(id, (trust, transport.clone()));
+            Ok(transport)
+        })
+    }
+
     fn is_connected(&self, to: Peer, channel: Channel) -> bool {
         match self.shared.prefers_tcp(channel) {
             true => self.shared.dialer.link(to, 0).is_some(),
@@ -229,6 +269,10 @@ impl Transport for RealTransport {
 
 impl Shared {
     fn install(&self, credentials: Credentials) {
+        for (trust, other) in self.others.lock().unwrap_or_else(PoisonError::into_inner).values() {
+            other.renew(credentials.trusting(trust.clone()));
+        }
+        self.accepted.set_own(credentials.trust.clone());
         self.dialer.renew(&credentials);
         self.accept_tcp_with(&credentials);
         self.quic.renew(credentials);

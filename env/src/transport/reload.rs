@@ -30,8 +30,8 @@ impl Current {
     }
 
     /// Calls `install` with the current credentials, under the same lock.
-    pub fn reinstall(&self, install: impl FnOnce(&Credentials)) {
-        install(&self.lock().credentials);
+    pub fn reinstall<V>(&self, install: impl FnOnce(&Credentials) -> V) -> V {
+        install(&self.lock().credentials)
     }
 
     /// Over TCP a peer cannot say why it rejects a certificate, and many client programs collect no log.

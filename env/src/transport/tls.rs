@@ -22,6 +22,7 @@ use rustls::{
 };
 
 use super::credentials::{ANY_NODE_NAME, Credentials, identity_of, node_name, unix};
+use super::federation::Authorities;
 use super::{Channel, ClientCertificates, PeerIdentity};
 use crate::{Clock, Entropy};
 
@@ -72,14 +73,16 @@ pub fn web_provider() -> CryptoProvider {
 pub(super) struct Trust {
     servers: Arc<WebPkiServerVerifier>,
     clients: Arc<dyn ClientCertVerifier>,
+    /// In DER.
+    pub(super) authorities: Vec<Vec<u8>>,
 }
 
 impl Trust {
     pub(super) fn new(authorities: Vec<CertificateDer<'static>>) -> Result<Self, String> {
         let provider = Arc::new(provider());
         let mut roots = RootCertStore::empty();
-        for authority in authorities {
-            roots.add(authority).map_err(|error| format!("is not a CA certificate ({error})"))?;
+        for authority in &authorities {
+            roots.add(authority.clone()).map_err(|error| format!("is not a CA certificate ({error})"))?;
         }
         let roots = Arc::new(roots);
         let servers = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone())
@@ -87,7 +90,17 @@ impl Trust {
             .map_err(|error| error.to_string())?;
         let clients =
             WebPkiClientVerifier::builder_with_provider(roots, provider).build().map_err(|error| error.to_string())?;
-        Ok(Self { servers, clients })
+        Ok(Self { servers, clients, authorities: authorities.iter().map(|der| der.to_vec()).collect() })
+    }
+
+    /// Whether a chain is valid for a TLS client.
+    pub(super) fn has_signed(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> bool {
+        self.clients.verify_client_cert(leaf, intermediates, now).is_ok()
     }
 
     /// Verifies this process' own certificate in each role that its identity plays.
@@ -120,13 +133,24 @@ pub(super) fn server_config(
     clients: ClientCertificates,
 ) -> rustls::ServerConfig {
     let is_needed = clients == ClientCertificates::Required;
-    accepting(credentials, clock, Arc::new(DialerVerifier { trust: credentials.trust.clone(), is_needed }))
+    accepting(
+        credentials,
+        clock,
+        Arc::new(DialerVerifier {
+            trust: credentials.trust.clone(),
+            is_needed,
+            accepted: credentials.accepted.clone(),
+        }),
+    )
 }
 
 /// The same for HTTPS, where a caller may prove itself in other ways than by a certificate.
 pub fn https_config(credentials: &Credentials, clock: &Arc<dyn Clock>) -> rustls::ServerConfig {
-    let mut config =
-        accepting(credentials, clock, Arc::new(DialerVerifier { trust: credentials.trust.clone(), is_needed: false }));
+    let mut config = accepting(
+        credentials,
+        clock,
+        Arc::new(DialerVerifier { trust: credentials.trust.clone(), is_needed: false, accepted: None }),
+    );
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     config
 }
@@ -297,6 +321,8 @@ impl ServerCertVerifier for NodeVerifier {
 struct DialerVerifier {
     trust: Arc<Trust>,
     is_needed: bool,
+    /// Whoever sets this must identify the peer through it.
+    accepted: Option<Arc<Authorities>>,
 }
 
 impl ClientCertVerifier for DialerVerifier {
@@ -314,7 +340,10 @@ impl ClientCertVerifier for DialerVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.trust.clients.verify_client_cert(end_entity, intermediates, now).map_err(readable)?;
+        if let Err(error) = self.trust.clients.verify_client_cert(end_entity, intermediates, now) {
+            let foreign = self.accepted.as_ref().and_then(|of| of.foreign(end_entity, intermediates, now));
+            foreign.ok_or_else(|| readable(error))?;
+        }
         identity_of(end_entity)
             .map_err(|reason| Error::General(format!("the certificate has no valid identity: {reason}")))?;
         Ok(ClientCertVerified::assertion())

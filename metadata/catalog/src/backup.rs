@@ -30,12 +30,13 @@ impl Catalog {
     }
 
     /// The entry for one of [`Catalog::definitions`]. Grants and annotations have none: they are part of others.
+    /// Nor do locations, so that a backup can be restored outside of its federation.
     pub fn export(&self, definition: Definition) -> Option<CatalogEntry> {
         let mut entry = CatalogEntry { definition, group: None, about: None, grants: Vec::new(), keys: Vec::new() };
         let subject = match entry.definition.id() {
             DefinitionId::Of(subject) => subject,
             DefinitionId::History(_) => return Some(entry),
-            DefinitionId::Grant(_) | DefinitionId::About(_) => return None,
+            DefinitionId::Grant(_) | DefinitionId::About(_) | DefinitionId::Location(_) => return None,
         };
         entry.about = self.about(&subject).cloned();
         match subject {

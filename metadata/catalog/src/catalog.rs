@@ -63,6 +63,10 @@ pub struct Catalog {
     pub(crate) source_epochs: OrdMap<u64, String>,
     /// The feature groups that have history.
     pub(crate) histories: OrdMap<FeatureGroupId, Arc<KnownHistory>>,
+    /// Absent in a standalone cluster.
+    pub(crate) federation: Option<Arc<crate::federation::Federation>>,
+    /// The projects that were assigned to a cluster.
+    pub(crate) locations: OrdMap<String, Arc<stoa_protocol::federation::Location>>,
     /// The numbers of groups and views by their names.
     group_ids: OrdMap<FullName, FeatureGroupId>,
     view_ids: OrdMap<FullName, ViewId>,
@@ -124,6 +128,13 @@ impl Catalog {
     /// A group by its full name, if it is there.
     pub fn group_named(&self, project: &str, name: &str, version: u32) -> Option<&KnownGroup> {
         self.group(*self.group_ids.get(&FullName { project: project.to_owned(), name: name.to_owned(), version })?)
+    }
+
+    /// The feature groups of a project.
+    pub fn groups_of_project<'a>(&'a self, project: &str) -> impl Iterator<Item = &'a FeatureGroup> + use<'a> {
+        let first = |project: String| FullName { project, name: String::new(), version: 0 };
+        let ids = self.group_ids.range(first(project.to_owned())..first(format!("{project}\0")));
+        ids.filter_map(|(_, id)| self.group(*id)).map(|known| &known.group)
     }
 
     /// A view by its full name, if it is there.
@@ -289,6 +300,7 @@ impl Catalog {
 
     pub(crate) fn remove_project(&mut self, name: &str) {
         self.projects.remove(name);
+        self.locations.remove(name);
         self.put_about(About::nothing(Subject::Project(name.to_owned())));
         let keys: Vec<String> = self.keys_of(name).map(|key| key.prefix.clone()).collect();
         keys.iter().for_each(|prefix| _ = self.keys.remove(prefix));

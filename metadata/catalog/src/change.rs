@@ -48,7 +48,10 @@ impl Catalog {
         let abouts = self.abouts.values().skip(left).map(|about| Definition::About(about.as_ref().clone()));
         let left = left.saturating_sub(self.abouts.len());
         let histories = self.histories().skip(left).map(|known| Definition::History(known.definition.clone()));
-        projects.chain(entities).chain(groups).chain(grants).chain(views).chain(sources).chain(abouts).chain(histories)
+        let left = left.saturating_sub(self.histories.len());
+        let locations = self.locations().skip(left).map(|known| Definition::Location(known.definition.clone()));
+        let parts = abouts.chain(histories).chain(locations);
+        projects.chain(entities).chain(groups).chain(grants).chain(views).chain(sources).chain(parts)
     }
 
     /// One definition, as it was given.
@@ -68,6 +71,9 @@ impl Catalog {
             DefinitionId::Grant(grant) => self.has_grant(grant).then(|| Definition::Grant(grant.clone())),
             DefinitionId::About(subject) => self.about(subject).cloned().map(Definition::About),
             DefinitionId::History(name) => Some(Definition::History(self.history_named(name)?.definition.clone())),
+            DefinitionId::Location(project) => {
+                Some(Definition::Location(self.locations.get(project)?.definition.clone()))
+            }
         }
     }
 
@@ -114,6 +120,7 @@ impl Catalog {
             DefinitionId::Of(Subject::Group(_)) => 3,
             DefinitionId::Of(Subject::Entity(_)) => 4,
             DefinitionId::Of(Subject::Project(_)) => 5,
+            DefinitionId::Location(_) => 6,
         });
         let first = gone.partition_point(|id| matches!(id, DefinitionId::Of(Subject::View(_) | Subject::Source(_))));
         let mut changed = Changed::default();
@@ -137,7 +144,7 @@ impl Catalog {
     }
 
     /// Takes something away unless somebody reads it; whether it was there.
-    fn remove(&mut self, id: &DefinitionId) -> Result<bool, ErrorBody> {
+    pub(crate) fn remove(&mut self, id: &DefinitionId) -> Result<bool, ErrorBody> {
         if self.definition(id).is_none() {
             return Ok(false);
         }
@@ -173,6 +180,7 @@ impl Catalog {
                 self.need_granted(grant)?;
             }
             DefinitionId::About(subject) => self.put_about(About::nothing(subject.clone())),
+            DefinitionId::Location(_) => return bad(format!("the {id} can be changed, but not deleted")),
             DefinitionId::History(name) => {
                 let group = self.find_group(&name.project, &name.name, name.version)?.id;
                 self.histories.remove(&group);

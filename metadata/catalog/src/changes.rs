@@ -34,10 +34,14 @@ pub enum Item {
     Source(Arc<KnownSource>),
     /// The history setting of a feature group.
     History(Arc<KnownHistory>),
+    /// The location of a project.
+    Location(Arc<stoa_protocol::federation::Location>),
+    /// The state of the federation.
+    Federation(Option<Arc<crate::federation::Federation>>),
 }
 stoa_protocol::wire_enum!(Item {
     1 => Project(x), 2 => Entity(x), 3 => Group(x), 4 => View(x), 5 => Grant(x), 6 => About(x), 7 => Key(x),
-    8 => Source(x), 9 => History(x),
+    8 => Source(x), 9 => History(x), 10 => Location(x), 11 => Federation(x),
 });
 
 /// What names an item.
@@ -61,10 +65,12 @@ pub enum ItemId {
     Source(String),
     /// The history setting of a feature group.
     History(FeatureGroupId),
+    /// The location of a project.
+    Location(String),
 }
 stoa_protocol::wire_enum!(ItemId {
     1 => Project(x), 2 => Entity(x), 3 => Group(x), 4 => View(x), 5 => Grant(x), 6 => About(x), 7 => Key(x),
-    8 => Source(x), 9 => History(x),
+    8 => Source(x), 9 => History(x), 10 => Location(x),
 });
 
 /// One difference.
@@ -85,6 +91,7 @@ impl Catalog {
             .chain(gone(&before.views, &self.views, |id| ItemId::View(*id)))
             .chain(gone(&before.sources, &self.sources, |name| ItemId::Source(name.clone())))
             .chain(gone(&before.histories, &self.histories, |group| ItemId::History(*group)))
+            .chain(gone(&before.locations, &self.locations, |project| ItemId::Location(project.clone())))
             .chain(gone(&before.abouts, &self.abouts, |subject| ItemId::About(subject.clone())))
             .chain(gone(&before.keys, &self.keys, |prefix| ItemId::Key(prefix.clone())))
             .chain(gone(&before.projects, &self.projects, |name| ItemId::Project(name.clone())))
@@ -95,6 +102,10 @@ impl Catalog {
             .chain(there(&before.views, &self.views, Item::View))
             .chain(there(&before.sources, &self.sources, Item::Source))
             .chain(there(&before.histories, &self.histories, Item::History))
+            .chain(there(&before.locations, &self.locations, Item::Location))
+            .chain(
+                (before.federation != self.federation).then(|| Change::Put(Item::Federation(self.federation.clone()))),
+            )
             .chain(there(&before.abouts, &self.abouts, Item::About))
             .chain(there(&before.keys, &self.keys, Item::Key));
         let grants = before.grants.diff(&self.grants).map(|difference| match difference {
@@ -117,6 +128,9 @@ impl Catalog {
             Change::Remove(ItemId::Source(name)) => self.remove_source(&name),
             Change::Put(Item::History(history)) => self.put_history(history),
             Change::Remove(ItemId::History(group)) => _ = self.histories.remove(&group),
+            Change::Put(Item::Location(location)) => self.put_location(location),
+            Change::Remove(ItemId::Location(project)) => _ = self.locations.remove(&project),
+            Change::Put(Item::Federation(federation)) => self.federation = federation,
             Change::Put(Item::Key(key)) => _ = self.keys.insert(key.prefix.clone(), key),
             Change::Remove(ItemId::About(subject)) => self.put_about(About::nothing(subject)),
             Change::Remove(ItemId::Key(prefix)) => _ = self.keys.remove(&prefix),

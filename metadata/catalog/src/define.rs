@@ -30,6 +30,7 @@ pub const CATALOG_ITEMS_MAX_BEFORE_6: usize = 10_000;
 pub fn version_of(definition: &Definition) -> u32 {
     match definition {
         _ if definition.id().is_source() => SOURCES_VERSION,
+        Definition::Location(_) => stoa_protocol::versions::FEDERATION_VERSION,
         Definition::History(_) => HISTORY_VERSION,
         Definition::About(_) => CATALOG_VERSION,
         Definition::View(view) if view.has_roles() => ROLES_VERSION,
@@ -64,6 +65,7 @@ impl Catalog {
                 Definition::About(about) => self.define_about(about)?,
                 Definition::Source(source) => self.define_source(source, around)?,
                 Definition::History(history) => self.define_history(history, first_new_id)?,
+                Definition::Location(location) => self.define_location(location, first_new_id, around)?,
             };
             *if new { &mut created } else { &mut unchanged } += 1;
         }
@@ -128,7 +130,7 @@ impl Catalog {
         })
     }
 
-    fn define_group(
+    pub(crate) fn define_group(
         &mut self,
         definition: &GroupDefinition,
         pool: Option<&str>,

@@ -231,7 +231,8 @@ impl Catalog {
 
     /// Whether the caller may download an erasure list, as archivers and backups do.
     pub fn sees_erasures(&self, who: &Who, scope: &ErasureScope) -> bool {
-        let has_all_keys = |group: &FeatureGroup| self.role(who, &group.project).is_some();
+        let has_all_keys =
+            |group: &FeatureGroup| self.role(who, &group.project).is_some() || self.is_moving_to(who, &group.project);
         self.may_operate(who).is_ok() || self.groups_in(scope).any(has_all_keys)
     }
 }

@@ -12,6 +12,7 @@
 //! - `sources.rs`: Kafka sources; `source_progress.rs`: their checkpoints.
 //! - `erasures.rs`: the hashes of erased keys.
 //! - `histories.rs`: the feature groups that are archived; `records.rs`: their status, training sets and exports.
+//! - [`federation`]: other clusters, and which rows this one holds.
 //! - `search.rs`, `lineage.rs`: what people ask.
 //! - [`changes`]: what one catalog has that another has not, as bytes.
 
@@ -22,6 +23,7 @@ pub mod changes;
 mod define;
 mod drops;
 mod erasures;
+pub mod federation;
 mod histories;
 mod keys;
 mod lineage;

@@ -48,12 +48,15 @@ pub enum Who {
         /// The role there.
         role: Role,
     },
+    /// A node of this other cluster of the federation. It has no role, even in open projects.
+    Cluster(String),
 }
 
 impl std::fmt::Display for Who {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Node => f.write_str("a node"),
+            Self::Cluster(name) => write!(f, "cluster {name}"),
             Self::Principal(name) => f.write_str(name),
             Self::Token(names) => f.write_str(names.first().map_or("a token", String::as_str)),
             Self::Key { name, project, .. } => write!(f, "API key {name} of project {project}"),
@@ -67,7 +70,7 @@ impl Who {
         let names = match self {
             Self::Principal(name) => std::slice::from_ref(name),
             Self::Token(names) => names,
-            Self::Node | Self::Key { .. } => &[],
+            Self::Node | Self::Key { .. } | Self::Cluster(_) => &[],
         };
         // A certificate that is called as the holders of tokens are counts as everybody does, and no more.
         let is_borrowed =
@@ -119,6 +122,7 @@ impl Catalog {
     pub fn role(&self, who: &Who, project: &str) -> Option<Role> {
         match who {
             Who::Node => Some(Role::Owner),
+            Who::Cluster(_) => None,
             Who::Key { project: of, role, .. } => (of == project).then_some(*role),
             Who::Principal(_) | Who::Token(_) => self
                 .access(project)
@@ -128,7 +132,7 @@ impl Catalog {
 
     /// What somebody sees of a group when looking through the catalog.
     pub fn sight(&self, who: &Who, group: &FeatureGroup) -> Sight {
-        if who.is_administrator() || self.role(who, &group.project).is_some() {
+        if who.is_administrator() || self.role(who, &group.project).is_some() || self.may_mirror(who, group) {
             return Sight::All;
         }
         let granted = self.granted(who, group);
@@ -161,8 +165,14 @@ impl Catalog {
             DefinitionId::Of(Subject::Group(name))
             | DefinitionId::About(Subject::Group(name))
             | DefinitionId::History(name) => who.is_administrator() || self.role(who, &name.project).is_some(),
+            DefinitionId::Location(project) => self.sees(who, &Subject::Project(project)),
             DefinitionId::Of(subject) | DefinitionId::About(subject) => self.sees(who, &subject),
         }
+    }
+
+    /// Whether the caller is a cluster that may copy some features of a feature group.
+    pub fn may_mirror(&self, who: &Who, group: &FeatureGroup) -> bool {
+        matches!(who, Who::Cluster(name) if !self.features_at(name, group).is_empty())
     }
 
     /// The features of a group that were granted to projects in which somebody has a role.
@@ -181,7 +191,7 @@ impl Catalog {
     /// role there, or if it names them. Who names none of these counts for the first with a quota that names him.
     pub fn quota_of(&self, who: &Who, named: &str) -> Option<(&str, &Quota)> {
         match who {
-            Who::Node => None,
+            Who::Node | Who::Cluster(_) => None,
             Who::Key { project, .. } => self.quotas.get_key_value(project),
             Who::Principal(_) | Who::Token(_) => {
                 let names_him = |project: &str| {
@@ -370,6 +380,11 @@ impl Catalog {
             {
                 self.may_operate(who)?;
             }
+            if let Definition::Location(wanted) = definition
+                && *wanted != self.location(&wanted.project).definition
+            {
+                self.may_operate(who)?;
+            }
             // Nor does anybody move in with those who were given nodes of their own.
             if let Definition::About(About { subject: Subject::Project(project), pool: Some(pool), .. }) = definition
                 && pool != self.pool_of(project)
@@ -473,7 +488,7 @@ impl Catalog {
     /// # Errors
     /// [`ErrorCode::Forbidden`].
     pub fn may_operate(&self, who: &Who) -> Result<(), ErrorBody> {
-        if who.is_administrator() || (self.is_open() && !matches!(who, Who::Key { .. })) {
+        if who.is_administrator() || (self.is_open() && !matches!(who, Who::Key { .. } | Who::Cluster(_))) {
             return Ok(());
         }
         let message = format!("{who} may not change cluster-wide resources; only {ADMINISTRATOR} may");
@@ -520,9 +535,9 @@ impl Catalog {
 }
 
 /// The project that a definition changes; entities are everybody's.
-fn project_of(id: &DefinitionId) -> Option<String> {
+pub(crate) fn project_of(id: &DefinitionId) -> Option<String> {
     match id {
-        DefinitionId::Grant(GrantDefinition { project, .. }) => Some(project.clone()),
+        DefinitionId::Grant(GrantDefinition { project, .. }) | DefinitionId::Location(project) => Some(project.clone()),
         DefinitionId::History(group) => Some(group.project.clone()),
         DefinitionId::Of(subject) | DefinitionId::About(subject) => subject.project().map(ToOwned::to_owned),
     }

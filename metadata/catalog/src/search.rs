@@ -92,8 +92,12 @@ impl SearchIndex {
                     Some(known) => subject_of_view(&known.view),
                     None => continue,
                 },
-                Change::Put(Item::Grant(_) | Item::Key(_) | Item::History(_))
-                | Change::Remove(ItemId::Grant(_) | ItemId::Key(_) | ItemId::History(_)) => continue,
+                Change::Put(
+                    Item::Grant(_) | Item::Key(_) | Item::History(_) | Item::Location(_) | Item::Federation(_),
+                )
+                | Change::Remove(ItemId::Grant(_) | ItemId::Key(_) | ItemId::History(_) | ItemId::Location(_)) => {
+                    continue;
+                }
             });
         }
         changed.into_iter().for_each(|subject| self.index(&Arc::new(subject)));

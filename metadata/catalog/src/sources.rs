@@ -52,7 +52,8 @@ impl Catalog {
 
     /// Whether the caller may see a source. A grant is not enough, because the definition names other features too.
     pub fn sees_source(&self, who: &Who, source: &KnownSource) -> bool {
-        who.is_administrator() || self.role(who, &source.definition.project).is_some()
+        let project = &source.definition.project;
+        who.is_administrator() || self.role(who, project).is_some() || self.is_moving_to(who, project)
     }
 
     /// A source that the caller may see.

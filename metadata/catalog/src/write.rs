@@ -13,19 +13,22 @@ use stoa_protocol::source::{Deletes, KeyFormat, SourceDefinition, StartPosition}
 use stoa_protocol::text;
 use stoa_protocol::value::Value;
 
-/// The document of each definition. Annotations and history settings are written into those of their subjects.
+/// The document of each definition. Annotations, history settings and locations are written into those of their subjects.
 pub fn write_documents(definitions: &[Definition]) -> Vec<(DefinitionId, String)> {
     let (mut abouts, mut histories, mut own) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+    let mut locations = BTreeMap::new();
     for definition in definitions {
         let id = definition.id().document();
         match definition {
             Definition::About(about) => _ = abouts.insert(id, about),
             Definition::History(history) => _ = histories.insert(id, history.setting),
+            Definition::Location(_) => _ = locations.insert(id, write_definition(definition, None)),
             _ => own.push((id, definition)),
         }
     }
     let write = |(id, definition)| {
         let text = write_document(definition, abouts.get(&id).copied(), histories.get(&id).copied());
+        let text = text + locations.get(&id).map_or("", String::as_str);
         (id, text)
     };
     own.into_iter().map(write).collect()
@@ -58,6 +61,12 @@ pub fn write_document(definition: &Definition, about: Option<&About>, history: O
         Definition::Source(source) => write_source(&mut out, source),
         Definition::About(about) => said(&mut out, "", Some(about)),
         Definition::History(history) => write_history(&mut out, history.setting),
+        Definition::Location(location) => {
+            line(&mut out, "cluster", &scalar(&location.cluster));
+            if !location.mirrors.is_empty() {
+                line(&mut out, "mirrors", &list(location.mirrors.iter().map(|name| scalar(name))));
+            }
+        }
     }
     out
 }

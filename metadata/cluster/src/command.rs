@@ -1,5 +1,7 @@
 //! What may change the root group's state.
 
+use std::sync::Arc;
+
 use stoa_catalog::version_of;
 use stoa_protocol::ReplicaId;
 use stoa_protocol::about::{DefinitionId, Subject};
@@ -10,21 +12,22 @@ use stoa_protocol::change::ChangeRequest;
 use stoa_protocol::codec::{DecodeError, Reader, Wire, get_list, put_list};
 use stoa_protocol::drops::DropRequest;
 use stoa_protocol::erasure::ErasureChange;
+use stoa_protocol::federation::FederationCommand;
 use stoa_protocol::map::{NodeInfo, ReplicaInfo};
 use stoa_protocol::message::{AbortMove, MoveReport, ReplaceNode, ReplaceReplica};
 use stoa_protocol::placement::LifecycleRequest;
 use stoa_protocol::repartition::RepartitionReport;
 use stoa_protocol::source_status::SourceControl;
 use stoa_protocol::versions::{
-    BACKUP_VERSION, CATALOG_VERSION, DROP_VERSION, FIRST_VERSION, HISTORY_VERSION, MOVES_VERSION, PLACEMENT_VERSION,
-    REPARTITION_VERSION, SOURCES_VERSION, WRITES_VERSION,
+    BACKUP_VERSION, CATALOG_VERSION, DROP_VERSION, FEDERATION_VERSION, FIRST_VERSION, HISTORY_VERSION, MOVES_VERSION,
+    PLACEMENT_VERSION, REPARTITION_VERSION, SOURCES_VERSION, WRITES_VERSION,
 };
 
 use super::followers::Register;
 use super::history_starts::AppliedIndexes;
 use super::lifecycle::Actions;
 use super::outcomes::Once;
-use super::records::Record;
+use super::records::{Record, RecordChange};
 use super::repartitions::Repartitioning;
 use super::sources::StampedReport;
 
@@ -85,6 +88,8 @@ pub enum RootCommand {
     Erase(ErasureChange),
     /// Records where the history of feature groups that are created next will start.
     MarkLogs(AppliedIndexes),
+    /// Changes the federation.
+    Federate(Arc<FederationCommand>),
 }
 stoa_protocol::wire_enum!(RootCommand {
     1 => Form(x), 2 => Join(x), 3 => CreateSet(x), 4 => Define(x), 5 => RaiseVersion(x),
@@ -98,17 +103,28 @@ stoa_protocol::wire_enum!(RootCommand {
     30 => Record(x),
     36 => Erase(x),
     40 => MarkLogs(x),
+    44 => Federate(x),
 });
 
 impl RootCommand {
     /// Whether it can add or remove a feature group, a view or a history.
     pub(crate) fn changes_definitions(&self) -> bool {
-        matches!(self, Self::Define(_) | Self::Change(_) | Self::Drop(_) | Self::Backup(_) | Self::Recover(_))
+        matches!(
+            self,
+            Self::Define(_) | Self::Change(_) | Self::Drop(_) | Self::Backup(_) | Self::Recover(_) | Self::Federate(_)
+        )
     }
 
     /// The cluster version from which on it may be proposed: an earlier program cannot read it.
     pub fn version(&self) -> u32 {
         match self {
+            Self::Federate(_) | Self::Record(Record { change: RecordChange::Federation(_), .. }) => FEDERATION_VERSION,
+            Self::Change(change) if names(change, DefinitionId::is_location) => FEDERATION_VERSION,
+            Self::Backup(BackupCommand::RestoreCatalog(restore))
+                if restore.entries.iter().any(|entry| entry.definition.id().is_location()) =>
+            {
+                FEDERATION_VERSION
+            }
             Self::Record(_) | Self::MarkLogs(_) => HISTORY_VERSION,
             Self::Change(change) if names(change, DefinitionId::is_history) => HISTORY_VERSION,
             Self::Backup(BackupCommand::RestoreCatalog(restore))

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use stoa_catalog::KnownHistory;
 use stoa_protocol::change_stream::{
     FOLLOWERS_MAX, Follower, FollowersAnswer, GROUP_FOLLOWERS_MAX, HOLD_BYTES_MAX, RegisterRequest,
 };
@@ -68,10 +69,13 @@ impl RootState {
 
     /// Gives each feature group with history its consumer, and removes those of the others.
     pub(crate) fn update_history_consumers(&mut self) -> Result<(), ErrorBody> {
-        self.followers.retain(|follower| !is_for_history(follower) || self.catalog.history(follower.group).is_some());
+        let catalog = self.catalog.clone();
+        let is_local = |history: &&KnownHistory| catalog.is_primary(&history.definition.group.project);
+        self.followers
+            .retain(|follower| !is_for_history(follower) || catalog.history(follower.group).filter(is_local).is_some());
         let named = self.followers.iter().filter(|follower| follower.name == HISTORY_CONSUMER);
         let owners: BTreeMap<_, _> = named.map(|follower| (follower.group, follower.owner.clone())).collect();
-        for history in self.catalog.clone().histories() {
+        for history in catalog.histories().filter(is_local) {
             let added = match owners.get(&history.group) {
                 None => self.add_follower(history.group, HISTORY_CONSUMER, HISTORY_OWNER, HOLD_BYTES_MAX),
                 Some(owner) if owner == HISTORY_OWNER => Ok(()),

@@ -27,11 +27,13 @@ pub enum RecordChange {
     Flush(FeatureGroupId),
     /// Changes training sets or exports.
     Training(TrainingChange),
+    /// Stores the progress of the federation agent.
+    Federation(stoa_protocol::federation::ProgressRequest),
 }
-stoa_protocol::wire_enum!(RecordChange { 1 => Report(x), 2 => Flush(x), 3 => Training(x) });
+stoa_protocol::wire_enum!(RecordChange { 1 => Report(x), 2 => Flush(x), 3 => Training(x), 4 => Federation(x) });
 
 impl RootState {
-    /// Applies a change and returns the response. It changes only [`Self::records`], and nothing if it fails.
+    /// Applies a change and returns the response. It changes only unversioned state, and nothing if it fails.
     pub fn record(&mut self, Record { now_us, request, change }: &Record) -> Result<Vec<u8>, ErrorBody> {
         match change {
             RecordChange::Report((group, report)) => {
@@ -42,14 +44,15 @@ impl RootState {
                 self.need_history(*group)?;
                 return Ok(self.records.request_flush(*group, *now_us).to_bytes());
             }
+            RecordChange::Federation(request) => self.record_federation(request)?,
             RecordChange::Training(change) => self.records.change(change, *request, &self.catalog)?,
         }
         Ok(Vec::new())
     }
 
     fn need_history(&self, group: FeatureGroupId) -> Result<(), ErrorBody> {
-        if self.catalog.history(group).is_some() {
-            return Ok(());
+        if let Some(history) = self.catalog.history(group) {
+            return self.catalog.check_primary(&history.definition.group.project);
         }
         let name = self.catalog.group(group).map_or_else(|| group.to_string(), |known| known.group.full_name());
         refuse(

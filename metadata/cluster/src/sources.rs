@@ -29,7 +29,12 @@ impl RootState {
     /// The state without source progress and records: the part that the version identifies, and that every node copies.
     #[must_use]
     pub fn versioned(&self) -> Self {
-        Self { progress: SourceProgress::default(), records: Records::default(), ..self.clone() }
+        Self {
+            progress: SourceProgress::default(),
+            records: Records::default(),
+            mirroring: Default::default(),
+            ..self.clone()
+        }
     }
 
     /// Records a report, and returns the response. It changes only [`Self::progress`], so the version stays the same.

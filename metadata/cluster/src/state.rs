@@ -25,6 +25,7 @@ use super::moves::NO_INCARNATION;
 use super::outcomes::OUTCOMES;
 use super::refuse;
 use crate::backups::BACKUPS;
+use crate::federation::FederationProgress;
 
 /// The version of the state's bytes.
 const FORMAT: u16 = 7;
@@ -42,6 +43,8 @@ const FORMAT_WITHOUT_ABOUTS: u16 = 2;
 const FORMAT_WITHOUT_MOVES: u16 = 1;
 /// Set in the format number if the erasure lists come before the catalog.
 const HAS_ERASURES: u16 = 1 << 8;
+/// Set in the format number if the state of the federation follows the catalog.
+const HAS_FEDERATION: u16 = 1 << 9;
 /// Zones that a cluster has at the most: three hold voters, the others may hold learners later.
 pub const ZONES_MAX: usize = 16;
 /// Nodes that a refusal names.
@@ -80,6 +83,8 @@ pub struct RootState {
     pub progress: SourceProgress,
     /// The status of histories, training sets and exports. Like `progress`, they are not versioned or copied.
     pub records: Records,
+    /// The checkpoints of mirrors, which are not versioned or copied either.
+    pub mirroring: FederationProgress,
     /// The hashes of erased keys.
     pub erasures: Erasures,
     /// Optional fields. New metadata goes here and needs no new format number.
@@ -97,8 +102,12 @@ impl RootState {
             .then(|| self.catalog.clone().source_pieces().chain(self.progress.pieces()));
         let histories = (format > FORMAT_WITHOUT_HISTORIES)
             .then(|| self.catalog.clone().history_pieces().chain(self.records.pieces()));
+        let federation = self
+            .catalog
+            .federation()
+            .map(|_| self.catalog.clone().federation_pieces().chain([self.mirroring.to_bytes()]));
         let catalog = self.catalog.pieces(with_abouts).chain(sources.into_iter().flatten());
-        let catalog = catalog.chain(histories.into_iter().flatten());
+        let catalog = catalog.chain(histories.into_iter().flatten()).chain(federation.into_iter().flatten());
         let erasures = (!self.erasures.is_empty()).then(|| self.erasures.pieces()).into_iter().flatten();
         std::iter::once(head).chain(erasures).chain(catalog).chain(std::iter::once(tail))
     }
@@ -121,7 +130,8 @@ impl RootState {
     /// What stands before the catalog, and what behind it.
     fn put_around(&self, out: &mut Vec<u8>, tail: &mut Vec<u8>) {
         let format = self.format();
-        (format | if self.erasures.is_empty() { 0 } else { HAS_ERASURES }).put(out);
+        let federation = self.catalog.federation().map_or(0, |_| HAS_FEDERATION);
+        (format | federation | if self.erasures.is_empty() { 0 } else { HAS_ERASURES }).put(out);
         self.map.put(out);
         self.cluster_version.put(out);
         put_list(&self.versions, out);
@@ -157,6 +167,7 @@ impl Wire for RootState {
 
     fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let format = u16::get(input)?;
+        let (format, has_federation) = (format & !HAS_FEDERATION, format & HAS_FEDERATION != 0);
         let (format, has_erasures) = (format & !HAS_ERASURES, format & HAS_ERASURES != 0);
         if !(FORMAT_WITHOUT_MOVES..=FORMAT).contains(&format) {
             return Err(DecodeError::invalid("the cluster metadata format", format, format_args!("up to {FORMAT}")));
@@ -174,6 +185,11 @@ impl Wire for RootState {
             catalog.read_histories(input)?;
             records = Records::read(input)?;
         }
+        let mut mirroring = FederationProgress::default();
+        if has_federation {
+            catalog.read_federation(input)?;
+            mirroring = Wire::get(input)?;
+        }
         let mut state = Self {
             map,
             cluster_version,
@@ -181,6 +197,7 @@ impl Wire for RootState {
             catalog,
             progress,
             records,
+            mirroring,
             erasures,
             seeds: get_list(input, "seeds")?,
             next_id: Wire::get(input)?,
@@ -226,6 +243,7 @@ impl RootState {
             catalog: Catalog::default(),
             progress: SourceProgress::default(),
             records: Records::default(),
+            mirroring: FederationProgress::default(),
             erasures: Erasures::default(),
             seeds: vec![],
             next_id: ROOT_PARTITION.0 + 1,
@@ -243,7 +261,10 @@ impl RootState {
     pub fn apply(&mut self, command: &RootCommand) -> Result<Vec<u8>, ErrorBody> {
         self.check_version(command)?;
         let first_id = self.next_id;
+        let before =
+            (command.changes_definitions() || matches!(command, RootCommand::Keys(_))).then(|| self.catalog.clone());
         let response = self.dispatch(command)?;
+        before.map_or(Ok(()), |before| self.settle_federation(command, &before))?;
         if command.changes_definitions() {
             self.update_history_consumers()?;
             self.start_histories(first_id);
@@ -269,6 +290,7 @@ impl RootState {
                 let version = MapVersion(self.map.version.0 + u64::from(changed > 0));
                 Ok(ErasureChanged { version, changed }.to_bytes())
             }
+            RootCommand::Federate(command) => self.federate(command),
             RootCommand::Record(record) => self.record(record),
             RootCommand::ControlSource(control) => self.control_source(control),
             RootCommand::MarkLogs(applied) => {

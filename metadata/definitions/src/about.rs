@@ -5,6 +5,7 @@ use stoa_protocol::about::{About, AboutFeature, DefinitionId, Deprecated, MODELS
 use stoa_protocol::access::{Access, PRINCIPALS_MAX};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::codec::check_name;
+use stoa_protocol::federation::{CLUSTERS_MAX, LocationDefinition, check_cluster_name};
 use stoa_protocol::quota::Quota;
 use stoa_protocol::types::FeatureType;
 use stoa_protocol::value::Value;
@@ -14,7 +15,7 @@ use super::kinds::parse_duration_us;
 use super::node::{Content, Node};
 
 /// The fields of projects; of every kind but grants; those of groups; those of views; those of features.
-pub(super) const OF_PROJECTS: [&str; 3] = ["access", "quota", "pool"];
+pub(super) const OF_PROJECTS: [&str; 5] = ["access", "quota", "pool", "cluster", "mirrors"];
 pub(super) const OF_ALL: [&str; 3] = ["owner", "tags", "deprecated"];
 pub(super) const OF_GROUPS: [&str; 2] = ["sources", "freshness"];
 pub(super) const OF_VIEWS: [&str; 1] = ["models"];
@@ -56,6 +57,24 @@ pub(super) fn about(notes: &mut Notes<'_>, node: &Node, definition: &Definition)
     };
     fields.checked("owner", about.check())?;
     Some(about)
+}
+
+/// The `cluster` and `mirrors` of a project.
+pub(super) fn location(notes: &mut Notes<'_>, node: &Node, definition: &Definition) -> Option<LocationDefinition> {
+    let Definition::Project(project) = definition else { return None };
+    let mut fields = Fields::known(notes, node, String::new())?;
+    if !fields.has("cluster") && !fields.has("mirrors") {
+        return None;
+    }
+    let cluster = fields.text("cluster", "the cluster that accepts the project's writes, such as ranking")?;
+    fields.checked("cluster", check_cluster_name(cluster))?;
+    let mut location = LocationDefinition::new(&project.name, cluster);
+    if !matches!(fields.value("mirrors"), Some(Node { content: Content::List(items), .. }) if items.is_empty()) {
+        location.mirrors = texts(&mut fields, "mirrors", CLUSTERS_MAX)?;
+    }
+    location.mirrors.sort();
+    fields.checked("mirrors", location.check())?;
+    Some(location)
 }
 
 fn about_features(notes: &mut Notes<'_>, node: &Node, names: &[&str]) -> Option<Vec<AboutFeature>> {

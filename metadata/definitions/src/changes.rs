@@ -35,6 +35,7 @@ struct Document {
     definition: Option<Definition>,
     about: Option<About>,
     history: Option<HistoryDefinition>,
+    location: Option<Definition>,
 }
 
 /// A change to one definition.
@@ -70,8 +71,8 @@ impl Changes {
                 _ => None,
             };
             let ids = definitions.iter().flat_map(|definition| [Some(definition.id()), said(definition)]).flatten();
-            // Older nodes cannot decode the ID of a history setting, so those are fetched separately.
-            ids.filter(|id| !id.is_history()).collect::<BTreeSet<_>>()
+            // Older nodes cannot decode the ID of a history setting or location, so those are fetched separately.
+            ids.filter(|id| !id.is_history() && !id.is_location()).collect::<BTreeSet<_>>()
         };
         let ids: Vec<DefinitionId> = all_of(&wanted).into_iter().collect();
         let mut known = client.definitions(if deletes { &[] } else { &ids }).await?;
@@ -85,6 +86,8 @@ impl Changes {
             let group = |id| if let DefinitionId::Of(Subject::Group(name)) = id { Some(name) } else { None };
             let groups: Vec<_> = known.iter().map(Definition::id).filter_map(group).collect();
             known.extend(client.history_settings(&groups).await?.into_iter().map(Definition::History));
+            let projects: Vec<&str> = known.iter().filter_map(project_defined).collect();
+            known.extend(client.locations(&projects).await?);
         }
         let mut pairs: BTreeMap<DefinitionId, Pair> = BTreeMap::new();
         for (definitions, is_after) in [(&known, false), (&wanted, true)] {
@@ -94,6 +97,7 @@ impl Changes {
                 match definition.clone() {
                     Definition::About(about) => side.about = Some(about),
                     Definition::History(history) => side.history = Some(history),
+                    location @ Definition::Location(_) => side.location = Some(location),
                     definition => side.definition = Some(definition),
                 }
             }
@@ -155,6 +159,9 @@ impl Changes {
             {
                 note(DefinitionId::History(name.clone()), before.history.clone().map(Definition::History));
             }
+            if let Some(location) = after.location.as_ref().filter(|_| before.location != after.location) {
+                note(location.id(), before.location.clone());
+            }
             if let DefinitionId::Of(subject) = id
                 && before.about != after.about
                 && after.definition.is_some()
@@ -168,6 +175,7 @@ impl Changes {
             match definition {
                 // `history: false` must not need cluster version 12.
                 Definition::History(_) => pair.before.history != pair.after.history,
+                Definition::Location(_) => pair.before.location != pair.after.location,
                 _ => !pair.stays(),
             }
         };
@@ -217,11 +225,12 @@ impl Changes {
 
 impl Pair {
     /// Says what a document comes to: one that says nothing leaves what was said, unless what no file has goes; and who may do what, and
-    /// what is personal, stays until another one is said. So does history.
+    /// what is personal, stays until another one is said. So do history and the location.
     fn settle(&mut self, id: &DefinitionId, deletes: bool) {
         let (DefinitionId::Of(subject), Some(_)) = (id, &self.after.definition) else { return };
         let history = self.after.history.take().or_else(|| self.before.history.clone());
         self.after.history = history.filter(|history| history.setting != HistorySetting::Off);
+        self.after.location = self.after.location.take().or_else(|| self.before.location.clone());
         let known = self.before.about.as_ref();
         let said = match &self.after.about {
             Some(said) => said.over(known),
@@ -262,13 +271,13 @@ fn of_project(definition: &Definition) -> Option<&str> {
         Definition::Source(source) => Some(&source.project),
         Definition::History(history) => Some(&history.group.project),
         Definition::About(About { subject: subject @ (Subject::Group(_) | Subject::View(_)), .. }) => subject.project(),
-        Definition::Project(_) | Definition::Entity(_) | Definition::About(_) => None,
+        Definition::Project(_) | Definition::Entity(_) | Definition::About(_) | Definition::Location(_) => None,
     }
 }
 
-fn document(Document { definition, about, history }: &Document) -> String {
+fn document(Document { definition, about, history, location }: &Document) -> String {
     let history = history.as_ref().map(|history| history.setting);
-    definition.as_ref().map_or_else(String::new, |definition| write_document(definition, about.as_ref(), history))
+    definition.iter().chain(location).map(|definition| write_document(definition, about.as_ref(), history)).collect()
 }
 
 fn differences(before: &str, after: &str) -> String {

@@ -87,7 +87,7 @@ fn rank(definition: &Definition) -> u8 {
         DefinitionId::Of(Subject::Group(_)) => 2,
         DefinitionId::Grant(_) => 3,
         DefinitionId::Of(Subject::View(_) | Subject::Source(_)) => 4,
-        DefinitionId::About(_) | DefinitionId::History(_) => 5,
+        DefinitionId::About(_) | DefinitionId::History(_) | DefinitionId::Location(_) => 5,
     }
 }
 

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use stoa_protocol::catalog::Definition;
 
-use super::about::about;
+use super::about::{about, location};
 use super::error::{DefinitionError, DefinitionErrors};
 use super::fields::Notes;
 use super::kinds::{definition, history};
@@ -87,6 +87,7 @@ pub fn parse_definitions(file: &str, text: &str) -> Result<Vec<Definition>, Defi
         let Some(found) = definition(&mut notes, &node) else { continue };
         let said = about(&mut notes, &node, &found).filter(|about| !about.is_empty());
         let history = history(&mut notes, &node, &found);
+        let location = location(&mut notes, &node, &found);
         match first.entry(identity(&found)) {
             Entry::Occupied(first) => {
                 let problem = format!("{} is already defined in document {}", first.key(), first.get());
@@ -97,6 +98,7 @@ pub fn parse_definitions(file: &str, text: &str) -> Result<Vec<Definition>, Defi
                 definitions.push(found);
                 definitions.extend(said.map(Definition::About));
                 definitions.extend(history.map(Definition::History));
+                definitions.extend(location.map(Definition::Location));
             }
         }
     }
@@ -116,6 +118,7 @@ fn identity(definition: &Definition) -> String {
         Definition::View(x) => format!("feature view {}/{}@{}", x.project, x.name, x.version),
         Definition::Source(x) => format!("source {}", x.full_name()),
         Definition::About(x) => format!("metadata of {}", x.subject),
+        Definition::Location(x) => format!("location of project {}", x.project),
         Definition::History(x) => format!("history of feature group {}", x.group),
     }
 }

@@ -1,4 +1,4 @@
-//! Validates restored rows and proposes them.
+//! Validates restored or mirrored rows and proposes them.
 
 use std::time::Duration;
 
@@ -7,6 +7,7 @@ use stoa_env::{Disk, Transport};
 use stoa_protocol::backup::RestoreRows;
 use stoa_protocol::key::check_key;
 use stoa_protocol::limits::BATCH_ROWS_MAX;
+use stoa_protocol::operations::ControlKind;
 use stoa_protocol::scan::{HashRange, key_hasher};
 use stoa_protocol::stored_rows::{RowHeader, StoredRows};
 use stoa_protocol::versions::BACKUP_VERSION;
@@ -16,12 +17,14 @@ use stoa_store::Command;
 use crate::Node;
 use crate::changes::known_group;
 use crate::erasure::filter::Filter;
+use crate::federation::mirror_epoch;
 use crate::replicas::upkeep::teach;
 
 impl<D: Disk, T: Transport> Node<D, T> {
     pub(crate) async fn restore_rows(
         &self,
-        (who, request): (Who, RestoreRows),
+        (project, who, request): (String, Who, RestoreRows),
+        kind: ControlKind,
         limit: Duration,
     ) -> Result<(), ErrorBody> {
         let RestoreRows { partition, group, rows } = request;
@@ -39,7 +42,14 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let hashes = hashes.ok_or_else(|| {
             ErrorBody::new(ErrorCode::NotHere, format!("partition {partition} has no rows of {}", group.full_name()))
         })?;
-        self.audit_bulk(&who, "restore", &group.project).await?;
+        let epoch = mirror_epoch(&who, &project);
+        match epoch {
+            Some(_) => {}
+            None if kind == ControlKind::Replace => {
+                return Err(ErrorBody::new(ErrorCode::Forbidden, "only the writer of a mirror may replace rows"));
+            }
+            None => self.audit_bulk(&who, "restore", &group.project).await?,
+        }
         self.keep_pace(&hosted, rows.bytes().len(), limit).await;
         if !hosted.view.definitions().iter().any(|of| of.id == group.id && of.schema_version >= group.schema_version) {
             teach(&hosted, group, state.cluster_version, end.since(self.now())).await?;
@@ -54,11 +64,17 @@ impl<D: Disk, T: Transport> Node<D, T> {
             return Err(ErrorBody::new(ErrorCode::TooLarge, message));
         }
         let _filtered = hosted.filtered_writes.read().await;
+        self.state().catalog.check_writable(group, epoch)?;
         let rows = match Filter::of(&self.state().erasures, group) {
+            Some(filter) if kind == ControlKind::Replace => filter.retain_or_delete(&rows)?,
             Some(filter) => filter.retain(&rows)?,
             None => rows,
         };
-        let entry = Command::Restore { stamp_us: stamp.us, group: group.id, rows: rows.convert(group)? }.encode();
+        let (stamp_us, rows, group) = (stamp.us, rows.convert(group)?, group.id);
+        let entry = match kind {
+            ControlKind::Replace => Command::Replace { stamp_us, group, rows }.encode(),
+            _ => Command::Restore { stamp_us, group, rows }.encode(),
+        };
         let outcome = hosted.replica.propose(entry, end.since(self.now())).await?.outcome;
         outcome.ok_or_else(|| ErrorBody::new(ErrorCode::OutcomeUnknown, "the entry carried no command"))?.map(drop)
     }

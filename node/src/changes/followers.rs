@@ -13,6 +13,7 @@ use stoa_env::{BootTime, Bounds, Disk, Gauge, Taken, Transport, planted};
 use stoa_protocol::change_position::ChangePosition;
 use stoa_protocol::change_stream::{Follower, FollowersAnswer, HOLD_BYTES_MAX, RegisterRequest, ReleaseRequest};
 use stoa_protocol::codec::{Wire, check_name};
+use stoa_protocol::federation::mirror_consumer;
 use stoa_protocol::history::HISTORY_CONSUMER;
 use stoa_protocol::message::RoomAnswer;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, LogIndex, PartitionId};
@@ -86,6 +87,16 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let state = self.state();
         let owns_project = may_manage(&state, &who, request.group)?;
         check_name("the consumer name", &request.name)?;
+        if let Who::Cluster(name) = &who {
+            state.catalog.check_primary(&known_group(&state, request.group)?.project)?;
+            if request.name != mirror_consumer(name) {
+                return Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} may only register its own consumer")));
+            }
+            // A mirror asks at each attempt, which must not fill the audit log.
+            if state.followers_of(request.group).any(|known| known.name == request.name) {
+                return self.tell_followers((who, request.group));
+            }
+        }
         let group = known_group(&state, request.group)?.full_name();
         let told = serde_json::json!({"group": group, "name": request.name, "hold_bytes": request.hold_bytes});
         let number = self.audit(&who, "follower", told).await?;
@@ -208,6 +219,7 @@ fn spare_memory(room: &RoomAnswer) -> u64 {
 fn may_manage(state: &RootState, who: &Who, group: FeatureGroupId) -> Result<bool, ErrorBody> {
     match state.catalog.may_define(who, &known_group(state, group)?.project) {
         Ok(()) => Ok(true),
+        Err(_) if state.catalog.may_mirror(who, known_group(state, group)?) => Ok(false),
         Err(_) => followed(state, who, group).map(|_| false),
     }
 }

@@ -30,9 +30,10 @@ const BACKLOG_BYTES_MIN: u64 = 1 << 20;
 impl<D: Disk, T: Transport> Node<D, T> {
     /// Commits a [mark](stoa_cluster::history_starts) if `command` would enable the history of a feature group.
     pub(crate) async fn mark_logs_before(&self, command: &RootCommand, limit: Duration) -> Result<(), ErrorBody> {
-        let definitions = match command {
-            RootCommand::Define(define) => &define.definitions,
-            RootCommand::Change(change) => &change.definitions,
+        let definitions: Vec<&Definition> = match command {
+            RootCommand::Define(define) => define.definitions.iter().collect(),
+            RootCommand::Change(change) => change.definitions.iter().collect(),
+            RootCommand::Federate(command) => crate::federation::definitions_of(command).collect(),
             _ => return Ok(()),
         };
         let state = self.state();
@@ -41,7 +42,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             known.is_none_or(|known| state.catalog.history(known.group.id).is_none())
         };
         let enables_history = |definition: &Definition| matches!(definition, Definition::History(of) if of.setting != HistorySetting::Off && is_new(&of.group));
-        if !definitions.iter().any(enables_history) || state.check_version(command).is_err() {
+        if !definitions.into_iter().any(enables_history) || state.check_version(command).is_err() {
             return Ok(());
         }
         let applied = self.applied_indexes(&state, PROBE_LIMIT.min(limit / 4)).await;

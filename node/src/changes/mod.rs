@@ -19,6 +19,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex
 use stoa_raft::root::RootState;
 use stoa_raft::{Replica, Scan};
 
+use crate::federation::streamed;
 use crate::metadata::dropped::dropped;
 use crate::{Hosted, Node};
 
@@ -44,7 +45,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
             // At each look: a right may go while the request waits.
             let state = self.state();
             let who = self.gate.who(from, &caller, &state.catalog)?;
-            let group = followed(&state, &who, request.group)?;
+            let group = &*streamed(&state, (&caller, &who), request.group)?;
+            if matches!(who, Who::Cluster(_)) {
+                self.audit_bulk(&who, "mirror", &group.project).await?;
+            }
             check_partitions(&state, group, &request)?;
             let mut scan = Scan::default();
             let places = request.after.iter().zip(&asked);
@@ -121,7 +125,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         asked_bytes: usize,
     ) -> Result<FramedBody, ErrorBody> {
         let mut body = FramedBody::with_capacity(0);
-        if rows == 0 {
+        // Mirrors have no quota, and their own audit records.
+        if rows == 0 || matches!(who, Who::Cluster(_) | Who::Node) {
             self.gate.charge(&state.catalog, who, caller.behalf().0, 0, asked_bytes)?;
             answer.put(body.out());
             return Ok(body);
@@ -156,7 +161,12 @@ pub(crate) fn known_group(state: &RootState, id: FeatureGroupId) -> Result<&Feat
 /// The same, if somebody may follow it.
 pub(crate) fn followed<'s>(state: &'s RootState, who: &Who, id: FeatureGroupId) -> Result<&'s FeatureGroup, ErrorBody> {
     let group = known_group(state, id)?;
-    state.catalog.may_follow(who, group).map(|()| group)
+    state.catalog.may_follow(who, group)?;
+    // A node scans its own mirrors while they are incomplete.
+    if state.catalog.federation().is_some() && *who != Who::Node {
+        state.catalog.check_readable(id, &Vec::from_iter(group.live_features().map(|(at, _)| at)))?;
+    }
+    Ok(group)
 }
 
 fn check_partitions(state: &RootState, group: &FeatureGroup, request: &ChangesRequest) -> Result<(), ErrorBody> {

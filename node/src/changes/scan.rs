@@ -1,7 +1,9 @@
 //! Scan requests. They have the permissions, quotas and audit records of change streams.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
+use stoa_catalog::Who;
 use stoa_env::{Disk, PeerIdentity, Transport};
 use stoa_protocol::frame::FramedBody;
 use stoa_protocol::message::decode_request;
@@ -14,6 +16,7 @@ use stoa_store::{Scanned, scan_order};
 
 use super::known_group;
 use crate::Node;
+use crate::federation::streamed;
 
 impl<D: Disk, T: Transport> Node<D, T> {
     /// An index that covers every acknowledged write to the partition's keys.
@@ -28,13 +31,25 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let (caller, request) = decode_request::<ScanRequest>(body)?;
         let (_place, state) = (self.followers.take_place()?, self.state());
         let who = self.gate.who(from, &caller, &state.catalog)?;
-        let group = known_group(&state, request.group)?;
+        let mut group = Cow::Borrowed(known_group(&state, request.group)?);
         if request.for_backup {
             state.catalog.may_back_up(&who, Some(&group.project))?;
             self.audit_bulk(&who, "backup", &group.project).await?;
+            // Rows are backed up in their primary cluster.
+            if !state.catalog.is_primary(&group.project) {
+                let rows = StoredRows::new(RowLayout::new(&group, 0), Default::default())?;
+                let (partition, schema_version) = (request.partition, group.schema_version);
+                return Ok(
+                    ScanPage { partition, schema_version, time_us: 0, rows, bookmark: None }.to_bytes()[..].into()
+                );
+            }
         } else {
-            state.catalog.may_follow(&who, group)?;
+            group = streamed(&state, (&caller, &who), request.group)?;
         }
+        if matches!(who, Who::Cluster(_)) {
+            self.audit_bulk(&who, "mirror", &group.project).await?;
+        }
+        let group = &*group;
         let is_exempt = request.for_backup && state.catalog.may_operate(&who).is_ok();
         let page = self.scan(&state, group, request).await?;
         if !is_exempt {

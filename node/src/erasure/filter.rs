@@ -57,6 +57,19 @@ impl<'a> Filter<'a> {
         StoredRows::new(rows.layout().clone(), out.into())
     }
 
+    /// The same, with a tombstone for each row that is left out, so that the row it replaces goes too.
+    pub fn retain_or_delete(&self, rows: &StoredRows) -> Result<StoredRows, DecodeError> {
+        let mut out = self.retain(rows)?.bytes().to_vec();
+        for row in rows.iter() {
+            let RowHeader { key, event, deleted_us, .. } = RowHeader::parse(row)?;
+            if Some(event.0) <= self.cutoff_us(key) {
+                StoredRow { key, event, deleted_us: deleted_us.or(Some(0)), values: Vec::new() }
+                    .encode(rows.layout(), &mut out);
+            }
+        }
+        StoredRows::new(rows.layout().clone(), out.into())
+    }
+
     fn cutoff_us(&self, key: &[u8]) -> Option<i64> {
         let erasures = self.lists.iter().filter_map(|(list, hasher)| list.get(hasher.hash(key)));
         erasures.map(|erasure| erasure.cutoff_us(self.has_event_time)).max()

@@ -74,6 +74,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
         for batch in batches.into_iter().chain(builder.finish()) {
             self.commit(&hosted, Command::Write { stamp_us: self.stamp(&hosted).us, step: None, batch }, end).await?;
         }
+        // Deletes after a fence do not reach the next primary.
+        if state.catalog.is_primary(&group.project) {
+            self.state().catalog.check_writable(group, None)?;
+        }
         Ok(Purged { deleted, later: later.into_iter().collect(), next })
     }
 
@@ -105,7 +109,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     /// Returns once every write that passed the filter before this node had the erasure has been applied, or never
     /// will be.
-    async fn settle_writes(&self, hosted: &Hosted<D>, end: BootTime) -> Result<(), ErrorBody> {
+    pub(crate) async fn settle_writes(&self, hosted: &Hosted<D>, end: BootTime) -> Result<(), ErrorBody> {
         // Such writes are with Raft once they have released the lock, and so before the next entry.
         let busy = |_| ErrorBody::new(ErrorCode::NotReady, "earlier writes to the partition have not finished");
         drop(stoa_env::timeout(end.since(self.now()) / 2, hosted.filtered_writes.write()).await.map_err(busy)?);

@@ -36,7 +36,9 @@ impl Recorded {
     /// complete.
     fn histories(&self, who: &Who, now_us: i64) -> Vec<HistoryStatus> {
         let restoring: BTreeSet<_> = self.restoring.iter().map(|(group, _)| group).collect();
-        let complete = self.catalog.histories().filter(|history| !restoring.contains(&history.group));
+        let local =
+            self.catalog.histories().filter(|history| self.catalog.is_primary(&history.definition.group.project));
+        let complete = local.filter(|history| !restoring.contains(&history.group));
         let seen = complete.filter(|history| self.catalog.sees(who, &Subject::Group(history.definition.group.clone())));
         let mut all: Vec<_> = seen.map(|history| self.records.status(history, now_us)).collect();
         all.iter_mut().for_each(|status| status.may_archive = self.catalog.may_archive(who, status.group_id).is_ok());
@@ -96,7 +98,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Does not use [`RootCommand::Once`], which would raise the version. Every record can be applied twice.
-    pub(super) async fn propose_record(&self, change: RecordChange, attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
+    pub(crate) async fn propose_record(&self, change: RecordChange, attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
         let record = Record { now_us: self.env.context.clock.wall().0, request: attempt.id, change };
         self.change_catalog(RootCommand::Record(record), Attempt { id: None, ..attempt }).await
     }

@@ -1,17 +1,19 @@
-//! Removes sources and history settings from responses to clients that cannot decode them.
+//! Removes sources, history settings and locations from responses to clients that cannot decode them.
 
 use stoa_protocol::Wire;
 use stoa_protocol::backup::CatalogExport;
 use stoa_protocol::change::DefinitionsAnswer;
 use stoa_protocol::listing::{ItemKind, ListAnswer};
 use stoa_protocol::search::{FoundKind, SearchAnswer};
-use stoa_protocol::versions::{HISTORY_VERSION, SOURCES_VERSION};
+use stoa_protocol::versions::{FEDERATION_VERSION, HISTORY_VERSION, SOURCES_VERSION};
 
 /// A response that can contain newer kinds of definitions.
 pub(crate) trait ListsDefinitions: Wire {
     fn remove_sources(&mut self);
 
     fn remove_histories(&mut self) {}
+
+    fn remove_locations(&mut self) {}
 
     /// Encodes it for a client that supports cluster versions up to this one, if the client said so.
     fn encode_for(mut self, client_version: Option<u32>) -> Vec<u8> {
@@ -20,6 +22,9 @@ pub(crate) trait ListsDefinitions: Wire {
         }
         if client_version < Some(HISTORY_VERSION) {
             self.remove_histories();
+        }
+        if client_version < Some(FEDERATION_VERSION) {
+            self.remove_locations();
         }
         self.to_bytes()
     }
@@ -40,6 +45,10 @@ impl ListsDefinitions for DefinitionsAnswer {
 
     fn remove_histories(&mut self) {
         self.definitions.retain(|definition| !definition.id().is_history());
+    }
+
+    fn remove_locations(&mut self) {
+        self.definitions.retain(|definition| !definition.id().is_location());
     }
 }
 

@@ -148,7 +148,7 @@ pub(crate) fn check_size(asked: &ChangeRequest) -> Result<(), ErrorBody> {
 }
 
 /// Works on a thread where nobody waits for reads: a large catalog takes its time.
-async fn apart<V: Send + 'static>(
+pub(crate) async fn apart<V: Send + 'static>(
     work: impl FnOnce() -> Result<V, ErrorBody> + Send + 'static,
 ) -> Result<V, ErrorBody> {
     #[expect(clippy::disallowed_methods, reason = "no simulation asks this, and reads would wait for it")]

@@ -39,7 +39,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let root = self.root_replica().filter(|root| root.leads())?;
         let Sources { version, catalog, progress } = root.ask_machine(Sources::of).await.ok()?;
         let now_us = self.env.context.clock.wall().0;
-        let sources = catalog.sources().map(|source| progress.status(source, now_us)).collect();
+        let local = catalog.sources().filter(|source| catalog.is_primary(&source.definition.project));
+        let sources = local.map(|source| progress.status(source, now_us)).collect();
         Some(SourcesAnswer { version, now_us, sources, next: None })
     }
 
@@ -50,10 +51,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
     ) -> Result<Vec<u8>, ErrorBody> {
         let Sources { version, catalog, progress } = self.read_metadata(limit, Sources::of).await?;
         let is_wanted = |source: &&KnownSource| {
-            catalog.sees_source(&who, source) && Some(source.definition.full_name()) > request.after
+            catalog.sees_source(&who, source)
+                && catalog.is_primary(&source.definition.project)
+                && Some(source.definition.full_name()) > request.after
         };
         let wanted = match &request.name {
-            Some(name) => vec![catalog.open_source(&who, name)?],
+            Some(name) => vec![local_source(&catalog, &who, name)?],
             None => catalog.sources().filter(is_wanted).collect(),
         };
         let now_us = self.env.context.clock.wall().0;
@@ -106,7 +109,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         let Sources { catalog, .. } = self.read_metadata(attempt.limit, Sources::of).await?;
-        catalog.may_write(&who, catalog.open_source(&who, &control.name)?.group)?;
+        catalog.may_write(&who, local_source(&catalog, &who, &control.name)?.group)?;
         let details = match control.action {
             SourceAction::Pause => serde_json::json!({"paused": control.name}),
             SourceAction::Resume => serde_json::json!({"resumed": control.name}),
@@ -117,6 +120,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.audit_outcome(&who, number, &done).await;
         done
     }
+}
+
+/// A source that runs in this cluster.
+fn local_source<'c>(catalog: &'c Catalog, who: &Who, name: &str) -> Result<&'c KnownSource, ErrorBody> {
+    let source = catalog.open_source(who, name)?;
+    catalog.check_primary(&source.definition.project).map(|()| source)
 }
 
 pub(super) fn truncate(text: &mut String, bytes_max: usize) {

@@ -37,8 +37,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
                     let seen = group.places();
                     about.features.retain(|said| seen.contains_key(said.name.as_str()));
                 }
-                let (partitions, mut rows) = self.look_at_rows(&group, &asked.partitions, state).await;
-                let readable = catalog.readable(who, group.id);
+                let is_here = |features: &[u16]| catalog.check_readable(group.id, features).is_ok();
+                let wanted = if is_here(&[]) { &asked.partitions[..] } else { &[] };
+                let (partitions, mut rows) = self.look_at_rows(&group, wanted, state).await;
+                let mut readable = catalog.readable(who, group.id);
+                readable.retain(|at| is_here(&[*at]));
                 (0..)
                     .zip(&mut rows.nulls)
                     .filter(|(at, _)| !readable.contains(at))
@@ -72,6 +75,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             ));
         };
         catalog.may_read(who, id, &group.live_features().map(|(at, _)| at).collect::<Vec<_>>())?;
+        catalog.check_readable(id, &[])?;
         let partitions = state.map.set(group.set).into_iter().flat_map(|set| &set.partitions);
         let hosted: Vec<_> = partitions.filter_map(|partition| self.hosted(partition.id)).collect();
         if hosted.is_empty() {

@@ -1,6 +1,7 @@
 //! Metrics, statistics and traces.
 
 pub(crate) mod facts;
+mod federation;
 mod histories;
 pub(crate) mod memory;
 pub mod metrics;

@@ -21,6 +21,7 @@ use stoa_raft::{PartitionMachine, partition_entry};
 use stoa_store::Command;
 
 use crate::erasure::filter::Filter;
+use crate::federation::mirror_epoch;
 use crate::metadata::dropped::{dropped, refuse_dropped};
 use crate::replicas::upkeep::{lesson, teach};
 use crate::requests::BEHIND_LIMIT;
@@ -69,6 +70,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         let hosted = self.hosted_leader(request.partition)?;
         let batch = RowBatch::parse(request.batch.into())?;
+        let epoch = mirror_epoch(who, project);
+        if epoch.is_some() {
+            Box::pin(self.wait_version(heard, limit / 2)).await?;
+        }
         refuse_dropped(&self.state(), batch.group())?;
         if self.state().catalog.may_write(who, batch.group()).is_ok() {
             self.keep_pace(&hosted, batch.bytes().len(), end.since(self.now())).await;
@@ -103,6 +108,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
         span.iter_mut().for_each(|span| span.attributes.push(("stoa.partition", request.partition.to_string())));
         let rows = batch.rows();
         let _filtered = hosted.filtered_writes.read().await;
+        let checked = match self.state().catalog.federation() {
+            Some(_) => Some((group.id, Box::pin(self.check_writable(&hosted, group.id, epoch, end)).await?)),
+            None => None,
+        };
         let divided = Filter::of(&self.state().erasures, group).and_then(|filter| filter.divide(&batch));
         let command = match &divided {
             None => Command::Write { stamp_us: stamp.us, step: request.step, batch },
@@ -111,6 +120,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let entry = partition_entry(command, self.state().cluster_version);
         match hosted.replica.propose_behind(lesson, entry, limit).await?.outcome {
             Some(Ok(bytes)) => {
+                if let Some(checked) = checked {
+                    Box::pin(self.confirm_write(&hosted, checked, epoch, end)).await?;
+                }
                 self.metrics.written(rows, self.now().since(came));
                 let answer = WriteAnswer::from_bytes(&bytes)?;
                 Ok(match divided {

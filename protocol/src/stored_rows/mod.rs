@@ -205,6 +205,17 @@ impl StoredRows {
         Ok(Self { layout, bytes, count })
     }
 
+    /// Tombstones that are older than any event, and long past their late horizon. Replacing a row with one removes it.
+    pub fn absent(group: &FeatureGroup, keys: &[&[u8]]) -> Result<Self, DecodeError> {
+        const LONG_AGO_US: i64 = i64::MIN / 2;
+        let (layout, mut out) = (RowLayout::new(group, u16::MAX), Vec::new());
+        for key in keys {
+            let tombstone = StoredRow { key, event: (LONG_AGO_US, 0), deleted_us: Some(0), values: Vec::new() };
+            tombstone.encode(&layout, &mut out);
+        }
+        Self::new(layout, out.into())
+    }
+
     /// How the rows are encoded.
     pub fn layout(&self) -> &RowLayout {
         &self.layout

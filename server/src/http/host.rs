@@ -75,8 +75,10 @@ impl<T: Transport> Host for Node<RealDisk, T> {
 
     fn metrics(&self) -> BoxFuture<'_, Vec<MetricFamily>> {
         Box::pin(async {
-            let (sources, histories) = futures_util::future::join(self.gather_sources(), self.gather_histories()).await;
-            [sources, histories, self.gather()].concat()
+            let (sources, histories, federation) =
+                futures_util::future::join3(self.gather_sources(), self.gather_histories(), self.gather_federation())
+                    .await;
+            [sources, histories, federation, self.gather()].concat()
         })
     }
 

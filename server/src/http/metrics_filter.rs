@@ -19,6 +19,7 @@ pub(super) fn sees_all(config: &HttpConfig, who: &Who) -> bool {
         return matches!(who, Who::Principal(name) if !(config.guests && name == GUEST));
     };
     match who {
+        Who::Cluster(_) => false,
         Who::Key { name, project, .. } => readers.contains(&format!("key:{project}/{name}")),
         Who::Token(names) => names.iter().any(|name| readers.contains(name)),
         Who::Principal(name) if matches!(name.split_once(':'), Some(("key" | "user" | "group", _))) => false,

@@ -4,6 +4,7 @@
 //! - [`data_dir`]: one process at a time has a data directory.
 //! - [`certificates`]: who this node is, and how it stays that when its certificates are renewed.
 //! - [`issuer`]: the keys by which tokens are checked.
+//! - [`federation`]: other clusters, and the federation agent.
 //! - [`names`]: where this node and its neighbours are.
 //! - [`memory`]: what the process has, and may have.
 //! - [`load`]: its traffic and CPU use.
@@ -16,6 +17,7 @@ mod certificates;
 mod code;
 mod collector;
 mod data_dir;
+mod federation;
 mod heap;
 mod issuer;
 mod load;
@@ -108,6 +110,7 @@ impl<T: Transport> RealNode<T> {
         port.iter().try_for_each(|port| port.serve(node.clone()))?;
         upkeep.spawn("sample load", load::watch(Arc::downgrade(&node), config.data_dir.clone()));
         upkeep.spawn("keep the last hour", telemetry::turn(Arc::downgrade(&node)));
+        upkeep.spawn("federation", federation::watch(Arc::downgrade(&node), transport.clone(), certificates.watch()));
         upkeep.spawn("renew certificates", certificates.renew(transport.clone()));
         upkeep.spawn("watch memory", memory::watch(Arc::downgrade(&node), config.memory.max_mib));
         upkeep.spawn("look up names", names::watch(Arc::downgrade(&node), config.clone()));

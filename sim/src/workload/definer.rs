@@ -408,6 +408,7 @@ fn name_of(definition: &Definition) -> String {
         Definition::View(view) => format!("view {}/{}@{}", view.project, view.name, view.version),
         Definition::Source(source) => format!("source {}", source.full_name()),
         Definition::About(about) => format!("what is said of {}", about.subject),
+        Definition::Location(location) => format!("location of {}", location.project),
         Definition::History(history) => format!("history of {}", history.group),
     }
 }

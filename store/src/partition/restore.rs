@@ -1,4 +1,4 @@
-//! Applies rows from a backup. A new key gets the row unchanged; an existing row is merged with it by event time.
+//! Applies rows from a backup or from the source of a mirror. A new key gets the row unchanged.
 
 use bytes::Bytes;
 use stoa_protocol::codec::put_bytes;
@@ -13,6 +13,13 @@ use crate::row::RowBuffer;
 use crate::snapshot::{ChunkWriter, Layout};
 use crate::transfer::{Import, Round};
 
+/// What happens to an existing row.
+pub(super) enum Existing {
+    /// For each value, the newer event wins.
+    Merge,
+    Replace,
+}
+
 impl Partition {
     pub(super) fn thaw_restored(&mut self, group: FeatureGroupId, rows: &StoredRows) -> Result<(), RestoreError> {
         let Some(writer) = self.groups.get_mut(&group) else { return Ok(()) };
@@ -25,6 +32,7 @@ impl Partition {
         index: LogIndex,
         group: FeatureGroupId,
         rows: &StoredRows,
+        existing: Existing,
     ) -> Result<(), ErrorBody> {
         self.transfers.refusal().map_or(Ok(()), Err)?;
         let Some(writer) = self.groups.get(&group).filter(|of| rows.layout().matches(&of.group.definition)) else {
@@ -37,7 +45,10 @@ impl Partition {
             group,
             schema_version: writer.group.definition.schema_version,
             known: rows.layout().known(),
-            rows: self.merged(writer, rows)?,
+            rows: match existing {
+                Existing::Merge => self.merged(writer, rows)?,
+                Existing::Replace => rows.bytes().clone(),
+            },
         };
         self.import(index, &import)?;
         self.groups.get_mut(&group).expect("it was found above").latest.written_us = Some(self.time_us);

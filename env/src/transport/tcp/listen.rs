@@ -15,7 +15,6 @@ use super::pipe::Pipe;
 use super::server::Server;
 use crate::transport::accept::{Acceptor, report};
 use crate::transport::anonymous::{TCP_SLOTS, TOO_MANY, Unauthenticated};
-use crate::transport::credentials::identity_of;
 use crate::transport::limits::HANDSHAKES_UNPROVEN_MAX;
 use crate::{Handler, JoinSet, PeerIdentity};
 
@@ -76,8 +75,8 @@ async fn shake_hands<H: Handler>(
     let tls = ServerConnection::new(config).map_err(io::Error::other)?;
     let pipe = tokio::time::timeout(node.options.handshake_within, Pipe::open(tls.into(), &socket)).await??;
     pipe.tls.alpn_protocol().ok_or_else(|| io::Error::other("no channel"))?;
-    let (from, unauthenticated) = match pipe.tls.peer_certificates().and_then(<[_]>::first) {
-        Some(leaf) => (identity_of(leaf).map_err(io::Error::other)?, None),
+    let (from, unauthenticated) = match pipe.tls.peer_certificates().filter(|chain| !chain.is_empty()) {
+        Some(chain) => (node.identify(chain).ok_or_else(|| io::Error::other("no identity"))?, None),
         None => {
             let slots = node.enter_unauthenticated(TCP_SLOTS).ok_or_else(|| io::Error::other(TOO_MANY))?;
             let since = node.options.clock.boot();

@@ -66,6 +66,20 @@ fn forbidden<T>(message: String) -> Result<T, ErrorBody> {
     Err(ErrorBody::new(ErrorCode::Forbidden, message))
 }
 
+/// A node of another cluster. Only those of the home cluster may act for a principal, as their HTTP API does.
+fn of_cluster(from: &PeerIdentity, named: &str, catalog: &Catalog) -> Result<Who, ErrorBody> {
+    let found = catalog.federation().and_then(|federation| {
+        let cluster = federation.clusters.iter().find(|cluster| Some(cluster.id.0) == from.cluster())?;
+        Some((&cluster.name, cluster.name == federation.home))
+    });
+    match found {
+        None => forbidden("the caller's cluster is not part of this cluster's federation".into()),
+        Some((name, _)) if named.is_empty() => Ok(Who::Cluster(name.clone())),
+        Some((_, true)) => Ok(Who::Principal(named.to_owned())),
+        Some((name, false)) => forbidden(format!("the principals of cluster {name} are not valid in other clusters")),
+    }
+}
+
 impl Gate {
     /// One that nobody has come through yet.
     pub fn new(node: NodeId, clock: Arc<dyn Clock>) -> Self {
@@ -130,6 +144,16 @@ impl Gate {
     }
 
     fn prove(&self, from: &PeerIdentity, caller: &Caller, catalog: &Catalog) -> Result<Proven, ErrorBody> {
+        let proven = self.identify(from, caller, catalog)?;
+        match catalog.federation().filter(|federation| federation.denies(&proven.who)) {
+            Some(federation) => {
+                forbidden(format!("an operator has blocked {} in cluster {}", proven.who, federation.name))
+            }
+            None => Ok(proven),
+        }
+    }
+
+    fn identify(&self, from: &PeerIdentity, caller: &Caller, catalog: &Catalog) -> Result<Proven, ErrorBody> {
         let named = caller.principal.as_str();
         if let Some(key) = named.strip_prefix(KEY_MARK) {
             return self.holder(named, key, catalog);
@@ -141,6 +165,7 @@ impl Gate {
             _ if from.is_anonymous() => {
                 return forbidden("a client without a certificate must send an API key or token".into());
             }
+            _ if from.cluster().is_some() => of_cluster(from, named, catalog)?,
             PeerIdentity::Node(_) if named.is_empty() => Who::Node,
             PeerIdentity::Node(_) => Who::Principal(named.to_owned()),
             PeerIdentity::Client(principal) if named.is_empty() || named == principal => {

@@ -61,6 +61,9 @@ pub(super) async fn get_definitions(asker: Asker, With(which): With<Which>) -> R
     let only: Vec<_> =
         subject.iter().flat_map(|of| [DefinitionId::Of(of.clone()), DefinitionId::About(of.clone())]).collect();
     let (mut all, wants_some) = (asker.client.definitions(&only).await?, subject.is_some() || which.project.is_some());
+    if let Some(Subject::Project(name)) = &subject {
+        all.extend(asker.client.locations(&[name]).await?);
+    }
     if let Some(Subject::Group(name)) = subject {
         all.extend(asker.client.history_settings(&[name]).await?.into_iter().map(Definition::History));
     }
@@ -79,7 +82,7 @@ fn documents(all: &[Definition], project: Option<&str>) -> Vec<String> {
         _ if project.is_none() => true,
         DefinitionId::Of(subject) => subject.project() == project,
         DefinitionId::Grant(grant) => Some(grant.project.as_str()) == project,
-        DefinitionId::About(_) | DefinitionId::History(_) => false,
+        DefinitionId::About(_) | DefinitionId::History(_) | DefinitionId::Location(_) => false,
     };
     write_documents(all).into_iter().filter(|(id, _)| is_wanted(id)).map(|(_, text)| text).collect()
 }

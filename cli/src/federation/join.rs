@@ -1,0 +1,128 @@
+//! `stoa federation join`.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use clap::Args;
+use stoa_env::Address;
+use stoa_federation::{Join, JoiningCluster};
+use stoa_protocol::federation::Step;
+
+use crate::options::Options;
+use crate::{Connect, note};
+
+/// How long the first synchronization may take.
+const SYNC_LIMIT: Duration = Duration::from_secs(30);
+
+const MORE: &str = "Example:
+  stoa federation join ranking --seeds ranking.example.com:7001 --certs ranking-certs \\
+      --home stoa.example.com:7001 --home-certs home-certs
+
+--seeds and --certs are those of the joining cluster. Repeating the command finishes an interrupted join.";
+
+#[derive(Debug, Args)]
+#[command(after_help = MORE)]
+pub struct JoinCommand {
+    /// This cluster's name in the federation, as projects give it in `cluster`.
+    name: String,
+    /// Seed nodes of the home cluster. Members must be able to reach them.
+    #[arg(long, value_name = "SEEDS", value_delimiter = ',', required = true)]
+    home: Vec<Address>,
+    /// Directory with the home cluster's ca.pem and the principal's certificate for it.
+    #[arg(long, value_name = "DIR")]
+    home_certs: PathBuf,
+    /// The home cluster's name, which the first join sets. [default: home]
+    #[arg(long, value_name = "NAME")]
+    home_name: Option<String>,
+    /// The seeds through which other clusters and their clients reach this one. [default: --seeds]
+    #[arg(long, value_name = "SEEDS", value_delimiter = ',')]
+    advertise: Vec<Address>,
+    /// Take the place of a lost member with this name, or accept a new home cluster.
+    #[arg(long)]
+    replace: bool,
+    /// Show the plan, and change nothing.
+    #[arg(long, conflicts_with = "yes")]
+    dry_run: bool,
+    /// Join without asking. Otherwise nothing changes unless you confirm it in a terminal.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    options: Options,
+}
+
+impl JoinCommand {
+    pub async fn run(self) -> anyhow::Result<u8> {
+        let connect = &self.options.connect;
+        let home = Connect { seeds: self.home.clone(), certs: Some(self.home_certs.clone()), ..connect.clone() };
+        let home = home.client().await.context("connecting to the home cluster (--home, --home-certs)")?;
+        let known = Some(home.federation().await?.name).filter(|name| !name.is_empty());
+        let home_name = known.or(self.home_name.clone()).unwrap_or_else(|| "home".to_owned());
+        ensure!(
+            self.home_name.as_ref().is_none_or(|name| *name == home_name),
+            "the home cluster is called {home_name}"
+        );
+        let seeds = match self.advertise.is_empty() {
+            true => connect.find(Path::new(stoa::dev::DIR))?.seeds,
+            false => self.advertise.clone(),
+        };
+        let member = connect.client().await?;
+        let mut join = Join::plan(
+            JoiningCluster::read(home.clone(), &home_name, texts(&self.home))
+                .await
+                .context("reading the home cluster")?,
+            JoiningCluster::read(member.clone(), &self.name, texts(&seeds)).await.context("reading this cluster")?,
+        )
+        .await?;
+        if let Some(replaced) = join.replaces().filter(|_| !self.replace) {
+            join.plan.conflicts.push(format!("this would replace {replaced}; pass --replace if that is intended"));
+        }
+        self.show(&join, &home_name)?;
+        ensure!(join.plan.conflicts.is_empty(), "nothing was changed; resolve the conflicts first");
+        if self.dry_run {
+            return Ok(0);
+        }
+        if !self.yes {
+            super::ask_for(&self.name)?;
+        }
+        join.apply().await?;
+        let mut wait = stoa::operator::Wait::new(SYNC_LIMIT, |_| {});
+        let version = home.federation().await?.version;
+        loop {
+            let own = member.federation().await?.members.pop().unwrap_or_default();
+            let problems = own.problems.join("; ");
+            if own.revision >= version && own.age_us.is_some() {
+                own.problems.iter().for_each(|problem| note(&format!("warning: {problem}")));
+                note(&format!("cluster {} has joined {home_name}", self.name));
+                return Ok(0);
+            }
+            ensure!(wait.again(problems.clone()).await, "the cluster has joined, but has not synchronized: {problems}");
+        }
+    }
+
+    fn show(&self, join: &Join, home: &str) -> anyhow::Result<()> {
+        let (plan, name) = (&join.plan, &self.name);
+        let [imports, changes] = [&plan.imports, &plan.changes].map(|steps: &Vec<Step>| texts(steps));
+        let mut lines = vec![format!(
+            "Cluster {name} will take its definitions and API keys from cluster {home}, and accept that cluster's client certificates."
+        )];
+        let open = texts(&join.open_projects());
+        for (title, items) in [
+            (format!("In cluster {home}"), &imports),
+            (format!("In cluster {name}"), &changes),
+            (format!("Projects without `access`, which every client of {home} can then use"), &open),
+            ("Conflicts".to_owned(), &plan.conflicts),
+        ] {
+            lines.extend((!items.is_empty()).then(|| format!("\n{title}:\n  {}", items.join("\n  "))));
+        }
+        let json = serde_json::json!({
+            "cluster": name, "home": home, "imports": imports, "changes": changes, "open_projects": open,
+            "conflicts": plan.conflicts,
+        });
+        self.options.print(&json, &lines.join("\n"))
+    }
+}
+
+fn texts(items: &[impl ToString]) -> Vec<String> {
+    items.iter().map(ToString::to_string).collect()
+}

@@ -1,0 +1,139 @@
+//! `stoa federation promote`.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use clap::Args;
+use stoa::operator::Wait;
+use stoa_client::Client;
+use stoa_env::{Clock, QuicTransport, RealClock};
+use stoa_protocol::about::DefinitionId;
+use stoa_protocol::federation::{FederationCommand, Location};
+use stoa_protocol::federation_status::{MirrorState, MirrorStatus};
+
+use crate::confirm::confirm;
+use crate::note;
+use crate::options::Options;
+
+/// Writes are paused only once every mirror is at most this far behind, in microseconds.
+const LAG_US_MAX: i64 = 3_000_000;
+const POLL_PAUSE: Duration = Duration::from_millis(20);
+
+const MORE: &str = "Example:
+  stoa federation promote shop --to ranking
+
+First add the cluster to the project's `mirrors`. Writes pause during the move, and reads go on. The old cluster becomes \
+a mirror. If the command is interrupted, the move completes or is cancelled within a minute.";
+
+#[derive(Debug, Args)]
+#[command(after_help = MORE)]
+pub struct PromoteCommand {
+    /// The project to move.
+    #[arg(value_name = "PROJECT")]
+    name: String,
+    /// The cluster that takes over its writes.
+    #[arg(long, value_name = "CLUSTER")]
+    to: String,
+    /// Wait up to this many seconds for the mirrors to catch up.
+    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    wait: u64,
+    /// Cancel the move if it has paused writes for this many seconds.
+    #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=60))]
+    max_pause: u64,
+    /// Move a project that has history. Its history and training set records stay with the old cluster.
+    #[arg(long)]
+    restart_history: bool,
+    #[command(flatten)]
+    options: Options,
+}
+
+impl PromoteCommand {
+    pub async fn run(self) -> anyhow::Result<u8> {
+        let (home, project, to) = (self.options.connect.client().await?, &self.name, &self.to);
+        let mut location = self.location(&home).await?;
+        let (old, mut paused) = (location.definition.cluster.clone(), Duration::ZERO);
+        if old != *to {
+            ensure!(location.definition.mirrors.contains(to), "first add {to} to `mirrors` of project {project}");
+            self.wait_for_mirrors(&home, &old).await?;
+            let started = RealClock.boot();
+            location = self.promote(&home).await?;
+            paused = RealClock.boot().since(started);
+        }
+        confirm(&home).await;
+        let mirrors = location.definition.mirrors;
+        let text = format!(
+            "project {project} is in cluster {to}; the move took {} ms\nSet `cluster: {to}` and `mirrors: [{}]` in its \
+             definition. Remove a mirror once nothing reads from it.",
+            paused.as_millis(),
+            mirrors.join(", ")
+        );
+        let json =
+            serde_json::json!({"project": project, "cluster": to, "mirrors": mirrors, "move_ms": paused.as_millis()});
+        self.options.print(&json, &text).map(|()| 0)
+    }
+
+    async fn location(&self, home: &Client<QuicTransport>) -> anyhow::Result<Location> {
+        let status = home.federation().await?;
+        ensure!(status.is_home(), "run this command in the home cluster of a federation");
+        let found = status.projects.into_iter().find(|location| location.definition.project == self.name);
+        found.with_context(|| format!("there is no project {} with `mirrors`", self.name))
+    }
+
+    async fn wait_for_mirrors(&self, home: &Client<QuicTransport>, old: &str) -> anyhow::Result<()> {
+        let entries = home.export_catalog(Some(&self.name)).await?.entries;
+        let history = entries.iter().map(|entry| entry.definition.id()).find(DefinitionId::is_history);
+        if let Some(history) = history.filter(|_| !self.restart_history) {
+            bail!("the {history} does not move with the project; pass --restart-history to start a new one");
+        }
+        let cluster = home.federation().await?.clusters.into_iter().find(|cluster| cluster.name == self.to);
+        let target = home.for_cluster(&cluster.context("the cluster has not joined")?).await;
+        let target = target.with_context(|| format!("cannot reach cluster {}", self.to))?;
+        let (mut wait, version) = (Wait::new(Duration::from_secs(self.wait), note), home.federation().await?.version);
+        loop {
+            let status = home.federation().await?;
+            let is_behind =
+                |name: &&str| *name != status.home && status.member(name).is_none_or(|of| of.revision < version);
+            let behind =
+                [old, &self.to].into_iter().find(is_behind).map(|name| format!("cluster {name} has not synchronized"));
+            let mirrors = target.federation().await?.mirrors;
+            let Some(why) = behind.or_else(|| mirrors.iter().find_map(|mirror| self.why_not_ready(mirror))) else {
+                return Ok(());
+            };
+            ensure!(wait.again(why.clone()).await, "nothing was changed: {why}");
+        }
+    }
+
+    /// The project's views may also read other mirrors, which must have been filled.
+    fn why_not_ready(&self, mirror: &MirrorStatus) -> Option<String> {
+        let is_own = mirror.group.project == self.name;
+        let why = match (mirror.state, &mirror.problem) {
+            (MirrorState::Copying, _) if is_own || mirror.lag_us.is_none() => {
+                format!("{}% copied", mirror.scanned_percent)
+            }
+            (_, Some(problem)) if is_own => format!("stalled: {problem}"),
+            _ if is_own && mirror.lag_us.is_none_or(|us| us > LAG_US_MAX) => "catching up".to_owned(),
+            _ => return None,
+        };
+        Some(format!("the mirror of {} is {why}", mirror.group))
+    }
+
+    async fn promote(&self, home: &Client<QuicTransport>) -> anyhow::Result<Location> {
+        let id = home.federate(&FederationCommand::Promote((self.name.clone(), self.to.clone()))).await?.id;
+        let end = RealClock.boot().plus(Duration::from_secs(self.max_pause));
+        loop {
+            if RealClock.boot() >= end {
+                home.federate(&FederationCommand::AbortPromotion((self.name.clone(), id))).await?;
+            }
+            let location = self.location(home).await?;
+            if location.promotion.as_ref().is_none_or(|promotion| promotion.id != id) {
+                let cluster = &location.definition.cluster;
+                ensure!(
+                    *cluster == self.to,
+                    "the move timed out, and the project stays in cluster {cluster}; see `stoa federation status`"
+                );
+                return Ok(location);
+            }
+            tokio::time::sleep(POLL_PAUSE).await;
+        }
+    }
+}

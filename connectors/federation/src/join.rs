@@ -1,0 +1,162 @@
+//! Makes a cluster a member. Repeating an interrupted join finishes it.
+//!
+//! 1. The member records its home, which ends local changes to its catalog.
+//! 2. The home cluster imports the member's definitions and API keys.
+//! 3. The home cluster lists the member. Only then does it accept the member's requests, so the member never sees a
+//!    share that lacks its own definitions.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, ensure};
+use stoa_catalog::Catalog;
+use stoa_catalog::federation::{JoinPlan, JoinSide};
+use stoa_env::transport::share_authority;
+use stoa_env::{Entropy, OsEntropy};
+use stoa_protocol::federation::{CLUSTERS_MAX, ClusterInfo, FederationCommand, Membership};
+use stoa_protocol::scan::HashRange;
+
+use crate::Client;
+use crate::sync::{Share, commands};
+
+/// One of the two clusters, as an operator sees it.
+pub struct JoiningCluster {
+    client: Client,
+    info: ClusterInfo,
+    share: Share,
+}
+
+impl JoiningCluster {
+    /// Reads the cluster's catalog. Other clusters will reach it through `seeds`.
+    ///
+    /// # Errors
+    /// If the name is invalid, or the caller is not an operator.
+    pub async fn read(client: Client, name: &str, seeds: Vec<String>) -> anyhow::Result<Self> {
+        let mut share = Share::default();
+        share.update(&client, None).await?;
+        let contact = client.federation().await?.contact;
+        let info = ClusterInfo { name: name.to_owned(), id: client.map().cluster, seeds, contact };
+        info.check()?;
+        Ok(Self { client, info, share })
+    }
+
+    /// The projects that another catalog has too, and whose rows are here.
+    async fn with_rows(&self, other: &Catalog) -> anyhow::Result<BTreeSet<String>> {
+        let (catalog, mut found) = (&self.share.catalog, BTreeSet::new());
+        for group in catalog.groups().map(|known| &known.group) {
+            let project = &group.project;
+            if other.project(project).is_some() && catalog.is_primary(project) && !found.contains(project) {
+                let position = self.client.committed_position(group).await?;
+                let page = self.client.scan_for_backup(group, &position, HashRange::ALL).next().await?;
+                found.extend(page.map(|_| project.clone()));
+            }
+        }
+        Ok(found)
+    }
+}
+
+/// A join that has been planned.
+pub struct Join {
+    home: JoiningCluster,
+    member: JoiningCluster,
+    /// What it will do.
+    pub plan: JoinPlan,
+}
+
+impl Join {
+    /// Compares the clusters, and changes nothing.
+    ///
+    /// # Errors
+    /// If a cluster cannot be read.
+    pub async fn plan(home: JoiningCluster, member: JoiningCluster) -> anyhow::Result<Self> {
+        let (at_home, at_member) = (&home.share.catalog, &member.share.catalog);
+        let (home_rows, member_rows) = (home.with_rows(at_member).await?, member.with_rows(at_home).await?);
+        let plan = JoinPlan::new(
+            JoinSide { name: &home.info.name, catalog: at_home, with_rows: &home_rows },
+            JoinSide { name: &member.info.name, catalog: at_member, with_rows: &member_rows },
+        );
+        let mut join = Self { home, member, plan };
+        join.plan.conflicts.extend(join.check_clusters().err().map(|error| error.to_string()));
+        Ok(join)
+    }
+
+    /// What the join would replace: another cluster with the member's name, or the member's previous home.
+    pub fn replaces(&self) -> Option<String> {
+        let (home, name) = (self.home.share.catalog.federation(), &self.member.info.name);
+        let member = self.member.share.catalog.federation().filter(|federation| !federation.is_home());
+        match (home, member) {
+            (Some(home), None) if home.cluster(name).is_some() => Some(format!(
+                "the member {name}, whose mirrors in other clusters will be overwritten with this cluster's rows"
+            )),
+            (_, Some(member)) if home.is_none_or(|home| home.id != member.id) => {
+                Some(format!("the current home cluster of {name}"))
+            }
+            (Some(home), Some(_)) if home.cluster(name).is_some_and(|known| known.id != self.member.info.id) => {
+                Some(format!("another cluster that is called {name}"))
+            }
+            _ => None,
+        }
+    }
+
+    /// The projects that every client of the home cluster will have full access to.
+    pub fn open_projects(&self) -> Vec<&str> {
+        self.member.share.catalog.open_projects().collect()
+    }
+
+    /// Carries the plan out.
+    ///
+    /// # Errors
+    /// If it has conflicts, or a cluster has changed or fails.
+    pub async fn apply(self) -> anyhow::Result<()> {
+        let Self { home, member, plan } = self;
+        ensure!(plan.conflicts.is_empty(), "the join has conflicts");
+        home.client.federate(&FederationCommand::Create((OsEntropy.next_u128(), home.info.clone()))).await?;
+        let home = JoiningCluster::read(home.client, &home.info.name, home.info.seeds).await?;
+        let federation = home.share.catalog.federation().context("the home cluster has no federation")?.id;
+        let (revision, locations) = (home.share.revision, plan.locations);
+        let membership =
+            Membership { federation, home: home.info.clone(), member: member.info.clone(), revision, locations };
+        member.client.federate(&FederationCommand::Join(membership)).await?;
+
+        let finish = async {
+            // Either catalog may have changed while the operator read the plan.
+            let member = JoiningCluster::read(member.client, &member.info.name, member.info.seeds).await?;
+            let Self { home, member, plan: current } = Self::plan(home, member).await?;
+            ensure!(current.conflicts.is_empty() && current.imports == plan.imports, "the plan has changed");
+            for steps in commands(current.imports, federation, revision) {
+                home.client.federate(&FederationCommand::Import(steps)).await?;
+            }
+            for cluster in [home.info, member.info] {
+                home.client.federate(&FederationCommand::AddCluster(cluster)).await?;
+            }
+            Ok(())
+        };
+        finish.await.context("the join is incomplete; repeat the command, or run `stoa federation leave` in the member")
+    }
+
+    fn check_clusters(&self) -> anyhow::Result<()> {
+        let (home, member) = (&self.home.info, &self.member.info);
+        ensure!(home.name != member.name, "{} is the name of the home cluster", member.name);
+        let mut others = vec![home];
+        if let Some(federation) = self.home.share.catalog.federation() {
+            ensure!(federation.is_home(), "cluster {} is a member itself; join cluster {}", home.name, federation.home);
+            others.extend(federation.clusters.iter().skip(1).filter(|cluster| cluster.name != member.name));
+        }
+        ensure!(others.len() < CLUSTERS_MAX, "a federation can have at most {CLUSTERS_MAX} clusters");
+        for other in others {
+            ensure!(other.id != member.id, "cluster {} has the same cluster ID", other.name);
+            let is_shared = share_authority(&other.contact.authorities, &member.contact.authorities);
+            ensure!(!is_shared, "cluster {} trusts the same CA; each cluster needs its own", other.name);
+        }
+        match self.member.share.catalog.federation() {
+            Some(known) if known.is_home() => ensure!(known.clusters.len() == 1, "the cluster has members of its own"),
+            Some(known) => ensure!(
+                (&known.name, &known.home) == (&member.name, &home.name),
+                "the cluster is already member {} of a home called {}; keep both names, or leave first",
+                known.name,
+                known.home
+            ),
+            None => {}
+        }
+        Ok(())
+    }
+}

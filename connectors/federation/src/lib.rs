@@ -1,0 +1,80 @@
+//! The federation agent, which each cluster runs on its metadata leader, and the procedure of joining.
+//!
+//! The agent is a client of its own cluster and of the others. It keeps no state on disk, so it can stop at any time.
+//!
+//! - `sync.rs`: a member copies its share of the home cluster's catalog.
+//! - `mirror/`: rows are copied from other clusters.
+//! - `promotion.rs`: a mirror becomes the primary.
+//! - `join.rs`: a cluster becomes a member.
+
+mod join;
+mod mirror;
+mod promotion;
+mod sync;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use anyhow::Context;
+use stoa_cluster::RootState;
+pub use stoa_cluster::federation::AgentReport;
+use stoa_env::{Clock, RealClock, RealTransport};
+use tokio::sync::watch;
+
+pub use self::join::{Join, JoiningCluster};
+
+type Client = stoa_client::Client<RealTransport>;
+
+/// The pause after a failure, and between two checks of something that sends no notification.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// The agent of one cluster.
+#[derive(Clone)]
+pub struct Agent {
+    /// A client with the node's certificate, for metadata.
+    pub control: Client,
+    /// Another one for rows, so that a revocation never waits behind them.
+    pub data: Client,
+    /// The node's copy of the metadata.
+    pub states: watch::Receiver<Arc<RootState>>,
+    /// Where the node reads the agent's status.
+    pub report: Arc<Mutex<AgentReport>>,
+}
+
+impl Agent {
+    /// Runs until it is dropped. Start it again if the cluster joins another federation.
+    pub async fn run(self) {
+        let is_home = self.state().catalog.federation().is_some_and(|federation| federation.is_home());
+        let catalog = async {
+            if is_home {
+                tokio::join!(self.publish_contact(), self.expire_promotions());
+            } else {
+                self.synchronize().await;
+            }
+        };
+        tokio::join!(catalog, self.run_mirrors(), self.finish_promotions());
+    }
+
+    fn state(&self) -> Arc<RootState> {
+        self.states.borrow().clone()
+    }
+
+    fn report(&self) -> MutexGuard<'_, AgentReport> {
+        self.report.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs `work` with a client of another cluster. After a failure, the next one starts from the cluster's seeds.
+    async fn with_cluster<V, F>(&self, via: &Client, name: &str, work: impl FnOnce(Client) -> F) -> anyhow::Result<V>
+    where
+        F: Future<Output = anyhow::Result<V>>,
+    {
+        let cluster = self.state().catalog.federation().and_then(|federation| federation.cluster(name)).cloned();
+        let cluster = cluster.with_context(|| format!("cluster {name} has not joined the federation"))?;
+        let client = via.for_cluster(&cluster).await.with_context(|| format!("cannot reach cluster {name}"))?;
+        work(client).await.inspect_err(|_| via.forget_cluster(cluster.id))
+    }
+}
+
+fn now_us() -> i64 {
+    RealClock.wall().0
+}

@@ -1,0 +1,95 @@
+//! Runs one task for each mirrored feature group. `stream.rs` follows the source's changes, and `scan.rs` compares the
+//! existing rows meanwhile.
+
+mod scan;
+mod stream;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use stoa_catalog::Catalog;
+use stoa_cluster::federation::MirrorReport;
+use stoa_env::TaskGroup;
+use stoa_protocol::federation::{FeatureSet, MIRRORS_MAX};
+use stoa_protocol::{ClusterId, FeatureGroup, FeatureGroupId};
+use tokio::sync::Semaphore;
+
+use self::stream::Stream;
+use crate::{Agent, PAUSE};
+
+/// Scans at a time. It bounds their memory, and their load on both clusters.
+const SCANS_MAX: usize = 2;
+/// The longest pause between two attempts of a mirror that keeps failing.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// What a mirror copies. Its task starts again when this changes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Job {
+    group: FeatureGroup,
+    features: FeatureSet,
+    source: String,
+    source_id: Option<ClusterId>,
+}
+
+impl Agent {
+    pub(crate) async fn run_mirrors(&self) {
+        let (mut states, scans) = (self.states.clone(), Arc::new(Semaphore::new(SCANS_MAX)));
+        let mut running = BTreeMap::<FeatureGroupId, (Job, TaskGroup)>::new();
+        loop {
+            let state = states.borrow_and_update().clone();
+            let jobs = jobs(&state.catalog);
+            running.retain(|id, (job, _)| jobs.get(id) == Some(job));
+            self.report().mirrors.retain(|id, _| running.contains_key(id));
+            for (id, job) in jobs {
+                if running.contains_key(&id) {
+                    continue;
+                }
+                let problem = (running.len() >= MIRRORS_MAX)
+                    .then(|| format!("a cluster can mirror at most {MIRRORS_MAX} feature groups"));
+                if problem.is_none() {
+                    let (tasks, agent) = (TaskGroup::new(), self.clone());
+                    let on_panic = move |why| agent.update_mirror(id, |report| report.problem = Some(why));
+                    tasks.spawn_vital("mirror", self.clone().run_mirror(job.clone(), scans.clone()), on_panic);
+                    running.insert(id, (job, tasks));
+                }
+                self.report().mirrors.insert(id, MirrorReport { scan_from: Some(0), problem, ..Default::default() });
+            }
+            if states.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn run_mirror(self, job: Job, scans: Arc<Semaphore>) {
+        let mut pause = PAUSE;
+        loop {
+            let attempt = |source| async { Stream::open(&self, &job, source).await?.run(&scans).await };
+            let Err(error) = Box::pin(self.with_cluster(&self.data, &job.source, attempt)).await;
+            self.update_mirror(job.group.id, |report| {
+                report.drained = None;
+                pause = PAUSE_MAX.min(pause * 2);
+                if report.problem.replace(format!("{error:#}")).is_none() {
+                    tracing::info!(group = job.group.full_name(), "a mirror is retrying: {error:#}");
+                    pause = PAUSE;
+                }
+            });
+            stoa_env::sleep(pause).await;
+        }
+    }
+
+    fn update_mirror(&self, id: FeatureGroupId, update: impl FnOnce(&mut MirrorReport)) {
+        if let Some(report) = self.report().mirrors.get_mut(&id) {
+            update(report);
+        }
+    }
+}
+
+fn jobs(catalog: &Catalog) -> BTreeMap<FeatureGroupId, Job> {
+    let job = |(group, features): (&FeatureGroup, FeatureSet)| {
+        let source = catalog.primary(&group.project).to_owned();
+        let source_id = catalog.federation().and_then(|federation| federation.cluster(&source)).map(|of| of.id);
+        (group.id, Job { group: group.clone(), features, source, source_id })
+    };
+    catalog.mirrored().filter(|(group, _)| catalog.wants_mirror(group)).map(job).collect()
+}

@@ -1,0 +1,161 @@
+//! Copies a member's share of the home cluster's catalog, and applies it.
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use stoa_catalog::{Catalog, Change};
+use stoa_protocol::federation::{FederationCommand, MemberReport, ProgressRequest, Step, Steps, SyncRequest};
+use stoa_protocol::{MapVersion, Reader, Wire};
+
+use crate::{Agent, Client, PAUSE, now_us};
+
+/// The steps of one command take some milliseconds to apply.
+const COMMAND_BYTES: usize = 256 << 10;
+/// Rounds for one revision: deletions, the rest, and steps that had to wait for later ones.
+const ROUNDS_MAX: usize = 4;
+/// How often the time of the last synchronization is stored, in microseconds.
+const SAVE_EVERY_US: i64 = 10_000_000;
+/// How long nodes get to confirm a change. One that is down delays the next change by this much.
+const CONFIRM_LIMIT: Duration = Duration::from_millis(500);
+/// The pause after a failure. Each attempt fetches the whole share.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// A copy of another cluster's catalog, or of a share of it.
+#[derive(Default)]
+pub(crate) struct Share {
+    pub catalog: Catalog,
+    pub revision: MapVersion,
+}
+
+impl Share {
+    /// Waits up to a second for a newer revision. Discard the share after an error.
+    pub async fn update(&mut self, from: &Client, report: Option<MemberReport>) -> anyhow::Result<()> {
+        let mut page = from.sync_page(&SyncRequest { known: self.revision, page: None, report }).await?;
+        let known = page.from;
+        if known != self.revision {
+            self.catalog = Catalog::default();
+        }
+        loop {
+            ensure!(page.from == known, "the catalog changed too often while it was read");
+            let mut changes = Reader::new(&page.changes);
+            while changes.left() > 0 {
+                self.catalog
+                    .take(Change::get(&mut changes).context("reading the catalog; this cluster may need an upgrade")?);
+            }
+            self.revision = page.to;
+            let Some(next) = page.next else { return Ok(()) };
+            page = from.sync_page(&SyncRequest { known, page: Some((page.to, next)), report: None }).await?;
+        }
+    }
+}
+
+/// Divides steps among commands.
+pub(crate) fn commands(steps: Vec<Step>, federation: u128, revision: MapVersion) -> Vec<Steps> {
+    let (mut commands, mut bytes) = (Vec::<Steps>::new(), 0);
+    for step in steps {
+        let size = step.to_bytes().len();
+        bytes += size;
+        match commands.last_mut() {
+            Some(last) if bytes <= COMMAND_BYTES => last.steps.push(step),
+            _ => {
+                commands.push(Steps { federation, revision, steps: vec![step] });
+                bytes = size;
+            }
+        }
+    }
+    commands
+}
+
+impl Agent {
+    pub(crate) async fn synchronize(&self) {
+        loop {
+            let home = self.state().catalog.federation().map(|federation| federation.home.clone()).unwrap_or_default();
+            let Err(error) = self.with_cluster(&self.control, &home, |home| self.follow(home)).await;
+            if std::mem::replace(&mut self.report().problems, vec![format!("{error:#}")]).is_empty() {
+                tracing::warn!("cannot synchronize with the home cluster: {error:#}");
+            }
+            stoa_env::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Keeps the home cluster's own entry current. Members send theirs with each request.
+    pub(crate) async fn publish_contact(&self) {
+        loop {
+            let state = self.state();
+            let contact = state.contact(self.report().authorities.clone());
+            let entry = state.catalog.federation().and_then(|federation| federation.cluster(&federation.name));
+            if let Some(entry) = entry.filter(|entry| entry.contact != contact) {
+                let command = FederationCommand::Acknowledge((entry.name.clone(), (contact, MapVersion(0))));
+                if let Err(error) = self.control.federate(&command).await {
+                    tracing::warn!(%error, "cannot publish this cluster's addresses and CA");
+                }
+            }
+            stoa_env::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn follow(&self, home: Client) -> anyhow::Result<std::convert::Infallible> {
+        let (mut share, mut saved_us) = (Share::default(), 0);
+        // The two catalogs as they were last reconciled, with the steps that failed.
+        let (mut reconciled, mut failures) = (None, Vec::new());
+        let (mut unconfirmed, mut is_confirmed) = (Vec::new(), false);
+        loop {
+            let report = self.report().clone();
+            let contact = self.state().contact(report.authorities);
+            share
+                .update(&home, Some(MemberReport { applied: share.revision, problems: report.problems, contact }))
+                .await?;
+            let synced_us = now_us();
+            if reconciled != Some((self.state().catalog.clone(), share.catalog.clone())) {
+                let local;
+                (local, failures) = self.reconcile(&share).await?;
+                (reconciled, is_confirmed) = (Some((local, share.catalog.clone())), false);
+            }
+            if !is_confirmed {
+                unconfirmed = match self.control.unconfirmed_nodes(CONFIRM_LIMIT).await {
+                    Ok(nodes) => {
+                        nodes.iter().map(|(node, _)| format!("node {node} has not confirmed the catalog")).collect()
+                    }
+                    Err(error) => vec![format!("the nodes have not confirmed the catalog: {error}")],
+                };
+                is_confirmed = unconfirmed.is_empty();
+            }
+            {
+                let mut report = self.report();
+                (report.revision, report.synced_us) = (share.revision, Some(synced_us));
+                report.complete = if failures.is_empty() { share.revision } else { MapVersion(0) };
+                report.problems = [&failures[..], &unconfirmed[..]].concat();
+            }
+            if (synced_us - saved_us).abs() >= SAVE_EVERY_US {
+                self.control.agent_progress(&ProgressRequest::Synced(synced_us)).await?;
+                saved_us = synced_us;
+            }
+        }
+    }
+
+    /// Applies steps until none is left or none succeeds. Returns the catalog that was compared last, and the failures.
+    async fn reconcile(&self, share: &Share) -> anyhow::Result<(Catalog, Vec<String>)> {
+        let federation = share.catalog.federation().context("the home cluster is not part of a federation")?.id;
+        let (mut local, mut failures) = (self.current_catalog().await?, Vec::new());
+        local.check_revision(federation, share.revision)?;
+        for _ in 0..ROUNDS_MAX {
+            failures.clear();
+            for steps in commands(local.steps_to(&share.catalog), federation, share.revision) {
+                failures.extend(self.control.federate(&FederationCommand::Sync(steps)).await?.failures);
+            }
+            let before = std::mem::replace(&mut local, self.current_catalog().await?);
+            if before == local {
+                return Ok((local, failures));
+            }
+        }
+        // Something else keeps changing the catalog, so it is compared again after the next response.
+        Ok((Catalog::default(), failures))
+    }
+
+    /// The node's catalog, once it has the agent's own changes.
+    async fn current_catalog(&self) -> anyhow::Result<Catalog> {
+        let (version, mut states) = (self.control.catalog_version(), self.states.clone());
+        let state = stoa_env::timeout(10 * PAUSE, states.wait_for(|state| state.map.version >= version)).await;
+        Ok(state.ok().context("this node's catalog is behind")??.catalog.clone())
+    }
+}

@@ -1,0 +1,104 @@
+//! TLS between the clusters of a federation. Each has its own CA, so the CA tells which cluster a node belongs to.
+
+use std::sync::{Arc, PoisonError, RwLock};
+
+use rustls::pki_types::{CertificateDer, UnixTime};
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+use super::PeerIdentity;
+use super::credentials::identity_of;
+use super::tls::Trust;
+
+/// Starts the principal of another cluster's node. No certificate can name a control character.
+const CLUSTER_MARK: char = '\u{1}';
+
+/// Another cluster whose nodes may connect as clients.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PeerCluster {
+    /// Its cluster ID.
+    pub id: u128,
+    /// Its CA certificates, in DER.
+    pub authorities: Vec<Vec<u8>>,
+    /// Whether the client certificates of its CA are accepted too.
+    pub is_home: bool,
+}
+
+impl PeerIdentity {
+    /// Any node of another cluster.
+    pub fn of_cluster(id: u128) -> Self {
+        Self::Client(format!("{CLUSTER_MARK}{id:032x}"))
+    }
+
+    /// The cluster ID, if this is a node of another cluster.
+    #[inline]
+    pub fn cluster(&self) -> Option<u128> {
+        let Self::Client(principal) = self else { return None };
+        u128::from_str_radix(principal.strip_prefix(CLUSTER_MARK)?, 16).ok()
+    }
+}
+
+/// Whether two bundles of CA certificates have a public key in common.
+pub fn share_authority(one: &[Vec<u8>], other: &[Vec<u8>]) -> bool {
+    let key =
+        |der: &Vec<u8>| Some(X509Certificate::from_der(der).ok()?.1.public_key().subject_public_key.data.to_vec());
+    one.iter().filter_map(key).any(|ours| other.iter().filter_map(key).any(|theirs| ours == theirs))
+}
+
+pub(super) fn trust_of(authorities: &[Vec<u8>]) -> Result<Trust, String> {
+    Trust::new(authorities.iter().cloned().map(CertificateDer::from).collect())
+}
+
+/// The CAs that a node accepts connections from.
+#[derive(Debug)]
+pub(super) struct Authorities(RwLock<State>);
+
+#[derive(Debug)]
+struct State {
+    own: Arc<Trust>,
+    /// Never `None` again once it is set: a handshake that a removed CA has passed must not count as one of our own.
+    others: Option<Vec<(PeerCluster, Trust)>>,
+}
+
+impl Authorities {
+    pub fn new(own: Arc<Trust>) -> Arc<Self> {
+        Arc::new(Self(RwLock::new(State { own, others: None })))
+    }
+
+    pub fn set_own(&self, own: Arc<Trust>) {
+        self.0.write().unwrap_or_else(PoisonError::into_inner).own = own;
+    }
+
+    pub fn set_others(&self, clusters: Vec<PeerCluster>) {
+        let with_trust = |cluster: PeerCluster| {
+            let trust = trust_of(&cluster.authorities);
+            Some((cluster, trust.inspect_err(|error| tracing::warn!(error, "ignored the CA of another cluster")).ok()?))
+        };
+        let others = clusters.into_iter().filter_map(with_trust).collect();
+        self.0.write().unwrap_or_else(PoisonError::into_inner).others = Some(others);
+    }
+
+    /// The identity that a chain has by the CA of another cluster.
+    pub fn foreign(
+        &self,
+        leaf: &CertificateDer<'_>,
+        rest: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Option<PeerIdentity> {
+        let state = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let (cluster, _) = state.others.as_ref()?.iter().find(|(_, trust)| trust.has_signed(leaf, rest, now))?;
+        match identity_of(leaf).ok()? {
+            PeerIdentity::Node(_) => Some(PeerIdentity::of_cluster(cluster.id)),
+            client @ PeerIdentity::Client(_) => cluster.is_home.then_some(client),
+        }
+    }
+
+    /// The identity of a chain that has passed the handshake.
+    pub fn identify(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Option<PeerIdentity> {
+        let (leaf, rest) = chain.split_first()?;
+        let is_own = {
+            let state = self.0.read().unwrap_or_else(PoisonError::into_inner);
+            state.others.is_none() || state.own.has_signed(leaf, rest, now)
+        };
+        if is_own { identity_of(leaf).ok() } else { self.foreign(leaf, rest, now) }
+    }
+}

@@ -1,0 +1,386 @@
+//! A cluster's place in a federation, and which rows it holds.
+//!
+//! - `home.rs`: members, project locations and promotions.
+//! - `share.rs`: the part of the catalog that a member gets, and the steps that lead to it.
+//! - `member.rs`: joining, leaving and applying those steps.
+//! - `settle.rs`: what follows from any change of definitions.
+//! - `join_plan.rs`: what joining would import, and its conflicts.
+
+mod home;
+mod join_plan;
+mod member;
+mod settle;
+mod share;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use stoa_protocol::about::{ABOUT_TEXT_BYTES_MAX, FullName};
+use stoa_protocol::access::PRINCIPALS_MAX;
+use stoa_protocol::codec::{DecodeError, Reader, Wire, get_list};
+use stoa_protocol::federation::{
+    ClusterInfo, Deletion, FeatureSet, FederationCommand, FederationOutcome, Location, LocationDefinition, Promotion,
+};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, MapVersion};
+
+pub use self::join_plan::{JoinPlan, JoinSide};
+use crate::{ADMINISTRATOR, Around, Catalog, Who, bad, refuse};
+
+/// The retry delay while a project is being moved or a mirror is being filled.
+const RETRY_MS: u32 = 50;
+
+/// What a cluster knows about its federation.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Federation {
+    /// Chosen at random by the first join.
+    pub id: u128,
+    /// This cluster's name.
+    pub name: String,
+    /// The home cluster's name.
+    pub home: String,
+    /// All clusters, starting with the home cluster.
+    pub clusters: Vec<ClusterInfo>,
+    /// At a member, the newest revision that changed its catalog.
+    pub revision: MapVersion,
+    /// At home, the deletions that members have not confirmed.
+    pub deletions: Vec<Deletion>,
+    /// The callers that this cluster rejects.
+    pub denied: Vec<String>,
+    /// The feature groups that have mirrored rows here.
+    pub mirrors: Vec<Mirror>,
+}
+stoa_protocol::wire_struct!(Federation {
+    id,
+    name,
+    home,
+    clusters: list,
+    revision,
+    deletions: list,
+    denied: list,
+    mirrors: list,
+});
+
+/// A mirror that has started.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Mirror {
+    /// The local feature group.
+    pub group: FeatureGroupId,
+    /// Only the writer with this epoch may write it.
+    pub epoch: u64,
+    /// The features that have been copied completely.
+    pub readable: FeatureSet,
+}
+stoa_protocol::wire_struct!(Mirror { group, epoch, readable });
+
+impl Federation {
+    /// Whether this cluster is the home.
+    pub fn is_home(&self) -> bool {
+        self.name == self.home
+    }
+
+    /// A cluster by its name.
+    pub fn cluster(&self, name: &str) -> Option<&ClusterInfo> {
+        self.clusters.iter().find(|cluster| cluster.name == name)
+    }
+
+    /// The mirror of a feature group, if it has started.
+    pub fn mirror(&self, group: FeatureGroupId) -> Option<&Mirror> {
+        self.mirrors.iter().find(|mirror| mirror.group == group)
+    }
+
+    /// Whether this cluster rejects a caller.
+    pub fn denies(&self, who: &Who) -> bool {
+        match who {
+            _ if self.denied.is_empty() => false,
+            Who::Principal(name) => self.denied.contains(name),
+            Who::Token(names) => names.iter().any(|name| self.denied.contains(name)),
+            Who::Key { name, project, .. } => self.denied.contains(&format!("key:{project}/{name}")),
+            Who::Cluster(name) => self.denied.contains(&format!("cluster:{name}")),
+            Who::Node => false,
+        }
+    }
+
+    fn put_cluster(&mut self, cluster: &ClusterInfo) -> Result<(), ErrorBody> {
+        cluster.check()?;
+        match self.clusters.iter_mut().find(|known| known.name == cluster.name) {
+            Some(known) => known.clone_from(cluster),
+            None => self.clusters.push(cluster.clone()),
+        }
+        Ok(())
+    }
+}
+
+impl Catalog {
+    /// The federation, unless this is a standalone cluster.
+    #[inline]
+    pub fn federation(&self) -> Option<&Federation> {
+        self.federation.as_deref()
+    }
+
+    /// The locations that were assigned.
+    pub fn locations(&self) -> impl Iterator<Item = &Location> {
+        self.locations.values().map(Arc::as_ref)
+    }
+
+    /// The name of a project's primary. Empty in a standalone cluster.
+    pub fn primary(&self, project: &str) -> &str {
+        let assigned = self.locations.get(project).map(|location| &location.definition.cluster);
+        assigned.or(self.federation().map(|federation| &federation.home)).map_or("", String::as_str)
+    }
+
+    /// Whether this cluster is a project's primary, as a standalone cluster always is.
+    #[inline]
+    pub fn is_primary(&self, project: &str) -> bool {
+        self.federation().is_none_or(|federation| federation.name == self.primary(project))
+    }
+
+    /// A project's promotion, while it is in progress.
+    pub fn promotion(&self, project: &str) -> Option<&Promotion> {
+        self.locations.get(project)?.promotion.as_ref()
+    }
+
+    /// Whether the caller is the cluster that a project is being moved to.
+    pub fn is_moving_to(&self, who: &Who, project: &str) -> bool {
+        matches!((who, self.promotion(project)), (Who::Cluster(name), Some(promotion)) if promotion.to == *name)
+    }
+
+    /// Whether a cluster has a whole project, as its primary or as a mirror.
+    pub fn hosts(&self, cluster: &str, project: &str) -> bool {
+        match self.locations.get(project) {
+            Some(location) => location.definition.clusters().any(|name| name == cluster),
+            None => self.primary(project) == cluster,
+        }
+    }
+
+    /// The features that a cluster may hold: all if it hosts the project, or those granted to the projects it hosts.
+    pub fn features_at(&self, cluster: &str, group: &FeatureGroup) -> FeatureSet {
+        if self.hosts(cluster, &group.project) {
+            return FeatureSet::ALL;
+        }
+        let places = std::cell::LazyCell::new(|| group.places());
+        let granted = self.grants_of(group).filter(|grant| self.hosts(cluster, &grant.to));
+        let granted = granted.flat_map(|grant| &grant.features).filter_map(|name| places.get(name.as_str()).copied());
+        FeatureSet { all: false, positions: BTreeSet::from_iter(granted).into_iter().collect() }
+    }
+
+    /// The feature groups of other clusters that this one may mirror.
+    pub fn mirrored(&self) -> impl Iterator<Item = (&FeatureGroup, FeatureSet)> {
+        self.federation().into_iter().flat_map(move |federation| {
+            let foreign = self.groups().map(|known| &known.group).filter(|group| !self.is_primary(&group.project));
+            foreign.map(|group| (group, self.features_at(&federation.name, group))).filter(|(_, of)| !of.is_empty())
+        })
+    }
+
+    /// Whether a mirror should run. A grant alone must not fill another team's cluster, so it waits for a view.
+    pub fn wants_mirror(&self, group: &FeatureGroup) -> bool {
+        self.federation().is_some_and(|federation| {
+            let is_here = |project: &str| self.hosts(&federation.name, project);
+            federation.mirror(group.id).is_some()
+                || is_here(&group.project)
+                || self.readers(group.id).any(|known| is_here(&known.view.project))
+        })
+    }
+
+    /// Checks that this cluster has the values of these features.
+    ///
+    /// # Errors
+    /// [`ErrorCode::WrongCluster`], or [`ErrorCode::NotReady`] while a mirror is being filled.
+    pub fn check_readable(&self, id: FeatureGroupId, features: &[u16]) -> Result<(), ErrorBody> {
+        let Some(federation) = self.federation() else { return Ok(()) };
+        let Some(group) = self.group(id).map(|known| &known.group) else { return Ok(()) };
+        let covers = |set: &FeatureSet| !set.is_empty() && features.iter().all(|at| set.contains(*at));
+        if self.is_primary(&group.project) || federation.mirror(id).is_some_and(|mirror| covers(&mirror.readable)) {
+            return Ok(());
+        }
+        if covers(&self.features_at(&federation.name, group)) && self.wants_mirror(group) {
+            let (name, source) = (group.full_name(), self.primary(&group.project));
+            return not_yet(format!("feature group {name} is still being copied from cluster {source}"));
+        }
+        self.check_primary(&group.project)
+    }
+
+    /// Checks that this cluster is a project's primary.
+    ///
+    /// # Errors
+    /// [`ErrorCode::WrongCluster`], which names the primary.
+    pub fn check_primary(&self, project: &str) -> Result<(), ErrorBody> {
+        let Some(federation) = self.federation().filter(|_| !self.is_primary(project)) else { return Ok(()) };
+        let primary = self.primary(project);
+        let seeds = federation.cluster(primary).map_or("not joined".to_owned(), |cluster| cluster.seeds.join(","));
+        refuse(
+            ErrorCode::WrongCluster,
+            format!("project {project} is in cluster {primary} ({seeds}), but this is cluster {}", federation.name),
+        )
+    }
+
+    /// Checks that a feature group accepts rows. `epoch` is given by the writer of a mirror.
+    ///
+    /// # Errors
+    /// As [`Self::check_primary`]; [`ErrorCode::NotReady`] during a move; [`ErrorCode::Conflict`] for an old epoch.
+    pub fn check_writable(&self, group: &FeatureGroup, epoch: Option<u64>) -> Result<(), ErrorBody> {
+        if let Some(epoch) = epoch {
+            return self.check_epoch(group.id, epoch);
+        }
+        self.check_primary(&group.project)?;
+        self.promotion(&group.project).map_or(Ok(()), |promotion| {
+            not_yet(format!("project {} is being moved to cluster {}", group.project, promotion.to))
+        })
+    }
+
+    /// Checks that this is the current epoch of a mirror's writer.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Conflict`].
+    pub fn check_epoch(&self, group: FeatureGroupId, epoch: u64) -> Result<(), ErrorBody> {
+        match self.federation().and_then(|federation| federation.mirror(group)) {
+            Some(mirror) if mirror.epoch == epoch => Ok(()),
+            _ => refuse(ErrorCode::Conflict, "the mirror has ended, or has a newer writer"),
+        }
+    }
+
+    /// Applies a command. Discard the catalog after an error, and call [`Self::settle`] otherwise.
+    ///
+    /// # Errors
+    /// Why the command does not fit this cluster.
+    pub fn federate(
+        &mut self,
+        command: &FederationCommand,
+        around: &mut Around<'_>,
+    ) -> Result<FederationOutcome, ErrorBody> {
+        use FederationCommand as C;
+        let mut outcome = FederationOutcome::default();
+        match command {
+            C::Create((id, home)) => self.create_federation(*id, home)?,
+            C::Import(steps) => self.import(steps, around)?,
+            C::AddCluster(cluster) => self.add_cluster(cluster)?,
+            C::RemoveCluster(name) => self.remove_cluster(name)?,
+            C::Acknowledge((name, (contact, revision))) => self.acknowledge(name, contact, *revision)?,
+            C::Promote((project, to)) => outcome.id = self.promote(project, to, around)?,
+            C::FinishPromotion((project, id)) => self.finish_promotion(project, *id)?,
+            C::AbortPromotion((project, id)) => self.abort_promotion(project, *id)?,
+            C::Join(membership) => self.join(membership)?,
+            C::Leave => self.leave()?,
+            C::Sync(steps) => outcome.failures = self.sync(steps, around)?,
+            C::Deny(name) => self.deny(name)?,
+            C::Allow(name) => self.federation_mut()?.denied.retain(|denied| denied != name),
+            C::Claim(group) => outcome.id = self.claim(*group, around)?,
+            C::Ready(((group, epoch), features)) => {
+                self.check_epoch(*group, *epoch)?;
+                let mirrors = self.federation_mut()?.mirrors.iter_mut();
+                mirrors.filter(|mirror| mirror.group == *group).for_each(|mirror| mirror.readable = features.clone());
+            }
+        }
+        Ok(outcome)
+    }
+
+    /// The encoding of the federation and the locations, which [`Self::pieces`] omits.
+    pub fn federation_pieces(self) -> impl Iterator<Item = Vec<u8>> + Send {
+        let locations = crate::catalog::pieces(self.locations.into_iter().map(|(_, item)| item));
+        std::iter::once(self.federation.unwrap_or_default().to_bytes()).chain(locations)
+    }
+
+    /// Adds the contents of [`Self::federation_pieces`].
+    ///
+    /// # Errors
+    /// If the input is malformed.
+    pub fn read_federation(&mut self, input: &mut Reader<'_>) -> Result<(), DecodeError> {
+        self.federation = Some(Wire::get(input)?);
+        get_list(input, "locations")?.into_iter().for_each(|item: Location| self.put_location(item));
+        Ok(())
+    }
+
+    pub(crate) fn put_location(&mut self, location: impl Into<Arc<Location>>) {
+        let location: Arc<Location> = location.into();
+        self.locations.insert(location.definition.project.clone(), location);
+    }
+
+    /// A project's location, assigned or not.
+    pub(crate) fn location(&self, project: &str) -> Location {
+        let at_home = || LocationDefinition::new(project, self.primary(project)).into();
+        self.locations.get(project).map_or_else(at_home, |known| Location::clone(known))
+    }
+
+    fn deny(&mut self, name: &String) -> Result<(), ErrorBody> {
+        if name == ADMINISTRATOR || !(1..=ABOUT_TEXT_BYTES_MAX).contains(&name.len()) || name.contains(char::is_control)
+        {
+            return bad(format!(
+                "specify a principal other than {ADMINISTRATOR}, of up to {ABOUT_TEXT_BYTES_MAX} bytes"
+            ));
+        }
+        if let Some(key) = name.strip_prefix("key:")
+            && !key.split_once('/').is_some_and(|(project, key)| self.keys_of(project).any(|known| known.name == key))
+        {
+            return refuse(ErrorCode::NotFound, format!("there is no API key {key}; specify it as key:PROJECT/NAME"));
+        }
+        let denied = &mut self.federation_mut()?.denied;
+        if let Err(at) = denied.binary_search(name) {
+            denied.insert(at, name.clone());
+        }
+        match denied.len() <= PRINCIPALS_MAX {
+            true => Ok(()),
+            false => refuse(ErrorCode::TooLarge, format!("a cluster can deny at most {PRINCIPALS_MAX} principals")),
+        }
+    }
+
+    fn claim(&mut self, group: FeatureGroupId, around: &mut Around<'_>) -> Result<u64, ErrorBody> {
+        if !self.mirrored().any(|(mirrored, _)| mirrored.id == group) {
+            return refuse(ErrorCode::Conflict, "the mirror has ended");
+        }
+        let (epoch, mirrors) = (around.issue_id(), &mut self.federation_mut()?.mirrors);
+        match mirrors.iter_mut().find(|mirror| mirror.group == group) {
+            Some(mirror) => mirror.epoch = epoch,
+            None => mirrors.push(Mirror { group, epoch, readable: FeatureSet::default() }),
+        }
+        Ok(epoch)
+    }
+
+    fn federation_mut(&mut self) -> Result<&mut Federation, ErrorBody> {
+        self.federation.as_mut().map(Arc::make_mut).ok_or_else(standalone)
+    }
+
+    /// Removes a feature group with everything that refers to it.
+    fn remove_group_and_dependents(&mut self, group: &FeatureGroup) {
+        let before = self.clone();
+        before.readers(group.id).for_each(|known| _ = self.remove_view(known.view.id));
+        before.sources_of(group.id).for_each(|source| self.remove_source(&source.definition.full_name()));
+        before.grants_of(group).for_each(|grant| self.remove_grant(grant));
+        self.remove_group(group.id);
+    }
+
+    /// Removes projects with their contents and everything that refers to them.
+    fn remove_projects(&mut self, is_removed: impl Fn(&Self, &str) -> bool) {
+        let before = self.clone();
+        let is_removed = |project: &str| is_removed(&before, project);
+        for known in before.groups().filter(|known| is_removed(&known.group.project)) {
+            self.remove_group_and_dependents(&known.group);
+        }
+        before.views().filter(|of| is_removed(&of.view.project)).for_each(|of| _ = self.remove_view(of.view.id));
+        before.grants().filter(|grant| is_removed(&grant.to)).for_each(|grant| self.remove_grant(grant));
+        before.projects().filter(|of| is_removed(&of.name)).for_each(|of| self.remove_project(&of.name));
+    }
+}
+
+fn name_of(group: &FeatureGroup) -> FullName {
+    FullName { project: group.project.clone(), name: group.name.clone(), version: group.version }
+}
+
+fn standalone() -> ErrorBody {
+    ErrorBody::new(ErrorCode::Conflict, "this cluster is not part of a federation; see `stoa federation join`")
+}
+
+fn not_yet(message: String) -> Result<(), ErrorBody> {
+    Err(ErrorBody { retry_after_ms: RETRY_MS, ..ErrorBody::new(ErrorCode::NotReady, message) })
+}
+
+/// The refusal of a change that only the home cluster may make.
+fn ask_home<T>(federation: &Federation) -> Result<T, ErrorBody> {
+    let Federation { name, home, .. } = federation;
+    let seeds = federation.cluster(home).map(|cluster| cluster.seeds.join(",")).unwrap_or_default();
+    let message = format!(
+        "cluster {name} is a member of a federation; make this change in cluster {home} ({seeds}). To block a caller \
+         while that cluster is down, use `stoa federation deny`"
+    );
+    refuse(ErrorCode::WrongCluster, message)
+}

@@ -1,0 +1,124 @@
+//! What follows from a change of definitions in a federated cluster.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use imbl::ordmap::DiffItem;
+use stoa_protocol::backup::CatalogEntry;
+use stoa_protocol::catalog::Definition;
+use stoa_protocol::federation::{Deletion, FeatureSet, MIRRORS_MAX};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, MapVersion};
+
+use super::{Mirror, ask_home, name_of};
+use crate::{Around, Catalog, KnownGroup, refuse};
+
+impl Catalog {
+    /// Checks a user's change from `before`, and records the deletions that members must follow.
+    ///
+    /// # Errors
+    /// At a member, or if the change touches a project that is being moved or needs too many mirrors.
+    pub fn check_edit(&mut self, before: &Self, revision: MapVersion) -> Result<(), ErrorBody> {
+        let Some(federation) = before.federation().filter(|_| self != before) else { return Ok(()) };
+        if !federation.is_home() {
+            return ask_home(federation);
+        }
+        let mut touched: Vec<&FeatureGroup> = Vec::new();
+        for difference in before.groups.diff(&self.groups) {
+            let (DiffItem::Add(id, known) | DiffItem::Remove(id, known) | DiffItem::Update { old: (id, known), .. }) =
+                difference;
+            before.need_no_promotion(&known.group.project)?;
+            touched.extend(before.group(*id).map(|known| &known.group));
+        }
+        touched.extend(self.relocated_since(before).iter().flat_map(|project| before.groups_of_project(project)));
+        let mut deletions = Vec::new();
+        for cluster in federation.clusters.iter().map(|cluster| &cluster.name) {
+            if self.mirror_count(cluster) > MIRRORS_MAX && self.mirror_count(cluster) > before.mirror_count(cluster) {
+                let message = format!("cluster {cluster} would mirror more than {MIRRORS_MAX} feature groups");
+                return refuse(ErrorCode::TooLarge, message);
+            }
+            for group in touched.iter().filter(|group| !before.features_at(cluster, group).is_empty()) {
+                let is_copy = self.group(group.id).is_some();
+                if *cluster != federation.home && (!is_copy || self.features_at(cluster, group).is_empty()) {
+                    deletions.push(Deletion { cluster: cluster.clone(), group: name_of(group), revision, is_copy });
+                }
+            }
+        }
+        self.federation_mut()?.deletions.extend(deletions);
+        Ok(())
+    }
+
+    /// Updates the mirrors and fences of this cluster after any change from `before`.
+    ///
+    /// # Errors
+    /// If an ended mirror cannot be replaced by an empty feature group.
+    pub fn settle(&mut self, before: &Self, around: &mut Around<'_>) -> Result<(), ErrorBody> {
+        let Some(federation) = self.federation.clone() else { return Ok(()) };
+        let mut mirrors = federation.mirrors.clone();
+        for project in self.relocated_since(before) {
+            let (was_fenced, is_fenced) = (before.promotion(&project).is_some(), self.promotion(&project).is_some());
+            let is_new_fence = is_fenced && self.promotion(&project) != before.promotion(&project);
+            for group in before.groups_of_project(&project).map(|group| group.id) {
+                match (before.is_primary(&project), self.is_primary(&project)) {
+                    (true, false) if was_fenced => mirrors.push(Mirror { group, epoch: 0, readable: FeatureSet::ALL }),
+                    // The mirrored rows are not in the change stream.
+                    (false, true) => {
+                        self.histories
+                            .get_mut(&group)
+                            .into_iter()
+                            .for_each(|of| Arc::make_mut(of).from_creation = false);
+                    }
+                    _ => {}
+                }
+            }
+            if is_new_fence && self.is_primary(&project) {
+                self.fence(&project);
+            }
+        }
+        let mut kept = Vec::new();
+        for mirror in mirrors {
+            let known = self.group(mirror.group).filter(|known| !self.is_primary(&known.group.project));
+            let Some(KnownGroup { definition, group }) = known else { continue };
+            let allowed = self.features_at(&federation.name, group);
+            if !allowed.is_empty() {
+                kept.push(Mirror { readable: mirror.readable.intersection(&allowed), ..mirror });
+                continue;
+            }
+            // The definition stays, under a new ID that has no rows.
+            let (definition, grants, keys) = (Definition::Group(definition.clone()), Vec::new(), Vec::new());
+            if !federation.is_home() {
+                self.clone().readers(mirror.group).for_each(|known| _ = self.remove_view(known.view.id));
+            }
+            self.restore(&CatalogEntry { definition, group: None, about: None, grants, keys }, around)?;
+        }
+        if kept != federation.mirrors {
+            self.federation_mut()?.mirrors = kept;
+        }
+        Ok(())
+    }
+
+    /// A new schema version goes through every partition's log. It stops even a leader that has missed this change.
+    fn fence(&mut self, project: &str) {
+        for group in self.clone().groups_of_project(project) {
+            self.groups.get_mut(&group.id).into_iter().for_each(|known| Arc::make_mut(known).group.schema_version += 1);
+        }
+    }
+
+    fn relocated_since(&self, before: &Self) -> Vec<String> {
+        let project = |(DiffItem::Add(name, _)
+                       | DiffItem::Remove(name, _)
+                       | DiffItem::Update { old: (name, _), .. })| { String::clone(name) };
+        before.locations.diff(&self.locations).map(project).collect()
+    }
+
+    /// The feature groups of other clusters that are read by a cluster's views, or belong to a project that it mirrors.
+    fn mirror_count(&self, cluster: &str) -> usize {
+        let projects = self.locations().map(|location| &location.definition);
+        let whole = projects.filter(|of| of.mirrors.iter().any(|mirror| mirror == cluster));
+        let granted =
+            self.grants().filter(|grant| self.hosts(cluster, &grant.to) && !self.hosts(cluster, &grant.project));
+        let granted = granted.filter_map(|grant| self.group_named(&grant.project, &grant.group, grant.version));
+        let is_read = |id: &_| self.readers(*id).any(|known| self.hosts(cluster, &known.view.project));
+        whole.flat_map(|of| self.groups_of_project(&of.project)).count()
+            + BTreeSet::from_iter(granted.map(|known| known.group.id).filter(is_read)).len()
+    }
+}

@@ -1,0 +1,167 @@
+//! The part of the home cluster's catalog that a member gets, and the steps that bring its own catalog in line.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use stoa_protocol::about::{About, DefinitionId, Subject};
+use stoa_protocol::catalog::Definition;
+use stoa_protocol::federation::{Definitions, Step};
+
+use super::Federation;
+use crate::Catalog;
+
+impl Catalog {
+    /// All entities, the projects that a member hosts, and the feature groups granted to them. Of the projects on the
+    /// other side of a grant it has the access rules and the location, but no API keys.
+    #[must_use]
+    pub fn share(&self, member: &str) -> Self {
+        let mut share = Self::default();
+        let Some(federation) = self.federation() else { return share };
+        let hosted: BTreeSet<&String> = self.projects.keys().filter(|project| self.hosts(member, project)).collect();
+        let mut projects = hosted.clone();
+        for known in self.groups.values().filter(|known| !self.features_at(member, &known.group).is_empty()) {
+            share.put_group(known.clone());
+            let is_hosted = hosted.contains(&known.group.project);
+            for grant in self.grants_of(&known.group).filter(|grant| is_hosted || hosted.contains(&grant.to)) {
+                projects.extend([&grant.project, &grant.to]);
+                share.put_grant(grant.clone());
+            }
+            self.histories
+                .get(&known.group.id)
+                .filter(|_| is_hosted)
+                .into_iter()
+                .for_each(|of| share.put_history(of.clone()));
+        }
+        for project in projects.into_iter().filter_map(|name| self.projects.get(name)) {
+            share.put_project(project.clone());
+            share.put_location(self.location(&project.name));
+        }
+        share.entities = self.entities.clone();
+        self.views.values().filter(|of| hosted.contains(&of.view.project)).for_each(|of| share.put_view(of.clone()));
+        let sources = self.sources.values().filter(|source| hosted.contains(&source.definition.project));
+        sources.for_each(|source| share.put_source(source.clone()));
+        share.keys = self.keys.clone().into_iter().filter(|(_, key)| hosted.contains(&key.project)).collect();
+        for about in self.abouts.values() {
+            if share.has(&about.subject) {
+                share.put_about(about.clone());
+            }
+        }
+        share.federation = Some(Arc::new(Federation {
+            id: federation.id,
+            name: member.to_owned(),
+            home: federation.home.clone(),
+            clusters: federation.clusters.clone(),
+            deletions: federation.deletions.iter().filter(|of| of.cluster == member).cloned().collect(),
+            ..Federation::default()
+        }));
+        share
+    }
+
+    /// The next steps from this member's catalog toward its share. Apply them and call again, until nothing changes.
+    pub fn steps_to(&self, share: &Self) -> Vec<Step> {
+        let (Some(ours), Some(theirs)) = (self.federation(), share.federation()) else { return Vec::new() };
+        // Deletions get a round of their own, because their names may have been defined again.
+        let deletions = theirs.deletions.iter().filter(|deletion| deletion.revision > ours.revision);
+        let mut steps: Vec<Step> = deletions.cloned().map(Step::Delete).collect();
+        if !steps.is_empty() {
+            steps.push(Step::Advance);
+            return steps;
+        }
+        let gone = ours.clusters.iter().filter(|cluster| theirs.cluster(&cluster.name).is_none());
+        steps.extend(gone.map(|cluster| Step::RemoveCluster(cluster.name.clone())));
+        steps.extend(theirs.clusters.iter().filter(|of| !ours.clusters.contains(of)).cloned().map(Step::PutCluster));
+        let revoked = self.keys.iter().filter(|(prefix, key)| share.keys.get(*prefix) != Some(key));
+        steps.extend(revoked.map(|(prefix, _)| Step::RemoveKey(prefix.clone())));
+        let added = share.keys.iter().filter(|(prefix, key)| self.keys.get(*prefix) != Some(key));
+        steps.extend(added.map(|(_, key)| Step::PutKey(key.as_ref().clone())));
+        let moved = share.locations.iter().filter(|(project, location)| self.locations.get(*project) != Some(location));
+        steps.extend(moved.map(|(_, location)| Step::Locate(location.as_ref().clone())));
+        steps.extend(self.portable_definitions().filter_map(|known| removal(&known, share)));
+        for wanted in share.portable_definitions().filter(|wanted| self.portable(&wanted.id()).as_ref() != Some(wanted))
+        {
+            let document = wanted.id().document();
+            // The parts of a new document arrive with it.
+            if document == wanted.id() || self.definition(&document).is_some() {
+                steps.push(Step::Put(share.document(wanted)));
+            }
+        }
+        steps.extend((!steps.is_empty()).then_some(Step::Advance));
+        steps.sort_by_key(order);
+        steps
+    }
+
+    /// A definition as other clusters get it: without its node pool.
+    pub(super) fn portable(&self, id: &DefinitionId) -> Option<Definition> {
+        self.definition(id).and_then(without_pool)
+    }
+
+    /// All of those, except locations.
+    pub(super) fn portable_definitions(&self) -> impl Iterator<Item = Definition> {
+        self.definitions().filter(|definition| !matches!(definition, Definition::Location(_))).filter_map(without_pool)
+    }
+
+    /// A definition with its annotations and history setting.
+    pub(super) fn document(&self, definition: Definition) -> Definitions {
+        let (id, mut all) = (definition.id(), vec![definition]);
+        if let DefinitionId::Of(subject) = id {
+            all.extend(self.portable(&DefinitionId::About(subject.clone())));
+            if let Subject::Group(name) = subject {
+                all.extend(self.definition(&DefinitionId::History(name)));
+            }
+        }
+        Definitions { all }
+    }
+
+    fn has(&self, subject: &Subject) -> bool {
+        match subject {
+            Subject::Project(name) => self.project(name).is_some(),
+            Subject::Entity(name) => self.entity(name).is_some(),
+            Subject::Group(name) => self.group_named(&name.project, &name.name, name.version).is_some(),
+            Subject::View(name) => self.view_named(&name.project, &name.name, name.version).is_some(),
+            Subject::Source(name) => self.source(name).is_some(),
+        }
+    }
+}
+
+fn without_pool(definition: Definition) -> Option<Definition> {
+    let Definition::About(about) = definition else { return Some(definition) };
+    Some(About { pool: None, ..about }).filter(|about| !about.is_empty()).map(Definition::About)
+}
+
+/// The step that removes a member's definition, if its share no longer has it.
+fn removal(known: &Definition, share: &Catalog) -> Option<Step> {
+    let id = known.id();
+    match (share.portable(&id), &id) {
+        // Views never change, so this one was dropped and defined again.
+        (Some(wanted), DefinitionId::Of(Subject::View(_))) if wanted != *known => Some(Step::Remove(id)),
+        (Some(_), _) => None,
+        // Rows that are kept also keep their access rules, personal features and history.
+        (None, DefinitionId::About(subject)) => {
+            let all = vec![Definition::About(About::nothing(subject.clone()))];
+            share.has(subject).then_some(Step::Put(Definitions { all }))
+        }
+        (None, DefinitionId::History(group)) if !share.has(&Subject::Group(group.clone())) => None,
+        (None, _) => Some(Step::Remove(id)),
+    }
+}
+
+/// Revocations come as early as they can, and everything after what it refers to.
+fn order(step: &Step) -> u8 {
+    use DefinitionId::{About, Grant, Of};
+    match step {
+        Step::Advance | Step::Delete(_) | Step::PutCluster(_) | Step::RemoveCluster(_) | Step::RemoveKey(_) => 0,
+        Step::Locate(_) | Step::PutKey(_) => 2,
+        Step::Put(definitions) => match definitions.all.first().map(Definition::id) {
+            Some(Of(Subject::Project(_)) | About(_)) => 1,
+            Some(Of(Subject::Entity(_))) => 4,
+            Some(Of(Subject::Group(_))) => 5,
+            // Before the grant that it replaces is removed, so that reads never lack both.
+            Some(Grant(_)) => 6,
+            _ => 8,
+        },
+        Step::Remove(Grant(_)) => 7,
+        Step::Remove(Of(Subject::Group(_))) => 9,
+        Step::Remove(Of(Subject::Project(_) | Subject::Entity(_))) => 10,
+        Step::Remove(_) => 3,
+    }
+}

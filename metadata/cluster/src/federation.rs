@@ -1,0 +1,123 @@
+//! The federation's commands, and the progress of this cluster's synchronization and mirrors.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use stoa_catalog::{Catalog, Who};
+use stoa_protocol::about::{DefinitionId, Subject};
+use stoa_protocol::federation::{Contact, FederationCommand, MirrorCheckpoint, ProgressRequest, Step, mirror_consumer};
+use stoa_protocol::{ErrorBody, FeatureGroupId, MapVersion, Wire};
+
+use crate::{RootCommand, RootState};
+
+/// Stored every few seconds, without a new version.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct FederationProgress {
+    /// When this member last synchronized, in microseconds since 1970.
+    pub synced_us: Option<i64>,
+    /// At most one per mirror.
+    pub checkpoints: Vec<Arc<MirrorCheckpoint>>,
+}
+stoa_protocol::wire_struct!(FederationProgress { synced_us, checkpoints: list });
+
+impl FederationProgress {
+    /// The checkpoint of a mirror.
+    pub fn checkpoint(&self, group: FeatureGroupId) -> Option<&MirrorCheckpoint> {
+        self.checkpoints.iter().map(Arc::as_ref).find(|checkpoint| checkpoint.group == group)
+    }
+}
+
+/// The agent's current state, which it shares with its node in memory.
+#[derive(Debug, Clone, Default)]
+pub struct AgentReport {
+    /// The node's CA certificates.
+    pub authorities: Vec<Vec<u8>>,
+    /// The revision that this member has applied.
+    pub revision: MapVersion,
+    /// The same if no step of it failed, and otherwise 0.
+    pub complete: MapVersion,
+    /// When it was current, in microseconds since 1970.
+    pub synced_us: Option<i64>,
+    /// Why the member differs from its home.
+    pub problems: Vec<String>,
+    /// The mirrors that are running.
+    pub mirrors: BTreeMap<FeatureGroupId, MirrorReport>,
+}
+
+/// The current state of a mirror.
+#[derive(Debug, Clone, Default)]
+pub struct MirrorReport {
+    /// As in [`MirrorCheckpoint`].
+    pub scan_from: Option<u64>,
+    /// As in [`MirrorCheckpoint`].
+    pub complete_us: Option<i64>,
+    /// The last error, until the mirror makes progress again.
+    pub problem: Option<String>,
+    /// The promotion for which the mirror has every write of its fenced source.
+    pub drained: Option<u64>,
+}
+
+impl RootState {
+    /// How other clusters reach this one.
+    pub fn contact(&self, authorities: Vec<Vec<u8>>) -> Contact {
+        let nodes = self.map.root.iter().filter_map(|replica| self.map.node(replica.node));
+        Contact { addresses: nodes.map(|node| node.addr.to_string()).collect(), authorities }
+    }
+
+    pub(crate) fn federate(&mut self, command: &FederationCommand) -> Result<Vec<u8>, ErrorBody> {
+        // The profiles of a dropped view must not become readable through a new one with its name.
+        if let FederationCommand::Sync(sync) = command {
+            for step in &sync.steps {
+                if let Step::Remove(DefinitionId::Of(Subject::View(name))) = step {
+                    self.records.drop_sets_of(|view| view == name);
+                }
+            }
+        }
+        let (catalog, mut around) = self.catalog_and_around();
+        Ok(catalog.federate(command, &mut around)?.to_bytes())
+    }
+
+    /// Applies the federation's rules after a command has changed the catalog from `before`.
+    pub(crate) fn settle_federation(&mut self, command: &RootCommand, before: &Catalog) -> Result<(), ErrorBody> {
+        if before.federation().or(self.catalog.federation()).is_none() {
+            return Ok(());
+        }
+        let revision = MapVersion(self.map.version.0 + 1);
+        let (catalog, mut around) = self.catalog_and_around();
+        if matches!(
+            command,
+            RootCommand::Define(_) | RootCommand::Change(_) | RootCommand::Drop(_) | RootCommand::Keys(_)
+        ) {
+            catalog.check_edit(before, revision)?;
+        }
+        catalog.settle(before, &mut around)?;
+
+        let catalog = &self.catalog;
+        self.followers.retain(|consumer| {
+            let Some(known) = catalog.group(consumer.group) else { return false };
+            let cluster = consumer.name.strip_prefix(&mirror_consumer(""));
+            let cluster = cluster.filter(|name| consumer.owner == Who::Cluster((*name).to_owned()).to_string());
+            cluster.is_none_or(|name| {
+                catalog.is_primary(&known.group.project) && !catalog.features_at(name, &known.group).is_empty()
+            })
+        });
+        match catalog.federation() {
+            Some(federation) => self.mirroring.checkpoints.retain(|of| federation.mirror(of.group).is_some()),
+            None => self.mirroring = FederationProgress::default(),
+        }
+        Ok(())
+    }
+
+    pub(crate) fn record_federation(&mut self, request: &ProgressRequest) -> Result<(), ErrorBody> {
+        match request {
+            ProgressRequest::Save(checkpoint) => {
+                self.catalog.check_epoch(checkpoint.group, checkpoint.epoch)?;
+                self.mirroring.checkpoints.retain(|known| known.group != checkpoint.group);
+                self.mirroring.checkpoints.push(checkpoint.clone().into());
+            }
+            ProgressRequest::Synced(us) => self.mirroring.synced_us = self.catalog.federation().map(|_| *us),
+            ProgressRequest::Load(_) => {}
+        }
+        Ok(())
+    }
+}

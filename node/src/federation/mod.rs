@@ -1,0 +1,158 @@
+//! Requests about the federation, and what the nodes of other clusters may ask.
+
+mod rows;
+mod status;
+mod sync;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use stoa_catalog::{Catalog, Who};
+use stoa_cluster::federation::AgentReport;
+use stoa_cluster::records::RecordChange;
+use stoa_env::transport::share_authority;
+use stoa_env::{BootTime, Disk, Transport};
+use stoa_protocol::catalog::Definition;
+use stoa_protocol::federation::{ClusterInfo, Contact, FederationCommand, MemberReport, ProgressRequest, Step};
+use stoa_protocol::operations::ControlKind;
+use stoa_protocol::{ErrorBody, ErrorCode, Wire};
+use stoa_raft::root::RootCommand;
+
+pub(crate) use self::rows::{mirror_epoch, streamed};
+use crate::Node;
+use crate::metadata::propose::Attempt;
+
+/// Steps that one audit record lists.
+const AUDITED_STEPS_MAX: usize = 200;
+/// A metadata leader that has heard no quorum for this long may have been replaced.
+const LEADER_SILENCE_MAX: Duration = Duration::from_secs(3);
+
+/// What a node knows about the federation besides its catalog.
+#[derive(Default)]
+pub(crate) struct Federated {
+    agent: Arc<Mutex<AgentReport>>,
+    /// At home, the last report of each member.
+    members: Mutex<BTreeMap<String, (BootTime, MemberReport)>>,
+}
+
+/// Limits other clusters to the requests that their agents need.
+pub(crate) fn check_kind(who: &Who, kind: ControlKind) -> Result<(), ErrorBody> {
+    use ControlKind as K;
+    let for_sync = matches!(kind, K::Map | K::Version | K::Sync);
+    let for_mirrors = matches!(kind, K::Group | K::CommitIndex | K::Repartitions | K::Register | K::Release);
+    let for_moves = matches!(kind, K::Fence | K::Sources | K::ErasureLists | K::ErasurePage | K::Federate);
+    match !matches!(who, Who::Cluster(_)) || for_sync || for_mirrors || for_moves {
+        true => Ok(()),
+        false => Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} may not send {kind:?} requests"))),
+    }
+}
+
+/// The primary of a project, if this cluster is federated and knows the project.
+pub(crate) fn locate(catalog: &Catalog, project: &str) -> Option<ClusterInfo> {
+    catalog.project(project)?;
+    catalog.federation()?.cluster(catalog.primary(project)).cloned()
+}
+
+/// The definitions that a command adds or updates.
+pub(crate) fn definitions_of(command: &FederationCommand) -> impl Iterator<Item = &Definition> {
+    let steps = match command {
+        FederationCommand::Sync(steps) | FederationCommand::Import(steps) => &steps.steps[..],
+        _ => &[],
+    };
+    steps.iter().flat_map(|step| if let Step::Put(definitions) = step { &definitions.all[..] } else { &[] })
+}
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    /// Where the federation agent reports to this node.
+    pub fn agent_report(&self) -> Arc<Mutex<AgentReport>> {
+        self.federated.agent.clone()
+    }
+
+    /// Whether this node should run the federation agent.
+    pub fn runs_agent(&self) -> bool {
+        let acked = self.root_replica().filter(|root| root.leads()).and_then(|root| root.quorum_acked());
+        acked.is_some_and(|at| self.now().since(at) < LEADER_SILENCE_MAX)
+    }
+
+    pub(crate) async fn federate(
+        &self,
+        (who, command): (Who, FederationCommand),
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        use FederationCommand as C;
+        // Only the leader is sure to have the current permissions, and only it writes the audit record.
+        let catalog = self.read_metadata(attempt.limit, |machine| machine.state().catalog.clone()).await?;
+        match &command {
+            C::FinishPromotion((project, _)) if catalog.is_moving_to(&who, project) => {}
+            C::FinishPromotion(_) | C::Acknowledge(_) | C::Sync(_) | C::Claim(_) | C::Ready(_) => need_node(&who)?,
+            _ => catalog.may_operate(&who)?,
+        }
+        if let C::AddCluster(cluster) = &command {
+            check_authorities(&catalog, &cluster.name, &cluster.contact)?;
+        }
+        let details = audit_details(&command);
+        let command = RootCommand::Federate(command.into());
+        let Some(details) = details else { return self.change_catalog(command, attempt).await };
+        let number = self.audit(&who, "federation", details).await?;
+        let done = self.change_catalog(command, attempt).await;
+        self.audit_outcome(&who, number, &done).await;
+        done
+    }
+
+    pub(crate) async fn progress(
+        &self,
+        (who, request): (Who, ProgressRequest),
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        need_node(&who)?;
+        let checkpoint = match request {
+            ProgressRequest::Load(group) => {
+                let progress = self.read_metadata(attempt.limit, |machine| machine.state().mirroring.clone()).await?;
+                progress.checkpoint(group).cloned()
+            }
+            other => self.propose_record(RecordChange::Federation(other), attempt).await.map(|_| None)?,
+        };
+        Ok(checkpoint.to_bytes())
+    }
+}
+
+fn need_node(who: &Who) -> Result<(), ErrorBody> {
+    match who {
+        Who::Node => Ok(()),
+        _ => Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} may not act as this cluster's federation agent"))),
+    }
+}
+
+/// Node certificates name no cluster, so clusters that share a CA could act as each other.
+fn check_authorities(catalog: &Catalog, name: &str, contact: &Contact) -> Result<(), ErrorBody> {
+    let mut others = catalog.federation().into_iter().flat_map(|of| &of.clusters).filter(|other| other.name != name);
+    others.find(|other| share_authority(&other.contact.authorities, &contact.authorities)).map_or(Ok(()), |other| {
+        let message = format!("clusters {name} and {} trust the same CA; each cluster needs its own", other.name);
+        Err(ErrorBody::new(ErrorCode::Conflict, message))
+    })
+}
+
+fn audit_details(command: &FederationCommand) -> Option<Value> {
+    use FederationCommand as C;
+    let listed = |steps: &[Step]| {
+        let steps = steps.iter().filter(|step| **step != Step::Advance);
+        json!({"count": steps.clone().count(), "first": Vec::from_iter(steps.take(AUDITED_STEPS_MAX).map(Step::to_string))})
+    };
+    Some(match command {
+        C::Create((_, home)) => json!({"created": home.name}),
+        C::Import(import) => json!({"imported": listed(&import.steps)}),
+        C::AddCluster(cluster) => json!({"added": cluster.name, "seeds": cluster.seeds}),
+        C::RemoveCluster(name) => json!({"removed": name}),
+        C::Promote((project, to)) => json!({"promoting": project, "to": to}),
+        C::FinishPromotion((project, _)) => json!({"promoted": project}),
+        C::AbortPromotion((project, _)) => json!({"cancelled": project}),
+        C::Join(membership) => json!({"joined": membership.home.name, "as": membership.member.name}),
+        C::Leave => json!({"left": true}),
+        C::Sync(sync) => json!({"synchronized": listed(&sync.steps), "revision": sync.revision.0}),
+        C::Deny(name) => json!({"denied": name}),
+        C::Allow(name) => json!({"allowed": name}),
+        C::Acknowledge(_) | C::Claim(_) | C::Ready(_) => return None,
+    })
+}

@@ -1,0 +1,115 @@
+//! The federation's checks on the data path: what a mirror may copy, and who may write.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use stoa_catalog::Who;
+use stoa_env::{BootTime, Disk, Transport};
+use stoa_protocol::federation::FenceRequest;
+use stoa_protocol::message::Caller;
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex};
+use stoa_raft::root::RootState;
+
+use crate::changes::{followed, known_group};
+use crate::replicas::upkeep::teach;
+use crate::{Hosted, Node};
+
+/// The writer of a mirror is a node that sends its epoch in place of a project.
+pub(crate) fn mirror_epoch(who: &Who, project: &str) -> Option<u64> {
+    if matches!(who, Who::Node) { project.parse().ok() } else { None }
+}
+
+/// A feature group as the caller may scan or stream it. For a mirror, features without a grant count as dropped.
+pub(crate) fn streamed<'s>(
+    state: &'s RootState,
+    (caller, who): (&Caller, &Who),
+    id: FeatureGroupId,
+) -> Result<Cow<'s, FeatureGroup>, ErrorBody> {
+    let (catalog, group) = (&state.catalog, known_group(state, id)?);
+    let allowed = match who {
+        Who::Cluster(name) if catalog.may_mirror(who, group) => catalog.features_at(name, group),
+        _ => return followed(state, who, id).map(Cow::Borrowed),
+    };
+    catalog.check_primary(&group.project)?;
+    if allowed.fingerprint() != caller.project {
+        return Err(ErrorBody::new(ErrorCode::Conflict, "the two clusters do not have the same grants yet"));
+    }
+    if state.backups().restoring.iter().any(|(restoring, _)| *restoring == id) {
+        return Err(ErrorBody::new(ErrorCode::Conflict, format!("{} is being restored", group.full_name())));
+    }
+    let mut group = Cow::Borrowed(group);
+    if !allowed.all {
+        (0..).zip(&mut group.to_mut().features).for_each(|(at, feature)| feature.dropped |= !allowed.contains(at));
+    }
+    Ok(group)
+}
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    /// Checks that a feature group accepts rows in this cluster, and returns the schema version that was checked.
+    /// A fence raises that version, so a catalog that is behind the partition's log is not trusted.
+    pub(crate) async fn check_writable(
+        &self,
+        hosted: &Hosted<D>,
+        id: FeatureGroupId,
+        epoch: Option<u64>,
+        end: BootTime,
+    ) -> Result<u32, ErrorBody> {
+        let logged = logged_schema(hosted, id);
+        let is_current = |state: &RootState| known_group(state, id).ok().is_none_or(|of| of.schema_version >= logged);
+        if !is_current(&self.state()) {
+            let mut states = self.subscribe();
+            _ = stoa_env::timeout(end.since(self.now()) / 2, states.wait_for(|state| is_current(state))).await;
+        }
+        let state = self.state();
+        if !is_current(&state) {
+            return Err(ErrorBody::new(ErrorCode::SchemaNotReady, "this node's catalog is behind"));
+        }
+        let group = known_group(&state, id)?;
+        state.catalog.check_writable(group, epoch).map(|()| group.schema_version)
+    }
+
+    /// Withholds the acknowledgement of an applied write that may have come after a fence in the log.
+    pub(crate) async fn confirm_write(
+        &self,
+        hosted: &Hosted<D>,
+        (id, checked): (FeatureGroupId, u32),
+        epoch: Option<u64>,
+        end: BootTime,
+    ) -> Result<(), ErrorBody> {
+        if logged_schema(hosted, id) <= checked {
+            return Ok(());
+        }
+        let still_writable = self.check_writable(hosted, id, epoch, end).await;
+        still_writable.map(drop).map_err(|error| ErrorBody::new(ErrorCode::OutcomeUnknown, error.message))
+    }
+
+    pub(crate) async fn fence_writes(
+        &self,
+        (who, request): (Who, FenceRequest),
+        limit: Duration,
+    ) -> Result<LogIndex, ErrorBody> {
+        let (hosted, state, end) = (self.hosted_leader(request.partition)?, self.state(), self.now().plus(limit));
+        let (catalog, group) = (&state.catalog, known_group(&state, request.group)?);
+        if !matches!(&who, Who::Cluster(name) if catalog.hosts(name, &group.project)) {
+            return Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} may not take over this feature group")));
+        }
+        if catalog.promotion(&group.project).is_none_or(|promotion| promotion.id != request.promotion) {
+            return Err(ErrorBody::new(ErrorCode::NotReady, "the source cluster has not received the promotion"));
+        }
+        if !state.map.set(group.set).is_some_and(|set| set.partitions.iter().any(|of| of.id == request.partition)) {
+            return Err(ErrorBody::new(ErrorCode::Conflict, "the partition was split or merged"));
+        }
+        if logged_schema(&hosted, group.id) < group.schema_version {
+            teach(&hosted, group, state.cluster_version, limit).await?;
+        }
+        self.settle_writes(&hosted, end).await?;
+        match logged_schema(&hosted, group.id) >= group.schema_version {
+            true => Ok(hosted.view.reader().applied()),
+            false => Err(ErrorBody::new(ErrorCode::SchemaNotReady, "the partition has not logged the fence")),
+        }
+    }
+}
+
+fn logged_schema<D: Disk>(hosted: &Hosted<D>, id: FeatureGroupId) -> u32 {
+    hosted.view.definitions().iter().find(|group| group.id == id).map_or(0, |group| group.schema_version)
+}

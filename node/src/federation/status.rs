@@ -1,0 +1,91 @@
+//! The status of the federation. The metadata leader has it, because it runs the agent and serves the members.
+
+use std::time::Duration;
+
+use stoa_catalog::Who;
+use stoa_cluster::federation::AgentReport;
+use stoa_env::{Disk, Transport};
+use stoa_protocol::about::{FullName, Subject};
+use stoa_protocol::federation_status::{FederationStatus, MemberStatus, MirrorState, MirrorStatus};
+use stoa_protocol::{ErrorBody, FeatureGroup, Wire};
+use stoa_raft::root::{RootMachine, RootState};
+
+use crate::Node;
+use crate::health::lock;
+
+/// What other callers see in place of a problem, which may name any project.
+const HIDDEN_PROBLEM: &str = "some changes have not been applied; admin can see the details";
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    pub(crate) async fn federation_status(&self, who: &Who, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
+        let state = self.read_metadata(limit, |machine| machine.state().clone()).await?;
+        Ok(self.status_of(&state, who).to_bytes())
+    }
+
+    /// The status if this node leads the metadata group. It contacts no other node.
+    pub(crate) async fn local_federation(&self) -> Option<FederationStatus> {
+        self.state().catalog.federation()?;
+        let root = self.root_replica().filter(|root| root.leads())?;
+        let state = root.ask_machine(|machine: &RootMachine| machine.state().clone()).await.ok()?;
+        Some(self.status_of(&state, &Who::Node))
+    }
+
+    fn status_of(&self, state: &RootState, who: &Who) -> FederationStatus {
+        let (catalog, agent) = (&state.catalog, lock(&self.federated.agent).clone());
+        let (version, contact) = (state.map.version, state.contact(agent.authorities.clone()));
+        let Some(federation) = catalog.federation() else {
+            return FederationStatus { version, contact, ..Default::default() };
+        };
+        let (now_us, is_operator) = (self.env.context.clock.wall().0, catalog.may_operate(who).is_ok());
+        let member = |name: &String, revision, age_us, problems: &Vec<String>| {
+            let problems =
+                if is_operator || problems.is_empty() { problems.clone() } else { vec![HIDDEN_PROBLEM.into()] };
+            MemberStatus { name: name.clone(), revision, age_us, problems }
+        };
+        let members = if federation.is_home() {
+            let reports = lock(&self.federated.members);
+            let reports = reports.iter().filter(|(name, _)| federation.cluster(name).is_some());
+            let age_us = |at| self.now().since(at).as_micros().try_into().ok();
+            reports.map(|(name, (at, of))| member(name, of.applied, age_us(*at), &of.problems)).collect()
+        } else {
+            let age_us = agent.synced_us.max(state.mirroring.synced_us).map(|us| (now_us - us).max(0));
+            vec![member(&federation.name, agent.revision.max(federation.revision), age_us, &agent.problems)]
+        };
+        let projects =
+            catalog.locations().filter(|of| catalog.sees(who, &Subject::Project(of.definition.project.clone())));
+        let mirrors = catalog.mirrored().map(|(group, _)| mirror_status(state, &agent, group, now_us));
+        FederationStatus {
+            name: federation.name.clone(),
+            home: federation.home.clone(),
+            version,
+            contact,
+            clusters: federation.clusters.clone(),
+            members,
+            projects: projects.cloned().collect(),
+            mirrors: mirrors.filter(|mirror| catalog.sees(who, &Subject::Group(mirror.group.clone()))).collect(),
+            denied: if is_operator { federation.denied.clone() } else { Vec::new() },
+        }
+    }
+}
+
+fn mirror_status(state: &RootState, agent: &AgentReport, group: &FeatureGroup, now_us: i64) -> MirrorStatus {
+    let (catalog, report) = (&state.catalog, agent.mirrors.get(&group.id));
+    let saved_us = state.mirroring.checkpoint(group.id).and_then(|checkpoint| checkpoint.complete_us);
+    let (scan_from, problem) = report.map_or((Some(0), None), |report| (report.scan_from, report.problem.clone()));
+    let is_readable = catalog.federation().is_some_and(|federation| {
+        federation.mirror(group.id).is_some_and(|of| of.readable == catalog.features_at(&federation.name, group))
+    });
+    MirrorStatus {
+        group: FullName { project: group.project.clone(), name: group.name.clone(), version: group.version },
+        source: catalog.primary(&group.project).to_owned(),
+        state: match scan_from {
+            _ if !catalog.wants_mirror(group) => MirrorState::Unused,
+            _ if problem.is_some() => MirrorState::Stalled,
+            None if is_readable => MirrorState::Streaming,
+            _ => MirrorState::Copying,
+        },
+        lag_us: report.and_then(|report| report.complete_us).or(saved_us).map(|us| (now_us - us).max(0)),
+        scanned_percent: scan_from.map_or(100, |hash| (hash / (u64::MAX / 100)) as u8),
+        problem,
+    }
+}

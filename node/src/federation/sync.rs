@@ -1,0 +1,114 @@
+//! Serves each member the changes to its share of the catalog.
+
+use std::time::Duration;
+
+use stoa_catalog::{Catalog, Who};
+use stoa_env::{Disk, Transport};
+use stoa_protocol::federation::{FederationCommand, MemberReport, SyncPage, SyncRequest};
+use stoa_protocol::{ErrorBody, ErrorCode, Wire};
+use stoa_raft::root::RootCommand;
+
+use super::check_authorities;
+use crate::Node;
+use crate::health::lock;
+use crate::metadata::propose::Attempt;
+use crate::metadata::questions::apart;
+
+/// How long a request waits for a change. A member's copy is therefore confirmed once a second.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// A page ends after this many bytes. With the largest definition it still fits a frame.
+const PAGE_BYTES: usize = 1 << 20;
+/// The problems that are kept of a member, and the length of each.
+const PROBLEMS_MAX: usize = 20;
+const PROBLEM_CHARS_MAX: usize = 500;
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    pub(crate) async fn sync(&self, (who, request): (Who, SyncRequest), limit: Duration) -> Result<Vec<u8>, ErrorBody> {
+        let SyncRequest { known, page, report } = request;
+        let member = match &who {
+            Who::Cluster(name) if self.state().catalog.federation().is_some_and(|of| of.is_home()) => {
+                Some(name.clone())
+            }
+            _ => self.state().catalog.may_operate(&who).map(|()| None)?,
+        };
+        // A deposed leader must not confirm that a copy is current.
+        self.wait_version(self.newest_version(limit).await?.version, limit).await?;
+        match (&member, report) {
+            (Some(member), Some(report)) => self.note_member(member, report, limit).await?,
+            (Some(_), None) => {}
+            (None, _) => self.audit_bulk(&who, "export catalog", "*").await?,
+        }
+        if page.is_none() {
+            let mut states = self.subscribe();
+            _ = stoa_env::timeout(WAIT_MAX.min(limit / 2), states.wait_for(|state| state.map.version != known)).await;
+        }
+        let current = self.state();
+        let find = |version| match version == current.map.version {
+            true => Some(current.clone()),
+            false => self.told.history().get(version).cloned(),
+        };
+        let (version, skip) = page.unwrap_or((current.map.version, 0));
+        let after = find(version).ok_or_else(|| {
+            ErrorBody::new(
+                ErrorCode::Conflict,
+                format!("the catalog changed too often while version {version} was read"),
+            )
+        })?;
+        let before = find(known);
+        let from = before.as_ref().map(|state| state.map.version).unwrap_or_default();
+        let mut page = SyncPage { from, to: version, changes: Vec::new(), next: None };
+        if from == version {
+            return Ok(page.to_bytes());
+        }
+        apart(move || {
+            let before = before.map(|state| state.catalog.clone()).unwrap_or_default();
+            if before != after.catalog {
+                let share =
+                    |catalog: &Catalog| member.as_ref().map_or_else(|| catalog.clone(), |name| catalog.share(name));
+                fill(&mut page, &share(&before), &share(&after.catalog), skip);
+            }
+            Ok(page.to_bytes())
+        })
+        .await
+    }
+
+    async fn note_member(&self, name: &str, mut report: MemberReport, limit: Duration) -> Result<(), ErrorBody> {
+        let state = self.state();
+        let Some((federation, known)) = state.catalog.federation().and_then(|of| Some((of, of.cluster(name)?))) else {
+            return Ok(());
+        };
+        let mut updated = known.clone();
+        updated.contact = std::mem::take(&mut report.contact);
+        // A bad contact must not keep revocations from the member.
+        if updated != *known
+            && let Err(error) = updated
+                .check()
+                .map_err(ErrorBody::from)
+                .and_then(|()| check_authorities(&state.catalog, name, &updated.contact))
+        {
+            report.problems.insert(0, error.message);
+            updated.clone_from(known);
+        }
+        let has_deleted = federation.deletions.iter().any(|of| of.cluster == name && of.revision <= report.applied);
+        if has_deleted || updated != *known {
+            let command = FederationCommand::Acknowledge((name.to_owned(), (updated.contact, report.applied)));
+            self.propose_once(RootCommand::Federate(command.into()), Attempt { limit, id: None }).await?;
+        }
+        let clean = |text: &String| text.chars().filter(|c| !c.is_control()).take(PROBLEM_CHARS_MAX).collect();
+        report.problems = report.problems.iter().take(PROBLEMS_MAX).map(clean).collect();
+        let mut members = lock(&self.federated.members);
+        members.retain(|name, _| federation.cluster(name).is_some());
+        members.insert(name.to_owned(), (self.now(), report));
+        Ok(())
+    }
+}
+
+fn fill(page: &mut SyncPage, before: &Catalog, after: &Catalog, skip: u32) {
+    for (at, change) in (0..).zip(after.changes_since(before)).skip(skip as usize) {
+        if page.changes.len() >= PAGE_BYTES {
+            page.next = Some(at);
+            return;
+        }
+        change.put(&mut page.changes);
+    }
+}
