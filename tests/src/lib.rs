@@ -9,6 +9,7 @@
 //! | `attack.rs` | connections that mean no good |
 //! | `command.rs` | the command line against a cluster |
 //! | `direct.rs` | one request to one node, past the client |
+//! | `federation.rs` | several clusters under one catalog |
 //! | `freezing_disk.rs` | disks that hang |
 //! | `items.rs` | rows that say of themselves what they are |
 //! | `ledger.rs` | writers, what they were promised, and the judgement |
@@ -24,6 +25,7 @@
 pub mod attack;
 pub mod command;
 pub mod direct;
+pub mod federation;
 pub mod freezing_disk;
 pub mod items;
 pub mod ledger;
