@@ -202,11 +202,13 @@ pub enum FederationCommand {
     Claim(FeatureGroupId),
     /// Makes features of a mirror readable, if the epoch is current.
     Ready(((FeatureGroupId, u64), FeatureSet)),
+    /// At a member: stops synchronizing until the next join, because the home cluster went back to this revision.
+    Diverge(MapVersion),
 }
 crate::wire_enum!(FederationCommand {
     1 => Create(x), 2 => Import(x), 3 => AddCluster(x), 4 => RemoveCluster(x), 5 => Acknowledge(x), 6 => Promote(x),
     7 => FinishPromotion(x), 8 => AbortPromotion(x), 9 => Join(x), 10 => Leave, 11 => Sync(x), 12 => Deny(x),
-    13 => Allow(x), 14 => Claim(x), 15 => Ready(x),
+    13 => Allow(x), 14 => Claim(x), 15 => Ready(x), 16 => Diverge(x),
 });
 
 /// The result of a [`FederationCommand`].
@@ -361,6 +363,8 @@ pub struct MirrorCheckpoint {
     pub epoch: u64,
     /// The incarnation of the local partitions. A recovery changes it, and may lose rows.
     pub incarnation: u32,
+    /// The TTL by which the mirror has removed rows. The source may have had a longer one earlier.
+    pub ttl: Option<crate::catalog::Ttl>,
     /// The features that are copied.
     pub features: FeatureSet,
     /// The changes up to here have been written.
@@ -370,7 +374,7 @@ pub struct MirrorCheckpoint {
     /// The mirror has all writes up to this time, in microseconds since 1970.
     pub complete_us: Option<i64>,
 }
-crate::wire_struct!(MirrorCheckpoint { group, epoch, incarnation, features, position, scan_from, complete_us });
+crate::wire_struct!(MirrorCheckpoint { group, epoch, incarnation, ttl, features, position, scan_from, complete_us });
 
 /// A request about the progress that the federation agent stores in its own cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -47,6 +47,12 @@ impl FederationStatus {
         !self.name.is_empty() && self.name == self.home
     }
 
+    /// The cluster that has a project's rows, unless it is this one.
+    pub fn elsewhere(&self, project: &str) -> Option<&str> {
+        let location = self.projects.iter().map(|location| &location.definition).find(|of| of.project == project);
+        location.map(|location| location.cluster.as_str()).filter(|cluster| *cluster != self.name)
+    }
+
     /// The state of a member's copy of the catalog.
     pub fn member(&self, name: &str) -> Option<&MemberStatus> {
         self.members.iter().find(|member| member.name == name)

@@ -88,6 +88,7 @@ async fn three_clusters_share_a_catalog_and_fail_independently() -> anyhow::Resu
 async fn members_are_isolated(ranking: &LocalCluster, client: &Client, key: &Caller) -> anyhow::Result<()> {
     let [home, _, people] = &client.federation().await?.clusters[..] else { anyhow::bail!("expected three clusters") };
     let admin = administrator(ranking.seeds(), &ranking.certs()).await?;
+    fails(client.for_cluster(people).await?.federate(&FederationCommand::Leave).await, "only admin")?;
     fails(admin.for_cluster(people).await, "Untrusted")?;
     fails(admin.for_cluster(home).await, "Untrusted")?;
     fails(client.for_cluster(people).await?.on_behalf(key.clone()).list().await, "unknown API key")?;
@@ -140,7 +141,7 @@ async fn outages_stay_local(clusters: &mut [LocalCluster; 3], client: &Client) -
         for view in std::iter::repeat_n(flooded.clone(), 1_000) {
             flood.spawn(async move { units(&view).await.is_err() });
         }
-        ensure!(flood.join_next().await.context("no read was sent")??, "the paused cluster responded");
+        while !flood.join_next().await.context("the paused cluster responded")?? {}
         readers.check(&format!("while {victim} was overloaded")).await?;
         drop(flood);
         cluster.kill(&cluster.nodes()).await?;
@@ -226,6 +227,9 @@ async fn a_lost_home_and_a_lost_member_are_replaced_from_backups() -> anyhow::Re
         *old = new;
         fails(join(&home, &member, &["--yes"]).await?.succeeded(), "--replace")?;
         join(&home, &member, &["--yes", "--replace"]).await?.succeeded()?;
+        // The home cluster's backup has only the definition of this group, which must not replace its rows.
+        let saved = home.dir().join("saved").display().to_string();
+        run(&member, &["restore", &saved, "--group", "shop/item_stock@1", "--overwrite"]).await?.succeeded()?;
         let client = home.client("a").await?;
         ensure!(units(&client.view("shop/item@1").await?).await? == [1; 10]);
         fill(&client, "ads", round).await?;
@@ -234,4 +238,37 @@ async fn a_lost_home_and_a_lost_member_are_replaced_from_backups() -> anyhow::Re
             .await?;
     }
     Ok(())
+}
+
+/// Follows the documented steps, with restarts instead of waiting for the nodes to reload their files.
+async fn rotate_ca(cluster: &mut LocalCluster, other: &LocalCluster) -> anyhow::Result<()> {
+    let (new, ca) = (cluster.dir().join("new-certs"), cluster.certs().join("ca.pem"));
+    for node in cluster.nodes() {
+        stoa::certs::ensure_local(&new, Some(node), &["admin", "app"], RealClock.wall())?;
+        let config = cluster.config(node)?;
+        std::fs::write(config, std::fs::read_to_string(config)?.replace("create: true", "create: false"))?;
+    }
+    cluster.kill(&cluster.nodes()).await?;
+    std::fs::write(&ca, [std::fs::read(&ca)?, std::fs::read(new.join("ca.pem"))?].concat())?;
+    cluster.start_all(LIMIT).await?;
+    let (client, name) = (other.client("a").await?, cluster.options().name.clone());
+    until("a published CA", async || {
+        let known = client.federation().await?.clusters;
+        known.iter().find(|of| of.name == name && of.contact.authorities.len() == 2).map(drop).context("not yet")
+    })
+    .await?;
+    cluster.kill(&cluster.nodes()).await?;
+    std::fs::remove_dir_all(cluster.certs())?;
+    std::fs::rename(new, cluster.certs())?;
+    cluster.start_all(LIMIT).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clusters_learn_each_others_new_cas() -> anyhow::Result<()> {
+    let (mut home, mut member) = tokio::try_join!(start("home", PROGRAM, 1), start("ranking", PROGRAM, 1))?;
+    join(&home, &member, &["--yes"]).await?.succeeded()?;
+    rotate_ca(&mut home, &member).await?;
+    rotate_ca(&mut member, &home).await?;
+    apply(&home, &[project("shop", "cluster: ranking")]).await?;
+    fill(&home.client("a").await?, "shop", 1).await
 }

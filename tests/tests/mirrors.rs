@@ -15,7 +15,7 @@ use stoa_tests::federation::{Client, READ_ITEMS, Readers, apply, join, project, 
 use stoa_tests::items::{FIRST_EVENT_US, GROUP, VIEW, key, rows};
 use stoa_tests::replicas::{equal_digests, leader, partitions};
 use stoa_tests::source_reports::{define_source, report, status};
-use stoa_tests::stored::stored;
+use stoa_tests::stored::{administrator, stored};
 use stoa_tests::wait::{LIMIT, until};
 
 use crate::PROGRAM;
@@ -33,9 +33,12 @@ async fn clusters() -> anyhow::Result<(LocalCluster, LocalCluster, Client)> {
     Ok((home, ranking, client))
 }
 
-/// The rows with the event of each value. Tombstones expire by each cluster's own clock.
+/// The rows with the event of each value. What a delete leaves behind depends on when its tombstone expires and on when
+/// a feature is added, which each cluster decides for itself.
 async fn live_rows(client: &Client) -> anyhow::Result<BTreeMap<Vec<u8>, String>> {
-    Ok(stored(client, GROUP).await?.into_iter().filter(|(_, row)| row.contains("deleted: false")).collect())
+    let deleted = format!("Some(({}, 0)), cell: Unset", FIRST_EVENT_US + 1);
+    let live = stored(client, GROUP).await?.into_iter().filter(|(_, row)| row.contains("deleted: false"));
+    Ok(live.map(|(key, row)| (key, row.replace(&deleted, "None, cell: Unset"))).collect())
 }
 
 async fn equal(source: &Client, mirror: &Client, stage: &str) -> anyhow::Result<()> {
@@ -64,16 +67,9 @@ async fn under_writes(
                 let random = partition_hash(&(turn * 32 + at).to_le_bytes());
                 let values = [Value::Int(turn), Value::String(turn.to_string())][..features.len()].to_vec();
                 let (key, event_time) = (vec![(100 + (random % 5_000) as i64).into()], FIRST_EVENT_US + 1);
-                // A delete leaves its event on the values that are not written again, but only while its tombstone lasts.
-                let is_odd = random % 2 == 1;
-                (!is_odd || features.len() == 2).then(|| WriteRow {
-                    key,
-                    event_time,
-                    sequence: 0,
-                    values: (!is_odd || at > 8).then_some(values),
-                })
+                WriteRow { key, event_time, sequence: 0, values: (at > 4).then_some(values) }
             };
-            write(client, "shop", features, &Vec::from_iter((0..32).filter_map(row))).await?;
+            write(client, "shop", features, &Vec::from_iter((0..32).map(row))).await?;
         }
         Ok(())
     };
@@ -91,7 +87,7 @@ async fn forget(client: &Client, item: i64) -> anyhow::Result<()> {
 async fn a_mirror_equals_its_source_after_kills_splits_an_erasure_and_a_gap() -> anyhow::Result<()> {
     let (mut home, mut ranking, source) = clusters().await?;
     join(&home, &ranking, &["--yes"]).await?.succeeded()?;
-    let mirror = ranking.client("a").await?;
+    let mirror = administrator(ranking.seeds(), &ranking.certs()).await?;
     let first_copy = async {
         apply(&home, &[project("shop", MIRRORED)]).await?;
         until("a readable mirror", async || Ok(mirror.scan(GROUP).await?.next().await?)).await.map(drop)

@@ -39,6 +39,13 @@ impl LeaveCommand {
         ensure!(status.is_home() || *name == status.name, "this is cluster {}; run the command in {home}", status.name);
         let located = status.projects.iter().map(|location| &location.definition);
         let projects: Vec<&str> = located.filter(|of| of.cluster == *name).map(|of| of.project.as_str()).collect();
+        let moving = status.projects.iter().filter(|of| of.promotion.is_some() && of.definition.cluster == *name);
+        for project in moving.map(|location| &location.definition.project) {
+            note(&format!("warning: project {project} was being moved, so another cluster may accept its writes too"));
+        }
+        for denied in status.denied.iter().filter(|denied| !status.is_home() && !denied.starts_with("key:")) {
+            note(&format!("warning: {denied} will no longer be denied; remove it from `access` afterwards"));
+        }
         if !self.yes {
             note(&format!(
                 "Cluster {name} keeps these projects, and cluster {home} forgets them: {}",

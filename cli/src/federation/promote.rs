@@ -91,10 +91,14 @@ impl PromoteCommand {
         let (mut wait, version) = (Wait::new(Duration::from_secs(self.wait), note), home.federation().await?.version);
         loop {
             let status = home.federation().await?;
-            let is_behind =
-                |name: &&str| *name != status.home && status.member(name).is_none_or(|of| of.revision < version);
-            let behind =
-                [old, &self.to].into_iter().find(is_behind).map(|name| format!("cluster {name} has not synchronized"));
+            let is_behind = |name: &&str| {
+                *name != status.home
+                    && status.member(name).is_none_or(|of| of.revision < version || !of.problems.is_empty())
+            };
+            let behind = [old, &self.to]
+                .into_iter()
+                .find(is_behind)
+                .map(|name| format!("cluster {name} is not up to date; see `stoa federation status`"));
             let mirrors = target.federation().await?.mirrors;
             let Some(why) = behind.or_else(|| mirrors.iter().find_map(|mirror| self.why_not_ready(mirror))) else {
                 return Ok(());

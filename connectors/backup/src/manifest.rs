@@ -108,6 +108,17 @@ pub(crate) struct GroupData {
 wire_struct!(GroupData { name, position, rows, tombstones, files: list });
 
 impl GroupData {
+    /// For a feature group whose rows are in another cluster of the federation. Its position has no partitions.
+    pub(crate) fn definition_only(cluster: ClusterId, group: &stoa_protocol::FeatureGroup) -> Self {
+        let position = ChangePosition { cluster, group: group.id, incarnation: 0, ranges: Vec::new() };
+        Self { name: group.full_name(), position, rows: 0, tombstones: 0, files: Vec::new() }
+    }
+
+    /// Whether its rows were in another cluster.
+    pub fn is_definition_only(&self) -> bool {
+        self.position.ranges.is_empty()
+    }
+
     /// The name of its [`Masks`], if it needs any.
     pub fn masks_name(&self, backup: u64) -> Option<String> {
         let name = || format!("{}/{:016x}.masks", numbered(DATA, backup), self.position.group.0);

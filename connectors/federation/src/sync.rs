@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use stoa_catalog::{Catalog, Change};
+use stoa_client::AdminError;
 use stoa_protocol::federation::{FederationCommand, MemberReport, ProgressRequest, Step, Steps, SyncRequest};
 use stoa_protocol::{MapVersion, Reader, Wire};
 
@@ -100,12 +101,18 @@ impl Agent {
         let (mut reconciled, mut failures) = (None, Vec::new());
         let (mut unconfirmed, mut is_confirmed) = (Vec::new(), false);
         loop {
-            let report = self.report().clone();
-            let contact = self.state().contact(report.authorities);
+            let (report, before) = (self.report().clone(), self.state());
+            let contact = before.contact(report.authorities);
             share
                 .update(&home, Some(MemberReport { applied: share.revision, problems: report.problems, contact }))
                 .await?;
             let synced_us = now_us();
+            // Compared with the state before the request, because a newer agent may have got further since.
+            if let Some((ours, theirs)) = before.catalog.federation().zip(share.catalog.federation())
+                && (ours.id == theirs.id && share.revision < ours.revision && !ours.has_diverged)
+            {
+                self.control.federate(&FederationCommand::Diverge(share.revision)).await?;
+            }
             if reconciled != Some((self.state().catalog.clone(), share.catalog.clone())) {
                 let local;
                 (local, failures) = self.reconcile(&share).await?;
@@ -135,13 +142,15 @@ impl Agent {
 
     /// Applies steps until none is left or none succeeds. Returns the catalog that was compared last, and the failures.
     async fn reconcile(&self, share: &Share) -> anyhow::Result<(Catalog, Vec<String>)> {
-        let federation = share.catalog.federation().context("the home cluster is not part of a federation")?.id;
+        let theirs = share.catalog.federation().context("the home cluster is not part of a federation")?;
+        let is_ours = theirs.cluster(&theirs.name).is_some_and(|cluster| cluster.id == self.state().map.cluster);
+        ensure!(is_ours, "the home cluster takes this cluster for {}", theirs.name);
         let (mut local, mut failures) = (self.current_catalog().await?, Vec::new());
-        local.check_revision(federation, share.revision)?;
+        local.check_revision(theirs.id, share.revision)?;
         for _ in 0..ROUNDS_MAX {
             failures.clear();
-            for steps in commands(local.steps_to(&share.catalog), federation, share.revision) {
-                failures.extend(self.control.federate(&FederationCommand::Sync(steps)).await?.failures);
+            for steps in commands(local.steps_to(&share.catalog), theirs.id, share.revision) {
+                failures.extend(self.propose(steps).await?);
             }
             let before = std::mem::replace(&mut local, self.current_catalog().await?);
             if before == local {
@@ -150,6 +159,23 @@ impl Agent {
         }
         // Something else keeps changing the catalog, so it is compared again after the next response.
         Ok((Catalog::default(), failures))
+    }
+
+    /// If the combined result is rejected, the steps are sent one by one. Returns their failures.
+    async fn propose(&self, all: Steps) -> anyhow::Result<Vec<String>> {
+        let has_deletions = all.steps.iter().any(|step| matches!(step, Step::Delete(_)));
+        match self.control.federate(&FederationCommand::Sync(all.clone())).await {
+            Err(AdminError::Rejected { .. }) if !has_deletions => {}
+            outcome => return Ok(outcome?.failures),
+        }
+        let mut failures = Vec::new();
+        for step in &all.steps {
+            match self.control.federate(&FederationCommand::Sync(Steps { steps: vec![step.clone()], ..all })).await {
+                Err(error @ AdminError::Rejected { .. }) => failures.push(format!("cannot {step}: {error}")),
+                outcome => failures.extend(outcome?.failures),
+            }
+        }
+        Ok(failures)
     }
 
     /// The node's catalog, once it has the agent's own changes.

@@ -85,7 +85,13 @@ impl Authorities {
         now: UnixTime,
     ) -> Option<PeerIdentity> {
         let state = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        let (cluster, _) = state.others.as_ref()?.iter().find(|(_, trust)| trust.has_signed(leaf, rest, now))?;
+        // A cluster could list another's intermediate CA as its own, so the CA that is highest in the chain decides.
+        let height = |cluster: &PeerCluster| {
+            let is_listed = |der: &CertificateDer<'_>| share_authority(&[der.to_vec()], &cluster.authorities);
+            rest.iter().rposition(is_listed).unwrap_or(rest.len())
+        };
+        let signers = state.others.as_ref()?.iter().filter(|(_, trust)| trust.has_signed(leaf, rest, now));
+        let (cluster, _) = signers.rev().max_by_key(|(cluster, _)| height(cluster))?;
         match identity_of(leaf).ok()? {
             PeerIdentity::Node(_) => Some(PeerIdentity::of_cluster(cluster.id)),
             client @ PeerIdentity::Client(_) => cluster.is_home.then_some(client),

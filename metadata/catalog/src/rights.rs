@@ -488,7 +488,9 @@ impl Catalog {
     /// # Errors
     /// [`ErrorCode::Forbidden`].
     pub fn may_operate(&self, who: &Who) -> Result<(), ErrorBody> {
-        if who.is_administrator() || (self.is_open() && !matches!(who, Who::Key { .. } | Who::Cluster(_))) {
+        // A member does not know all projects, so it cannot tell whether they are open.
+        let is_open = self.is_open() && self.federation().is_none_or(|federation| federation.is_home());
+        if who.is_administrator() || (is_open && !matches!(who, Who::Key { .. } | Who::Cluster(_))) {
             return Ok(());
         }
         let message = format!("{who} may not change cluster-wide resources; only {ADMINISTRATOR} may");

@@ -101,7 +101,11 @@ impl RootState {
         if self.catalog.group(group).is_none() {
             return refuse(ErrorCode::NotFound, format!("feature group {group} does not exist"));
         }
-        if self.followers.len() >= FOLLOWERS_MAX || self.followers_of(group).count() >= GROUP_FOLLOWERS_MAX {
+        // In a federation, another cluster has already accepted the definition or handed over the project.
+        let is_exempt = owner == HISTORY_OWNER && self.catalog.federation().is_some();
+        if !is_exempt
+            && (self.followers.len() >= FOLLOWERS_MAX || self.followers_of(group).count() >= GROUP_FOLLOWERS_MAX)
+        {
             let message = format!(
                 "too many consumers: the limit is {GROUP_FOLLOWERS_MAX} per feature group and {FOLLOWERS_MAX} per \
                  cluster"

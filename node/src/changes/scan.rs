@@ -35,14 +35,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if request.for_backup {
             state.catalog.may_back_up(&who, Some(&group.project))?;
             self.audit_bulk(&who, "backup", &group.project).await?;
-            // Rows are backed up in their primary cluster.
-            if !state.catalog.is_primary(&group.project) {
-                let rows = StoredRows::new(RowLayout::new(&group, 0), Default::default())?;
-                let (partition, schema_version) = (request.partition, group.schema_version);
-                return Ok(
-                    ScanPage { partition, schema_version, time_us: 0, rows, bookmark: None }.to_bytes()[..].into()
-                );
-            }
+            state.catalog.check_primary(&group.project)?;
         } else {
             group = streamed(&state, (&caller, &who), request.group)?;
         }

@@ -86,7 +86,16 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let catalog = self.read_metadata(attempt.limit, |machine| machine.state().catalog.clone()).await?;
         match &command {
             C::FinishPromotion((project, _)) if catalog.is_moving_to(&who, project) => {}
-            C::FinishPromotion(_) | C::Acknowledge(_) | C::Sync(_) | C::Claim(_) | C::Ready(_) => need_node(&who)?,
+            C::FinishPromotion(_) | C::Acknowledge(_) | C::Sync(_) | C::Claim(_) | C::Ready(_) | C::Diverge(_) => {
+                need_node(&who)?
+            }
+            // These decide whom the cluster trusts, so open projects are not enough.
+            C::Create(_) | C::Import(_) | C::AddCluster(_) | C::Join(_) if !who.is_administrator() => {
+                return Err(ErrorBody::new(
+                    ErrorCode::Forbidden,
+                    format!("{who} may not join clusters; only admin may"),
+                ));
+            }
             _ => catalog.may_operate(&who)?,
         }
         if let C::AddCluster(cluster) = &command {
@@ -151,6 +160,7 @@ fn audit_details(command: &FederationCommand) -> Option<Value> {
         C::Join(membership) => json!({"joined": membership.home.name, "as": membership.member.name}),
         C::Leave => json!({"left": true}),
         C::Sync(sync) => json!({"synchronized": listed(&sync.steps), "revision": sync.revision.0}),
+        C::Diverge(revision) => json!({"refused_revision": revision.0}),
         C::Deny(name) => json!({"denied": name}),
         C::Allow(name) => json!({"allowed": name}),
         C::Acknowledge(_) | C::Claim(_) | C::Ready(_) => return None,

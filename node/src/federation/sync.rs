@@ -54,6 +54,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 format!("the catalog changed too often while version {version} was read"),
             )
         })?;
+        // The member may have been removed while it waited. An empty share would make it remove its own definitions.
+        if member.as_ref().is_some_and(|name| after.catalog.federation().and_then(|of| of.cluster(name)).is_none()) {
+            return Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} has left the federation")));
+        }
         let before = find(known);
         let from = before.as_ref().map(|state| state.map.version).unwrap_or_default();
         let mut page = SyncPage { from, to: version, changes: Vec::new(), next: None };

@@ -6,6 +6,7 @@ mod cuts;
 mod drops;
 mod errands;
 mod expiry;
+mod federation;
 mod forming;
 mod hosting;
 mod lane_orders;

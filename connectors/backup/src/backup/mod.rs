@@ -14,6 +14,7 @@ use stoa_client::{ChangePosition, Client, ScanError};
 use stoa_env::{Clock, Entropy, OsEntropy, RealClock, Transport};
 use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::backup::{BackupCommand, CatalogExport};
+use stoa_protocol::federation_status::FederationStatus;
 use stoa_protocol::tagged::TaggedFields;
 use stoa_protocol::training::TrainingRecords;
 use stoa_protocol::{ClusterId, FeatureGroupId, PartitionSetId};
@@ -55,6 +56,14 @@ pub async fn back_up<T: Transport>(
     options: &BackupOptions,
 ) -> Result<Manifest, Error> {
     let catalog = client.export_catalog(options.project.as_deref()).await?;
+    let federation = client.federation().await?;
+    if let Some((project, cluster)) =
+        options.project.as_ref().and_then(|name| Some((name, federation.elsewhere(name)?)))
+    {
+        return Err(Error::Refused(format!(
+            "the rows of project {project} are in cluster {cluster}; back it up there"
+        )));
+    }
     let before = repository.contents().await?;
     let last_rows = check_destination(repository, &before, client.map().cluster, options).await?;
     check_restored(&catalog)?;
@@ -67,6 +76,7 @@ pub async fn back_up<T: Transport>(
             options,
             copier: Copier::new(client, repository, claim.number, options.bytes_per_s),
             earlier,
+            federation,
             positions: Mutex::default(),
         };
         let manifest = run.copy_all(repository, claim.number, catalog).await?;
@@ -179,6 +189,8 @@ struct Run<'a, T: Transport> {
     options: &'a BackupOptions,
     copier: Copier<'a, T>,
     earlier: Earlier,
+    /// As of the start. The scan of a project that moves away meanwhile fails.
+    federation: FederationStatus,
     /// For each partition set, a position after every write acknowledged before the current round.
     positions: Mutex<BTreeMap<PartitionSetId, ChangePosition>>,
 }
@@ -243,6 +255,9 @@ impl<T: Transport> Run<'_, T> {
             let group = opened.definition();
             if group.id != id {
                 return Ok(None);
+            }
+            if self.federation.elsewhere(&group.project).is_some() {
+                return Ok(Some((GroupData::definition_only(self.client.map().cluster, group), 0)));
             }
             let position = match self.positions.lock().await.entry(group.set) {
                 Entry::Occupied(known) => known.get().clone(),

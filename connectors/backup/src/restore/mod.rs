@@ -22,6 +22,7 @@ pub use self::sources::{Replay, SourceOutcome};
 use self::sources::{Sources, placeholder};
 use crate::erasures::covers;
 use crate::error::first_few;
+use crate::manifest::GroupData;
 use crate::sources::{DEADLINE, statuses};
 use crate::verify::SavedGroup;
 use crate::{Error, JOBS, Manifest, Phase, Repository};
@@ -104,6 +105,14 @@ pub async fn restore<T: Transport>(
     };
     let filled = entries(&[Action::Create, Action::Replace, Action::Merge, Action::Resume]);
     let groups = repository.groups(manifest, &filled)?;
+    let federation = client.federation().await?;
+    for GroupData { name, .. } in groups.iter().map(|group| group.data).filter(|data| !data.is_definition_only()) {
+        if let Some(cluster) = name.split('/').next().and_then(|project| federation.elsewhere(project)) {
+            return Err(Error::Refused(format!(
+                "nothing was restored: the rows of {name} are in cluster {cluster} now"
+            )));
+        }
+    }
     let damage = repository.verify_groups(manifest, &groups).await?;
     if !damage.is_empty() {
         let damage: Vec<String> = damage.iter().map(Error::to_string).collect();

@@ -58,6 +58,8 @@ pub(super) fn plan(
     let mut rehearsal = Rehearsal::new(target)?;
     let abouts = saved.iter().filter_map(|entry| entry.about.as_ref());
     let closed = abouts.filter(|about| about.access.is_some()).map(|about| &about.subject).collect();
+    let without_rows = manifest.groups.iter().filter(|group| group.is_definition_only());
+    let without_rows: BTreeSet<_> = without_rows.map(|group| Some(group.position.group)).collect();
     let (mut plan, mut conflicts) = (Plan::default(), Vec::new());
     for mut entry in select(saved, &options.selection)? {
         let id = entry.definition.id();
@@ -70,6 +72,7 @@ pub(super) fn plan(
             Some(old) if old.group.is_some_and(|group| target.catalog.restoring.contains(&(group, manifest.id))) => {
                 Ok(Action::Resume)
             }
+            Some(_) if without_rows.contains(&entry.group) => Ok(Action::Keep),
             // An interrupted restore left it half defined.
             Some(CatalogEntry { definition: Definition::Source(old), .. }) if old.start == placeholder(manifest) => {
                 Ok(Action::Replace)

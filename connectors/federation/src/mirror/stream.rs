@@ -63,6 +63,7 @@ impl<'a> Stream<'a> {
             group,
             epoch,
             incarnation,
+            ttl: job.group.ttl,
             features: job.features.clone(),
             position: now.clone(),
             scan_from: Some(0),
@@ -70,6 +71,7 @@ impl<'a> Stream<'a> {
         };
         // After a recovery of either cluster, a restore or a move, the rows have to be compared again.
         if let Some(saved) = saved.filter(|saved| (saved.incarnation, &saved.features) == (incarnation, &job.features))
+            && saved.ttl == job.group.ttl
             && saved.position.check_leads_to(&now, &source.repartitions().await?).is_ok()
             && now.has_reached(&saved.position)
         {

@@ -54,7 +54,9 @@ impl JoinPlan {
                 imported.insert(project);
             }
             // A member that was restored from a backup has the definitions of its mirrors, but not their rows.
-            let is_only_a_copy = is_listed && !member.with_rows.contains(project) && location.cluster != member.name;
+            let is_only_a_copy = is_listed
+                && location.cluster != member.name
+                && if was_member { claimed.cluster != member.name } else { !member.with_rows.contains(project) };
             if claimed.cluster != location.cluster && !is_only_a_copy {
                 let (one, other) = (&location.cluster, &claimed.cluster);
                 plan.conflicts.push(format!("project {project} exists in both cluster {one} and cluster {other}"));

@@ -1,10 +1,10 @@
 //! Commands of a member: joining, leaving, and applying the home cluster's definitions.
 
 use stoa_protocol::about::{About, DefinitionId, FullName, Subject};
-use stoa_protocol::access::KeysRequest;
+use stoa_protocol::access::{ApiKey, KeysRequest};
 use stoa_protocol::backup::CatalogEntry;
 use stoa_protocol::catalog::{Definition, GroupDefinition};
-use stoa_protocol::federation::{Deletion, Location, Membership, Step, Steps};
+use stoa_protocol::federation::{Deletion, Location, LocationDefinition, Membership, Step, Steps};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, MapVersion};
 
 use super::{Federation, standalone};
@@ -23,9 +23,15 @@ impl Catalog {
         // The operator has reviewed the differences, so an older revision and older terms are accepted from now on.
         let revision = if known.id == *id { known.revision.min(*revision) } else { MapVersion(0) };
         let (name, clusters) = (member.name.clone(), Vec::new());
-        let mut federation = Federation { id: *id, name, home: home.name.clone(), clusters, revision, ..known };
+        let mut federation =
+            Federation { id: *id, name, home: home.name.clone(), clusters, revision, has_diverged: false, ..known };
         [home, member].into_iter().try_for_each(|cluster| federation.put_cluster(cluster))?;
-        if !locations.iter().map(|location| &location.project).eq(self.projects.keys()) {
+        let is_outdated = |location: &LocationDefinition| {
+            self.need_member().is_ok() && self.is_primary(&location.project) != (location.cluster == member.name)
+        };
+        if !locations.iter().map(|location| &location.project).eq(self.projects.keys())
+            || locations.iter().any(is_outdated)
+        {
             return refuse(ErrorCode::Conflict, "the cluster's projects changed during the join; try again");
         }
         for definition in locations {
@@ -40,7 +46,10 @@ impl Catalog {
     }
 
     pub(super) fn leave(&mut self) -> Result<(), ErrorBody> {
-        self.need_member()?;
+        // A standalone cluster has no deny list, so the keys on it are revoked.
+        let denied = self.need_member()?.denied.clone();
+        let is_kept = |key: &ApiKey| !denied.contains(&format!("key:{}/{}", key.project, key.name));
+        self.keys = self.keys.clone().into_iter().filter(|(_, key)| is_kept(key)).collect();
         self.remove_projects(|catalog, project| !catalog.is_primary(project));
         self.locations.clear();
         self.federation = None;
@@ -73,7 +82,9 @@ impl Catalog {
         let known = self.need_member()?;
         let why = match known {
             _ if known.id != federation => "belongs to a different federation".to_owned(),
-            _ if known.revision > revision => format!("went back from revision {} to {revision}", known.revision),
+            _ if known.has_diverged || known.revision > revision => {
+                format!("went back to before revision {}", known.revision)
+            }
             _ => return Ok(()),
         };
         refuse(ErrorCode::Conflict, format!("the home cluster {why}; run `stoa federation join` again to accept it"))

@@ -44,6 +44,8 @@ pub struct Federation {
     pub clusters: Vec<ClusterInfo>,
     /// At a member, the newest revision that changed its catalog.
     pub revision: MapVersion,
+    /// At a member, whether the home cluster has been at an older revision since. It would catch up with other contents.
+    pub has_diverged: bool,
     /// At home, the deletions that members have not confirmed.
     pub deletions: Vec<Deletion>,
     /// The callers that this cluster rejects.
@@ -57,6 +59,7 @@ stoa_protocol::wire_struct!(Federation {
     home,
     clusters: list,
     revision,
+    has_diverged,
     deletions: list,
     denied: list,
     mirrors: list,
@@ -263,6 +266,10 @@ impl Catalog {
             C::Join(membership) => self.join(membership)?,
             C::Leave => self.leave()?,
             C::Sync(steps) => outcome.failures = self.sync(steps, around)?,
+            C::Diverge(revision) => {
+                let federation = self.federation_mut()?;
+                federation.has_diverged |= *revision < federation.revision;
+            }
             C::Deny(name) => self.deny(name)?,
             C::Allow(name) => self.federation_mut()?.denied.retain(|denied| denied != name),
             C::Claim(group) => outcome.id = self.claim(*group, around)?,

@@ -22,14 +22,18 @@ impl Catalog {
         if !federation.is_home() {
             return ask_home(federation);
         }
-        let mut touched: Vec<&FeatureGroup> = Vec::new();
+        let mut touched = BTreeSet::new();
         for difference in before.groups.diff(&self.groups) {
             let (DiffItem::Add(id, known) | DiffItem::Remove(id, known) | DiffItem::Update { old: (id, known), .. }) =
                 difference;
             before.need_no_promotion(&known.group.project)?;
-            touched.extend(before.group(*id).map(|known| &known.group));
+            touched.insert(*id);
         }
-        touched.extend(self.relocated_since(before).iter().flat_map(|project| before.groups_of_project(project)));
+        let relocated = self.relocated_since(before);
+        touched.extend(relocated.iter().flat_map(|project| before.groups_of_project(project)).map(|group| group.id));
+        let ended = before.grants().filter(|grant| relocated.contains(&grant.to) || !self.has_grant(grant));
+        touched.extend(ended.filter_map(|of| Some(before.group_named(&of.project, &of.group, of.version)?.group.id)));
+        let touched: Vec<&FeatureGroup> = touched.into_iter().filter_map(|id| Some(&before.group(id)?.group)).collect();
         let mut deletions = Vec::new();
         for cluster in federation.clusters.iter().map(|cluster| &cluster.name) {
             if self.mirror_count(cluster) > MIRRORS_MAX && self.mirror_count(cluster) > before.mirror_count(cluster) {

@@ -7,7 +7,7 @@ use stoa_protocol::about::{About, DefinitionId, Subject};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::federation::{Definitions, Step};
 
-use super::Federation;
+use super::{Federation, name_of};
 use crate::Catalog;
 
 impl Catalog {
@@ -58,8 +58,13 @@ impl Catalog {
     }
 
     /// The next steps from this member's catalog toward its share. Apply them and call again, until nothing changes.
+    /// There are none toward the share of another cluster, or of one that has been removed.
     pub fn steps_to(&self, share: &Self) -> Vec<Step> {
         let (Some(ours), Some(theirs)) = (self.federation(), share.federation()) else { return Vec::new() };
+        let own_id = |federation: &Federation| federation.cluster(&federation.name).map(|cluster| cluster.id);
+        if own_id(ours) != own_id(theirs) {
+            return Vec::new();
+        }
         // Deletions get a round of their own, because their names may have been defined again.
         let deletions = theirs.deletions.iter().filter(|deletion| deletion.revision > ours.revision);
         let mut steps: Vec<Step> = deletions.cloned().map(Step::Delete).collect();
@@ -75,6 +80,12 @@ impl Catalog {
         let added = share.keys.iter().filter(|(prefix, key)| self.keys.get(*prefix) != Some(key));
         steps.extend(added.map(|(_, key)| Step::PutKey(key.as_ref().clone())));
         let moved = share.locations.iter().filter(|(project, location)| self.locations.get(*project) != Some(location));
+        // A move would leave behind the rows that are kept without a definition at home, and then delete them.
+        let has_kept_rows = |project: &str| {
+            self.is_primary(project)
+                && self.groups_of_project(project).any(|group| !share.has(&Subject::Group(name_of(group))))
+        };
+        let moved = moved.filter(|(project, location)| location.promotion.is_none() || !has_kept_rows(project));
         steps.extend(moved.map(|(_, location)| Step::Locate(location.as_ref().clone())));
         steps.extend(self.portable_definitions().filter_map(|known| removal(&known, share)));
         for wanted in share.portable_definitions().filter(|wanted| self.portable(&wanted.id()).as_ref() != Some(wanted))

@@ -179,6 +179,9 @@ fn an_older_revision_and_another_home_are_refused() {
     let [mut home, mut a, _] = federation();
     home.version -= 1;
     assert!(a.federate(a.next_sync(&home)).unwrap_err().message.contains("went back"));
+    a.federate(Command::Diverge(MapVersion(home.version))).unwrap();
+    home.version += 10;
+    assert!(a.federate(a.next_sync(&home)).unwrap_err().message.contains("went back"));
     (home.version, home.catalog.federation_mut().unwrap().id) = (1_000, 10);
     assert!(a.federate(a.next_sync(&home)).unwrap_err().message.contains("different federation"));
 }
@@ -244,6 +247,37 @@ fn a_mirror_at_home_loses_its_rows_but_not_its_definition() {
     let id = home.profile().unwrap().id;
     home.edit(&[located("crm", "a", &[])], &[]).unwrap();
     assert!(home.profile().unwrap().id != id && home.catalog.federation().unwrap().deletions.is_empty());
+}
+
+#[test]
+fn a_removed_member_keeps_its_catalog_except_for_denied_keys() {
+    let [mut home, mut a, _] = federation();
+    home.federate(Command::RemoveCluster("a".into())).unwrap();
+    assert_eq!(["a", "b"].map(|name| a.catalog.steps_to(&home.catalog.share(name))), [[], []]);
+    a.federate(Command::Deny("key:crm/key".into())).unwrap();
+    a.federate(Command::Leave).unwrap();
+    assert_eq!((a.write_error(), a.catalog.keys.len()), (None, 0));
+}
+
+#[test]
+fn a_project_with_rows_that_home_does_not_know_is_not_handed_over() {
+    let [mut home, mut a, _] = federation();
+    home.catalog.remove_group(home.profile().unwrap().id);
+    home.edit(&[located("crm", "a", &["b"])], &[]).unwrap();
+    let id = home.federate(Command::Promote(("crm".into(), "b".into()))).unwrap().id;
+    a.sync(&home);
+    home.federate(Command::FinishPromotion(("crm".into(), id))).unwrap();
+    assert!(!a.sync(&home).is_empty() && a.write_error().is_none());
+}
+
+#[test]
+fn a_mirror_is_replaced_when_its_group_was_revoked_redefined_and_granted_again() {
+    let [mut home, _, mut b] = federation();
+    home.edit(&[grant("age")], &[]).unwrap();
+    b.sync(&home);
+    [grant("age"), profile()].into_iter().for_each(|gone| home.edit(&[], &[gone]).unwrap());
+    home.edit(&[Definition::Group(group(&["size"])), grant("size")], &[]).unwrap();
+    assert_eq!(b.sync(&home), [""; 0]);
 }
 
 fn plan(home: &Catalog, (name, member): (&str, &Catalog)) -> JoinPlan {
