@@ -123,7 +123,8 @@ impl Pair {
                 batch.iter().for_each(|batch| check_answer(answer, batch, index));
             }
             (Outcome::Swept(removed), Command::Sweep(sweep)) => assert!(*removed <= sweep.rows_max),
-            (Outcome::Transferred(_), Command::Transfer { .. } | Command::Restore { .. } | Command::Replace { .. }) => {}
+            (Outcome::Transferred(_), Command::Transfer { .. } | Command::Restore { .. } | Command::Replace { .. }) => {
+            }
             (Outcome::Refused(error), _) => assert!(!error.message.is_empty()),
             other => panic!("{other:?}"),
         }
