@@ -263,7 +263,7 @@ impl Command {
                     _ => Self::Replace { stamp_us, group, rows },
                 })
             }
-            other => Err(DecodeError::invalid("a command's kind", other, "0 to 7")),
+            other => Err(DecodeError::invalid("a command's kind", other, "0 to 8")),
         }
     }
 }
