@@ -102,9 +102,12 @@ async fn a_mirror_equals_its_source_after_kills_splits_an_erasure_and_a_gap() ->
             until("another metadata leader", async || Ok(client.federation().await?)).await?;
             cluster.start_node(agent)?;
             let partition = partitions(client).pop_first().context("no partitions")?;
-            client.split(partition, LIMIT).await?;
+            // On a busy machine a split can abort, because it would block writes for too long.
             until("a split", async || {
-                Some(client.repartitions().await?).filter(|_| client.has_left(partition)).context("no")
+                if client.repartitions().await?.is_empty() {
+                    client.split(partition, LIMIT).await?;
+                }
+                client.has_left(partition).then_some(()).context("still copying")
             })
             .await?;
         }
@@ -174,10 +177,15 @@ async fn a_promotion_moves_a_project_without_a_failed_read_or_a_lost_write() -> 
     ranking.nodes().into_iter().try_for_each(|node| ranking.pause(node))?;
     let id = client.federate(&FederationCommand::Promote(("shop".into(), "ranking".into()))).await?.id;
     client.federate(&FederationCommand::AbortPromotion(("shop".into(), id))).await?;
-    write(&client, "shop", &BOTH, &rows(6_000..7_000, 1)).await?;
-    ranking.nodes().into_iter().try_for_each(|node| ranking.resume(node))?;
+    let large = |row| WriteRow { values: Some(vec![Value::String("n".repeat(50_000))]), ..row };
+    for _ in 0..10 {
+        write(&client, "shop", &["note"], &Vec::from_iter(rows(90..100, 1).into_iter().map(large))).await?;
+    }
     let is_done = AtomicBool::new(false);
     let promote = async {
+        write(&client, "shop", &BOTH, &rows(6_000..7_000, 1)).await?;
+        client.federate(&FederationCommand::Promote(("shop".into(), "ranking".into()))).await?;
+        ranking.nodes().into_iter().try_for_each(|node| ranking.resume(node))?;
         run(&home, &["federation", "promote", "shop", "--to", "ranking"]).await?.succeeded()?;
         readers.check("during the move").await.map(|()| is_done.store(true, Ordering::Relaxed))
     };

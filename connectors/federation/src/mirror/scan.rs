@@ -34,6 +34,13 @@ impl Suspects {
     }
 }
 
+/// The pages of the source that a pass writes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pages {
+    All,
+    WithSuspects,
+}
+
 impl Stream<'_> {
     pub async fn scan(&mut self) -> anyhow::Result<()> {
         while let Some(first) = self.checkpoint.scan_from {
@@ -41,22 +48,30 @@ impl Stream<'_> {
             let last = partition_end(&self.local, ours, first)?.max(partition_end(&self.source, theirs, first)?);
             let gaps = self.gaps;
             let range = self.find_suspects(HashRange { first, last }).await?;
-            self.copy(range).await?;
-            let suspects = std::mem::take(&mut self.suspects.0);
-            let gone: Vec<&[u8]> =
-                suspects.iter().filter(|(_, is_written)| !**is_written).map(|(key, _)| &**key).collect();
-            if self.gaps == gaps {
-                for keys in gone.chunks(REMOVED_AT_ONCE) {
-                    self.local.replace_rows(&self.job.group, &StoredRows::absent(&self.job.group, keys)?).await?;
-                }
+            self.copy(range, Pages::All).await?;
+            // A key that was written again may still have old values of other features. Only such keys stay suspects:
+            // where rows keep expiring and returning, a full comparison would always find new ones.
+            while self.gaps == gaps && self.remove_absent().await? {
+                self.copy(range, Pages::WithSuspects).await?;
             }
-            // A key that was written again may still have old values of other features, so its range is repeated.
-            if self.gaps == gaps && gone.len() == suspects.len() {
+            self.suspects.0.clear();
+            if self.gaps == gaps {
                 self.checkpoint.scan_from = range.last.checked_add(1);
             }
             self.save().await?;
         }
         Ok(())
+    }
+
+    /// Removes the rows of the suspects that were not written meanwhile. Returns whether any suspects remain.
+    async fn remove_absent(&mut self) -> anyhow::Result<bool> {
+        let gone =
+            Vec::from_iter(self.suspects.0.iter().filter(|(_, is_written)| !**is_written).map(|(key, _)| &**key));
+        for keys in gone.chunks(REMOVED_AT_ONCE) {
+            self.local.replace_rows(&self.job.group, &StoredRows::absent(&self.job.group, keys)?).await?;
+        }
+        self.suspects.0.retain(|_, is_written| std::mem::take(is_written));
+        Ok(!self.suspects.0.is_empty())
     }
 
     /// Collects the local keys of a range, and returns the part of the range that they cover.
@@ -84,15 +99,18 @@ impl Stream<'_> {
         Ok(range)
     }
 
-    async fn copy(&mut self, range: HashRange) -> anyhow::Result<()> {
+    async fn copy(&mut self, range: HashRange, pages: Pages) -> anyhow::Result<()> {
         let (group, position) = (&self.job.group, self.checkpoint.position.clone());
         let cursor = ScanCursor { position, remaining: Some(range), bookmarks: Vec::new() };
         let mut scan = self.source.resume_scan(&group.full_name(), cursor).await?;
         while let Some(page) = scan.next().await? {
+            let mut is_needed = pages == Pages::All;
             for row in page.rows.iter() {
-                self.suspects.0.remove(RowHeader::parse(row)?.key);
+                is_needed |= self.suspects.0.remove(RowHeader::parse(row)?.key).is_some();
             }
-            self.local.replace_rows(group, &page.rows).await.context("writing to the mirror")?;
+            if is_needed {
+                self.local.replace_rows(group, &page.rows).await.context("writing to the mirror")?;
+            }
             self.catch_up().await?;
             scan.require(&self.checkpoint.position);
         }
