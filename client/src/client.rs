@@ -159,7 +159,11 @@ impl<T: Transport> Client<T> {
         client.view_of(&definition).map(View::following)
     }
 
-    pub(crate) async fn view_definition(&self, name: &str) -> Result<ViewDefinition, ReadError> {
+    /// The definition of a view in this cluster, for [`Client::view_of`].
+    ///
+    /// # Errors
+    /// As for [`Client::view`].
+    pub async fn view_definition(&self, name: &str) -> Result<ViewDefinition, ReadError> {
         let (project, short, version) = parse_full_name("the name of a view", name)?;
         let request = ViewRequest { project, name: short, version };
         self.fetch(Kind::View, &request).await.map_err(|error| view_not_opened(name, error))

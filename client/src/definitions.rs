@@ -14,6 +14,7 @@ use stoa_protocol::search::{LineageAnswer, LineageRequest, SearchAnswer, SearchR
 use crate::admin::{check_deadline, failed};
 use crate::client::{Client, OPEN_DEADLINE};
 use crate::error::{AdminError, CallError};
+use crate::gather::Gathered;
 use crate::records::upgrade_needed;
 use crate::writer::ask_root;
 
@@ -91,12 +92,21 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`].
     pub async fn lineage(&self, request: &LineageRequest) -> Result<LineageAnswer, AdminError> {
-        let mut answer: LineageAnswer = self.ask_catalog("lineage request", Kind::Lineage, request).await?;
-        match self.record_links(&answer).await {
-            Ok(links) => answer.below.extend(links),
-            Err(error) => tracing::warn!(%error, "the lineage omits history tables and training sets"),
-        }
-        Ok(answer)
+        Ok(self.gather_lineage(request).await?.found)
+    }
+
+    /// The same, with the members of a home cluster whose history tables and training sets are left out.
+    ///
+    /// # Errors
+    /// [`AdminError`].
+    pub async fn gather_lineage(&self, request: &LineageRequest) -> Result<Gathered<LineageAnswer>, AdminError> {
+        let mut found: LineageAnswer = self.ask_catalog("lineage request", Kind::Lineage, request).await?;
+        let links = Box::pin(self.record_links(&found)).await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "the lineage omits history tables and training sets");
+            Gathered::default()
+        });
+        found.below.extend(links.found);
+        Ok(Gathered { found, missing: links.missing })
     }
 
     /// Lists, adds or ends keys of a project.

@@ -147,7 +147,7 @@ impl<T: Transport> Client<T> {
         }
     }
 
-    async fn locate(&self, project: &str, as_of: AsOf) -> Result<Option<ClusterInfo>, CallError> {
+    pub(crate) async fn locate(&self, project: &str, as_of: AsOf) -> Result<Option<ClusterInfo>, CallError> {
         if as_of == AsOf::Now {
             self.hear_of_newest().await;
         }
@@ -231,6 +231,6 @@ impl<T: Transport> Client<T> {
     }
 }
 
-fn project_of(name: &str) -> &str {
+pub(crate) fn project_of(name: &str) -> &str {
     name.split_once('/').map_or(name, |(project, _)| project)
 }

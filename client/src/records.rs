@@ -1,7 +1,7 @@
 //! The status of histories, and the records of training sets and exports. The leader of the metadata group serves these
 //! calls. Nodes from before cluster version 12 reject them with `WrongVersion`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use stoa_env::Transport;
@@ -19,6 +19,7 @@ use stoa_protocol::{DecodeError, ErrorCode, FeatureGroupId, Wire};
 
 use crate::client::Client;
 use crate::error::{AdminError, CallError};
+use crate::gather::Gathered;
 
 /// Lineage is served without the metadata leader, so it waits only briefly for the records.
 const LINEAGE_DEADLINE: Duration = Duration::from_secs(3);
@@ -186,11 +187,14 @@ impl<T: Transport> Client<T> {
     }
 
     /// The links from the feature groups and views at or below the subject to their tables and training sets.
-    pub(crate) async fn record_links(&self, lineage: &LineageAnswer) -> Result<Vec<Link>, AdminError> {
+    pub(crate) async fn record_links(&self, lineage: &LineageAnswer) -> Result<Gathered<Vec<Link>>, AdminError> {
         let names: BTreeSet<&String> = lineage.below.iter().map(|link| &link.to).chain([&lineage.name]).collect();
-        let mut links = Vec::new();
+        let projects = Vec::from_iter(names.iter().filter_map(|name| LineageAnswer::project_of(name)));
+        let (mut links, mut missing) = (Vec::new(), BTreeMap::new());
         if names.iter().any(|name| name.starts_with("group ")) {
-            let histories = or_empty(self.histories(LINEAGE_DEADLINE).await)?.into_iter();
+            let all = or_empty(self.all_histories(&projects, LINEAGE_DEADLINE).await)?;
+            missing.extend(all.missing);
+            let histories = all.found.into_iter();
             links.extend(histories.filter(|history| !history.report.location.is_empty()).map(|history| Link {
                 from: format!("group {}", history.group),
                 to: format!("history {}", history.report.location),
@@ -198,13 +202,15 @@ impl<T: Transport> Client<T> {
         }
         if names.iter().any(|name| name.starts_with("view ")) {
             let only = lineage.name.strip_prefix("view ").map(|name| FullName::parse("a view", name)).transpose()?;
-            let sets = or_empty(self.training_sets(only.as_ref(), LINEAGE_DEADLINE).await)?.into_iter();
+            let all = or_empty(self.all_training_sets(only.as_ref(), &projects, LINEAGE_DEADLINE).await)?;
+            missing.extend(all.missing);
+            let sets = all.found.into_iter();
             links.extend(
                 sets.map(|set| Link { from: format!("view {}", set.view), to: format!("training set {}", set.name) }),
             );
         }
         links.retain(|link| names.contains(&link.from));
-        Ok(links)
+        Ok(Gathered { found: links, missing: missing.into_iter().collect() })
     }
 
     async fn training_pages(

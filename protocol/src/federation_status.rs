@@ -47,6 +47,12 @@ impl FederationStatus {
         !self.name.is_empty() && self.name == self.home
     }
 
+    /// The name of the primary of a project that the caller may see.
+    pub fn primary(&self, project: &str) -> &str {
+        let assigned = self.projects.iter().find(|location| location.definition.project == project);
+        assigned.map_or(&self.home, |location| &location.definition.cluster)
+    }
+
     /// The state of a member's copy of the catalog.
     pub fn member(&self, name: &str) -> Option<&MemberStatus> {
         self.members.iter().find(|member| member.name == name)

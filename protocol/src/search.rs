@@ -112,3 +112,17 @@ pub struct LineageAnswer {
     pub below: Vec<Link>,
 }
 crate::wire_struct!(LineageAnswer { name, above: list, below: list });
+
+impl LineageAnswer {
+    /// The project of a feature group, feature or view, given its name in a link.
+    pub fn project_of(name: &str) -> Option<&str> {
+        let (_, name) = name.split_once(' ').filter(|(kind, _)| ["group", "feature", "view"].contains(kind))?;
+        Some(name.split_once('/')?.0)
+    }
+
+    /// The projects of all feature groups, features and views in it.
+    pub fn projects(&self) -> std::collections::BTreeSet<&str> {
+        let names = self.above.iter().chain(&self.below).flat_map(|link| [&link.from, &link.to]);
+        names.chain([&self.name]).filter_map(|name| Self::project_of(name)).collect()
+    }
+}
