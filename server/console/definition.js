@@ -55,6 +55,7 @@ function summary(described, feature) {
   const terms = {
     Type: feature && h("code", "", feature.type),
     Owner: owner ? filterLink("owner", owner) : "not set",
+    Cluster: described.cluster,
     Entity: described.entity && link("entity", described.entity),
     Keys: h("code", "", described.keys.map((key) => key.name).join(", ")),
     TTL: described.ttl_us && span(described.ttl_us),

@@ -101,6 +101,7 @@ function result(found) {
     "row",
     link(found.kind, found.name, feature ?? group),
     feature ? h("small", "muted", group) : badge(found.kind, "accent"),
+    found.cluster && badge(`in ${found.cluster}`),
     found.deprecated && badge("deprecated", "troubled"),
   );
   const facts = {

@@ -5,7 +5,7 @@ import { h } from "./dom.js";
 import { count, span, whole } from "./format.js";
 import { field, form } from "./forms.js";
 import { later } from "./loading.js";
-import { badge, note, pairs, prose, section } from "./parts.js";
+import { badge, missingClusters, note, pairs, prose, section } from "./parts.js";
 import { review } from "./review.js";
 import { withFields } from "./yaml.js";
 
@@ -27,9 +27,10 @@ export function assess({ group, state, problem, open_gaps }) {
 export function historyOfGroup({ name, history }) {
   if (!history) return section("History", note(prose("Only the newest values are kept. Training sets need `history: true`.")));
   async function load() {
-    /** @type {{histories: GroupHistory[]}} */
-    const { histories } = await ask(`histories?${query({ group: name })}`);
-    const [found] = histories;
+    /** @type {Gathered & {histories: GroupHistory[]}} */
+    const response = await ask(`histories?${query({ group: name })}`);
+    if (response.unreachable_clusters) return missingClusters(response);
+    const [found] = response.histories;
     if (!found) return note("There is no status while the feature group is being restored.");
     const { label, tone, advice } = assess(found);
     const figures = {

@@ -2,9 +2,10 @@
 
 import { ROOT } from "./api.js";
 import { h, svg } from "./dom.js";
+import { missingClusters } from "./parts.js";
 
 const COLUMNS = [["topic"], ["source"], ["group"], ["feature"], ["history", "view"], ["model", "training set"]];
-const [HEIGHT, GAP_X, GAP_Y, LETTER, LETTERS_MAX] = [50, 56, 12, 7.3, 32];
+const [HEIGHT, GAP_X, GAP_Y, LETTER, SMALL_LETTER, LETTERS_MAX] = [50, 56, 12, 7.3, 6.5, 32];
 /** A longer column ends in one box for all the rest, which unfolds it. */
 const BOXES_MAX = 7;
 
@@ -16,6 +17,7 @@ export function lineagePicture(lineage, boxesMax = BOXES_MAX) {
   const { boxes, width, height } = arrange(
     [...new Set([lineage.name, ...links.flatMap(({ from, to }) => [from, to])])],
     boxesMax,
+    lineage.clusters ? 18 : 12,
   );
   // A source without a topic is only an annotation of a feature group, and has no page.
   const kafkaSources = links.filter(({ from }) => from.startsWith("topic ")).map(({ to }) => boxes[to]);
@@ -30,23 +32,23 @@ export function lineagePicture(lineage, boxesMax = BOXES_MAX) {
     larger.focus();
   }
   const drawn = [...new Set(Object.values(boxes))].map((box) => {
-    if (box === boxes[lineage.name]) return svg("g", "self", shape(box));
-    if (box.isRest) return svg("a", { href: location.hash, click: unfold }, shape(box));
-    if (isOutside(box)) return svg("g", "outside", shape(box));
+    if (box === boxes[lineage.name]) return svg("g", "self", shape(box, lineage));
+    if (box.isRest) return svg("a", { href: location.hash, click: unfold }, shape(box, lineage));
+    if (isOutside(box)) return svg("g", "outside", shape(box, lineage));
     const view = box.kind === "training set" && links.find(({ to }) => boxes[to] === box)?.from.split(" ")[1];
     const address = view ? `view/${view}?against=${box.name}` : `${box.kind}/${box.name}`;
-    return svg("a", { href: `${ROOT}#/${address}` }, shape(box));
+    return svg("a", { href: `${ROOT}#/${address}` }, shape(box, lineage));
   });
   const picture = svg("svg", { width, height, role: "group", "aria-label": "From sources to models" }, curves, drawn);
-  const frame = h("div", { class: "card padded scroll lineage", tabindex: 0 }, picture);
+  const frame = h("div", { class: "card padded scroll lineage", tabindex: 0 }, picture, missingClusters(lineage));
   // A narrow screen starts with the subject in sight.
   const subject = boxes[lineage.name];
   requestAnimationFrame(() => frame.scrollTo(subject.x + (subject.width - frame.clientWidth) / 2, 0));
   return frame;
 }
 
-/** @param {string[]} ids Each a kind, a blank and a name. @param {number} boxesMax */
-function arrange(ids, boxesMax) {
+/** @param {string[]} ids Each a kind, a blank and a name. @param {number} boxesMax @param {number} lettersMin */
+function arrange(ids, boxesMax, lettersMin) {
   const ofKind = (/** @type {string} */ kind) =>
     ids.filter((id) => id.startsWith(`${kind} `)).map((id) => ({ id, kind, name: id.slice(kind.length + 1) }));
   const columns = COLUMNS.map((kinds) => kinds.flatMap(ofKind)).filter((own) => own.length);
@@ -57,7 +59,7 @@ function arrange(ids, boxesMax) {
   let x = 0;
   for (const own of columns) {
     const shown = own.slice(0, boxesMax);
-    const width = 26 + LETTER * Math.max(12, ...shown.map(({ kind, name }) => label(kind, name).length));
+    const width = 26 + LETTER * Math.max(lettersMin, ...shown.map(({ kind, name }) => label(kind, name).length));
     const top = (height - heightOf(own)) / 2;
     const column = shown.map(({ kind, name }, at) => ({ kind, name, isRest: false, x, y: top + at * (HEIGHT + GAP_Y), width }));
     if (own.length > boxesMax) Object.assign(column[boxesMax - 1], { isRest: true, name: `${own.length - boxesMax + 1} more…` });
@@ -74,12 +76,16 @@ function label(kind, name) {
   return text.length > LETTERS_MAX ? `${text.slice(0, LETTERS_MAX - 1)}…` : text;
 }
 
-/** @param {Box} box */
-function shape({ kind, name, x, y, width }) {
+/** @param {Box} box @param {Lineage} lineage */
+function shape({ kind, name, x, y, width }, { clusters = {} }) {
+  const [project] = name.split("/");
+  const hasCluster = ["group", "feature", "view"].includes(kind) && Object.hasOwn(clusters, project);
+  const place = hasCluster ? ` in ${clusters[project]}` : "";
+  const [caption, room] = [kind + place, Math.floor((width - 26) / SMALL_LETTER)];
   return [
-    svg("title", "", `${kind} ${name}`),
+    svg("title", "", `${kind} ${name}${place}`),
     svg("rect", { x, y, width, height: HEIGHT, rx: 8 }),
-    svg("text", { x: x + 13, y: y + 19, class: "kind" }, kind),
+    svg("text", { x: x + 13, y: y + 19, class: "kind" }, caption.length > room ? `${caption.slice(0, room - 1)}…` : caption),
     svg("text", { x: x + 13, y: y + 37 }, label(kind, name)),
   ];
 }

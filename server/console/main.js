@@ -5,6 +5,7 @@ import { clusterPage } from "./cluster.js";
 import { definitionPage } from "./definition.js";
 import { docsPage } from "./docs.js";
 import { byId, fill } from "./dom.js";
+import { federationPage } from "./federation.js";
 import { findPage } from "./find.js";
 import { failure, skeleton } from "./loading.js";
 import { heading } from "./parts.js";
@@ -24,10 +25,12 @@ async function page(path, parameters) {
   });
   Object.assign(session, known);
   fill(byId("visitor"), visitor());
+  byId("federation").hidden = !known.cluster;
   if (isDocs) return docsPage();
   if (!session.who || path === "sign-in") return signInPage();
   if (path === "") return findPage(parameters);
   if (path === "cluster") return clusterPage();
+  if (path === "federation") return federationPage();
   if (path === "sources") return sourcesPage();
   if (path === "change") return changePage();
   // Names go into the addresses of requests, so nothing but names gets past here.
@@ -59,7 +62,7 @@ async function visit() {
 /** @param {string} path */
 function markPlace(path) {
   const tab = path.startsWith("source/") ? "sources" : path;
-  const here = isDocs ? "docs" : `#/${["sources", "cluster", "change", "sign-in"].includes(tab) ? tab : ""}`;
+  const here = isDocs ? "docs" : `#/${["sources", "cluster", "federation", "change", "sign-in"].includes(tab) ? tab : ""}`;
   for (const link of byId("tabs").querySelectorAll("a")) link.ariaCurrent = link.href === ROOT + here ? "page" : null;
 }
 

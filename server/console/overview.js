@@ -5,7 +5,7 @@ import { h } from "./dom.js";
 import { count, whole } from "./format.js";
 import { assess } from "./history.js";
 import { later } from "./loading.js";
-import { badge, button, code, link, note, pairs, prose } from "./parts.js";
+import { badge, button, code, link, missingClusters, note, pairs, prose } from "./parts.js";
 
 const MODELS_MAX = 2;
 
@@ -24,6 +24,7 @@ export async function overview() {
   return [
     pairs(Object.fromEntries(Object.entries(figures).map(([name, value]) => [name, whole(value)])), "card figures"),
     !first.complete && note("Training sets and history status are unavailable at the moment."),
+    missingClusters(first),
     first.problems.length > 0 && problems(first),
     page(first),
   ];
@@ -78,6 +79,7 @@ function project(one) {
       "",
       h("h2", "", link("project", one.name)),
       h("p", "muted clamp", one.description),
+      one.cluster && h("small", "muted", `Cluster: ${one.cluster}`),
       one.owner && h("small", "muted", `Owner: ${one.owner}`),
     ),
     h(

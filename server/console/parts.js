@@ -29,6 +29,10 @@ export const empty = (title, text) => h("div", "empty", h("strong", "", title), 
 /** @type {(kind: string, name: string, label?: Child) => HTMLElement} */
 export const link = (kind, name, label = name) => h("a", { href: `${ROOT}#/${kind}/${name}` }, label);
 
+/** Names the members of the federation that a response lacks. @param {Gathered} response */
+export const missingClusters = ({ unreachable_clusters = [] }) =>
+  unreachable_clusters.map(({ cluster, reason }) => h("p", "notice troubled", `Cluster ${cluster} is not included: ${reason}`));
+
 /** @param {string} text With commands between backticks. */
 export const prose = (text = "") => text.split("`").map((part, at) => (at % 2 ? h("code", "", part) : part));
 

@@ -41,8 +41,11 @@ export function changePage() {
 export async function projectPage(name) {
   const which = { kind: "project", name };
   const isOwner = session.roles[name] === "owner";
+  /** @type {Finds | undefined} */
+  const finds = session.cluster && (await ask(`search?${query({ project: name, limit: "1" })}`));
+  const cluster = finds?.found[0]?.cluster;
   return [
-    heading("Project", name),
+    heading(cluster ? `Project in cluster ${cluster}` : "Project", name),
     section("Feature groups and views", contents("project", name)),
     section(
       "Definition",

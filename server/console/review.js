@@ -10,14 +10,18 @@ import { button, code, empty, note, toast } from "./parts.js";
 /** Sends a change that can revoke access. A warning about unconfirmed nodes stays until dismissed or outdated.
  * @param {string} path @param {RequestInit} init */
 export async function sendChange(path, init) {
-  const nodes = (await send(path, init)).headers.get("Stoa-Unconfirmed-Nodes");
+  const { headers } = await send(path, init);
+  const unconfirmed = ["node", "cluster"].flatMap((kind) => {
+    const names = headers.get(`stoa-unconfirmed-${kind}s`);
+    return names ? `${kind}${names.includes(",") ? "s" : ""} ${names}` : [];
+  });
   const dismiss = () => document.getElementById("unconfirmed")?.remove();
   dismiss();
-  if (!nodes) return;
+  if (!unconfirmed.length) return;
   const warning = h(
     "div",
     { id: "unconfirmed", class: "notice troubled", role: "alert" },
-    h("strong", "", `Not confirmed by ${nodes.includes(",") ? "nodes" : "node"} ${nodes}`),
+    h("strong", "", `Not confirmed by ${unconfirmed.join(" and ")}`),
     h("p", "", "The change is saved, but a node may use the previous permissions until it catches up."),
     button("Dismiss", dismiss),
   );

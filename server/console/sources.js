@@ -6,7 +6,7 @@ import { span, whole } from "./format.js";
 import { action } from "./forms.js";
 import { lineagePicture } from "./lineage.js";
 import { later, live, renew } from "./loading.js";
-import { badge, code, empty, heading, link, note, pairs, prose, section, table } from "./parts.js";
+import { badge, code, empty, heading, link, missingClusters, note, pairs, prose, section, table } from "./parts.js";
 
 const SOURCES_EVERY_MS = 3000;
 const TONES = { running: "serves", paused: "accent", stopped: "down", stalled: "troubled", no_worker: "troubled" };
@@ -21,10 +21,10 @@ const ADVICE = {
 export function sourcesPage() {
   const place = h("div", "stack");
   async function update() {
-    /** @type {{sources: Source[]}} */
-    const { sources } = await ask("sources");
+    /** @type {Gathered & {sources: Source[]}} */
+    const { sources, ...rest } = await ask("sources");
     const hint = "Define a source with `stoa apply` to write a Kafka topic to a feature group.";
-    renew(place, sources.length ? sourceTable(sources) : empty("No sources", hint));
+    renew(place, missingClusters(rest), sources.length ? sourceTable(sources) : empty("No sources", hint));
   }
   return [heading("Kafka ingestion", "Sources"), live(SOURCES_EVERY_MS, update), place];
 }

@@ -1,6 +1,6 @@
 // Feature distributions, and their drift from the selected training set.
 
-import { ask, query, ROOT } from "./api.js";
+import { ask, Problem, query, ROOT } from "./api.js";
 import { fill, h } from "./dom.js";
 import { ago, count, measured, percent, whole } from "./format.js";
 import { failure, later, refresh } from "./loading.js";
@@ -24,16 +24,17 @@ const LEVELS = {
 export async function comparison(filter, parameters) {
   // The rest of the page does not need the metadata leader, so it waits only briefly.
   const init = { headers: { "Stoa-Deadline-Ms": "3000" } };
-  /** @type {{training_sets: TrainingSet[], error?: unknown}} */
-  const { training_sets: sets, error } = await ask(`training-sets?${query(filter)}`, init).catch((error) => ({
+  /** @type {Gathered & {training_sets: TrainingSet[], error?: unknown}} */
+  const { training_sets: sets, error, ...rest } = await ask(`training-sets?${query(filter)}`, init).catch((error) => ({
     training_sets: [],
     error,
   }));
+  const missing = filter.view && rest.unreachable_clusters?.[0];
   const readable = sets.filter((set) => set.may_read);
   const wanted = parameters.get("against");
   return {
     sets,
-    error,
+    error: missing ? new Problem(503, `Cluster ${missing.cluster}: ${missing.reason}`) : error,
     chosen: wanted === "" ? "" : ((readable.find(({ name }) => name === wanted) ?? readable[0])?.name ?? ""),
   };
 }

@@ -6,8 +6,8 @@ type Row = Record<string, unknown>;
 type Kind = "group" | "view";
 type Health = "serves" | "troubled" | "down";
 type Key = { name: string; type: string };
-type About = { name: string; description: string; owner: string; tags: string[] };
-type Session = { who: string | null; roles: Record<string, string>; signed_in: boolean; has_login: boolean };
+type About = { name: string; description: string; owner: string; tags: string[]; cluster?: string };
+type Session = { who: string | null; roles: Record<string, string>; signed_in: boolean; has_login: boolean; cluster?: string };
 type Found = About & { kind: string; type: string; entity: string; readers: number; deprecated: string };
 type Finds = { found: Found[]; total: number };
 type Feature = About & { type: string; group: string; feature: string; personal: boolean; may_read: boolean };
@@ -33,7 +33,7 @@ type Facts = {
   readers: Reader[];
 };
 type Link = { from: string; to: string };
-type Lineage = { name: string; above: Link[]; below: Link[] };
+type Lineage = Gathered & { name: string; above: Link[]; below: Link[]; clusters?: Record<string, string> };
 type ReadAnswer = { complete: boolean; rows: { values: Row; status: Record<string, string> }[] };
 type Plan = { changes: { action: string; name: string }[]; text: string };
 type ApiKey = { name: string; prefix: string; role: string; expires: string | null; secret: string | null };
@@ -55,6 +55,26 @@ type Cluster = {
   findings: { what: string; advice: string; critical: boolean }[];
   moves: { partition: number; from: number; to: number; stage: string }[];
 };
+type Gathered = { unreachable_clusters?: { cluster: string; reason: string }[] };
+type Mirror = {
+  group: string;
+  source: string;
+  state: "unused" | "copying" | "streaming" | "stalled";
+  lag_seconds: Maybe;
+  scanned_percent: number;
+  problem: string | null;
+};
+type FederatedCluster = {
+  name: string;
+  role: string;
+  health: "healthy" | "unhealthy" | "unreachable" | "no_access";
+  problem: string | null;
+  projects: string[];
+  catalog: { connected: boolean; age_seconds: Maybe; problems: string[] } | null;
+  mirrors: Mirror[];
+  denied: string[];
+};
+type RecentChange = Record<"cluster" | "time" | "who" | "what" | "details", string>;
 type Progress = { lag: number; delay_seconds: number };
 type Source = Progress & {
   name: string;
@@ -134,12 +154,13 @@ type ProjectOverview = {
   name: string;
   description: string;
   owner: string;
+  cluster?: string;
   view_count: number;
   group_count: number;
   views: ViewOverview[];
   groups: { name: string; features: number; history: GroupHistory | null }[];
 };
-type Overview = {
+type Overview = Gathered & {
   complete: boolean;
   totals: Record<"projects" | "views" | "groups" | "features" | "training_sets" | "problems", number>;
   problems: GroupHistory[];

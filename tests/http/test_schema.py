@@ -17,7 +17,15 @@ HERE = Path(__file__).resolve().parent
 # For one that hangs: schemathesis.toml bounds the work.
 RUN_S_MAX = 900
 # No API key may call these, so the run cannot drain its cluster. test_nodes.py covers the node and placement routes.
-ADMIN_ONLY = {"get_audit", "drain_node", "undrain_node", "remove_node", "pause_placement", "resume_placement"}
+ADMIN_ONLY = {
+    "get_audit",
+    "get_federation_audit",
+    "drain_node",
+    "undrain_node",
+    "remove_node",
+    "pause_placement",
+    "resume_placement",
+}
 
 
 @pytest.fixture(scope="module")

@@ -29,6 +29,7 @@ const FILES: &[(&str, &str)] = files![
     "docs.js",
     "dom.js",
     "example.js",
+    "federation.js",
     "find.js",
     "format.js",
     "forms.js",

@@ -93,11 +93,19 @@ pub(super) struct Way {
     host: Arc<dyn Host>,
     of_node: Handle,
     others: RealTransport,
+    /// Whether it leads to another cluster, whose node IDs have nothing to do with this node's.
+    is_foreign: bool,
+}
+
+impl Way {
+    fn is_this_node(&self, to: Peer) -> bool {
+        !self.is_foreign && to.node.is_none_or(|node| node == self.host.info().id.0)
+    }
 }
 
 impl Transport for Way {
     async fn call(&self, to: Peer, channel: Channel, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
-        if to.node.is_some_and(|node| node != self.host.info().id.0) {
+        if !self.is_this_node(to) {
             return Box::pin(self.others.call(to, channel, request, limit)).await;
         }
         if let Some(answer) = self.host.at_once(&request) {
@@ -110,7 +118,16 @@ impl Transport for Way {
     }
 
     fn is_connected(&self, to: Peer, channel: Channel) -> bool {
-        to.node.is_none_or(|node| node == self.host.info().id.0) || self.others.is_connected(to, channel)
+        self.is_this_node(to) || self.others.is_connected(to, channel)
+    }
+
+    /// Other clusters let only the home cluster's nodes act for a principal.
+    fn reaches_other_clusters(&self) -> bool {
+        self.host.state().catalog.federation().is_some_and(|federation| federation.is_home())
+    }
+
+    fn for_cluster(&self, id: u128, authorities: &[Vec<u8>]) -> Result<Self, String> {
+        Ok(Self { others: self.others.for_cluster(id, authorities)?, is_foreign: true, ..self.clone() })
     }
 }
 
@@ -133,7 +150,7 @@ impl Inside {
                 renewed.renew(credentials.borrow_and_update().clone());
             }
         });
-        Ok(Self { way: Way { host, of_node, others }, client: OnceCell::new() })
+        Ok(Self { way: Way { host, of_node, others, is_foreign: false }, client: OnceCell::new() })
     }
 
     pub fn host(&self) -> &dyn Host {

@@ -15,7 +15,7 @@ use super::Door;
 use super::front::forwarded_prefix;
 use super::problem::{PROBLEM_JSON, Told};
 
-const PROBLEMS: [(&str, &str); 12] = [
+const PROBLEMS: [(&str, &str); 13] = [
     ("400", "Malformed request"),
     ("401", "Not authenticated"),
     ("403", "Permission denied"),
@@ -24,6 +24,7 @@ const PROBLEMS: [(&str, &str); 12] = [
     ("409", "The request conflicts with the catalog"),
     ("413", "A size limit was exceeded"),
     ("415", "Unsupported content encoding"),
+    ("421", "Another cluster of the federation must handle the request"),
     ("422", "The request is well-formed but has invalid names, keys or values"),
     ("429", "Project quota exceeded"),
     ("503", "Unavailable; retry later or on another node"),

@@ -86,6 +86,7 @@ impl From<ErrorBody> for Problem {
             ErrorCode::Forbidden => StatusCode::FORBIDDEN,
             ErrorCode::NotFound => StatusCode::NOT_FOUND,
             ErrorCode::Conflict | ErrorCode::SchemaMismatch => StatusCode::CONFLICT,
+            ErrorCode::WrongCluster => StatusCode::MISDIRECTED_REQUEST,
             ErrorCode::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             ErrorCode::QuotaExceeded => StatusCode::TOO_MANY_REQUESTS,
             ErrorCode::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,

@@ -4,16 +4,24 @@ use serde::Serialize;
 use stoa_protocol::source_status::{PartitionStatus, SourceStatus, SourcesAnswer};
 use utoipa::ToSchema;
 
+use super::federation::MissingCluster;
+
 /// The sources that the caller may see.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct SourceList {
     /// Sorted by name.
     pub sources: Vec<SourceSummary>,
+    /// The members of the federation that did not respond, if any.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unreachable_clusters: Vec<MissingCluster>,
 }
 
 impl From<&SourcesAnswer> for SourceList {
     fn from(answer: &SourcesAnswer) -> Self {
-        Self { sources: answer.sources.iter().map(|source| SourceSummary::new(source, answer.now_us)).collect() }
+        Self {
+            sources: answer.sources.iter().map(|source| SourceSummary::new(source, answer.now_us)).collect(),
+            unreachable_clusters: Vec::new(),
+        }
     }
 }
 
@@ -106,6 +114,6 @@ impl SourcePartition {
     }
 }
 
-fn seconds(us: i64) -> f64 {
+pub(super) fn seconds(us: i64) -> f64 {
     (us / 1_000) as f64 / 1e3
 }

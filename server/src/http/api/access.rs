@@ -14,7 +14,7 @@ use stoa_protocol::access::{self, AuditChain, AuditRequest, KeyName, KeysRequest
 use stoa_protocol::{ErrorCode, NodeId, text};
 use utoipa::{IntoParams, ToSchema};
 
-use super::confirm::{Unconfirmed, confirm};
+use super::confirm::{Unconfirmed, confirm, confirm_clusters};
 use super::{Answer, given};
 use crate::http::Door;
 use crate::http::input::{At, Sent, With};
@@ -53,6 +53,9 @@ pub struct Session {
     signed_in: bool,
     /// Whether single sign-on is available at `/login`.
     has_login: bool,
+    /// This cluster's name in its federation, if the caller is authenticated.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cluster: Option<String>,
 }
 
 /// Get the current session
@@ -74,6 +77,7 @@ pub(super) async fn get_session(
         .filter_map(|project| Some((project.name.clone(), catalog.role(who.as_ref()?, &project.name)?.into())));
     Ok(Json(Session {
         roles: roles.collect(),
+        cluster: who.as_ref().and(catalog.federation()).map(|federation| federation.name.clone()),
         who: who.map(|who| who.to_string()),
         signed_in: door.sessions.token(&headers).is_some(),
         has_login: door.http.login.is_some(),
@@ -147,7 +151,8 @@ pub(super) async fn list_keys(asker: Asker, At(project): At<String>) -> Answer<A
 
 /// Create an API key
 #[utoipa::path(post, path = "/v1/projects/{project}/keys", tag = "access", params(("project" = String, Path, example = "shop")),
-    request_body = KeyRequest, responses((status = 201, description = "The API key, including its secret", body = ApiKey)))]
+    request_body = KeyRequest, responses((status = 201, description = "The API key, including its secret", body = ApiKey,
+        headers(("Stoa-Unconfirmed-Clusters" = String, description = "Member clusters that have not confirmed the change")))))]
 pub(super) async fn create_key(asker: Asker, At(project): At<String>, sent: Sent) -> Result<Response, Problem> {
     let KeyRequest { name, role, days } = sent.json()?;
     let role = match role {
@@ -159,14 +164,16 @@ pub(super) async fn create_key(asker: Asker, At(project): At<String>, sent: Sent
     key.check()?;
     asker.client.keys(&KeysRequest::Add(key.clone())).await?;
     asker.inside().wait_until(|state| state.catalog.key(&key.prefix).is_some()).await;
-    Ok((StatusCode::CREATED, Json(ApiKey { secret: Some(secret), ..key.into() })).into_response())
+    Ok((StatusCode::CREATED, confirm_clusters(&asker).await, Json(ApiKey { secret: Some(secret), ..key.into() }))
+        .into_response())
 }
 
 /// Revoke API keys
 #[utoipa::path(delete, path = "/v1/projects/{project}/keys/{key}", tag = "access",
     params(("project" = String, Path, example = "shop"), ("key" = String, Path, description = "The prefix of one API key, or a name shared by several.")),
     responses((status = 204, description = "Revoked",
-        headers(("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions")))))]
+        headers(("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions"),
+            ("Stoa-Unconfirmed-Clusters" = String, description = "Member clusters that have not confirmed the change")))))]
 pub(super) async fn delete_key(
     asker: Asker,
     At((project, name)): At<(String, String)>,
@@ -187,6 +194,8 @@ pub(super) async fn delete_key(
 pub struct Trail {
     /// The node whose audit log to read. Default: the node that receives the request.
     node: Option<u64>,
+    /// With `node`: its cluster in the federation. Default: this cluster.
+    cluster: Option<String>,
     /// Return reads and denied requests instead of changes.
     reads: Option<bool>,
     /// The `next` value of the previous page.
@@ -207,8 +216,17 @@ pub struct Records {
 pub(super) async fn get_audit(asker: Asker, With(trail): With<Trail>) -> Answer<Records> {
     let node = trail.node.map_or(asker.inside().host().info().id, NodeId);
     let chain = if trail.reads == Some(true) { AuditChain::Reads } else { AuditChain::Changes };
-    let answer =
-        asker.client.audit(node, &AuditRequest { chain, from: trail.cursor.unwrap_or(0) }, AUDIT_LIMIT).await?;
+    let request = &AuditRequest { chain, from: trail.cursor.unwrap_or(0) };
+    let answer = match (trail.cluster, trail.node) {
+        (None, _) => asker.client.audit(node, request, AUDIT_LIMIT).await?,
+        (Some(_), None) => return Err(Problem::unfit("the parameter `cluster` requires `node`")),
+        (Some(cluster), Some(_)) => {
+            asker.inside().state().catalog.may_operate(&asker.who)?;
+            asker
+                .in_cluster(&cluster, |client| async move { Ok(client.audit(node, request, AUDIT_LIMIT).await?) })
+                .await?
+        }
+    };
     let record = |line| serde_json::from_str(line).unwrap_or_else(|_| serde_json::json!({"damaged": line}));
     let lines = String::from_utf8_lossy(&answer.lines);
     Ok(Json(Records { records: lines.lines().map(record).collect(), next: answer.next, more: answer.more }))

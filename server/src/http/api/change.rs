@@ -138,7 +138,8 @@ pub(super) async fn plan(asker: Asker, With(deleting): With<Deleting>, sent: Sen
     params(Deleting, ("If-Match" = Option<String>, Header, nullable = false, description = "The `ETag` of a plan or export of the same documents.")),
     request_body(content = String, content_type = "text/plain", description = "YAML documents", example = "kind: project\nname: shop\n"),
     responses((status = 200, description = "The applied changes", body = Plan,
-        headers(("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions"))),
+        headers(("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions"),
+            ("Stoa-Unconfirmed-Clusters" = String, description = "Member clusters that have not confirmed the change"))),
         (status = 412, description = "The definitions have changed since the `ETag` was issued", body = Told, content_type = "application/problem+json")))]
 pub(super) async fn apply(
     asker: Asker,
@@ -182,7 +183,8 @@ pub(super) async fn apart<V: Send + 'static>(work: impl FnOnce() -> V + Send + '
 
 /// Drop a view
 #[utoipa::path(delete, path = "/v1/views/{project}/{name}", tag = "changes", params(Named), responses((status = 204, description = "Dropped",
-        headers(("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions")))))]
+        headers(("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions"),
+            ("Stoa-Unconfirmed-Clusters" = String, description = "Member clusters that have not confirmed the change")))))]
 pub(super) async fn drop_view(
     asker: Asker,
     headers: HeaderMap,
@@ -195,7 +197,8 @@ pub(super) async fn drop_view(
 ///
 /// Fails while a view reads the feature group, a source writes it, or a project has a grant on it.
 #[utoipa::path(delete, path = "/v1/groups/{project}/{name}", tag = "changes", params(Named), responses((status = 204, description = "Dropped",
-        headers(("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions")))))]
+        headers(("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions"),
+            ("Stoa-Unconfirmed-Clusters" = String, description = "Member clusters that have not confirmed the change")))))]
 pub(super) async fn drop_group(
     asker: Asker,
     headers: HeaderMap,
@@ -206,7 +209,8 @@ pub(super) async fn drop_group(
 
 /// Drop a source and its checkpoints
 #[utoipa::path(delete, path = "/v1/sources/{project}/{source}", tag = "changes", params(SourcePath), responses((status = 204, description = "Dropped",
-        headers(("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions")))))]
+        headers(("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions"),
+            ("Stoa-Unconfirmed-Clusters" = String, description = "Member clusters that have not confirmed the change")))))]
 pub(super) async fn drop_source(
     asker: Asker,
     headers: HeaderMap,
@@ -218,7 +222,8 @@ pub(super) async fn drop_source(
 /// Revoke a project's grant on a feature group
 #[utoipa::path(delete, path = "/v1/groups/{project}/{name}/grants/{to}", tag = "changes",
     params(Named, ("to" = String, Path, description = "The project that holds the grant.")), responses((status = 204, description = "Revoked",
-        headers(("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions")))))]
+        headers(("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions"),
+            ("Stoa-Unconfirmed-Clusters" = String, description = "Member clusters that have not confirmed the change")))))]
 pub(super) async fn drop_grant(
     asker: Asker,
     headers: HeaderMap,

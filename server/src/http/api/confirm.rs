@@ -3,22 +3,46 @@
 use std::time::Duration;
 
 use axum::response::AppendHeaders;
+use futures_util::future::join;
+use stoa_client::Client;
 use stoa_protocol::message::Caller;
 
+use crate::http::host::Way;
 use crate::http::visitors::Asker;
 use crate::operator::{CONFIRM_LIMIT, unconfirmed_nodes};
 
 /// Reserved for the response, so that a committed change is not reported as a timeout.
 const RESPONSE_TIME: Duration = Duration::from_millis(100);
 
-/// The `Stoa-Unconfirmed-Nodes` header, unless all nodes have confirmed.
-pub(super) type Unconfirmed = AppendHeaders<Option<(&'static str, String)>>;
+/// The `Stoa-Unconfirmed-Nodes` and `Stoa-Unconfirmed-Clusters` headers, unless all have confirmed.
+pub(super) type Unconfirmed = AppendHeaders<Vec<(&'static str, String)>>;
 
 pub(super) async fn confirm(asker: &Asker) -> Unconfirmed {
-    let limit = asker.call.left(CONFIRM_LIMIT).unwrap_or_default().saturating_sub(RESPONSE_TIME);
-    // The check needs no permissions, and the caller may have just revoked its own key.
-    let client = asker.client.on_behalf(Caller { project: String::new(), principal: "guest".into() });
-    let nodes = unconfirmed_nodes(&client, limit).await;
+    let (nodes, mut headers) = join(unconfirmed_nodes(&as_guest(asker), limit(asker)), confirm_clusters(asker)).await;
     let ids: Vec<String> = nodes.iter().map(|node| node.node.to_string()).collect();
-    AppendHeaders((!ids.is_empty()).then(|| ("stoa-unconfirmed-nodes", ids.join(", "))))
+    headers.0.extend((!ids.is_empty()).then(|| ("stoa-unconfirmed-nodes", ids.join(", "))));
+    headers
+}
+
+/// Waits for the members of a home cluster. The change stands either way, so a failed check lists all of them.
+pub(super) async fn confirm_clusters(asker: &Asker) -> Unconfirmed {
+    let (state, limit) = (asker.inside().state(), limit(asker));
+    let Some(federation) = state.catalog.federation().filter(|of| of.is_home()) else {
+        return AppendHeaders(Vec::new());
+    };
+    let wait = limit.saturating_sub(RESPONSE_TIME).min(CONFIRM_LIMIT);
+    let names: Vec<String> = match tokio::time::timeout(limit, as_guest(asker).unconfirmed_clusters(wait)).await {
+        Ok(Ok(unconfirmed)) => unconfirmed.into_iter().map(|(name, _)| name).collect(),
+        _ => federation.clusters.iter().map(|of| of.name.clone()).filter(|name| *name != federation.home).collect(),
+    };
+    AppendHeaders(Vec::from_iter((!names.is_empty()).then(|| ("stoa-unconfirmed-clusters", names.join(", ")))))
+}
+
+fn limit(asker: &Asker) -> Duration {
+    asker.call.left(CONFIRM_LIMIT).unwrap_or_default().saturating_sub(RESPONSE_TIME)
+}
+
+/// The checks need no permissions, and the caller may have just revoked its own key.
+fn as_guest(asker: &Asker) -> Client<Way> {
+    asker.client.on_behalf(Caller { project: String::new(), principal: "guest".into() })
 }

@@ -11,6 +11,7 @@ use utoipa::ToSchema;
 
 use super::Answer;
 use super::named::Named;
+use super::remote::cluster_of;
 use crate::http::input::At;
 use crate::http::visitors::Asker;
 
@@ -25,6 +26,9 @@ pub struct Description {
     tags: Vec<String>,
     /// The deprecation notice.
     deprecated: String,
+    /// In a federation, the cluster of its project.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cluster: Option<String>,
     /// The feature group's entity.
     entity: Option<String>,
     /// The feature group's event time column.
@@ -110,12 +114,14 @@ pub(super) async fn get_view(asker: Asker, At(named): At<Named>) -> Answer<Descr
 
 fn said(catalog: &Catalog, who: &Who, of: Subject) -> Description {
     let may_change = of.project().is_some_and(|project| catalog.may_define(who, project).is_ok());
+    let cluster = of.project().and_then(|project| cluster_of(catalog, project));
     let About { owner, tags, deprecated, .. } = catalog.about(&of).cloned().unwrap_or_else(|| About::nothing(of));
     Description {
         owner,
         tags,
         deprecated: deprecated.map(|end| end.to_string()).unwrap_or_default(),
         may_change,
+        cluster,
         ..Default::default()
     }
 }

@@ -76,8 +76,8 @@ impl From<stoa_client::Facts> for Facts {
 #[utoipa::path(get, path = "/v1/groups/{project}/{name}/facts", tag = "catalog", params(Named),
     responses((status = 200, description = "Current statistics", body = Facts)))]
 pub(super) async fn group_facts(asker: Asker, At(named): At<Named>) -> Answer<Facts> {
-    let group = asker.group(&named).await?;
-    let facts = asker.client.group_facts(&group).await?;
+    let (client, group) = asker.locate_group(&named).await?;
+    let facts = client.group_facts(&group).await?;
     let shares = group
         .live_features()
         .filter_map(|(at, feature)| Some((feature.name.clone(), facts.rows.null_share(at.into())?)));
@@ -88,8 +88,8 @@ pub(super) async fn group_facts(asker: Asker, At(named): At<Named>) -> Answer<Fa
 #[utoipa::path(get, path = "/v1/views/{project}/{name}/facts", tag = "catalog", params(Named),
     responses((status = 200, description = "Current statistics", body = Facts)))]
 pub(super) async fn view_facts(asker: Asker, At(named): At<Named>) -> Answer<Facts> {
-    asker.view(&named).await?;
-    Ok(Json(asker.client.view_facts(named.full()?).await?.into()))
+    let (client, _) = asker.locate_view(&named).await?;
+    Ok(Json(client.view_facts(named.full()?).await?.into()))
 }
 
 /// Sample keys, usable as the body of a read request.
@@ -106,11 +106,11 @@ pub struct Examples {
 #[utoipa::path(get, path = "/v1/groups/{project}/{name}/examples", tag = "rows", params(Named),
     responses((status = 200, description = "Sample keys", body = Examples)))]
 pub(super) async fn group_examples(asker: Asker, At(named): At<Named>) -> Answer<Examples> {
-    let group = asker.group(&named).await?;
+    let (client, group) = asker.locate_group(&named).await?;
     let row = |key: &Vec<KeyValue>| {
         group.entity.keys.iter().map(|column| column.name.clone()).zip(key.iter().map(json)).collect()
     };
-    Ok(Json(Examples { rows: asker.client.examples(&group).await?.iter().map(row).collect() }))
+    Ok(Json(Examples { rows: client.examples(&group).await?.iter().map(row).collect() }))
 }
 
 /// Get sample keys of a view
@@ -120,8 +120,8 @@ pub(super) async fn group_examples(asker: Asker, At(named): At<Named>) -> Answer
 #[utoipa::path(get, path = "/v1/views/{project}/{name}/examples", tag = "rows", params(Named),
     responses((status = 200, description = "Sample keys", body = Examples)))]
 pub(super) async fn view_examples(asker: Asker, At(named): At<Named>) -> Answer<Examples> {
-    let found = asker.view(&named).await?;
-    let view = asker.client.view_of(&found)?;
+    let (client, found) = asker.locate_view(&named).await?;
+    let view = client.view_of(&found)?;
     let plan = view.plan();
     let mut sources: Vec<_> =
         plan.groups.iter().map(|group| (group.id, &plan.entities[group.entity].columns)).collect();
@@ -131,7 +131,7 @@ pub(super) async fn view_examples(asker: Asker, At(named): At<Named>) -> Answer<
     for (id, columns) in sources {
         let is_needed = columns.iter().any(|column| values[*column].is_empty());
         let Some(group) = found.groups.iter().find(|group| is_needed && group.id == id) else { continue };
-        let keys = match asker.client.examples(group).await.map_err(Problem::from) {
+        let keys = match client.examples(group).await.map_err(Problem::from) {
             Err(problem) if problem.error.code == ErrorCode::Forbidden => continue,
             keys => keys?,
         };

@@ -1,9 +1,12 @@
 //! Lists, search and lineage.
 
+use std::collections::BTreeMap;
+
 use axum::Json;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
+use stoa_client::Gathered;
 use stoa_protocol::about::Subject;
 use stoa_protocol::listing::{CatalogItem, ItemKind, ListAnswer, ListRequest};
 use stoa_protocol::search::{self, FOUND_MAX, FoundKind, LineageRequest, SearchRequest};
@@ -12,10 +15,12 @@ use utoipa::{IntoParams, ToSchema};
 use super::Answer;
 use super::describe::Key;
 use super::named::Named;
+use super::remote::cluster_of;
 use super::sources::SourcePath;
 use crate::http::input::{At, With, seal, tag, unseal};
 use crate::http::problem::Problem;
 use crate::http::visitors::Asker;
+use crate::operator::federation::MissingCluster;
 
 const PAGE_DEFAULT: u32 = 100;
 
@@ -141,6 +146,9 @@ struct Found {
     readers: u32,
     /// The deprecation notice.
     deprecated: String,
+    /// In a federation, the cluster of its project.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cluster: Option<String>,
 }
 
 /// Search the catalog
@@ -159,9 +167,11 @@ pub(super) async fn search(asker: Asker, With(sought): With<Sought>) -> Answer<F
         limit: limit_of(limit)?,
     };
     let answer = asker.client.search(&request).await?;
+    let catalog = &asker.inside().state().catalog;
     let found = |search::Found { kind, name, ty, description, owner, tags, entity, readers, deprecated }| {
         let kind = KINDS.iter().find(|(_, theirs)| *theirs == kind).expect("the table has every kind").0;
-        Found { kind, name, r#type: ty, description, owner, tags, entity, readers, deprecated }
+        let cluster = name.split('/').next().filter(|_| kind != Kind::Entity).and_then(|of| cluster_of(catalog, of));
+        Found { cluster, kind, name, r#type: ty, description, owner, tags, entity, readers, deprecated }
     };
     Ok(Json(Finds { found: answer.found.into_iter().map(found).collect(), total: answer.total }))
 }
@@ -183,6 +193,12 @@ pub struct Lineage {
     above: Vec<Link>,
     /// Downstream links.
     below: Vec<Link>,
+    /// In a federation, the cluster of each project.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    clusters: BTreeMap<String, String>,
+    /// The members of the federation that did not respond, if any.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unreachable_clusters: Vec<MissingCluster>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -213,7 +229,15 @@ pub(super) async fn source_lineage(asker: Asker, At(path): At<SourcePath>) -> An
 }
 
 async fn lineage(asker: &Asker, of: Subject, OfFeature { feature }: OfFeature) -> Answer<Lineage> {
-    let answer = asker.client.lineage(&LineageRequest { of, feature }).await?;
+    let Gathered { found: answer, missing } = asker.client.gather_lineage(&LineageRequest { of, feature }).await?;
+    let catalog = &asker.inside().state().catalog;
+    let clusters = answer.projects().into_iter().filter_map(|of| Some((of.into(), cluster_of(catalog, of)?))).collect();
     let links = |all: Vec<search::Link>| all.into_iter().map(|link| Link { from: link.from, to: link.to }).collect();
-    Ok(Json(Lineage { name: answer.name, above: links(answer.above), below: links(answer.below) }))
+    Ok(Json(Lineage {
+        name: answer.name,
+        above: links(answer.above),
+        below: links(answer.below),
+        clusters,
+        unreachable_clusters: MissingCluster::list(missing),
+    }))
 }

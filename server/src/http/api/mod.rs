@@ -11,6 +11,7 @@
 //! | `cluster.rs` | nodes, partitions, the last hour |
 //! | `nodes.rs` | node lifecycle, placement and capacity |
 //! | `sources.rs` | status and control of Kafka sources |
+//! | `federation.rs`, `remote.rs` | the status of all clusters; forwarding to a project's cluster |
 //! | `confirm.rs` | confirmation of revocations |
 
 mod access;
@@ -20,6 +21,7 @@ mod cluster;
 mod confirm;
 mod describe;
 mod facts;
+mod federation;
 mod find;
 pub(super) mod given;
 mod json;
@@ -28,6 +30,7 @@ mod nodes;
 mod overview;
 pub(super) mod read;
 mod records;
+mod remote;
 mod sources;
 mod statistics;
 mod write;
@@ -82,6 +85,8 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Door>> {
         routes!(access::get_audit),
         routes!(cluster::get_cluster),
         routes!(cluster::get_traffic),
+        routes!(federation::get_federation),
+        routes!(federation::get_federation_audit),
         routes!(nodes::list_nodes),
         routes!(nodes::drain_node),
         routes!(nodes::undrain_node),

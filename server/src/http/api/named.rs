@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use serde::Deserialize;
-use stoa_client::View;
+use stoa_catalog::Catalog;
+use stoa_client::{Client, View};
 use stoa_protocol::about::FullName;
 use stoa_protocol::message::{GroupRequest, ViewAnswer, ViewRequest};
 use stoa_protocol::view::ViewFeature;
@@ -45,6 +46,8 @@ pub struct Open {
     pub view: View<Way>,
     /// What its answers in Arrow begin with.
     pub schema: OnceLock<Vec<u8>>,
+    /// Whether it is a view of a member's catalog, with that cluster's IDs.
+    is_forwarded: bool,
 }
 
 impl Asker {
@@ -72,7 +75,7 @@ impl Asker {
         if let Some(open) = lock(&self.views.0).get(&named) {
             return Ok(open.clone());
         }
-        let open = Arc::new(self.open(&Box::pin(self.view(&named)).await?)?);
+        let open = Arc::new(Box::pin(self.open_anywhere(&named)).await?);
         let mut all = lock(&self.views.0);
         if all.len() >= OPEN_MAX {
             all.clear();
@@ -80,10 +83,46 @@ impl Asker {
         Ok(all.entry(named).or_insert(open).clone())
     }
 
+    /// For callers that look the view's feature groups up in this cluster's catalog.
+    pub async fn open_local_view(&self, named: Named) -> Result<Arc<Open>, Problem> {
+        let open = self.open_view(named).await?;
+        if open.is_forwarded {
+            self.inside()
+                .state()
+                .catalog
+                .check_primary(&FullName::parse("the name", &open.view.plan().name)?.project)?;
+            return Err(Problem::new(ErrorCode::NotReady, "the project has just moved to this cluster"));
+        }
+        Ok(open)
+    }
+
+    /// A mirror of the project comes first, so that reads do not depend on another cluster.
+    async fn open_anywhere(&self, named: &Named) -> Result<Open, Problem> {
+        let (local, state) = (open(&self.client, &self.view(named).await?)?, self.inside().state());
+        let is_here = state.catalog.federation().is_none_or(|of| state.catalog.hosts(&of.name, &named.project));
+        let Some(member) = self.member_for(&named.project).filter(|_| !is_here) else { return Ok(local) };
+        let name = &local.view.plan().name;
+        let view = self.in_cluster(&member, |client| async move { Ok(client.view(name).await?) }).await?;
+        // It stays open until this cluster's catalog changes, so it must not have the columns of an earlier one.
+        let columns = |view: &View<Way>| Vec::from_iter(view.plan().columns.iter().map(|of| (of.name.clone(), of.ty)));
+        if (columns(&view), &view.plan().keys) != (columns(&local.view), &local.view.plan().keys) {
+            return Err(Problem::new(
+                ErrorCode::NotReady,
+                format!("the view has not propagated to cluster {member} yet"),
+            ));
+        }
+        Ok(Open { view, schema: OnceLock::new(), is_forwarded: true })
+    }
+
     /// A view that no catalog has, of those features of a group that the caller may read. Nodes judge it by them.
     pub async fn open_group(&self, named: &Named) -> Result<Open, Problem> {
         let group = self.group(named).await?;
         let readable = self.inside().state().catalog.readable(&self.who, group.id);
+        let is_here = |catalog: &Catalog| catalog.check_readable(group.id, &Vec::from_iter(readable.clone())).is_ok();
+        let (client, group) = match self.member_for(&named.project) {
+            Some(_) if !is_here(&self.inside().state().catalog) => Box::pin(self.locate_group(named)).await?,
+            _ => (self.client.clone(), group),
+        };
         // Who may read none asks for all, and is told whom to ask.
         let wanted = group.live_features().filter(|(at, _)| readable.is_empty() || readable.contains(at));
         let features =
@@ -99,10 +138,10 @@ impl Asker {
             description: String::new(),
             roles: Vec::new(),
         };
-        self.open(&ViewAnswer { view, groups: vec![group] })
+        open(&client, &ViewAnswer { view, groups: vec![group] })
     }
+}
 
-    fn open(&self, definition: &ViewAnswer) -> Result<Open, Problem> {
-        Ok(Open { view: self.client.view_of(definition)?, schema: OnceLock::new() })
-    }
+fn open(client: &Client<Way>, definition: &ViewAnswer) -> Result<Open, Problem> {
+    Ok(Open { view: client.view_of(definition)?, schema: OnceLock::new(), is_forwarded: false })
 }

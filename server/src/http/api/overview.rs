@@ -17,8 +17,10 @@ use utoipa::{IntoParams, ToSchema};
 use super::Answer;
 use super::change::apart;
 use super::records::History;
+use super::remote::cluster_of;
 use crate::http::input::With;
 use crate::http::visitors::Asker;
+use crate::operator::federation::MissingCluster;
 
 const PROJECTS_MAX: usize = 10;
 const VIEWS_MAX: usize = 6;
@@ -40,6 +42,9 @@ pub struct After {
 pub struct Overview {
     /// False if training sets and history status are unavailable, and are left out.
     complete: bool,
+    /// The members of the federation that did not respond, if any.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unreachable_clusters: Vec<MissingCluster>,
     totals: Totals,
     /// Up to 5 histories that are stalled, have no archiver or have open gaps.
     problems: Vec<History>,
@@ -64,6 +69,9 @@ struct ProjectOverview {
     name: String,
     description: String,
     owner: String,
+    /// In a federation, the cluster of its project.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cluster: Option<String>,
     view_count: usize,
     group_count: usize,
     /// Up to 6, starting with those that have the most models and training sets.
@@ -94,12 +102,15 @@ struct GroupOverview {
     responses((status = 200, description = "A page of the overview", body = Overview)))]
 pub(super) async fn get_overview(asker: Asker, With(After { after }): With<After>) -> Answer<Overview> {
     let (histories, sets) =
-        join(asker.client.histories(RECORDS_LIMIT), asker.client.training_sets(None, RECORDS_LIMIT)).await;
+        join(asker.client.all_histories(&[], RECORDS_LIMIT), asker.client.all_training_sets(None, &[], RECORDS_LIMIT))
+            .await;
     let complete = histories.is_ok() && sets.is_ok();
     let (histories, sets) = (histories.unwrap_or_default(), sets.unwrap_or_default());
+    let missing = BTreeMap::from_iter(histories.missing.into_iter().chain(sets.missing));
+    let (histories, sets) = (histories.found, sets.found);
     let (state, who) = (asker.inside().state(), asker.who.clone());
     let page = apart(move || overview(&state.catalog, &who, (&histories, &sets), &after.unwrap_or_default())).await?;
-    Ok(Json(Overview { complete, ..page }))
+    Ok(Json(Overview { complete, unreachable_clusters: MissingCluster::list(missing.into_iter().collect()), ..page }))
 }
 
 /// A project's visible views, and its feature groups with their numbers of visible features.
@@ -144,7 +155,10 @@ fn overview(
     let group = |&(group, features): &(&FeatureGroup, usize)| GroupOverview {
         name: group.full_name(),
         features,
-        history: histories.iter().find(|status| status.group_id == group.id).map(History::from),
+        history: histories
+            .iter()
+            .find(|status| status.group.name == group.name && status.group.to_string() == group.full_name())
+            .map(History::from),
     };
 
     let mut rest = projects.into_iter().filter(|(name, _)| *name > after);
@@ -162,6 +176,7 @@ fn overview(
             name: name.into(),
             description: definition.map(|project| project.description.clone()).unwrap_or_default(),
             owner: subject.and_then(|of| Some(catalog.about(&of)?.owner.clone())).unwrap_or_default(),
+            cluster: cluster_of(catalog, name),
             view_count: contents.views.len(),
             group_count: contents.groups.len(),
             views,
@@ -171,6 +186,7 @@ fn overview(
     let projects: Vec<_> = page.collect();
     Overview {
         complete: true,
+        unreachable_clusters: Vec::new(),
         totals,
         problems: histories.iter().filter(has_problem).take(PROBLEMS_MAX).map(History::from).collect(),
         next: rest.next().and(projects.last()).map(|last| last.name.clone()),

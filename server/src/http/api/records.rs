@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use serde::{Deserialize, Serialize};
+use stoa_client::Gathered;
 use stoa_protocol::about::FullName;
 use stoa_protocol::history::HistoryStatus;
 use stoa_protocol::message::GroupRequest;
@@ -15,6 +16,7 @@ use crate::http::input::With;
 use crate::http::problem::Problem;
 use crate::http::visitors::Asker;
 use crate::operator::REQUEST_LIMIT;
+use crate::operator::federation::MissingCluster;
 
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -32,6 +34,9 @@ pub struct TrainingSetFilter {
 pub struct TrainingSets {
     /// Newest first.
     training_sets: Vec<TrainingSet>,
+    /// The members of the federation that did not respond, if any.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unreachable_clusters: Vec<MissingCluster>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -58,7 +63,9 @@ pub(super) async fn list_training_sets(asker: Asker, With(filter): With<Training
     if filter.feature.is_some() && group.is_none() {
         return Err(Problem::unfit("the parameter `feature` requires `group`"));
     }
-    let mut sets = asker.client.training_sets(view.as_ref(), asker.call.left(REQUEST_LIMIT)?).await?;
+    let project = view.as_ref().map(|view| view.project.as_str());
+    let Gathered { found: mut sets, missing } =
+        asker.client.all_training_sets(view.as_ref(), project.as_slice(), asker.call.left(REQUEST_LIMIT)?).await?;
     sets.sort_by_key(|set| Reverse(set.created_us));
 
     let catalog = &asker.inside().state().catalog;
@@ -88,7 +95,10 @@ pub(super) async fn list_training_sets(asker: Asker, With(filter): With<Training
             created_by: set.created_by,
         })
     });
-    Ok(Json(TrainingSets { training_sets: training_sets.collect() }))
+    Ok(Json(TrainingSets {
+        training_sets: training_sets.collect(),
+        unreachable_clusters: MissingCluster::list(missing),
+    }))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -103,6 +113,9 @@ pub struct HistoryFilter {
 pub struct Histories {
     /// Sorted by feature group.
     histories: Vec<History>,
+    /// The members of the federation that did not respond, if any.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unreachable_clusters: Vec<MissingCluster>,
 }
 
 /// The status of a feature group's history, as its archiver last reported it.
@@ -146,7 +159,12 @@ impl From<&HistoryStatus> for History {
     responses((status = 200, description = "The feature groups with history that the caller may see", body = Histories)))]
 pub(super) async fn list_histories(asker: Asker, With(filter): With<HistoryFilter>) -> Answer<Histories> {
     let group = filter.group.map(|name| FullName::parse("the feature group", &name)).transpose()?;
-    let all = asker.client.histories(asker.call.left(REQUEST_LIMIT)?).await?;
+    let project = group.as_ref().map(|group| group.project.as_str());
+    let Gathered { found: all, missing } =
+        asker.client.all_histories(project.as_slice(), asker.call.left(REQUEST_LIMIT)?).await?;
     let wanted = all.iter().filter(|status| group.as_ref().is_none_or(|group| *group == status.group));
-    Ok(Json(Histories { histories: wanted.map(History::from).collect() }))
+    Ok(Json(Histories {
+        histories: wanted.map(History::from).collect(),
+        unreachable_clusters: MissingCluster::list(missing),
+    }))
 }

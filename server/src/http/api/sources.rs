@@ -13,6 +13,7 @@ use crate::http::input::{At, Sent};
 use crate::http::problem::Problem;
 use crate::http::visitors::Asker;
 use crate::operator::REQUEST_LIMIT;
+use crate::operator::federation::MissingCluster;
 use crate::operator::sources::{SourceList, SourceSummary};
 
 #[derive(Deserialize, IntoParams)]
@@ -44,14 +45,15 @@ pub struct RewindRequest {
 #[utoipa::path(get, path = "/v1/sources", tag = "sources",
     responses((status = 200, description = "The status of each source that the caller may see", body = SourceList)))]
 pub(super) async fn list_sources(asker: Asker) -> Answer<SourceList> {
-    Ok(Json(SourceList::from(&asker.client.sources(None, asker.call.left(REQUEST_LIMIT)?).await?)))
+    let all = asker.client.all_sources(asker.call.left(REQUEST_LIMIT)?).await?;
+    Ok(Json(SourceList { unreachable_clusters: MissingCluster::list(all.missing), ..SourceList::from(&all.found) }))
 }
 
 /// Get a source's status
 #[utoipa::path(get, path = "/v1/sources/{project}/{source}", tag = "sources", params(SourcePath),
     responses((status = 200, description = "The source's status", body = SourceSummary)))]
 pub(super) async fn get_source(asker: Asker, At(path): At<SourcePath>) -> Answer<SourceSummary> {
-    status(&asker, &path.full()).await
+    status(&asker, &path).await
 }
 
 /// Pause a source
@@ -87,12 +89,15 @@ pub(super) async fn rewind_source(asker: Asker, At(path): At<SourcePath>, sent: 
 
 async fn control(asker: &Asker, path: &SourcePath, action: SourceAction) -> Answer<SourceSummary> {
     let control = SourceControl { name: path.full(), action };
-    asker.client.control_source(&control, asker.call.left(REQUEST_LIMIT)?).await?;
-    status(asker, &control.name).await
+    let limit = asker.call.left(REQUEST_LIMIT)?;
+    asker.in_project(&path.project, |client| async move { Ok(client.control_source(&control, limit).await?) }).await?;
+    status(asker, path).await
 }
 
-async fn status(asker: &Asker, name: &str) -> Answer<SourceSummary> {
-    let answer = asker.client.sources(Some(name), asker.call.left(REQUEST_LIMIT)?).await?;
+async fn status(asker: &Asker, path: &SourcePath) -> Answer<SourceSummary> {
+    let (name, limit) = (&path.full(), asker.call.left(REQUEST_LIMIT)?);
+    let answer =
+        asker.in_project(&path.project, |client| async move { Ok(client.sources(Some(name), limit).await?) }).await?;
     let source = answer.sources.first().map(|source| Json(SourceSummary::new(source, answer.now_us)));
     source.ok_or_else(|| Problem::new(ErrorCode::NotFound, format!("there is no source {name}")))
 }

@@ -2,10 +2,12 @@
 
 use axum::Json;
 use serde::Deserialize;
+use stoa_client::Client;
 use utoipa::IntoParams;
 
 use super::Answer;
 use super::named::Named;
+use crate::http::host::Way;
 use crate::http::input::{At, With};
 use crate::http::problem::Problem;
 use crate::http::visitors::Asker;
@@ -31,7 +33,8 @@ pub(super) async fn group_statistics(
     At(named): At<Named>,
     With(selection): With<Selection>,
 ) -> Answer<Statistics> {
-    compute(&asker, Target::Group(&asker.group(&named).await?), selection).await
+    let (client, group) = asker.locate_group(&named).await?;
+    compute(&client, Target::Group(&group), selection).await
 }
 
 /// Get statistics of a view's features
@@ -44,13 +47,18 @@ pub(super) async fn view_statistics(
     At(named): At<Named>,
     With(selection): With<Selection>,
 ) -> Answer<Statistics> {
-    compute(&asker, Target::View(asker.open_view(named).await?.view.plan()), selection).await
+    let (client, view) = asker.locate_view(&named).await?;
+    compute(&client, Target::View(client.view_of(&view)?.plan()), selection).await
 }
 
-async fn compute(asker: &Asker, target: Target<'_>, Selection { features, against }: Selection) -> Answer<Statistics> {
+async fn compute(
+    client: &Client<Way>,
+    target: Target<'_>,
+    Selection { features, against }: Selection,
+) -> Answer<Statistics> {
     let names: Vec<String> = features.iter().flat_map(|names| names.split_terminator(',')).map(Into::into).collect();
     let against = against.filter(|name| !name.is_empty());
-    match Box::pin(statistics(&asker.client, target, &names, against.as_deref())).await {
+    match Box::pin(statistics(client, target, &names, against.as_deref())).await {
         Ok(found) => Ok(Json(found)),
         Err(StatisticsError::Request(error)) => Err(error.into()),
         Err(StatisticsError::Group(error)) => Err(error.into()),

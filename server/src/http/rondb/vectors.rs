@@ -108,7 +108,7 @@ impl<E, P> Request<E, P> {
             project: self.feature_store_name.to_ascii_lowercase(),
             name: format!("{}@{}", self.feature_view_name.to_ascii_lowercase(), self.feature_view_version),
         };
-        let open = asked.asker.open_view(named()).await;
+        let open = asked.asker.open_local_view(named()).await;
         let open = open.map_err(|problem| Reason::NoView.unopened(&asked.asker, &named(), problem))?;
         Ok((named().full()?, open))
     }
