@@ -8,7 +8,7 @@ use stoa_env::QuicTransport;
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::versions::CATALOG_VERSION;
 
-use super::confirm::confirm;
+use super::confirm::{confirm, confirm_clusters};
 use super::files::Files;
 use super::{Connect, say};
 use stoa_definitions::{Changes, Delete};
@@ -48,12 +48,12 @@ impl ApplyCommand {
                 }
             };
         // Also without changes, so that repeating the command checks again.
-        let unconfirmed = confirm(&client).await;
+        let (unconfirmed, clusters) = (confirm(&client).await, confirm_clusters(&client).await);
         if self.json {
             let version = version.0;
             let json = serde_json::json!({
                 "defined": defined, "unchanged": unchanged, "deleted": deleted, "version": version,
-                "unconfirmed_nodes": unconfirmed,
+                "unconfirmed_nodes": unconfirmed, "unconfirmed_clusters": clusters,
             });
             say(&json.to_string())?;
             return Ok(0);

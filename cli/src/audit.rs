@@ -6,13 +6,21 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
+use futures_util::future::join;
 use serde_json::Value;
+use stoa_client::{Client, Gathered};
+use stoa_env::QuicTransport;
 use stoa_protocol::access::{AuditChain, AuditRequest};
 
-use super::{Connect, say};
+use super::locate::warn_of_missing;
+use super::{Connect, note, say};
 use stoa_node::audit::check_line;
 
 const DEADLINE: Duration = Duration::from_secs(10);
+/// For all pages of one member.
+const CLUSTER_LIMIT: Duration = Duration::from_hours(1);
+/// Starts the field that an export puts before a record's own. The record's hash does not cover it.
+const CLUSTER_FIELD: &str = r#"{"cluster":""#;
 
 const EXAMPLES: &str = "Examples:
   stoa audit export > audit.jsonl
@@ -23,7 +31,8 @@ const EXAMPLES: &str = "Examples:
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub enum AuditCommand {
-    /// Print the audit records of all nodes as JSON lines, in time order.
+    /// Print the audit records of all nodes as JSON lines, in time order. A home cluster includes its members, and
+    /// exits with status 1 if one is missing.
     Export(ExportCommand),
     /// Verify that no record was modified or removed. Exits with status 1 on failure.
     Verify(VerifyCommand),
@@ -54,23 +63,57 @@ impl AuditCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
         match self {
             Self::Export(command) => {
-                let mut lines = fetch(&command.connect).await?;
+                let Gathered { found: mut lines, missing } = fetch(&command.connect).await?;
                 lines.retain(|(time, _)| *time >= command.since);
                 lines.sort_by(|one, other| one.0.cmp(&other.0));
                 let text: Vec<&str> = lines.iter().map(|(_, line)| line.as_str()).collect();
                 if !text.is_empty() {
                     say(&text.join("\n"))?;
                 }
-                Ok(0)
+                Ok((!missing.is_empty()).into())
             }
             Self::Verify(command) => command.run().await,
         }
     }
 }
 
-/// The records of all nodes with their times.
-async fn fetch(connect: &Connect) -> anyhow::Result<Vec<(String, String)>> {
+/// The records of this cluster and its members with their times.
+async fn fetch(connect: &Connect) -> anyhow::Result<Gathered<Vec<(String, String)>>> {
     let client = connect.client().await?;
+    let (own, federation) = join(fetch_cluster(&client), client.federation()).await;
+    let mut all = Gathered { found: own?, missing: Vec::new() };
+    // The audit log must stay readable without a metadata leader.
+    let warn = |error| note(&format!("warning: member clusters, if there are any, are not included: {error}"));
+    let Some(federation) = federation.map_err(warn).ok().filter(|of| !of.name.is_empty()) else { return Ok(all) };
+    let is_member = |name: &str| federation.is_home() && name != federation.name;
+    let ask = |member| async move { Ok(fetch_cluster(&member).await) };
+    let members = client.ask_clusters(&federation, is_member, CLUSTER_LIMIT, ask).await;
+    all.found = labelled(&federation.name, all.found);
+    for (cluster, records) in members {
+        match records {
+            Ok(Ok(records)) => all.found.extend(labelled(&cluster, records)),
+            Ok(Err(error)) => all.missing.push((cluster, format!("{error:#}"))),
+            Err(error) => all.missing.push((cluster, error.message)),
+        }
+    }
+    warn_of_missing(&all.missing);
+    Ok(all)
+}
+
+fn labelled(cluster: &str, records: Vec<(String, String)>) -> Vec<(String, String)> {
+    let start = format!("{CLUSTER_FIELD}{cluster}\",");
+    records.into_iter().map(|(time, line)| (time, line.replacen('{', &start, 1))).collect()
+}
+
+/// The cluster of an exported line, if it has one, and the line as its node wrote it.
+fn unlabelled(line: &str) -> (Option<&str>, String) {
+    match line.strip_prefix(CLUSTER_FIELD).and_then(|rest| rest.split_once("\",")) {
+        Some((cluster, rest)) => (Some(cluster), format!("{{{rest}")),
+        None => (None, line.to_owned()),
+    }
+}
+
+async fn fetch_cluster(client: &Client<QuicTransport>) -> anyhow::Result<Vec<(String, String)>> {
     let mut all = Vec::new();
     let nodes: Vec<_> = client.map().nodes.iter().map(|node| node.id).collect();
     for (node, chain) in nodes.iter().flat_map(|node| [(*node, AuditChain::Changes), (*node, AuditChain::Reads)]) {
@@ -93,40 +136,46 @@ async fn fetch(connect: &Connect) -> anyhow::Result<Vec<(String, String)>> {
 
 impl VerifyCommand {
     async fn run(self) -> anyhow::Result<u8> {
-        let lines: Vec<String> = match &self.file {
+        let (lines, missing): (Vec<String>, _) = match &self.file {
             Some(file) => {
                 let text = std::fs::read_to_string(file).with_context(|| format!("reading {}", file.display()))?;
-                text.lines().filter(|line| !line.trim().is_empty()).map(ToOwned::to_owned).collect()
+                (text.lines().filter(|line| !line.trim().is_empty()).map(ToOwned::to_owned).collect(), Vec::new())
             }
-            None => fetch(&self.connect).await?.into_iter().map(|(_, line)| line).collect(),
+            None => {
+                let all = fetch(&self.connect).await?;
+                (all.found.into_iter().map(|(_, line)| line).collect(), all.missing)
+            }
         };
         let (chains, wrong) = verify(&lines);
         for line in &wrong {
             say(line)?;
         }
-        let nodes: BTreeSet<u64> = chains.keys().map(|(node, _)| *node).collect();
+        let nodes: BTreeSet<&String> = chains.keys().map(|(node, _)| node).collect();
         let (records, of) = (lines.len(), nodes.len());
         match wrong.is_empty() {
             true => say(&format!("{records} records from {of} nodes verified"))?,
             false => say(&format!("{} of {records} records from {of} nodes failed verification", wrong.len()))?,
         }
-        Ok(u8::from(!wrong.is_empty()))
+        Ok(u8::from(!wrong.is_empty() || !missing.is_empty()))
     }
 }
 
-/// The node, and which of its chains.
-type Chain = (u64, String);
+/// The node with its cluster, and which of its chains.
+type Chain = (String, String);
 
 /// The last number and hash of each chain, and what is wrong.
 fn verify(lines: &[String]) -> (BTreeMap<Chain, (u64, String)>, Vec<String>) {
     let mut records = Vec::new();
     let mut wrong = Vec::new();
     for (at, line) in lines.iter().enumerate() {
-        match check_line(line) {
+        let (cluster, line) = unlabelled(line);
+        let of_cluster = cluster.map(|cluster| format!(" of cluster {cluster}")).unwrap_or_default();
+        match check_line(&line) {
             Some((record, hash, true)) => {
                 let number = |name: &str| record[name].as_u64().unwrap_or(0);
                 let prev = record["prev"].as_str().unwrap_or_default().to_owned();
-                let chain = (number("node"), record["chain"].as_str().unwrap_or_default().to_owned());
+                let node = format!("{}{of_cluster}", number("node"));
+                let chain = (node, record["chain"].as_str().unwrap_or_default().to_owned());
                 records.push((chain, number("number"), prev, hash));
             }
             _ => wrong.push(format!("line {}: the record was changed", at + 1)),

@@ -2,6 +2,7 @@
 
 pub(crate) mod source;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -11,6 +12,7 @@ use comfy_table::presets::UTF8_FULL_CONDENSED;
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
 use stoa_backup::{BackupOptions, Listed, Manifest, Pruned, Retention, back_up};
+use stoa_protocol::federation_status::FederationStatus;
 use stoa_protocol::text::timestamp;
 
 use self::source::{Access, select_project, take_project};
@@ -113,7 +115,14 @@ impl BackupCommand {
             allow_shrink: self.allow_shrink,
             bytes_per_s: self.max_rate.map(|mib| u64::from(mib) << 20),
         };
-        let client = self.connect.client().await?;
+        let (client, elsewhere) = match &options.project {
+            Some(project) => (crate::locate::client_for(&self.connect, project).await?, BTreeMap::new()),
+            None => {
+                let client = self.connect.client().await?;
+                let elsewhere = projects_elsewhere(&client.federation().await?);
+                (client, elsewhere)
+            }
+        };
         let manifest = back_up(&client, &repository, &options).await.map_err(explain)?;
         let pruned = repository.prune(self.keep.retention()).await;
         drop(repository);
@@ -122,6 +131,9 @@ impl BackupCommand {
         if self.access.json {
             let mut report = to_json(&manifest);
             report["pruned"] = json!(pruned.backups);
+            if !elsewhere.is_empty() {
+                report["projects_in_other_clusters"] = json!(elsewhere);
+            }
             return say(&report.to_string()).map(|()| status);
         }
         let totals = manifest.totals();
@@ -132,6 +144,9 @@ impl BackupCommand {
             HumanBytes(totals.added_bytes),
             HumanBytes(totals.bytes)
         ))?;
+        for (cluster, projects) in elsewhere {
+            say(&format!("Not included: the rows of {}, which are in cluster {cluster}.", projects.join(", ")))?;
+        }
         if !pruned.backups.is_empty() {
             say(&pruned_text(&pruned))?;
         }
@@ -176,6 +191,15 @@ impl Action {
         say(&if location.access.json { json.to_string() } else { text })?;
         Ok(is_damaged.into())
     }
+}
+
+/// By cluster, the projects of this catalog that have another primary.
+fn projects_elsewhere(federation: &FederationStatus) -> BTreeMap<String, Vec<String>> {
+    let mut projects = BTreeMap::<_, Vec<_>>::new();
+    for location in federation.projects.iter().map(|of| &of.definition).filter(|of| of.cluster != federation.name) {
+        projects.entry(location.cluster.clone()).or_default().push(location.project.clone());
+    }
+    projects
 }
 
 /// Adds a hint if the nodes do not know the request.

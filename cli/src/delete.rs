@@ -66,7 +66,7 @@ impl DeleteCommand {
                 other => unreachable!("a Timestamp was parsed as {other:?}"),
             },
         };
-        let client = self.connect.client().await?;
+        let client = crate::locate::client_for(&self.connect, &self.group).await?;
         let group = client.group(&self.group).await?;
         let columns = &group.definition().entity.keys;
         let rows = parse_keys(&format!("group {}", self.group), columns, &self.keys)?;

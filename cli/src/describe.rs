@@ -16,7 +16,7 @@ use stoa_protocol::facts::RowFacts;
 use stoa_protocol::{ErrorCode, Feature, FeatureGroup, OnExpired, Storage, Value};
 
 use super::source::{NOT_A_SOURCE, is_source_name};
-use super::{Connect, facts, history, say, values};
+use super::{Connect, facts, history, locate, say, values};
 
 const HISTORY_DEADLINE: std::time::Duration = std::time::Duration::from_secs(2);
 
@@ -38,7 +38,7 @@ pub struct DescribeCommand {
 impl DescribeCommand {
     /// Runs the command.
     pub async fn run(self) -> anyhow::Result<u8> {
-        let client = self.connect.client().await?;
+        let client = locate::client_or_local(&self.connect, &self.name).await?;
         if self.view {
             return self.show_view(&client, client.view(&self.name).await?.plan()).await;
         }
@@ -74,8 +74,20 @@ impl DescribeCommand {
             as_text += &facts::line("history", &history::status::summary(found));
             as_json["history"] = history::status::json(found);
         }
-        say(&if self.json { as_json.to_string() } else { as_text })?;
-        Ok(0)
+        self.print(client, as_text, as_json).await
+    }
+
+    async fn print(
+        &self,
+        client: &Client<QuicTransport>,
+        mut text: String,
+        mut json: serde_json::Value,
+    ) -> anyhow::Result<u8> {
+        if let Some(cluster) = locate::cluster_of(client, &self.name).await {
+            text += &facts::line("cluster", &cluster);
+            json["cluster"] = cluster.into();
+        }
+        say(&if self.json { json.to_string() } else { text }).map(|()| 0)
     }
 
     async fn show_source(&self, client: &Client<QuicTransport>) -> anyhow::Result<u8> {
@@ -106,8 +118,7 @@ impl DescribeCommand {
             as_text += &(facts::about(&found) + &facts::readers(&found));
             facts::add_json(&mut as_json, &found);
         }
-        say(&if self.json { as_json.to_string() } else { as_text })?;
-        Ok(0)
+        self.print(client, as_text, as_json).await
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use stoa_client::drops::Droppable;
 
-use super::confirm::confirm;
+use super::confirm::{confirm, confirm_clusters};
 use super::{Connect, say};
 
 /// How long the catalog may take to answer.
@@ -78,7 +78,7 @@ impl DropCommand {
             What::Group { name, connect } => (connect, Droppable::Group(name.clone()), format!("group {name}")),
             What::Source { name, connect } => (connect, Droppable::Source(name.clone()), format!("source {name}")),
             What::TrainingSet { name, connect } => {
-                connect.client().await?.drop_training_set(&name, DROP_DEADLINE).await?;
+                crate::locate::client_for(&connect, &name).await?.drop_training_set(&name, DROP_DEADLINE).await?;
                 return say(&format!("training set {name}: dropped")).map(|()| 0);
             }
             What::Grant { name, to, connect } => {
@@ -89,6 +89,7 @@ impl DropCommand {
         let client = connect.client().await?;
         let answer = client.drop(&what, DROP_DEADLINE).await?;
         confirm(&client).await;
+        confirm_clusters(&client).await;
         match answer.dropped {
             // A view or a group was there when it was looked up: an attempt whose answer was lost has dropped it.
             0 if matches!(what, Droppable::Grant { .. }) => say(&format!("{told}: nothing to drop"))?,

@@ -61,7 +61,7 @@ impl DumpCommand {
         let (start, writing) = (RealClock.boot(), || format!("cannot write {}", self.file.display()));
         let destination = if self.overwrite { Destination::Replace } else { Destination::New };
         destination.check(&self.file).with_context(writing)?;
-        let mut scan = self.connect.client().await?.scan(&self.group).await?;
+        let mut scan = crate::locate::client_for(&self.connect, &self.group).await?.scan(&self.group).await?;
         let mut file = DumpFile::create(&self.file, ArrowBatch::empty(scan.definition())).with_context(writing)?;
         let mut rows = 0;
         while let Some(page) = scan.next().await? {

@@ -3,7 +3,7 @@
 mod join;
 mod leave;
 mod promote;
-mod status;
+pub mod status;
 
 use std::io::IsTerminal;
 

@@ -1,5 +1,6 @@
 //! `stoa forget`: erases people from the online store and from history, and writes a receipt.
 
+mod clusters;
 mod history;
 mod keys;
 mod receipt;
@@ -10,6 +11,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
+use futures_util::future::join;
 use serde_json::json;
 use stoa::cli::keys::KEYS_HELP;
 use stoa_client::Client;
@@ -19,6 +21,7 @@ use stoa_protocol::KeyValue;
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::erasure::{ErasurePlan, ErasurePlanRequest};
 
+use self::clusters::{Erased, in_members};
 use self::receipt::Receipt;
 use crate::backup::source::Access;
 use crate::{Connect, note, say};
@@ -31,7 +34,8 @@ const MORE: &str = "Examples:
   stoa forget household household_id=7 --backups s3://backups/stoa
   stoa forget household --from requests.csv --receipt receipt.json --yes
 
-Repeating the command is safe, and finishes an erasure that was interrupted.
+Repeating the command is safe, and finishes an erasure that was interrupted. In a federation, run it in the home
+cluster, which reaches all members.
 
 Exit status: 0 on success; 1 on failure or if the erasure was not confirmed; 3 if the receipt lists problems.";
 
@@ -136,11 +140,14 @@ impl ForgetCommand {
         let draft = draft.with_context(|| format!("cannot write a receipt in {}", directory.display()))?;
         ensure!(!self.receipt.as_ref().is_some_and(|path| path.is_dir()), "--receipt must name a file");
 
-        let forgotten = client.forget(&request, &keys).await;
-        let forgotten = forgotten.context("the erasure may be incomplete; it is safe to run the command again")?;
-        let mut receipt = Receipt::of(&client, &self.entity, &forgotten);
-        history::erase(&client, &self, (&keys, &forgotten), &mut receipt).await;
-        remaining::list(&client, &self, &forgotten, &mut receipt).await;
+        let (federation, erase) = (client.federation().await?, |client| Erased::run(client, &request, &keys));
+        let (own, (mut erased, problems)) =
+            join(erase(client.clone()), in_members(&client, &federation, &plan, erase)).await;
+        erased.insert(0, own.context("the erasure may be incomplete; it is safe to run the command again")?);
+        let mut receipt = Receipt::of(&self.entity, &erased);
+        receipt.problems.extend(problems);
+        history::erase(&self, &keys, &erased, &mut receipt).await;
+        remaining::list(&self, &erased, &mut receipt).await;
         let path = self.receipt.clone().unwrap_or_else(|| receipt.default_name().into());
         let saved = receipt.save(draft, &path);
         say(&if self.access.json { serde_json::to_string(&receipt)? } else { receipt.to_string() })?;
@@ -213,19 +220,27 @@ impl ForgetCommand {
         plan: &ErasurePlan,
         keys: &[Vec<KeyValue>],
     ) -> anyhow::Result<u8> {
-        let lifted = client.lift_erasure(&self.entity, &plan.scope, keys).await?;
+        let lift = |client: Client<QuicTransport>| async move {
+            let lifted = client.lift_erasure(&self.entity, &plan.scope, keys).await?;
+            for (node, reason) in client.unconfirmed_nodes(stoa::operator::CONFIRM_LIMIT).await? {
+                note(&format!("warning: node {node} drops rows of these keys until it catches up ({reason})"));
+            }
+            Ok(lifted)
+        };
+        let (members, problems) = in_members(client, &client.federation().await?, plan, lift).await;
+        // Each cluster has a record of the same erasure.
+        let lifted = members.into_iter().fold(lift(client.clone()).await?, u64::max);
         let mut scopes = client.erasure_scopes().await?;
         scopes.retain(|scope| scope.columns == plan.scope.columns && !scope.excluded.contains(&self.entity));
         for name in self.exclude.iter().filter(|name| scopes.iter().any(|scope| !scope.excluded.contains(name))) {
             note(&format!("warning: erasures that also apply to {name} were not lifted; that needs --include {name}"));
         }
-        for (node, reason) in client.unconfirmed_nodes(stoa::operator::CONFIRM_LIMIT).await? {
-            note(&format!("warning: node {node} drops rows of these keys until it catches up ({reason})"));
-        }
+        problems.iter().for_each(|problem| note(&format!("warning: {problem}")));
         match self.access.json {
-            true => say(&json!({"lifted": lifted}).to_string())?,
+            true if problems.is_empty() => say(&json!({"lifted": lifted}).to_string())?,
+            true => say(&json!({"lifted": lifted, "problems": problems}).to_string())?,
             false => say(&format!("{} lifted", receipt::count(lifted, "erasure")))?,
         }
-        Ok(0)
+        Ok(if problems.is_empty() { 0 } else { INCOMPLETE })
     }
 }

@@ -87,7 +87,7 @@ impl GetCommand {
     /// Runs the command; exit status 1 if a value was unavailable.
     pub async fn run(self) -> anyhow::Result<u8> {
         let level = self.level()?;
-        let client = self.connect.client().await?;
+        let client = crate::locate::client_or_local(&self.connect, &self.view).await?;
         let view = client.view(&self.view).await?;
         let rows = parse_keys(&format!("view {}", self.view), &view.plan().keys, &self.keys)?;
         let answer = self.read(&view, &rows, level).await?;

@@ -7,7 +7,7 @@ use comfy_table::presets::UTF8_FULL_CONDENSED;
 use stoa_protocol::access::{ApiKey, KeyName, KeysRequest, Role};
 use stoa_protocol::text;
 
-use super::confirm::confirm;
+use super::confirm::{confirm, confirm_clusters};
 use super::{Connect, say};
 
 const EXAMPLES: &str = "Examples:
@@ -111,7 +111,9 @@ impl CreateCommand {
             .context("standard input is not a Hopsworks API key; expected 16 characters, a dot and a secret")?;
         let key = stoa::api_key::record(&whole, project, self.name, self.role.into(), self.days);
         let done = format!("adopted under the prefix {}", key.prefix);
-        self.connect.client().await?.keys(&KeysRequest::Add(key)).await?;
+        let client = self.connect.client().await?;
+        client.keys(&KeysRequest::Add(key)).await?;
+        confirm_clusters(&client).await;
         say(&done)?;
         Ok(0)
     }
@@ -119,7 +121,9 @@ impl CreateCommand {
     async fn run(self) -> anyhow::Result<u8> {
         let project = project_of(&self.connect)?;
         let (whole, key) = stoa::api_key::make(project, self.name, self.role.into(), self.days);
-        self.connect.client().await?.keys(&KeysRequest::Add(key)).await?;
+        let client = self.connect.client().await?;
+        client.keys(&KeysRequest::Add(key)).await?;
+        confirm_clusters(&client).await;
         say(&whole)?;
         Ok(0)
     }
@@ -159,6 +163,7 @@ impl DeleteCommand {
             return Err(anyhow::anyhow!("the project has no API key {}", self.name)).context("nothing was deleted");
         }
         confirm(&client).await;
+        confirm_clusters(&client).await;
         say(&format!("{} deleted", gone.len()))?;
         Ok(0)
     }

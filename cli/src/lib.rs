@@ -27,6 +27,7 @@ mod key;
 mod lineage;
 mod list;
 mod load;
+mod locate;
 mod memory;
 mod node;
 mod offline;

@@ -4,9 +4,12 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, bail};
 use clap::Args;
+use stoa_client::{Client, Gathered};
+use stoa_env::QuicTransport;
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::search::{LineageAnswer, LineageRequest, Link};
 
+use super::locate::warn_of_missing;
 use super::source::{NOT_A_SOURCE, is_source_name};
 use super::{Connect, say};
 
@@ -32,40 +35,46 @@ pub struct LineageCommand {
 impl LineageCommand {
     /// Runs the command.
     pub async fn run(self) -> anyhow::Result<u8> {
-        let answer = self.fetch().await?;
+        let client = self.connect.client().await?;
+        let Gathered { found: answer, missing } = self.fetch(&client).await?;
+        let (clusters, missing) = (client.clusters_of(answer.projects()).await, warn_of_missing(&missing));
         if self.json {
             let links = |links: &[Link]| -> serde_json::Value {
                 links.iter().map(|link| serde_json::json!({"from": link.from, "to": link.to})).collect()
             };
-            let json = serde_json::json!({
+            let mut json = serde_json::json!({
                 "name": answer.name, "above": links(&answer.above), "below": links(&answer.below),
             });
+            if !clusters.is_empty() {
+                json["clusters"] = serde_json::json!(clusters);
+                json["unreachable_clusters"] = serde_json::json!(missing);
+            }
             say(&json.to_string())?;
             return Ok(0);
         }
         let mut out = Vec::new();
         tree("derived from", &answer.name, &answer.above, &|link| &link.to, &|link| &link.from, &mut out);
         tree("read by", &answer.name, &answer.below, &|link| &link.from, &|link| &link.to, &mut out);
+        out.extend(clusters.iter().map(|(project, cluster)| format!("project {project} is in cluster {cluster}")));
         say(&out.join("\n"))?;
         Ok(0)
     }
 
-    async fn fetch(&self) -> anyhow::Result<LineageAnswer> {
+    async fn fetch(&self, client: &Client<QuicTransport>) -> anyhow::Result<Gathered<LineageAnswer>> {
         if is_source_name(&self.name) {
             let request = LineageRequest { of: Subject::Source(self.name.clone()), feature: None };
-            return self.connect.client().await?.lineage(&request).await.context(NOT_A_SOURCE);
+            return client.gather_lineage(&request).await.context(NOT_A_SOURCE);
         }
         let (name, feature) = match self.name.split_once('.') {
             Some((name, feature)) => (name, Some(feature.to_owned())),
             None => (self.name.as_str(), None),
         };
         let name = FullName::parse("a group or view", name)?;
-        let client = self.connect.client().await?;
         // A view may be called as a group is; the group is meant then.
         let of = |of: fn(FullName) -> Subject| LineageRequest { of: of(name.clone()), feature: feature.clone() };
-        Ok(match client.lineage(&of(Subject::Group)).await {
+        Ok(match client.gather_lineage(&of(Subject::Group)).await {
             Ok(answer) => answer,
-            Err(of_group) => match client.lineage(&of(Subject::View)).await {
+            Err(of_group) => match client.gather_lineage(&of(Subject::View)).await {
                 Ok(answer) => answer,
                 // Each says what there is, or whom to ask.
                 Err(of_view) => bail!("{of_group}\n{of_view}"),

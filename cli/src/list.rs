@@ -52,7 +52,9 @@ impl ListCommand {
             Some(Kind::View) => Some(ItemKind::View),
             Some(Kind::Source) => Some(ItemKind::Source),
             Some(Kind::TrainingSet) => {
-                return self.list_training_sets(client.training_sets(None, REQUEST_LIMIT).await?);
+                let sets = client.all_training_sets(None, &[], REQUEST_LIMIT).await?;
+                crate::locate::warn_of_missing(&sets.missing);
+                return self.list_training_sets(sets.found);
             }
         };
         let mut items = client.list().await?;

@@ -155,7 +155,7 @@ impl LoadCommand {
     /// Runs the command; the number is the exit status.
     pub async fn run(self) -> anyhow::Result<u8> {
         let buckets = Buckets::open(&self.files)?;
-        let client = self.connect.client().await?;
+        let client = crate::locate::client_for(&self.connect, &self.group).await?;
         let bad_rows = self
             .bad_rows
             .as_deref()

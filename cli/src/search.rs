@@ -1,5 +1,6 @@
 //! `stoa search`: features by words.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
@@ -94,7 +95,10 @@ impl SearchCommand {
         if let Some(file) = &self.clusters {
             return in_clusters(&clusters(file, &self.connect)?, &request, self.json).await;
         }
-        let answer = self.connect.client().await?.search(&request).await?;
+        let client = self.connect.client().await?;
+        let answer = client.search(&request).await?;
+        let clusters = client.clusters_of(answer.found.iter().filter_map(project_of).collect()).await;
+        let json = |found| json(found, project_of(found).and_then(|project| clusters.get(project)));
         match self.json {
             true => say(&serde_json::Value::from_iter(answer.found.iter().map(json)).to_string())?,
             false if answer.found.is_empty() => say("no matches in the catalog")?,
@@ -105,7 +109,7 @@ impl SearchCommand {
                     more if self.limit < FOUND_MAX => format!("\nand {more} more: increase --limit to show them"),
                     more => format!("\nand {more} more: add search terms or filters"),
                 };
-                say(&format!("{}{more}", table(&answer.found)))?;
+                say(&format!("{}{more}", table(&answer.found, &clusters)))?;
             }
         }
         Ok(0)
@@ -147,13 +151,9 @@ async fn in_clusters(clusters: &[(String, Connect)], request: &SearchRequest, as
     for (name, connect) in clusters {
         let answer = async { anyhow::Ok(connect.client().await?.search(request).await?) }.await;
         match answer {
-            Ok(answer) if as_json => all.extend(answer.found.iter().map(|found| {
-                let mut found = json(found);
-                found["cluster"] = name.clone().into();
-                found
-            })),
+            Ok(answer) if as_json => all.extend(answer.found.iter().map(|found| json(found, Some(name)))),
             Ok(answer) if answer.found.is_empty() => say(&format!("no matches in cluster {name}"))?,
-            Ok(answer) => say(&format!("{name}\n{}", table(&answer.found)))?,
+            Ok(answer) => say(&format!("{name}\n{}", table(&answer.found, &BTreeMap::new())))?,
             Err(error) => {
                 failed = 1;
                 eprintln!("stoa: cluster {name}: {error:#}");
@@ -177,24 +177,32 @@ fn kind_name(kind: FoundKind) -> &'static str {
     }
 }
 
-fn table(found: &[Found]) -> Table {
+fn project_of(found: &Found) -> Option<&str> {
+    found.name.split('/').next().filter(|_| found.kind != FoundKind::Entity)
+}
+
+/// `clusters` is by project, and empty outside a federation.
+fn table(found: &[Found], clusters: &BTreeMap<String, String>) -> Table {
+    let cluster_header = (!clusters.is_empty()).then_some("cluster");
+    let header = ["kind", "name", "type", "owner", "readers", "description"];
     let mut table = Table::new();
-    table.load_style(UTF8_FULL_CONDENSED).set_header(["kind", "name", "type", "owner", "readers", "description"]);
+    table.load_style(UTF8_FULL_CONDENSED).set_header(header.into_iter().chain(cluster_header));
     for one in found {
         let (readers, owner) = (one.readers.to_string(), one.owner.clone());
         let description = match one.deprecated.is_empty() {
             true => one.description.clone(),
             false => format!("{} ({})", one.description, one.deprecated).trim().to_owned(),
         };
-        table.add_row([kind_name(one.kind).to_owned(), one.name.clone(), one.ty.clone(), owner, readers, description]);
+        let row = [kind_name(one.kind).to_owned(), one.name.clone(), one.ty.clone(), owner, readers, description];
+        table.add_row(row.iter().chain(project_of(one).and_then(|project| clusters.get(project))));
     }
     table
 }
 
-fn json(found: &Found) -> serde_json::Value {
+fn json(found: &Found, cluster: Option<&String>) -> serde_json::Value {
     let Found { kind, name, ty, description, owner, tags, entity, readers, deprecated } = found;
     let some = |text: &String| (!text.is_empty()).then(|| text.clone());
-    serde_json::json!({
+    let mut json = serde_json::json!({
         "kind": kind_name(*kind),
         "name": name,
         "type": some(ty),
@@ -204,5 +212,9 @@ fn json(found: &Found) -> serde_json::Value {
         "entity": some(entity),
         "readers": readers,
         "deprecated": some(deprecated),
-    })
+    });
+    if let Some(cluster) = cluster {
+        json["cluster"] = cluster.as_str().into();
+    }
+    json
 }

@@ -1,6 +1,6 @@
 //! `stoa source`: shows and controls Kafka sources.
 
-mod status;
+pub mod status;
 
 use clap::{Args, Subcommand};
 use stoa::operator::REQUEST_LIMIT;
@@ -68,7 +68,7 @@ pub struct Target {
 
 impl Target {
     async fn control(self, action: SourceAction) -> anyhow::Result<u8> {
-        let (client, name) = (self.connect.client().await?, self.name);
+        let (client, name) = (crate::locate::client_for(&self.connect, &self.name).await?, self.name);
         let mut outcome = match action {
             SourceAction::Pause => "paused".to_owned(),
             SourceAction::Resume => "resumed".to_owned(),

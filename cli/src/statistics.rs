@@ -40,7 +40,7 @@ pub struct StatisticsCommand {
 impl StatisticsCommand {
     /// Runs the command.
     pub async fn run(self) -> anyhow::Result<u8> {
-        let client = self.options.connect.client().await?;
+        let client = crate::locate::client_or_local(&self.options.connect, &self.name).await?;
         let (group, view);
         let target = match if self.view { None } else { Some(client.group(&self.name).await) } {
             Some(Ok(found)) => {

@@ -8,13 +8,14 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use stoa_client::{Client, Forgotten};
+use stoa_client::Client;
 use stoa_env::QuicTransport;
 use stoa_protocol::KeyValue;
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::history::{HistorySetting, HistoryState, HistoryStatus};
 
 use super::ForgetCommand;
+use super::clusters::Erased;
 use super::receipt::{Receipt, TableRows};
 
 /// It covers an election.
@@ -31,27 +32,27 @@ enum Line {
     Searched { searched: String, training_sets: Vec<String> },
 }
 
-pub(super) async fn erase(
-    client: &Client<QuicTransport>,
-    command: &ForgetCommand,
-    erasure: (&[Vec<KeyValue>], &Forgotten),
-    receipt: &mut Receipt,
-) {
-    let done = async {
-        let histories = client.histories(DEADLINE).await?;
-        run(command, &histories, erasure, receipt)?;
-        if command.history.is_empty() {
-            receipt.problems.extend(unlocated(client, &histories, &erasure.1.plan.groups).await?.iter().map(|name| {
+/// One job covers all clusters, because they can share a destination.
+pub(super) async fn erase(command: &ForgetCommand, keys: &[Vec<KeyValue>], clusters: &[Erased], receipt: &mut Receipt) {
+    let (mut histories, failed) = (Vec::new(), |error: anyhow::Error| format!("history was not erased: {error:#}"));
+    for of in clusters {
+        let listed = async {
+            histories.extend(of.client.histories(DEADLINE).await?);
+            let groups = Vec::from_iter(of.plan.groups.iter().filter(|name| of.is_primary(name)).cloned());
+            if command.history.is_empty() { unlocated(&of.client, &histories, &groups).await } else { Ok(Vec::new()) }
+        };
+        match listed.await {
+            Ok(unlocated) => receipt.problems.extend(unlocated.iter().map(|name| {
                 format!(
                     "{name} has history, but no archiver has reported its table, as after a restore; pass --history \
                      DEST, or run `stoa archive` first"
                 )
-            }));
+            })),
+            Err(error) => receipt.problems.push(of.label(failed(error))),
         }
-        anyhow::Ok(())
-    };
-    if let Err(error) = done.await {
-        receipt.problems.push(format!("history was not erased: {error:#}"));
+    }
+    if let Err(error) = run(command, &histories, (keys, clusters), receipt) {
+        receipt.problems.push(failed(error));
     }
 }
 
@@ -81,7 +82,7 @@ async fn unlocated(
 fn run(
     command: &ForgetCommand,
     histories: &[HistoryStatus],
-    (keys, forgotten): (&[Vec<KeyValue>], &Forgotten),
+    (keys, clusters): (&[Vec<KeyValue>], &[Erased]),
     receipt: &mut Receipt,
 ) -> anyhow::Result<()> {
     // An archiver reports a table before it reads rows, so one that has not reported yet will see the erasure.
@@ -90,23 +91,25 @@ fn run(
     if archived().next().is_none() && command.history.is_empty() {
         return Ok(());
     }
-    let affected = || archived().filter(|history| forgotten.plan.groups.contains(&history.group.to_string()));
+    let (plan, groups) = (&clusters[0].plan, BTreeSet::from_iter(clusters.iter().flat_map(|of| &of.plan.groups)));
+    let affected = || archived().filter(|history| groups.contains(&history.group.to_string()));
     let is_running = |history: &&HistoryStatus| {
         history.state() == HistoryState::Archiving && history.report_age_us < Some(REPORT_AGE_US_MAX)
     };
-    let scope = &forgotten.plan.scope;
+    let scope = &plan.scope;
     let job = json!({
         "command": "forget",
         "columns": Vec::from_iter(scope.columns.iter().map(|column| json!([column.name, column.ty.to_string()]))),
-        "included": Vec::from_iter(forgotten.plan.entities.iter().chain(&command.include).chain([&command.entity])),
+        "included": Vec::from_iter(plan.entities.iter().chain(&command.include).chain([&command.entity])),
         "excluded": Vec::from_iter(scope.excluded.iter().chain(&command.exclude_history)),
-        "erased_us": forgotten.erased_us,
+        "erased_us": clusters.iter().map(|of| of.forgotten.erased_us).max(),
+        "clusters": Vec::from_iter(clusters.iter().map(|of| of.client.map().cluster.to_string())),
     });
     // Keys are private, and none of this need fit the environment.
     let column = |at: usize| Value::from_iter(keys.iter().map(|key| value(&key[at])));
     let input = json!({
         "keys": Vec::from_iter((0..scope.columns.len()).map(column)),
-        "until_us": Vec::from_iter(forgotten.keys.iter().map(|(_, until_us)| *until_us)),
+        "until_us": Vec::from_iter((0..keys.len()).map(|at| clusters.iter().map(|of| of.forgotten.keys[at].1).max())),
         "flush": Vec::from_iter(affected().filter(is_running).map(|history| history.group.to_string())),
         "tables": Vec::from_iter(affected().map(|history| &history.report.location)),
         "known_destinations": destinations,

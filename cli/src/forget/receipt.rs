@@ -6,11 +6,10 @@ use std::io::Write;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use stoa_client::{Client, Forgotten};
-use stoa_env::QuicTransport;
 use stoa_protocol::text::timestamp;
 use tempfile::NamedTempFile;
 
+use super::clusters::Erased;
 use crate::dump::file::directory_of;
 
 /// Items of one kind that the text lists. The file has all.
@@ -40,6 +39,10 @@ pub(super) struct Receipt {
 struct GroupRows {
     group: String,
     rows: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cluster: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    mirror: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -63,14 +66,22 @@ pub(super) struct Remaining {
 }
 
 impl Receipt {
-    /// The part about the online store.
-    pub fn of(client: &Client<QuicTransport>, entity: &str, forgotten: &Forgotten) -> Self {
-        let groups = || forgotten.plan.groups.iter().zip(&forgotten.groups);
-        let failed = groups()
-            .filter_map(|(name, erased)| Some(format!("{name} may still have rows: {}", erased.error.as_ref()?)));
-        let unconfirmed = forgotten.unconfirmed.iter().map(|(node, reason)| {
-            format!("node {node} has not confirmed the erasure, and may serve or accept old rows ({reason})")
-        });
+    /// The part about the online store. The first cluster is the one that the command ran in.
+    pub fn of(entity: &str, clusters: &[Erased]) -> Self {
+        let (Erased { client, forgotten, .. }, mut groups, mut problems) = (&clusters[0], Vec::new(), Vec::new());
+        for of in clusters {
+            for (name, erased) in of.forgotten.plan.groups.iter().zip(&of.forgotten.groups) {
+                let (cluster, mirror) = (of.cluster().map(str::to_owned), !of.is_primary(name));
+                groups.push(GroupRows { group: name.clone(), rows: erased.rows, cluster, mirror });
+                problems
+                    .extend(erased.error.iter().map(|error| of.label(format!("{name} may still have rows: {error}"))));
+            }
+            problems.extend(of.forgotten.unconfirmed.iter().map(|(node, reason)| {
+                of.label(format!(
+                    "node {node} has not confirmed the erasure, and may serve or accept old rows ({reason})"
+                ))
+            }));
+        }
         let mismatched = forgotten.plan.mismatched.iter().map(|name| {
             format!(
                 "entity {name} has these key columns with another type, and was not erased; run `stoa forget {name}` \
@@ -82,12 +93,12 @@ impl Receipt {
             entity: entity.to_owned(),
             erased_at: timestamp(forgotten.erased_us),
             key_hashes: forgotten.keys.iter().map(|(hash, _)| hash.to_string()).collect(),
-            groups: groups().map(|(name, erased)| GroupRows { group: name.clone(), rows: erased.rows }).collect(),
+            groups,
             history: Vec::new(),
             remaining: Vec::new(),
             searched: Vec::new(),
             saved_sets: Vec::new(),
-            problems: failed.chain(unconfirmed).chain(mismatched).collect(),
+            problems: problems.into_iter().chain(mismatched).collect(),
         }
     }
 
@@ -107,7 +118,11 @@ impl fmt::Display for Receipt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let keys = count(self.key_hashes.len() as u64, "key");
         write!(f, "Erased {keys} of {} at {}.", self.entity, self.erased_at)?;
-        let groups = self.groups.iter().map(|of| format!("{}: {}", of.group, count(of.rows, "row")));
+        let groups = self.groups.iter().map(|of| {
+            let place = if of.mirror { ", mirror in" } else { " in" };
+            let place = of.cluster.as_ref().map(|cluster| format!("{place} cluster {cluster}")).unwrap_or_default();
+            format!("{}{place}: {}", of.group, count(of.rows, "row"))
+        });
         section(f, "\nOnline store:", groups.collect())?;
         let tables = self.history.iter().map(|of| format!("{}: {}", of.table, count(of.rows, "row")));
         if !self.history.is_empty() {

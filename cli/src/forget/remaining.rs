@@ -6,12 +6,15 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use stoa_client::Forgotten;
 use stoa_env::QuicTransport;
+use stoa_protocol::erasure::ErasurePlan;
+use stoa_protocol::federation::mirror_consumer;
 use stoa_protocol::history::HISTORY_CONSUMER;
 use stoa_protocol::listing::ItemKind;
 use stoa_protocol::text::timestamp;
 use stoa_protocol::{NodeId, PartitionId};
 
 use super::ForgetCommand;
+use super::clusters::Erased;
 use super::receipt::{Receipt, Remaining};
 
 type Client = stoa_client::Client<QuicTransport>;
@@ -31,28 +34,24 @@ const EXPORTS: &str = "Exported training sets, until you delete them or export t
 const CONSUMERS: &str = "Whatever these change stream consumers have stored. They receive the deletes.";
 const TOPICS: &str = "Kafka topics and their dead letters, until Kafka's retention removes the records.";
 
-pub(super) async fn list(client: &Client, command: &ForgetCommand, forgotten: &Forgotten, receipt: &mut Receipt) {
-    let (now_us, plan) = (client.cluster_time_us().await, &forgotten.plan);
-    let groups = || plan.groups.iter().zip(&forgotten.groups);
-    let tombstones = groups().filter(|(_, erased)| !erased.partitions.is_empty()).map(|(name, erased)| {
-        let until = timestamp(now_us.saturating_add(erased.late_horizon_us));
-        (json!({"group": name, "until": until}), format!("{name}: {until}"))
-    });
+pub(super) async fn list(command: &ForgetCommand, clusters: &[Erased], receipt: &mut Receipt) {
+    // These consumers feed mirrors that have been erased too.
+    let mirrors = Vec::from_iter(clusters.iter().filter_map(Erased::cluster).map(mirror_consumer));
     let tables = receipt.history.iter().map(|erased| (json!({"table": erased.table}), erased.table.clone()));
     let searched = match receipt.searched.is_empty() {
         true => "no destination was searched".to_owned(),
         false => format!("searched only {}", receipt.searched.join(", ")),
     };
     let found = [
-        ("nodes", NODES, Ok(nodes(client, forgotten))),
-        ("tombstones", TOMBSTONES, Ok(tombstones.collect())),
+        ("nodes", NODES, of_each(clusters, async |client, of| Ok(nodes(client, of))).await),
+        ("tombstones", TOMBSTONES, of_each(clusters, tombstones).await),
         ("storage_versions", VERSIONS, Ok(tables.collect())),
         ("other_history", ELSEWHERE, Ok(vec![(json!({"searched": receipt.searched}), searched)])),
-        ("backups", BACKUPS, Ok(backups(command, forgotten, &mut receipt.problems).await)),
-        ("training_sets", SETS, training_sets(client, forgotten, &receipt.saved_sets, &mut receipt.problems).await),
-        ("exports", EXPORTS, exports(client, forgotten).await),
-        ("consumers", CONSUMERS, consumers(client, forgotten).await),
-        ("kafka_topics", TOPICS, topics(client, forgotten).await),
+        ("backups", BACKUPS, Ok(backups(command, &clusters[0].plan, &mut receipt.problems).await)),
+        ("training_sets", SETS, training_sets(clusters, &receipt.saved_sets, &mut receipt.problems).await),
+        ("exports", EXPORTS, of_each(clusters, exports).await),
+        ("consumers", CONSUMERS, of_each(clusters, async |client, of| consumers(client, of, &mirrors).await).await),
+        ("kafka_topics", TOPICS, of_each(clusters, topics).await),
     ];
     for (kind, note, items) in found {
         match items {
@@ -64,6 +63,33 @@ pub(super) async fn list(client: &Client, command: &ForgetCommand, forgotten: &F
             Err(error) => receipt.problems.push(format!("the {} were not listed: {error:#}", kind.replace('_', " "))),
         }
     }
+}
+
+/// The items of all clusters. In a federation, each names its cluster.
+async fn of_each(
+    clusters: &[Erased],
+    find: impl AsyncFn(&Client, &Forgotten) -> anyhow::Result<Items>,
+) -> anyhow::Result<Items> {
+    let mut items = Items::new();
+    for of in clusters {
+        let found = find(&of.client, &of.forgotten).await;
+        for (mut item, line) in found.map_err(|error| anyhow::anyhow!(of.label(format!("{error:#}"))))? {
+            if let Some(cluster) = of.cluster() {
+                item["cluster"] = cluster.into();
+            }
+            items.push((item, of.label(line)));
+        }
+    }
+    Ok(items)
+}
+
+async fn tombstones(client: &Client, forgotten: &Forgotten) -> anyhow::Result<Items> {
+    let (now_us, groups) = (client.cluster_time_us().await, forgotten.plan.groups.iter().zip(&forgotten.groups));
+    let items = groups.filter(|(_, erased)| !erased.partitions.is_empty()).map(|(name, erased)| {
+        let until = timestamp(now_us.saturating_add(erased.late_horizon_us));
+        (json!({"group": name, "until": until}), format!("{name}: {until}"))
+    });
+    Ok(items.collect())
 }
 
 fn nodes(client: &Client, forgotten: &Forgotten) -> Items {
@@ -81,17 +107,16 @@ fn nodes(client: &Client, forgotten: &Forgotten) -> Items {
     nodes.into_iter().map(item).collect()
 }
 
-async fn backups(command: &ForgetCommand, forgotten: &Forgotten, problems: &mut Vec<String>) -> Items {
+async fn backups(command: &ForgetCommand, plan: &ErasurePlan, problems: &mut Vec<String>) -> Items {
     let mut items = Items::new();
     if command.backups.is_empty() {
         // The cluster has no record of backups of single projects.
-        let last = forgotten.plan.last_backup_us.map(timestamp);
+        let last = plan.last_backup_us.map(timestamp);
         let known = last.as_ref().map(|last| format!(" (the last of the whole cluster began at {last})"));
         let line = format!("backups were not searched{}; pass --backups DEST to list them", known.unwrap_or_default());
         items.push((json!({"destination": null, "started": last}), line));
     }
-    let is_affected =
-        |project: &String| forgotten.plan.groups.iter().any(|name| name.split('/').next() == Some(project));
+    let is_affected = |project: &String| plan.groups.iter().any(|name| name.split('/').next() == Some(project));
     for destination in &command.backups {
         let listed = match async { anyhow::Ok(command.access.open(destination)?.list().await?) }.await {
             Ok(listed) if listed.is_empty() => Err("there are none".to_owned()),
@@ -117,11 +142,11 @@ async fn backups(command: &ForgetCommand, forgotten: &Forgotten, problems: &mut 
 }
 
 async fn training_sets(
-    client: &Client,
-    forgotten: &Forgotten,
+    clusters: &[Erased],
     directories: &[String],
     problems: &mut Vec<String>,
 ) -> anyhow::Result<Items> {
+    let Erased { client, forgotten, .. } = &clusters[0];
     let mut hidden = BTreeSet::from_iter(&forgotten.plan.views);
     if hidden.is_empty() && directories.is_empty() {
         return Ok(Items::new());
@@ -137,7 +162,10 @@ async fn training_sets(
             .iter()
             .map(|view| format!("the training sets and exports of {view} are visible only to its project and admin")),
     );
-    let sets = client.training_sets(None, DEADLINE).await?;
+    let mut sets = Vec::new();
+    for of in clusters {
+        sets.extend(of.client.training_sets(None, DEADLINE).await?);
+    }
     let unrecorded = directories.iter().filter(|path| !sets.iter().any(|set| set.location == **path)).map(|path| {
         (json!({"name": null, "view": null, "location": path}), format!("{path}, of a dropped or hidden training set"))
     });
@@ -164,10 +192,11 @@ async fn exports(client: &Client, forgotten: &Forgotten) -> anyhow::Result<Items
     Ok(items)
 }
 
-async fn consumers(client: &Client, forgotten: &Forgotten) -> anyhow::Result<Items> {
+async fn consumers(client: &Client, forgotten: &Forgotten, mirrors: &[String]) -> anyhow::Result<Items> {
     let mut items = Items::new();
     for group in &forgotten.plan.groups {
-        for consumer in client.followers(group).await?.into_iter().filter(|of| of.name != HISTORY_CONSUMER) {
+        let all = client.followers(group).await?;
+        for consumer in all.into_iter().filter(|of| of.name != HISTORY_CONSUMER && !mirrors.contains(&of.name)) {
             let line = format!("{} of {group}, registered by {}", consumer.name, consumer.owner);
             items.push((json!({"group": group, "name": consumer.name, "owner": consumer.owner}), line));
         }

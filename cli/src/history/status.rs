@@ -6,10 +6,12 @@ use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use serde_json::{Value, json};
 use stoa::operator::REQUEST_LIMIT;
+use stoa_client::Gathered;
 use stoa_protocol::history::{HistoryState, HistoryStatus};
 
 use crate::describe::duration;
 use crate::facts::ago;
+use crate::locate::{route, warn_of_missing};
 use crate::options::Options;
 
 #[derive(Debug, Args)]
@@ -24,8 +26,9 @@ pub struct StatusCommand {
 impl StatusCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
         let client = self.options.connect.client().await?;
-        let mut histories = client.histories(REQUEST_LIMIT).await?;
-        if let Some(name) = &self.group {
+        let Gathered { found: histories, missing } = if let Some(name) = &self.group {
+            let client = route(&client, name).await?;
+            let mut histories = client.histories(REQUEST_LIMIT).await?;
             let id = client.group(name).await?.definition().id;
             histories.retain(|history| history.group_id == id);
             if histories.is_empty() {
@@ -33,9 +36,16 @@ impl StatusCommand {
                     "{name} has no history, or is being restored; to turn it on, set `history: true` and `stoa apply`"
                 );
             }
+            Gathered { found: histories, missing: Vec::new() }
+        } else {
+            client.all_histories(&[], REQUEST_LIMIT).await?
+        };
+        let mut listed = json!({"histories": Value::from_iter(histories.iter().map(json))});
+        if !missing.is_empty() {
+            listed["unreachable_clusters"] = json!(warn_of_missing(&missing));
         }
-        self.options.print(&json!({"histories": Value::from_iter(histories.iter().map(json))}), &text(&histories))?;
-        Ok(histories.iter().any(|history| !warnings(history).is_empty()).into())
+        self.options.print(&listed, &text(&histories))?;
+        Ok((!missing.is_empty() || histories.iter().any(|history| !warnings(history).is_empty())).into())
     }
 }
 

@@ -5,8 +5,10 @@ use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use stoa::operator::REQUEST_LIMIT;
 use stoa::operator::sources::{SourceList, SourceSummary};
+use stoa_client::Gathered;
 use stoa_protocol::source_status::{SourceState, SourceStatus};
 
+use crate::locate::{route, warn_of_missing};
 use crate::options::WaitOptions;
 
 /// `--wait` ignores reports received sooner than this after it started, because their end offsets may be older.
@@ -23,10 +25,17 @@ pub struct StatusCommand {
 
 impl StatusCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
-        let (client, mut wait) = self.options.connect().await?;
+        let (mut client, mut wait) = self.options.connect().await?;
+        if let Some(name) = &self.name {
+            client = route(&client, name).await?;
+        }
         let mut started_us = None;
-        let (answer, is_done) = loop {
-            let answer = match client.sources(self.name.as_deref(), REQUEST_LIMIT).await {
+        let (answer, missing, is_done) = loop {
+            let answer = match self.name.as_deref() {
+                None => client.all_sources(REQUEST_LIMIT).await,
+                name => client.sources(name, REQUEST_LIMIT).await.map(|found| Gathered { found, missing: Vec::new() }),
+            };
+            let Gathered { found: answer, missing } = match answer {
                 Ok(answer) => answer,
                 Err(error) => {
                     wait.retry(error).await?;
@@ -35,19 +44,23 @@ impl StatusCommand {
             };
             let since_us = *started_us.get_or_insert(answer.now_us) + SETTLE_US;
             let mut awaited = answer.sources.iter().filter(|source| self.name.is_some() || !source.paused);
-            let Some(reason) = awaited.find_map(|source| waits_for(source, since_us)) else {
-                break (answer, true);
+            let unreachable = missing.first().map(|(cluster, reason)| format!("cluster {cluster}: {reason}"));
+            let Some(reason) = awaited.find_map(|source| waits_for(source, since_us)).or(unreachable) else {
+                break (answer, missing, true);
             };
             // Waiting does not help a stopped source.
             if answer.sources.iter().any(|source| source.stopped.is_some()) || !wait.again(reason).await {
-                break (answer, false);
+                break (answer, missing, false);
             }
         };
-        let list = SourceList::from(&answer);
+        let list = SourceList { unreachable_clusters: warn_of_missing(&missing), ..SourceList::from(&answer) };
         let partitions = list.sources.iter().filter(|_| self.name.is_some()).map(partition_table);
         self.options.output.print(&list, &(overview(&list) + &partitions.collect::<String>()))?;
         let has_failed = |source: &SourceStatus| matches!(source.state(), SourceState::Stopped | SourceState::Stalled);
-        Ok(self.options.exit_status(is_done, &wait).max(answer.sources.iter().any(has_failed).into()))
+        Ok(self
+            .options
+            .exit_status(is_done, &wait)
+            .max((answer.sources.iter().any(has_failed) || !missing.is_empty()).into()))
     }
 }
 
@@ -108,7 +121,7 @@ fn partition_table(source: &SourceSummary) -> String {
     if source.partitions.is_empty() { String::new() } else { format!("\n{table}") }
 }
 
-fn delay(seconds: f64) -> String {
+pub fn delay(seconds: f64) -> String {
     match seconds {
         ..120.0 => format!("{seconds:.1} s"),
         120.0..7_200.0 => format!("{:.0} min", seconds / 60.0),

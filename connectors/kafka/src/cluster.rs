@@ -47,6 +47,11 @@ impl Cluster {
         Ok(Self { client, runtime: runtime.clone(), started: Instant::now(), started_us: Arc::default() })
     }
 
+    /// The cluster of the federation that runs a source.
+    pub fn for_source(self, name: &str) -> anyhow::Result<Self> {
+        Ok(Self { client: self.runtime.block_on(self.client.for_project(name))?, ..self })
+    }
+
     pub fn id(&self) -> ClusterId {
         self.client.map().cluster
     }

@@ -59,8 +59,8 @@ fn run() -> anyhow::Result<u8> {
     match &job.command {
         Command::Run { sources, name } => worker::run(runtime.handle(), &job.cluster, kafka, sources, name.clone()),
         Command::DryRun { sources } => dry_run::run(&connect()?, &kafka, sources),
-        Command::DeadLetters { source, json } => replay::list(&connect()?, &kafka, source, *json),
-        Command::Replay { source } => replay::replay(&connect()?, &kafka, source),
+        Command::DeadLetters { source, json } => replay::list(&connect()?.for_source(source)?, &kafka, source, *json),
+        Command::Replay { source } => replay::replay(&connect()?.for_source(source)?, &kafka, source),
     }
 }
 

@@ -153,7 +153,9 @@ impl Worker<'_> {
         let wanted = answer.sources.into_iter().filter(|source| source.may_run && is_wanted(source));
         let wanted: BTreeMap<_, _> = wanted.map(|source| (source.definition.full_name(), source)).collect();
         for (name, _) in self.running.extract_if(.., |name, _| !wanted.contains_key(name)) {
-            tracing::info!("source {name} was dropped, or this worker may no longer run it");
+            tracing::info!(
+                "source {name} was dropped or moved to another cluster, or this worker may no longer run it"
+            );
         }
         for (name, source) in wanted {
             let group = self.cluster.group(&source)?;
