@@ -80,6 +80,12 @@ impl Connection {
         self.client.set_token(token);
     }
 
+    /// The connection to the cluster that has a project, or the project of `project/name`.
+    fn for_project(&self, py: Python<'_>, name: &str) -> PyResult<Self> {
+        let client = self.engine.wait(py, self.client.for_project(name))?.map_err(of_admin)?;
+        Ok(Self { client: client.into(), engine: self.engine.clone().into() })
+    }
+
     fn view(&self, py: Python<'_>, name: &str) -> PyResult<View> {
         let view = self.engine.wait(py, self.client.view(name))?.map_err(of_read)?;
         Ok(View { view: view.into(), engine: self.engine.clone().into() })
@@ -194,6 +200,13 @@ impl Connection {
         Ok(sets.map_err(of_admin)?.into_iter().map(SavedSet::from).collect())
     }
 
+    /// Those of this cluster and its members, and a warning for each member that did not respond.
+    fn all_training_sets(&self, py: Python<'_>) -> PyResult<(Vec<SavedSet>, Vec<String>)> {
+        let all = self.engine.wait(py, self.client.all_training_sets(None, &[], RECORD_DEADLINE))?.map_err(of_admin)?;
+        let warnings = all.missing.iter().map(|(cluster, why)| format!("cluster {cluster} is not included: {why}"));
+        Ok((all.found.into_iter().map(SavedSet::from).collect(), warnings.collect()))
+    }
+
     fn training_profile(&self, py: Python<'_>, name: &str) -> PyResult<String> {
         Ok(self.engine.wait(py, self.client.training_set(name, RECORD_DEADLINE))?.map_err(of_admin)?.profile)
     }
@@ -219,6 +232,12 @@ impl Connection {
             return Err(invalid(format!("{count} features requested; a read must have 1 to {VIEW_FEATURES_MAX}")));
         }
         let groups: Vec<FeatureGroup> = parts.iter().map(|(of, _)| of.get().group.definition().clone()).collect();
+        let client = parts[0].0.get().group.client();
+        if let Some(at) = parts.iter().position(|(of, _)| of.get().group.client().map().cluster != client.map().cluster)
+        {
+            let (one, other) = (groups[0].full_name(), groups[at].full_name());
+            return Err(invalid(format!("{one} and {other} are in different clusters; read them separately")));
+        }
         let mut view = FeatureView {
             id: ViewId(0),
             project: groups[0].project.clone(),
@@ -230,7 +249,7 @@ impl Connection {
             roles: Vec::new(),
         };
         groups.iter().zip(&parts).try_for_each(|(group, (_, features))| add_part(&mut view, group, features))?;
-        let view = self.client.view_of(&ViewDefinition { view, groups }).map_err(of_read)?;
+        let view = client.view_of(&ViewDefinition { view, groups }).map_err(of_read)?;
         Ok(View { view: view.into(), engine: self.engine.clone().into() })
     }
 }

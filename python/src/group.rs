@@ -83,6 +83,7 @@ impl Group {
 
     fn has_definition_of(&self, other: &Self) -> bool {
         self.group.definition() == other.group.definition()
+            && self.group.client().map().cluster == other.group.client().map().cluster
     }
 
     /// The time for a delete: by the cluster's clock if that also gives the rows their event times.

@@ -221,6 +221,10 @@ class StoaOnlineStore(OnlineStore):  # type: ignore[misc]
             if isinstance(error, stoa.Unavailable) and error.code != "SchemaNotReady":
                 raise
             self._forget()
+        except stoa.InvalidInput as error:
+            if error.code != "WrongCluster":
+                raise
+            self._forget()
 
     def _forget(self) -> None:
         self._groups.clear()

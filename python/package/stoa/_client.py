@@ -7,11 +7,12 @@ import tempfile
 import textwrap
 import warnings
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from operator import methodcaller
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
-from . import _erasure, _program
+from . import _erasure, _native, _program
 from ._group import Group
 from ._link import Link
 from ._progress import Progress
@@ -92,7 +93,7 @@ class Client:
     def group(self, name: str | FeatureGroup) -> Group:
         """Opens a feature group, such as `shop/products@1`."""
         name = name if isinstance(name, str) else name.full_name
-        return Group(self._link, name, methodcaller("group", name))
+        return Group(self._link, name, partial(_open_group, name))
 
     def apply(self, *definitions: Definitions | Iterable[Definitions], delete: bool = False) -> Applied:
         """Applies definitions atomically. Accepts objects, YAML strings, .yaml and .py files, and directories.
@@ -101,7 +102,8 @@ class Client:
         that they omit.
         """
         done = self._define(["apply", *["--delete"] * delete], definitions)
-        return Applied(done["defined"], done["unchanged"], done["deleted"], done["version"])
+        unconfirmed = tuple(one["cluster"] for one in done["unconfirmed_clusters"] or ())
+        return Applied(done["defined"], done["unchanged"], done["deleted"], done["version"], unconfirmed)
 
     def plan(self, *definitions: Definitions | Iterable[Definitions], delete: bool = False) -> Plan:
         """Returns the changes that `apply` would make."""
@@ -223,9 +225,13 @@ class Client:
         ended = _program.run(self._link.settings, arguments)
         if ended.status:
             raise ended.error(names)
-        for message in re.findall(r"warning: (`stoa forget` .*)", ended.said):
+        for message in re.findall(r"warning: (`stoa forget` .*|cluster \w+ has not confirmed .*)", ended.said):
             warnings.warn(message, stacklevel=4)
         return ended.output
+
+
+def _open_group(name: str, connection: _native.Connection) -> _native.Group:
+    return connection.for_project(name).group(name)
 
 
 def _flatten(definitions: Iterable[Definitions | Iterable[Definitions]]) -> Iterator[Definitions]:

@@ -11,7 +11,7 @@ from . import _program
 from ._keys import key_lists, loose_name
 from ._link import Link
 from ._reports import Receipt
-from .errors import IncompleteErasure, InvalidInput
+from .errors import IncompleteErasure, InvalidInput, Unavailable
 
 Paths = str | os.PathLike[str] | Sequence[str | os.PathLike[str]]
 
@@ -42,7 +42,7 @@ def forget(
         entity,
         found["erased_at"],
         found["key_hashes"],
-        {one["group"]: one["rows"] for one in found["groups"]},
+        {one["group"]: one["rows"] for one in found["groups"] if not one.get("mirror")},
         found["history"],
         {one["kind"]: one["items"] for one in found["remaining"]},
         found["problems"],
@@ -58,7 +58,10 @@ def lift(link: Link, entity: str, keys: Any, include: Paths, exclude: Paths) -> 
     excluded = _options("exclude", exclude)
     with tempfile.TemporaryDirectory(prefix="stoa-") as directory:
         source = _keys_option(link, entity, keys, directory, excluded)
-        return int(_run(link, entity, ["--lift", "--yes", *_options("include", include), *excluded, source])["lifted"])
+        found = _run(link, entity, ["--lift", "--yes", *_options("include", include), *excluded, source])
+    if problems := found.get("problems"):
+        raise Unavailable("the erasure was not lifted everywhere:\n  " + "\n  ".join(problems))
+    return int(found["lifted"])
 
 
 def keys_of(people: Any, keys: Mapping[str, Any]) -> Any:

@@ -81,23 +81,23 @@ class Group(Handle[_native.Group]):
 
         The scan includes every write acknowledged before it began. `cursor` is a saved `Scan.cursor` to resume from.
         """
-        return Scan(self._link, self._link.connection().scan(self.name, cursor))
+        return Scan(self._link, self._link.for_project(self.name).scan(self.name, cursor))
 
     def changes(self, after: Literal["now", "start", "snapshot"] | bytes = "now") -> Changes:
         """Opens the change stream at a saved position, now, at the start of the logs, or with all existing rows."""
-        return Changes(self._link, self._link.connection().changes(self.name, after))
+        return Changes(self._link, self._link.for_project(self.name).changes(self.name, after))
 
     def register_consumer(self, name: str, *, retain_bytes: int = 256 << 20) -> None:
         """Retains up to `retain_bytes` of changes per node until the consumer acknowledges them."""
-        self._link.connection().register_consumer(self.name, name, retain_bytes)
+        self._link.for_project(self.name).register_consumer(self.name, name, retain_bytes)
 
     def acknowledge(self, name: str, position: bytes) -> None:
         """Tells the cluster that a registered consumer no longer needs the changes up to a position."""
-        self._link.connection().acknowledge(name, position)
+        self._link.for_project(self.name).acknowledge(name, position)
 
     def remove_consumer(self, name: str) -> None:
         """Removes a consumer's registration, if it has one."""
-        self._link.connection().remove_consumer(self.name, name)
+        self._link.for_project(self.name).remove_consumer(self.name, name)
 
     def _adopt(self, keys: dict[str, str], features: dict[str, str]) -> None:
         if not self.keys:
@@ -141,7 +141,14 @@ class Group(Handle[_native.Group]):
 
     def _write_frame(self, frame: Any, meter: Meter, options: WriteOptions) -> WriteReport:
         def write(native: _native.Group) -> WriteReport:
-            return write_batch(native, to_batch(native, frame, options), options, meter)
+            batch = to_batch(native, frame, options)
+            try:
+                return write_batch(native, batch, options, meter)
+            except InvalidInput as error:
+                if error.code != "WrongCluster":
+                    raise
+            # The project moved during the write.
+            return write_batch(self._reopen(), batch, options, meter)
 
         native = self._open()
         if not (is_small(frame) and native.is_current()) or options.get("name") or options.get("dry_run"):

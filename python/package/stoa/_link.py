@@ -52,6 +52,10 @@ class Link:
             here.connection = here.connection or _native.Connection(self.settings)
             return here.connection
 
+    def for_project(self, name: str) -> _native.Connection:
+        """The connection to the cluster that has a project, or the project of `project/name`."""
+        return self.connection().for_project(name)
+
     def set_token(self, token: str) -> None:
         self.settings = replace(self.settings, token=token, api_key=None)
         self.connection().set_token(token)
@@ -112,7 +116,9 @@ class Handle(Generic[Native]):
             return call(native)
         except NotFound:
             current = self._reopen()
-        except InvalidInput:
+        except InvalidInput as error:
+            if error.code == "WrongCluster":
+                return call(self._reopen())
             # Input is checked before the cluster is contacted, so it may be right for a newer definition.
             current = native
             with suppress(StoaError):

@@ -1,7 +1,7 @@
 """What plans, changes and writes come to."""
 
 import difflib
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Literal
 
 _BAD_ROWS_SHOWN = 20
@@ -15,6 +15,8 @@ class Applied:
     unchanged: int
     deleted: int
     version: int
+    unconfirmed_clusters: tuple[str, ...] = field(default=(), repr=False)
+    """The members of a federation that may still have the previous definitions."""
 
 
 @dataclass(frozen=True)

@@ -62,6 +62,8 @@ class Project(_Named):
     access: Access | None = None
     quota: Quota | None = None
     pool: str | None = None
+    cluster: str | None = None
+    mirrors: Sequence[str] | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -79,6 +79,8 @@ class Archiver:
         awaited = () if self._options.once else self._options.adopt
         names = [name for name in (*self._options.groups, *self._options.adopt) if name not in awaited]
         for name, status in statuses_of(self._link, names).items():
+            if status["cluster"] != self._link.connection().cluster_id():
+                raise InvalidInput(f"{name} is in another cluster of the federation; archive it with that one's seeds")
             if not status["may_archive"]:
                 raise _denied([name])
         storage, probe = Storage(self._options.to), f".stoa-probe-{os.urandom(8).hex()}"

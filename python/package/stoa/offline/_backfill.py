@@ -111,7 +111,7 @@ def _backfill(group: Group, source: Any, options: WriteOptions, meter: Meter, en
 
 def _with_load_time(group: Group, native: _native.Group, options: WriteOptions) -> WriteOptions:
     """No leader checks these rows, so the limit on future event times is applied here, by the cluster's clock."""
-    now_us, at_us = group._link.connection().now_us(), arguments_of(options).get("at")
+    now_us, at_us = group._link.for_project(group.name).now_us(), arguments_of(options).get("at")
     if at_us is None and not native.event_time():
         raise InvalidInput(f"{group.name} has no event time column; pass at= (--at) to say when the rows were current")
     if at_us is not None and native.event_time():

@@ -89,7 +89,7 @@ def compare(view: View, keys: int, progress: Progress) -> Comparison:
         roles = dict.fromkeys((column["group"], tuple(column["keys"])) for column in definition["columns"])
         parts = [_Part(view, definition, *role, sample_keys(link, tables[names[role[0]]], keys)) for role in roles]
         before = [part.read() for part in parts]
-        now_us = link.connection().now_us()
+        now_us = link.for_project(view.name).now_us()
         after = [part.read() for part in parts]
         tables = open_tables(link, names.values(), meter=meter)
         differences, changing = [], 0

@@ -155,7 +155,7 @@ def _erase_all(cluster: str, erasure: Erasure, job: Mapping[str, Any]) -> Iterat
                     f"its entity {entity} has these key columns but was not in the plan; pass --include {entity} if "
                     f"it identifies the same people, or --exclude-history {entity} if not"
                 )
-            if table.state.cluster != cluster and not is_named:
+            if table.state.cluster not in job.get("clusters", [cluster]) and not is_named:
                 raise StoaError(f"it belongs to another cluster; to erase it too, pass --history {location}")
             yield {"table": location, "group": table.spec.name, **erase(table, erasure)}
         except (StoaError, OSError, pa.ArrowException) as error:

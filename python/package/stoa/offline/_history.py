@@ -60,7 +60,7 @@ class History:
         if table.state.open_gaps:
             table.update(accept)
             # So that the archiver reports it.
-            self._group._link.connection().request_history_flush(table.spec.id)
+            self._group._link.for_project(self._group.name).request_history_flush(table.spec.id)
 
     def backfill(self, source: Any, *, progress: Progress = True, **options: Unpack[WriteOptions]) -> BackfillReport:
         """Adds past rows to the history, and not to the online store. Takes what `Group.write` takes."""

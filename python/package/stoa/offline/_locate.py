@@ -34,13 +34,16 @@ def open_tables(
             tables[name] = table = Table(Storage(status["location"]))
         except NotFound as error:
             raise NotFound(f"{error}; the location of {name}'s history must be reachable from this machine") from None
-        if (table.state.cluster, table.spec.id) != (link.connection().cluster_id(), status["group_id"]):
+        if (table.state.cluster, table.spec.id) != (status["cluster"], status["group_id"]):
             raise NotFound(f"{table.storage} now holds the history of another feature group or cluster, not of {name}")
     return tables
 
 
 def statuses_of(link: Link, groups: list[str]) -> dict[str, dict[str, Any]]:
-    known = {status["group"]: status for status in link.connection().histories()}
+    """Each status comes from the cluster of its project, whose ID it has as `cluster`."""
+    connections = map(link.for_project, {name.partition("/")[0] for name in groups})
+    clusters = {connection.cluster_id(): connection for connection in connections}
+    known = {one["group"]: one | {"cluster": cluster} for cluster, of in clusters.items() for one in of.histories()}
     if missing := [name for name in groups if name not in known]:
         raise InvalidInput(
             f"{', '.join(missing)} {'has' if len(missing) == 1 else 'have'} no history; add `history: true` to the "
@@ -50,7 +53,7 @@ def statuses_of(link: Link, groups: list[str]) -> dict[str, dict[str, Any]]:
 
 
 def _flush(link: Link, statuses: dict[str, dict[str, Any]], meter: Meter | None) -> dict[str, dict[str, Any]]:
-    tickets = {name: link.connection().request_history_flush(one["group_id"]) for name, one in statuses.items()}
+    tickets = {name: link.for_project(name).request_history_flush(one["group_id"]) for name, one in statuses.items()}
     last_healthy, pause = dict.fromkeys(tickets, time.monotonic() + _START_S - _PATIENCE_S), _POLL_S
     while True:
         statuses = statuses_of(link, list(tickets))
@@ -60,7 +63,7 @@ def _flush(link: Link, statuses: dict[str, dict[str, Any]], meter: Meter | None)
         for name, status in waiting.items():
             if status["flush_requested"] < tickets[name]:
                 # The cluster has forgotten the request, as after a recovery.
-                tickets[name] = link.connection().request_history_flush(status["group_id"])
+                tickets[name] = link.for_project(name).request_history_flush(status["group_id"])
             age_us = status["report_age_us"]
             is_running = age_us is not None and age_us < SILENT_S_MAX * 1e6
             if is_running and not status["problem"]:

@@ -130,7 +130,14 @@ def full_name(name: str, view: str) -> str:
     return f"{project}/{name.rpartition('/')[2]}"
 
 
-def list_saved(link: Link, view: str | None = None) -> list[SavedTrainingSet]:
+def list_saved(link: Link, view: str | None = None, near: str | None = None) -> list[SavedTrainingSet]:
+    """Those of a view, those in the cluster of the name `near`, or else those of all clusters."""
+    if name := view or near:
+        records = link.for_project(name).training_sets(view)
+    else:
+        records, missing = link.connection().all_training_sets()
+        for message in missing:
+            warnings.warn(message, stacklevel=3)
     epoch = datetime(1970, 1, 1, tzinfo=timezone.utc)
     return [
         SavedTrainingSet(
@@ -142,13 +149,14 @@ def list_saved(link: Link, view: str | None = None) -> list[SavedTrainingSet]:
             epoch + timedelta(microseconds=one["created_us"]),
             one["created_by"],
         )
-        for one in link.connection().training_sets(view)
+        for one in records
     ]
 
 
 def find(link: Link, name: str) -> SavedTrainingSet:
     """The project can be left out if the name is unique without it."""
-    found = [one for one in list_saved(link) if name in (one.name, one.name.partition("/")[2])]
+    saved = list_saved(link, near=name if "/" in name else None)
+    found = [one for one in saved if name in (one.name, one.name.partition("/")[2])]
     if not found:
         raise NotFound(
             f"there is no training set {name}; list them with training_sets() or `stoa list --kind training-set`"
@@ -169,13 +177,13 @@ def save(link: Link, name: str, recipe: Recipe, job: Job, beside: Table) -> None
     is_registered = False
     try:
         recipe = replace(recipe, labels=job.save_labels(storage, stem))
-        link.connection().save_training_set(record)
+        link.for_project(name).save_training_set(record)
         is_registered = True
         storage.write(_RECIPE, json.dumps({"format": FORMAT, **asdict(recipe)}, indent=1).encode())
     except BaseException:
         with suppress(StoaError):
             if is_registered:
-                link.connection().drop_training_set(name)
+                link.for_project(name).drop_training_set(name)
             _delete(storage, [entry.path for entry in storage.list() if entry.path.startswith(stem)])
         raise
     # Those of an attempt that was killed, or of a set that was dropped without its files.
@@ -189,7 +197,7 @@ def drop(link: Link, name: str) -> None:
     paths = [entry.path for entry in saved.storage.list()] if is_ours else []
     # A request that was retried finds it gone.
     with suppress(NotFound):
-        link.connection().drop_training_set(saved.name)
+        link.for_project(saved.name).drop_training_set(saved.name)
     if paths:
         _delete(saved.storage, paths)
 

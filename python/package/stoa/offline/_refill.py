@@ -65,7 +65,7 @@ def refill(
         else:
             table = Table(Storage(location))
         try:
-            return _Refill(table, group._reopen(), meter).run(group._link.connection().now_us())
+            return _Refill(table, group._reopen(), meter).run(group._link.for_project(group.name).now_us())
         except FileNotFoundError as error:
             raise Unavailable(f"a file of {table.storage} is gone, perhaps after an erasure; run it again") from error
         finally:

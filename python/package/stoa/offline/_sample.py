@@ -21,7 +21,7 @@ def sample_keys(link: Link, table: Table, count: int) -> pa.Table:
     online, archived = [schema.empty_table()], [schema.empty_table()]
     # Listing keys needs more permissions than reading them.
     with suppress(Forbidden):
-        scan = link.connection().scan(table.spec.name, None)
+        scan = link.for_project(table.spec.name).scan(table.spec.name, None)
         for point in range(_SCAN_POINTS):
             scan.skip_to((point << 64) // _SCAN_POINTS)
             if (page := scan.peek()) is not None:

@@ -48,7 +48,7 @@ def build(link: Link, view: View, labels: Any, time: str, options: Options) -> A
     definition = authorize(view)
     name = None if options.name is None else _named.full_name(options.name, definition["name"])
     with _start(definition, labels, time, options) as (job, meter):
-        saved = next((one for one in _named.list_saved(link) if one.name == name), None) if name else None
+        saved = next((one for one in _named.list_saved(link, near=name) if one.name == name), None) if name else None
         if saved:
             recipe = Recipe.read(saved)
             _check_same_request(saved, recipe, definition["name"], time, options.as_served, job)
@@ -136,7 +136,7 @@ def _rejoin(link: Link, name: str, recipe: Recipe, current: Mapping[str, Any], j
 
 
 def _result(link: Link, job: Job, view: Mapping[str, Any], name: str | None) -> Any:
-    return job.result(name, lambda path: link.connection().record_export(view["name"], path, name))
+    return job.result(name, lambda path: link.for_project(view["name"]).record_export(view["name"], path, name))
 
 
 def _check_same_request(

@@ -1,0 +1,96 @@
+"""A client of a home cluster, with projects in a member."""
+
+import pickle
+from collections.abc import Iterator
+from datetime import datetime, timezone
+from tempfile import TemporaryDirectory
+
+import pytest
+from deltalake import DeltaTable
+from feast import types
+
+import feast_project
+import stoa
+from support import command, eventually
+
+PERSON = stoa.Entity("person", keys={"id": "Int64"})
+
+
+@pytest.fixture(scope="module")
+def home() -> Iterator[stoa.Client]:
+    with TemporaryDirectory() as directory:
+        home, member = stoa.local(f"{directory}/home"), stoa.local(f"{directory}/member")
+        command(member, "federation", "join", "member", "--yes", "--home", home.seeds[0], "--home-certs", home.certs)
+        home.apply(PERSON)
+        yield home
+        member.stop()
+        home.stop()
+
+
+def group_of(project: str, feature: str) -> stoa.FeatureGroup:
+    features = [stoa.Feature(feature, "Int32")]
+    return stoa.FeatureGroup("g", project=project, entity=PERSON, features=features, history=True)
+
+
+def stored(group: stoa.Group) -> list[int]:
+    return sorted(key for batch in group.scan() for key in batch["id"].to_pylist())
+
+
+def archived(location: str) -> set[int]:
+    return set(DeltaTable(location).to_pyarrow_table()["id"].to_pylist())
+
+
+def test_rows_training_sets_and_erasure_span_clusters(home: stoa.Client) -> None:
+    people, carts = group_of("crm", "age"), group_of("shop", "n")
+    rank = stoa.FeatureView("rank", project="shop", entities=[PERSON], features=[carts, people])
+    projects = stoa.Project("crm"), stoa.Project("shop", cluster="member")
+    grant = stoa.Grant(people, features=["age"], to="shop")
+    assert home.apply(projects, people, carts, grant, rank).unconfirmed_clusters == ()
+    here, there, view = home.group(people), pickle.loads(pickle.dumps(home.group(carts))), home.view(rank)
+    there.register_consumer("c")
+    changes = there.changes()
+    here.write({"id": [1, 2], "age": [31, 32]})
+    there.write({"id": [1, 2], "n": [11, 12]})
+    assert isinstance(next(changes), stoa.ChangeBatch) and stored(there) == [1, 2]
+    there.acknowledge("c", changes.position)
+    there.remove_consumer("c")
+    eventually(lambda: view.get([1, 2], partial=True).to_arrow()["age"].to_pylist() == [31, 32])
+
+    view.training_set({"id": [2], "at": [datetime.now(timezone.utc)]}, time="at", name="march")
+    assert home.training_set("march").to_arrow().select(["n", "age"]).to_pylist() == [{"n": 12, "age": 32}]
+    assert "training set shop/march" in command(home, "lineage", "crm/g@1")
+    assert not view.compare().differences
+
+    receipt = home.forget("person", id=[2])
+    assert (receipt.groups["crm/g@1"], receipt.groups["shop/g@1"]) == (1, 1)
+    assert [one["name"] for one in receipt.remaining["training_sets"]] == ["shop/march"]
+    assert archived(here.history.location) == archived(there.history.location) == {1}
+    home.drop_training_set("shop/march")
+    assert home.training_sets() == []
+
+
+def test_writers_and_history_follow_a_move(home: stoa.Client) -> None:
+    definition = group_of("ads", "clicks")
+    home.apply(stoa.Project("ads"), definition)
+    writer, deleter = home.group(definition), home.group(definition)
+    writer.write({"id": [11, 12], "clicks": [1, 2]})
+    before = writer.history.location
+    home.apply(stoa.Project("ads", cluster="home", mirrors=["member"]))
+    command(home, "federation", "promote", "ads", "--to=member")
+    writer.write({"id": [13], "clicks": [3]})
+    deleter.delete([11])
+    assert stored(writer) == [12, 13]
+    writer.history.flush()
+    assert writer.history.location != before and archived(writer.history.location) >= {12, 13}
+
+
+def test_feast_follows_its_project_to_a_member(home: stoa.Client) -> None:
+    project = feast_project.Project(home, "served")
+    rows = feast_project.source("sales", {"shop_id": [1], "units": [7]})
+    project.stoa.apply([feast_project.SHOP, feast_project.view("sales", rows, {"units": types.Int64})])
+    feast_project.materialize(project.stoa)
+    assert feast_project.read(project.stoa, ["sales:units"], shop_id=[1]) == {"units": [7]}
+    home.apply(stoa.Project("served", cluster="home", mirrors=["member"]))
+    command(home, "federation", "promote", "served", "--to=member")
+    home.apply(stoa.Project("served", cluster="member", mirrors=[]))
+    assert feast_project.read(project.stoa, ["sales:units"], shop_id=[1]) == {"units": [7]}
