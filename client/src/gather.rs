@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use stoa_env::Transport;
+use stoa_env::{Transport, TransportError};
 use stoa_protocol::about::FullName;
 use stoa_protocol::access::KEY_MARK;
 use stoa_protocol::federation::ClusterInfo;
@@ -12,10 +12,10 @@ use stoa_protocol::federation_status::FederationStatus;
 use stoa_protocol::history::HistoryStatus;
 use stoa_protocol::source_status::SourcesAnswer;
 use stoa_protocol::training::TrainingSet;
-use stoa_protocol::{ErrorBody, ErrorClass, ErrorCode};
+use stoa_protocol::{ErrorBody, ErrorCode};
 
 use crate::client::Client;
-use crate::error::AdminError;
+use crate::error::{AdminError, CallError};
 use crate::locate::{AsOf, project_of};
 
 /// How long a list waits for a member, including the connection.
@@ -152,15 +152,22 @@ impl<T: Transport> Client<T> {
             let message = "an API key is valid only in the home cluster and in its project's clusters";
             return Err(ErrorBody::new(ErrorCode::Forbidden, message));
         }
-        let client = self.for_cluster(cluster).await.map_err(|error| match error.class() {
-            ErrorClass::Reject if !federation.is_home() => {
-                let message = format!("a member's own certificates are not valid in other clusters ({error})");
+        let client = self.for_cluster(cluster).await.map_err(|error| match refuses_certificate(&error) {
+            true if !federation.is_home() => {
+                let message =
+                    "a member's own certificates are not valid in other clusters; use one of the home cluster";
                 ErrorBody::new(ErrorCode::Forbidden, message)
             }
             _ => body_of(&error),
         })?;
         ask(client).await.map_err(|error| body_of(&error))
     }
+}
+
+/// Only the reason tells this from a peer that the client does not trust.
+fn refuses_certificate(error: &AdminError) -> bool {
+    let AdminError::NotDone { last, .. } = error else { return false };
+    matches!(&**last, CallError::Transport(TransportError::Untrusted { reason, .. }) if reason.contains("peer refused"))
 }
 
 fn body_of(error: &AdminError) -> ErrorBody {
