@@ -637,3 +637,68 @@ tests:
               summary: The history of shop/ill@1 has an open gap.
               description: Review it with `stoa history gaps`, backfill what you can, and accept it.
               runbook: docs/operations/runbook.md#stoahistorygap
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_federation_sync_age_seconds{job="stoa", instance="old", member="failing"}', values: 61 61 stale}
+      - {series: 'stoa_federation_sync_age_seconds{job="stoa", instance="new", member="failing"}', values: _x2 Inf Inf Inf Inf}
+      - {series: 'stoa_federation_sync_age_seconds{job="stoa", instance="new", member="brief"}', values: 61 60x20}
+    alert_rule_test:
+      - {alertname: StoaFederationSyncOld, eval_time: 4m, exp_alerts: []}
+      - alertname: StoaFederationSyncOld
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: stoa, member: failing}
+            exp_annotations:
+              summary: Member failing is not synchronizing with the home cluster.
+              description: Revocations do not reach it. Run `stoa federation status` in the member.
+              runbook: docs/operations/runbook.md#stoafederationsyncold
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_federation_sync_problems{job="stoa", instance="old", member="failing"}', values: 1 1 stale}
+      - {series: 'stoa_federation_sync_problems{job="stoa", instance="new", member="failing"}', values: _x2 1x20}
+      - {series: 'stoa_federation_sync_problems{job="stoa", instance="new", member="brief"}', values: 1 0x20}
+    alert_rule_test:
+      - {alertname: StoaFederationSyncProblems, eval_time: 4m, exp_alerts: []}
+      - alertname: StoaFederationSyncProblems
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa, member: failing}
+            exp_annotations:
+              summary: Member failing cannot apply all changes from the home cluster.
+              description: Run `stoa federation status` as admin to list the problems.
+              runbook: docs/operations/runbook.md#stoafederationsyncproblems
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_mirror_state{job="stoa", instance="old", group="shop/failing@1", state="stalled"}', values: 1 1 stale}
+      - {series: 'stoa_mirror_state{job="stoa", instance="new", group="shop/failing@1", state="stalled"}', values: _x2 1x20}
+      - {series: 'stoa_mirror_state{job="stoa", instance="new", group="shop/brief@1", state="stalled"}', values: 1 0x20}
+      - {series: 'stoa_mirror_state{job="stoa", instance="new", group="shop/brief@1", state="streaming"}', values: 0 1x20}
+    alert_rule_test:
+      - {alertname: StoaMirrorStalled, eval_time: 4m, exp_alerts: []}
+      - alertname: StoaMirrorStalled
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: stoa, group: shop/failing@1}
+            exp_annotations:
+              summary: The mirror of shop/failing@1 cannot make progress.
+              description: Find the cause in `stoa federation status`. The mirror continues once it is fixed.
+              runbook: docs/operations/runbook.md#stoamirrorstalled
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_mirror_lag_seconds{job="stoa", instance="old", group="shop/failing@1"}', values: 31 31 stale}
+      - {series: 'stoa_mirror_lag_seconds{job="stoa", instance="new", group="shop/failing@1"}', values: _x2 31x20}
+      - {series: 'stoa_mirror_lag_seconds{job="stoa", instance="new", group="shop/brief@1"}', values: 31 30x20}
+    alert_rule_test:
+      - {alertname: StoaMirrorLagging, eval_time: 4m, exp_alerts: []}
+      - alertname: StoaMirrorLagging
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa, group: shop/failing@1}
+            exp_annotations:
+              summary: The mirror of shop/failing@1 is more than 30 seconds behind its source.
+              description: Reads return old values. Check the write rate at the source and the CPU of the metadata leader.
+              runbook: docs/operations/runbook.md#stoamirrorlagging

@@ -338,6 +338,43 @@ groups:
           description: Review it with `stoa history gaps`, backfill what you can, and accept it.
           runbook: docs/operations/runbook.md#stoahistorygap
 
+      # The same holds for the federation metrics.
+      - alert: StoaFederationSyncOld
+        expr: max without (instance) (max_over_time(stoa_federation_sync_age_seconds[2m])) > 60
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Member {{ $labels.member }} is not synchronizing with the home cluster."
+          description: Revocations do not reach it. Run `stoa federation status` in the member.
+          runbook: docs/operations/runbook.md#stoafederationsyncold
+
+      - alert: StoaFederationSyncProblems
+        expr: max without (instance) (max_over_time(stoa_federation_sync_problems[2m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Member {{ $labels.member }} cannot apply all changes from the home cluster."
+          description: Run `stoa federation status` as admin to list the problems.
+          runbook: docs/operations/runbook.md#stoafederationsyncproblems
+
+      - alert: StoaMirrorStalled
+        expr: max without (instance, state) (max_over_time(stoa_mirror_state{state="stalled"}[2m])) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The mirror of {{ $labels.group }} cannot make progress."
+          description: Find the cause in `stoa federation status`. The mirror continues once it is fixed.
+          runbook: docs/operations/runbook.md#stoamirrorstalled
+
+      - alert: StoaMirrorLagging
+        expr: max without (instance) (max_over_time(stoa_mirror_lag_seconds[2m])) > 30
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The mirror of {{ $labels.group }} is more than 30 seconds behind its source."
+          description: Reads return old values. Check the write rate at the source and the CPU of the metadata leader.
+          runbook: docs/operations/runbook.md#stoamirrorlagging
+
       - alert: StoaNotScraped
         expr: absent(up{job="stoa"})
         for: 5m
