@@ -11,6 +11,7 @@ from chart import CHART, VARIANTS, render, settings, template
 from harness.tools import REPOSITORY, CommandError, run
 
 AUTOSCALED = "serviceMonitor: {enabled: true}\ningest: {enabled: true, brokers: ['k:1'], "
+JOIN = "join: {enabled: true, name: ranking, homeSeeds: ['h:1'], "
 REFUSALS = {
     "minNodes: 5": "minNodes: 5 is above maxNodes, 4",
     "storage: {minSize: 1Ti}": "storage.minSize: 1Ti is above maxSize",
@@ -34,6 +35,11 @@ REFUSALS = {
     "ingress: {enabled: true}": "ingress.host:",
     "alerts: {enabled: true}": "alerts.enabled: needs serviceMonitor",
     "{alerts: {enabled: true, disabled: [Typo]}, serviceMonitor: {enabled: true}}": "no alert named Typo",
+    "join: {enabled: true}": "join.name: required",
+    JOIN + "}": "join.homeSecret: required",
+    JOIN + "homeSecret: stoa-client-admin}": "join.homeSecret: stoa-client-admin belongs to this release",
+    JOIN + "homeSecret: s, homeName: ranking}": "join.name: ranking is the name of the home cluster",
+    JOIN + "homeSecret: s}\nclusterVersion: 12": "join.enabled: needs clusterVersion 13",
     "ingest: {enabled: true}": "ingest.brokers:",
     AUTOSCALED + "autoscaling: {enabled: true}}": "ingest.autoscaling.prometheusUrl:",
     AUTOSCALED + "replicas: 0, autoscaling: {enabled: true, prometheusUrl: 'http://p'}}": "ingest.replicas:",
@@ -79,6 +85,7 @@ def test_the_schema_names_every_invalid_value():
         "upgrade: {minReady: never}": "/upgrade/minReady",
         "pools: {Ranking: {id: 1}}": "Ranking",
         "config: {raft: {heartbeat: 1}}": "heartbeat",
+        "join: {homeSeeds: [no-port]}": "/join/homeSeeds/0",
         "networkPolicy: {clients: [{}]}": "/networkPolicy/clients/0",
     }
     with pytest.raises(CommandError) as error:
@@ -112,6 +119,7 @@ def test_controller_settings_and_optional_components_restart_no_node():
     changed = render(
         "--set=minNodes=2,maxNodes=9,storage.minSize=1Ti,storage.maxSize=2Ti,tls.clients={x},pools.p.id=1",
         "--set=controller.paused=true,serviceMonitor.enabled=true,backup.enabled=true,backup.destination=s3://b",
+        values=JOIN + "homeSecret: s}",
     )
     assert changed["StatefulSet/stoa-shared-a"] == render()["StatefulSet/stoa-shared-a"]
 
@@ -160,6 +168,24 @@ def test_empty_client_lists_admit_only_the_release():
     (rule,) = [rule for each in objects if each["kind"] == "NetworkPolicy" for rule in each["spec"].get("ingress", [])]
     assert [peer["podSelector"]["matchLabels"]["app.kubernetes.io/instance"] for peer in rule["from"]] == ["stoa"]
     assert {port["protocol"] for port in rule["ports"] if port["port"] == 7001} == {"TCP", "UDP"}
+
+
+def test_other_clusters_reach_only_the_native_port(everything):
+    rules = everything["NetworkPolicy/stoa-node"]["spec"]["ingress"]
+    (rule,) = [rule for rule in rules if {"ipBlock": {"cidr": "10.8.0.0/16"}} in rule["from"]]
+    assert rule["ports"] == [{"port": 7001, "protocol": "UDP"}, {"port": 7001, "protocol": "TCP"}]
+
+
+def test_the_join_job_is_replaced_only_when_its_pod_changes():
+    def job(*options):
+        (name,) = [name for name in render(*options, values=JOIN + "homeSecret: s}") if name.startswith("Job/")]
+        return name
+
+    assert job("--set=maxNodes=9") == job() != job("--set=image.tag=next")
+
+
+def test_values_of_a_release_without_federation_still_render():
+    assert render(values="{join: null, networkPolicy: {federation: null}}") == render()
 
 
 def test_the_alerts_are_a_copy_of_those_for_prometheus():

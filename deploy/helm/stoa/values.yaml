@@ -8,7 +8,7 @@ image:
   pullSecrets: []
 
 # The highest cluster version that the image supports. The cluster reaches it when the upgrade is finalized.
-clusterVersion: 12
+clusterVersion: 13
 
 # Prefix of all object names. Default: the release name, followed by "-stoa" unless it contains that word.
 # Fixed after installation.
@@ -72,8 +72,8 @@ node:
   extraVolumes: []
   extraVolumeMounts: []
 
-# `controller`, `backup`, `archiver` and `ingest` also accept nodeSelector, tolerations, and the keys of `node` from
-# priorityClassName on.
+# `controller`, `backup`, `archiver`, `ingest` and `join` also accept nodeSelector, tolerations, and the keys of `node`
+# from priorityClassName on.
 controller:
   # A paused controller only renews certificates. The nodes keep serving.
   paused: false
@@ -97,7 +97,7 @@ tls:
   caSecret: ""
   # Certificates are renewed after two thirds of this. At least five times trustDelay.
   validity: 90d
-  # How long a new CA is distributed before it signs certificates.
+  # How long a new CA is distributed before it signs certificates. Federated clusters must synchronize in this time.
   trustDelay: 10m
   # Additional DNS names for the nodes' certificates.
   extraHosts: []
@@ -135,6 +135,8 @@ networkPolicy:
   # May use HTTPS and read the controller's metrics. Default: all pods, including Prometheus and ingress controllers.
   httpClients:
     - namespaceSelector: {}
+  # May use only the native protocol: the nodes, join jobs and clients of the federation's other clusters.
+  federation: []
 
 # The Service for the HTTP API and the console.
 service:
@@ -222,3 +224,20 @@ ingest:
   resources:
     requests: {cpu: 500m, memory: 512Mi}
     limits: {memory: 2Gi}
+
+# A job that makes this cluster a member of a federation, unless it is one. The home cluster does not need it.
+join:
+  enabled: false
+  # This cluster's name in the federation.
+  name: ""
+  # HOST:PORT of nodes of the home cluster.
+  homeSeeds: []
+  # A Secret with the home cluster's ca.pem, client-admin.pem and client-admin.key. Delete it after the join.
+  homeSecret: ""
+  # The home cluster's name, which the first join sets. Default: "home".
+  homeName: ""
+  # HOST:PORT through which other clusters find this one. Default: the DNS names of its first three pods.
+  advertise: []
+  resources:
+    requests: {cpu: 20m, memory: 64Mi}
+    limits: {memory: 1Gi}

@@ -49,3 +49,11 @@ ingest:
   configSecret: kafka
   sources: [shop/prices, stoa_shop/up]
   autoscaling: {enabled: true, lagPerWorker: 2000000, prometheusUrl: "http://prometheus:9090"}
+networkPolicy: {federation: [{ipBlock: {cidr: 10.8.0.0/16}}]}
+join:
+  enabled: true
+  name: ranking
+  homeSeeds: ["a.example.com:7001", "[fd00::1]:7001"]
+  homeSecret: home-admin
+  homeName: main
+  advertise: ["ranking.example.com:7001"]

@@ -78,16 +78,17 @@ envFrom: {{ toJson . }}
 
 {{/*
 The POD of a component that runs a `stoa` command as a client. Takes a dict with root, component, principal, args and
-restartPolicy. If `secret` is not empty, that Secret is mounted at `secretPath`.
+restartPolicy. If `secret` is not empty, that Secret is mounted at `secretPath`. It may be absent with `secretOptional`.
+`command` replaces `stoa`.
 */}}
 {{- define "stoa.clientPod" -}}
 spec:
   restartPolicy: {{ .restartPolicy }}
   containers:
     - name: {{ .component }}
-      command: [stoa]
       {{- /* The kubelet would expand $(NAME) and $$. */}}
-      args: {{ concat .args (get .root.Values .component).extraArgs | toJson | replace "$" "$$" }}
+      command: {{ .command | default (list "stoa") | toJson | replace "$" "$$" }}
+      args: {{ concat .args ((get .root.Values .component).extraArgs | default list) | toJson | replace "$" "$$" }}
       env:
         - {name: STOA_SEEDS, value: {{ include "stoa.seeds" .root | quote }}}
         - {name: STOA_CERTS, value: /etc/stoa/tls}
@@ -106,6 +107,6 @@ spec:
       emptyDir: {}
     {{- with .secret }}
     - name: secret
-      secret: {secretName: {{ quote . }}, defaultMode: 0440}
+      secret: {secretName: {{ quote . }}, defaultMode: 0440{{ if $.secretOptional }}, optional: true{{ end }}}
     {{- end }}
 {{- end }}

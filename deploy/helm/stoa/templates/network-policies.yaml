@@ -32,6 +32,12 @@ spec:
         - {{ toJson . }}
         {{- end }}
 {{- /* A rule with an empty `from` would admit everyone. */}}
+{{- with .Values.networkPolicy.federation }}
+    - ports:
+        - {port: 7001, protocol: UDP}
+        - {port: 7001, protocol: TCP}
+      from: {{ toJson . }}
+{{- end }}
 {{- with .Values.networkPolicy.httpClients }}
     - ports:
         - {port: 8080, protocol: TCP}

@@ -1,4 +1,4 @@
-{{- range $component, $values := pick .Values "node" "controller" "backup" "archiver" "ingest" }}
+{{- range $component, $values := pick .Values "node" "controller" "backup" "archiver" "ingest" "join" }}
 {{- if dig "enabled" true $values }}
 ---
 apiVersion: v1

@@ -4,6 +4,7 @@
 {{- include "stoa.validateConfig" . -}}
 {{- include "stoa.validateTls" .Values.tls -}}
 {{- include "stoa.validateComponents" . -}}
+{{- if (.Values.join).enabled }}{{ include "stoa.validateJoin" . }}{{ end -}}
 {{- include "stoa.validateUpgrade" . -}}
 
 {{- define "stoa.validateNames" -}}
@@ -112,6 +113,21 @@
     {{- end -}}
   {{- end -}}
 {{- end -}}
+{{- end -}}
+
+{{- define "stoa.validateJoin" -}}
+{{- $join := .Values.join -}}
+{{- range list "name" "homeSeeds" "homeSecret" -}}
+  {{- if not (get $join .) }}{{ fail (printf "join.%s: required with join.enabled" .) }}{{ end -}}
+{{- end -}}
+{{- if lt (int .Values.clusterVersion) 13 }}{{ fail "join.enabled: needs clusterVersion 13 or higher" }}{{ end -}}
+{{- if eq $join.name ($join.homeName | default "home") -}}
+  {{- fail (printf "join.name: %s is the name of the home cluster, which does not join" $join.name) -}}
+{{- end -}}
+{{- if has $join.homeSecret (include "stoa.secrets" . | fromJsonArray) -}}
+  {{- fail (printf "join.homeSecret: %s belongs to this release; copy the home cluster's Secret under another name" $join.homeSecret) -}}
+{{- end -}}
+{{- include "stoa.validateResources" (list "join." ($join.resources | default dict)) -}}
 {{- end -}}
 
 {{- /* Compares the values with the installed StatefulSets. `lookup` finds nothing under `helm template`. */ -}}
