@@ -13,6 +13,7 @@ mod cluster;
 mod counted;
 mod cpu;
 mod directed;
+mod federation;
 mod files;
 mod fixture;
 mod health;
@@ -79,6 +80,8 @@ enum What {
     Cluster(cluster::ClusterBench),
     /// Measure concurrent reads and writes, with and without a change stream from the same node.
     Changes(changes::ChangesBench),
+    /// Measure three federated clusters: a mirror's first copy and lag, API key revocation and a promotion.
+    Federation(federation::FederationBench),
     /// Measure read latency while a node with an empty disk is rebuilt, and the rebuild rate against the load rate.
     Rebuild(rebuild::RebuildBench),
     /// Measure `stoa backup` and `stoa restore` against `stoa load`, and read latency while they run.
@@ -137,6 +140,7 @@ fn main() -> ExitCode {
         What::Start(bench) => bench.run(),
         What::Cluster(bench) => bench.run(),
         What::Changes(bench) => bench.run(),
+        What::Federation(bench) => bench.run(),
         What::Rebuild(bench) => bench.run(),
         What::Backup(bench) => bench.run(),
         What::Ingest(bench) => bench.run(),

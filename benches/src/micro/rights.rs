@@ -10,12 +10,13 @@ use stoa::definitions::parse_definitions;
 use stoa::node::gate::Gate;
 use stoa::node::metrics::{Answered, Metrics};
 use stoa_env::{BootTime, Clock, PeerIdentity, WallTime};
+use stoa_protocol::federation::{ClusterInfo, Contact, FeatureSet, FederationCommand, LocationDefinition, Membership};
 use stoa_protocol::frame::{decode_frame, encode_frame, seal_frame};
 use stoa_protocol::map::{PartitionSet, SHARED_POOL};
 use stoa_protocol::message::{Caller, encode_request};
 use stoa_protocol::read::ReadBody;
-use stoa_protocol::versions::CATALOG_VERSION;
-use stoa_protocol::{ClusterId, NodeId, PartitionSetId};
+use stoa_protocol::versions::{CATALOG_VERSION, FEDERATION_VERSION};
+use stoa_protocol::{ClusterId, FeatureGroupId, MapVersion, NodeId, PartitionSetId};
 use stoa_raft::root::command::Definitions;
 use stoa_raft::root::{RootCommand, RootState};
 
@@ -25,16 +26,20 @@ use super::table::{FEATURES, SMALL_ROWS, Table};
 use crate::catalog::neighbours::project;
 
 const KEYS: u64 = 100;
+const HOME: &str = "home";
+const MEMBER: &str = "member";
 /// Closed, with every quota, none of which is reached.
 const GUARDED: &str = "access: {readers: [ranker], audit_reads: 0.001}, \
     quota: {requests_per_s: 4000000000, rows_per_s: 4000000000, mib_per_s: 4000000000, at_once: 100}";
 
-/// Without the gate, with it, and with metrics too.
+/// Without the gate, with it, in a member of a federation, and with metrics too.
 pub fn subjects() -> Vec<Subject> {
     vec![
-        Subject::new("rights/off", KEYS, |_| reads(None, None)).counted(1_000),
-        Subject::new("rights/on", KEYS, |_| reads(Some(gate()), None)).counted(1_000),
-        Subject::new("metrics/on", KEYS, |_| reads(Some(gate()), Some(Metrics::default()))).counted(1_000),
+        Subject::new("rights/off", KEYS, |_| reads(None, None, None)).counted(1_000),
+        Subject::new("rights/on", KEYS, |_| reads(Some(gate()), None, None)).counted(1_000),
+        Subject::new("rights/member", KEYS, |_| reads(Some(gate()), None, Some(MEMBER))).counted(1_000),
+        Subject::new("rights/mirror", KEYS, |_| reads(Some(gate()), None, Some(HOME))).counted(1_000),
+        Subject::new("metrics/on", KEYS, |_| reads(Some(gate()), Some(Metrics::default()), None)).counted(1_000),
     ]
 }
 
@@ -54,7 +59,31 @@ fn gate() -> Gate {
     Gate::new(NodeId(1), Arc::new(Stopped))
 }
 
-fn reads(gate: Option<Gate>, metrics: Option<Metrics>) -> Box<dyn Work> {
+/// Makes the cluster a member that has the project, as a complete mirror unless it is the `primary`.
+fn join(state: &mut RootState, group: FeatureGroupId, primary: &str) {
+    let apply = |state: &mut RootState, command| {
+        state.apply(&RootCommand::Federate(Arc::new(command))).expect("the command is valid");
+    };
+    let [member, home] = [(MEMBER, 1), (HOME, 2)].map(|(name, id)| ClusterInfo {
+        name: name.into(),
+        id: ClusterId(id),
+        seeds: Vec::new(),
+        contact: Contact::default(),
+    });
+    let mirrors = Vec::from_iter((primary != MEMBER).then(|| MEMBER.to_owned()));
+    let locations = vec![LocationDefinition { mirrors, ..LocationDefinition::new("shop", primary) }];
+    let membership = Membership { federation: 1, home, member, revision: MapVersion(1), locations };
+    state.cluster_version = FEDERATION_VERSION;
+    apply(state, FederationCommand::Join(membership));
+    if primary != MEMBER {
+        apply(state, FederationCommand::Claim(group));
+        let epoch = state.catalog.federation().and_then(|of| of.mirror(group)).expect("it was claimed").epoch;
+        apply(state, FederationCommand::Ready(((group, epoch), FeatureSet::ALL)));
+    }
+}
+
+/// `primary` is the project's cluster in a federation. Without it, the cluster is standalone.
+fn reads(gate: Option<Gate>, metrics: Option<Metrics>, primary: Option<&str>) -> Box<dyn Work> {
     let table = Table::filled(FEATURES, SMALL_ROWS);
     let ids: Vec<u64> = (0..KEYS).map(|at| at * 37).collect();
     let mut state = RootState {
@@ -70,6 +99,9 @@ fn reads(gate: Option<Gate>, metrics: Option<Metrics>) -> Box<dyn Work> {
     });
     let definitions = parse_definitions("", &project("shop", GUARDED)).expect("they are right");
     state.apply(&RootCommand::Define(Definitions { definitions })).expect("they are the first");
+    if let Some(primary) = primary {
+        join(&mut state, table.floats.group.id, primary);
+    }
     let caller = Caller::default().by_view(state.catalog.views().next().expect("it was defined").view.id);
     let frame: Bytes = encode_frame(&header(), &encode_request(&caller, &table.floats.ask(&ids, FEATURES).request()));
     let (from, ask) = (PeerIdentity::Client("ranker".into()), table.floats.ask(&ids, FEATURES));
