@@ -47,6 +47,12 @@ impl FederationStatus {
         !self.name.is_empty() && self.name == self.home
     }
 
+    /// The name of the primary of a project that the caller may see.
+    pub fn primary(&self, project: &str) -> &str {
+        let assigned = self.projects.iter().find(|location| location.definition.project == project);
+        assigned.map_or(&self.home, |location| &location.definition.cluster)
+    }
+
     /// The cluster that has a project's rows, unless it is this one.
     pub fn elsewhere(&self, project: &str) -> Option<&str> {
         let location = self.projects.iter().map(|location| &location.definition).find(|of| of.project == project);
