@@ -6,12 +6,12 @@ use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use stoa::operator::REQUEST_LIMIT;
 use stoa::operator::sources::SourceSummary;
-use stoa_client::plan::ViewPlan;
-use stoa_client::{AdminError, Client, Facts, WriteError};
+use stoa_client::{AdminError, Client, Facts, View, WriteError};
 use stoa_definitions::write_definition;
 use stoa_env::{Clock, QuicTransport, RealClock};
 use stoa_protocol::about::FullName;
 use stoa_protocol::catalog::Definition;
+use stoa_protocol::expression::Program;
 use stoa_protocol::facts::RowFacts;
 use stoa_protocol::{ErrorCode, Feature, FeatureGroup, OnExpired, Storage, Value};
 
@@ -40,7 +40,7 @@ impl DescribeCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
         let client = self.connect.client().await?;
         if self.view {
-            return self.show_view(&client, client.view(&self.name).await?.plan()).await;
+            return self.show_view(&client, &client.view(&self.name).await?).await;
         }
         if is_source_name(&self.name) {
             return self.show_source(&client).await;
@@ -53,7 +53,7 @@ impl DescribeCommand {
             return Err(of_group.into());
         }
         match client.view(&self.name).await {
-            Ok(view) => self.show_view(&client, view.plan()).await,
+            Ok(view) => self.show_view(&client, &view).await,
             Err(of_view) => bail!("{of_group}\n{of_view}"),
         }
     }
@@ -89,7 +89,8 @@ impl DescribeCommand {
         Ok(0)
     }
 
-    async fn show_view(&self, client: &Client<QuicTransport>, view: &ViewPlan) -> anyhow::Result<u8> {
+    async fn show_view(&self, client: &Client<QuicTransport>, view: &View<QuicTransport>) -> anyhow::Result<u8> {
+        let (on_demand, view) = (view.on_demand(), view.plan());
         let features = view
             .columns
             .iter()
@@ -102,6 +103,9 @@ impl DescribeCommand {
         let features = features.map(|[name, ty, group]| serde_json::json!({"name": name, "type": ty, "group": group}));
         let mut as_json =
             serde_json::json!({"view": view.name, "keys": Vec::from_iter(keys), "features": Vec::from_iter(features)});
+        if let Some(program) = on_demand {
+            add_on_demand(program, &mut as_text, &mut as_json);
+        }
         if let Some(found) = or_say_why(client.view_facts(FullName::parse("a view", &view.name)?).await) {
             as_text += &(facts::about(&found) + &facts::readers(&found));
             facts::add_json(&mut as_json, &found);
@@ -109,6 +113,24 @@ impl DescribeCommand {
         say(&if self.json { as_json.to_string() } else { as_text })?;
         Ok(0)
     }
+}
+
+fn add_on_demand(program: &Program, as_text: &mut String, as_json: &mut serde_json::Value) {
+    let inputs = &program.definition().inputs;
+    if !inputs.is_empty() {
+        let names: Vec<_> = inputs.iter().map(|input| format!("{} {}", input.name, input.ty)).collect();
+        *as_text += &facts::line("inputs", &names.join(", "));
+    }
+    as_json["inputs"] =
+        inputs.iter().map(|of| serde_json::json!({"name": of.name, "type": of.ty.to_string()})).collect();
+
+    let features = program.definition().features.iter().cloned().zip(program.outputs());
+    let rows = features.map(|(of, output)| [of.name, output.ty.to_string(), of.expression, of.description]);
+    let mut table = Table::new();
+    table.load_style(UTF8_FULL_CONDENSED).set_header(["on-demand feature", "type", "expression", "description"]);
+    *as_text += &format!("\n{}", table.add_rows(rows.clone()));
+    let fields = ["name", "type", "expression", "description"];
+    as_json["on_demand"] = rows.map(|row| serde_json::Value::from_iter(fields.into_iter().zip(row))).collect();
 }
 
 /// A definition is worth showing without facts, which nodes of an earlier program do not have.

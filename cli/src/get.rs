@@ -13,7 +13,7 @@ use stoa_protocol::fate::KeyFate;
 use stoa_protocol::text::timestamp;
 
 use super::{Connect, say, values};
-use stoa::cli::keys::{KEYS_HELP, parse_keys};
+use stoa::cli::keys::{KEYS_HELP, parse_inputs, parse_keys};
 
 /// How long the reason of a (NotFound) may take to be found.
 const REASON_LIMIT: Duration = Duration::from_millis(500);
@@ -33,6 +33,10 @@ pub struct GetCommand {
     view: String,
     #[arg(required = true, value_name = "NAME=VALUE,VALUE…", help = KEYS_HELP)]
     keys: Vec<String>,
+    /// Request input of the view's on-demand features: one value for all rows, or one per row. An empty value is null.
+    /// Repeat the option for each input.
+    #[arg(long = "input", value_name = "NAME=VALUE,VALUE…")]
+    inputs: Vec<String>,
     /// Read deadline, in milliseconds.
     #[arg(long, default_value_t = 6_000)]
     deadline_ms: u64,
@@ -89,7 +93,8 @@ impl GetCommand {
         let level = self.level()?;
         let client = self.connect.client().await?;
         let view = client.view(&self.view).await?;
-        let rows = parse_keys(&format!("view {}", self.view), &view.plan().keys, &self.keys)?;
+        let mut rows = parse_keys(&format!("view {}", self.view), &view.plan().keys, &self.keys)?;
+        parse_inputs(&mut rows, view.inputs(), &self.inputs)?;
         let answer = self.read(&view, &rows, level).await?;
         if self.json {
             say(&json(&rows, &answer).to_string())?;

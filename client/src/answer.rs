@@ -5,14 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use stoa_protocol::expression::OutputColumn;
 use stoa_protocol::position::PartitionPosition;
 use stoa_protocol::read::{Reach, RowStatus, SectionHead, SectionResult};
-use stoa_protocol::row_block::{AnswerWriter, BlockLayout, SectionRows, parse_answer};
+use stoa_protocol::row_block::{AnswerWriter, BlockLayout, SectionRows, number, parse_answer};
 use stoa_protocol::widen::{widen, widens};
 use stoa_protocol::{ErrorBody, FeatureType, LogIndex, PartitionId, Position, Value, text};
 
 use crate::multi_get::ReadStats;
-use crate::plan::ViewPlan;
+use crate::on_demand::{Computed, ON_DEMAND_GROUP, combined_status};
+use crate::plan::{ColumnPlan, ViewPlan};
 use crate::split::Split;
 
 /// What became of one value.
@@ -50,6 +52,7 @@ pub struct ViewAnswer {
     /// Of each mixed section, ascending by partition, once somebody asks for the age of a row.
     reaches: OnceLock<Vec<Vec<Reach>>>,
     pub(crate) failure: Option<ErrorBody>,
+    pub(crate) computed: Option<Box<Computed>>,
 }
 
 /// One column of an answer.
@@ -70,7 +73,7 @@ impl ViewAnswer {
         assert_eq!(sections.len(), split.sections.len());
         split.settle(&mut sections);
         let widened = widen_all(&plan, &split, &mut sections);
-        Self { plan, split, sections, widened, rows, stats, reaches: OnceLock::new(), failure: None }
+        Self { plan, split, sections, widened, rows, stats, reaches: OnceLock::new(), failure: None, computed: None }
     }
 
     /// Number of rows, those asked for.
@@ -78,15 +81,17 @@ impl ViewAnswer {
         self.rows
     }
 
-    /// The columns, in view order.
+    /// The columns, in view order: the stored features, then the on-demand features.
     pub fn columns(&self) -> impl ExactSizeIterator<Item = Column<'_>> {
-        (0..self.plan.columns.len()).map(|at| Column { answer: self, at })
+        let on_demand = self.computed.as_ref().map_or(0, |computed| computed.columns.len());
+        (0..self.plan.columns.len() + on_demand).map(|at| self.column_at(at))
     }
 
     /// A column by its name in the view.
     pub fn column(&self, name: &str) -> Option<Column<'_>> {
-        let at = self.plan.columns.iter().position(|column| column.name == name)?;
-        Some(Column { answer: self, at })
+        let at = self.plan.columns.iter().position(|column| column.name == name);
+        at.map(|at| self.column_at(at))
+            .or_else(|| self.columns().skip(self.plan.columns.len()).find(|of| of.name() == name))
     }
 
     /// These columns as the input of a model: Float32, row after row, with `missing` where no value is. Several times as fast as
@@ -99,7 +104,9 @@ impl ViewAnswer {
             if !matches!(column.ty(), T::Bool | T::Int8 | T::Int16 | T::Int32 | T::Int64 | T::Float32 | T::Float64) {
                 return None;
             }
-            by_group[column.group()].push((self.plan.columns[column.at].place, place));
+            if let Some(stored) = self.plan.columns.get(column.at) {
+                by_group[stored.group].push((stored.place, place));
+            }
         }
         let mut matrix = vec![missing; self.rows * columns.len()];
         for (group, wanted) in by_group.iter().enumerate().filter(|(_, wanted)| !wanted.is_empty()) {
@@ -111,17 +118,27 @@ impl ViewAnswer {
                 }
             }
         }
+        if self.computed.is_some() {
+            fill_computed(columns, &mut matrix);
+        }
         Some(matrix)
     }
 
     /// The full names of the groups that were read; their places are the `group` of [`ViewAnswer::event_time`].
+    ///
+    /// On-demand features are in further groups named [`ON_DEMAND_GROUP`]. These have the worst status, latest event
+    /// time and greatest age of the feature groups that the features use, and no schema version.
     pub fn groups(&self) -> impl ExactSizeIterator<Item = &str> {
-        self.plan.groups.iter().map(|group| group.name.as_str())
+        let count = self.plan.groups.len() + self.computed.as_ref().map_or(0, |computed| computed.plan.groups.len());
+        (0..count).map(|at| self.plan.groups.get(at).map_or(ON_DEMAND_GROUP, |group| &group.name))
     }
 
     /// What became of a row in a group: the status of each of its values that is not `Null`. Panics beyond the ends.
     #[inline]
     pub fn status(&self, row: usize, group: usize) -> ValueStatus {
+        if let Some(used) = self.dependencies(group) {
+            return combined_status(self, row, used);
+        }
         let Some((section, at)) = self.section(row, group) else { return ValueStatus::Unavailable };
         match section.status(at) {
             _ if section.head.stale => ValueStatus::Stale,
@@ -134,6 +151,9 @@ impl ViewAnswer {
     /// The event time of a row in a group, microseconds since 1970-01-01T00:00:00Z; `None` if there is no row, or no
     /// answer. Panics beyond the ends.
     pub fn event_time(&self, row: usize, group: usize) -> Option<i64> {
+        if let Some(used) = self.dependencies(group) {
+            return used.iter().filter_map(|group| self.event_time(row, *group)).max();
+        }
         let (section, at) = self.section(row, group)?;
         (section.status(at) != RowStatus::NotFound).then(|| section.event_time(at))
     }
@@ -141,6 +161,9 @@ impl ViewAnswer {
     /// The schema version of the group that a row's values are of: the one that the view was opened with, or a later one.
     /// `None` if there is no answer. Panics beyond the ends.
     pub fn schema_version(&self, row: usize, group: usize) -> Option<u32> {
+        if self.dependencies(group).is_some() {
+            return None;
+        }
         Some(self.section(row, group)?.0.head.schema_version)
     }
 
@@ -158,6 +181,9 @@ impl ViewAnswer {
     /// it, as the replica's own clock says; the way of the answer comes on top. `None` if the replica does not know, or did
     /// not answer. Panics beyond the ends.
     pub fn age(&self, row: usize, group: usize) -> Option<Duration> {
+        if let Some(used) = self.dependencies(group) {
+            return used.iter().try_fold(Duration::ZERO, |age, group| Some(age.max(self.age(row, *group)?)));
+        }
         let head = self.section(row, group)?.0.head;
         let (section, at) = self.split.place(&self.plan, group, row);
         if !self.split.sections[section].is_mixed {
@@ -201,6 +227,25 @@ impl ViewAnswer {
         self.stats
     }
 
+    pub(crate) fn column_at(&self, at: usize) -> Column<'_> {
+        Column { answer: self, at }
+    }
+
+    pub(crate) fn stored_groups(&self) -> usize {
+        self.plan.groups.len()
+    }
+
+    /// The stored groups behind a group of on-demand features. `None` for a stored group.
+    #[inline]
+    fn dependencies(&self, group: usize) -> Option<&BTreeSet<usize>> {
+        group.checked_sub(self.plan.groups.len()).map(|at| &self.computed().plan.groups[at])
+    }
+
+    #[cold]
+    fn computed(&self) -> &Computed {
+        self.computed.as_ref().expect("an index beyond the stored features is of an on-demand feature")
+    }
+
     /// The sections that have its rows, or would have had them.
     fn counting(&self) -> impl Iterator<Item = (usize, Option<&SectionRows>)> {
         self.sections.iter().map(Option::as_ref).enumerate().filter(|(at, _)| !self.split.sections[*at].is_replaced)
@@ -236,6 +281,16 @@ impl ViewAnswer {
         assert!(row < self.rows, "row {row} of {}", self.rows);
         let (section, at) = self.split.place(&self.plan, group, row);
         self.sections[section].as_ref().map(|answer| (answer, at))
+    }
+}
+
+/// Writes the on-demand features among `columns` into their places in a row-major matrix.
+fn fill_computed(columns: &[Column<'_>], matrix: &mut [f32]) {
+    for (place, column) in columns.iter().enumerate() {
+        let (Some(values), ty) = (column.computed(), column.ty()) else { continue };
+        for (row, out) in matrix.chunks_exact_mut(columns.len()).enumerate() {
+            out[place] = values.value(row).map_or(out[place], |value| number(ty, value));
+        }
     }
 }
 
@@ -291,19 +346,19 @@ fn widen_section(rows: &SectionRows, types: &[FeatureType]) -> SectionRows {
 impl<'a> Column<'a> {
     /// Its name in the view.
     pub fn name(&self) -> &'a str {
-        &self.answer.plan.columns[self.at].name
+        &self.plan().name
     }
 
     /// Its type: that of the view's plan, or a wider one, if the feature was widened since the view was opened.
     #[inline]
     pub fn ty(&self) -> FeatureType {
-        let plan = &self.answer.plan.columns[self.at];
+        let Some(plan) = self.answer.plan.columns.get(self.at) else { return self.plan().ty };
         self.answer.widened.as_ref().map_or(plan.ty, |types| types[plan.group][plan.place])
     }
 
     /// The place of its group in [`ViewAnswer::groups`].
     pub fn group(&self) -> usize {
-        self.answer.plan.columns[self.at].group
+        self.plan().group
     }
 
     /// Its place among the columns of its group.
@@ -322,6 +377,9 @@ impl<'a> Column<'a> {
     /// The little-endian bytes of a row's value, if one is there.
     #[inline]
     pub fn value(&self, row: usize) -> Option<&'a [u8]> {
+        if let Some(values) = self.computed() {
+            return values.value(row);
+        }
         let (section, column, at) = self.find(row)?;
         if section.status(at) == RowStatus::NotFound { None } else { section.value(column, at) }
     }
@@ -380,6 +438,18 @@ impl<'a> Column<'a> {
     /// The value as people write it, such as 19.99 or 2026-12-24, if one is there.
     pub fn text(&self, row: usize) -> Option<String> {
         self.value(row).map(|_| text::value(self.ty(), &self.to_value(row)))
+    }
+
+    /// The values, if it is an on-demand feature. For stored features this test replaces a bounds check.
+    #[inline]
+    pub(crate) fn computed(&self) -> Option<&'a OutputColumn> {
+        self.at.checked_sub(self.answer.plan.columns.len()).map(|at| &self.answer.computed().columns[at])
+    }
+
+    #[inline]
+    fn plan(&self) -> &'a ColumnPlan {
+        let stored = &self.answer.plan.columns;
+        stored.get(self.at).unwrap_or_else(|| &self.answer.computed().plan.columns[self.at - stored.len()])
     }
 
     #[inline]

@@ -155,11 +155,10 @@ impl<T: Transport> Client<T> {
         parse_full_name("the name of a view", name)?;
         let client = Box::pin(self.find_view(name)).await.map_err(|error| view_not_opened(name, error))?;
         let definition = client.view_definition(name).await?;
-        client.wait_for_sets(&definition.groups).await;
-        client.view_of(&definition).map(View::following)
+        client.open_view(&definition).await.map(View::following)
     }
 
-    pub(crate) async fn view_definition(&self, name: &str) -> Result<ViewDefinition, ReadError> {
+    pub(crate) async fn view_definition(&self, name: &str) -> Result<Tagged<ViewDefinition>, ReadError> {
         let (project, short, version) = parse_full_name("the name of a view", name)?;
         let request = ViewRequest { project, name: short, version };
         self.fetch(Kind::View, &request).await.map_err(|error| view_not_opened(name, error))
@@ -231,7 +230,7 @@ impl<T: Transport> Client<T> {
 
     /// The same, from a node that knows what this client has heard of so far.
     pub(crate) async fn fetch_heard<R: Wire, A: Wire>(&self, kind: Kind, request: &R) -> Result<A, CallError> {
-        if matches!(kind, Kind::List | Kind::Definitions | Kind::Search | Kind::ExportCatalog) {
+        if matches!(kind, Kind::View | Kind::List | Kind::Definitions | Kind::Search | Kind::ExportCatalog) {
             let mut tagged = Tagged::from(Encoded(request.to_bytes()));
             tagged.fields.set(CLIENT_VERSION, Some(&SPOKEN_VERSIONS.1));
             match self.ask_any_node(kind, &tagged).await {

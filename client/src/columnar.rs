@@ -52,11 +52,20 @@ impl<'a> Columnar<'a> {
             }
             all
         };
-        Self { rows: answer.rows(), groups: (0..answer.groups().len()).map(of_group).collect() }
+        Self { rows: answer.rows(), groups: (0..answer.stored_groups()).map(of_group).collect() }
     }
 
     /// Says how many rows have no value. If there are any, it appends a bit for each row, the lowest first, set where a value is.
     pub fn put_validity(&self, column: Column<'_>, out: &mut Vec<u8>) -> usize {
+        if let Some(values) = column.computed() {
+            let valid = (0..self.rows).filter(|row| values.value(*row).is_some());
+            let nulls = self.rows - valid.clone().count();
+            if nulls > 0 {
+                let bits = grow(out, self.rows.div_ceil(8));
+                valid.for_each(|row| bits[row / 8] |= 1 << (row % 8));
+            }
+            return nulls;
+        }
         let (all, place) = (&self.groups[column.group()], column.place());
         let whole = all.iter().filter(|alike| is_set(&alike.in_all, alike.columns[place].bit));
         if whole.map(|alike| alike.rows.len()).sum::<usize>() == self.rows {
@@ -77,6 +86,14 @@ impl<'a> Columnar<'a> {
     pub fn put_values(&self, column: Column<'_>, out: &mut Vec<u8>) {
         let Width::Fixed(width) = column.ty().width() else { panic!("{} has no fixed width", column.ty()) };
         let out = grow(out, self.rows * width);
+        if let Some(values) = column.computed() {
+            for (row, out) in out.chunks_exact_mut(width).enumerate() {
+                if let Some(value) = values.value(row) {
+                    out.copy_from_slice(value);
+                }
+            }
+            return;
+        }
         for alike in &self.groups[column.group()] {
             let offset = alike.columns[column.place()].offset as usize;
             // With a width that the compiler knows, a copy is one instruction.

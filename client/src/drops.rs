@@ -9,6 +9,7 @@ use stoa_protocol::catalog::{Definition, FeatureGroup, parse_full_name};
 use stoa_protocol::change::{ChangeRequest, Seen};
 use stoa_protocol::drops::{DropAnswer, DropRequest, GrantDrop};
 use stoa_protocol::message::{GroupRequest, Kind, ViewAnswer, ViewRequest};
+use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ErrorCode, FeatureGroupId, Wire};
 
 use crate::admin::{check_deadline, failed};
@@ -52,8 +53,8 @@ impl<T: Transport> Client<T> {
         let request = match what {
             Droppable::View(name) => {
                 let (project, name, version) = parse_full_name(NAME, name)?;
-                let found: ViewAnswer = self.find(Kind::View, &ViewRequest { project, name, version }).await?;
-                DropRequest::View(found.view.id)
+                let found: Tagged<ViewAnswer> = self.find(Kind::View, &ViewRequest { project, name, version }).await?;
+                DropRequest::View(found.message.view.id)
             }
             Droppable::Group(name) => DropRequest::Group(self.find_group(name).await?),
             Droppable::Grant { group, to } => {

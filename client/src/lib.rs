@@ -14,6 +14,7 @@
 //! | `exchange.rs`, `shared.rs`, `housekeeper.rs` | one frame and its answer; the client's state; pings and maps |
 //! | `client.rs`, `connect.rs`, `contact.rs` | a client, over any transport; over the network; how it finds the cluster |
 //! | `view.rs`, `answer.rs`, `columnar.rs` | reads; their columns, value by value and whole |
+//! | `on_demand.rs`, `inputs.rs` | on-demand features; their request inputs |
 //! | `redefinition.rs` | following a view that is redefined, or moves to another cluster |
 //! | `writer.rs`, `group_writer.rs`, `fates.rs` | batches; many rows; what became of keys |
 //! | `pipeline.rs`, `lanes.rs` | many batches on their way, of writers and of loads |
@@ -88,12 +89,14 @@ pub mod group_writer;
 pub mod history;
 mod housekeeper;
 mod in_flight;
+pub mod inputs;
 mod lanes;
 pub mod latency;
 pub mod leaders;
 mod locate;
 mod mixing;
 pub mod multi_get;
+mod on_demand;
 mod patience;
 pub mod peers;
 pub mod pipeline;
@@ -129,6 +132,7 @@ pub use forget::{ErasedGroup, Forgotten};
 pub use group_writer::{BatchResult, GroupWriter, WriteRow, WriterOptions};
 pub use history::{HistoryError, HistoryReader};
 pub use multi_get::{Hedging, ReadStats};
+pub use on_demand::ON_DEMAND_GROUP;
 pub use rows::Rows;
 pub use sample::Sample;
 pub use scan::{Scan, ScanError};

@@ -14,6 +14,7 @@ use std::time::Duration;
 use stoa_env::{BootTime, TaskGroup, Transport};
 use stoa_protocol::catalog::parse_full_name;
 use stoa_protocol::message::{Kind, ViewAnswer as ViewDefinition, ViewRequest};
+use stoa_protocol::tagged::Tagged;
 use stoa_protocol::widen::widens;
 use stoa_protocol::{ErrorBody, ErrorCode, MapVersion};
 use tokio::sync::{Mutex, oneshot, watch};
@@ -198,7 +199,7 @@ async fn look_up<T: Transport>(current: View<T>, opened: &ViewPlan) -> Result<Lo
     };
     let found_version = client.inner.shared.newest_heard();
     // Any node can answer, so this works without the metadata group.
-    let found: Result<ViewDefinition, CallError> = client.fetch_heard(Kind::View, &request).await;
+    let found: Result<Tagged<ViewDefinition>, CallError> = client.fetch_heard(Kind::View, &request).await;
     let definition = match found {
         Ok(definition) => definition,
         Err(error) if error.refusal().is_some_and(|refusal| refusal.code == ErrorCode::NotFound) => {
@@ -206,9 +207,8 @@ async fn look_up<T: Transport>(current: View<T>, opened: &ViewPlan) -> Result<Lo
         }
         Err(error) => return Err(view_not_opened(name, error)),
     };
-    client.wait_for_sets(&definition.groups).await;
-    let new = client.view_of(&definition)?;
-    let is_incompatible = !can_replace(opened, new.plan());
+    let new = client.open_view(&definition).await?;
+    let is_incompatible = !can_replace(opened, new.plan()) || !new.has_signature_of(&current);
     // Nodes reject the dropped definition, and their responses tell the client when to look again.
     let (view, version) = if is_incompatible { (current, version) } else { (new, found_version) };
     Ok(Lookup { version, view: view.bound(Binding::Catalog), is_incompatible })

@@ -4,6 +4,7 @@ use stoa_protocol::KeyValue;
 use stoa_protocol::limits::READ_ROWS_MAX;
 
 use crate::error::RowsError;
+use crate::inputs::Inputs;
 
 /// Entity keys, row by row under named columns. The names are those of the view's key columns, in any order.
 ///
@@ -21,12 +22,18 @@ pub struct Rows {
     /// Row after row.
     values: Vec<KeyValue>,
     rows: usize,
+    pub(crate) inputs: Option<Box<Inputs>>,
 }
 
 impl Rows {
     /// No rows yet, under these columns.
     pub fn new(columns: &[&str]) -> Self {
-        Self { columns: columns.iter().map(|name| (*name).to_owned()).collect(), values: Vec::new(), rows: 0 }
+        Self {
+            columns: columns.iter().map(|name| (*name).to_owned()).collect(),
+            values: Vec::new(),
+            rows: 0,
+            inputs: None,
+        }
     }
 
     /// The same, with room for so many rows.

@@ -8,6 +8,7 @@ use stoa_env::{BootTime, Peer, Transport, TransportError};
 use stoa_protocol::frame::FramedBody;
 use stoa_protocol::limits::{DEADLINE_US_MAX, READ_DEADLINE_US_DEFAULT};
 use stoa_protocol::message::{Kind, ViewAnswer as ViewDefinition};
+use stoa_protocol::on_demand::{ON_DEMAND, OnDemand};
 use stoa_protocol::read::{ConfirmBy, DEADLINE_URGENT_MAX, OnStale, ReadLevel};
 use stoa_protocol::row_block::{SectionRows, parse_answer};
 use stoa_protocol::{ClusterMap, ErrorBody, ErrorCode, MapVersion, Position, ViewId, Wire};
@@ -19,6 +20,7 @@ use crate::error::{CallError, ReadError};
 use crate::in_flight::InFlight;
 use crate::mixing::Mixing;
 use crate::multi_get::{Action, Hedging, MultiGet, RequestFailure};
+use crate::on_demand::OnDemandPlan;
 use crate::plan::ViewPlan;
 use crate::redefinition::Redefinition;
 use crate::routes::Routes;
@@ -82,6 +84,7 @@ pub struct View<T: Transport> {
     /// How a request with [`Binding::Catalog`] names the view.
     catalog_id: Arc<str>,
     plan: Arc<ViewPlan>,
+    pub(crate) on_demand: Option<Arc<OnDemandPlan>>,
     habits: Arc<Habits>,
     /// `None` if this handle stays with one definition.
     redefinition: Option<Arc<Redefinition<T>>>,
@@ -157,7 +160,7 @@ impl<T: Transport> View<T> {
         // Nodes of earlier releases parse `+71` as 71, and ignore the binding.
         let catalog_id = format!("#+{}", id.0).into();
         let (plan, habits) = (Arc::new(plan), Arc::default());
-        Self { inner, id, binding: Binding::Detached, catalog_id, plan, habits, redefinition: None }
+        Self { inner, id, binding: Binding::Detached, catalog_id, plan, on_demand: None, habits, redefinition: None }
     }
 
     /// A handle that follows the view's name.
@@ -172,21 +175,31 @@ impl<T: Transport> View<T> {
     /// A handle that stays with this definition.
     pub(crate) fn bound(&self, binding: Binding) -> Self {
         let (inner, plan, habits) = (self.inner.clone(), self.plan.clone(), self.habits.clone());
-        Self { inner, id: self.id, binding, catalog_id: self.catalog_id.clone(), plan, habits, redefinition: None }
+        let (catalog_id, on_demand) = (self.catalog_id.clone(), self.on_demand.clone());
+        Self { inner, id: self.id, binding, catalog_id, plan, on_demand, habits, redefinition: None }
     }
 
-    /// What the view needs and gives, as of when it was opened.
+    /// The keys and stored features, as of when the view was opened. [`View::columns`] includes on-demand features.
     pub fn plan(&self) -> &ViewPlan {
         &self.plan
     }
 
-    /// Fetches the current definition of the view's name, with its feature groups.
+    /// Fetches the current definition of the view's name, with its feature groups but without on-demand features.
     ///
     /// # Errors
     /// As for [`Client::view`].
     pub async fn fetch_definition(&self) -> Result<ViewDefinition, ReadError> {
+        Ok(self.fetch_full_definition().await?.0)
+    }
+
+    /// As [`View::fetch_definition`], with the on-demand features.
+    ///
+    /// # Errors
+    /// As for [`Client::view`].
+    pub async fn fetch_full_definition(&self) -> Result<(ViewDefinition, Option<OnDemand>), ReadError> {
         let inner = self.redefinition.as_ref().and_then(|of| of.client()).unwrap_or_else(|| self.inner.clone());
-        Client { inner }.view_definition(&self.plan.name).await
+        let response = Client { inner }.view_definition(&self.plan.name).await?;
+        Ok((response.message, response.fields.value(ON_DEMAND)?))
     }
 
     /// Reads the features of these rows. The answer is there by the deadline; what no replica gave by then is
@@ -282,6 +295,9 @@ impl<T: Transport> View<T> {
         stats.elapsed = now.since(started);
         let mut answer = ViewAnswer::new(self.plan.clone(), split, sections, rows.len(), stats);
         answer.failure = failure;
+        if self.on_demand.is_some() || rows.inputs.is_some() {
+            return self.compute(rows, answer);
+        }
         Ok(answer)
     }
 

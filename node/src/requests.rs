@@ -27,7 +27,7 @@ use stoa_raft::{Epochs, NODE_BYTES_MAX, RaftAnswer, RaftCall, answer_bundle, ope
 use crate::auth::audit::differences;
 use crate::metadata::dropped::refuse_dropped;
 use crate::metadata::listing::list;
-use crate::metadata::older_clients::ListsDefinitions;
+use crate::metadata::older_clients::{ListsDefinitions, encode_view};
 use crate::metadata::propose::Attempt;
 use crate::metadata::questions::check_size;
 use crate::write::writes::check_json_defaults;
@@ -460,7 +460,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
             ControlKind::View => {
                 let (who, request) = asked!(View);
-                catalog.open_view(&who, &request).map(|answer| answer.to_bytes())
+                encode_view(catalog.open_view(&who, &request)?, catalog, client_version!(View))
             }
             ControlKind::Group => {
                 let (who, request) = asked!(Group);
@@ -468,11 +468,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
             ControlKind::List => {
                 let (who, request) = asked!(List);
-                Ok(list(&state, &request, &who).encode_for(client_version!(List)))
+                Ok(list(&state, &request, &who).encode_for(catalog, client_version!(List)))
             }
             ControlKind::Definitions => {
                 let (who, request) = asked!(Definitions);
-                Ok(self.definitions(&request, &who).await?.encode_for(client_version!(Definitions)))
+                Ok(self.definitions(&request, &who).await?.encode_for(catalog, client_version!(Definitions)))
             }
             ControlKind::Plan => {
                 let (who, request) = asked!(Plan);
@@ -481,7 +481,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
             ControlKind::Search => {
                 let (who, request) = asked!(Search);
-                Ok(self.search(request, who, limit).await?.encode_for(client_version!(Search)))
+                Ok(self.search(request, who, limit).await?.encode_for(catalog, client_version!(Search)))
             }
             ControlKind::Lineage => {
                 let (who, request) = asked!(Lineage);
@@ -603,7 +603,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
             ControlKind::ExportCatalog => {
                 let export = Box::pin(self.export_catalog(asked!(ExportCatalog))).await?;
-                Ok(export.encode_for(client_version!(ExportCatalog)))
+                Ok(export.encode_for(catalog, client_version!(ExportCatalog)))
             }
             ControlKind::Sources => Box::pin(self.source_status(asked!(Sources), limit)).await,
             ControlKind::ReportSources => Box::pin(self.report_sources(asked!(ReportSources), limit)).await,

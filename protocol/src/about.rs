@@ -360,6 +360,7 @@ impl Definition {
             Self::Entity(x) => Subject::Entity(x.name.clone()),
             Self::Group(x) => Subject::Group(name(&x.project, &x.name, x.version)),
             Self::View(x) => Subject::View(name(&x.project, &x.name, x.version)),
+            Self::OnDemandView(x) => Subject::View(name(&x.view.project, &x.view.name, x.view.version)),
             Self::Source(x) => Subject::Source(x.full_name()),
             Self::Grant(grant) => return DefinitionId::Grant(grant.clone()),
             Self::About(about) => return DefinitionId::About(about.subject.clone()),

@@ -377,6 +377,8 @@ pub enum Definition {
     Grant(GrantDefinition),
     /// A version of a feature view.
     View(ViewDefinition),
+    /// A version of a feature view with on-demand features.
+    OnDemandView(crate::on_demand::OnDemandView),
     /// What people are told of something that stands in the catalog.
     About(crate::about::About),
     /// A Kafka topic that is written to a feature group.
@@ -388,7 +390,7 @@ pub enum Definition {
 }
 crate::wire_enum!(Definition {
     1 => Project(x), 2 => Entity(x), 3 => Group(x), 4 => Grant(x), 5 => View(x), 6 => About(x), 7 => Source(x),
-    8 => History(x), 9 => Location(x),
+    8 => History(x), 9 => Location(x), 10 => OnDemandView(x),
 });
 
 impl Definition {
@@ -404,7 +406,7 @@ impl Definition {
 
     /// Whether it is a view with roles ([`ViewDefinition::has_roles`]).
     pub fn has_roles(&self) -> bool {
-        matches!(self, Self::View(view) if view.has_roles())
+        self.view().is_some_and(ViewDefinition::has_roles)
     }
 
     /// Whether it has features with a storage ([`Feature::storage`]).

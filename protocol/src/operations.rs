@@ -195,7 +195,7 @@ operations! {
         /// Asks for the cluster map. Empty body, [`ClusterMap`](crate::map::ClusterMap) back.
         Map = 2, Empty => ClusterMap, Nothing, Freely;
         /// Asks for a view and the groups it reads: [`ViewRequest`], [`ViewAnswer`].
-        View = 3, ViewRequest => ViewAnswer, Find, Freely;
+        View = 3, ViewRequest => crate::tagged::Tagged<ViewAnswer>, Find, Freely;
         /// Asks for a group: [`GroupRequest`], [`FeatureGroup`] back.
         Group = 4, GroupRequest => FeatureGroup, Find, Freely;
         /// What a writer session has had acknowledged: [`SessionRequest`], [`SessionAnswer`].

@@ -421,10 +421,11 @@ fn first<const N: usize>(bytes: &[u8]) -> [u8; N] {
     *bytes.first_chunk().expect("a column lies within its row")
 }
 
-/// A value of another type as a Float32; NaN if it is no number.
+/// An encoded value as a Float32; NaN if it is no number. Panics if it is too short for its type.
 #[inline(never)]
-fn number(ty: FeatureType, value: &[u8]) -> f32 {
+pub fn number(ty: FeatureType, value: &[u8]) -> f32 {
     match ty {
+        FeatureType::Float32 => f32::from_le_bytes(first(value)),
         FeatureType::Float64 => f64::from_le_bytes(first(value)) as f32,
         FeatureType::Bool | FeatureType::Int8 => i8::from_le_bytes(first(value)).into(),
         FeatureType::Int16 => i16::from_le_bytes(first(value)).into(),

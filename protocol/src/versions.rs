@@ -40,6 +40,8 @@ pub const BACKUP_VERSION: u32 = 10;
 pub const SOURCES_VERSION: u32 = 11;
 /// From this cluster version on feature groups may have history, and the metadata group stores training sets and erasures.
 pub const HISTORY_VERSION: u32 = 12;
+/// From this cluster version on views may have on-demand features.
+pub const EXPRESSIONS_VERSION: u32 = 13;
 /// From this cluster version on clusters can form a federation and mirror rows.
 pub const FEDERATION_VERSION: u32 = 13;
 /// The cluster versions that this program speaks, the lowest and the highest.

@@ -37,6 +37,7 @@ export async function definitionPage(kind, name, parameters, featureName = "") {
       definitionActions(kind, described, feature),
     ),
     feature ? distribution(path, feature, compared) : featureTable(kind, described, compared),
+    described.on_demand.length > 0 && onDemandFeatures(described),
     section("Statistics", liveFacts(kind, path, featureName)),
     kind === "view" && trainingSets(name, compared),
     kind === "group" && !feature && historyOfGroup(described),
@@ -57,11 +58,23 @@ function summary(described, feature) {
     Owner: owner ? filterLink("owner", owner) : "not set",
     Entity: described.entity && link("entity", described.entity),
     Keys: h("code", "", described.keys.map((key) => key.name).join(", ")),
+    Inputs: described.inputs.length > 0 && h("code", "", described.inputs.map(({ name, type }) => `${name} ${type}`).join(", ")),
     TTL: described.ttl_us && span(described.ttl_us),
     Tags: tags.length > 0 && tags.map((tag) => [filterLink("tag", tag, badge(tag)), " "]),
     Privacy: feature?.personal && badge("personal", "troubled"),
   };
   return pairs(terms, "summary");
+}
+
+/** @param {Description} described */
+function onDemandFeatures(described) {
+  const rows = described.on_demand.map((one) => [
+    one.name,
+    h("code", "", one.type),
+    h("code", "value", one.expression),
+    one.description,
+  ]);
+  return section("On-demand features", table(["Feature", "Type", "Expression", "Description"], rows));
 }
 
 /** @param {Kind} kind @param {string} path @param {string} feature */

@@ -23,19 +23,16 @@ export async function example(kind, described, feature) {
         snippet,
         later(() => rustCode(kind, described, keys, feature)),
       );
-    else
-      fill(
-        snippet,
-        code((language === "curl" ? curl : python)(`${ROOT}v1/${path}/read`, typed(described.keys, keys))),
-      );
+    else fill(snippet, code((language === "curl" ? curl : python)(`${ROOT}v1/${path}/read`, request(described, keys))));
   }
   /** @param {Row} given */
   async function read(given) {
     keys = given;
     showCode();
-    return values(await post(`${path}/read`, { rows: [typed(described.keys, keys)] }), readable);
+    return values(await post(`${path}/read`, request(described, keys)), [...readable, ...described.on_demand]);
   }
   const fields = described.keys.map(({ name, type }) => field(name, name, { value: String(row[name] ?? ""), placeholder: type }));
+  for (const { name, type } of described.inputs) fields.push(field(name, name, { placeholder: `${type} input` }));
   const reader = form(h("div", "fields", fields), "Read", read);
   const first = remark ? note(remark) : later(() => read(row));
   for (const event of ["submit", "input"]) reader.addEventListener(event, () => first.remove());
@@ -55,6 +52,13 @@ function firstKeys(path) {
   );
 }
 
+/** An empty input is null.
+ * @param {Description} described @param {Row} given @returns {ReadRequest} */
+function request({ keys, inputs }, given) {
+  const values = inputs.map(({ name }) => [name, (Object.hasOwn(given, name) && given[name]) || null]);
+  return { rows: [typed(keys, given)], ...(inputs.length > 0 && { inputs: Object.fromEntries(values) }) };
+}
+
 /** Fields hold text; code reads better with numbers where those are exact.
  * @param {Key[]} keys @param {Row} row @returns {Row} */
 function typed(keys, row) {
@@ -66,7 +70,7 @@ function typed(keys, row) {
   return Object.fromEntries(entries);
 }
 
-/** @param {ReadAnswer} answer @param {Feature[]} features */
+/** @param {ReadAnswer} answer @param {Key[]} features */
 function values({ rows: [row] }, features) {
   return longTable(["Feature", "Value", "Status"], features, ({ name }) => {
     const [value, status] = [row.values[name] ?? "–", row.status[name] ?? "unavailable"];

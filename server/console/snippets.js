@@ -4,29 +4,32 @@ import { session } from "./api.js";
 
 const needsKey = () => session.who !== "guest";
 
-/** @param {string} url @param {Row} row */
-export function curl(url, row) {
+/** @param {string} url @param {ReadRequest} request */
+export function curl(url, request) {
   const quoted = (/** @type {string} */ text) => `'${text.replaceAll("'", "'\\''")}'`;
   const lines = [
     `curl ${quoted(url)}`,
     needsKey() && '-H "Authorization: Bearer $STOA_API_KEY"',
     "-H 'Content-Type: application/json'",
-    `-d ${quoted(JSON.stringify({ rows: [row] }))}`,
+    `-d ${quoted(JSON.stringify(request))}`,
   ];
   return lines.filter(Boolean).join(" \\\n  ");
 }
 
-/** @param {string} url @param {Row} row */
-export function python(url, row) {
+/** @param {string} url @param {ReadRequest} request */
+export function python(url, { rows: [row], inputs }) {
   const literal = (/** @type {unknown} */ value) =>
-    typeof value === "boolean" ? (value ? "True" : "False") : JSON.stringify(value);
-  const keys = Object.entries(row).map(([name, value]) => `${literal(name)}: ${literal(value)}`);
+    typeof value === "boolean" ? (value ? "True" : "False") : value === null ? "None" : JSON.stringify(value);
+  const items = (/** @type {object} */ values) =>
+    Object.entries(values)
+      .map(([name, value]) => `${literal(name)}: ${literal(value)}`)
+      .join(", ");
   const header = '\n    headers={"Authorization": "Bearer " + os.environ["STOA_API_KEY"]},';
   return `${needsKey() ? "import os\n" : ""}import requests
 
 answer = requests.post(
     ${literal(url)},${needsKey() ? header : ""}
-    json={"rows": [{${keys.join(", ")}}]},
+    json={"rows": [{${items(row)}}]${inputs ? `, "inputs": {${items(inputs)}}` : ""}},
     timeout=5,
 )
 answer.raise_for_status()
@@ -35,7 +38,8 @@ for row in answer.json()["rows"]:
 }
 
 /** @param {Description} view @param {Row} row @param {{address: string, zone: string}} node */
-export function rust({ name, keys }, row, node) {
+export function rust({ name, keys, inputs }, row, node) {
+  const setInputs = inputs.map((one) => `rows.set_input(${rustText(one.name)}, [stoa_protocol::Value::Null]); // ${one.type}\n    `);
   return `use stoa_client::{Client, ReadOptions, Rows};
 
 #[tokio::main]
@@ -47,7 +51,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let mut rows = Rows::new(&[${keys.map((key) => rustText(key.name)).join(", ")}]);
     rows.push(&[${keys.map((key) => rustKey(key.type, String(row[key.name]))).join(", ")}])?;
-    let answer = view.get(&rows, &ReadOptions::default()).await?;
+    ${setInputs.join("")}let answer = view.get(&rows, &ReadOptions::default()).await?;
     for column in answer.columns() {
         println!("{}: {:?} {:?}", column.name(), column.text(0), column.status(0));
     }

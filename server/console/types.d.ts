@@ -16,10 +16,13 @@ type Description = About & {
   entity: string | null;
   keys: Key[];
   features: Feature[];
+  inputs: Key[];
+  on_demand: (Key & { expression: string; description: string })[];
   ttl_us: Maybe;
   history: boolean;
   may_change: boolean;
 };
+type ReadRequest = { rows: Row[]; inputs?: Record<string, string | null> };
 type Reader = { who: string; view: string; reads_per_s: number; idle_us: number };
 type Facts = {
   complete: boolean;

@@ -360,3 +360,19 @@ def test_a_killed_node_is_shown_as_down_and_comes_back(page: Page, cluster: Clus
     expect(page.get_by_role("main").get_by_role("status")).to_contain_text(re.compile("[Nn]ode 3"))
     cluster.start(3)
     expect(health).to_have_text("healthy")
+
+
+def test_a_view_shows_its_on_demand_features_and_reads_with_inputs(page: Page, cluster: Cluster) -> None:
+    expression = f"CASE WHEN bonus > 1 THEN '{MARKUP}' END"
+    view = {"kind": "feature_view", "project": "crm", "name": "offer", "version": 1, "entities": ["person"]}
+    view["features"] = [{"group": "crm/people@1", "feature": "points"}]
+    view |= {"inputs": [{"name": "bonus", "type": "Int8"}], "on_demand": [{"name": "text", "expression": expression}]}
+    cluster.apply(json.dumps(view))
+    sign_in(page, cluster.key("crm", "reader"))
+    page.goto("/#/view/crm/offer@1")
+    expect(region(page, "On-demand features")).to_contain_text(expression)
+    expect(region(page, "Lineage")).to_contain_text("input crm/offer@1.bonus")
+    enter(example := region(page, "Example read"), {"handle": "nobody", "id": "1", "bonus": "2"})
+    press(example, "Read")
+    expect(example).to_contain_text(MARKUP)
+    expect(region(page, "In your code")).to_contain_text('"inputs":{"bonus":"2"}')

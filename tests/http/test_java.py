@@ -33,6 +33,15 @@ KEYED = [
         "entities": ["mix"],
         "features": [{"group": "lab/keyed@1", "feature": "n"}],
     },
+    {
+        **GROUP,
+        "kind": "feature_view",
+        "name": "taxed",
+        "entities": ["land"],
+        "features": [{"group": "lab/lands@1", "feature": "tax"}],
+        "inputs": [{"name": "v", "type": "FixedArray<Float32, 2>"}, {"name": "at", "type": "Timestamp"}],
+        "on_demand": [{"name": "sum", "expression": "tax + dot(v, v) + hour(at)"}],
+    },
 ]
 
 

@@ -4,6 +4,7 @@ use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::access::KeysRequest;
 use stoa_protocol::backup::CatalogEntry;
 use stoa_protocol::catalog::{Definition, GrantDefinition, GroupDefinition, ViewDefinition};
+use stoa_protocol::on_demand::OnDemand;
 use stoa_protocol::versions::FIRST_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, ViewId};
 
@@ -64,7 +65,8 @@ impl Catalog {
                 self.put_project(project.clone());
             }
             Definition::Group(group) => readers = self.replace_group(group, around)?,
-            Definition::View(view) => self.replace_view(view, around)?,
+            Definition::View(view) => self.replace_view(view, None, around)?,
+            Definition::OnDemandView(of) => self.replace_view(&of.view, Some(&of.on_demand), around)?,
             other => _ = self.define(std::slice::from_ref(other), around)?,
         }
         self.define(&Vec::from_iter(entry.about.clone().map(Definition::About)), around)?;
@@ -80,8 +82,8 @@ impl Catalog {
             self.put_grant(grant.clone());
         }
         for view in readers {
-            self.replace_view(&view, around).or_else(|error| {
-                let (name, why) = (Definition::View(view).id(), error.message);
+            self.replace_view(&view.definition, view.on_demand.as_ref(), around).or_else(|error| {
+                let (name, why) = (view.to_definition().id(), error.message);
                 refuse(ErrorCode::Conflict, format!("{name} does not fit the restored schema; drop it first ({why})"))
             })?;
         }
@@ -89,11 +91,7 @@ impl Catalog {
     }
 
     /// Returns the views that read the replaced group.
-    fn replace_group(
-        &mut self,
-        group: &GroupDefinition,
-        around: &mut Around<'_>,
-    ) -> Result<Vec<ViewDefinition>, ErrorBody> {
+    fn replace_group(&mut self, group: &GroupDefinition, around: &mut Around<'_>) -> Result<Vec<KnownView>, ErrorBody> {
         let existing = self.group_named(&group.project, &group.name, group.version).map(|known| known.group.id);
         let old = existing.and_then(|id| self.forget_group(id));
         self.define(&[Definition::Group(group.clone())], around)?;
@@ -124,10 +122,15 @@ impl Catalog {
                 self.put_grant(grant);
             }
         }
-        Ok(self.readers(old.group.id).map(|known| known.definition.clone()).collect())
+        Ok(self.readers(old.group.id).cloned().collect())
     }
 
-    fn replace_view(&mut self, definition: &ViewDefinition, around: &mut Around<'_>) -> Result<(), ErrorBody> {
+    fn replace_view(
+        &mut self,
+        definition: &ViewDefinition,
+        on_demand: Option<&OnDemand>,
+        around: &mut Around<'_>,
+    ) -> Result<(), ErrorBody> {
         self.need_project(&definition.project)?;
         // The rules of the first release, which accept every view that any release has accepted.
         let mut view = resolve(self, definition, FIRST_VERSION)?;
@@ -136,7 +139,7 @@ impl Catalog {
         if let Some(old) = self.view_named(&view.project, &view.name, view.version).map(|known| known.view.id) {
             self.forget_view(old);
         }
-        self.put_view(KnownView { definition: definition.clone(), view });
+        self.put_checked_view(KnownView { definition: definition.clone(), view, on_demand: on_demand.cloned() })?;
         Ok(())
     }
 }

@@ -12,6 +12,7 @@ use stoa_protocol::catalog::{
 };
 use stoa_protocol::codec::{DecodeError, Reader, Wire, get_list};
 use stoa_protocol::message::{GroupRequest, ViewAnswer, ViewRequest};
+use stoa_protocol::on_demand::OnDemand;
 use stoa_protocol::quota::Quota;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, ViewId};
 
@@ -38,8 +39,9 @@ pub struct KnownView {
     pub definition: ViewDefinition,
     /// By numbers, as clients know it.
     pub view: FeatureView,
+    /// Its request inputs and on-demand features.
+    pub on_demand: Option<OnDemand>,
 }
-stoa_protocol::wire_struct!(KnownView { definition, view });
 
 /// The catalog.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -42,7 +42,7 @@ impl Catalog {
         let entities = self.entities().skip(entities).cloned().map(Definition::Entity);
         let groups = self.groups().skip(groups).map(|known| Definition::Group(known.definition.clone()));
         let grants = self.grants().skip(grants).cloned().map(Definition::Grant);
-        let views = self.views().skip(views).map(|known| Definition::View(known.definition.clone()));
+        let views = self.views().skip(views).map(|known| known.to_definition());
         let sources = self.sources().skip(left).map(|known| Definition::Source(known.definition.clone()));
         let left = left.saturating_sub(self.sources.len());
         let abouts = self.abouts.values().skip(left).map(|about| Definition::About(about.as_ref().clone()));
@@ -65,7 +65,7 @@ impl Catalog {
             }
             DefinitionId::Of(Subject::View(name)) => {
                 let known = self.view_named(&name.project, &name.name, name.version)?;
-                Some(Definition::View(known.definition.clone()))
+                Some(known.to_definition())
             }
             DefinitionId::Of(Subject::Source(name)) => Some(Definition::Source(self.source(name)?.definition.clone())),
             DefinitionId::Grant(grant) => self.has_grant(grant).then(|| Definition::Grant(grant.clone())),

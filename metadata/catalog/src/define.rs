@@ -12,8 +12,8 @@ use stoa_protocol::codec::check_name;
 use stoa_protocol::evolution::evolve;
 use stoa_protocol::limits::{DESCRIPTION_BYTES_MAX, GROUP_FEATURES_MAX_BEFORE_5};
 use stoa_protocol::versions::{
-    CATALOG_VERSION, EVOLUTION_VERSION, EXPIRY_VERSION, FILE_COLUMNS_VERSION, FIRST_VERSION, HISTORY_VERSION,
-    ROLES_VERSION, SOURCES_VERSION, STORAGE_VERSION, WIDE_VERSION,
+    CATALOG_VERSION, EVOLUTION_VERSION, EXPIRY_VERSION, EXPRESSIONS_VERSION, FILE_COLUMNS_VERSION, FIRST_VERSION,
+    HISTORY_VERSION, ROLES_VERSION, SOURCES_VERSION, STORAGE_VERSION, WIDE_VERSION,
 };
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
@@ -33,6 +33,7 @@ pub fn version_of(definition: &Definition) -> u32 {
         Definition::Location(_) => stoa_protocol::versions::FEDERATION_VERSION,
         Definition::History(_) => HISTORY_VERSION,
         Definition::About(_) => CATALOG_VERSION,
+        Definition::OnDemandView(_) => EXPRESSIONS_VERSION,
         Definition::View(view) if view.has_roles() => ROLES_VERSION,
         Definition::Group(_) if definition.has_units() => FILE_COLUMNS_VERSION,
         Definition::Group(_) if definition.has_storage() => STORAGE_VERSION,
@@ -61,7 +62,8 @@ impl Catalog {
                     self.define_group(group, pools.get(group.project.as_str()).copied(), around)?
                 }
                 Definition::Grant(grant) => self.define_grant(grant)?,
-                Definition::View(view) => self.define_view(view, around)?,
+                Definition::View(view) => self.define_view(view, None, around)?,
+                Definition::OnDemandView(of) => self.define_view(&of.view, Some(&of.on_demand), around)?,
                 Definition::About(about) => self.define_about(about)?,
                 Definition::Source(source) => self.define_source(source, around)?,
                 Definition::History(history) => self.define_history(history, first_new_id)?,

@@ -6,6 +6,7 @@
 //!
 //! - [`catalog`]: what it holds, by numbers and by names. Copies share what is equal in them.
 //! - [`define`]: definitions by names become definitions by numbers; those of views in `views.rs`.
+//! - `on_demand.rs`: the expressions of views.
 //! - [`drops`]: what leaves it; [`change`]: several changes at once.
 //! - [`rights`]: who may do what; `keys.rs`: keys that stand for a role.
 //! - `pools.rs`: on which nodes the rows of a project lie.
@@ -27,6 +28,7 @@ pub mod federation;
 mod histories;
 mod keys;
 mod lineage;
+mod on_demand;
 mod pools;
 mod records;
 mod recovery;

@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use stoa_protocol::about::{FullName, Subject};
+use stoa_protocol::expression::{Program, Source};
 use stoa_protocol::message::{GroupRequest, ViewRequest};
 use stoa_protocol::search::{LineageAnswer, LineageRequest, Link};
+use stoa_protocol::view::ViewFeature;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureView};
 
 use crate::catalog::Catalog;
@@ -50,33 +52,38 @@ impl Catalog {
         let name = place.map_or_else(|| group_name(group), |place| feature_name(group, place));
         let mut above = self.origins_of(group, who);
         above.extend(place.map(|_| Link { from: group_name(group), to: name.clone() }));
-        let reads = |view: &FeatureView| {
-            let mut read = view.features.iter().filter(|read| read.group == group.id);
-            read.any(|read| place.is_none_or(|place| read.feature == place))
-        };
+        let is_meant = |read: &ViewFeature| read.group == group.id && place.is_none_or(|place| read.feature == place);
+        let reads = |view: &FeatureView| view.features.iter().any(is_meant);
         let mut below = Vec::new();
         for view in
             self.readers(group.id).map(|known| &known.view).filter(|view| reads(view) && self.sees_view(who, view))
         {
             below.push(Link { from: name.clone(), to: view_name(view) });
+            below.extend(self.links_to_outputs(&name, view, is_meant));
             below.extend(self.models_of(view));
         }
         Ok(LineageAnswer { name, above, below })
     }
 
     fn of_view(&self, view: &FeatureView, feature: Option<&str>, who: &Who) -> Result<LineageAnswer, ErrorBody> {
-        if let Some(missing) = feature.filter(|name| !view.features.iter().any(|feature| feature.name == *name)) {
-            let known = crate::named(view.features.iter().map(|feature| feature.name.as_str()));
+        let program = self.program(view);
+        let outputs = program.iter().flat_map(Program::outputs);
+        let names = view.features.iter().map(|of| of.name.as_str()).chain(outputs.clone().map(|of| of.name.as_str()));
+        if let Some(missing) = feature.filter(|name| !names.clone().any(|known| known == *name)) {
+            let known = crate::named(names);
             let message = format!("view {} has no feature {missing}; it has: {known}", view.full_name());
             return refuse(ErrorCode::NotFound, message);
         }
-        let mut above = BTreeSet::new();
-        for read in view.features.iter().filter(|read| feature.is_none_or(|name| read.name == name)) {
+        let is_meant = |name: &str| feature.is_none_or(|feature| feature == name);
+        let outputs = outputs.filter(|output| is_meant(&output.name));
+        let mut above: BTreeSet<_> = outputs.clone().flat_map(|output| self.links_of_output(view, output)).collect();
+        let is_used = |at| outputs.clone().any(|output| output.sources.contains(&Source::Stored(at)));
+        for (_, read) in view.features.iter().enumerate().filter(|(at, read)| is_meant(&read.name) || is_used(*at)) {
             let Some(group) = self.group(read.group).map(|known| &known.group) else { continue };
             let from = feature_name(group, read.feature);
             above.extend(self.origins_of(group, who));
             above.insert(Link { from: group_name(group), to: from.clone() });
-            above.insert(Link { from, to: view_name(view) });
+            above.extend(is_meant(&read.name).then(|| Link { from, to: view_name(view) }));
         }
         let above = above.into_iter().collect();
         Ok(LineageAnswer { name: view_name(view), above, below: self.models_of(view) })
@@ -119,11 +126,11 @@ fn group_name(group: &FeatureGroup) -> String {
     format!("group {}", group.full_name())
 }
 
-fn feature_name(group: &FeatureGroup, place: u16) -> String {
+pub(crate) fn feature_name(group: &FeatureGroup, place: u16) -> String {
     format!("feature {}.{}", group.full_name(), group.features[usize::from(place)].name)
 }
 
-fn view_name(view: &FeatureView) -> String {
+pub(crate) fn view_name(view: &FeatureView) -> String {
     format!("view {}", view.full_name())
 }
 

@@ -371,7 +371,7 @@ impl Catalog {
                 Some(project) => _ = projects.insert(project),
                 None => self.may_define_entity(who, definition)?,
             }
-            if let Definition::View(view) = definition {
+            if let Some(view) = definition.view() {
                 self.may_have_view(who, view)?;
             }
             // Who is to leave room for others does not say how much.

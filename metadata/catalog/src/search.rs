@@ -141,7 +141,11 @@ impl SearchIndex {
             }
             Subject::View(name) => {
                 let Some(known) = catalog.view_named(&name.project, &name.name, name.version) else { return };
-                self.add(of, None, &said(&name.name, &[&name.project], &known.view.description));
+                let mut text = said(&name.name, &[&name.project], &known.view.description);
+                for feature in known.on_demand.iter().flat_map(|on_demand| &on_demand.features) {
+                    text.extend([(IN_TAGS, feature.name.clone()), (IN_DESCRIPTION, feature.description.clone())]);
+                }
+                self.add(of, None, &text);
             }
             Subject::Source(name) => {
                 let Some(source) = catalog.source(name).map(|known| &known.definition) else { return };

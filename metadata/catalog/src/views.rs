@@ -13,6 +13,7 @@ use stoa_protocol::catalog::{
 };
 use stoa_protocol::codec::check_name;
 use stoa_protocol::limits::VIEW_FEATURES_MAX_BEFORE_5;
+use stoa_protocol::on_demand::OnDemand;
 use stoa_protocol::{ErrorBody, ErrorCode, ViewId};
 
 use stoa_protocol::versions::ROLES_VERSION;
@@ -26,18 +27,19 @@ impl Catalog {
     pub(crate) fn define_view(
         &mut self,
         definition: &ViewDefinition,
+        on_demand: Option<&OnDemand>,
         around: &mut Around<'_>,
     ) -> Result<bool, ErrorBody> {
         self.need_project(&definition.project)?;
         if let Some(known) = self.view_named(&definition.project, &definition.name, definition.version) {
-            let same = known.definition == *definition;
+            let same = known.definition == *definition && known.on_demand.as_ref() == on_demand;
             return if same { Ok(false) } else { conflict(format!("view {}", known.view.full_name())) };
         }
         need_width(around, "a view", definition.features.len(), VIEW_FEATURES_MAX_BEFORE_5)?;
         let mut view = resolve(self, definition, around.cluster_version)?;
         view.id = ViewId(around.issue_id());
         view.check().or_else(bad)?;
-        self.put_view(KnownView { definition: definition.clone(), view });
+        self.put_checked_view(KnownView { definition: definition.clone(), view, on_demand: on_demand.cloned() })?;
         Ok(true)
     }
 }

@@ -9,6 +9,7 @@ use stoa_protocol::catalog::{
 };
 use stoa_protocol::history::HistorySetting;
 use stoa_protocol::limits::LATE_HORIZON_US_DEFAULT;
+use stoa_protocol::on_demand::OnDemand;
 use stoa_protocol::source::{Deletes, KeyFormat, SourceDefinition, StartPosition};
 use stoa_protocol::text;
 use stoa_protocol::value::Value;
@@ -58,6 +59,10 @@ pub fn write_document(definition: &Definition, about: Option<&About>, history: O
             line(&mut out, "to", &scalar(to));
         }
         Definition::View(view) => write_view(&mut out, view, about),
+        Definition::OnDemandView(of) => {
+            write_view(&mut out, &of.view, about);
+            write_on_demand(&mut out, &of.on_demand);
+        }
         Definition::Source(source) => write_source(&mut out, source),
         Definition::About(about) => said(&mut out, "", Some(about)),
         Definition::History(history) => write_history(&mut out, history.setting),
@@ -157,6 +162,23 @@ fn write_view(out: &mut String, view: &ViewDefinition, about: Option<&About>) {
         fields.extend(feature.of.as_ref().map(|of| format!("of: {}", scalar(of))));
         fields.extend(feature.alias.as_ref().map(|alias| format!("as: {}", scalar(alias))));
         *out += &format!("  - {{{}}}\n", fields.join(", "));
+    }
+}
+
+fn write_on_demand(out: &mut String, OnDemand { inputs, features }: &OnDemand) {
+    if !inputs.is_empty() {
+        out.push_str("inputs:\n");
+    }
+    for input in inputs {
+        *out += &format!("  - {{name: {}, type: {}}}\n", scalar(&input.name), scalar(&input.ty.to_string()));
+    }
+    out.push_str("on_demand:\n");
+    for feature in features {
+        let mut fields = format!("name: {}, expression: {}", scalar(&feature.name), quoted(&feature.expression));
+        if !feature.description.is_empty() {
+            fields += &format!(", description: {}", quoted(&feature.description));
+        }
+        *out += &format!("  - {{{fields}}}\n");
     }
 }
 

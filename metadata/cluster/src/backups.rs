@@ -62,9 +62,9 @@ impl RootState {
                 self.next_id = self.next_id.max(old.0 + ID_MARGIN + restore.backup % ID_MARGIN);
             }
             // The profiles of a view with other features must not become readable through this one.
-            if let (DefinitionId::Of(Subject::View(name)), Definition::View(saved)) = (&id, &entry.definition)
-                && let Some(Definition::View(known)) = self.catalog.definition(&id)
-                && known.features != saved.features
+            if let (DefinitionId::Of(Subject::View(name)), Some(saved)) = (&id, entry.definition.view())
+                && let Some(known) = self.catalog.view_named(&name.project, &name.name, name.version)
+                && known.definition.features != saved.features
             {
                 self.records.drop_sets_of(|view| view == name);
             }

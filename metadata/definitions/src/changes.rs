@@ -268,6 +268,7 @@ fn of_project(definition: &Definition) -> Option<&str> {
         Definition::Group(group) => Some(&group.project),
         Definition::Grant(grant) => Some(&grant.project),
         Definition::View(view) => Some(&view.project),
+        Definition::OnDemandView(of) => Some(&of.view.project),
         Definition::Source(source) => Some(&source.project),
         Definition::History(history) => Some(&history.group.project),
         Definition::About(About { subject: subject @ (Subject::Group(_) | Subject::View(_)), .. }) => subject.project(),

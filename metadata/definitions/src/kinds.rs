@@ -43,7 +43,7 @@ pub(super) fn definition(notes: &mut Notes<'_>, node: &Node) -> Option<Definitio
         Content::Text(kind) if kind == "entity" => entity(notes, node).map(Definition::Entity),
         Content::Text(kind) if kind == "feature_group" => group(notes, node).map(Definition::Group),
         Content::Text(kind) if kind == "grant" => grant(notes, node).map(Definition::Grant),
-        Content::Text(kind) if kind == "feature_view" => view(notes, node).map(Definition::View),
+        Content::Text(kind) if kind == "feature_view" => view(notes, node),
         Content::Text(kind) if kind == "source" => source(notes, node).map(Definition::Source),
         _ => {
             notes.add(

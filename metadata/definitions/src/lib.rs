@@ -15,6 +15,7 @@ mod files;
 pub mod import;
 mod kinds;
 mod node;
+mod on_demand;
 mod parse;
 mod sources;
 #[cfg(test)]

@@ -116,6 +116,7 @@ fn identity(definition: &Definition) -> String {
             format!("the grant of {features} of {}/{}@{} to {}", x.project, x.group, x.version, x.to)
         }
         Definition::View(x) => format!("feature view {}/{}@{}", x.project, x.name, x.version),
+        Definition::OnDemandView(x) => format!("feature view {}/{}@{}", x.view.project, x.view.name, x.view.version),
         Definition::Source(x) => format!("source {}", x.full_name()),
         Definition::About(x) => format!("metadata of {}", x.subject),
         Definition::Location(x) => format!("location of project {}", x.project),

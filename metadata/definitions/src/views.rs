@@ -2,20 +2,23 @@
 
 use std::collections::BTreeSet;
 
-use stoa_protocol::catalog::{KeyGiven, ViewDefinition, ViewEntity, ViewFeatureDefinition, parse_full_name};
+use stoa_protocol::catalog::{
+    Definition, KeyGiven, ViewDefinition, ViewEntity, ViewFeatureDefinition, parse_full_name,
+};
 use stoa_protocol::codec::check_name;
 use stoa_protocol::limits::{KEY_COLUMNS_MAX, VIEW_FEATURES_MAX};
 
 use super::about::{OF_ALL, OF_VIEWS};
 use super::fields::{Fields, Notes};
 use super::node::{Content, Node};
+use super::on_demand::on_demand;
 
 /// Entities of one view: each has at least one key column of its own, and a caller gives them all for each row.
 const VIEW_ENTITIES_MAX: usize = 64;
 
 /// The view of one document; `None` if it has errors, which are in `notes` then.
-pub(super) fn view(notes: &mut Notes<'_>, node: &Node) -> Option<ViewDefinition> {
-    let known = ["kind", "project", "name", "version", "description", "entities", "features"];
+pub(super) fn view(notes: &mut Notes<'_>, node: &Node) -> Option<Definition> {
+    let known = ["kind", "project", "name", "version", "description", "entities", "features", "inputs", "on_demand"];
     let known = [&known[..], &OF_ALL, &OF_VIEWS].concat();
     let mut fields = Fields::of(notes, node, String::new(), &known)?;
     let project = fields.name("project", "the name of a project");
@@ -53,14 +56,16 @@ pub(super) fn view(notes: &mut Notes<'_>, node: &Node) -> Option<ViewDefinition>
         }
         (features.len() == items.len()).then_some(features)
     });
-    Some(ViewDefinition {
+    let on_demand = on_demand(&mut fields);
+    let view = ViewDefinition {
         project: project?,
         name: name?,
         version: version?,
         entities: entities?,
         features: features?,
         description: description?,
-    })
+    };
+    Some(Definition::of_view(view, on_demand))
 }
 
 /// An entity by its name alone, or with a role.

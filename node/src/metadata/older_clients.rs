@@ -1,11 +1,34 @@
-//! Removes sources, history settings and locations from responses to clients that cannot decode them.
+//! Removes sources, history settings, locations and views with on-demand features from responses to older clients.
 
-use stoa_protocol::Wire;
+use stoa_catalog::Catalog;
+use stoa_protocol::about::{About, Subject};
 use stoa_protocol::backup::CatalogExport;
+use stoa_protocol::catalog::Definition;
 use stoa_protocol::change::DefinitionsAnswer;
 use stoa_protocol::listing::{ItemKind, ListAnswer};
+use stoa_protocol::message::ViewAnswer;
+use stoa_protocol::on_demand::ON_DEMAND;
 use stoa_protocol::search::{FoundKind, SearchAnswer};
-use stoa_protocol::versions::{FEDERATION_VERSION, HISTORY_VERSION, SOURCES_VERSION};
+use stoa_protocol::tagged::Tagged;
+use stoa_protocol::versions::{EXPRESSIONS_VERSION, FEDERATION_VERSION, HISTORY_VERSION, SOURCES_VERSION};
+use stoa_protocol::{ErrorBody, ErrorCode, Wire};
+
+/// Encodes the response to `View`. An older client would return only the stored features, so it gets an error.
+pub(crate) fn encode_view(
+    view: ViewAnswer,
+    catalog: &Catalog,
+    client_version: Option<u32>,
+) -> Result<Vec<u8>, ErrorBody> {
+    let on_demand = catalog.on_demand(&view.view);
+    if on_demand.is_some() && client_version < Some(EXPRESSIONS_VERSION) {
+        let name = view.view.full_name();
+        let message = format!("view {name} has on-demand features, which this client cannot compute; upgrade it");
+        return Err(ErrorBody::new(ErrorCode::BadRequest, message));
+    }
+    let mut response = Tagged::from(view);
+    response.fields.set(ON_DEMAND, on_demand);
+    Ok(response.to_bytes())
+}
 
 /// A response that can contain newer kinds of definitions.
 pub(crate) trait ListsDefinitions: Wire {
@@ -15,8 +38,10 @@ pub(crate) trait ListsDefinitions: Wire {
 
     fn remove_locations(&mut self) {}
 
+    fn remove_on_demand_views(&mut self, _: &Catalog) {}
+
     /// Encodes it for a client that supports cluster versions up to this one, if the client said so.
-    fn encode_for(mut self, client_version: Option<u32>) -> Vec<u8> {
+    fn encode_for(mut self, catalog: &Catalog, client_version: Option<u32>) -> Vec<u8> {
         if client_version < Some(SOURCES_VERSION) {
             self.remove_sources();
         }
@@ -25,6 +50,9 @@ pub(crate) trait ListsDefinitions: Wire {
         }
         if client_version < Some(FEDERATION_VERSION) {
             self.remove_locations();
+        }
+        if client_version < Some(EXPRESSIONS_VERSION) {
+            self.remove_on_demand_views(catalog);
         }
         self.to_bytes()
     }
@@ -39,6 +67,16 @@ impl ListsDefinitions for ListAnswer {
 }
 
 impl ListsDefinitions for DefinitionsAnswer {
+    /// Their annotations go too. Otherwise `apply --delete` would find them and delete the views.
+    fn remove_on_demand_views(&mut self, catalog: &Catalog) {
+        self.definitions.retain(|definition| match definition {
+            Definition::About(About { subject: Subject::View(name), .. }) => {
+                catalog.view_named(&name.project, &name.name, name.version).is_none_or(|of| of.on_demand.is_none())
+            }
+            _ => definition.on_demand().is_none(),
+        });
+    }
+
     fn remove_sources(&mut self) {
         self.definitions.retain(|definition| !definition.id().is_source());
     }
@@ -53,6 +91,10 @@ impl ListsDefinitions for DefinitionsAnswer {
 }
 
 impl ListsDefinitions for CatalogExport {
+    fn remove_on_demand_views(&mut self, _: &Catalog) {
+        self.entries.retain(|entry| entry.definition.on_demand().is_none());
+    }
+
     fn remove_sources(&mut self) {
         self.entries.retain(|entry| !entry.definition.id().is_source());
     }

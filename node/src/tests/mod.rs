@@ -12,6 +12,7 @@ mod hosting;
 mod lane_orders;
 mod mixed;
 mod newest;
+mod on_demand;
 mod pace;
 mod placement;
 mod reads;

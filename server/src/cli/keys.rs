@@ -1,10 +1,12 @@
 //! Keys on the command line: `NAME=VALUE,VALUE,…` for each key column.
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use stoa_client::Rows;
-use stoa_files::{KeyLiteral, read_key_column};
+use stoa_client::inputs::find_input;
+use stoa_files::{KeyLiteral, parse_value, read_key_column};
 use stoa_protocol::calendar::DAY_US;
-use stoa_protocol::{KeyColumn, KeyType, KeyValue};
+use stoa_protocol::on_demand::RequestInput;
+use stoa_protocol::{FeatureType, KeyColumn, KeyType, KeyValue, Value};
 
 /// How keys are given, for the help of commands that take some.
 pub const KEYS_HELP: &str = "Entity keys, as NAME=VALUE. Comma-separated values select multiple rows; a single value \
@@ -61,6 +63,25 @@ pub fn parse_keys(of: &str, keys: &[KeyColumn], arguments: &[String]) -> anyhow:
         rows.push(&columns.iter().map(value).collect::<Vec<_>>())?;
     }
     Ok(rows)
+}
+
+/// Sets request inputs from `NAME=VALUE,VALUE…` arguments. An empty value is null, and `""` alone is an empty string.
+///
+/// # Errors
+/// An argument is malformed, names no input, or has a value of the wrong type.
+pub fn parse_inputs(rows: &mut Rows, inputs: &[RequestInput], arguments: &[String]) -> anyhow::Result<()> {
+    for argument in arguments {
+        let (name, texts) = argument.split_once('=').with_context(|| format!("{argument:?} is not NAME=VALUE"))?;
+        let values = match find_input(inputs, name)?.ty {
+            FeatureType::String if texts == "\"\"" => Ok(vec![Value::String(String::new())]),
+            ty @ FeatureType::FixedArray { .. } if texts.starts_with('[') => {
+                texts.split_inclusive(']').map(|text| parse_value(ty, text.trim_start_matches([',', ' ']))).collect()
+            }
+            ty => split(texts).iter().map(|text| parse_value(ty, text)).collect(),
+        };
+        rows.set_input(name, values.map_err(|why| anyhow!("input {name}: {why}"))?);
+    }
+    Ok(())
 }
 
 /// The values of an argument. Quotes that do not enclose a whole value are part of it.

@@ -405,6 +405,7 @@ fn name_of(definition: &Definition) -> String {
         Definition::Entity(entity) => format!("entity {}", entity.name),
         Definition::Group(group) => format!("group {}/{}@{}", group.project, group.name, group.version),
         Definition::Grant(grant) => format!("grant {grant:?}"),
+        Definition::OnDemandView(_) => definition.id().to_string(),
         Definition::View(view) => format!("view {}/{}@{}", view.project, view.name, view.version),
         Definition::Source(source) => format!("source {}", source.full_name()),
         Definition::About(about) => format!("what is said of {}", about.subject),

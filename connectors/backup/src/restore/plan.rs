@@ -8,6 +8,7 @@ use stoa_protocol::backup::{CatalogEntry, CatalogExport};
 use stoa_protocol::catalog::{Definition, GrantDefinition};
 use stoa_protocol::evolution::evolve;
 use stoa_protocol::map::SHARED_POOL;
+use stoa_protocol::on_demand::OnDemandView;
 use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_protocol::{ErrorBody, PartitionSetId};
 
@@ -102,10 +103,12 @@ pub(super) fn plan(
             match (rehearsal.apply(&entry), &entry.definition) {
                 (Ok(()), _) => Ok(action),
                 // It may read another project's features.
-                (Err(error), Definition::View(view)) if view.features.iter().any(|of| of.project != view.project) => {
+                (Err(error), Definition::View(view) | Definition::OnDemandView(OnDemandView { view, .. }))
+                    if view.features.iter().any(|of| of.project != view.project) =>
+                {
                     Ok(Action::Skip(error.message))
                 }
-                (Err(error), Definition::View(_) | Definition::Source(_))
+                (Err(error), Definition::View(_) | Definition::OnDemandView(_) | Definition::Source(_))
                     if options.on_existing == OnExisting::Merge =>
                 {
                     Ok(Action::Skip(error.message))
@@ -139,7 +142,9 @@ fn select(saved: &[CatalogEntry], selection: &Selection) -> Result<Vec<CatalogEn
             Definition::Group(group) => {
                 needed.extend([Subject::Project(group.project.clone()), Subject::Entity(group.entity.clone())]);
             }
-            Definition::View(view) => needed.extend(view.entities.iter().map(|of| Subject::Entity(of.entity.clone()))),
+            Definition::View(view) | Definition::OnDemandView(OnDemandView { view, .. }) => {
+                needed.extend(view.entities.iter().map(|of| Subject::Entity(of.entity.clone())))
+            }
             _ => {}
         }
     }

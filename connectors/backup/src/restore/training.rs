@@ -28,9 +28,12 @@ pub(super) fn select(
     let planned: BTreeMap<_, _> = steps.iter().map(|step| (step.0.definition.id(), step)).collect();
     let is_restored = |view: &FullName| {
         let id = DefinitionId::Of(Subject::View(view.clone()));
-        match (planned.get(&id).map(|(entry, action)| (&entry.definition, action)), existing.get(&id)) {
+        match (
+            planned.get(&id).map(|(entry, action)| (entry.definition.view(), action)),
+            existing.get(&id).copied().and_then(Definition::view),
+        ) {
             (Some((_, Action::Create | Action::Replace)), _) => true,
-            (Some((Definition::View(ours), _)), Some(Definition::View(theirs))) => ours.features == theirs.features,
+            (Some((Some(ours), _)), Some(theirs)) => ours.features == theirs.features,
             _ => false,
         }
     };

@@ -36,7 +36,7 @@ pub(super) fn stream(plan: &ViewPlan, kept: &OnceLock<Vec<u8>>, answer: &ViewAns
     };
     let whole = Columnar::new(answer);
     answer.columns().for_each(|column| batch.feature(&whole, column, rows));
-    for group in 0..plan.groups.len() {
+    for group in 0..answer.groups().len() {
         batch.field(rows, |_| 0);
         batch.buffer(|out| out.extend((0..rows).map(|row| number_of(answer.status(row, group)))));
         batch.numbers((0..rows).map(|row| answer.event_time(row, group)).collect());

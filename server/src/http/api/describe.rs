@@ -6,6 +6,7 @@ use axum::Json;
 use serde::Serialize;
 use stoa_catalog::{Catalog, Sight, Who};
 use stoa_protocol::about::{About, AboutFeature, FullName, Subject};
+use stoa_protocol::expression::Program;
 use stoa_protocol::{FeatureGroup, KeyColumn};
 use utoipa::ToSchema;
 
@@ -20,7 +21,12 @@ pub struct Description {
     name: String,
     description: String,
     keys: Vec<Key>,
+    /// The stored features.
     features: Vec<Feature>,
+    /// The view's request inputs.
+    inputs: Vec<Key>,
+    /// The view's on-demand features.
+    on_demand: Vec<OnDemandFeature>,
     owner: String,
     tags: Vec<String>,
     /// The deprecation notice.
@@ -68,6 +74,28 @@ struct Feature {
     may_read: bool,
 }
 
+#[derive(Serialize, ToSchema)]
+struct OnDemandFeature {
+    name: String,
+    r#type: String,
+    expression: String,
+    description: String,
+}
+
+impl OnDemandFeature {
+    fn all(program: &Program) -> Vec<Self> {
+        let features = program.definition().features.iter().cloned().zip(program.outputs());
+        features
+            .map(|(of, output)| Self {
+                name: of.name,
+                r#type: output.ty.to_string(),
+                expression: of.expression,
+                description: of.description,
+            })
+            .collect()
+    }
+}
+
 /// Describe a feature group
 #[utoipa::path(get, path = "/v1/groups/{project}/{name}", tag = "catalog", params(Named),
     responses((status = 200, description = "The feature group", body = Description)))]
@@ -96,12 +124,15 @@ pub(super) async fn get_group(asker: Asker, At(named): At<Named>) -> Answer<Desc
 #[utoipa::path(get, path = "/v1/views/{project}/{name}", tag = "catalog", params(Named),
     responses((status = 200, description = "The view", body = Description)))]
 pub(super) async fn get_view(asker: Asker, At(named): At<Named>) -> Answer<Description> {
-    let (found, state) = (asker.view(&named).await?, asker.inside().state());
+    let ((found, on_demand), state) = (asker.view(&named).await?, asker.inside().state());
+    let view = asker.client.view_with(&found, on_demand.as_ref())?;
     let groups: BTreeMap<_, _> =
         found.groups.iter().map(|group| (group.id, Seen::new(&state.catalog, &asker.who, group))).collect();
     Ok(Json(Description {
         name: found.view.full_name(),
         features: found.view.features.iter().map(|of| groups[&of.group].feature(&of.name, of.feature)).collect(),
+        inputs: view.inputs().iter().map(|of| Key { name: of.name.clone(), r#type: of.ty.to_string() }).collect(),
+        on_demand: view.on_demand().map(OnDemandFeature::all).unwrap_or_default(),
         keys: Key::all(&found.view.keys),
         description: found.view.description,
         ..said(&state.catalog, &asker.who, Subject::View(named.full()?))

@@ -120,7 +120,7 @@ pub(super) async fn group_examples(asker: Asker, At(named): At<Named>) -> Answer
 #[utoipa::path(get, path = "/v1/views/{project}/{name}/examples", tag = "rows", params(Named),
     responses((status = 200, description = "Sample keys", body = Examples)))]
 pub(super) async fn view_examples(asker: Asker, At(named): At<Named>) -> Answer<Examples> {
-    let found = asker.view(&named).await?;
+    let (found, _) = asker.view(&named).await?;
     let view = asker.client.view_of(&found)?;
     let plan = view.plan();
     let mut sources: Vec<_> =

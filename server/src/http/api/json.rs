@@ -1,7 +1,6 @@
 //! The answer to a read as JSON. Values are written from where they lie.
 
 use serde::{Deserialize, Serialize, Serializer};
-use stoa_client::plan::ViewPlan;
 use stoa_client::{Column, ValueStatus, ViewAnswer};
 use stoa_protocol::{FeatureType, Value, text};
 use utoipa::ToSchema;
@@ -27,7 +26,7 @@ pub struct ReadAnswer<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     columns: Option<Vec<AnswerColumn<'a>>>,
-    /// The feature groups that were read.
+    /// The feature groups that were read, followed by groups named `on_demand` for on-demand features.
     groups: Vec<AnswerGroup<'a>>,
 }
 
@@ -74,7 +73,7 @@ enum Status {
 }
 
 impl<'a> ReadAnswer<'a> {
-    pub fn new(plan: &'a ViewPlan, answer: &'a ViewAnswer, layout: Layout) -> Self {
+    pub fn new(answer: &'a ViewAnswer, layout: Layout) -> Self {
         let count = answer.rows();
         let row = |row| AnswerRow { values: Line::Row(answer, row, cell), status: Line::Row(answer, row, status) };
         let column = |of: Column<'a>| AnswerColumn {
@@ -84,8 +83,8 @@ impl<'a> ReadAnswer<'a> {
             values: Line::Column(of, count, cell),
             status: Line::Column(of, count, status),
         };
-        let group = |at: usize| AnswerGroup {
-            name: &plan.groups[at].name,
+        let group = |(at, name)| AnswerGroup {
+            name,
             event_time_us: (0..count).map(|row| answer.event_time(row, at)).collect(),
             age_us: (0..count).map(|row| answer.age(row, at).map(|age| age.as_micros() as i64)).collect(),
         };
@@ -93,7 +92,7 @@ impl<'a> ReadAnswer<'a> {
             complete: answer.is_complete(),
             rows: (layout == Layout::Rows).then(|| (0..count).map(row).collect()),
             columns: (layout == Layout::Columns).then(|| answer.columns().map(column).collect()),
-            groups: (0..plan.groups.len()).map(group).collect(),
+            groups: answer.groups().enumerate().map(group).collect(),
         }
     }
 }

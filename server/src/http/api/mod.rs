@@ -22,6 +22,7 @@ mod describe;
 mod facts;
 mod find;
 pub(super) mod given;
+mod inputs;
 mod json;
 pub(super) mod named;
 mod nodes;

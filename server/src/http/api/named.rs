@@ -8,6 +8,7 @@ use serde::Deserialize;
 use stoa_client::View;
 use stoa_protocol::about::FullName;
 use stoa_protocol::message::{GroupRequest, ViewAnswer, ViewRequest};
+use stoa_protocol::on_demand::OnDemand;
 use stoa_protocol::view::ViewFeature;
 use stoa_protocol::{ErrorCode, FeatureGroup, FeatureView, ViewId};
 use utoipa::IntoParams;
@@ -56,10 +57,16 @@ impl Asker {
         }
     }
 
-    pub(super) async fn view(&self, named: &Named) -> Result<ViewAnswer, Problem> {
+    pub(super) async fn view(&self, named: &Named) -> Result<(ViewAnswer, Option<OnDemand>), Problem> {
         let FullName { project, name, version } = named.full()?;
         let request = ViewRequest { project, name, version };
-        let look = || self.inside().state().catalog.open_view(&self.who, &request);
+        let look = || {
+            let state = self.inside().state();
+            state.catalog.open_view(&self.who, &request).map(|found| {
+                let on_demand = state.catalog.on_demand(&found.view).cloned();
+                (found, on_demand)
+            })
+        };
         if let Ok(view) = look() {
             return Ok(view);
         }
@@ -72,7 +79,8 @@ impl Asker {
         if let Some(open) = lock(&self.views.0).get(&named) {
             return Ok(open.clone());
         }
-        let open = Arc::new(self.open(&Box::pin(self.view(&named)).await?)?);
+        let (definition, on_demand) = Box::pin(self.view(&named)).await?;
+        let open = Arc::new(self.open(&definition, on_demand.as_ref())?);
         let mut all = lock(&self.views.0);
         if all.len() >= OPEN_MAX {
             all.clear();
@@ -99,10 +107,10 @@ impl Asker {
             description: String::new(),
             roles: Vec::new(),
         };
-        self.open(&ViewAnswer { view, groups: vec![group] })
+        self.open(&ViewAnswer { view, groups: vec![group] }, None)
     }
 
-    fn open(&self, definition: &ViewAnswer) -> Result<Open, Problem> {
-        Ok(Open { view: self.client.view_of(definition)?, schema: OnceLock::new() })
+    fn open(&self, definition: &ViewAnswer, on_demand: Option<&OnDemand>) -> Result<Open, Problem> {
+        Ok(Open { view: self.client.view_with(definition, on_demand)?, schema: OnceLock::new() })
     }
 }

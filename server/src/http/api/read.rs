@@ -8,12 +8,14 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
+use serde_json::value::to_raw_value;
 use stoa_client::{ConfirmBy, OnStale, ReadLevel, ReadOptions, ValueStatus, ViewAnswer};
 use stoa_protocol::{ErrorCode, FeatureType};
 use utoipa::ToSchema;
 
 use super::arrow::{self, ARROW};
 use super::given::{self, Keys};
+use super::inputs::{Inputs, set_inputs};
 use super::json::{Layout, ReadAnswer};
 use super::named::{Named, Open};
 use crate::http::input::{At, Sent, With, accepts, unseal};
@@ -38,6 +40,9 @@ pub struct ReadRequest {
     /// One object of key columns per row.
     #[schema(value_type = Option<Vec<BTreeMap<String, Value>>>)]
     rows: Option<Vec<Keys>>,
+    /// For each request input of the view, a list with one value per row, or a single value for all rows.
+    #[schema(value_type = Option<BTreeMap<String, Value>>)]
+    inputs: Option<Inputs>,
     #[serde(default)]
     layout: Layout,
     /// Whether the response must reflect all writes acknowledged before the request. Otherwise the nearest replica
@@ -87,8 +92,8 @@ pub(super) async fn read_view(
 
 /// Read one row of a view
 ///
-/// Pass the key columns as query parameters, as in `?product_id=1`. Proxies log URLs, so send keys that identify people
-/// in a request body instead.
+/// Pass the key columns and any request inputs as query parameters, as in `?product_id=1`. Proxies log URLs, so send
+/// keys that identify people in a request body instead.
 #[utoipa::path(get, path = "/v1/views/{project}/{name}/row", tag = "rows",
     params(Named, ("keys" = BTreeMap<String, String>, Query, style = Form, explode, description = "A value for each key column.")),
     responses((status = 200, description = "The values", body = ReadAnswer)))]
@@ -103,7 +108,10 @@ pub(super) async fn read_row(
             return Err(Problem::unfit(format!("{column} is specified twice; to read multiple rows, POST to …/read")));
         }
     }
-    read(&asker, &open, ReadRequest { keys: Some(keys), ..Default::default() }, Wanted::Json).await
+    let inputs = open.view.inputs().iter().filter_map(|input| keys.remove_entry(&input.name));
+    let inputs =
+        Some(inputs.map(|(name, text)| (name, to_raw_value(&text).expect("a string is valid JSON"))).collect());
+    read(&asker, &open, ReadRequest { keys: Some(keys), inputs, ..Default::default() }, Wanted::Json).await
 }
 
 /// Read rows of a feature group
@@ -123,9 +131,12 @@ pub(super) async fn read_group(
 
 async fn read(asker: &Asker, open: &Open, asked: ReadRequest, wanted: Wanted) -> Result<Response, Problem> {
     let plan = open.view.plan();
-    let rows = given::rows(&plan.name, &plan.keys, asked.keys.as_ref(), asked.rows.as_deref())?;
+    let mut rows = given::rows(&plan.name, &plan.keys, asked.keys.as_ref(), asked.rows.as_deref())?;
+    if let Some(inputs) = &asked.inputs {
+        set_inputs(&mut rows, open.view.inputs(), inputs)?;
+    }
     let items = |ty| if let FeatureType::FixedArray { items } = ty { usize::from(items) } else { 1 };
-    check_size("values", rows.len() * plan.columns.iter().map(|column| items(column.ty)).sum::<usize>(), VALUES_MAX)?;
+    check_size("values", rows.len() * open.view.columns().map(|column| items(column.ty)).sum::<usize>(), VALUES_MAX)?;
     let level = match asked.linearizable {
         true => ReadLevel::Linearizable { by: ConfirmBy::ReadIndex },
         false => ReadLevel::Local {
@@ -135,13 +146,13 @@ async fn read(asker: &Asker, open: &Open, asked: ReadRequest, wanted: Wanted) ->
     };
     let (deadline, at_least) = (asker.call.left(DEADLINE_DEFAULT)?, unseal("at_least", asked.at_least.as_deref())?);
     let answer = open.view.get(&rows, &ReadOptions { deadline, at_least, level, ..ReadOptions::default() }).await?;
-    check_refusal(&answer)?;
+    check_refusal(&answer, plan.groups.len())?;
     let variable = answer.columns().filter(|column| column.ty().width() == stoa_protocol::Width::Variable);
     let bytes =
         variable.flat_map(|column| (0..rows.len()).filter_map(move |row| column.value(row))).map(<[u8]>::len).sum();
     check_size("bytes of strings and lists", bytes, VARIABLE_BYTES_MAX)?;
     Ok(match wanted {
-        Wanted::Json => Json(ReadAnswer::new(plan, &answer, asked.layout)).into_response(),
+        Wanted::Json => Json(ReadAnswer::new(&answer, asked.layout)).into_response(),
         Wanted::Arrow => {
             ([(header::CONTENT_TYPE, HeaderValue::from_static(ARROW))], arrow::stream(plan, &open.schema, &answer))
                 .into_response()
@@ -150,10 +161,10 @@ async fn read(asker: &Asker, open: &Open, asked: ReadRequest, wanted: Wanted) ->
 }
 
 /// Who is to slow down hears that, unless there are values to tell.
-fn check_refusal(answer: &ViewAnswer) -> Result<(), Problem> {
+fn check_refusal(answer: &ViewAnswer, stored_groups: usize) -> Result<(), Problem> {
     let lacks = |group| (0..answer.rows()).all(|row| answer.status(row, group) == ValueStatus::Unavailable);
     match answer.failure().filter(|error| matches!(error.code, ErrorCode::QuotaExceeded | ErrorCode::Overloaded)) {
-        Some(error) if (0..answer.groups().len()).all(lacks) => Err(error.clone().into()),
+        Some(error) if (0..stored_groups).all(lacks) => Err(error.clone().into()),
         _ => Ok(()),
     }
 }

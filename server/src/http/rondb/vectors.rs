@@ -110,6 +110,10 @@ impl<E, P> Request<E, P> {
         };
         let open = asked.asker.open_view(named()).await;
         let open = open.map_err(|problem| Reason::NoView.unopened(&asked.asker, &named(), problem))?;
+        if open.view.on_demand().is_some() {
+            let name = &open.view.plan().name;
+            return Err(Reason::Input.of(format!("view {name} has on-demand features; use /v1/views/{name}/read")));
+        }
         Ok((named().full()?, open))
     }
 

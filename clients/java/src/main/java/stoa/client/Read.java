@@ -20,11 +20,17 @@ public final class Read {
 
     private final String view;
     private final Map<String, List<Object>> keys;
+    private final Map<String, List<Object>> inputs;
     private final Map<String, Object> options;
 
-    private Read(String view, Map<String, List<Object>> keys, Map<String, Object> options) {
+    private Read(
+            String view,
+            Map<String, List<Object>> keys,
+            Map<String, List<Object>> inputs,
+            Map<String, Object> options) {
         this.view = view;
         this.keys = keys;
+        this.inputs = inputs;
         this.options = options;
     }
 
@@ -33,7 +39,7 @@ public final class Read {
         if (!VIEW.matcher(name).matches()) {
             throw new IllegalArgumentException(name + " is not of the form PROJECT/VIEW@VERSION");
         }
-        return new Read(name, Map.of(), Map.of());
+        return new Read(name, Map.of(), Map.of(), Map.of());
     }
 
     /** A key column: a value for each row, or one for all. Integers, String, Boolean, byte[], LocalDate, Instant. */
@@ -44,6 +50,7 @@ public final class Read {
                         keys,
                         column,
                         values.stream().map(value -> spell(column, value)).toList()),
+                inputs,
                 options);
     }
 
@@ -53,6 +60,15 @@ public final class Read {
 
     public Read keys(String column, String... values) {
         return keys(column, Arrays.asList(values));
+    }
+
+    /**
+     * A request input of the view's on-demand features: a value for each row, or one for all. Values are Number,
+     * String, Boolean, LocalDate, Instant, float[] or null.
+     */
+    public Read input(String name, List<?> values) {
+        List<Object> encoded = values.stream().map(value -> encode(name, value)).toList();
+        return new Read(view, keys, with(inputs, name, encoded), options);
     }
 
     /** The answer has all that was acknowledged before the read. Else the nearest replica answers. */
@@ -89,20 +105,36 @@ public final class Read {
 
     byte[] json() {
         try {
-            return JSON.writeValueAsBytes(with(options, "keys", keys));
+            Map<String, Object> body = with(options, "keys", keys);
+            return JSON.writeValueAsBytes(inputs.isEmpty() ? body : with(body, "inputs", inputs));
         } catch (IOException unfit) {
             throw new IllegalArgumentException("the keys cannot be written as JSON", unfit);
         }
     }
 
     private Read option(String name, Object value) {
-        return new Read(view, keys, with(options, name, value));
+        return new Read(view, keys, inputs, with(options, name, value));
     }
 
     private static <V> Map<String, V> with(Map<String, V> old, String name, V value) {
         Map<String, V> all = new LinkedHashMap<>(old);
         all.put(name, value);
         return all;
+    }
+
+    private static Object encode(String input, Object value) {
+        if (value == null || value instanceof Number || value instanceof String || value instanceof Boolean) {
+            return value;
+        }
+        if (value instanceof LocalDate || value instanceof Instant) {
+            return value.toString();
+        }
+        if (value instanceof float[] items) {
+            return items.clone();
+        }
+        String found = value.getClass().getName();
+        throw new IllegalArgumentException(
+                input + ": an input must be a Number, String, Boolean, LocalDate, Instant or float[], not " + found);
     }
 
     private static Object spell(String column, Object key) {

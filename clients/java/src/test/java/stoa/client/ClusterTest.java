@@ -43,6 +43,19 @@ class ClusterTest {
     private final RootAllocator allocator = new RootAllocator();
 
     @Test
+    void onDemandFeaturesUseTheInputs() throws Exception {
+        Read read = Read.view("lab/taxed@1")
+                .keys("land", "de", "fr")
+                .input("v", List.of(new float[] {1, 2}))
+                .input("at", List.of(MOMENT, MOMENT));
+        try (var client = withKey();
+                Answer answer = client.read(read.linearizable(), LONG)) {
+            assertEquals(19.0 + 5 + 17, answer.column("sum").get(0));
+            assertEquals(Status.NULL, answer.column("sum").status(1));
+        }
+    }
+
+    @Test
     void everyTypeComesBackWithItsStatus() throws Exception {
         Object[] values = {
             true,

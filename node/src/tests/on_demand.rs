@@ -1,0 +1,108 @@
+//! On-demand features: older clients, outages, redefinition and the cluster version.
+
+use std::time::Duration;
+
+use stoa_client::{ReadOptions, Rows, ValueStatus};
+use stoa_definitions::parse_definitions;
+use stoa_protocol::backup::{BackupCommand, CatalogEntry, CatalogExport, ExportRequest, RestoreCatalog};
+use stoa_protocol::catalog::Definition;
+use stoa_protocol::change::{ChangeRequest, DefinitionsAnswer, DefinitionsRequest};
+use stoa_protocol::message::{Kind, ViewAnswer, ViewRequest};
+use stoa_protocol::versions::EXPRESSIONS_VERSION;
+use stoa_protocol::{ErrorBody, ErrorClass, ErrorCode, Value};
+use stoa_raft::root::RootCommand;
+use stoa_raft::root::command::Definitions;
+
+use super::cluster::Cluster;
+use super::schemas::{CATALOG, LIMIT, apply, client};
+use super::sources::untagged;
+
+const VIEW: &str = "
+kind: feature_view
+project: shop
+name: priced
+version: 1
+owner: ranking
+entities: [item]
+features: [{group: shop/row@1, feature: number}]
+inputs: [{name: n, type: Int8}]
+on_demand:
+  - {name: filled, expression: 'coalesce(number, n)'}
+  - {name: twice, expression: n * 2}
+  - {name: chained, expression: filled + twice}
+";
+
+fn replacement(text: &str) -> ChangeRequest {
+    let definitions = parse_definitions("", text).unwrap();
+    ChangeRequest { gone: vec![definitions[0].id()], definitions, seen: Vec::new() }
+}
+
+#[test]
+fn definitions_need_the_cluster_version() {
+    let change = replacement(&format!("{VIEW}---{}", CATALOG.replace("entity: item", "entity: item\nhistory: true")));
+    let entry = |definition| CatalogEntry { definition, group: None, about: None, grants: vec![], keys: vec![] };
+    let entries = change.definitions.iter().cloned().map(entry).collect();
+    let restore = BackupCommand::RestoreCatalog(RestoreCatalog { backup: 1, overwrite: false, entries });
+    assert_eq!(RootCommand::Backup(restore).version(), EXPRESSIONS_VERSION);
+    let define = Definitions { definitions: change.definitions.clone() };
+    assert_eq!(
+        [RootCommand::Change(change).version(), RootCommand::Define(define).version()],
+        [EXPRESSIONS_VERSION; 2]
+    );
+}
+
+#[tokio::test]
+async fn older_clients_cannot_open_the_view_and_export_everything_else() {
+    let cluster = Cluster::formed(1, 3).await;
+    let client = client(&cluster).await;
+    apply(&client, &format!("{CATALOG}---{VIEW}")).await;
+    let version = client.catalog_version();
+
+    let named = |name: &str| ViewRequest { project: "shop".into(), name: name.into(), version: 1 };
+    let error: ErrorBody = untagged(&cluster, version, Kind::View, &named("priced")).await;
+    assert!(error.code.class() == ErrorClass::Reject && error.message.contains("upgrade"), "{error}");
+    let plain: ViewAnswer = untagged(&cluster, version, Kind::View, &named("row")).await;
+    assert_eq!(plain.view.features.len(), 2);
+
+    let others = parse_definitions("", CATALOG).unwrap();
+    let everything = DefinitionsRequest { only: Vec::new(), after: None };
+    let defined: DefinitionsAnswer = untagged(&cluster, version, Kind::Definitions, &everything).await;
+    assert_eq!(defined.definitions, others);
+    let everything = ExportRequest { project: None, after: None };
+    let export: CatalogExport = untagged(&cluster, version, Kind::ExportCatalog, &everything).await;
+    assert_eq!(export.entries.into_iter().map(|entry| entry.definition).collect::<Vec<Definition>>(), others);
+}
+
+#[tokio::test]
+async fn reads_follow_new_expressions_and_never_hide_an_outage() {
+    let mut cluster = Cluster::formed(1, 3).await;
+    let client = client(&cluster).await;
+    apply(&client, &format!("{CATALOG}---{VIEW}")).await;
+    let mut rows = Rows::new(&["id"]);
+    rows.push(&[1.into()]).unwrap();
+    rows.set_input("n", [Value::Int(5)]);
+    let read = async |view: &stoa_client::View<_>, deadline| {
+        let answer = view.get(&rows, &ReadOptions { deadline, ..ReadOptions::default() }).await;
+        answer.map(|answer| Vec::from_iter(answer.columns().skip(1).map(|of| (of.status(0), of.i64(0)))))
+    };
+    let present = |value| (ValueStatus::Present, Some(value));
+    let view = client.view("shop/priced@1").await.unwrap();
+    assert_eq!(read(&view, LIMIT).await.unwrap(), [5, 10, 15].map(present));
+
+    let replace = async |old, new| {
+        let version = client.change(&replacement(&VIEW.replace::<&str>(old, new)), LIMIT).await.unwrap().version;
+        let is_applied = || (1..=3).all(|node| cluster.node(node).state().map.version >= version);
+        super::cluster::until("all nodes have the new view", is_applied).await;
+    };
+    replace("n * 2", "n * 3").await;
+    assert_eq!(read(&view, LIMIT).await.unwrap(), [5, 15, 20].map(present));
+    replace("chained", "renamed").await;
+    assert_eq!(read(&view, LIMIT).await.unwrap_err().code(), Some(ErrorCode::NotFound));
+
+    let view = client.view("shop/priced@1").await.unwrap();
+    for node in 1..=3 {
+        cluster.stop(node).await;
+    }
+    let unavailable = (ValueStatus::Unavailable, None);
+    assert_eq!(read(&view, Duration::from_millis(50)).await.unwrap(), [unavailable, present(10), unavailable]);
+}

@@ -1,0 +1,176 @@
+//! Type-checks expressions and turns them into steps.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::functions::{FUNCTIONS, INT_TO_FLOAT, Parameter, VARIADIC};
+use super::parser::{CAST_FLOAT32, NodeKind, parse};
+use super::program::{Output, Source, Step};
+use super::{ExpressionError, ITEMS_PER_OPERATION, OPERATIONS_MAX};
+use crate::on_demand::OnDemandFeature;
+use crate::{FeatureType as T, Value};
+
+/// The step that computes a value, and the value's type. `None` is the literal `NULL`, which fits every type.
+type Operand = Option<(usize, T)>;
+
+#[derive(Default)]
+pub(super) struct Compiler<'a> {
+    /// Stored features and inputs by name, with their declared types.
+    pub names: BTreeMap<&'a str, (Source, T)>,
+    pub steps: Vec<Step>,
+    pub outputs: Vec<Output>,
+    /// The step that loads each source.
+    loaded: BTreeMap<Source, usize>,
+    /// The sources of the current expression.
+    sources: BTreeSet<Source>,
+    /// What dot products count toward the limit, beyond one step each.
+    array_operations: usize,
+}
+
+/// The type that a column has in expressions, if it can be used. Widening a feature does not change it.
+pub(super) fn expression_type(ty: T) -> Option<T> {
+    match ty {
+        T::Int8 | T::Int16 | T::Int32 | T::Int64 => Some(T::Int64),
+        T::Float32 | T::Float64 | T::Decimal128 { .. } => Some(T::Float64),
+        T::Date | T::Timestamp => Some(T::Timestamp),
+        T::Bool | T::String | T::FixedArray { .. } => Some(ty),
+        T::Binary | T::Json | T::Array(_) => None,
+    }
+}
+
+impl Compiler<'_> {
+    pub fn add(&mut self, feature: &OnDemandFeature) -> Result<(), ExpressionError> {
+        let text = &feature.expression;
+        let (nodes, mut operands) = (parse(text)?, Vec::<Operand>::new());
+        for node in &nodes {
+            let operand = match &node.kind {
+                NodeKind::Literal(value) => Ok(self.literal(value)),
+                NodeKind::Name(name) => self.name(name),
+                NodeKind::Call(name, nodes) => self.call(name, &Vec::from_iter(nodes.iter().map(|at| operands[*at]))),
+            };
+            operands.push(operand.map_err(|message| ExpressionError::at(text, node.offset, message))?);
+            if self.steps.len() + self.array_operations > OPERATIONS_MAX {
+                let message = format!("the view's expressions exceed the limit of {OPERATIONS_MAX} operations");
+                return Err(ExpressionError::at(text, node.offset, message));
+            }
+        }
+        let Some((step, ty)) = operands.pop().flatten().filter(|(_, ty)| !is_array(*ty)) else {
+            return Err(ExpressionError::at(text, 0, "the result must be a number, Bool, String or Timestamp"));
+        };
+        let ty = match nodes.last().map(|root| &root.kind) {
+            Some(NodeKind::Call(name, _)) if name == CAST_FLOAT32 => T::Float32,
+            _ => ty,
+        };
+        self.outputs.push(Output { name: feature.name.clone(), ty, sources: std::mem::take(&mut self.sources), step });
+        Ok(())
+    }
+
+    fn literal(&mut self, value: &Value) -> Operand {
+        let (ty, bytes) = match value {
+            Value::Bool(value) => (T::Bool, vec![u8::from(*value)]),
+            Value::Int(value) => (T::Int64, value.to_le_bytes().to_vec()),
+            Value::Float64(value) => (T::Float64, value.to_le_bytes().to_vec()),
+            Value::String(value) => (T::String, value.clone().into_bytes()),
+            _ => return None,
+        };
+        Some((self.push(Step::Constant(ty, Some(bytes))), ty))
+    }
+
+    fn name(&mut self, name: &str) -> Result<Operand, String> {
+        if let Some(earlier) = self.outputs.iter().find(|output| output.name == name) {
+            self.sources.extend(&earlier.sources);
+            return Ok(expression_type(earlier.ty).map(|ty| (earlier.step, ty)));
+        }
+        let &(source, ty) = self.names.get(name).ok_or_else(|| {
+            format!("`{name:.64}` is not a stored feature, an input or an earlier on-demand feature of the view")
+        })?;
+        let ty = expression_type(ty).ok_or_else(|| format!("`{name}` has type {ty}, which expressions cannot use"))?;
+        Ok(Some((self.load(source), ty)))
+    }
+
+    fn call(&mut self, name: &str, arguments: &[Operand]) -> Result<Operand, String> {
+        if name == "now" {
+            let now = Some((self.load(Source::Now), T::Timestamp));
+            return if arguments.is_empty() { Ok(now) } else { Err("`now` takes no arguments".into()) };
+        }
+        if VARIADIC.contains(&name) && arguments.len() > 2 {
+            return arguments[1..].iter().try_fold(arguments[0], |left, right| self.call(name, &[left, *right]));
+        }
+        for (_, parameters, result, kernel) in FUNCTIONS.iter().filter(|function| function.0 == name) {
+            let Some(generic) = bind(parameters, arguments) else { continue };
+            if generic.is_none() && *result == Parameter::AnyScalar {
+                return Ok(None);
+            }
+            let type_of = |parameter: &Parameter| match parameter {
+                Parameter::Exact(ty) => *ty,
+                _ => generic.unwrap_or(T::Bool),
+            };
+            let mut steps = [0; 3];
+            for ((step, argument), parameter) in steps.iter_mut().zip(arguments).zip(*parameters) {
+                *step = self.convert(*argument, type_of(parameter));
+            }
+            if let ("dot", Some(T::FixedArray { items })) = (name, generic) {
+                self.array_operations += usize::from(items) / ITEMS_PER_OPERATION;
+            }
+            return Ok(Some((self.push(Step::Call(*kernel, steps)), type_of(result))));
+        }
+        Err(mismatch(name, arguments))
+    }
+
+    /// Applies a conversion that [`bind`] has allowed.
+    fn convert(&mut self, operand: Operand, wanted: T) -> usize {
+        match operand {
+            None => self.push(Step::Constant(wanted, None)),
+            Some((step, ty)) if ty == wanted => step,
+            Some((step, _)) => self.push(Step::Call(INT_TO_FLOAT, [step; 3])),
+        }
+    }
+
+    fn load(&mut self, source: Source) -> usize {
+        self.sources.insert(source);
+        let step = self.loaded.get(&source).copied().unwrap_or_else(|| self.push(Step::Load(source)));
+        self.loaded.insert(source, step);
+        step
+    }
+
+    fn push(&mut self, step: Step) -> usize {
+        self.steps.push(step);
+        self.steps.len() - 1
+    }
+}
+
+/// If the arguments fit the parameters, returns the type of the generic ones, which is `None` if all are `NULL`.
+fn bind(parameters: &[Parameter], arguments: &[Operand]) -> Option<Option<T>> {
+    let converts = |from, to| from == to || (from, to) == (T::Int64, T::Float64);
+    let mut generic = None;
+    for (parameter, argument) in parameters.iter().zip(arguments) {
+        let Some((_, ty)) = *argument else { continue };
+        match *parameter {
+            Parameter::Exact(wanted) => converts(ty, wanted).then_some(())?,
+            _ if generic.is_none_or(|earlier| converts(earlier, ty)) => generic = Some(ty),
+            _ => converts(ty, generic?).then_some(())?,
+        }
+    }
+    let has_right_shape = generic.is_some_and(is_array) == parameters.contains(&Parameter::AnyArray);
+    (parameters.len() == arguments.len() && has_right_shape).then_some(generic)
+}
+
+fn is_array(ty: T) -> bool {
+    matches!(ty, T::FixedArray { .. })
+}
+
+/// Explains why no function fits a call.
+fn mismatch(name: &str, arguments: &[Operand]) -> String {
+    const ARGUMENTS_SHOWN: usize = 8;
+    let tuple = |types: Vec<String>| format!("({})", types.join(", "));
+    let overloads = FUNCTIONS.iter().filter(|function| function.0 == name);
+    let expected: Vec<_> = overloads.map(|of| tuple(of.1.iter().map(ToString::to_string).collect())).collect();
+    if expected.is_empty() {
+        let names = FUNCTIONS.iter().map(|function| function.0).chain(["now"]);
+        let names: BTreeSet<_> = names.filter(|name| name.starts_with(char::is_lowercase)).collect();
+        return format!("unknown function `{name:.64}`; the functions are {}", Vec::from_iter(names).join(", "));
+    }
+    let given = arguments.iter().map(|argument| argument.map_or("NULL".into(), |(_, ty)| ty.to_string()));
+    let (given, expected) = (tuple(given.take(ARGUMENTS_SHOWN).collect()), expected.join(" or "));
+    let note = if expected.ends_with("T)") { " for one scalar type T" } else { "" };
+    format!("`{name}` cannot be applied to {given}; it takes {expected}{note}")
+}

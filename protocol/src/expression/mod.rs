@@ -1,0 +1,60 @@
+//! The SQL expressions of on-demand features: parser, type checker and columnar evaluator.
+//!
+//! The catalog stores expressions as text and compiles them when it applies a definition. What compiles is therefore
+//! part of the replicated state machine: new syntax, functions or limits need a new cluster version.
+//!
+//! Start reading at [`Program`]. `functions.rs` defines every operator and function.
+
+mod compiler;
+mod functions;
+mod lexer;
+mod parser;
+mod program;
+#[cfg(test)]
+mod tests;
+mod vector;
+
+pub use program::{CompileError, Output, Program, ResultTooLarge, Source};
+pub use vector::{OutputColumn, Vector};
+
+/// Maximum length of an expression.
+pub const EXPRESSION_BYTES_MAX: usize = 4_096;
+/// Maximum nesting depth of an expression. It bounds the parser's stack.
+pub const EXPRESSION_DEPTH_MAX: usize = 32;
+/// Maximum number of operations in all expressions of a view. It bounds the time and memory of a read.
+pub const OPERATIONS_MAX: usize = 1_024;
+/// A dot product counts as one more operation for every this many items.
+pub const ITEMS_PER_OPERATION: usize = 32;
+/// Maximum total size of the `String` results of one evaluation, which can repeat a long value in every row.
+pub const STRING_RESULT_BYTES_MAX: usize = 32 << 20;
+
+/// An error at a position in an expression.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("line {line}, column {column} of the expression: {message}")]
+pub struct ExpressionError {
+    /// The line, from 1.
+    pub line: usize,
+    /// The column in characters, from 1.
+    pub column: usize,
+    /// What is wrong.
+    pub message: String,
+}
+
+impl ExpressionError {
+    fn at(text: &str, offset: usize, message: impl Into<String>) -> Self {
+        let before = &text[..offset];
+        Self {
+            line: before.matches('\n').count() + 1,
+            column: before.chars().rev().take_while(|letter| *letter != '\n').count() + 1,
+            message: message.into(),
+        }
+    }
+}
+
+/// Checks an expression without knowing the names and types of its view.
+///
+/// # Errors
+/// The first syntax error, or an exceeded limit on length or depth.
+pub fn check_syntax(text: &str) -> Result<(), ExpressionError> {
+    parser::parse(text).map(drop)
+}

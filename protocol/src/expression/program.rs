@@ -1,0 +1,153 @@
+//! The compiled on-demand features of a view.
+
+use std::collections::BTreeSet;
+
+use super::compiler::{Compiler, expression_type};
+use super::functions::Kernel;
+use super::vector::{OutputColumn, Vector};
+use super::{ExpressionError, STRING_RESULT_BYTES_MAX};
+use crate::catalog::check_description;
+use crate::codec::check_name;
+use crate::on_demand::{INPUTS_MAX, ON_DEMAND_FEATURES_MAX, OnDemand, RequestInput};
+use crate::{DecodeError, FeatureType};
+
+/// Type-checked expressions, as a list of steps that each compute one column from earlier ones.
+#[derive(Debug)]
+pub struct Program {
+    definition: OnDemand,
+    steps: Vec<Step>,
+    outputs: Vec<Output>,
+}
+
+/// A column that the caller of [`Program::evaluate`] provides.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Source {
+    /// A stored feature, by its index in the view.
+    Stored(usize),
+    /// A request input, by its index.
+    Input(usize),
+    /// The value of `now()`, a `Timestamp`.
+    Now,
+}
+
+/// A compiled on-demand feature.
+#[derive(Debug)]
+pub struct Output {
+    /// Its name.
+    pub name: String,
+    /// The type of its values.
+    pub ty: FeatureType,
+    /// What it depends on, directly or through earlier on-demand features.
+    pub sources: BTreeSet<Source>,
+    pub(super) step: usize,
+}
+
+#[derive(Debug)]
+pub(super) enum Step {
+    Load(Source),
+    Constant(FeatureType, Option<Vec<u8>>),
+    Call(Kernel, [usize; 3]),
+}
+
+/// Why on-demand features are invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum CompileError {
+    /// A name, count, description or input type is invalid.
+    #[error(transparent)]
+    Definition(#[from] DecodeError),
+    /// The expression of the named feature is invalid.
+    #[error("on-demand feature {0}, {1}")]
+    Expression(String, ExpressionError),
+}
+
+/// The results exceed [`STRING_RESULT_BYTES_MAX`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the on-demand String features exceed the limit of {STRING_RESULT_BYTES_MAX} bytes per read")]
+pub struct ResultTooLarge;
+
+impl Program {
+    /// Compiles on-demand features over the names and types of a view's stored features.
+    ///
+    /// # Errors
+    /// The first problem in the definition.
+    pub fn compile<'a>(
+        definition: &'a OnDemand,
+        stored: impl IntoIterator<Item = (&'a str, FeatureType)>,
+    ) -> Result<Self, CompileError> {
+        let mut compiler = Compiler::default();
+        compiler.names.extend(stored.into_iter().enumerate().map(|(at, (name, ty))| (name, (Source::Stored(at), ty))));
+        check(definition, compiler.names.keys().copied().collect())?;
+        for (at, input) in definition.inputs.iter().enumerate() {
+            compiler.names.insert(&input.name, (Source::Input(at), input.ty));
+        }
+        for feature in &definition.features {
+            compiler.add(feature).map_err(|error| CompileError::Expression(feature.name.clone(), error))?;
+        }
+        Ok(Self { definition: definition.clone(), steps: compiler.steps, outputs: compiler.outputs })
+    }
+
+    /// The definition that it was compiled from.
+    pub fn definition(&self) -> &OnDemand {
+        &self.definition
+    }
+
+    /// The features, in the order of the definition.
+    pub fn outputs(&self) -> &[Output] {
+        &self.outputs
+    }
+
+    /// Computes every feature. `load` is called once for each source that is used.
+    ///
+    /// # Errors
+    /// If the strings in the result are too large.
+    ///
+    /// # Panics
+    /// If `load` does not return `rows` values, decoded from the source's type or a wider one.
+    pub fn evaluate<'a>(
+        &'a self,
+        rows: usize,
+        mut load: impl FnMut(Source) -> Vector<'a>,
+    ) -> Result<Vec<OutputColumn>, ResultTooLarge> {
+        let mut vectors: Vec<Vector<'a>> = Vec::with_capacity(self.steps.len());
+        for step in &self.steps {
+            vectors.push(match step {
+                Step::Load(source) => load(*source),
+                Step::Constant(ty, value) => Vector::repeat(*ty, value.as_deref(), rows),
+                Step::Call(kernel, arguments) => kernel(arguments.map(|at| &vectors[at])),
+            });
+        }
+        let string_bytes = self.outputs.iter().map(|output| match &vectors[output.step] {
+            Vector::Bytes(values) => values.iter().flatten().map(|value| value.len()).sum(),
+            _ => 0,
+        });
+        if string_bytes.sum::<usize>() > STRING_RESULT_BYTES_MAX {
+            return Err(ResultTooLarge);
+        }
+        Ok(self.outputs.iter().map(|output| OutputColumn::encode(output.ty, &vectors[output.step])).collect())
+    }
+}
+
+/// Checks everything except the expressions. `names` are those of the stored features.
+fn check<'a>(OnDemand { inputs, features }: &'a OnDemand, mut names: BTreeSet<&'a str>) -> Result<(), DecodeError> {
+    if !(1..=ON_DEMAND_FEATURES_MAX).contains(&features.len()) {
+        let allowed = format!("1 to {ON_DEMAND_FEATURES_MAX}");
+        return Err(DecodeError::invalid("the number of on-demand features", features.len(), allowed));
+    }
+    if inputs.len() > INPUTS_MAX {
+        return Err(DecodeError::invalid("the number of inputs", inputs.len(), format!("at most {INPUTS_MAX}")));
+    }
+    for name in inputs.iter().map(|input| &input.name).chain(features.iter().map(|feature| &feature.name)) {
+        let what = "the name of an input or on-demand feature";
+        check_name(what, name)?;
+        if !names.insert(name) {
+            return Err(DecodeError::invalid(what, name, "a name that is unique in the view"));
+        }
+    }
+    for RequestInput { name, ty } in inputs {
+        if expression_type(*ty).is_none() || matches!(ty, FeatureType::Decimal128 { .. }) {
+            let allowed = "Bool, an integer or float type, Date, Timestamp, String or FixedArray";
+            return Err(DecodeError::invalid("the type of an input", format!("{ty} ({name})"), allowed));
+        }
+    }
+    features.iter().try_for_each(|feature| check_description(&feature.description))
+}
