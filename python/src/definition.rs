@@ -4,11 +4,13 @@ use pyo3::prelude::*;
 use stoa_client::arrow::ArrowColumn;
 use stoa_client::plan::{ColumnPlan, ViewPlan};
 use stoa_protocol::message::ViewAnswer;
+use stoa_protocol::on_demand::OnDemand;
 use stoa_protocol::value::check_value;
 use stoa_protocol::{Feature, FeatureGroup, FeatureType, KeyColumn, OnExpired};
 
 use crate::arrow::{NamedBuffers, named_columns};
 use crate::error::invalid;
+use crate::on_demand::OnDemandDefinition;
 
 #[derive(IntoPyObject)]
 pub struct GroupDefinition {
@@ -43,6 +45,7 @@ pub struct ViewDefinition {
     keys: Vec<(String, String)>,
     groups: Vec<GroupDefinition>,
     columns: Vec<ColumnDefinition>,
+    on_demand: Option<OnDemandDefinition>,
 }
 
 #[derive(IntoPyObject)]
@@ -85,7 +88,7 @@ impl FeatureDefinition {
 }
 
 impl ViewDefinition {
-    pub fn of(view: &ViewAnswer) -> PyResult<Self> {
+    pub fn of(view: &ViewAnswer, on_demand: Option<&OnDemand>) -> PyResult<Self> {
         let plan = ViewPlan::new(view).map_err(invalid)?;
         let column = |column: &ColumnPlan| {
             let group = &plan.groups[column.group];
@@ -96,12 +99,14 @@ impl ViewDefinition {
                 keys: plan.entities[group.entity].columns.iter().map(|at| plan.keys[*at].name.clone()).collect(),
             }
         };
+        let stored: Vec<_> = plan.columns.iter().map(|column| (column.name.as_str(), column.ty)).collect();
         Ok(Self {
             id: view.view.id.0,
             name: plan.name.clone(),
             keys: keys(&plan.keys),
             groups: view.groups.iter().map(GroupDefinition::of).collect(),
             columns: plan.columns.iter().map(column).collect(),
+            on_demand: on_demand.map(|of| OnDemandDefinition::of(of, &stored)).transpose()?,
         })
     }
 }

@@ -17,6 +17,7 @@ mod history;
 mod keys;
 mod load;
 mod mailbox;
+mod on_demand;
 mod records;
 mod refill;
 mod streams;
@@ -41,7 +42,7 @@ mod _native {
     use crate::refill::{EventWriter, StoredEvents};
 
     #[pymodule_export]
-    use crate::keys::convert_keys;
+    use crate::{keys::convert_keys, on_demand::evaluate};
 
     #[pymodule_export]
     const SMALL_FRAME_ROWS_MAX: usize = stoa_load::FRAME_ROWS_DIRECT_MAX;

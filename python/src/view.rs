@@ -16,9 +16,13 @@ use crate::engine::{Engine, OfProcess};
 use crate::error::{invalid, of_read};
 use crate::keys::{KeyReader, Keys};
 use crate::mailbox::Mailbox;
+use crate::on_demand::input_values;
 
 /// The staleness bound in seconds, and whether it is there to include the client's own write.
 type Freshness = (Option<f64>, bool);
+
+/// The values of each request input, and the value of `now()` if the caller sets it.
+type Inputs<'py> = Option<(Vec<Bound<'py, PyList>>, Option<i64>)>;
 
 #[pyclass(frozen)]
 pub struct View {
@@ -30,7 +34,8 @@ pub struct View {
 impl View {
     /// Fetched from the cluster, so that it has the current TTLs and types.
     fn definition(&self, py: Python<'_>) -> PyResult<ViewDefinition> {
-        ViewDefinition::of(&self.engine.wait(py, self.view.fetch_definition())?.map_err(of_read)?)
+        let (view, on_demand) = self.engine.wait(py, self.view.fetch_full_definition())?.map_err(of_read)?;
+        ViewDefinition::of(&view, on_demand.as_ref())
     }
 
     fn keys(&self) -> Vec<(&str, String)> {
@@ -38,7 +43,11 @@ impl View {
     }
 
     fn features(&self) -> Vec<(&str, String)> {
-        self.view.plan().columns.iter().map(|column| (column.name.as_str(), column.ty.to_string())).collect()
+        self.view.columns().map(|column| (column.name.as_str(), column.ty.to_string())).collect()
+    }
+
+    fn inputs(&self) -> Vec<(&str, String)> {
+        self.view.inputs().iter().map(|input| (input.name.as_str(), input.ty.to_string())).collect()
     }
 
     /// The keys, if they are a dict of lists that need no conversion: the usual case, for which Python takes microseconds.
@@ -52,21 +61,37 @@ impl View {
         lists.iter().all(|list| list.len() == lists[0].len()).then_some(lists)
     }
 
-    fn get(&self, py: Python<'_>, keys: Keys<'_>, timeout: f64, freshness: Freshness) -> PyResult<Answer> {
-        let (parts, options) = (self.parts(&keys)?, options(timeout, freshness.0)?);
+    #[pyo3(signature = (keys, timeout, freshness, inputs=None))]
+    fn get(
+        &self,
+        py: Python<'_>,
+        keys: Keys<'_>,
+        timeout: f64,
+        freshness: Freshness,
+        inputs: Inputs<'_>,
+    ) -> PyResult<Answer> {
+        let (parts, options) = (self.parts(&keys, inputs)?, options(timeout, freshness.0)?);
         self.engine.wait(py, read(&self.view, parts, options, freshness.1))?.map_err(of_read)
     }
 
     /// Gives the number under which the mailbox will have the answer.
-    fn begin(&self, keys: Keys<'_>, timeout: f64, freshness: Freshness, mailbox: &Mailbox) -> PyResult<u64> {
-        let (view, parts, options) = (self.view.clone(), self.parts(&keys)?, options(timeout, freshness.0)?);
+    #[pyo3(signature = (keys, timeout, freshness, mailbox, inputs=None))]
+    fn begin(
+        &self,
+        keys: Keys<'_>,
+        timeout: f64,
+        freshness: Freshness,
+        mailbox: &Mailbox,
+        inputs: Inputs<'_>,
+    ) -> PyResult<u64> {
+        let (view, parts, options) = (self.view.clone(), self.parts(&keys, inputs)?, options(timeout, freshness.0)?);
         Ok(mailbox.expect(&self.engine, async move { read(&view, parts, options, freshness.1).await }))
     }
 }
 
 impl View {
     /// At least one, so that an answer without rows has its columns.
-    fn parts(&self, keys: &Keys<'_>) -> PyResult<Vec<Rows>> {
+    fn parts(&self, keys: &Keys<'_>, inputs: Inputs<'_>) -> PyResult<Vec<Rows>> {
         let columns = &self.view.plan().keys;
         let names: Vec<&str> = columns.iter().map(|key| key.name.as_str()).collect();
         let rows = keys.first().map_or(0, |list| list.len());
@@ -76,6 +101,20 @@ impl View {
             key.clear();
             reader.put(row, &mut key)?;
             parts[row / READ_ROWS_MAX].push(&key).map_err(invalid)?;
+        }
+        let Some((inputs, now_us)) = inputs else { return Ok(parts) };
+        for (input, given) in self.view.inputs().iter().zip(inputs) {
+            if ![1, rows].contains(&given.len()) {
+                return Err(invalid(format!("input {} has {} values for {rows} rows", input.name, given.len())));
+            }
+            let values = input_values(input, &given)?;
+            for (at, part) in parts.iter_mut().enumerate() {
+                let own = if values.len() == 1 { &values[..] } else { &values[at * READ_ROWS_MAX..][..part.len()] };
+                part.set_input(&input.name, own.iter().cloned());
+            }
+        }
+        if let Some(now_us) = now_us {
+            parts.iter_mut().for_each(|part| part.set_now(now_us));
         }
         Ok(parts)
     }

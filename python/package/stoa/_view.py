@@ -2,15 +2,17 @@
 
 import asyncio
 import os
+from datetime import datetime
 from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
 from . import _native
 from ._answer import Answer
-from ._keys import index_of, key_lists
+from ._inputs import request_inputs
+from ._keys import index_of, key_lists, microseconds
 from ._link import Handle
 from ._progress import Progress
-from .errors import NotFound, Unavailable, _from_code, _from_message
+from .errors import InvalidInput, NotFound, Unavailable, _from_code, _from_message
 
 if TYPE_CHECKING:
     from .offline._compare import Comparison
@@ -27,28 +29,55 @@ class View(Handle[_native.View]):
     other keys or features they raise `NotFound`: open the view again.
     """
 
-    def get(self, keys: Any, *, timeout: float = 5.0, max_age: float | None = None, partial: bool = False) -> Answer:
+    @property
+    def inputs(self) -> dict[str, str]:
+        """The names and types of the request inputs that the view's on-demand features need."""
+        return dict(self._open().inputs())
+
+    def get(
+        self,
+        keys: Any,
+        *,
+        inputs: Any = None,
+        now: datetime | None = None,
+        timeout: float = 5.0,
+        max_age: float | None = None,
+        partial: bool = False,
+    ) -> Answer:
         """Reads one row per key, in input order. Releases the GIL while waiting.
 
         keys: a dict of columns, in which a single value applies to all rows; a list of values, tuples or dicts; a
             pandas, polars or Arrow frame. Non-key columns are ignored.
+        inputs: the request inputs of on-demand features, as a frame or a dict of columns or single values.
+        now: the value of `now()` in on-demand features. Default: this machine's clock.
         timeout: seconds per 4,096 rows, up to 60.
         max_age: how many seconds a replica may be behind before its values are `stale`; 0 is linearizable.
         partial: give values that time out the status `unavailable` instead of raising `Unavailable`.
         """
         native = self._open()
         ready = native.ready_keys(keys)
-        found = native.get(ready or key_lists(keys, self.keys), timeout, self._link.freshness(max_age))
+        request = None if inputs is None and now is None else self._request(inputs, now)
+        found = native.get(ready or key_lists(keys, self.keys), timeout, self._link.freshness(max_age), request)
         return Answer(self.name, found if partial else self._whole(found), None if ready else index_of(keys))
 
     async def get_async(
-        self, keys: Any, *, timeout: float = 5.0, max_age: float | None = None, partial: bool = False
+        self,
+        keys: Any,
+        *,
+        inputs: Any = None,
+        now: datetime | None = None,
+        timeout: float = 5.0,
+        max_age: float | None = None,
+        partial: bool = False,
     ) -> Answer:
         """The asyncio version of `get`. Cancelling it aborts the read."""
         native = self._link.here().opened.get(self) or await asyncio.to_thread(self._open)
         loop = asyncio.get_running_loop()
         reads = _reads.get(id(loop)) or _reads.setdefault(id(loop), _Reads(loop))
-        number = native.begin(key_lists(keys, self.keys), timeout, self._link.freshness(max_age), reads.mailbox)
+        request = None if inputs is None and now is None else self._request(inputs, now)
+        number = native.begin(
+            key_lists(keys, self.keys), timeout, self._link.freshness(max_age), reads.mailbox, request
+        )
         found = await reads.wait(number)
         return Answer(self.name, found if partial else self._whole(found), index_of(keys))
 
@@ -67,7 +96,7 @@ class View(Handle[_native.View]):
         """Joins each label with the values that the features had at its time. Requires `stoa[offline]`.
 
         labels: a pandas, polars or Arrow frame, a dict of columns, a list of dicts, or a Parquet or CSV path, with the
-            view's keys and a time column. Given a Spark DataFrame, the join runs on Spark and returns a DataFrame.
+            view's keys and inputs and a time column. Given a Spark DataFrame, the join runs on Spark and returns one.
         time: the name of the time column. Times without a zone are UTC.
         as_served: use only the values that had arrived by then, as an online read would have.
         name: save the set, so that `Client.training_set` and a repeated call return the same rows.
@@ -86,6 +115,11 @@ class View(Handle[_native.View]):
         from .offline._compare import compare
 
         return compare(self, keys, progress)
+
+    def _request(self, inputs: Any, now: datetime | None) -> "_native.Inputs":
+        if not isinstance(now, datetime | None):
+            raise InvalidInput(f"now is {now!r}; expected a datetime")
+        return request_inputs(inputs, self.inputs), None if now is None else microseconds(now)
 
     def _adopt(self, keys: dict[str, str], features: dict[str, str]) -> None:
         # A forked or unpickled view is opened by name, and must not give its model other columns.

@@ -151,6 +151,16 @@ class ViewFeature:
     as_: str | None = None
 
 
+@dataclass(frozen=True)
+class OnDemandFeature:
+    """A feature that a SQL expression computes from a view's stored features and request inputs."""
+
+    name: str
+    expression: str
+    _: KW_ONLY
+    description: str | None = None
+
+
 @dataclass(frozen=True, kw_only=True)
 class FeatureView(_Versioned):
     """The features that a model reads. A feature group in `features` expands to all its features."""
@@ -158,6 +168,8 @@ class FeatureView(_Versioned):
     entities: Sequence[Entity | Role | str]
     features: Sequence[ViewFeature | FeatureGroup]
     models: Sequence[str] | None = None
+    inputs: Mapping[str, FeatureType] | None = None
+    on_demand: Sequence[OnDemandFeature] | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -35,6 +35,8 @@ def _document(definition: object, kind: str) -> dict[str, Any]:
         said["project"], _, said["group"] = name_of(definition.group).rpartition("/")
     elif isinstance(definition, FeatureView):
         said["features"] = [feature for given in definition.features for feature in _features(given)]
+        if isinstance(definition.inputs, Mapping):
+            said["inputs"] = [{"name": name, "type": of} for name, of in definition.inputs.items()] or None
     elif isinstance(definition, Source):
         said["project"] = definition.full_name.partition("/")[0]
     return said

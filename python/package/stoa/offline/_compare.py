@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass
+from datetime import datetime, timedelta, timezone
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
@@ -15,6 +16,7 @@ from .._arrow import type_of
 from .._progress import Meter, Progress
 from ..errors import InvalidInput
 from ._duckdb import DuckDB
+from ._duckdb_job import join_labels
 from ._join import LabelTable, join
 from ._join_history import Pin
 from ._locate import open_tables
@@ -30,6 +32,7 @@ KEYS_MAX = 100_000
 _DIFFERENCES_FOUND = 3
 _EXAMPLES_PER_CAUSE = 3
 _TIMEOUT_S = 30.0
+_EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 
 CAUSES = {
     "backfill": "the history has a backfilled event that is not online; run `stoa history refill`",
@@ -40,6 +43,7 @@ CAUSES = {
     "missing_online": "the store has lost the row, or removed it under a shorter TTL; run `stoa history refill`",
     "gap": "the history has a gap, in which this write or delete was lost",
     "missing_in_history": "the history lacks the served event",
+    "stored_feature": "a stored feature that this on-demand feature uses differs",
     "unexplained": "both sides have the row, with different values",
 }
 
@@ -82,14 +86,17 @@ def compare(view: View, keys: int, progress: Progress) -> Comparison:
     if not 1 <= keys <= KEYS_MAX:
         raise InvalidInput(f"keys is {keys}; expected 1 to {KEYS_MAX:,}")
     link, definition = view._link, view._open().definition()
-    view.get(_placeholders(view, 1), timeout=_TIMEOUT_S)
+    view.get(_placeholders(view, 1), inputs=_sample_inputs(view), timeout=_TIMEOUT_S)
     names = {group["id"]: group["name"] for group in definition["groups"]}
     with closing(Meter(progress)) as meter:
         tables = open_tables(link, names.values(), meter=meter)
         roles = dict.fromkeys((column["group"], tuple(column["keys"])) for column in definition["columns"])
         parts = [_Part(view, definition, *role, sample_keys(link, tables[names[role[0]]], keys)) for role in roles]
         before = [part.read() for part in parts]
+        computed = _OnDemandPart(view, definition, parts) if definition["on_demand"] else None
         now_us = link.connection().now_us()
+        if computed:
+            computed.read_again(now_us)
         after = [part.read() for part in parts]
         tables = open_tables(link, names.values(), meter=meter)
         differences, changing = [], 0
@@ -97,7 +104,11 @@ def compare(view: View, keys: int, progress: Progress) -> Comparison:
             for found in part.compare(tables[part.spec.name], now_us, first, second, meter):
                 differences += [found] if found else []
                 changing += found is None
+        for found in computed.compare(tables, meter) if computed else ():
+            differences += [found] if found else []
+            changing += found is None
     values = sum(len(part.keys) * len(part.columns) for part in parts) - changing
+    values += computed.values if computed else 0
     return Comparison(view.name, sum(len(part.keys) for part in parts), values, changing, differences)
 
 
@@ -120,7 +131,7 @@ class _Part:
     def read(self) -> pa.Table:
         """The columns, and the row's `_status` and `_event` time."""
         keys = _placeholders(self._view, len(self.keys)) | {name: self.keys[name] for name in self.keys.column_names}
-        answer = self._view.get(pa.table(keys), max_age=0, timeout=_TIMEOUT_S)
+        answer = self._view.get(pa.table(keys), inputs=_sample_inputs(self._view), max_age=0, timeout=_TIMEOUT_S)
         group = answer._group(self.columns[0])
         statuses = [status.value.replace("null", "present") for status in answer.status(self.columns[0])]
         rows = answer.to_arrow().select(self.columns).append_column("_status", pa.array(statuses, pa.string()))
@@ -182,6 +193,58 @@ class _Part:
         if status == "not_found" or (head_us is not None and event_us < head_us):
             return "missing_online"
         return "missing_in_history" if head_us is None or event_us > head_us else "unexplained"
+
+
+class _OnDemandPart:
+    """The on-demand features, for rows that combine the sampled keys of all parts. Creating it makes the first read."""
+
+    def __init__(self, view: View, definition: Mapping[str, Any], parts: list[_Part]) -> None:
+        self._view, self._definition, self._inputs = view, definition, _sample_inputs(view)
+        count = max(len(part.keys) for part in parts)
+        keys = _placeholders(view, count)
+        # Composite keys come last, so that their combinations stay intact.
+        for sample in sorted((part.keys for part in parts if len(part.keys)), key=lambda one: one.num_columns):
+            repeated = sample.take([row % len(sample) for row in range(count)])
+            keys |= dict(zip(repeated.column_names, repeated.columns, strict=True))
+        self._keys, self._now = pa.table(keys), _EPOCH
+        self.values = count * len(definition["on_demand"]["features"])
+        self._before = self._read()
+
+    def read_again(self, now_us: int) -> None:
+        self._now = _EPOCH + timedelta(microseconds=now_us)
+        self._after = self._read()
+
+    def compare(self, tables: Mapping[str, Table], meter: Meter) -> Iterator[Difference | None]:
+        """Yields None for a value that was changing."""
+        labels = self._keys
+        for name, value in (self._inputs | {"_now": self._now}).items():
+            labels = labels.append_column(name, pa.repeat(value, len(labels)))
+        pins = {name: Pin.of(table) for name, table in tables.items()}
+        expected = join_labels(self._definition, pins, labels, "_now", meter=meter).to_arrow()
+        online = self._after
+        for feature in self._definition["on_demand"]["features"]:
+            name, stored = feature["name"], feature["stored"]
+            watched = [one + detail for one in stored for detail in ("", ".event_time", ".status")]
+            changed = {row for one in watched for row in _differing(self._before[one], online[one])}
+            inherited = {row for one in stored for row in _differing(online[one], expected[one])}
+            for row in sorted(_differing(online[name], expected[name])):
+                key = {key: _plain(self._keys[key].slice(row, 1)) for key in self._keys.column_names}
+                ours, theirs = _plain(online[name].slice(row, 1)), _plain(expected[name].slice(row, 1))
+                cause = "stored_feature" if row in inherited else "unexplained"
+                yield None if row in changed else Difference(key, name, ours, theirs, cause)
+
+    def _read(self) -> pa.Table:
+        answer = self._view.get(self._keys, inputs=self._inputs, now=self._now, max_age=0, timeout=_TIMEOUT_S)
+        return answer.to_arrow(details=True)
+
+
+def _sample_inputs(view: View) -> dict[str, Any]:
+    """A value for each request input. Nulls and zeros would hide differences in most expressions."""
+    values = {"String": "1", "Bool": True, "Date": _EPOCH.date(), "Timestamp": _EPOCH}
+    return {
+        name: [1.0] * type_of(kind).list_size if kind.startswith("FixedArray") else values.get(kind, 1)
+        for name, kind in view.inputs.items()
+    }
 
 
 def _placeholders(view: View, count: int) -> dict[str, pa.Array]:

@@ -1,6 +1,7 @@
 """Building a training set on DuckDB."""
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from itertools import chain
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,7 @@ from ._duckdb import DuckDB, parquet_relation
 from ._join import Joined, LabelTable, join
 from ._join_history import Pin
 from ._labels import SavedLabels, download, open_labels
+from ._on_demand import BATCH_ROWS, Evaluator
 from ._storage import Storage
 from ._training_set import TrainingSet
 
@@ -48,6 +50,8 @@ class DuckDBJob:
     def join(self, view: Mapping[str, Any], pins: Mapping[str, Pin], as_served: bool, details: bool = False) -> Joined:
         self._view = view
         self._joined = join(self._engine, view, pins, self.table, as_served=as_served, details=details)
+        if view.get("on_demand"):
+            self._joined = self._with_on_demand(Evaluator(view))
         return self._joined
 
     def profile(self) -> str:
@@ -79,6 +83,18 @@ class DuckDBJob:
 
     def close(self) -> None:
         self._engine.close()
+
+    def _with_on_demand(self, evaluator: Evaluator) -> Joined:
+        engine, joined = self._engine, self._joined
+        columns = ", ".join(["l._row", "l._time", *map(engine.quote, evaluator.stored)])
+        rows = engine.read(
+            f"SELECT {columns} FROM {self.table.relation} l POSITIONAL JOIN {joined.relation} r", BATCH_ROWS
+        )
+        inputs = [self._labels.values(name) for name in evaluator.inputs]
+        computed = engine.load((one for part in rows for one in evaluator.evaluate(part, inputs)), self.table.rows)
+        relation = engine.store(f"SELECT r.*, c.* EXCLUDE (_row) FROM {joined.relation} r POSITIONAL JOIN {computed} c")
+        engine.drop(joined.relation, computed)
+        return replace(joined, relation=relation, columns=[*joined.columns, *evaluator.outputs])
 
     def _with_keys(self) -> str:
         keys = [f"l._key_{at} AS {self._engine.quote(name)}" for at, (name, _) in enumerate(self._view["keys"])]

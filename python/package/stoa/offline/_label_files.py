@@ -12,6 +12,7 @@ import pyarrow.dataset
 
 from ..errors import InvalidInput
 from ._label_values import convert, find_columns
+from ._on_demand import inputs_of
 from ._schema import TIME
 
 _NULLS = pa.array(["", "NA", "N/A", "NULL", "null"])
@@ -37,6 +38,7 @@ def open_parquet(source: str | list[str], view: Mapping[str, Any], time: str) ->
     stored = pa.unify_schemas([one.physical_schema for one in found.get_fragments()], promote_options="permissive")
     folders = [field for field in found.schema if field.name not in stored.names]
     kinds = dict(find_columns([*stored.names, *(field.name for field in folders)], view, time).values())
+    kinds |= inputs_of(view)
     folders = [field.with_type(pa.string()) if kinds.get(field.name) == "String" else field for field in folders]
     partitioning = pyarrow.dataset.partitioning(pa.schema(folders), flavor="hive")
     return pyarrow.dataset.dataset(source, pa.schema([*stored, *folders], stored.metadata), parquet, None, partitioning)
@@ -56,11 +58,13 @@ def read_csv(path: str, view: Mapping[str, Any], time: str) -> pa.Table:
         [at for at, name in enumerate(table.column_names) if name or table[at].null_count < len(table)]
     )
     kinds = dict(find_columns(table.column_names, view, time).values())
+    strings = {name: table[name] for name, kind in inputs_of(view).items() if kind == "String"}
     return pa.table(
         {
             name: convert(name, table[name], kinds[name]) if name in kinds else _infer(table[name], delimiter)
             for name in table.column_names
         }
+        | strings
     )
 
 

@@ -11,6 +11,7 @@ import pyarrow.compute as pc
 from .. import _frames, _keys, _native
 from .._arrow import type_of
 from ..errors import InvalidInput
+from ._on_demand import inputs_of, outputs_of
 from ._schema import TIME
 
 # The years 1 to 9999.
@@ -21,7 +22,10 @@ def find_columns(names: Sequence[str], view: Mapping[str, Any], time: str) -> di
     """For `_time`, `_key_0` and so on: the name of the labels' column, and the type that it must have."""
     if twice := [name for at, name in enumerate(names) if name in names[:at]]:
         raise InvalidInput(f"the labels have the column {twice[0]} twice; rename or drop one")
-    if taken := [column["name"] for column in view["columns"] if column["name"] in names]:
+    if missing := [name for name in inputs_of(view) if name not in names]:
+        raise InvalidInput(f"the labels have no column {', '.join(missing)}, which {view['name']} takes as input")
+    features = [*(column["name"] for column in view["columns"]), *outputs_of(view)]
+    if taken := [name for name in features if name in names]:
         raise InvalidInput(
             f"the labels and {view['name']} both have a column {', '.join(taken)}; rename or drop it in the labels"
         )

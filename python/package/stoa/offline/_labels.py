@@ -13,10 +13,12 @@ import pandas as pd
 import pyarrow as pa
 
 from .. import _frames
+from .._inputs import to_python
 from .._keys import is_a
 from ..errors import InvalidInput, NotFound, StoaError
 from ._label_files import open_parquet, read_csv
 from ._label_values import convert, convert_time, find_columns
+from ._on_demand import BATCH_ROWS, inputs_of
 from ._storage import Storage
 
 # The format of times in text, or their unit, is inferred from this many at once.
@@ -70,6 +72,16 @@ class Labels:
             yield pa.table({"_row": np.arange(first, first + rows), **converted})
             first += rows
 
+    def values(self, name: str) -> Iterator[Any]:
+        """The values of one column, as Python objects."""
+        for part in self._parts_with(name):
+            column = part[name]
+            for start in range(0, len(column), BATCH_ROWS):
+                yield from to_python(getattr(column, "iloc", column)[start : start + BATCH_ROWS])
+
+    def _parts_with(self, name: str) -> Iterator[Any]:
+        return self._sources()
+
     def _sources(self) -> Iterator[Any]:
         """Parts whose key and time columns can be taken by name."""
         return self.stored_parts()
@@ -88,7 +100,7 @@ def open_labels(given: Any, view: Mapping[str, Any], time: str, scratch: Path) -
     if is_a(given, "polars", "LazyFrame"):
         given = given.collect()
     if isinstance(given, list | tuple) and not given:
-        given = {name: [] for name in (*dict(view["keys"]), time)}
+        given = {name: [] for name in (*dict(view["keys"]), *inputs_of(view), time)}
     columns = list(_frames._columns(given, lambda _: None))
     found = find_columns([name for name, _ in columns], view, time)
     kinds = dict(found.values())
@@ -129,6 +141,9 @@ class _ParquetLabels(Labels):
 
     def _sources(self) -> Iterator[Any]:
         return self._read(list({name for name, _ in self.columns.values()}), _KEY_ROWS)
+
+    def _parts_with(self, name: str) -> Iterator[Any]:
+        return self._read([name], _PART_ROWS)
 
     def _read(self, names: list[str] | None, rows: int) -> Iterator[pa.Table]:
         if self._current_versions() != self._versions:

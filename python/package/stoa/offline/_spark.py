@@ -1,4 +1,4 @@
-"""The Spark engine. It uses only SQL and Parquet, so it needs neither Python workers nor the Delta connector."""
+"""The Spark engine. It needs no Delta connector. Only on-demand features need Python workers."""
 
 import re
 import uuid

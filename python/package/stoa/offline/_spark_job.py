@@ -1,15 +1,19 @@
 """Building a training set on Spark. Only counts and other summaries reach the driver."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
+import pyarrow as pa
 from pyspark.sql import functions
 
+from .._arrow import type_of
 from . import _statistics
 from ._join import Joined, LabelTable, join
 from ._join_history import Pin
 from ._labels import SavedLabels
-from ._spark import Spark, hadoop_uri
+from ._on_demand import Evaluator
+from ._spark import Spark, hadoop_uri, spark_type
 from ._spark_labels import ROW, keys_and_times
 from ._storage import Storage
 
@@ -33,6 +37,8 @@ class SparkJob:
 
     def join(self, view: Mapping[str, Any], pins: Mapping[str, Pin], as_served: bool) -> Joined:
         self._view, self._joined = view, join(self._engine, view, pins, self.table, as_served=as_served)
+        if view.get("on_demand"):
+            self._joined = self._with_on_demand(Evaluator(view))
         return self._joined
 
     def profile(self) -> str:
@@ -66,3 +72,24 @@ class SparkJob:
 
     def close(self) -> None:
         self._engine.close()
+
+    def _with_on_demand(self, evaluator: Evaluator) -> Joined:
+        """Runs the evaluator in Python workers, which must be able to import stoa."""
+
+        def evaluate(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+            for batch in batches:
+                inputs = [iter(batch[name].to_pylist()) for name in evaluator.inputs]
+                for part in evaluator.evaluate(pa.table(batch), inputs):
+                    yield from part.to_batches()
+
+        engine, joined, quote = self._engine, self._joined, self._engine.quote
+        columns = ["l._row", "l._time", *(f"r.{quote(name)}" for name in evaluator.stored)]
+        columns += [f"i.{quote(name)}" for name in evaluator.inputs]
+        rows = engine.session.sql(f"""
+            SELECT {", ".join(columns)} FROM {self.table.relation} l JOIN {joined.relation} r ON l._row = r._row
+            JOIN {engine.register(self._labels)} i ON l._row = i.{ROW}""")
+        schema = ", ".join(f"{quote(name)} {spark_type(type_of(kind))}" for name, kind in evaluator.outputs.items())
+        computed = engine.register(rows.mapInArrow(evaluate, f"_row BIGINT, {schema}"))
+        relation = engine.store(f"SELECT * FROM {joined.relation} r JOIN {computed} c USING (_row)")
+        engine.drop(joined.relation, computed)
+        return replace(joined, relation=relation, columns=[*joined.columns, *evaluator.outputs])

@@ -6,6 +6,7 @@ from typing import Any
 from .._arrow import type_of
 from ..errors import InvalidInput
 from ._label_values import TIME_US_MAX, TIME_US_MIN, convert_time, find_columns
+from ._on_demand import outputs_of
 from ._spark import Spark, spark_type
 
 ROW = "_stoa_row"
@@ -22,7 +23,7 @@ def keys_and_times(
     engine: Spark, labels: str, fields: Sequence[tuple[str, str]], view: Mapping[str, Any], time: str
 ) -> str:
     """The relation that the join takes. `labels` has `ROW` and the `fields`, which are names and types."""
-    features = {column["name"] for column in view["columns"]}
+    features = {column["name"] for column in view["columns"]} | set(outputs_of(view))
     # Spark does not tell names apart by case.
     columns = find_columns([name.lower() if name.lower() in features else name for name, _ in fields], view, time)
     types, converted = dict(fields), {}

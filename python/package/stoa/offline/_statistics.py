@@ -13,6 +13,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
+from ._on_demand import outputs_of
+
 if TYPE_CHECKING:
     import pandas as pd
 
@@ -40,6 +42,7 @@ def describe(data: Any, view: Mapping[str, Any]) -> pd.DataFrame:
     import pandas as pd
 
     engine, features = _engine(data), _features(view)
+    features += [_Feature(name, kind, 0, ()) for name, kind in outputs_of(view).items()]
     ((rows,),) = engine.query(["1 AS one"], "SELECT count(*) FROM {data}")
     size = max(1, min(FEATURES_PER_QUERY, VALUES_PER_QUERY // max(rows, 1)))
     fractions = [percentile / 100 for percentile in PERCENTILES]

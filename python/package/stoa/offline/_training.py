@@ -81,7 +81,7 @@ def reproduce(client: "Client", name: str, options: Options) -> Any:
 
 def authorize(view: View) -> dict[str, Any]:
     """Reads the view online, so that the cluster checks the caller's permissions. Returns its current definition."""
-    view.get({name: [_ANY_KEY.get(kind, 0)] for name, kind in view.keys.items()})
+    view.get({name: [_ANY_KEY.get(kind, 0)] for name, kind in view.keys.items()}, inputs=dict.fromkeys(view.inputs))
     return view._open().definition()
 
 

@@ -16,12 +16,14 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from .._answer import pandas_of
+from .._arrow import type_of
 from .._progress import Meter, Progress
 from ..errors import InvalidInput
 from . import _statistics
 from ._duckdb import DuckDB
 from ._join import Joined, TrainingReport, features_of
 from ._labels import Labels
+from ._on_demand import outputs_of
 from ._storage import Storage, sync_path
 
 if TYPE_CHECKING:
@@ -53,6 +55,7 @@ class TrainingSet:
         self._engine, self._view, self._labels, self._joined = engine, view, labels, joined
         self._with_keys, self._on_export = with_keys, on_export
         self._types = {name: feature.declared_type for name, feature in features_of(view).items()}
+        self._types |= {name: type_of(kind) for name, kind in outputs_of(view).items()}
         self.name = name
         self.view: str = view["name"]
         self.report: TrainingReport = joined.report

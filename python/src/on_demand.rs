@@ -1,0 +1,119 @@
+//! Request inputs, and the evaluator of on-demand features for training sets.
+
+use pyo3::prelude::*;
+use pyo3::pybacked::PyBackedBytes;
+use pyo3::types::PyList;
+use stoa_client::arrow::ArrowColumn;
+use stoa_client::inputs::InputColumn;
+use stoa_protocol::expression::{Program, Source, Vector};
+use stoa_protocol::on_demand::{OnDemand, OnDemandFeature, RequestInput};
+use stoa_protocol::{FeatureType, Value};
+
+use crate::arrow::{NamedBuffers, named_columns};
+use crate::error::invalid;
+use crate::values::value;
+
+/// The on-demand features of a view. Saved training sets keep it as JSON.
+#[derive(IntoPyObject, FromPyObject)]
+#[pyo3(from_item_all)]
+pub struct OnDemandDefinition {
+    /// Names and types.
+    inputs: Vec<[String; 2]>,
+    features: Vec<FeatureDefinition>,
+}
+
+#[derive(IntoPyObject, FromPyObject)]
+struct FeatureDefinition {
+    #[pyo3(item)]
+    name: String,
+    #[pyo3(item("type"))]
+    ty: String,
+    #[pyo3(item)]
+    expression: String,
+    /// The names of the stored features that it depends on.
+    #[pyo3(item)]
+    stored: Vec<String>,
+}
+
+impl OnDemandDefinition {
+    pub fn of(definition: &OnDemand, stored: &[(&str, FeatureType)]) -> PyResult<Self> {
+        let program = Program::compile(definition, stored.iter().copied()).map_err(invalid)?;
+        let name_of = |source| if let &Source::Stored(at) = source { Some(stored[at].0.to_owned()) } else { None };
+        let features = definition.features.iter().zip(program.outputs()).map(|(feature, output)| FeatureDefinition {
+            name: feature.name.clone(),
+            ty: output.ty.to_string(),
+            expression: feature.expression.clone(),
+            stored: output.sources.iter().filter_map(name_of).collect(),
+        });
+        let inputs = definition.inputs.iter().map(|input| [input.name.clone(), input.ty.to_string()]);
+        Ok(Self { inputs: inputs.collect(), features: features.collect() })
+    }
+
+    fn parse(self) -> PyResult<OnDemand> {
+        let input = |[name, ty]: [String; 2]| Ok(RequestInput { name, ty: FeatureType::parse(&ty).map_err(invalid)? });
+        let feature = |FeatureDefinition { name, expression, .. }| OnDemandFeature {
+            name,
+            expression,
+            description: String::new(),
+        };
+        Ok(OnDemand {
+            inputs: self.inputs.into_iter().map(input).collect::<PyResult<_>>()?,
+            features: self.features.into_iter().map(feature).collect(),
+        })
+    }
+}
+
+/// Converts the values of an input, for reads and training sets alike. A string is parsed as the input's type.
+pub fn input_values(input: &RequestInput, given: &Bound<'_, PyList>) -> PyResult<Vec<Value>> {
+    let convert = |item: Bound<'_, PyAny>| {
+        let date = || item.extract().ok().filter(|_| input.ty == FeatureType::Date).map(Value::Date);
+        let parsed = || stoa_files::parse_value(input.ty, item.extract().ok()?).ok();
+        value(input.ty, &item).or_else(date).or_else(parsed).ok_or_else(|| {
+            invalid(format!("input {}: {:.60} is not a value of type {}", input.name, format!("{item:?}"), input.ty))
+        })
+    };
+    given.iter().map(convert).collect()
+}
+
+/// A stored feature: its name, its type, the length of each value as an i32 (-1 for null), and the values.
+#[derive(FromPyObject)]
+pub struct StoredColumn(String, String, PyBackedBytes, PyBackedBytes);
+
+impl StoredColumn {
+    fn values(&self) -> impl Iterator<Item = Option<&[u8]>> {
+        let mut rest = &self.3[..];
+        self.2
+            .as_chunks()
+            .0
+            .iter()
+            .map(move |length| rest.split_off(..usize::try_from(i32::from_le_bytes(*length)).ok()?))
+    }
+}
+
+/// Computes on-demand features for one row per item of `times`, which are the values of `now()` in microseconds.
+#[pyfunction]
+pub fn evaluate<'py>(
+    py: Python<'py>,
+    definition: OnDemandDefinition,
+    stored: Vec<StoredColumn>,
+    inputs: Vec<Bound<'py, PyList>>,
+    times: Vec<Option<i64>>,
+) -> PyResult<NamedBuffers<'py>> {
+    let (definition, rows) = (definition.parse()?, times.len());
+    let types = stored.iter().map(|column| Ok((column.0.as_str(), FeatureType::parse(&column.1).map_err(invalid)?)));
+    let types: Vec<_> = types.collect::<PyResult<_>>()?;
+    let program = Program::compile(&definition, types.iter().copied()).map_err(invalid)?;
+    let input = |(input, given)| InputColumn::new(input, &input_values(input, given)?, rows).map_err(invalid);
+    let inputs: Vec<_> = definition.inputs.iter().zip(&inputs).map(input).collect::<PyResult<_>>()?;
+    let results = program.evaluate(rows, |source| match source {
+        Source::Stored(at) => Vector::decode(types[at].1, stored[at].values()),
+        Source::Input(at) => inputs[at].vector(),
+        Source::Now => Vector::Int(times.clone()),
+    });
+    let columns = program.outputs().iter().zip(results.map_err(invalid)?).map(|(output, values)| {
+        let mut column = ArrowColumn::new(output.ty);
+        (0..rows).for_each(|row| column.push(values.value(row)));
+        (output.name.clone(), column)
+    });
+    Ok(named_columns(py, rows, columns.collect()))
+}
