@@ -67,6 +67,9 @@ pub struct ClusterBench {
     /// The zone of the client; nodes are in a, b and c.
     #[arg(long, default_value = "a")]
     zone: String,
+    /// Add ten on-demand features to each read. Not for the `embeddings` workload.
+    #[arg(long, conflicts_with = "write")]
+    expressions: bool,
     /// Disable hedged reads.
     #[arg(long)]
     no_hedging: bool,
@@ -131,7 +134,9 @@ impl ClusterBench {
             fixture.over = self.over;
             let mut reads = Vec::new();
             for _ in 0..self.clients {
-                reads.push(Reads::new(&fixture.client(&self.zone).await?, scene.shape, keys, options.clone()).await?);
+                let client = fixture.client(&self.zone).await?;
+                let plain = Reads::new(&client, scene.shape, keys, options.clone()).await?;
+                reads.push(if self.expressions { plain.with_expressions(&client).await? } else { plain });
             }
             let reads = Arc::new(Spread(reads));
             let server = fixture.cluster.process_id(fixture.node_in(ZONES[zone])?)?;
@@ -179,6 +184,7 @@ impl ClusterBench {
                 "workload": format!("{:?}", self.workload).to_lowercase(), "rows": self.rows, "batch": self.batch,
                 "rate": self.closed.is_none().then_some(self.rate), "closed": self.closed, "seconds": self.seconds,
                 "repetitions": self.repetitions, "zipf": self.zipf, "deadline_ms": self.deadline_ms,
+                "expressions": self.expressions,
                 "partitions": self.partitions, "one_way_us": self.one_way.as_micros() as u64,
                 "jitter_us": self.jitter.as_micros() as u64, "zone": self.zone, "hedging": !self.no_hedging,
                 "over": format!("{:?}", self.over).to_lowercase(), "clients": self.clients, "write": self.write, "optimised": !cfg!(debug_assertions),

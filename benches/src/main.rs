@@ -13,6 +13,7 @@ mod cluster;
 mod counted;
 mod cpu;
 mod directed;
+mod expressions;
 mod files;
 mod fixture;
 mod health;

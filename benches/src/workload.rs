@@ -10,6 +10,7 @@ use stoa_protocol::catalog::{
 };
 use stoa_protocol::{FeatureType, KeyType, Value};
 
+use crate::expressions::{self, INPUT, INPUT_VALUE};
 use crate::fixture::BenchTransport;
 use crate::load::{Outcome, Service};
 use crate::rows::{Picks, Zipf, key_value, value};
@@ -155,7 +156,7 @@ impl Shape {
         if answer.rows() != ids.len() {
             return Err(format!("{} rows instead of {}", answer.rows(), ids.len()));
         }
-        let columns: Vec<_> = answer.columns().collect();
+        let columns: Vec<_> = answer.columns().filter(|column| column.group() == 0).collect();
         let matrix = answer.matrix(&columns, f32::NAN).unwrap_or_default();
         for (row, &id) in ids.iter().enumerate() {
             let version = answer.event_time(row, 0).filter(|version| *version >= VERSION);
@@ -250,9 +251,19 @@ impl<T: Transport> Reads<T> {
         Ok(Self { view, shape, keys, options })
     }
 
+    /// Also computes [ten on-demand features](expressions::ten).
+    pub async fn with_expressions(self, client: &Client<T>) -> anyhow::Result<Self> {
+        let view = client.view_with(&self.view.fetch_definition().await?, Some(&expressions::ten()))?;
+        Ok(Self { view, ..self })
+    }
+
     /// Reads these rows.
     pub async fn get(&self, ids: &[u64]) -> Result<ViewAnswer, Box<dyn std::error::Error + Send + Sync>> {
-        Ok(self.view.get(&rows_of(ids)?, &self.options).await?)
+        let mut rows = rows_of(ids)?;
+        if self.view.on_demand().is_some() {
+            rows.set_input(INPUT, [INPUT_VALUE]);
+        }
+        Ok(self.view.get(&rows, &self.options).await?)
     }
 
     async fn read(&self, n: u64) -> Result<Outcome, Box<dyn std::error::Error + Send + Sync>> {

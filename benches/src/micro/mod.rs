@@ -21,6 +21,7 @@ mod subject;
 mod table;
 mod time;
 mod unsynced;
+mod view;
 
 use std::process::ExitCode;
 

@@ -39,7 +39,7 @@ pub fn subjects() -> Vec<Subject> {
 }
 
 /// So that every run counts the same.
-struct Stopped;
+pub struct Stopped;
 
 impl Clock for Stopped {
     fn boot(&self) -> BootTime {

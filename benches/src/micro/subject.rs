@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{apply, codec, log, reads, rights, snapshot};
+use super::{apply, codec, log, reads, rights, snapshot, view};
 
 /// Operations of one kind, prepared from fixed seeds, so that they are the same in every run.
 pub trait Work {
@@ -59,6 +59,7 @@ pub fn all() -> Vec<Subject> {
     let lists = [
         reads::subjects(),
         rights::subjects(),
+        view::subjects(),
         apply::subjects(),
         codec::subjects(),
         log::subjects(),

@@ -3,6 +3,7 @@
 pub mod answers;
 pub mod commands;
 pub mod csv_files;
+pub mod expressions;
 pub mod frames;
 pub mod group_logs;
 pub mod keys;
@@ -45,6 +46,7 @@ targets!(
     answers,
     commands,
     csv_files,
+    expressions,
     frames,
     group_logs,
     keys,

@@ -1,0 +1,67 @@
+//! On-demand features: the decoder, the parser, the type checker and the evaluator.
+
+use stoa_protocol::expression::{Program, Source, Vector, check_syntax};
+use stoa_protocol::on_demand::{OnDemand, OnDemandFeature, RequestInput};
+use stoa_protocol::{FeatureType as T, Value, Width, Wire};
+
+use super::Seed;
+
+const STORED: [(&str, T); 7] = [
+    ("b", T::Bool),
+    ("n", T::Int64),
+    ("x", T::Float32),
+    ("m", T::Decimal128 { scale: 2 }),
+    ("d", T::Date),
+    ("s", T::String),
+    ("v", T::FixedArray { items: 5 }),
+];
+
+/// Values are prefixes of these: zero, very large, very small, and NaN or -1.
+static PATTERNS: [[u8; 16_384]; 4] = [[0; _], [0x7f; _], [0x80; _], [0xff; _]];
+
+/// An encoded definition, or the text of one expression. Whatever compiles gives valid, finite values of its type.
+pub fn run(data: &[u8]) {
+    let decoded = OnDemand::from_bytes(data).inspect(|definition| assert_eq!(definition.to_bytes(), data));
+    let definition = decoded.unwrap_or_else(|_| definition_of(&String::from_utf8_lossy(data)));
+    let Ok(program) = Program::compile(&definition, STORED) else { return };
+    assert!(definition.features.iter().all(|feature| check_syntax(&feature.expression).is_ok()));
+    let rows = PATTERNS.len() + 1;
+    let columns = program.evaluate(rows, |source| {
+        let ty = match source {
+            Source::Stored(at) => STORED[at].1,
+            Source::Input(at) => definition.inputs[at].ty,
+            Source::Now => T::Timestamp,
+        };
+        let value = |row| match ty.width() {
+            Width::Fixed(width) => PATTERNS.get(row).map(|pattern: &[u8; _]| &pattern[..width]),
+            Width::Variable => b"abc".get(..row),
+        };
+        Vector::decode(ty, (0..rows).map(value))
+    });
+    for (output, column) in program.outputs().iter().zip(columns.expect("the strings are short")) {
+        for bytes in (0..rows).filter_map(|row| column.value(row)) {
+            match Value::decode(output.ty, bytes).expect("a result has its declared type") {
+                Value::Float32(number) => assert!(number.is_finite()),
+                Value::Float64(number) => assert!(number.is_finite()),
+                _ => {}
+            }
+        }
+    }
+}
+
+fn definition_of(expression: &str) -> OnDemand {
+    OnDemand {
+        inputs: vec![RequestInput { name: "i".into(), ty: T::Float64 }],
+        features: vec![OnDemandFeature { name: "f".into(), expression: expression.into(), description: String::new() }],
+    }
+}
+
+/// Every kind of syntax, and one encoded definition.
+pub fn seeds() -> Vec<Seed> {
+    vec![
+        ("numbers", b"CAST(power(-x, 2) / ln(i) + dot(v, v) * least(m, n % 3, 1e-3) AS Float32) -- note".to_vec()),
+        ("logic", b"NOT b OR n NOT BETWEEN 1 AND x AND \"s\" IN ('it''s', NULL) IS NOT NULL".to_vec()),
+        ("case", b"CASE hour(d) WHEN days_between(d, now()) THEN s ELSE coalesce(nullif(s, ''), 'a') END".to_vec()),
+        ("encoded", definition_of("i <= n").to_bytes()),
+    ]
+}
