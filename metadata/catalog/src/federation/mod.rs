@@ -9,6 +9,8 @@
 mod home;
 mod join_plan;
 mod member;
+#[cfg(test)]
+mod on_demand_tests;
 mod settle;
 mod share;
 #[cfg(test)]
