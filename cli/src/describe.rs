@@ -7,7 +7,7 @@ use comfy_table::presets::UTF8_FULL_CONDENSED;
 use stoa::operator::REQUEST_LIMIT;
 use stoa::operator::sources::SourceSummary;
 use stoa_client::{AdminError, Client, Facts, View, WriteError};
-use stoa_definitions::write_definition;
+use stoa_definitions::{write_aggregate, write_definition};
 use stoa_env::{Clock, QuicTransport, RealClock};
 use stoa_protocol::about::FullName;
 use stoa_protocol::catalog::Definition;
@@ -147,7 +147,7 @@ fn text(group: &FeatureGroup, rows: &RowFacts) -> String {
     };
     let mut table = Table::new();
     table.load_style(UTF8_FULL_CONDENSED).set_header(["feature", "type", "default", "storage", "description", "nulls"]);
-    for (at, feature) in group.features.iter().enumerate() {
+    for (at, feature) in group.features.iter().enumerate().filter(|(_, feature)| !feature.is_aggregate_state()) {
         let nulls = rows.null_share(at).map_or_else(String::new, |share| format!("{:.1} %", share * 100.0));
         let storage = feature.storage.map_or_else(String::new, |storage| storage.to_string());
         let default =
@@ -156,9 +156,12 @@ fn text(group: &FeatureGroup, rows: &RowFacts) -> String {
     }
     let is_there = |storage: &Storage| group.features.iter().any(|feature| feature.storage == Some(*storage));
     let there = [Storage::Float16, Storage::Int8Scaled].into_iter().filter(is_there);
+    let aggregates = String::from_iter(group.aggregates().map(|(at, aggregate)| {
+        format!("\n{}: {{{}}}", group.features[usize::from(at)].name, write_aggregate(&aggregate, &group.features))
+    }));
     let errors: String = there.map(|storage| format!("\n{storage}: {}", storage.error())).collect();
     format!(
-        "{} schema {}: {}\nentity       {} ({})\nevent time   {event_time}\nttl          {lives}\nlate horizon {}\n{table}{errors}",
+        "{} schema {}: {}\nentity       {} ({})\nevent time   {event_time}\nttl          {lives}\nlate horizon {}\n{table}{errors}{aggregates}",
         group.full_name(),
         group.schema_version,
         group.description,
@@ -189,7 +192,7 @@ pub(super) fn duration(us: i64) -> String {
 }
 
 fn json(group: &FeatureGroup) -> serde_json::Value {
-    let features = group.features.iter().map(|feature| {
+    let features = group.features.iter().filter(|feature| !feature.is_aggregate_state()).map(|feature| {
         serde_json::json!({
             "name": feature.name,
             "type": feature.ty.to_string(),

@@ -100,7 +100,7 @@ impl<T: Transport> Group<T> {
             let place = *known.get(name).ok_or_else(|| RowsError::Unknown {
                 column: (*name).to_owned(),
                 of: definition.full_name(),
-                wanted: definition.live_features().map(|(_, feature)| feature.name.clone()).collect(),
+                wanted: definition.writable_features().map(|(_, feature)| feature.name.clone()).collect(),
             })?;
             if !given.insert(place) {
                 return Err(RowsError::Twice { column: (*name).to_owned() }.into());
@@ -204,6 +204,8 @@ impl<T: Transport> GroupWriter<T> {
 
     async fn write_plain(&self, partition: PartitionId, batch: &RowBatch) -> Result<WriteAnswer, WriteError> {
         let WriterOptions { deadline, on_lost_answer, .. } = self.options;
+        let on_lost_answer =
+            if batch.is_idempotent(self.group.definition()) { on_lost_answer } else { OnLostAnswer::Report };
         let options = WriteOptions { deadline, step: None, on_lost_answer };
         self.group.client.write_shared(partition, batch, options).await
     }
@@ -329,14 +331,15 @@ fn finish(partition: PartitionId, rows: Vec<u32>, builder: RowBatchBuilder) -> O
 
 /// Bytes of a row's values of variable width, not less.
 fn row_bytes(row: &WriteRow) -> usize {
-    fn bytes(value: &Value) -> usize {
-        match value {
-            Value::String(text) => text.len() + 4,
-            Value::Binary(bytes) => bytes.len() + 4,
-            Value::Array(items) => items.iter().map(bytes).sum(),
-            Value::FixedArray(items) => items.len() * 4,
-            _ => 16,
-        }
+    row.values.iter().flatten().map(value_bytes).sum()
+}
+
+pub(crate) fn value_bytes(value: &Value) -> usize {
+    match value {
+        Value::String(text) => text.len() + 4,
+        Value::Binary(bytes) => bytes.len() + 4,
+        Value::Array(items) => items.iter().map(value_bytes).sum(),
+        Value::FixedArray(items) => items.len() * 4,
+        _ => 16,
     }
-    row.values.iter().flatten().map(bytes).sum()
 }

@@ -212,6 +212,9 @@ impl RowBatch {
                 }
             }
         }
+        if group.has_aggregates() {
+            self.check_events(group)?;
+        }
         self.check_storage(group)
     }
 

@@ -213,7 +213,7 @@ impl FeatureGroup {
 
     /// The place of a feature by any of its names; `None` if it was dropped.
     pub fn feature(&self, name: &str) -> Option<u16> {
-        self.features.iter().position(|f| f.is_called(name) && !f.dropped).map(|at| at as u16)
+        self.live_features().find(|(_, feature)| feature.is_called(name)).map(|(at, _)| at)
     }
 
     /// The places of the features that were not dropped, by all of their names: for those who look up many.
@@ -221,9 +221,9 @@ impl FeatureGroup {
         self.live_features().flat_map(|(at, feature)| feature.names().map(move |name| (name, at))).collect()
     }
 
-    /// The features that were not dropped, with their places.
+    /// The features that are neither dropped nor hidden, with their places.
     pub fn live_features(&self) -> impl Iterator<Item = (u16, &Feature)> {
-        (0..).zip(&self.features).filter(|(_, feature)| !feature.dropped)
+        (0..).zip(&self.features).filter(|(_, feature)| !feature.dropped && !feature.is_aggregate_state())
     }
 
     /// Rows whose event time is before this have expired at a partition time: event time + time to live <= time.
@@ -258,7 +258,7 @@ impl FeatureGroup {
         }
         let (mut fixed, mut defaults) = (0, 0);
         let mut names = FeatureNames::of_keys(&self.entity);
-        for (at, feature) in self.features.iter().enumerate() {
+        for (at, feature) in self.check_aggregates()?.iter().enumerate() {
             check_description(&feature.description)?;
             names.add(at, feature)?;
             feature.check(self.schema_version)?;

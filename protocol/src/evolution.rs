@@ -71,6 +71,12 @@ impl Feature {
 /// The features of a group after a change, as the one who defines wants them. `schema_version` is that of the group after
 /// it. The error says what may not change, and what would be right.
 pub fn evolve(old: &[Feature], wanted: &[Feature], schema_version: u32) -> Result<Vec<Feature>, String> {
+    let state = |features: &[Feature]| {
+        features.last().filter(|last| last.is_aggregate_state()).map(|last| (features.len(), last.clone()))
+    };
+    if !old.is_empty() && state(old) != state(wanted) {
+        return Err("aggregates and the features beside them cannot be added, removed or changed".into());
+    }
     if let Some(missing) = old.get(wanted.len()) {
         return Err(format!(
             "{} is missing; to drop a feature, keep it in place and set `dropped: true`",

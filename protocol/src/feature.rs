@@ -118,6 +118,8 @@ const FEATURE_HAS_MORE: u8 = 0x80;
 const FEATURE_HAS_STORAGE: u8 = 0x40;
 /// Likewise, where there is a unit, which comes last.
 const FEATURE_HAS_UNIT: u8 = 0x20;
+/// Marks the state of aggregates, so that older clients refuse the group. Their retries would count events twice.
+const FEATURE_IS_STATE: u8 = 0x10;
 
 impl Wire for Feature {
     fn put(&self, out: &mut Vec<u8>) {
@@ -131,6 +133,9 @@ impl Wire for Feature {
             self.default.put(out);
             self.dropped.put(out);
             put_list(&self.earlier, out);
+        }
+        if self.is_aggregate_state() {
+            out[tag_at] |= FEATURE_IS_STATE;
         }
         if let Some(storage) = self.storage {
             out[tag_at] |= FEATURE_HAS_STORAGE;
@@ -146,7 +151,7 @@ impl Wire for Feature {
         let name = String::get(input)?;
         let tag = u8::get(input)?;
         let parameter = u16::get(input)?.to_le_bytes();
-        let type_tag = tag & !(FEATURE_HAS_MORE | FEATURE_HAS_STORAGE | FEATURE_HAS_UNIT);
+        let type_tag = tag & !(FEATURE_HAS_MORE | FEATURE_HAS_STORAGE | FEATURE_HAS_UNIT | FEATURE_IS_STATE);
         let ty = FeatureType::from_bytes(&[type_tag, parameter[0], parameter[1]])?;
         let mut feature = Self { name, description: Wire::get(input)?, ..Self::new("", ty) };
         if tag & FEATURE_HAS_MORE != 0 {
@@ -157,6 +162,13 @@ impl Wire for Feature {
             if !feature.has_more() {
                 return Err(DecodeError::invalid("a feature's extension flags field", "nothing", "something"));
             }
+        }
+        if tag & FEATURE_IS_STATE != 0 && !feature.is_aggregate_state() {
+            return Err(DecodeError::invalid(
+                "the state of aggregates",
+                &feature.name,
+                crate::aggregate::STATE_FEATURE,
+            ));
         }
         if tag & FEATURE_HAS_STORAGE != 0 {
             feature.storage = Some(Wire::get(input)?);

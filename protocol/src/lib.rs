@@ -9,6 +9,7 @@
 
 pub mod about;
 pub mod access;
+pub mod aggregate;
 pub mod backlog;
 pub mod backup;
 pub mod batch;

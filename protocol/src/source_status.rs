@@ -17,6 +17,8 @@ pub const SOURCE_WORKERS_MAX: usize = 128;
 pub const WORKER_NAME_BYTES_MAX: usize = 128;
 /// Longer problems and stop reasons are truncated.
 pub const PROBLEM_BYTES_MAX: usize = 1_024;
+/// Part of the stop reason of a source whose topic reuses offsets.
+pub const TOPIC_RECREATED: &str = "was recreated or truncated";
 
 /// A source and how far it has come.
 #[derive(Debug, Clone, PartialEq, Eq)]

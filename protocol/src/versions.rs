@@ -44,5 +44,7 @@ pub const HISTORY_VERSION: u32 = 12;
 pub const EXPRESSIONS_VERSION: u32 = 13;
 /// From this cluster version on clusters can form a federation and mirror rows.
 pub const FEDERATION_VERSION: u32 = 13;
+/// From this cluster version on feature groups may have window aggregates.
+pub const AGGREGATES_VERSION: u32 = 13;
 /// The cluster versions that this program speaks, the lowest and the highest.
 pub const SPOKEN_VERSIONS: (u32, u32) = (FIRST_VERSION, FEDERATION_VERSION);

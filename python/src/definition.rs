@@ -3,6 +3,7 @@
 use pyo3::prelude::*;
 use stoa_client::arrow::ArrowColumn;
 use stoa_client::plan::{ColumnPlan, ViewPlan};
+use stoa_protocol::aggregate::Aggregate;
 use stoa_protocol::message::ViewAnswer;
 use stoa_protocol::on_demand::OnDemand;
 use stoa_protocol::value::check_value;
@@ -25,6 +26,19 @@ pub struct GroupDefinition {
     schema_version: u32,
     /// By position.
     features: Vec<FeatureDefinition>,
+    aggregates: Vec<AggregateDefinition>,
+}
+
+#[derive(IntoPyObject)]
+struct AggregateDefinition {
+    position: u16,
+    function: &'static str,
+    of: Option<u16>,
+    limit: Option<u16>,
+    window_us: i64,
+    hop_us: i64,
+    filter_sql: Option<String>,
+    inputs: Vec<u16>,
 }
 
 #[derive(IntoPyObject)]
@@ -70,7 +84,20 @@ impl GroupDefinition {
             late_horizon_us: group.late_horizon_us,
             schema_version: group.schema_version,
             features: group.features.iter().map(FeatureDefinition::of).collect(),
+            aggregates: group
+                .aggregates()
+                .map(|(at, one)| AggregateDefinition::of(at, &one, &group.features))
+                .collect(),
         }
+    }
+}
+
+impl AggregateDefinition {
+    fn of(position: u16, aggregate: &Aggregate, features: &[Feature]) -> Self {
+        let Aggregate { function, of, window_us, hop_us, .. } = *aggregate;
+        let filter = aggregate.compile_filter(features).expect("the catalog has checked it");
+        let (filter_sql, inputs) = (filter.map(|filter| filter.sql().to_owned()), aggregate.inputs(features));
+        Self { position, function: function.name(), of, limit: function.n(), window_us, hop_us, filter_sql, inputs }
     }
 }
 

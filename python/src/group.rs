@@ -10,7 +10,7 @@ use stoa_protocol::MapVersion;
 
 use crate::definition::GroupDefinition;
 use crate::engine::{Engine, OfProcess};
-use crate::error::{invalid, of_write};
+use crate::error::{invalid, of_admin, of_write};
 use crate::frame::with_frame;
 use crate::keys::{KeyReader, Keys};
 use crate::load::{self, Outcome};
@@ -70,6 +70,16 @@ impl Group {
             reader.put(*row, &mut key).is_err() || self.group.key(&key).is_err()
         };
         (0..keys.first().map_or(0, |list| list.len())).filter(is_invalid).collect()
+    }
+
+    /// The names of the Kafka sources that write it.
+    fn sources(&self, py: Python<'_>) -> PyResult<Vec<String>> {
+        let all = self.engine.wait(py, self.group.client().sources(None, WRITE_DEADLINE))?.map_err(of_admin)?.sources;
+        Ok(all.iter().filter(|of| of.group == self.group.definition().id).map(|of| of.definition.full_name()).collect())
+    }
+
+    fn has_aggregates(&self) -> bool {
+        self.group.definition().has_aggregates()
     }
 
     fn description(&self) -> &str {

@@ -43,6 +43,7 @@ fn version_of(command: &Command) -> u32 {
         Command::Replace { .. } => stoa_protocol::versions::FEDERATION_VERSION,
         Command::Restore { .. } => BACKUP_VERSION,
         Command::Transfer { .. } => REPARTITION_VERSION,
+        Command::Define(group) if group.has_aggregates() => stoa_protocol::versions::AGGREGATES_VERSION,
         Command::Stamp { .. } | Command::Sweep(_) => EXPIRY_VERSION,
         Command::Define(_) | Command::Write { .. } => VALUE_TIMES_VERSION,
         Command::DefineByRow(group) if group.has_units() => FILE_COLUMNS_VERSION,

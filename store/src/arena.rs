@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use stoa_protocol::limits::VALUE_BYTES_MAX;
 
-use crate::lanes::Slab;
+use crate::lanes::{Slab, Slot};
 use crate::memory::ARC_BYTES;
 use crate::numbers::Numbers;
 
@@ -96,6 +96,12 @@ impl Arena {
         if reference.len() > 0 {
             self.slab(reference.class()).read(reference.slot(), out);
         }
+    }
+
+    /// The value's slot, for reading words in place.
+    #[inline]
+    pub fn slot(&self, reference: ArenaRef) -> Slot<'_> {
+        if reference.len() > 0 { self.slab(reference.class()).slot(reference.slot()) } else { Slot::EMPTY }
     }
 
     /// Whether the value is these bytes.

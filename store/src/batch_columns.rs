@@ -90,7 +90,7 @@ pub(crate) fn one_by_one<'a>(plan: &LanePlan, batch: &'a RowBatch) -> Vec<Column
         Column { feature, place: plan.features[feature], ty: column.ty, values: batch.column(at) }
     };
     let mut columns: Vec<Column<'a>> = batch.columns().iter().enumerate().map(column).collect();
-    columns.retain(|column| !column.place.dropped);
+    columns.retain(|column| !column.place.dropped && column.feature < plan.writable);
     columns.sort_by_key(|column| (column.place.lane, column.place.offset));
     columns
 }

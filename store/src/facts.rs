@@ -26,7 +26,9 @@ impl PartitionReader {
         let (mut sampled, mut nulls) = (0, Vec::new());
         self.look_at(id, sample, |Group { plan, definition, .. }, version| {
             nulls.resize(definition.features.len(), None);
-            for (at, feature) in definition.features.iter().enumerate().filter(|(_, feature)| !feature.dropped) {
+            for (at, feature) in
+                definition.features[..plan.writable].iter().enumerate().filter(|(_, feature)| !feature.dropped)
+            {
                 let has_default = feature.default.is_some() && !version.is_null(plan, &plan.features[at]);
                 *nulls[at].get_or_insert(0) += u32::from(!version.holds(plan, at) && !has_default);
             }

@@ -3,6 +3,8 @@
 //! of a chunk before the next begins, so that cache misses overlap instead of queueing; a chunk goes over the borders of
 //! partitions, which have a key or two each where a read is spread over many of them.
 
+mod aggregates;
+
 use stoa_protocol::limits::FRAME_BYTES_MAX;
 use stoa_protocol::read::RowStatus;
 use stoa_protocol::row_block::{BlockWriter, STATUS_AT, VALIDITY_AT};
@@ -191,6 +193,10 @@ impl<'g> Run<'g, '_> {
         }
         if self.expires {
             self.expire(chunk, &cold, block);
+            // A group with aggregates always has a TTL.
+            if !self.projector.aggregates.is_empty() {
+                aggregates::fill(self.projector, chunk, &cold, block);
+            }
         }
         if !self.projector.references.is_empty() {
             self.fill_heap(chunk, &cold, block, heap);
@@ -510,7 +516,10 @@ impl<'g> Run<'g, '_> {
                         None => probe.of.arena.read(reference, heap),
                     });
                 } else if reference == ArenaRef::DEFAULT {
-                    block.set_variable(to, at, |heap| heap.extend_from_slice(projector.default_at(at)));
+                    block.set_variable(to, at, |heap| match projector.aggregates.is_empty() {
+                        true => heap.extend_from_slice(projector.default_at(at)),
+                        false => aggregates::append_last(projector, at, (probe, cold_row), heap),
+                    });
                 }
             }
             if let Err(error) = check_answer_bytes(block.heap_bytes()) {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use stoa_planted::planted;
+use stoa_protocol::aggregate::Layout;
 use stoa_protocol::{FeatureGroup, KeyType};
 
 use crate::arena::{Arena, ArenaRef};
@@ -21,6 +22,7 @@ pub(crate) struct Group {
     pub definition: FeatureGroup,
     pub key_types: Vec<KeyType>,
     pub plan: LanePlan,
+    pub aggregates: Option<Arc<Layout>>,
     pub lanes: Vec<Arc<Slab>>,
     pub index: Arc<Index>,
     /// Rows that have not been taken in from the snapshot of the last start; see [`crate::cold`].
@@ -32,7 +34,8 @@ impl Group {
     pub fn new(definition: FeatureGroup, index: Arc<Index>, lane_bytes_max: usize, order: &[usize]) -> Self {
         let plan = LanePlan::new(&definition, lane_bytes_max, order);
         let lanes = plan.strides.iter().map(|stride| Arc::new(Slab::new(*stride))).collect();
-        Self { key_types: definition.entity.key_types(), definition, plan, lanes, index, cold: None }
+        let aggregates = Layout::new(&definition.features).ok().flatten().map(Arc::new);
+        Self { key_types: definition.entity.key_types(), definition, plan, aggregates, lanes, index, cold: None }
     }
 
     /// The group with a definition that follows its own, for rows up to number `rows`, which have nothing in new lanes. No row is
@@ -57,7 +60,7 @@ impl Group {
             lanes.push(Arc::new(lane));
         }
         let (key_types, index, cold) = (self.key_types.clone(), self.index.clone(), self.cold.clone());
-        Self { key_types, definition, plan, lanes, index, cold }
+        Self { key_types, definition, plan, aggregates: self.aggregates.clone(), lanes, index, cold }
     }
 
     /// Bytes of what it is made of, behind an `Arc`: neither rows nor index.

@@ -64,6 +64,8 @@ pub(crate) struct GroupWriter {
     new: RowBuffer,
     scratch: Scratch,
     times: Vec<u8>,
+    /// The state of aggregates that the next version gets.
+    next_state: Option<ArenaRef>,
     /// The memory as it was when it was accounted for last, and whether it may differ by now.
     accounted: MemoryReport,
     pub stale: bool,
@@ -95,6 +97,7 @@ impl GroupWriter {
             new: RowBuffer::default(),
             scratch: Scratch::default(),
             times: Vec::new(),
+            next_state: None,
             accounted: MemoryReport::default(),
             stale: true,
             latest: Latest::default(),
@@ -163,6 +166,7 @@ impl GroupWriter {
             definition: group.definition.clone(),
             key_types: group.key_types.clone(),
             plan: group.plan.clone(),
+            aggregates: group.aggregates.clone(),
             lanes: group.lanes.clone(),
             index: group.index.clone(),
             cold: (cold.len() > 0).then_some(cold),

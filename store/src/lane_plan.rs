@@ -27,6 +27,7 @@
 //! time of its deletion where the first value would be. A row whose values are of several events says so in a lane that its group
 //! gets with the first such row ([`crate::times`]). A null is stored as zero bytes, so that a gather need not ask.
 
+use stoa_protocol::aggregate::writable_count;
 use stoa_protocol::codec::put_list;
 use stoa_protocol::types::{FeatureType, Width};
 use stoa_protocol::{FeatureGroup, Storage, Wire};
@@ -170,6 +171,8 @@ pub(crate) struct LanePlan {
     pub defaults: Vec<(u16, Vec<u8>)>,
     /// The features that were dropped.
     pub dropped: Vec<u16>,
+    /// Features from this one on are aggregates and their state.
+    pub writable: usize,
     lane_bytes_max: usize,
     /// A hash of all of the above: plans with the same one are the same.
     pub fingerprint: u128,
@@ -200,6 +203,7 @@ impl LanePlan {
             earlier: Vec::new(),
             defaults: Vec::new(),
             dropped: Vec::new(),
+            writable: 0,
             lane_bytes_max,
             fingerprint: 0,
         };
@@ -247,6 +251,11 @@ impl LanePlan {
         plan.strides.push(REFERENCE_BYTES);
         plan.finish(group);
         plan
+    }
+
+    /// The place of the state, in a group with aggregates.
+    pub fn state(&self) -> &FeaturePlace {
+        self.features.last().expect("a group has features")
     }
 
     /// Bytes of a row in all lanes.
@@ -377,6 +386,7 @@ impl LanePlan {
         self.digest_steps =
             (0..).zip(&self.features).map(|(feature, place)| self.digest_step(feature, place)).collect();
         self.full = FullRow::of(self);
+        self.writable = writable_count(&group.features);
         self.fingerprint = self.hash();
     }
 
@@ -399,6 +409,7 @@ impl LanePlan {
     fn hash(&self) -> u128 {
         let mut bytes = Vec::new();
         let mut put = |number: usize| (number as u64).put(&mut bytes);
+        put(self.writable);
         self.strides.iter().for_each(|stride| put(*stride));
         [self.key.offset, self.key.width, usize::from(self.key.inline), self.stamp_at].into_iter().for_each(&mut put);
         for place in self.features.iter().chain(self.earlier.iter().flat_map(|earlier| &earlier.places)) {

@@ -109,6 +109,8 @@ pub(crate) struct Projector {
     pub ageing: Vec<Ageing>,
     /// What to bring near of each row.
     pub near: Vec<Near>,
+    /// The columns that are computed from the state, each with the number of its aggregate.
+    pub aggregates: Vec<(usize, BlockColumn)>,
 }
 
 /// Projectors that a thread remembers. Of one with 4,096 features there are some 400 KiB, so 7 MiB a thread at the most. A
@@ -230,7 +232,11 @@ impl Projector {
         let is_copied = narrow.is_empty() && patches.is_empty() && mask[headed..].iter().all(|mask| *mask == u8::MAX);
         let copies = copies(plan, stride, &pieces, VALIDITY_AT + headed);
         ageing.sort_unstable_by_key(|value| value.feature);
-        Self { layout, pieces, head, copies, is_copied, mask, narrow, references, patches, ageing, near }
+        let aggregate = |(feature, column): (&u16, &BlockColumn)| {
+            Some((usize::from(*feature).checked_sub(plan.writable)?, *column))
+        };
+        let aggregates = features.iter().zip(layout.columns()).filter_map(aggregate).collect();
+        Self { layout, pieces, head, copies, is_copied, mask, narrow, references, patches, ageing, near, aggregates }
     }
 
     /// What a row of the answer has beside its head, if that is one piece of lane 0.

@@ -17,6 +17,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use stoa_protocol::aggregate::writable_count;
 use stoa_protocol::limits::{GROUP_FEATURES_MAX, VALUE_BYTES_MAX};
 pub(crate) use stoa_protocol::stored_rows::times::visit_times;
 use stoa_protocol::stored_rows::times::{MORE, TO_LAST, put_runs};
@@ -138,7 +139,8 @@ pub(crate) struct Whole {
 
 impl Whole {
     pub fn new(group: &FeatureGroup, known: u16) -> Self {
-        let live = Features::of(group.features.len(), |at| !group.features[at].dropped);
+        let writable = writable_count(&group.features);
+        let live = Features::of(group.features.len(), |at| at < writable && !group.features[at].dropped);
         let unknown = Features::from_on(known.into(), live.0.len()).and(&live);
         Self { live, known, unknown }
     }

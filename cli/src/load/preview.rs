@@ -117,7 +117,7 @@ fn event_time_of(group: &FeatureGroup) -> &String {
 /// Features of the group that the file has not.
 fn missing<'a>(group: &'a FeatureGroup, file: &Previewed) -> Vec<&'a str> {
     let there: BTreeSet<Role> = file.columns.iter().map(|column| column.role).collect();
-    let missing = group.live_features().filter(|(at, _)| !there.contains(&Role::Feature(*at)));
+    let missing = group.writable_features().filter(|(at, _)| !there.contains(&Role::Feature(*at)));
     missing.map(|(_, feature)| feature.name.as_str()).collect()
 }
 

@@ -159,7 +159,7 @@ impl Columns {
             unit(*column, group.event_time.as_deref().unwrap_or_default(), group.event_time_unit)
         });
         let mut features = Vec::new();
-        for (at, feature) in group.live_features() {
+        for (at, feature) in group.writable_features() {
             if let Some(column) = names.find(&feature.names().collect::<Vec<_>>())? {
                 let (ty, storage) = (feature.ty, feature.storage);
                 let unit = unit(column, &feature.name, feature.unit);
@@ -174,7 +174,7 @@ impl Columns {
         let unknown = || unused().filter(|at| !columns.added.contains(at) && !columns.names[*at].trim().is_empty());
         let is_strict = options.unknown_columns == UnknownColumns::Refuse;
         // If no feature is missing, an unknown column cannot be a misspelled one.
-        if is_strict && features.len() < group.live_features().count() && unknown().next().is_some() {
+        if is_strict && features.len() < group.writable_features().count() && unknown().next().is_some() {
             let instead = |name: &str| options.map.iter().find(|map| plain(&map.name) == plain(name));
             let told = unknown().enumerate().map(|(nth, at)| match (&columns.names[at], instead(&columns.names[at])) {
                 (name, Some(map)) => format!("{name} (--map assigns that name to {})", map.column),
@@ -194,7 +194,7 @@ impl Columns {
             return Err(LoadError::NoFeatures {
                 path: path.to_owned(),
                 group: group.full_name(),
-                known: join(group.live_features().map(|(_, feature)| feature.name.as_str())),
+                known: join(group.writable_features().map(|(_, feature)| feature.name.as_str())),
             });
         }
         let ignored = unused().map(|at| match columns.names[at].trim() {

@@ -18,6 +18,12 @@ pub enum LoadError {
         /// The operating system's reason.
         reason: std::io::Error,
     },
+    /// A load into the named group cannot be resumed without counting some events twice.
+    #[error(
+        "this load has run before, and partitions of {0} were split or merged since then, so its aggregates could \
+         count events twice. If it was interrupted, load the file into a new version of the feature group"
+    )]
+    NotResumable(String),
     /// The file is of no kind that can be loaded.
     #[error("{path}: expected CSV or Parquet, but this is {what}; {instead}")]
     Kind {

@@ -1,5 +1,6 @@
 //! Rows as a load carries them, and the checks that every row passes whatever file it comes from.
 
+use stoa_protocol::aggregate::LAST_STRING_BYTES_MAX;
 use stoa_protocol::catalog::FeatureGroup;
 use stoa_protocol::key::{KeyType, KeyValue, encode_key};
 use stoa_protocol::limits::{
@@ -101,6 +102,7 @@ pub(super) struct RowCheck {
     key_names: String,
     key_types: Vec<KeyType>,
     features: Vec<FeatureColumn>,
+    limited_strings: Vec<u16>,
     /// The event time of rows without one.
     pub load_time_us: i64,
 }
@@ -109,7 +111,13 @@ impl RowCheck {
     pub fn new(group: &FeatureGroup, features: &[FeatureColumn], load_time_us: i64) -> Self {
         let names: Vec<_> = group.entity.keys.iter().map(|column| column.name.as_str()).collect();
         let (key_names, key_types) = (names.join(", "), group.entity.key_types());
-        Self { key_names, key_types, features: features.to_vec(), load_time_us }
+        Self {
+            key_names,
+            key_types,
+            features: features.to_vec(),
+            limited_strings: group.limited_strings(),
+            load_time_us,
+        }
     }
 
     /// Appends the canonical bytes of a key, or nothing.
@@ -123,6 +131,14 @@ impl RowCheck {
         self.check_times(&rows.event_times, &mut faults);
         for (column, values) in self.features.iter().zip(&rows.columns) {
             check_values(column, values, &mut faults);
+            if self.limited_strings.contains(&column.feature) {
+                faults.begin(format!("column {}: ", column.name));
+                for row in
+                    (0..values.len()).filter(|row| values.get(*row).map(<[u8]>::len) > Some(LAST_STRING_BYTES_MAX))
+                {
+                    faults.note(row, &format!("`last` keeps strings of up to {LAST_STRING_BYTES_MAX} bytes"));
+                }
+            }
         }
         check_bytes(&rows, &mut faults);
         if faults.is_empty() {

@@ -42,8 +42,7 @@ impl Batches {
         if matches!(action, Action::Skip(_)) {
             return Ok(());
         }
-        // Ties in event time go to the higher offset, whatever the order of arrival.
-        let sequence = (offset as u64 + 1) << 16 | u64::from(partition as u16);
+        let sequence = sequence_of(partition, offset);
         let Self { group, sets, singles, full, bytes, .. } = self;
         let mut push = |slot: &mut Option<RowBatchBuilder>, features: &[u16], values: &[Value]| {
             let builder = slot.get_or_insert_with(|| RowBatchBuilder::new(group.definition(), features));
@@ -91,6 +90,11 @@ impl Batches {
         let builders = self.sets.drain(..).map(|(_, builder)| builder).chain(self.singles.drain(..)).flatten();
         self.full.drain(..).chain(builders.filter_map(RowBatchBuilder::finish)).collect()
     }
+}
+
+/// Ties in event time go to the higher offset, whatever the order of arrival.
+pub fn sequence_of(partition: i32, offset: i64) -> u64 {
+    (offset as u64 + 1) << 16 | u64::from(partition as u16)
 }
 
 /// An upper bound on what a value adds to a row beyond its fixed width.

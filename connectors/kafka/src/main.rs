@@ -20,6 +20,7 @@ mod replay;
 mod round;
 mod run;
 mod scan;
+mod sink;
 mod worker;
 
 use std::io::Write;

@@ -10,7 +10,7 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::topic_partition_list::TopicPartitionListElem;
 use rdkafka::{Offset, TopicPartitionList};
 use stoa_protocol::source::StartPosition;
-use stoa_protocol::source_status::{Checkpoint, PartitionProgress};
+use stoa_protocol::source_status::{Checkpoint, PartitionProgress, TOPIC_RECREATED};
 use stoa_records::Record;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -183,9 +183,7 @@ pub fn check_last_record(
 }
 
 pub fn recreated(topic: &str, evidence: &str) -> MustStop {
-    MustStop(format!(
-        "topic {topic} was recreated or truncated: {evidence}. To read it again, rewind the source to `earliest`"
-    ))
+    MustStop(format!("topic {topic} {TOPIC_RECREATED}: {evidence}. To read it again, rewind the source to `earliest`"))
 }
 
 /// Stored in checkpoints, so it must never change.

@@ -45,6 +45,11 @@ pub fn list(cluster: &Cluster, kafka: &Kafka, name: &str, as_json: bool) -> anyh
 pub fn replay(cluster: &Cluster, kafka: &Kafka, name: &str) -> anyhow::Result<u8> {
     let source = cluster.runnable_source(name)?;
     let group = cluster.group(&source)?;
+    if group.definition().has_aggregates() {
+        bail!(
+            "source {name} feeds aggregates, which count records only in order; produce the records to its topic again"
+        );
+    }
     let horizon_us = cluster.now_us().saturating_sub(group.definition().late_horizon_us);
     let (mut decoder, mut batches) = (cluster::decoder(kafka, &source, &group)?, Batches::new(group)?);
     let (mut row, mut written, mut skipped, mut unusable, mut old) = (Row::default(), 0_u64, 0_u64, 0, 0);

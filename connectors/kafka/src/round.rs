@@ -9,11 +9,11 @@ use stoa_protocol::source::SourceDefinition;
 use stoa_protocol::source_status::Checkpoint;
 use stoa_records::{Decoder, Failure, Row};
 
-use crate::batches::Batches;
 use crate::cluster::Cluster;
 use crate::dead_letters::{DeadLetter, DeadLetterTopic};
 use crate::kafka;
 use crate::offsets::{check_last_record, fingerprint};
+use crate::sink::Sink;
 
 const RECORDS_MAX: usize = 16_384;
 const BYTES_MAX: usize = 4 << 20;
@@ -21,7 +21,7 @@ const BYTES_MAX: usize = 4 << 20;
 pub struct Round {
     source: SourceDefinition,
     decoder: Decoder,
-    batches: Batches,
+    sink: Sink,
     dead_letter_topic: DeadLetterTopic,
     row: Row,
     dead_letters: Vec<DeadLetter>,
@@ -32,16 +32,11 @@ pub struct Round {
 }
 
 impl Round {
-    pub fn new(
-        source: SourceDefinition,
-        decoder: Decoder,
-        batches: Batches,
-        dead_letter_topic: DeadLetterTopic,
-    ) -> Self {
+    pub fn new(source: SourceDefinition, decoder: Decoder, sink: Sink, dead_letter_topic: DeadLetterTopic) -> Self {
         Self {
             source,
             decoder,
-            batches,
+            sink,
             dead_letter_topic,
             row: Row::default(),
             dead_letters: Vec::new(),
@@ -56,7 +51,7 @@ impl Round {
     }
 
     pub fn is_full(&self) -> bool {
-        self.records >= RECORDS_MAX || self.batches.bytes() + self.dead_letter_bytes >= BYTES_MAX
+        self.records >= RECORDS_MAX || self.sink.bytes() + self.dead_letter_bytes >= BYTES_MAX
     }
 
     /// Decodes a record. After an error, the round holds everything before it.
@@ -70,16 +65,17 @@ impl Round {
             check_last_record(&self.source.topic, checkpoint, offset, &record)?;
             return self.decoder.prime(&record, now_us).map_err(anyhow::Error::msg);
         }
-        match self.decoder.decode(&record, now_us, &mut self.row) {
+        let unusable = match self.decoder.decode(&record, now_us, &mut self.row) {
             Err(Failure::Unavailable(reason)) => anyhow::bail!(reason),
-            Ok(action) => self.batches.add(action, &self.row, (partition, offset))?,
-            Err(Failure::Unusable(reason)) => {
-                let letter =
-                    DeadLetter::new(&self.source, &kafka::record(message, &kafka::headers(message)), offset, &reason);
-                self.dead_letter_bytes += letter.bytes();
-                self.dead_letters.push(letter);
-                checkpoint.dead_letters += 1;
-            }
+            Ok(action) => self.sink.add(action, &self.row, &self.source.topic, (partition, offset))?,
+            Err(Failure::Unusable(reason)) => Some(reason),
+        };
+        if let Some(reason) = unusable {
+            let letter =
+                DeadLetter::new(&self.source, &kafka::record(message, &kafka::headers(message)), offset, &reason);
+            self.dead_letter_bytes += letter.bytes();
+            self.dead_letters.push(letter);
+            checkpoint.dead_letters += 1;
         }
         checkpoint.next_offset = offset + 1;
         checkpoint.last_record = Some((offset, fingerprint(&record)));
@@ -94,7 +90,7 @@ impl Round {
         let count = dead_letters.len();
         (self.records, self.dead_letter_bytes) = (0, 0);
         // Rows go first, so that retries during an outage of the store do not repeat dead letters.
-        self.batches.write(cluster).with_context(|| format!("cannot write to {}", self.source.group))?;
+        self.sink.write(cluster).with_context(|| format!("cannot write to {}", self.source.group))?;
         self.dead_letter_topic.send(cluster, dead_letters)?;
         Ok(count)
     }

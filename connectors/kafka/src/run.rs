@@ -8,7 +8,6 @@ use stoa_client::Group;
 use stoa_env::QuicTransport;
 use stoa_protocol::source_status::SourceStatus;
 
-use crate::batches::Batches;
 use crate::checkpoints::Checkpoints;
 use crate::cluster::{self, Cluster};
 use crate::dead_letters::DeadLetterTopic;
@@ -18,6 +17,7 @@ use crate::offsets::Topic;
 use crate::progress::Progress;
 use crate::reader::Reader;
 use crate::round::Round;
+use crate::sink::Sink;
 
 /// Shared by the worker and the source's threads.
 pub struct Run {
@@ -41,7 +41,7 @@ impl Run {
         let definition = &self.source.definition;
         let decoder = cluster::decoder(kafka, &self.source, &self.group)?;
         let dead_letters = DeadLetterTopic::new(kafka, definition);
-        let round = Round::new(definition.clone(), decoder, Batches::new(self.group.clone())?, dead_letters);
+        let round = Round::new(definition.clone(), decoder, Sink::new(self.group.clone())?, dead_letters);
         let consumer = kafka.consumer(cluster.id(), definition)?;
         consumer.subscribe(&[&definition.topic])?;
         let topic = Topic { consumer: &consumer, name: &definition.topic };

@@ -10,13 +10,17 @@ from collections import deque
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
-from harness.pipeline import PAST_MS, WAIT_S, Record, offsets
+from harness.pipeline import PAST_MS, WAIT_S, Pipeline, Record, offsets
 
 RECORDS = int(os.environ.get("STOA_TEST_RECORDS", 40_000))
 # Most rows get only a few records, so that a lost record is likely to change the result.
 PRODUCTS = RECORDS // 3
 PARTITIONS = 6
 FEATURES = ("price", "stock")
+AGGREGATES = [
+    {"name": "events", "function": "count", "window": "1d"},
+    {"name": "total", "function": "sum", "of": "stock", "window": "1d"},
+]
 WORKER_OPTIONS = ("-X", "session.timeout.ms=6000", "-X", "heartbeat.interval.ms=500")
 
 
@@ -65,6 +69,17 @@ def compute(messages):
     return rows, bad
 
 
+def aggregate(messages, bad):
+    """The count and sum of each product."""
+    totals = {}
+    for message in messages:
+        if message.value() is not None and (message.partition(), message.offset()) not in bad:
+            event = json.loads(message.value())
+            count, total = totals.get(event["product_id"], (0, 0))
+            totals[event["product_id"]] = count + 1, total + event.get("stock", 0)
+    return totals
+
+
 class Stream:
     """Produces a steady trickle for as long as the faults take, and bursts on request."""
 
@@ -108,12 +123,18 @@ class Stream:
 def test_values_and_dead_letters_are_exact_while_workers_the_broker_and_nodes_fail(pipeline):
     store, broker = pipeline.store, pipeline.broker
     pipeline.create(PARTITIONS, group={"event_time": {"column": "at", "unit": "ms"}})
-    workers = {name: pipeline.start(*WORKER_OPTIONS, name=name) for name in "ab"}
+    # A second source aggregates the same topic.
+    totals = Pipeline(store, broker, pipeline.dir)
+    totals.topic = pipeline.topic
+    group = {"event_time": {"column": "at", "unit": "ms"}, "aggregates": AGGREGATES}
+    totals.define(group=group, deletes="ignore", dead_letter_topic=totals.dead_letter_topic)
+    sources = [pipeline.source, totals.source]
+    workers = {name: pipeline.start(*WORKER_OPTIONS, name=name, sources=sources) for name in "ab"}
 
     def kill_worker():
         workers["a"].kill()
         pipeline.drain()
-        workers["a"] = pipeline.start(*WORKER_OPTIONS, name="a")
+        workers["a"] = pipeline.start(*WORKER_OPTIONS, name="a", sources=sources)
 
     def freeze_worker():
         with workers["b"].frozen():
@@ -145,6 +166,7 @@ def test_values_and_dead_letters_are_exact_while_workers_the_broker_and_nodes_fa
     with stream.flowing():
         for fault in faults:
             pipeline.shared_by("a", "b")
+            totals.shared_by("a", "b")
             pipeline.drain()
             stream.burst(RECORDS // len(faults) + 1)
             began, sent = time.monotonic(), stream.sent
@@ -159,4 +181,8 @@ def test_values_and_dead_letters_are_exact_while_workers_the_broker_and_nodes_fa
     found = pipeline.rows()
     wrong = [(n, found.get(n), rows.get(n)) for n in rows.keys() | found.keys() if found.get(n) != rows.get(n)]
     assert not wrong, f"{len(wrong)} rows differ; product, found and expected: {wrong[:10]}"
+    totals.drain()
+    found = {product: (row["events"], row["total"]) for product, row in totals.rows().items()}
+    wrong = sorted(found.items() ^ aggregate(broker.read(pipeline.topic), bad).items())
+    assert not wrong, f"{len(wrong)} counts and sums differ: {wrong[:10]}"
     assert max(worker.peak_memory_mib() for worker in workers.values()) < 256

@@ -17,7 +17,7 @@ use super::judge::Judge;
 use super::pacer::HISTORY_TIMEOUT;
 use super::preview::read_all;
 use super::reading::apart;
-use super::run::partitions_of;
+use super::run::{NO_SESSION, partitions_of};
 use super::steps::{BATCH_DEADLINE, write_whole};
 use super::{
     Batcher, Frame, LoadError, LoadFailure, LoadReport, LoadRequest, OnBad, OpenLoad, Preview, Progress, ReadyBatch,
@@ -31,7 +31,7 @@ pub const FRAME_ROWS_DIRECT_MAX: usize = 1_000;
 /// `request.group` is not used.
 ///
 /// Without `request.name`, repeating an interrupted write resumes it, and repeating a completed one writes the rows
-/// again. With a name, the rows are written only once.
+/// again. With a name, the rows are written only once. So are those of a large frame whose group has aggregates.
 ///
 /// # Errors
 /// [`LoadFailure`], which says what was written until then.
@@ -60,7 +60,7 @@ pub async fn write_frame_with_history_timeout<T: Transport>(
         return write_directly(group, frame, request, &*progress).await;
     }
     let report = write_in_session(group, frame, request, history_timeout, progress.clone()).await?;
-    if request.name.is_some() || !report.was_loaded_before() {
+    if request.name.is_some() || !report.was_loaded_before() || group.definition().has_aggregates() {
         return Ok(report);
     }
     // Whoever reruns a notebook cell wants its values back, whatever was written since.
@@ -134,6 +134,7 @@ async fn write_directly<T: Transport>(
         }
     }
     if let Some((partition, sequence, error)) = failed {
+        let sequence = if group.definition().has_aggregates() { NO_SESSION } else { sequence };
         return Err(LoadFailure::Write { partition, sequence, error, report: Box::new(report) });
     }
     report.fates.correct(&judge.kept_out().await);

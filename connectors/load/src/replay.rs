@@ -66,7 +66,13 @@ impl<T: Transport> Replay<T> {
     pub fn batches_of(&self, events: Events<'_>) -> Result<Vec<ReadyBatch>, LoadFailure> {
         let Events { frame, features, mut sequences, op } = events;
         assert_eq!(frame.rows(), sequences.len() as u64, "one sequence for each row");
-        let layout = FeatureGroup { event_time: Some("_event_time".into()), ..self.group.clone() };
+        let mut layout = FeatureGroup { event_time: Some("_event_time".into()), ..self.group.clone() };
+        // The origins of aggregated events are read like any other column.
+        layout
+            .features
+            .iter_mut()
+            .filter(|feature| feature.is_aggregate_state())
+            .for_each(|state| state.default = None);
         // The leaders check for event times in the future.
         let source = SourceFile::of_frame(frame, "the history".as_ref(), &layout, LoadOptions::new(i64::MAX))?;
         assert!(features.is_empty() || source.features() == features, "the frame has the supplied features");

@@ -23,6 +23,9 @@ use super::{
     UnknownColumns, find_session,
 };
 
+/// The batch number in the failure of a write that cannot be repeated safely.
+pub(super) const NO_SESSION: u64 = 0;
+
 /// What to do with a row that cannot be written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnBad {
@@ -100,7 +103,9 @@ pub enum LoadFailure {
     },
     /// A batch was not acknowledged; the error says whether it may have been written. The same load settles it.
     #[error(
-        "batch {sequence} of partition {partition} was not acknowledged: {error}. Run the same load again to resume"
+        "batch {sequence} of partition {partition} was not acknowledged: {error}. {}",
+        if *.sequence == NO_SESSION { "Some events may have been counted. A write with a name can be repeated safely" }
+        else { "Run the same load again to resume" }
     )]
     Write {
         /// The partition.
@@ -215,6 +220,11 @@ impl<T: Transport> OpenLoad<T> {
             text: &request.text,
         };
         let (session, set) = find_session(client, &identity, own_now_us).await.map_err(LoadFailure::Session)?;
+        // Batches that were forwarded to new partitions would be sent again.
+        let is_current = |id| identity.set.partitions.iter().any(|partition| partition.id == id);
+        if group.has_aggregates() && !set.partitions.iter().all(|partition| is_current(partition.id)) {
+            return Err(LoadError::NotResumable(group.full_name()).into());
+        }
         source.set_load_time(session.at_us());
         let report =
             LoadReport { began_us: request.at_us.is_none().then(|| session.at_us()), ..LoadReport::of(&source) };

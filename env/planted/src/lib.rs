@@ -127,6 +127,10 @@ pub enum Bug {
     PassSourcesEarly,
     /// A merge takes the rows of its first partition alone.
     MergeOneHalf,
+    /// Aggregates count an event that its key's offset mark already covers.
+    CountRepeatedEvents,
+    /// A key has one offset mark for all streams, so it skips events of those that are behind.
+    OneMarkForAllStreams,
     /// Every node is reported as safe to stop.
     AnyNodeCanStop,
     /// A node does not report the peers that it cannot reach.

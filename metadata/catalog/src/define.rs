@@ -35,6 +35,7 @@ pub fn version_of(definition: &Definition) -> u32 {
         Definition::About(_) => CATALOG_VERSION,
         Definition::OnDemandView(_) => EXPRESSIONS_VERSION,
         Definition::View(view) if view.has_roles() => ROLES_VERSION,
+        Definition::Group(_) if definition.has_aggregates() => stoa_protocol::versions::AGGREGATES_VERSION,
         Definition::Group(_) if definition.has_units() => FILE_COLUMNS_VERSION,
         Definition::Group(_) if definition.has_storage() => STORAGE_VERSION,
         Definition::Group(_) if definition.has_more() => EVOLUTION_VERSION,

@@ -17,6 +17,7 @@
 //! - `search.rs`, `lineage.rs`: what people ask.
 //! - [`changes`]: what one catalog has that another has not, as bytes.
 
+mod aggregates;
 mod backup;
 pub mod catalog;
 pub mod change;
@@ -53,7 +54,7 @@ pub use rights::{ADMINISTRATOR, Sight, Who};
 pub use search::SearchIndex;
 pub use source_progress::SourceProgress;
 pub use sources::KnownSource;
-pub use write::{json_as_yaml, write_definition, write_document, write_documents};
+pub use write::{json_as_yaml, write_aggregate, write_definition, write_document, write_documents};
 
 use std::collections::BTreeMap;
 

@@ -52,7 +52,22 @@ impl Catalog {
         let name = place.map_or_else(|| group_name(group), |place| feature_name(group, place));
         let mut above = self.origins_of(group, who);
         above.extend(place.map(|_| Link { from: group_name(group), to: name.clone() }));
-        let is_meant = |read: &ViewFeature| read.group == group.id && place.is_none_or(|place| read.feature == place);
+        // A grant does not reveal the other features.
+        if who.is_administrator() || self.role(who, &group.project).is_some() {
+            let inputs =
+                group.aggregates().filter(|(at, _)| place == Some(*at)).flat_map(|(_, of)| of.inputs(&group.features));
+            above.extend(
+                BTreeSet::from_iter(inputs)
+                    .into_iter()
+                    .map(|at| Link { from: feature_name(group, at), to: name.clone() }),
+            );
+        }
+        let derived =
+            group.aggregates().filter(|(_, of)| place.is_some_and(|at| of.inputs(&group.features).contains(&at)));
+        let derived = BTreeSet::from_iter(derived.map(|(at, _)| at));
+        let is_meant = |read: &ViewFeature| {
+            read.group == group.id && place.is_none_or(|place| read.feature == place) || derived.contains(&read.feature)
+        };
         let reads = |view: &FeatureView| view.features.iter().any(is_meant);
         let mut below = Vec::new();
         for view in

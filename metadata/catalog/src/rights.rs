@@ -297,7 +297,18 @@ impl Catalog {
         let said = about.into_iter().flat_map(|about| &about.features);
         let personal: BTreeSet<&String> =
             said.filter(|said| said.personal == Some(true)).map(|said| &said.name).collect();
-        (0..).zip(&group.features).filter(|(_, feature)| personal.contains(&feature.name)).map(|(at, _)| at).collect()
+        let mut withheld: BTreeSet<u16> = (0..)
+            .zip(&group.features)
+            .filter(|(_, feature)| personal.contains(&feature.name))
+            .map(|(at, _)| at)
+            .collect();
+        // An aggregate is personal if a feature that it depends on is.
+        for (at, aggregate) in group.aggregates().filter(|_| !personal.is_empty()) {
+            if aggregate.inputs(&group.features).iter().any(|input| withheld.contains(input)) {
+                withheld.insert(at);
+            }
+        }
+        withheld
     }
 
     /// Whether somebody is told who reads something of a project, by a view of project `by` or by none. Its owners are; but everybody owns

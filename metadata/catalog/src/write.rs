@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use stoa_protocol::about::{About, DefinitionId};
+use stoa_protocol::aggregate::{Aggregate, aggregates_of, writable_count};
 use stoa_protocol::catalog::{
     Definition, Entity, Feature, GrantDefinition, GroupDefinition, OnExpired, ProjectDefinition, ViewDefinition,
     ViewEntity,
@@ -115,9 +116,17 @@ fn write_group(out: &mut String, group: &GroupDefinition, about: Option<&About>,
         write_history(out, history);
     }
     out.push_str("features:\n");
-    for feature in &group.features {
+    let (writable, aggregates) = (writable_count(&group.features), aggregates_of(&group.features));
+    for (at, feature) in group.features.iter().enumerate().take(writable + aggregates.len()) {
+        if at == writable {
+            out.push_str("aggregates:\n");
+        }
         let more = about.and_then(|about| about.features.iter().find(|more| more.name == feature.name));
         let mut fields = feature_fields(feature);
+        if let Some(aggregate) = at.checked_sub(writable) {
+            // In place of the type.
+            fields[1] = write_aggregate(&aggregates[aggregate], &group.features);
+        }
         if let Some(more) = more {
             fields.extend((!more.owner.is_empty()).then(|| format!("owner: {}", scalar(&more.owner))));
             let tags = || list(more.tags.iter().map(|tag| scalar(tag)));
@@ -131,6 +140,18 @@ fn write_group(out: &mut String, group: &GroupDefinition, about: Option<&About>,
 fn write_history(out: &mut String, setting: HistorySetting) {
     let value = setting.retention_us().map_or_else(|| (setting == HistorySetting::On).to_string(), duration);
     line(out, "history", &value);
+}
+
+/// What an aggregate computes, as the fields of a YAML mapping.
+pub fn write_aggregate(aggregate: &Aggregate, features: &[Feature]) -> String {
+    let mut fields = vec![format!("function: {}", aggregate.function.name())];
+    fields.extend(
+        aggregate.of.and_then(|at| features.get(usize::from(at))).map(|of| format!("of: {}", scalar(&of.name))),
+    );
+    fields.extend(aggregate.function.n().map(|n| format!("limit: {n}")));
+    fields.push(format!("window: {}, hop: {}", duration(aggregate.window_us), duration(aggregate.hop_us)));
+    fields.extend(aggregate.filter.as_ref().map(|filter| format!("filter: {}", quoted(filter))));
+    fields.join(", ")
 }
 
 fn feature_fields(feature: &Feature) -> Vec<String> {

@@ -78,13 +78,17 @@ pub(super) fn location(notes: &mut Notes<'_>, node: &Node, definition: &Definiti
 }
 
 fn about_features(notes: &mut Notes<'_>, node: &Node, names: &[&str]) -> Option<Vec<AboutFeature>> {
-    let items = match Fields::known(notes, node, String::new())?.value("features").map(|node| &node.content) {
-        Some(Content::List(items)) => items,
-        _ => return Some(Vec::new()),
-    };
+    let mut items = Vec::new();
+    for list in ["features", "aggregates"] {
+        if let Some(Content::List(nodes)) =
+            Fields::known(notes, node, String::new())?.value(list).map(|node| &node.content)
+        {
+            items.extend(nodes.iter().enumerate().map(|(at, item)| (format!("{list}[{at}]"), item)));
+        }
+    }
     let mut all = Vec::new();
-    for (at, (item, name)) in items.iter().zip(names).enumerate() {
-        let mut fields = Fields::known(notes, item, format!("features[{at}]"))?;
+    for ((path, item), name) in items.into_iter().zip(names) {
+        let mut fields = Fields::known(notes, item, path)?;
         let (owner, tags) = (owner(&mut fields), texts(&mut fields, "tags", TAGS_MAX));
         let personal = if fields.has("personal") { fields.flag("personal").map(Some) } else { Some(None) };
         let said = AboutFeature { name: (*name).to_owned(), owner: owner?, tags: tags?, personal: personal? };

@@ -195,6 +195,13 @@ impl Changes {
                 _ => ('~', differences(&document(&pair.before), &document(&pair.after))),
             };
             out += &format!("{sign} {id}\n{lines}");
+            out.extend(
+                pair.after
+                    .definition
+                    .as_ref()
+                    .and_then(crate::aggregates::memory_note)
+                    .map(|note| format!("    {note}\n")),
+            );
         }
         out
     }

@@ -20,6 +20,7 @@ use stoa_protocol::unit::Unit;
 use stoa_protocol::value::Value;
 
 use super::about::{OF_ALL, OF_FEATURES, OF_GROUPS, OF_PROJECTS};
+use super::aggregates::add_aggregates;
 use super::fields::{Fields, Notes};
 use super::node::{Content, Node};
 use super::sources::source;
@@ -127,6 +128,7 @@ fn group(notes: &mut Notes<'_>, node: &Node) -> Option<GroupDefinition> {
         "late_horizon",
         "history",
         "features",
+        "aggregates",
     ];
     let known = [&known[..], &OF_ALL, &OF_GROUPS].concat();
     let mut fields = Fields::of(notes, node, String::new(), &known)?;
@@ -154,7 +156,7 @@ fn group(notes: &mut Notes<'_>, node: &Node) -> Option<GroupDefinition> {
         (features.len() == items.len()).then_some(features)
     });
     let (event_time, event_time_unit) = event_time?;
-    let group = GroupDefinition {
+    let mut group = GroupDefinition {
         project: project?,
         name: name?,
         version: version?,
@@ -166,6 +168,7 @@ fn group(notes: &mut Notes<'_>, node: &Node) -> Option<GroupDefinition> {
         features: features?,
         description: description?,
     };
+    add_aggregates(&mut fields, &mut group)?;
     fields.checked("features", check_group(&group))?;
     Some(group)
 }

@@ -8,6 +8,7 @@
 //! are told. `files` reads whole repositories, `changes` holds them against a catalog.
 
 mod about;
+mod aggregates;
 mod changes;
 mod error;
 mod fields;
@@ -28,4 +29,4 @@ pub use files::in_order;
 pub use files::load_files;
 pub use parse::{DEFINITIONS_BYTES_MAX, DOCUMENTS_MAX, load_definitions, parse_definitions};
 pub use sources::parse_start;
-pub use stoa_catalog::{write_definition, write_documents};
+pub use stoa_catalog::{write_aggregate, write_definition, write_documents};

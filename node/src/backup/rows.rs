@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use stoa_catalog::Who;
 use stoa_env::{Disk, Transport};
+use stoa_protocol::aggregate::Layout;
 use stoa_protocol::backup::RestoreRows;
 use stoa_protocol::key::check_key;
 use stoa_protocol::limits::BATCH_ROWS_MAX;
@@ -97,6 +98,14 @@ fn check(rows: &StoredRows, group: &FeatureGroup, hashes: HashRange, event_time_
                 text::timestamp(event_time)
             );
             return Err(ErrorBody::new(ErrorCode::EventInFuture, message));
+        }
+    }
+    if let Some(layout) = Layout::new(&group.features)? {
+        for row in rows.decode(group)? {
+            let row = row?;
+            if !row.last_value().is_empty() {
+                layout.check_state(&group.features, row.last_value())?;
+            }
         }
     }
     Ok(rows.check(|json| serde_json::from_slice::<serde::de::IgnoredAny>(json).is_ok())?)

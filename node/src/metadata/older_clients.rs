@@ -1,7 +1,7 @@
 //! Removes sources, history settings, locations and views with on-demand features from responses to older clients.
 
 use stoa_catalog::Catalog;
-use stoa_protocol::about::{About, Subject};
+use stoa_protocol::about::{About, DefinitionId, Subject};
 use stoa_protocol::backup::CatalogExport;
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::change::DefinitionsAnswer;
@@ -10,7 +10,9 @@ use stoa_protocol::message::ViewAnswer;
 use stoa_protocol::on_demand::ON_DEMAND;
 use stoa_protocol::search::{FoundKind, SearchAnswer};
 use stoa_protocol::tagged::Tagged;
-use stoa_protocol::versions::{EXPRESSIONS_VERSION, FEDERATION_VERSION, HISTORY_VERSION, SOURCES_VERSION};
+use stoa_protocol::versions::{
+    AGGREGATES_VERSION, EXPRESSIONS_VERSION, FEDERATION_VERSION, HISTORY_VERSION, SOURCES_VERSION,
+};
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 
 /// Encodes the response to `View`. An older client would return only the stored features, so it gets an error.
@@ -25,6 +27,11 @@ pub(crate) fn encode_view(
         let message = format!("view {name} has on-demand features, which this client cannot compute; upgrade it");
         return Err(ErrorBody::new(ErrorCode::BadRequest, message));
     }
+    if client_version < Some(AGGREGATES_VERSION) && view.groups.iter().any(|group| group.has_aggregates()) {
+        let message =
+            format!("view {} reads a feature group with aggregates; upgrade this client", view.view.full_name());
+        return Err(ErrorBody::new(ErrorCode::BadRequest, message));
+    }
     let mut response = Tagged::from(view);
     response.fields.set(ON_DEMAND, on_demand);
     Ok(response.to_bytes())
@@ -37,6 +44,9 @@ pub(crate) trait ListsDefinitions: Wire {
     fn remove_histories(&mut self) {}
 
     fn remove_locations(&mut self) {}
+
+    /// An older backup keeps them and fails, instead of leaving out their rows.
+    fn remove_aggregated_groups(&mut self, _: &Catalog) {}
 
     fn remove_on_demand_views(&mut self, _: &Catalog) {}
 
@@ -54,6 +64,9 @@ pub(crate) trait ListsDefinitions: Wire {
         if client_version < Some(EXPRESSIONS_VERSION) {
             self.remove_on_demand_views(catalog);
         }
+        if client_version < Some(AGGREGATES_VERSION) {
+            self.remove_aggregated_groups(catalog);
+        }
         self.to_bytes()
     }
 }
@@ -67,6 +80,13 @@ impl ListsDefinitions for ListAnswer {
 }
 
 impl ListsDefinitions for DefinitionsAnswer {
+    fn remove_aggregated_groups(&mut self, catalog: &Catalog) {
+        self.definitions.retain(|definition| {
+            let DefinitionId::Of(Subject::Group(name)) = definition.id().document() else { return true };
+            catalog.group_named(&name.project, &name.name, name.version).is_none_or(|of| !of.group.has_aggregates())
+        });
+    }
+
     /// Their annotations go too. Otherwise `apply --delete` would find them and delete the views.
     fn remove_on_demand_views(&mut self, catalog: &Catalog) {
         self.definitions.retain(|definition| match definition {

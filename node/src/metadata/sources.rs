@@ -110,6 +110,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
     ) -> Result<Vec<u8>, ErrorBody> {
         let Sources { catalog, .. } = self.read_metadata(attempt.limit, Sources::of).await?;
         catalog.may_write(&who, local_source(&catalog, &who, &control.name)?.group)?;
+        if let SourceAction::Rewind(to) = control.action {
+            catalog.check_rewind(catalog.open_source(&who, &control.name)?, to)?;
+        }
         let details = match control.action {
             SourceAction::Pause => serde_json::json!({"paused": control.name}),
             SourceAction::Resume => serde_json::json!({"resumed": control.name}),

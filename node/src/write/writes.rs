@@ -97,6 +97,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let stamp = self.first_stamp(&hosted, limit).await;
         batch.check(group, stamp.events_until_us).map_err(with_time_zone_hint)?;
         check_json(&batch, group)?;
+        // A restored row cannot be merged with one that has counted other events.
+        if group.has_aggregates() && self.state().backups().restoring.iter().any(|(id, _)| *id == group.id) {
+            let message = format!("{} accepts no events until its restore has finished", group.full_name());
+            return Err(ErrorBody::new(ErrorCode::NotReady, message));
+        }
         if !has_left {
             self.check_range(request.partition, &batch, group)?;
             if first.is_none() {

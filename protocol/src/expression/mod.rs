@@ -6,6 +6,7 @@
 //! Start reading at [`Program`]. `functions.rs` defines every operator and function.
 
 mod compiler;
+mod filter;
 mod functions;
 mod lexer;
 mod parser;
@@ -14,6 +15,7 @@ mod program;
 mod tests;
 mod vector;
 
+pub use filter::{FILTER_BYTES_MAX, Filter};
 pub use program::{CompileError, Output, Program, ResultTooLarge, Source};
 pub use vector::{OutputColumn, Vector};
 

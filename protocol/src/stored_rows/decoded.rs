@@ -69,6 +69,14 @@ impl<'a> StoredRow<'a> {
         Ok(Self { key, event, deleted_us, values })
     }
 
+    /// The bytes of the last feature, which is the state in a group with aggregates. Empty if it has no value.
+    pub fn last_value(&self) -> &[u8] {
+        match self.values.last() {
+            Some(StoredValue { cell: Cell::Value(bytes), .. }) => bytes,
+            _ => &[],
+        }
+    }
+
     pub(super) fn evolve(mut self, from: &RowLayout, to: &FeatureGroup) -> Self {
         let added = StoredValue { event: self.deleted_us.map(|_| self.event), cell: Cell::Unset };
         self.values.resize(to.features.len(), added);
@@ -92,7 +100,8 @@ impl<'a> StoredRow<'a> {
             (self.event, self.deleted_us) = (other.event, other.deleted_us);
         }
         for (ours, theirs) in self.values.iter_mut().zip(other.values) {
-            if theirs.event > ours.event {
+            // The state of aggregates can be a value without an event.
+            if theirs.event > ours.event || *ours == StoredValue::default() {
                 *ours = theirs;
             }
         }

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use super::{Cell, Event, StoredRows};
+use crate::aggregate::{Layout, writable_count};
 use crate::limits::{BATCH_BYTES_MAX, BATCH_ROWS_MAX};
 use crate::{DecodeError, Feature, FeatureGroup, OnExpired, RowBatch, RowBatchBuilder, RowOp, Width};
 
@@ -37,6 +38,7 @@ impl StoredRows {
         mut visit: impl FnMut(&[u8], i64, &[Option<Cow<'_, [u8]>>]) -> Result<(), E>,
     ) -> Result<(), E> {
         let (expired_before, mut values) = (group.expired_before(time_us), Vec::new());
+        let aggregates = Layout::new(&group.features)?;
         let serves_last = group.ttl.is_some_and(|ttl| ttl.on_expired == OnExpired::ServeLast);
         for row in self.decode(group)? {
             let row = row?;
@@ -45,9 +47,14 @@ impl StoredRows {
                 continue;
             }
             values.clear();
+            let computed = aggregates.as_ref().map(|layout| layout.values(&group.features, row.last_value(), time_us));
             for (value, feature) in row.values.into_iter().zip(&group.features).filter(|(_, of)| !of.dropped) {
                 let has_expired = is_live && value.event.is_some_and(|event| event.0 < expired_before);
                 values.push(read(if has_expired { Cell::Unset } else { value.cell }, feature));
+            }
+            if let Some(computed) = computed {
+                values.truncate(writable_count(&group.features));
+                values.extend(computed.into_iter().map(|value| value.map(Cow::from)));
             }
             visit(row.key, row.event.0, &values)?;
         }
@@ -55,7 +62,8 @@ impl StoredRows {
     }
 
     /// Batches that reproduce these rows when written in any order: an upsert for each event that a row still has
-    /// values of, and a delete for each tombstone that is within the late horizon at `time_us`.
+    /// values of, and a delete for each tombstone that is within the late horizon at `time_us`. They do not reproduce
+    /// aggregates.
     pub fn to_batches(&self, group: &FeatureGroup, time_us: i64) -> Result<Vec<RowBatch>, DecodeError> {
         let (mut open, mut batches) = (BTreeMap::new(), Vec::new());
         for row in self.decode(group)? {
@@ -68,7 +76,8 @@ impl StoredRows {
             let mut events: BTreeMap<(Event, usize), (Vec<u16>, Vec<ReadValue<'_>>)> =
                 BTreeMap::from([((row.event, 0), Default::default())]);
             let mut size = 0;
-            for ((at, value), feature) in (0..).zip(row.values).zip(&group.features) {
+            for ((at, value), feature) in (0..).zip(row.values).zip(&group.features[..writable_count(&group.features)])
+            {
                 let Some(event) = value.event.filter(|_| op == RowOp::Upsert && !feature.dropped) else { continue };
                 size += value.cell.size();
                 let (features, values) = events.entry((event, size / PART_BYTES)).or_default();

@@ -16,6 +16,7 @@ from ._streams import ChangeBatch, Changes, Gap, Scan
 from ._view import View
 from .definitions import (
     Access,
+    Aggregate,
     Deprecated,
     Entity,
     EventTime,
@@ -46,6 +47,7 @@ from .errors import (
 __version__ = _native.VERSION
 __all__ = [
     "Access",
+    "Aggregate",
     "Answer",
     "Applied",
     "BadRow",

@@ -7,8 +7,10 @@ import os
 import warnings
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
+from uuid import uuid4
 
 from . import _native
 from ._keys import key_lists, microseconds
@@ -45,7 +47,7 @@ class Group(Handle[_native.Group]):
 
         Repeating an interrupted write resumes it. Repeating a completed write writes the rows again, unless it has a
         `name`. `progress` enables a progress bar for long writes, or is a callback that receives the phase, the rows
-        done and the total rows.
+        done and the total rows. With aggregates, a file or a frame of over 1,000 rows is not written again either.
 
         If any row is invalid, raises `BadRows` and writes nothing, unless `on_bad="skip"`.
         """
@@ -129,7 +131,11 @@ class Group(Handle[_native.Group]):
         try:
             if isinstance(frame, str | os.PathLike):
                 self._link.here()
-                report = load_file(self._link.settings, self.name, Path(frame).expanduser(), options, meter)
+                load = partial(load_file, self._link.settings, self.name, Path(frame).expanduser(), meter=meter)
+                report = load(options)
+                if report.loaded_before and not options.get("name") and not self._reopen().has_aggregates():
+                    # Whoever reruns a notebook cell wants its values back, whatever was written since.
+                    report = load(options | {"name": str(uuid4())})
             else:
                 report = self._write_frame(frame, meter, options)
         finally:
@@ -159,6 +165,9 @@ class Group(Handle[_native.Group]):
         if not report or report.rows_read == report.rows_bad:
             return write(self._reopen())
         if native.is_current() or (current := self._reopen()).has_definition_of(native):
+            return report
+        if native.has_aggregates() and current.definition()["id"] == native.definition()["id"]:
+            # A second write would count the events again.
             return report
         try:
             return write(current)

@@ -10,7 +10,6 @@ from functools import cache
 from itertools import islice
 from pathlib import Path
 from typing import Any, Literal, TypedDict
-from uuid import uuid4
 
 from . import _native, _program
 from ._keys import microseconds
@@ -99,11 +98,7 @@ def report_of(outcome: tuple[dict[str, Any], tuple[str, bool] | None], options: 
 
 
 def load_file(settings: Settings, group: str, file: Path, options: WriteOptions, meter: Meter) -> WriteReport:
-    report = run_load(options, lambda command: _program.run(settings, [*command, "--", group, str(file)], meter.watch))
-    if report.loaded_before and not options.get("name"):
-        # Whoever reruns a notebook cell wants its values back, whatever was written since.
-        return load_file(settings, group, file, options | {"name": str(uuid4())}, meter)
-    return report
+    return run_load(options, lambda command: _program.run(settings, [*command, "--", group, str(file)], meter.watch))
 
 
 def run_load(options: WriteOptions, run: Callable[[list[str]], _program.Ended]) -> WriteReport:

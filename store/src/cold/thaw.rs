@@ -226,6 +226,7 @@ impl Group {
             definition: self.definition.clone(),
             key_types: self.key_types.clone(),
             plan: self.plan.clone(),
+            aggregates: self.aggregates.clone(),
             lanes: self.lanes.clone(),
             index: self.index.clone(),
             cold: None,

@@ -1,8 +1,11 @@
 //! How a row of a batch becomes a version.
 
+mod events;
+
 use std::cell::{OnceCell, RefCell};
 
 use stoa_planted::planted;
+use stoa_protocol::aggregate::{EventBatch, State};
 use stoa_protocol::message::RowOutcome;
 use stoa_protocol::widen::widen;
 use stoa_protocol::{LogIndex, RowBatch, RowOp};
@@ -102,6 +105,7 @@ impl GroupWriter {
         let coming = Coming::new(&group.plan, &self.whole, batch, rule, time_us);
         hashes.iter().take(AHEAD).enumerate().for_each(|(ahead, hash)| self.prefetch_rows(*hash, ahead));
         let mut older = Vec::new();
+        let mut events = group.aggregates.as_deref().map(|layout| (EventBatch::new(layout, batch), State::new(layout)));
         for (row, &hash) in hashes.iter().enumerate() {
             if let Some(&far) = hashes.get(row + 2 * AHEAD) {
                 self.index.prefetch(far);
@@ -109,7 +113,11 @@ impl GroupWriter {
             if let Some(&near) = hashes.get(row + AHEAD) {
                 self.prefetch_rows(near, AHEAD);
             }
-            match self.apply_row(space, &group, &coming, (row, hash)) {
+            let outcome = match &mut events {
+                None => self.apply_row(space, &group, &coming, (row, hash)),
+                Some(events) => self.apply_event(space, &group, &coming, (row, hash), events),
+            };
+            match outcome {
                 RowOutcome::Older => older.push(row as u32),
                 _ => self.changes.note(hash, index),
             }
@@ -137,6 +145,7 @@ impl GroupWriter {
     /// 3. Accounts for the change.
     /// 4. Writes it to a free row number and publishes that.
     /// 5. Takes the old row number, and the values that the new version does not have, out of use.
+    #[inline(always)]
     fn apply_row(
         &mut self,
         space: &mut Space,
@@ -360,7 +369,17 @@ impl GroupWriter {
     }
 
     /// Puts the new version in the place of the old one, or of nothing.
-    pub(super) fn replace(&mut self, space: &mut Space, key: &[u8], hash: u64, found: Option<Found>, retired: Retired) {
+    pub(super) fn replace(
+        &mut self,
+        space: &mut Space,
+        key: &[u8],
+        hash: u64,
+        found: Option<Found>,
+        mut retired: Retired,
+    ) {
+        if self.next_state.is_some() {
+            self.set_next_state(&mut retired);
+        }
         if found.is_some() {
             self.account(space, key, Side::Old);
         }

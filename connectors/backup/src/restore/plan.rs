@@ -194,6 +194,9 @@ fn resolve(saved: &CatalogEntry, old: &CatalogEntry, options: &RestoreOptions) -
             if is_same { Ok(Action::Keep) } else { Err("has different keys in the cluster".into()) }
         }
         _ if !options.selection.includes(&saved.definition.id()) => Ok(Action::Keep),
+        (ours, theirs, OnExisting::Merge) if ours.has_aggregates() || theirs.has_aggregates() => {
+            Err("has aggregates, which cannot be merged; use --overwrite or leave it out".into())
+        }
         (Definition::Group(ours), Definition::Group(theirs), OnExisting::Merge) => {
             let shared = &theirs.features[..theirs.features.len().min(ours.features.len())];
             match evolve(&ours.features, shared, 2) {

@@ -155,13 +155,13 @@ impl<'a> Names<'a> {
 /// All names that a column may have in the group.
 pub(crate) fn names_of(group: &FeatureGroup) -> impl Iterator<Item = &str> {
     let keys = group.entity.keys.iter().map(|key| key.name.as_str());
-    keys.chain(group.event_time.as_deref()).chain(group.live_features().flat_map(|(_, feature)| feature.names()))
+    keys.chain(group.event_time.as_deref()).chain(group.writable_features().flat_map(|(_, feature)| feature.names()))
 }
 
 fn shared_names(group: &FeatureGroup) -> BTreeMap<String, (&str, &str)> {
     let keys = group.entity.keys.iter().map(|key| (key.name.as_str(), key.name.as_str()));
     let event_time = group.event_time.as_deref().map(|name| (name, name));
-    let features = group.live_features();
+    let features = group.writable_features();
     let features = features.flat_map(|(_, feature)| feature.names().map(|name| (feature.name.as_str(), name)));
     let mut first: BTreeMap<String, (&str, &str)> = BTreeMap::new();
     let mut shared = BTreeMap::new();

@@ -66,7 +66,7 @@ pub struct Columns {
 impl Columns {
     pub fn new(source: &SourceDefinition, group: &FeatureGroup) -> Result<(Self, Matcher), String> {
         let mut names: Vec<Vec<&str>> = group.entity.keys.iter().map(|key| vec![key.name.as_str()]).collect();
-        names.extend(group.live_features().map(|(_, feature)| feature.names().collect()));
+        names.extend(group.writable_features().map(|(_, feature)| feature.names().collect()));
         // The event time column may also be a key column or a feature.
         let time_slot = group.event_time.as_deref().map(|name| {
             names.iter().position(|names| names.contains(&name)).unwrap_or_else(|| {
@@ -91,7 +91,7 @@ impl Columns {
             unit_option: time_slot.map(|_| "the group's `event_time_unit`"),
             ..target(FeatureType::Timestamp)
         };
-        let features = group.live_features().zip(keys.len()..).map(|((position, feature), slot)| {
+        let features = group.writable_features().zip(keys.len()..).map(|((position, feature), slot)| {
             let is_timestamp = feature.ty == FeatureType::Timestamp;
             let target = match feature.unit {
                 None if is_timestamp && time_slot == Some(slot) => time_target,

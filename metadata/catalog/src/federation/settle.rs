@@ -22,6 +22,7 @@ impl Catalog {
         if !federation.is_home() {
             return ask_home(federation);
         }
+        self.check_aggregates_unmirrored()?;
         let mut touched = BTreeSet::new();
         for difference in before.groups.diff(&self.groups) {
             let (DiffItem::Add(id, known) | DiffItem::Remove(id, known) | DiffItem::Update { old: (id, known), .. }) =

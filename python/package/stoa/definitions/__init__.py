@@ -2,6 +2,7 @@
 
 from ._kinds import (
     Access,
+    Aggregate,
     Definition,
     Deprecated,
     Entity,
@@ -22,6 +23,7 @@ from ._yaml import to_yaml
 
 __all__ = [
     "Access",
+    "Aggregate",
     "Definition",
     "Deprecated",
     "Entity",

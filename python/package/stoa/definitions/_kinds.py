@@ -91,6 +91,24 @@ class Feature:
 
 
 @dataclass(frozen=True)
+class Aggregate:
+    """A function of a key's recent events: `Aggregate("spend_7d", "sum", of="amount", window="7d")`."""
+
+    name: str
+    function: Literal["count", "sum", "mean", "min", "max", "last", "distinct"]
+    _: KW_ONLY
+    window: timedelta | str
+    of: str | None = None
+    limit: int | None = None
+    hop: timedelta | str | None = None
+    filter: str | None = None
+    description: str | None = None
+    owner: str | None = None
+    tags: Sequence[str] | None = None
+    personal: bool | None = None
+
+
+@dataclass(frozen=True)
 class EventTime:
     """The event time column and the unit of its numeric values."""
 
@@ -115,6 +133,7 @@ class FeatureGroup(_Versioned):
 
     entity: Entity | str
     features: Sequence[Feature]
+    aggregates: Sequence[Aggregate] | None = None
     event_time: str | EventTime | None = None
     ttl: timedelta | str | None = None
     on_expired: Literal["expire", "serve_last"] | None = None
@@ -126,6 +145,7 @@ class FeatureGroup(_Versioned):
 
     def __getitem__(self, feature: str) -> "ViewFeature":
         names = [name for one in self.features if not one.dropped for name in (one.name, *(one.aliases or ()))]
+        names += [one.name for one in self.aggregates or ()]
         if feature not in names:
             raise InvalidInput(f"{self.full_name} has no feature {feature}; available: {', '.join(names)}")
         return ViewFeature(self.full_name, feature)

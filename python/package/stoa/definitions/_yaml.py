@@ -44,7 +44,8 @@ def _document(definition: object, kind: str) -> dict[str, Any]:
 
 def _features(given: object) -> list[Any]:
     if isinstance(given, FeatureGroup):
-        return [given[feature.name] for feature in given.features if not feature.dropped]
+        features = [given[feature.name] for feature in given.features if not feature.dropped]
+        return features + [given[one.name] for one in given.aggregates or ()]
     return [given]
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from contextlib import closing
@@ -32,6 +33,8 @@ KEYS_MAX = 100_000
 _DIFFERENCES_FOUND = 3
 _EXAMPLES_PER_CAUSE = 3
 _TIMEOUT_S = 30.0
+# A sum of floats depends on the order of its terms.
+_TOLERANCE = 1e-9
 _EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 
 CAUSES = {
@@ -122,6 +125,7 @@ class _Part:
         self.spec = GroupSpec(next(one for one in definition["groups"] if one["id"] == group))
         columns = [one for one in definition["columns"] if (one["group"], tuple(one["keys"])) == (group, names)]
         self.columns = [column["name"] for column in columns]
+        self.aggregates = {column["name"] for column in columns if column["feature"] in self.spec.aggregates}
         self._definition = {
             "keys": [(name, view.keys[name]) for name in names],
             "groups": [self.spec.definition],
@@ -145,7 +149,7 @@ class _Part:
         moved = _differing(before["_event"], after["_event"]) | _differing(before["_status"], after["_status"])
         for name in self.columns:
             changed = moved | _differing(before[name], after[name])
-            for row in sorted(_differing(after[name], expected[name])):
+            for row in sorted(_differing(after[name], expected[name], rounded=name in self.aggregates)):
                 if row in changed:
                     yield None
                     continue
@@ -180,10 +184,10 @@ class _Part:
                 detail(expected, "head_source"),
             ),
         )
-        if not _differing(online[name], served[name]):
+        if not _differing(online[name], served[name], rounded=name in self.aggregates):
             if max(head_us or now_us, event_us or now_us) > now_us:
                 return "future_event"
-            return "backfill" if was_backfilled else "expired_tombstone"
+            return "backfill" if was_backfilled or name in self.aggregates else "expired_tombstone"
         if status == "expired" and event_us == head_us and self.spec.serve_last:
             return "awaiting_removal"
         if status == "present" and event_us == head_us and detail(served, "deleted") and self.spec.schema_version > 1:
@@ -200,6 +204,7 @@ class _OnDemandPart:
 
     def __init__(self, view: View, definition: Mapping[str, Any], parts: list[_Part]) -> None:
         self._view, self._definition, self._inputs = view, definition, _sample_inputs(view)
+        self._aggregates = {name for part in parts for name in part.aggregates}
         count = max(len(part.keys) for part in parts)
         keys = _placeholders(view, count)
         # Composite keys come last, so that their combinations stay intact.
@@ -227,7 +232,9 @@ class _OnDemandPart:
             watched = [one + detail for one in stored for detail in ("", ".event_time", ".status")]
             changed = {row for one in watched for row in _differing(self._before[one], online[one])}
             inherited = {row for one in stored for row in _differing(online[one], expected[one])}
-            for row in sorted(_differing(online[name], expected[name])):
+            for row in sorted(
+                _differing(online[name], expected[name], rounded=not self._aggregates.isdisjoint(stored))
+            ):
                 key = {key: _plain(self._keys[key].slice(row, 1)) for key in self._keys.column_names}
                 ours, theirs = _plain(online[name].slice(row, 1)), _plain(expected[name].slice(row, 1))
                 cause = "stored_feature" if row in inherited else "unexplained"
@@ -253,13 +260,19 @@ def _placeholders(view: View, count: int) -> dict[str, pa.Array]:
     return {name: pa.array([values.get(kind, 0)] * count, type_of(kind)) for name, kind in view.keys.items()}
 
 
-def _differing(online: pa.ChunkedArray, other: pa.ChunkedArray) -> set[int]:
+def _differing(online: pa.ChunkedArray, other: pa.ChunkedArray, *, rounded: bool = False) -> set[int]:
     """The rows in which two columns differ. NaN equals NaN."""
     other = other.cast(online.type)
     if online.equals(other):
         return set()
     pairs = zip(_values(online), _values(other), strict=True)
+    if rounded and pa.types.is_floating(online.type):
+        return {row for row, (one, two) in enumerate(pairs) if not _is_close(one, two)}
     return {row for row, (one, two) in enumerate(pairs) if one != two and repr(one) != repr(two)}
+
+
+def _is_close(one: float | None, two: float | None) -> bool:
+    return one is two if one is None or two is None else math.isclose(one, two, rel_tol=_TOLERANCE, abs_tol=_TOLERANCE)
 
 
 def _values(column: pa.ChunkedArray) -> list[Any]:

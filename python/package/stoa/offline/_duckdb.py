@@ -143,6 +143,9 @@ class DuckDB:
     def explode(self, array: str) -> str:
         return f"unnest({array})"
 
+    def collect(self, item: str, rank: str) -> str:
+        return f"list({item} ORDER BY {rank})"
+
     def fold(self, item: str, step: str) -> str:
         return f"list_reduce(list_sort(list({item})), lambda state, event: {step})"
 

@@ -15,16 +15,16 @@ import pyarrow as pa
 
 from . import _join_history as history
 from ._files import DataFile
-from ._join_engine import Engine, same_keys
+from ._join_aggregates import aggregate, events_of
+from ._join_engine import NARROW_TYPES, Engine, same_keys
 from ._join_history import FeatureSet, Pin
 from ._join_served import replay
-from ._schema import FeatureSpec, GroupSpec
+from ._schema import ORIGIN, FeatureSpec, GroupSpec
 
 _ATTEMPTS_MAX = 5
 # Longer than the range of label times, and small enough to subtract from one.
 _DURATION_US_MAX = 1 << 61
 _INT64_MIN = f"CAST({-(1 << 63)} AS BIGINT)"
-_NARROW_TYPES = {"Int8": "TINYINT", "Int16": "SMALLINT", "Int32": "INT", "Float32": "FLOAT"}
 _ROW_COLUMNS = ("_event_time", "_arrival_time", "_order", "_sequence", "_supplied", "_deleted")
 _DETAILS = {"event_time": "_event", "arrival_time": "_arrival", "order": "_order", "source": "_source"}
 _DETAILS |= {"deleted": "_deleted"}
@@ -115,6 +115,9 @@ def _join(
     for (group, keys), positions in roles.items():
         chosen = sources[group].choose([places[key] for key in keys], positions, 0.9 / len(roles))
         projection.add_role((group, keys), sources[group], chosen)
+        if chosen and (aggregates := sorted(specs[group].aggregates.keys() & positions)):
+            relation = sources[group].aggregate([places[key] for key in keys], aggregates)
+            projection.add_aggregates((group, keys), sources[group], relation, aggregates)
     for column in view["columns"]:
         projection.add_column(column["name"], _role_of(column), specs[column["group"]].features[column["feature"]])
     return projection.run()
@@ -159,8 +162,15 @@ class _Source:
         self._files = self._prune([file for file in pin.table.files if history.overlaps(file, "_order", ranges)])
         if not self._files:
             return
+        self._table, aggregates = pin.table, [one for at, one in spec.aggregates.items() if at in wanted]
+        wanted = wanted.union(*(one.inputs for one in aggregates))
         features = [feature.name for feature in pin.table.spec.features if feature.position in wanted]
-        columns = [*spec.keys, *features, *_ROW_COLUMNS, *["_source"] * details]
+        columns = [
+            *spec.keys,
+            *features,
+            *_ROW_COLUMNS,
+            *(["_source", ORIGIN] if aggregates else ["_source"] * details),
+        ]
         self._scan = engine.scan(pin.table, self._files, columns)
         self._pinned = "TRUE"
         if not all(history.is_within(file, "_order", ranges) for file in self._files):
@@ -174,8 +184,7 @@ class _Source:
             return []
         engine, keys = self._engine, self._keys
         sets = history.feature_sets(positions, self._patterns)
-        renamed = ", ".join(f"_key_{place} AS {key}" for place, key in zip(places, keys, strict=True))
-        labels = f"(SELECT _row, _time, {renamed} FROM {self._labels.relation} l)"
+        labels = self._labels_by(places)
         size = self._labels.rows + sum(file.rows for file in self._files)
         buckets = engine.buckets(labels, self._events(labels, sets), keys, size)
         by_bucket = [self._winners(*bucket, len(sets), 0.8 * share / len(buckets)) for bucket in buckets]
@@ -186,6 +195,23 @@ class _Source:
             chosen.append((one, engine.store(query, 0.2 * share / len(sets))))
             engine.drop(*parts)
         return chosen
+
+    def aggregate(self, places: Sequence[int], positions: Sequence[int]) -> str:
+        """See `_join_aggregates.aggregate`."""
+        engine, spec, aggregates = self._engine, self._spec, [self._spec.aggregates[at] for at in positions]
+        rows = f"(SELECT * FROM {self._scan} h WHERE {self._pinned})"
+        events = events_of(engine, spec, self._table, rows, aggregates, self._as_served)
+        # Eight aggregates take about as much memory as the rest of a row.
+        size = (self._labels.rows + sum(file.rows for file in self._files)) * (2 + len(positions) // 8)
+        buckets = engine.buckets(self._labels_by(places), events, self._keys, size)
+        parts = [aggregate(engine, spec, aggregates, *bucket) for bucket in buckets]
+        relation = engine.store(" UNION ALL ".join(f"SELECT * FROM {part}" for part in parts))
+        engine.drop(*parts)
+        return relation
+
+    def _labels_by(self, places: Sequence[int]) -> str:
+        renamed = ", ".join(f"_key_{place} AS {key}" for place, key in zip(places, self._keys, strict=True))
+        return f"(SELECT _row, _time, {renamed} FROM {self._labels.relation} l)"
 
     def _prune(self, files: list[DataFile]) -> list[DataFile]:
         if not self._labels.rows:
@@ -294,6 +320,20 @@ class _Projection:
             self._inner.append(f"{has_row} AS _found_{head}")
         self._roles[role] = head if chosen else None, aliases
 
+    def add_aggregates(self, role: object, source: _Source, relation: str, positions: Sequence[int]) -> None:
+        """Their details are those of the key's newest event, and the checksum covers how many events they count."""
+        (head, aliases), table = self._roles[role], f"r{len(self._relations)}"
+        self._relations.append(relation)
+        has_row = f"NOT {head}._deleted AND {_is_younger(str(head), source.row_age_us)}"
+        for at in positions:
+            aliases[at] = alias = f"{table}_{at}"
+            self._inner += [
+                f"CASE WHEN {has_row} THEN {table}._count_{at} END AS _used_{alias}",
+                f"{has_row} AND {table}._arrival_{at} > l._time AS _late_{alias}",
+                f"{table}._value_{at} AS _value_{alias}_{at}",
+                *(f"{head}.{column} AS {column}_{alias}" for column in _DETAILS.values() if self._details),
+            ]
+
     def add_column(self, name: str, role: object, feature: FeatureSpec) -> None:
         head, aliases = self._roles[role]
         alias = aliases.get(feature.position)
@@ -305,7 +345,7 @@ class _Projection:
             self._defaults[column] = (pa.nulls(1) if value is None else value).cast(feature.stored_type)
             cases.append(f"WHEN {f'_found_{head}' if head else 'FALSE'} THEN {column}")
         value = f"CASE {' '.join(cases)} END"
-        self._columns[name] = f"CAST({value} AS {kind})" if (kind := _NARROW_TYPES.get(feature.type)) else value
+        self._columns[name] = f"CAST({value} AS {kind})" if (kind := NARROW_TYPES.get(feature.type)) else value
         for prefix, origin in (("", alias), ("head_", head)) if self._details else ():
             for detail, column in _DETAILS.items():
                 self._columns[f"{name}.{prefix}{detail}"] = f"{column}_{origin}" if origin else "NULL"

@@ -8,6 +8,9 @@ import pyarrow as pa
 from ._files import DataFile
 from ._table import Table
 
+NARROW_TYPES = {"Int8": "TINYINT", "Int16": "SMALLINT", "Int32": "INT", "Float32": "FLOAT"}
+"""The SQL types of features that history stores in a wider type."""
+
 
 class Engine(Protocol):
     in_row_order: str
@@ -46,6 +49,9 @@ class Engine(Protocol):
     def array(self, item: str) -> str: ...
 
     def explode(self, array: str) -> str: ...
+
+    def collect(self, item: str, rank: str) -> str:
+        """An aggregate that makes an array of the items, ordered by their unique `rank`."""
 
     def fold(self, item: str, step: str) -> str:
         """An aggregate that sorts structs and reduces them with `step`, an expression of `state` and `event`."""

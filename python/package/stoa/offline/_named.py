@@ -108,7 +108,9 @@ class Recipe:
             for group, pinned in self.tables.items()
             if (cutoff := states[group].retained_from_us) is not None and cutoff != pinned.retained_from_us
         }
-        if checksum != self.checksum and (not erased or any(first_us < cutoff for cutoff in cutoffs.values())):
+        if checksum != self.checksum and (
+            not erased or any(first_us - tables[group].spec.span_us < at for group, at in cutoffs.items())
+        ):
             cause = f"retention has removed rows of {', '.join(cutoffs)}" if cutoffs else "its history has changed"
             raise Conflict(f"{name} cannot be reproduced: {cause}; build a new training set")
         if erased:

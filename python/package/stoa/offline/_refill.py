@@ -21,7 +21,8 @@ from ..errors import InvalidInput, Unavailable, _from_message
 from ._duckdb import DuckDB
 from ._files import DataFile
 from ._locate import open_tables
-from ._schema import TIME, GroupSpec, decode_supplied
+from ._refill_events import refill_events
+from ._schema import TIME, FeatureSpec, GroupSpec, decode_supplied
 from ._storage import Storage
 from ._table import Table
 from ._winners import Missing, Winners
@@ -91,6 +92,11 @@ class _Refill:
         self._notes = [f"the history has a gap {gap}" for gap in table.state.gaps if not gap.repaired]
 
     def run(self, now_us: int) -> RefillReport:
+        if self._target.aggregates:
+            written, notes = refill_events(
+                self._table, self._native, sorted(self._positions.values()), now_us, self._meter
+            )
+            return RefillReport(sum(file.rows for file in self._table.files), written, 0, 0, self._left_out, notes)
         # Opened first, so that an unavailable cluster is noticed before the long part.
         stored, expired = _native.StoredEvents(self._native), 0
         with closing(DuckDB(_MEMORY_LIMIT)) as engine:
@@ -178,9 +184,9 @@ def _check_keys(table: Table, target: GroupSpec) -> None:
 
 def _match_features(source: GroupSpec, target: GroupSpec) -> tuple[dict[int, int], dict[str, str]]:
     """The target's position for each position in the source, and the features that have none."""
-    wanted = {feature.name: feature for feature in target.features if not feature.dropped}
+    wanted = {feature.name: feature for feature in _writable(target) if not feature.dropped}
     positions, left_out = {}, {}
-    for feature in source.features:
+    for feature in _writable(source):
         if feature.dropped:
             continue
         if not (other := wanted.pop(feature.name, None)):
@@ -190,6 +196,10 @@ def _match_features(source: GroupSpec, target: GroupSpec) -> tuple[dict[int, int
         else:
             positions[feature.position] = other.position
     return positions, left_out | dict.fromkeys(wanted, "it is not in the history")
+
+
+def _writable(spec: GroupSpec) -> list[FeatureSpec]:
+    return spec.features[: min(spec.aggregates, default=None)]
 
 
 def _fits(found: str, wanted: str) -> bool:

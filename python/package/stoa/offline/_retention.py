@@ -16,7 +16,8 @@ _ORDERS_AT_ONCE = 1 << 20
 
 
 def apply_retention(table: Table, retention_us: int, now_us: int) -> None:
-    cutoff = now_us - retention_us
+    # Labels at the start of the retention period need the events of their windows.
+    cutoff = now_us - retention_us - table.spec.span_us
     files = [file for file in table.files if _may_be_older(file, cutoff)]
     if not files:
         return

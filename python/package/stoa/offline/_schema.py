@@ -16,6 +16,9 @@ TIME = pa.timestamp("us", "UTC")
 MONTH = "_month"
 """The partition column. It is in the table's schema but not in its files."""
 
+ORIGIN = "_aggregates"
+"""In a feature group with aggregates: the stream and offset of an event, if its writer gave them."""
+
 Source = Literal["stream", "baseline", "backfill"]
 
 _DETAILS = [
@@ -60,6 +63,20 @@ class FeatureSpec:
         return record_batch(_native.decode_value(self.type, bytes.fromhex(self.default))).column(0)
 
 
+@dataclass(frozen=True)
+class AggregateSpec:
+    position: int
+    function: str
+    of: int | None
+    limit: int | None
+    window_us: int
+    hop_us: int
+    filter_sql: str | None
+    """See `Filter::sql` in protocol/src/expression/filter.rs."""
+    inputs: list[int]
+    """The positions of the features that it depends on."""
+
+
 class GroupSpec:
     """A feature group's definition, from `_native.Group.definition`. `definition` can be stored as JSON."""
 
@@ -76,6 +93,9 @@ class GroupSpec:
             FeatureSpec(position, one["name"], one["type"], one["quantized"], one["dropped"], one["default"])
             for position, one in enumerate(definition["features"])
         ]
+        self.aggregates = {one["position"]: AggregateSpec(**one) for one in definition.get("aggregates", ())}
+        self.span_us: int = max((one.window_us + one.hop_us for one in self.aggregates.values()), default=0)
+        """The greatest age at which an event counts in an aggregate."""
 
     @cached_property
     def schema(self) -> pa.Schema:

@@ -88,6 +88,9 @@ class Spark:
     def explode(self, array: str) -> str:
         return f"explode({array})"
 
+    def collect(self, item: str, rank: str) -> str:
+        return f"transform(sort_array(collect_list(struct({rank} AS r, {item} AS item))), one -> one.item)"
+
     def fold(self, item: str, step: str) -> str:
         items = f"sort_array(collect_list({item}))"
         return f"aggregate(slice({items}, 2, size({items})), element_at({items}, 1), (state, event) -> {step})"

@@ -168,10 +168,16 @@ def _check_gaps(tables: Mapping[str, Table]) -> None:
 
 def _check_retention(tables: Mapping[str, Table], job: Job) -> None:
     for group, table in tables.items():
-        if job.table.rows and (start := table.state.retained_from_us) is not None and job.table.first_us < start:
+        start = table.state.retained_from_us
+        if job.table.rows and start is not None and job.table.first_us < start:
             raise InvalidInput(
                 f"the labels start at {format_time(job.table.first_us)}, but retention has removed the history of "
                 f"{group} before {format_time(start)}; leave out the earlier labels"
+            )
+        if job.table.rows and start is not None and job.table.first_us < (whole := start + table.spec.span_us):
+            raise InvalidInput(
+                f"retention has removed events of {group} that its aggregates need for labels before "
+                f"{format_time(whole)}; leave out the earlier labels"
             )
 
 

@@ -67,7 +67,7 @@ pub struct Written {
 /// Write rows
 ///
 /// The newest event time wins. Omitted features are unchanged. If any row is invalid, no rows are written. After a
-/// cluster error, some rows may have been written; resend all of them.
+/// cluster error, some rows may have been written; resend all of them. Aggregates count a resent row again.
 #[utoipa::path(post, path = "/v1/groups/{project}/{name}/write", tag = "rows", params(Named), request_body = WriteRequest,
     responses((status = 200, description = "Written", body = Written)))]
 pub(super) async fn write_rows(asker: Asker, At(named): At<Named>, sent: Sent) -> Answer<Written> {

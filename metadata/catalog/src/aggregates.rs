@@ -1,0 +1,80 @@
+//! The sources, rewinds and mirrors that are refused because aggregates would miscount events.
+
+use stoa_protocol::source::{Deletes, RecordFormat, SourceDefinition, StartPosition};
+use stoa_protocol::source_status::TOPIC_RECREATED;
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup};
+
+use crate::{Catalog, KnownSource, bad, refuse};
+
+impl Catalog {
+    pub(crate) fn check_aggregated_source(
+        &self,
+        source: &SourceDefinition,
+        group: &FeatureGroup,
+    ) -> Result<(), ErrorBody> {
+        if !group.has_aggregates() {
+            return Ok(());
+        }
+        let refusal =
+            |why: &str| bad(format!("source {}: {} has aggregates, so {why}", source.full_name(), source.group));
+        if source.format == RecordFormat::Debezium || matches!(source.deletes, Deletes::When(_)) {
+            return refusal("it needs a topic of events, without updates or deletes");
+        }
+        if self
+            .sources_of(group.id)
+            .any(|other| other.definition.name != source.name && other.definition.topic == source.topic)
+        {
+            return refusal("only one of its sources can read each topic");
+        }
+        let is_mapped = |at| source.fields.iter().any(|(name, _)| group.feature(name) == Some(at));
+        if group.aggregates().any(|(at, _)| is_mapped(at)) {
+            return refusal("`fields` can map only its keys and `features`");
+        }
+        Ok(())
+    }
+
+    /// A mirror copies rows and then replays changes that those may already include.
+    pub(crate) fn check_aggregates_unmirrored(&self) -> Result<(), ErrorBody> {
+        for group in self.groups().map(|known| &known.group).filter(|group| group.has_aggregates()) {
+            let projects = self.grants_of(group).map(|grant| &grant.to).chain([&group.project]);
+            for location in projects.map(|project| self.location(project).definition) {
+                if let Some(cluster) = location.clusters().find(|cluster| *cluster != self.primary(&group.project)) {
+                    let name = group.full_name();
+                    let message = format!(
+                        "{name} has aggregates, so cluster {cluster} cannot mirror it; ingest its events there too"
+                    );
+                    return refuse(ErrorCode::Conflict, message);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// A key skips every record before the last one that it has counted. A rewind is therefore right only if it repeats
+    /// records that the source has read, which a stopped source may need.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Conflict`] if the source feeds aggregates and the rewind could miscount events.
+    pub fn check_rewind(&self, source: &KnownSource, to: StartPosition) -> Result<(), ErrorBody> {
+        if !self.group(source.group).is_some_and(|known| known.group.has_aggregates()) {
+            return Ok(());
+        }
+        let why = match (&source.stopped, source.definition.start, to) {
+            (None, ..) => {
+                "it can be rewound only after it has stopped. To count again, define a new version of the feature group"
+            }
+            (Some(reason), ..) if reason.contains(TOPIC_RECREATED) => {
+                "it would take the recreated topic's records for repeats. Use a topic with another name"
+            }
+            (_, StartPosition::Time(start), StartPosition::Time(to)) if to < start => BEFORE_START,
+            (_, StartPosition::Time(_) | StartPosition::Latest, StartPosition::Earliest) => BEFORE_START,
+            _ => return Ok(()),
+        };
+        refuse(ErrorCode::Conflict, format!("source {} feeds aggregates, so {why}", source.definition.full_name()))
+    }
+}
+
+const BEFORE_START: &str = "it cannot be rewound to before its `start`. Give a later time";
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,43 @@
+//! Window aggregates: their definition, and the state that each key keeps for them.
+//!
+//! A feature group with aggregates has three runs of features: the fields of its events, one feature per aggregate, and
+//! the hidden [`STATE_FEATURE`]. Since the state is an ordinary value of the row, snapshots, splits and backups need to
+//! know nothing about it. The formats are in `docs/internals/aggregates.md`.
+//!
+//! Start reading at [`Aggregate`], then [`State`] for writes and [`StateReader`] for reads.
+
+mod definition;
+mod events;
+mod layout;
+mod ordinal;
+mod read;
+mod schema;
+mod state;
+#[cfg(test)]
+mod tests;
+
+pub use definition::{Aggregate, Function};
+pub use events::{EventBatch, Origin};
+pub use layout::Layout;
+pub use read::{StateReader, words_of};
+pub use schema::{STATE_FEATURE, aggregates_of, state_feature, writable_count};
+pub use state::State;
+
+const SECOND_US: i64 = 1_000_000;
+
+/// Maximum number of aggregates in a feature group. Each event updates all of them.
+pub const AGGREGATES_MAX: usize = 128;
+/// The shortest window: one minute.
+pub const WINDOW_US_MIN: i64 = 60 * SECOND_US;
+/// The longest window: 366 days.
+pub const WINDOW_US_MAX: i64 = 366 * 86_400 * SECOND_US;
+/// Maximum number of hops in a window. The cost of a write grows with it.
+pub const HOPS_MAX: i64 = 200;
+/// Maximum `limit` of `last` and `distinct`.
+pub const VALUES_MAX: u16 = 1_000;
+/// Maximum size of a string that `last` keeps. It bounds the state of a key.
+pub const LAST_STRING_BYTES_MAX: usize = 256;
+/// Maximum number of streams whose offsets a key remembers. Beyond it, the stream with the oldest events is forgotten.
+pub const MARKS_MAX: usize = 512;
+/// Maximum number of partitions of a topic that is aggregated. It leaves marks for other topics and for refills.
+pub const TOPIC_PARTITIONS_MAX: usize = MARKS_MAX / 2;

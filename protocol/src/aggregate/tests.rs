@@ -1,0 +1,114 @@
+use proptest::prelude::*;
+
+use super::*;
+use crate::{Feature, FeatureGroup, FeatureType as T, KeyType, OnExpired, RowBatchBuilder, Ttl, Value, Wire};
+
+const MINUTE_US: i64 = WINDOW_US_MIN;
+
+/// Aggregates over one minute of one field.
+fn group(ty: T, functions: &[Function]) -> FeatureGroup {
+    let mut group = FeatureGroup::simple(1, "events", &[("id", KeyType::Int64)], &[("value", ty)]);
+    let aggregates = Vec::from_iter(functions.iter().map(|function| Aggregate::new(*function, Some(0), MINUTE_US)));
+    for one in &aggregates {
+        group.features.push(Feature::new(one.function.name(), one.result_type(&group.features).unwrap()));
+    }
+    group.features.push(state_feature(&aggregates));
+    FeatureGroup { ttl: Some(Ttl { after_us: 2 * MINUTE_US, on_expired: OnExpired::Expire }), ..group }
+}
+
+fn layout(group: &FeatureGroup) -> Layout {
+    Layout::new(&group.features).unwrap().unwrap()
+}
+
+/// Adds events, whose times are in seconds, at time 0.
+fn add(state: &mut State<'_>, group: &FeatureGroup, events: impl IntoIterator<Item = (i64, Value)>) {
+    let mut builder = RowBatchBuilder::new(group, &[0]);
+    events.into_iter().for_each(|(at, value)| builder.upsert(b"key", at * SECOND_US, 0, &[value]).unwrap());
+    let batch = builder.finish().unwrap();
+    let events = EventBatch::new(&layout(group), &batch);
+    (0..batch.rows()).for_each(|row| state.add(&events, row, 0));
+}
+
+#[test]
+fn the_stored_format_does_not_change() {
+    let group = group(T::Int32, &[Function::Mean, Function::Max, Function::Last(1), Function::Distinct(2)]);
+    let layout = layout(&group);
+    let mut state = State::new(&layout);
+    add(&mut state, &group, [(7, Value::Int(-3)), (1, Value::Int(5))]);
+    assert!(state.advance(Origin { stream: 8, offset: 9 }, 10));
+    let sections: [&[i64]; 5] = [
+        &[13, 15, 19],
+        &[65_000_000, 2, 2, 0, 5, 70_000_000, 1, -3, -1, -3],
+        &[7_000_000, -3],
+        &[7_000_000, -3, 1_000_000, 5],
+        &[8, 9, 10],
+    ];
+    assert_eq!(Vec::from_iter((0..).map_while(words_of(state.bytes()))), sections.concat());
+    let last = aggregates_of(&group.features)[2].to_bytes();
+    assert_eq!(last, [6, 1, 0, 1, 0, 0, 0, 135, 147, 3, 0, 0, 0, 0, 64, 75, 76, 0, 0, 0, 0, 0, 0]);
+    assert_eq!(Origin::of_record("", 0, 1).encode(), 0x2d06_8005_38d3_94c2_0000_0000_0000_0001_u128.to_be_bytes());
+    assert_eq!(FeatureGroup::from_bytes(&group.to_bytes()), Ok(group));
+}
+
+#[test]
+fn a_sum_is_null_while_it_overflows() {
+    let huge = [
+        (T::Int64, Value::Int(i64::MAX)),
+        (T::Float64, Value::Float64(f64::MAX)),
+        (T::Decimal128 { scale: 0 }, Value::Decimal128(10_i128.pow(38) - 1)),
+    ];
+    for (ty, value) in huge {
+        let group = group(ty, &[Function::Sum]);
+        let layout = layout(&group);
+        let mut state = State::new(&layout);
+        add(&mut state, &group, [0, 0, 5].map(|at| (at, value.clone())));
+        let sum = |at: i64| layout.values(&group.features, state.bytes(), at * SECOND_US).remove(0);
+        assert_eq!((sum(64), Value::decode(ty, &sum(65).unwrap())), (None, Ok(value)));
+    }
+}
+
+#[test]
+fn the_state_reaches_its_bound_and_stays_there() {
+    let group = group(T::String, &[Function::Count, Function::Last(3), Function::Distinct(4)]);
+    let layout = layout(&group);
+    let mut state = State::new(&layout);
+    add(&mut state, &group, (-100..900).map(|at| (at, Value::String(format!("{at:LAST_STRING_BYTES_MAX$}")))));
+    assert!((0..600).all(|stream| state.advance(Origin { stream, offset: 0 }, stream as i64)));
+    assert_eq!(state.bytes().len(), layout.bytes_max() + MARKS_MAX * Layout::MARK_BYTES);
+    assert!((600 - MARKS_MAX as u64..600).all(|stream| !state.advance(Origin { stream, offset: 0 }, 0)));
+    assert_eq!(layout.check_state(&group.features, state.bytes()), Ok(()));
+}
+
+proptest! {
+    #[test]
+    fn a_damaged_state_is_read_safely_and_is_well_formed_after_a_write(
+        damage in prop::collection::vec((0..30_usize, prop_oneof![-2..40_i64, any::<i64>()]), 0..4),
+        cut in prop_oneof![Just(0), 0..200_usize],
+        now_us: i64,
+    ) {
+        let group = group(T::String, &[Function::Count, Function::Last(3), Function::Distinct(4)]);
+        let (layout, events) = (layout(&group), [0, 9, 20].map(|at| (at, Value::String("x".repeat(at as usize)))));
+        let mut state = State::new(&layout);
+        add(&mut state, &group, events.clone());
+        let mut bytes = state.bytes()[..state.bytes().len() - cut].to_vec();
+        for (at, value) in damage {
+            bytes.as_chunks_mut().0.get_mut(at).into_iter().for_each(|word| *word = value.to_le_bytes());
+        }
+        layout.values(&group.features, &bytes, now_us);
+        state.load(bytes.len(), |to| to.copy_from_slice(&bytes));
+        add(&mut state, &group, events);
+        prop_assert!(State::new(&layout).load(state.bytes().len(), |to| to.copy_from_slice(state.bytes())));
+    }
+
+    #[test]
+    fn a_damaged_definition_is_refused_or_usable(at in 0..90_usize, byte: u8) {
+        let mut group = group(T::Int32, &[Function::Mean, Function::Max, Function::Last(1), Function::Distinct(2)]);
+        group.features[5].default.as_mut().unwrap()[at] = byte;
+        if group.check().is_ok() {
+            let layout = layout(&group);
+            let mut state = State::new(&layout);
+            add(&mut state, &group, [(0, Value::Int(1))]);
+            prop_assert_eq!(layout.check_state(&group.features, state.bytes()), Ok(()));
+        }
+    }
+}

@@ -1,0 +1,196 @@
+"""Window aggregates as of each label, as SQL for any `Engine`. The online rules are in protocol/src/aggregate.
+
+Joining each label with the events of its window would take quadratic time for a busy key. Time is therefore cut into
+hops. An event's *tile* is the hop of its event time. Its *slot* is the hop of its `_clock`, the time from which labels
+may use it. All labels of a key in one slot share the events of earlier slots, which are summarized once. A running
+aggregate then adds the events of the slot itself.
+"""
+
+import hashlib
+from collections.abc import Iterable, Sequence
+
+from ._join_engine import NARROW_TYPES, Engine, same_keys
+from ._schema import ORIGIN, AggregateSpec, GroupSpec
+from ._table import Table
+
+IS_EVENT = "NOT _deleted AND _source <> 'baseline'"
+"""A baseline only repeats the newest event of each key."""
+
+_FUTURE_US = 300_000_000
+
+
+def origin_of(table: Table) -> str:
+    """SQL for an event's stream and offset, as 32 hexadecimal digits.
+
+    Without its own, an event gets one from the table and its `_order`, with a stream for each block of 2^40. A refill
+    sends that origin, so the archived copy of a refilled event is recognized as a repeat.
+    """
+    prefix, order = hashlib.sha256(table.id.encode()).hexdigest()[:10].upper(), "lpad(hex(_order), 16, '0')"
+    return f"coalesce(hex({ORIGIN}), concat('{prefix}', substr({order}, 1, 6), {order}))"
+
+
+def events_of(
+    engine: Engine, spec: GroupSpec, table: Table, rows: str, aggregates: Sequence[AggregateSpec], as_served: bool
+) -> str:
+    """The events among the rows of a table. `_value_N` is the input of aggregate N, or null if it skips the event."""
+    event, arrival = engine.microseconds("_event_time"), engine.microseconds("_arrival_time")
+    clock = f"greatest({arrival} + {_FUTURE_US}, {event}) - {_FUTURE_US}" if as_served else event
+    kept = {f"_key_{at}": engine.quote(name) for at, name in enumerate(spec.keys)}
+    kept |= {"_event": event, "_arrival": arrival, "_clock": clock, "_order": "_order", "_origin": origin_of(table)}
+    columns = [f"{value} AS {name}" for name, value in kept.items()]
+    for position in sorted({position for one in aggregates for position in one.inputs}):
+        kind, value = spec.features[position].type, engine.quote(spec.features[position].name)
+        if kind.startswith("Float"):
+            value = _finite(f"CASE WHEN {value} = 0 THEN 0 ELSE {value} END")
+        field = f"hex({value})" if kind == "String" else f"CAST({value} AS DOUBLE)" if "Decimal" in kind else value
+        columns += [f"{value} AS _input_{position}", f"{field} AS _field_{position}"]
+    values = [
+        f"CASE WHEN {one.filter_sql or 'TRUE'} THEN {1 if one.of is None else f'_input_{one.of}'} END"
+        f" AS _value_{one.position}"
+        for one in aggregates
+    ]
+    return f"(SELECT {', '.join([*kept, *values])} FROM (SELECT {', '.join(columns)} FROM {rows} h WHERE {IS_EVENT}) h)"
+
+
+def aggregate(engine: Engine, spec: GroupSpec, aggregates: Sequence[AggregateSpec], labels: str, events: str) -> str:
+    """Stores each label's `_row`, and for aggregate N its `_value_N`, `_count_N` of inputs and latest `_arrival_N`."""
+    keys = [f"_key_{at}" for at in range(len(spec.keys))]
+    names = ", ".join(keys)
+    spans = f"SELECT {names}, min(_time) AS _first, max(_time) AS _last FROM {labels} l GROUP BY {names}"
+    needed = f"""(
+        SELECT e.* FROM {events} e JOIN ({spans}) s ON {same_keys(keys, "e", "s")}
+        WHERE e._event >= s._first - {spec.span_us} AND e._clock <= s._last)"""
+    # A worker that restarts sends some events again. The store skips them, but history has them.
+    events = engine.store(f"SELECT * FROM {_top(needed, f'{names}, _event, _origin', '_order', 1)} e")
+    windows: dict[tuple[int, int], list[AggregateSpec]] = {}
+    for one in aggregates:
+        windows.setdefault((one.window_us, one.hop_us), []).append(one)
+    parts = []
+    for (window_us, hop_us), members in windows.items():
+        window = _Window(engine, spec, keys, labels, events, window_us=window_us, hop_us=hop_us)
+        queries = [window.totals(members)]
+        queries += [window.distinct(one) for one in members if one.function == "distinct"]
+        queries += [window.last(one) for one in members if one.function == "last"]
+        parts += [engine.store(query) for query in queries]
+    result = engine.store(f"SELECT * FROM {parts[0]} {' '.join(f'JOIN {part} USING (_row)' for part in parts[1:])}")
+    engine.drop(events, *parts)
+    return result
+
+
+class _Window:
+    """Queries for the aggregates of one window and hop. Each has one row per label."""
+
+    def __init__(
+        self, engine: Engine, spec: GroupSpec, keys: list[str], labels: str, events: str, *, window_us: int, hop_us: int
+    ) -> None:
+        self._engine, self._spec, self._keys = engine, spec, keys
+        self._window_us, self._hop_us = window_us, hop_us
+        self._slot = ", ".join([*keys, "_slot"])
+        self._labels = f"(SELECT *, {_floor('_time', hop_us)} AS _slot FROM {labels} l)"
+        tiled = f"SELECT *, {_floor('_event', hop_us)} AS _tile, {_floor('_clock', hop_us)} AS _slot FROM {events} e"
+        self._events = f"(SELECT * FROM ({tiled}) e WHERE _tile >= _slot - {window_us})"
+
+    def totals(self, aggregates: Sequence[AggregateSpec]) -> str:
+        """Counts and arrivals of all aggregates, and the values of those that keep no list."""
+        partials, results = {}, ["_row"]
+        for one in aggregates:
+            count, value, arrival = (f"_{name}_{one.position}" for name in ("count", "value", "arrival"))
+            partials[count] = "sum", f"CASE WHEN {value} IS NULL THEN 0 ELSE 1 END"
+            partials[arrival] = "max", f"CASE WHEN {value} IS NOT NULL THEN _arrival END"
+            counted = f"CAST(coalesce({count}, 0) AS BIGINT)"
+            results += [f"{counted} AS {count}", arrival]
+            if one.function == "count":
+                results.append(f"{counted} AS {value}")
+            elif one.function in ("min", "max"):
+                partials[value] = one.function, value
+                results.append(value)
+            elif one.function in ("sum", "mean"):
+                kind = self._type_of(one)
+                partials[value] = "sum", f"CAST({value} AS DECIMAL(38, 0))" if kind.startswith("Int") else value
+                mean = _finite(f"CAST({value} AS DOUBLE) / nullif({counted}, 0)")
+                results.append(f"{_sum(value, kind) if one.function == 'sum' else mean} AS {value}")
+        slot, functions = self._slot, {name: function for name, (function, _) in partials.items()}
+        inputs = ", ".join(f"{value} AS {name}" for name, (_, value) in partials.items())
+        merged = ", ".join(f"{function}({name}) AS {name}" for name, function in functions.items())
+        events = f"(SELECT {slot}, _tile, _clock, {inputs} FROM {self._events} e)"
+        tiles = f"(SELECT {slot}, _tile, {merged} FROM {events} e GROUP BY {slot}, _tile)"
+        earlier = f"(SELECT {slot}, {merged} FROM {self._earlier(tiles, partials)} e GROUP BY {slot})"
+        return f"SELECT {', '.join(results)} FROM {self._running(self._union(earlier, events, partials), functions)} r"
+
+    def distinct(self, one: AggregateSpec) -> str:
+        slot, value, limit = self._slot, f"_value_{one.position}", one.limit or 0
+        events = f"(SELECT * FROM {self._events} e WHERE {value} IS NOT NULL)"
+        # A tile with more values than the limit saturates every window that includes it.
+        tiles = _top(f"(SELECT DISTINCT {slot}, _tile, {value} FROM {events} e)", f"{slot}, _tile", value, limit)
+        seen = self._union(self._earlier(tiles, [value]), events, [value])
+        first = f"(SELECT {slot}, min(_clock) AS _clock, 1 AS _new FROM {seen} s GROUP BY {slot}, {value})"
+        count = f"CAST(least(coalesce(_new, 0), {limit}) AS BIGINT)"
+        return f"SELECT _row, {count} AS {value} FROM {self._running(first, {'_new': 'sum'})} r"
+
+    def last(self, one: AggregateSpec) -> str:
+        slot, value, limit, engine = self._slot, f"_value_{one.position}", one.limit or 0, self._engine
+        columns, newest = ["_event", value], f"_event DESC, {value} DESC"
+        events = f"(SELECT {slot}, _tile, _clock, _event, {value} FROM {self._events} e WHERE {value} IS NOT NULL)"
+        earlier = _top(self._earlier(_top(events, f"{slot}, _tile", newest, limit), columns), slot, newest, limit)
+        candidates = f"""(
+            SELECT l._row, e._event, e.{value} FROM {self._labels} l JOIN {self._union(earlier, events, columns)} e
+            ON {same_keys([*self._keys, "_slot"], "l", "e")} AND e._clock <= l._time)"""
+        item = f"CAST({value} AS {kind})" if (kind := NARROW_TYPES.get(self._type_of(one))) else value
+        lists = f"""
+            SELECT _row, {engine.collect(item, "_rank")} AS _items
+            FROM {_top(candidates, "_row", newest, limit)} c GROUP BY _row"""
+        return f"""
+            SELECT l._row, coalesce(_items, {engine.array("")}) AS {value}
+            FROM {self._labels} l LEFT JOIN ({lists}) r ON l._row = r._row"""
+
+    def _type_of(self, one: AggregateSpec) -> str:
+        return self._spec.features[one.of or 0].type
+
+    def _earlier(self, tiles: str, columns: Iterable[str]) -> str:
+        """For each slot with labels, the rows of earlier slots whose tiles are in its window."""
+        # They are in its block or the one before, which makes this an equijoin however long the history is.
+        block_us = self._window_us + self._hop_us + _FUTURE_US
+        slots = f"""
+            SELECT DISTINCT {self._slot}, {_floor("_slot", block_us)} - _back AS _block
+            FROM {self._labels} l CROSS JOIN (VALUES (0), ({block_us})) AS b(_back)"""
+        chosen = [*(f"s.{name}" for name in [*self._keys, "_slot"]), *(f"t.{name}" for name in columns)]
+        return f"""(
+            SELECT {", ".join(chosen)} FROM ({slots}) s JOIN {tiles} t
+            ON {same_keys(self._keys, "s", "t")} AND s._block = {_floor("t._slot", block_us)}
+            AND t._slot < s._slot AND t._tile >= s._slot - {self._window_us})"""
+
+    def _union(self, earlier: str, events: str, columns: Iterable[str]) -> str:
+        """The events of each slot, and at its start what it takes from earlier ones."""
+        names = ", ".join([self._slot, *columns])
+        return f"(SELECT {names}, _slot AS _clock FROM {earlier} e UNION ALL SELECT {names}, _clock FROM {events} e)"
+
+    def _running(self, rows: str, functions: dict[str, str]) -> str:
+        """For each label, a function of each column over the rows of its slot up to its time."""
+        merged = f"""
+            SELECT {self._slot}, _clock, CAST(NULL AS BIGINT) AS _row, {", ".join(functions)} FROM {rows} e UNION ALL
+            SELECT {self._slot}, _time, _row, {", ".join("NULL" for _ in functions)} FROM {self._labels} l"""
+        so_far = f"OVER (PARTITION BY {self._slot} ORDER BY _clock, _row NULLS FIRST ROWS UNBOUNDED PRECEDING)"
+        columns = ", ".join(f"{function}(m.{name}) {so_far} AS {name}" for name, function in functions.items())
+        return f"(SELECT * FROM (SELECT _row, {columns} FROM ({merged}) m) m WHERE _row IS NOT NULL)"
+
+
+def _top(rows: str, group: str, order: str, count: int) -> str:
+    """The first rows of each group, with their `_rank`."""
+    ranked = f"SELECT *, row_number() OVER (PARTITION BY {group} ORDER BY {order}) AS _rank FROM {rows} t"
+    return f"(SELECT * FROM ({ranked}) t WHERE _rank <= {count})"
+
+
+def _floor(time: str, step: int) -> str:
+    return f"({time} - ({time} % {step} + {step}) % {step})"
+
+
+def _finite(number: str) -> str:
+    return f"CASE WHEN abs({number}) < CAST('Infinity' AS DOUBLE) THEN {number} END"
+
+
+def _sum(total: str, kind: str) -> str:
+    if kind.startswith("Int"):
+        return f"try_cast(coalesce({total}, 0) AS BIGINT)"
+    if kind.startswith("Float"):
+        return _finite(f"coalesce({total}, 0)")
+    return f"coalesce({total}, CAST(0 AS {kind.replace('Decimal128(', 'DECIMAL(38, ')}))"

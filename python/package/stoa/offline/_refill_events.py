@@ -1,0 +1,84 @@
+"""Fills the aggregates of a feature group by replaying the events of a history table.
+
+Every event is sent with its origin, in order. Repeating a refill therefore counts nothing twice, and neither does a
+Kafka source that later reads the same records.
+"""
+
+from contextlib import closing
+
+import numpy as np
+import pyarrow as pa
+
+from .. import _native
+from .._encodings import plain_array
+from .._progress import Meter
+from ..errors import Conflict, InvalidInput, Unavailable, _from_message
+from ._duckdb import DuckDB
+from ._join_aggregates import IS_EVENT, origin_of
+from ._schema import ORIGIN, GroupSpec
+from ._state import format_time
+from ._table import Table
+
+_MEMORY_LIMIT = "1GiB"
+_BATCH_ROWS = 65_536
+
+
+def refill_events(
+    table: Table, group: _native.Group, positions: list[int], now_us: int, meter: Meter
+) -> tuple[int, list[str]]:
+    """`positions` are the group's features that the table has. Returns the number of events sent, and notes."""
+    target = GroupSpec(group.definition())
+    if table.spec.name == target.name:
+        # The feature group has counted all other events of its own history.
+        sent, notes = _replay(table, group, positions, "_source = 'backfill'", meter)
+        return sent, [*notes, "only backfilled events were sent; refill a new version to count all events again"]
+    _check_table(table, target, now_us)
+    if sources := group.sources():
+        raise Conflict(
+            f"{target.name} has the source {sources[0]}, and would skip all events before those that it has read; "
+            "refill a new version before you define its source"
+        )
+    result = _replay(table, group, positions, IS_EVENT, meter)
+    if sources := group.sources():
+        raise Conflict(f"source {sources[0]} was defined during the refill, so {target.name} may have skipped events")
+    return result
+
+
+def _check_table(table: Table, target: GroupSpec, now_us: int) -> None:
+    name = table.spec.name
+    if not table.spec.aggregates:
+        raise InvalidInput(
+            f"{name} has no aggregates, so its history can repeat events; export the distinct events and load them"
+        )
+    if table.state.open_gaps:
+        raise Conflict(f"the history of {name} lacks events; accept that with `stoa history gaps {name} --accept`")
+    if (start := table.state.retained_from_us) is not None and start > now_us - target.span_us:
+        raise InvalidInput(
+            f"retention has removed the events of {name} before {format_time(start)}; shorten the window"
+        )
+
+
+def _replay(
+    table: Table, group: _native.Group, positions: list[int], condition: str, meter: Meter
+) -> tuple[int, list[str]]:
+    if not table.files:
+        return 0, []
+    target, done = GroupSpec(group.definition()), 0
+    names = [*target.keys, "_event_time", *(target.features[at].name for at in positions)]
+    with closing(DuckDB(_MEMORY_LIMIT)) as engine, closing(_native.EventWriter(group)) as writer:
+        scan = engine.scan(table, table.files, [*names, ORIGIN, "_sequence", "_order", "_deleted", "_source"])
+        [(total,)] = engine.fetch(f"SELECT count(*) FROM {scan} WHERE {condition}")
+        query = f"""
+            SELECT {", ".join(map(engine.quote, names))}, _sequence, unhex({origin_of(table)}) AS _origin
+            FROM {scan} WHERE {condition} ORDER BY _origin, _order"""
+        for rows in engine.read(query, _BATCH_ROWS) if total else ():
+            columns = {name: plain_array(rows[name]) for name in names} | {ORIGIN: plain_array(rows["_origin"])}
+            sequences = rows["_sequence"].to_numpy().view(np.uint64)
+            if not writer.write(pa.record_batch(columns), [*positions, len(target.features) - 1], sequences, False):
+                break
+            done += len(rows)
+            meter.show(("loading", done, total))
+        failure, note = writer.finish()
+    if failure:
+        raise _from_message(f"{failure}. The refill is incomplete; running it again is safe", Unavailable)
+    return done, [note] if note else []

@@ -1,0 +1,134 @@
+"""Online reads, scans, training sets and a brute-force model agree on random events."""
+
+import math
+import random
+import time
+from datetime import date
+from decimal import Decimal
+
+import pyarrow as pa
+import pytest
+
+from offline_support import all_rows, append, create_table
+from stoa import Aggregate
+from stoa.offline._storage import Storage
+from stoa.offline._table import Table
+from training_support import pins_of, times
+
+SECOND_US = 10**6
+TTL_US = 12 * 3600 * SECOND_US
+KEYS = range(6)
+FIELDS = {
+    "units": ("Int32", [-(2**31), -2, 0, 1, 2, 3, 2**31 - 1]),
+    "big": ("Int64", [-(2**62), 5, 2**62]),
+    "ratio": ("Float32", [-1.5, -0.0, 0.0, 0.25, 8.0, math.nan, math.inf]),
+    "score": ("Float64", [-0.7, 0.1, 1e3 / 3, -math.inf]),
+    "price": ("Decimal128(2)", [Decimal("-0.10"), Decimal("0.10"), Decimal("19.99")]),
+    "day": ("Date", [date(1960, 1, 1), date(2020, 2, 29)]),
+    "kind": ("String", ["", "a", "B", "it's \\", "größer als acht Bytes"]),
+    "flag": ("Bool", [False, True]),
+}
+NUMBERS = ["units", "big", "ratio", "score", "price"]
+INPUTS = {"sum": NUMBERS, "mean": NUMBERS, "min": [*NUMBERS, "day"], "max": [*NUMBERS, "day"]}
+INPUTS |= {"count": [None, *FIELDS], "distinct": [*FIELDS], "last": [name for name in FIELDS if name != "price"]}
+FILTERS = {
+    None: lambda e: True,
+    "flag OR units BETWEEN -2 AND 1": lambda e: e["flag"] or e["units"] in (-2, 0, 1),
+    "kind NOT IN ('it''s \\', '') AND price >= 0.1": lambda e: (
+        e["kind"] not in (None, "it's \\", "") and (e["price"] or 0) > 0
+    ),
+    "ratio IS NULL OR NOT kind < 'a'": lambda e: not is_value(e["ratio"]) or (e["kind"] or "") >= "a",
+}
+WINDOWS_S = [(3600, 300), (3600, 3600), (6 * 3600, 1800)]
+
+
+def is_value(value):
+    return value is not None and not (isinstance(value, float) and not math.isfinite(value))
+
+
+def model(aggregate, events, now_us):
+    """`events` are the eligible ones of one key."""
+    window, hop = (int(text[:-1]) * SECOND_US for text in (aggregate.window, aggregate.hop))
+    counted = [e for e in events if e["at"] >= (now_us - window) // hop * hop and FILTERS[aggregate.filter](e)]
+    pairs = [(e["at"], e[aggregate.of or "id"]) for e in counted if is_value(e[aggregate.of or "id"])]
+    values = [value for _, value in sorted(pairs, reverse=True)]
+    return {
+        "count": lambda: len(values),
+        "sum": lambda: sum(values) if -(2**63) <= sum(values) < 2**63 else None,
+        "mean": lambda: float(sum(values)) / len(values) if values else None,
+        "min": lambda: min(values, default=None),
+        "max": lambda: max(values, default=None),
+        "last": lambda: values[: aggregate.limit],
+        "distinct": lambda: min(len(set(values)), aggregate.limit),
+    }[aggregate.function]()
+
+
+def check(rows, labels, aggregates, events, clock):
+    """`clock` names the time from which an event is eligible."""
+    for row, (key, now_us) in zip(rows.to_pylist(), labels, strict=True):
+        eligible = [e for e in events if e["id"] == key and e[clock] <= now_us]
+        has_row = any(now_us - e["at"] < TTL_US + (clock == "at") for e in eligible)
+        for one in aggregates:
+            expected = model(one, eligible, now_us) if has_row else None
+            expected = pytest.approx(expected, rel=1e-9, abs=1e-9) if isinstance(expected, float) else expected
+            assert row[one.name] == expected, (one, key, now_us, clock)
+
+
+def draw(seed, now_us):
+    """Three consecutive seeds cover each function with each type. Many times are equal, or at the edge of a hop."""
+    chance, aggregates = random.Random(seed), []
+    for function, of in [(function, of) for function, inputs in INPUTS.items() for of in inputs][seed % 3 :: 3]:
+        window, hop = (f"{seconds}s" for seconds in chance.choice(WINDOWS_S))
+        limit = chance.choice([1, 3, 6]) if function in ("last", "distinct") else None
+        options = {"of": of, "limit": limit, "filter": chance.choice([None, *FILTERS])}
+        aggregates.append(Aggregate(f"a{len(aggregates)}", function, window=window, hop=hop, **options))
+
+    def moment():
+        step = 300 * SECOND_US
+        return (now_us // step - 1 - int(chance.expovariate(1 / 30))) * step + chance.choice([-1, 0, 0, 1, step // 2])
+
+    events = [
+        {"id": chance.choices(KEYS, [40, 20, 8, 3, 1, 0])[0], "at": moment(), "arrival": 0}
+        | {name: chance.choice([None, *values]) for name, (_, values) in FIELDS.items()}
+        for _ in range(300)
+    ]
+    labels = [(chance.choice(KEYS), moment() + chance.choice([0, 0, 0, TTL_US // 4, TTL_US])) for _ in range(150)]
+    return aggregates, events, labels
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_serving_and_training_agree_with_the_model(define, joiner, here, seed):
+    aggregates, events, labels = draw(seed, time.time_ns() // 1000)
+    types = {name: kind for name, (kind, _) in FIELDS.items()}
+    group, view = define(types, aggregates=aggregates, event_time="at", ttl="12h", history=True)
+    for part in (events[:1], events[1:100], events[100:]):
+        columns = {name: [event[name] for event in part] for name in ("id", *FIELDS)}
+        group.write(pa.table(columns | {"at": times([event["at"] for event in part])}))
+
+    # The model needs to know the hop in which the store was read.
+    while True:
+        now = time.time()
+        online, scanned = view.get({"id": KEYS}, max_age=0, timeout=60).to_arrow(), group.scan().to_arrow()
+        if (now - 1) // 150 == (time.time() + 1) // 150:
+            break
+    for rows, keys in ((online, KEYS), (scanned, scanned["id"].to_pylist())):
+        check(rows, [(key, int(now * SECOND_US)) for key in keys], aggregates, events, "arrival")
+    assert len(scanned) >= 4
+
+    group.history.flush()
+    definition, table = view._open().definition(), Table(Storage(group.history.location))
+    frame = {"id": [key for key, _ in labels], "t": times([at for _, at in labels])}
+    trained = joiner(definition, pins_of(table), frame)
+    check(trained, labels, aggregates, events, "at")
+    assert [trained[one.name].type for one in aggregates] == [online[one.name].type for one in aggregates]
+    assert len(all_rows(table)) == len(events)
+
+    # The same events arrive early or late, and some of them twice.
+    chance, rows = random.Random(seed), []
+    for offset, event in enumerate(events):
+        event["arrival"] = event["at"] + chance.choice([-300, 0, 0, 10, 1000, 5000]) * SECOND_US
+        row = event | {"_event_time": event["at"], "_aggregates": offset.to_bytes(16, "big")}
+        rows += [row | {"_arrival_time": event["arrival"] + delay} for delay in chance.choice([[0], [0, 10**9]])]
+    delayed = create_table(here / "delayed", table.spec.definition)
+    append(delayed, sorted(rows, key=lambda row: row["_arrival_time"]))
+    check(joiner(definition, pins_of(delayed), frame, as_served=True), labels, aggregates, events, "arrival")

@@ -1,0 +1,156 @@
+//! Aggregates against a brute-force model, as time passes and through repeats, erasures and snapshots.
+
+#![allow(clippy::unwrap_used)] // a helper of a test may panic as the test may
+
+use std::collections::BTreeSet;
+
+use proptest::prelude::*;
+use stoa_protocol::aggregate::{Aggregate, Function, Origin, state_feature};
+use stoa_protocol::key::{KeyBlock, encode_key};
+use stoa_protocol::read::Projection;
+use stoa_protocol::{Feature, FeatureGroup, FeatureType, KeyType, LogIndex, OnExpired, RowBatchBuilder, Ttl, Value};
+use stoa_store::{Command, Outcome, Partition, PartitionReader, StoreOptions};
+
+const SECOND_US: i64 = 1_000_000;
+const TTL_US: i64 = 400 * SECOND_US;
+const KEYS: i64 = 3;
+
+#[derive(Debug, Clone)]
+enum Step {
+    /// The key, age in seconds and value of each event.
+    Write(Vec<(i64, i64, Option<i64>)>),
+    /// Sends the last events again.
+    Repeat(usize),
+    Pass(i64),
+    Erase(i64),
+    Restart,
+}
+
+#[derive(Clone, Copy)]
+struct Event {
+    origin: Origin,
+    key: i64,
+    at_us: i64,
+    value: Option<i64>,
+}
+
+fn group() -> FeatureGroup {
+    use Function::{Count, Distinct, Last, Max, Mean, Min, Sum};
+    // The second field is never written, so rows have per-value event times.
+    let fields = [("value", FeatureType::Int16), ("note", FeatureType::String)];
+    let (mut group, mut aggregates) = (FeatureGroup::simple(1, "g", &[("id", KeyType::Int64)], &fields), Vec::new());
+    for function in [Count, Sum, Mean, Min, Max, Last(3), Distinct(4)] {
+        for (window_s, filter) in [(60, None), (60, Some("value > 0".into())), (300, None)] {
+            let aggregate = Aggregate { filter, ..Aggregate::new(function, Some(0), window_s * SECOND_US) };
+            let ty = aggregate.result_type(&group.features).unwrap();
+            group.features.push(Feature::new(&format!("a{}", aggregates.len()), ty));
+            aggregates.push(aggregate);
+        }
+    }
+    group.features.push(state_feature(&aggregates));
+    FeatureGroup { ttl: Some(Ttl { after_us: TTL_US, on_expired: OnExpired::Expire }), ..group }
+}
+
+fn key(id: i64) -> Vec<u8> {
+    let mut key = Vec::new();
+    encode_key(&[KeyType::Int64], &[id.into()], &mut key).unwrap();
+    key
+}
+
+fn model(aggregate: &Aggregate, events: &[Event], now_us: i64) -> Value {
+    let start_us = (now_us - aggregate.window_us).div_euclid(aggregate.hop_us) * aggregate.hop_us;
+    let mut counted = Vec::from_iter(events.iter().filter_map(|event| Some((event.at_us, event.value?))));
+    counted.retain(|(at_us, value)| *at_us >= start_us && (aggregate.filter.is_none() || *value > 0));
+    counted.sort_unstable();
+    let (count, values) = (counted.len() as i64, counted.iter().rev().map(|(_, value)| *value));
+    match aggregate.function {
+        _ if events.iter().all(|event| event.at_us + TTL_US <= now_us) => Value::Null,
+        Function::Count => Value::Int(count),
+        Function::Sum => Value::Int(values.sum()),
+        Function::Mean if count == 0 => Value::Null,
+        Function::Mean => Value::Float64(values.sum::<i64>() as f64 / count as f64),
+        Function::Min => values.min().map_or(Value::Null, Value::Int),
+        Function::Max => values.max().map_or(Value::Null, Value::Int),
+        Function::Last(n) => Value::Array(values.take(n.into()).map(Value::Int).collect()),
+        Function::Distinct(n) => Value::Int(BTreeSet::from_iter(values).len().min(n.into()) as i64),
+    }
+}
+
+fn check(reader: &PartitionReader, group: &FeatureGroup, events: &[Event], erased_us: [i64; KEYS as usize]) {
+    let (features, mut keys) = ((0..group.features.len() as u16).collect(), KeyBlock::new());
+    (0..KEYS).for_each(|id| keys.push(&key(id)));
+    let rows = reader.read(&Projection { group: group.id, schema_version: 1, features }, &keys, LogIndex(0)).unwrap();
+    for (row, erased_us) in erased_us.into_iter().enumerate() {
+        let own = Vec::from_iter(events.iter().copied().filter(|of| of.key == row as i64 && of.at_us > erased_us));
+        for (at, aggregate) in group.aggregates() {
+            let found =
+                rows.value(at.into(), row).map(|bytes| Value::decode(group.features[usize::from(at)].ty, bytes));
+            assert_eq!(
+                found.unwrap_or(Ok(Value::Null)),
+                Ok(model(&aggregate, &own, reader.time_us())),
+                "{aggregate:?}"
+            );
+        }
+        assert_eq!(rows.value(group.features.len() - 1, row), None, "the state cannot be read");
+    }
+}
+
+fn run(steps: Vec<Step>) {
+    let (group, (mut partition, mut reader)) = (group(), Partition::new(StoreOptions::default()));
+    assert_eq!(partition.apply(LogIndex(1), &Command::Define(group.clone())), Outcome::Defined);
+    let (mut now_us, mut events, mut erased_us) = (-100 * SECOND_US, Vec::<Event>::new(), [i64::MIN; KEYS as usize]);
+    for (index, step) in (2..).zip(steps) {
+        let (mut batch, mut first) =
+            (RowBatchBuilder::new(&group, &[0, group.features.len() as u16 - 1]), events.len());
+        match step {
+            Step::Write(new) => events.extend((first as u64..).zip(new).map(|(number, (key, age_s, value))| Event {
+                origin: Origin { stream: number % 3, offset: number / 3 },
+                key,
+                at_us: now_us - age_s * SECOND_US,
+                value,
+            })),
+            Step::Repeat(count) => first = first.saturating_sub(count),
+            Step::Pass(us) => now_us += us,
+            Step::Erase(id) => {
+                erased_us[id as usize] =
+                    events.iter().filter(|of| of.key == id).map(|of| of.at_us).fold(now_us, i64::max);
+                batch.delete(&key(id), erased_us[id as usize], u64::MAX);
+            }
+            Step::Restart => {
+                let chunks =
+                    Vec::from_iter(partition.snapshot_with_deltas(None).filter_map(|part| part.unwrap().into_chunk()));
+                (partition, reader) = Partition::restore(StoreOptions::default(), chunks).unwrap();
+            }
+        }
+        // The leader drops erased events.
+        for event in events[first..].iter().filter(|event| event.at_us > erased_us[event.key as usize]) {
+            let values = [event.value.map_or(Value::Null, Value::Int), Value::Binary(event.origin.encode().into())];
+            batch.upsert(&key(event.key), event.at_us, 0, &values).unwrap();
+        }
+        let write = batch.finish().map(|batch| Command::Write { stamp_us: now_us, step: None, batch });
+        partition.apply(LogIndex(index), &write.unwrap_or(Command::Stamp { stamp_us: now_us }));
+        partition.check();
+        check(&reader, &group, &events, erased_us);
+    }
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let event = (0..KEYS, prop_oneof![9 => 0..70_i64, 1 => -300..500_i64], prop::option::weighted(0.9, -3..6_i64));
+    prop_oneof![
+        8 => prop::collection::vec(event, 1..12).prop_map(Step::Write),
+        3 => (1..30_usize).prop_map(Step::Repeat),
+        8 => prop::sample::select(&[5, 5, 10, 35, 200][..]).prop_map(|seconds| Step::Pass(seconds * SECOND_US)),
+        1 => Just(Step::Pass(5 * SECOND_US - 1)),
+        1 => (0..KEYS).prop_map(Step::Erase),
+        2 => Just(Step::Restart),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(100))]
+
+    #[test]
+    fn reads_agree_with_the_model(steps in prop::collection::vec(step(), 1..40)) {
+        run(steps);
+    }
+}
