@@ -38,6 +38,8 @@ pub struct Work {
     pub follower: bool,
     /// Whether partitions are split and merged.
     pub repartitions: bool,
+    /// Whether streams are ingested into aggregates.
+    pub aggregates: bool,
 }
 
 impl Work {
@@ -52,6 +54,7 @@ impl Work {
             teams: Chance::new(seed, "two teams").hits(400_000),
             follower: Chance::new(seed, "a follower").hits(400_000),
             repartitions: Chance::new(seed, "splits and merges").hits(400_000),
+            aggregates: Chance::new(seed, "aggregates").hits(300_000),
         }
     }
 
@@ -72,8 +75,10 @@ impl Work {
                 "teams" => work.teams = true,
                 "follower" => work.follower = true,
                 "repartitions" => work.repartitions = true,
+                "aggregates" => work.aggregates = true,
                 _ => {
-                    let known = "partial, mortal, catalog, loads, aging, teams, follower, repartitions or none";
+                    let known =
+                        "partial, mortal, catalog, loads, aging, teams, follower, repartitions, aggregates or none";
                     return Err(format!("there is no work named {name:?}: {known}"));
                 }
             }
@@ -82,7 +87,7 @@ impl Work {
     }
 
     /// Each kind by name, and whether it is in the plan.
-    pub fn kinds(&self) -> [(&'static str, bool); 8] {
+    pub fn kinds(&self) -> [(&'static str, bool); 9] {
         [
             ("partial rows", self.partial_per_million > 0),
             ("mortal clients", self.mortal),
@@ -92,18 +97,21 @@ impl Work {
             ("teams", self.teams),
             ("a follower", self.follower),
             ("splits and merges", self.repartitions),
+            ("aggregates", self.aggregates),
         ]
     }
 }
 
 impl fmt::Display for Work {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { partial_per_million, mortal, definitions, loads, aging, teams, follower, repartitions } = self;
+        let Self { partial_per_million, mortal, definitions, loads, aging, teams, follower, repartitions, aggregates } =
+            self;
         let percent = partial_per_million / 10_000;
         write!(
             f,
             "partial rows {percent} %, mortal clients {mortal}, catalog changes {definitions}, bulk loads {loads}, \
-             rows that expire {aging}, teams {teams}, a follower {follower}, splits and merges {repartitions}"
+             rows that expire {aging}, teams {teams}, a follower {follower}, splits and merges {repartitions}, \
+             aggregates {aggregates}"
         )
     }
 }

@@ -34,6 +34,7 @@ use crate::revive::{LIVENESS_LIMIT, revive};
 use crate::trace::Trace;
 use crate::workload::definer::Definer;
 use crate::workload::follower::Follower;
+use crate::workload::ingester::Ingester;
 use crate::workload::lives::work_in_lives;
 use crate::workload::loader::Loader;
 use crate::workload::moves::{MoveCounts, Operator};
@@ -197,6 +198,7 @@ async fn phases(world: &mut World, shared: &Shared, outcome: &mut Outcome) -> Re
     }
     let others = Others::begin(world, shared, &stop).await?;
     let follower = begin_follower(world, shared, &stop).await?;
+    let ingester = begin_ingester(world, shared, &stop).await?;
     // While teams keep each other out, nobody else may.
     let operator_client = world.client_as(world.plan.clients, ADMINISTRATOR).await.map_err(|e| e.to_string())?;
     let operator = Operator::new(operator_client.clone(), &world.plan, world.desk.clone(), world.trace.clone());
@@ -241,6 +243,10 @@ async fn phases(world: &mut World, shared: &Shared, outcome: &mut Outcome) -> Re
         let follower = world.pass_while(follower).await.map_err(|error| format!("the follower panicked: {error}"))?;
         world.pass_while(follower.finish(LIVENESS_LIMIT)).await?;
     }
+    if let Some(ingester) = ingester {
+        let ingester = world.pass_while(ingester).await.map_err(|error| format!("the ingester panicked: {error}"))?;
+        world.pass_while(ingester.finish(LIVENESS_LIMIT)).await?;
+    }
     if let Some(mut definer) = definer {
         world.pass_while(definer.finish(LIVENESS_LIMIT)).await?;
         for (number, client) in clients.iter().enumerate() {
@@ -270,6 +276,21 @@ async fn begin_follower(
     }
     let client = connect(world, world.plan.clients + 6).await?;
     Ok(Some(spawn_unwatched(Follower::new(client, shared.clone(), &world.plan).work(stop.clone()))))
+}
+
+async fn begin_ingester(
+    world: &mut World,
+    shared: &Shared,
+    stop: &Arc<AtomicBool>,
+) -> Result<Option<JoinHandle<Ingester>>, String> {
+    if !world.plan.work.aggregates {
+        return Ok(None);
+    }
+    let client = connect(world, world.plan.clients + 9).await?;
+    if world.plan.placement {
+        refresh_map(client.clone());
+    }
+    Ok(Some(spawn_unwatched(Ingester::new(client, shared.clone(), world.plan.seed).work(stop.clone()))))
 }
 
 async fn begin_repartitioner(

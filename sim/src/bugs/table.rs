@@ -14,6 +14,7 @@ use crate::plan::FaultKind::{
 };
 use crate::plan::{Least, Moves, Plan, Sizes, Work};
 use crate::scenarios;
+use crate::workload::ingester;
 
 const ABSENT: &str = "absent features keep their values";
 const BOUNDS: &str = "what is bounded stays in its bounds";
@@ -248,6 +249,10 @@ pub const BUGS: &[PlantedBug] = &[
         needs "splits and merges", |plan| repartitioned(plan, &[])),
     line!(MergeOneHalf, "node/src/placement/repartition/copy.rs", LINEARIZABLE, "a merge takes the rows of its first partition alone",
         needs "splits and merges", |plan| repartitioned(plan, &[])),
+    line!(CountRepeatedEvents, "store/src/group_writer/apply/events.rs", ingester::JUDGE, "aggregates count an event that is sent again",
+        needs "aggregates", aggregated),
+    line!(OneMarkForAllStreams, "store/src/group_writer/apply/events.rs", ingester::JUDGE, "aggregates skip the events of a stream that is behind another",
+        needs "aggregates", aggregated),
     line!(RetiredStaysFresh, "node/src/lib.rs", STALENESS, "a partition that was split or merged says that it is fresh",
         needs "splits and merges, a node with an old map", |plan| repartitioned(plan, &[CutPair, Loss])),
     line!(PassSourcesEarly, "client/src/changes.rs", CHANGES, "a change stream leaves partitions that were split or merged before their end",
@@ -347,6 +352,12 @@ fn repartitioned(plan: &mut Plan, faults: &[FaultKind]) {
     short(plan, faults);
     plan.pace = Duration::from_millis(10);
     plan.work.repartitions = true;
+}
+
+/// The same with streams that are ingested into aggregates.
+fn aggregated(plan: &mut Plan) {
+    short(plan, &[]);
+    plan.work.aggregates = true;
 }
 
 /// The same with automatic placement, for long enough that health reports must show a fault.

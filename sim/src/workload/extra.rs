@@ -43,6 +43,8 @@ pub struct ExtraCounts {
     pub merges: u64,
     /// Those of either that were given up.
     pub given_up: u64,
+    /// Events that aggregates skipped because they had counted them.
+    pub repeated_events: u64,
 }
 
 impl ExtraCounts {
@@ -56,6 +58,7 @@ impl ExtraCounts {
             "teams" => self.rights_changed > 1 && self.rights_judged > 0,
             "a follower" => self.followed > 0,
             "splits and merges" => self.splits + self.merges > 0,
+            "aggregates" => self.repeated_events > 0,
             _ => self.loaded_rows > 0,
         }
     }
@@ -82,6 +85,7 @@ impl std::ops::AddAssign for ExtraCounts {
         self.splits += other.splits;
         self.merges += other.merges;
         self.given_up += other.given_up;
+        self.repeated_events += other.repeated_events;
     }
 }
 
@@ -95,7 +99,8 @@ impl fmt::Display for ExtraCounts {
             "{partial_rows} partial rows; {deaths} clients died with {orphaned} rows under way; {definitions} definitions \
              taken, {refused_definitions} refused; {loaded_rows} rows loaded in {loads} runs of loads, {loads_failed} failed, \
              {loads_cut} cut; {aging_rows} rows that expire, read {aging_reads} times, {expired_reads} when they had; {rights_changed} changes of rights, {rights_judged} reads judged by them; \
-             {followed} batches followed, {gaps} gaps; {splits} splits, {merges} merges, {given_up} given up"
+             {followed} batches followed, {gaps} gaps; {splits} splits, {merges} merges, {given_up} given up; {} repeated events",
+            self.repeated_events
         )
     }
 }

@@ -5,6 +5,7 @@ mod ager;
 pub mod definer;
 mod extra;
 pub mod follower;
+pub mod ingester;
 mod levels;
 pub mod lives;
 pub mod loader;
