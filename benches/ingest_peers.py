@@ -1,6 +1,7 @@
 """The producer and the Redis baseline of `stoa-bench ingest`. Needs `pip install confluent-kafka redis[hiredis]`.
 
 ingest_peers.py produce BROKERS TOPIC FIRST_ID RECORDS RATE   RATE 0 is unlimited; otherwise prints latency probes
+ingest_peers.py events BROKERS TOPIC RECORDS KEYS             random keys, with times over the past week
 ingest_peers.py redis BROKERS TOPIC RECORDS SOCKET            prints a line when done, then waits for its input
 """
 
@@ -16,11 +17,15 @@ FEATURES = 8
 PROBES_PER_SECOND = 200
 
 
+def record_tails(seed: int) -> list[bytes]:
+    chosen = random.Random(seed)
+    values = [{f"f{n}": round(chosen.uniform(0, 1000), 3) for n in range(FEATURES)} for _ in range(65_521)]
+    return [json.dumps(value, separators=(",", ":"))[1:].encode() for value in values]
+
+
 def produce(brokers: str, topic: str, first: int, records: int, rate: int) -> None:
     producer = Producer({"bootstrap.servers": brokers, "compression.type": "lz4", "queue.buffering.max.messages": 0})
-    chosen = random.Random(first)
-    values = [{f"f{n}": round(chosen.uniform(0, 1000), 3) for n in range(FEATURES)} for _ in range(65_521)]
-    tails = [json.dumps(value, separators=(",", ":"))[1:].encode() for value in values]
+    tails = record_tails(first)
     if rate:
         # The first record waits for the producer to connect, which is not part of the measurement.
         producer.produce(topic, b'{"id":-1,%s' % tails[0])
@@ -36,6 +41,22 @@ def produce(brokers: str, topic: str, first: int, records: int, rate: int) -> No
         for key in range(first + done, first + min(done + burst, records)):
             producer.produce(topic, b'{"id":%d,%s' % (key, tails[key % len(tails)]), b"%d" % key)
         producer.poll(0)
+    if producer.flush(120):
+        sys.exit("some records were not delivered")
+
+
+def produce_events(brokers: str, topic: str, records: int, keys: int) -> None:
+    """A third of the records each fall in the last hour, the rest of the last day, and the rest of the week."""
+    producer = Producer({"bootstrap.servers": brokers, "compression.type": "lz4", "queue.buffering.max.messages": 0})
+    chosen, tails, now, hours = random.Random(0), record_tails(0), time.time(), [167, 24, 1, 0]
+    for number in range(records):
+        key, (third, done) = chosen.randrange(keys), divmod(3 * number, records)
+        at = now - 3600 * (hours[third] + (hours[third + 1] - hours[third]) * done / records)
+        producer.produce(
+            topic, b'{"id":%d,%s' % (key, tails[number % len(tails)]), b"%d" % key, timestamp=int(at * 1e3)
+        )
+        if number % 10_000 == 0:
+            producer.poll(0)
     if producer.flush(120):
         sys.exit("some records were not delivered")
 
@@ -59,6 +80,8 @@ if __name__ == "__main__":
     match sys.argv[1:]:
         case ["produce", brokers, topic, first, records, rate]:
             produce(brokers, topic, int(first), int(records), int(rate))
+        case ["events", brokers, topic, records, keys]:
+            produce_events(brokers, topic, int(records), int(keys))
         case ["redis", brokers, topic, records, socket]:
             consume_into_redis(brokers, topic, int(records), socket)
         case _:

@@ -44,6 +44,10 @@ pub struct IngestBench {
     /// Records in the backlog, each with a new key and 8 features.
     #[arg(long, default_value_t = 2_000_000, value_parser = value_parser!(u64).range(100_000..=50_000_000))]
     records: u64,
+    /// Instead, compare the peak rate into twelve aggregates with that into plain rows, over this many keys. The
+    /// records' times cover a week and fill the windows.
+    #[arg(long, value_name = "KEYS", value_parser = value_parser!(u64).range(1..))]
+    aggregates: Option<u64>,
     /// Seconds to measure latency.
     #[arg(long, default_value_t = 20, value_parser = value_parser!(u64).range(1..=600))]
     seconds: u64,
@@ -70,7 +74,10 @@ impl IngestBench {
         let measure = Fixture::with(FixtureOptions { config, ..FixtureOptions::new(16) }, &cores, async |fixture| {
             let mut processes = fixture.processes()?.into_iter().chain([std::process::id()]);
             processes.try_for_each(|id| cores.place(id, Place::All))?;
-            run.measure(fixture).await
+            match self.aggregates {
+                Some(keys) => run.compare_aggregates(fixture, keys).await,
+                None => run.measure(fixture).await,
+            }
         });
         let is_met =
             tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(interruptible(measure))?;
@@ -102,9 +109,7 @@ impl Run<'_> {
         let python = self.python_into_redis(records.min(PYTHON_RECORDS_MAX)).await?;
 
         step("stoa ingest");
-        let mut command = Command::new(&self.program);
-        command.args(["ingest", "--zone=a", "--brokers", &self.brokers, "--certs"]).arg(fixture.cluster.certs());
-        let worker = spawn(command.args(fixture.cluster.seeds().iter().map(|seed| format!("--seeds={seed}"))))?;
+        let worker = self.start_worker(fixture)?;
         let id = worker.id().context("the worker has no process ID")?;
         let peak = records as f64 / catch_up(&client, records).await?.as_secs_f64();
         let stoa = records as f64 / cpu::of_process(id)?.as_secs_f64();
@@ -125,6 +130,43 @@ impl Run<'_> {
             ("produce-to-readable p99, ms", quantile(0.99), Target::AtMost(250.0)),
             ("worker peak MiB", peak_mib, Target::AtMost(256.0)),
         ]))
+    }
+
+    async fn compare_aggregates(&self, fixture: &Fixture, keys: u64) -> anyhow::Result<bool> {
+        let (records, client) = (self.options.records, fixture.client("a").await?);
+        SHAPE.define(&client).await?;
+        let group = |definition| if let Definition::Group(group) = definition { Some(group) } else { None };
+        let mut aggregated = client.definitions(&[]).await?.into_iter().find_map(group).context("no feature group")?;
+        aggregated.version = 2;
+        crate::aggregates::add_aggregates(&mut aggregated)?;
+        client.apply(vec![Definition::Group(aggregated)], WAIT_LIMIT).await?;
+        step("producing the backlog");
+        let mut command = Command::new(&self.options.python);
+        command.args([PEERS, "events", &self.brokers, TOPIC, &records.to_string(), &keys.to_string()]);
+        ensure!(spawn(&mut command)?.wait().await?.success(), "the producer failed");
+
+        let mut rates = Vec::new();
+        for (version, name) in [(1, "plain"), (2, "with_aggregates")] {
+            step(name);
+            let group = FullName { project: PROJECT.into(), name: NAME.into(), version };
+            // `catch_up` watches the source whose name comes last.
+            client
+                .apply(
+                    vec![Definition::Source(SourceDefinition::new(name, TOPIC, RecordFormat::Json, group))],
+                    WAIT_LIMIT,
+                )
+                .await?;
+            let _worker = self.start_worker(fixture)?;
+            rates.push(records as f64 / catch_up(&client, records).await?.as_secs_f64());
+        }
+        println!("records/s: plain {:.0}, aggregates {:.0}", rates[0], rates[1]);
+        Ok(print_targets(&[("aggregates / plain rows", rates[1] / rates[0], Target::AtLeast(0.5))]))
+    }
+
+    fn start_worker(&self, fixture: &Fixture) -> anyhow::Result<Child> {
+        let mut command = Command::new(&self.program);
+        command.args(["ingest", "--zone=a", "--brokers", &self.brokers, "--certs"]).arg(fixture.cluster.certs());
+        spawn(command.args(fixture.cluster.seeds().iter().map(|seed| format!("--seeds={seed}"))))
     }
 
     fn produce(&self, first: u64, records: u64, rate: u64) -> anyhow::Result<Child> {

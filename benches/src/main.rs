@@ -5,6 +5,7 @@
 //! Every figure of [`store`] is printed beside a limit that was measured in the same run, on the same rows.
 
 mod against;
+mod aggregates;
 mod backup;
 mod bars;
 mod catalog;
@@ -86,6 +87,8 @@ enum What {
     Backup(backup::BackupBench),
     /// Measure `stoa ingest` against a bare Kafka consumer and a Python consumer that writes to Redis.
     Ingest(ingest::IngestBench),
+    /// Compare window aggregates with plain features and with Redis sorted sets. Requires Redis.
+    Aggregates(aggregates::AggregatesBench),
     /// Compare HTTP reads with the native client, Feast and an echo server; measure native reads under abusive HTTP
     /// traffic.
     Http(http::HttpBench),
@@ -141,6 +144,7 @@ fn main() -> ExitCode {
         What::Rebuild(bench) => bench.run(),
         What::Backup(bench) => bench.run(),
         What::Ingest(bench) => bench.run(),
+        What::Aggregates(bench) => bench.run(),
         What::Http(bench) => bench.run(),
         What::HttpEcho(server) => server.run(),
         What::Python(bench) => bench.run(),

@@ -1,5 +1,6 @@
 //! One module for each target.
 
+pub mod aggregates;
 pub mod answers;
 pub mod commands;
 pub mod csv_files;
@@ -43,6 +44,7 @@ macro_rules! targets {
     };
 }
 targets!(
+    aggregates,
     answers,
     commands,
     csv_files,
