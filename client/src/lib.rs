@@ -14,6 +14,7 @@
 //! | `exchange.rs`, `shared.rs`, `housekeeper.rs` | one frame and its answer; the client's state; pings and maps |
 //! | `client.rs`, `connect.rs`, `contact.rs` | a client, over any transport; over the network; how it finds the cluster |
 //! | `view.rs`, `answer.rs`, `columnar.rs` | reads; their columns, value by value and whole |
+//! | `on_demand.rs`, `inputs.rs` | on-demand features; their request inputs |
 //! | `redefinition.rs` | following a view that is redefined, or moves to another cluster |
 //! | `writer.rs`, `group_writer.rs`, `fates.rs` | batches; many rows; what became of keys |
 //! | `pipeline.rs`, `lanes.rs` | many batches on their way, of writers and of loads |
@@ -89,12 +90,14 @@ pub mod group_writer;
 pub mod history;
 mod housekeeper;
 mod in_flight;
+pub mod inputs;
 mod lanes;
 pub mod latency;
 pub mod leaders;
 mod locate;
 mod mixing;
 pub mod multi_get;
+mod on_demand;
 mod patience;
 pub mod peers;
 pub mod pipeline;
@@ -112,6 +115,7 @@ mod session_place;
 mod shared;
 mod sources;
 pub mod split;
+mod stream_writer;
 mod turns;
 pub mod view;
 pub mod writer;
@@ -131,14 +135,17 @@ pub use gather::Gathered;
 pub use group_writer::{BatchResult, GroupWriter, WriteRow, WriterOptions};
 pub use history::{HistoryError, HistoryReader};
 pub use multi_get::{Hedging, ReadStats};
+pub use on_demand::ON_DEMAND_GROUP;
 pub use rows::Rows;
 pub use sample::Sample;
 pub use scan::{Scan, ScanError};
 pub use shared::{READS_MAX, WRITES_MAX};
 pub use stoa_env::trace::{Span, Trace};
 pub use stoa_env::{Credentials, CredentialsError};
+pub use stoa_protocol::aggregate::Origin;
 pub use stoa_protocol::change_position::ChangePosition;
 pub use stoa_protocol::read::{ConfirmBy, OnStale, ReadLevel};
 pub use stoa_protocol::scan::{ScanCursor, ScanPage};
+pub use stream_writer::{StreamEvent, StreamWriter};
 pub use view::{ReadOptions, View};
 pub use writer::{Group, OnLostAnswer, WriteOptions};

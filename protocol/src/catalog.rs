@@ -213,7 +213,7 @@ impl FeatureGroup {
 
     /// The place of a feature by any of its names; `None` if it was dropped.
     pub fn feature(&self, name: &str) -> Option<u16> {
-        self.features.iter().position(|f| f.is_called(name) && !f.dropped).map(|at| at as u16)
+        self.live_features().find(|(_, feature)| feature.is_called(name)).map(|(at, _)| at)
     }
 
     /// The places of the features that were not dropped, by all of their names: for those who look up many.
@@ -221,9 +221,9 @@ impl FeatureGroup {
         self.live_features().flat_map(|(at, feature)| feature.names().map(move |name| (name, at))).collect()
     }
 
-    /// The features that were not dropped, with their places.
+    /// The features that are neither dropped nor hidden, with their places.
     pub fn live_features(&self) -> impl Iterator<Item = (u16, &Feature)> {
-        (0..).zip(&self.features).filter(|(_, feature)| !feature.dropped)
+        (0..).zip(&self.features).filter(|(_, feature)| !feature.dropped && !feature.is_aggregate_state())
     }
 
     /// Rows whose event time is before this have expired at a partition time: event time + time to live <= time.
@@ -258,7 +258,7 @@ impl FeatureGroup {
         }
         let (mut fixed, mut defaults) = (0, 0);
         let mut names = FeatureNames::of_keys(&self.entity);
-        for (at, feature) in self.features.iter().enumerate() {
+        for (at, feature) in self.check_aggregates()?.iter().enumerate() {
             check_description(&feature.description)?;
             names.add(at, feature)?;
             feature.check(self.schema_version)?;
@@ -377,6 +377,8 @@ pub enum Definition {
     Grant(GrantDefinition),
     /// A version of a feature view.
     View(ViewDefinition),
+    /// A version of a feature view with on-demand features.
+    OnDemandView(crate::on_demand::OnDemandView),
     /// What people are told of something that stands in the catalog.
     About(crate::about::About),
     /// A Kafka topic that is written to a feature group.
@@ -388,7 +390,7 @@ pub enum Definition {
 }
 crate::wire_enum!(Definition {
     1 => Project(x), 2 => Entity(x), 3 => Group(x), 4 => Grant(x), 5 => View(x), 6 => About(x), 7 => Source(x),
-    8 => History(x), 9 => Location(x),
+    8 => History(x), 9 => Location(x), 10 => OnDemandView(x),
 });
 
 impl Definition {
@@ -404,7 +406,7 @@ impl Definition {
 
     /// Whether it is a view with roles ([`ViewDefinition::has_roles`]).
     pub fn has_roles(&self) -> bool {
-        matches!(self, Self::View(view) if view.has_roles())
+        self.view().is_some_and(ViewDefinition::has_roles)
     }
 
     /// Whether it has features with a storage ([`Feature::storage`]).

@@ -9,6 +9,7 @@
 
 pub mod about;
 pub mod access;
+pub mod aggregate;
 pub mod backlog;
 pub mod backup;
 pub mod batch;
@@ -23,6 +24,7 @@ pub mod drops;
 pub mod erasure;
 pub mod error;
 pub mod evolution;
+pub mod expression;
 pub mod facts;
 pub mod fate;
 pub mod feature;
@@ -42,6 +44,7 @@ pub mod limits;
 pub mod listing;
 pub mod map;
 pub mod message;
+pub mod on_demand;
 pub mod operations;
 pub mod placement;
 pub mod pool;

@@ -3,12 +3,15 @@
 use pyo3::prelude::*;
 use stoa_client::arrow::ArrowColumn;
 use stoa_client::plan::{ColumnPlan, ViewPlan};
+use stoa_protocol::aggregate::Aggregate;
 use stoa_protocol::message::ViewAnswer;
+use stoa_protocol::on_demand::OnDemand;
 use stoa_protocol::value::check_value;
 use stoa_protocol::{Feature, FeatureGroup, FeatureType, KeyColumn, OnExpired};
 
 use crate::arrow::{NamedBuffers, named_columns};
 use crate::error::invalid;
+use crate::on_demand::OnDemandDefinition;
 
 #[derive(IntoPyObject)]
 pub struct GroupDefinition {
@@ -23,6 +26,19 @@ pub struct GroupDefinition {
     schema_version: u32,
     /// By position.
     features: Vec<FeatureDefinition>,
+    aggregates: Vec<AggregateDefinition>,
+}
+
+#[derive(IntoPyObject)]
+struct AggregateDefinition {
+    position: u16,
+    function: &'static str,
+    of: Option<u16>,
+    limit: Option<u16>,
+    window_us: i64,
+    hop_us: i64,
+    filter_sql: Option<String>,
+    inputs: Vec<u16>,
 }
 
 #[derive(IntoPyObject)]
@@ -43,6 +59,7 @@ pub struct ViewDefinition {
     keys: Vec<(String, String)>,
     groups: Vec<GroupDefinition>,
     columns: Vec<ColumnDefinition>,
+    on_demand: Option<OnDemandDefinition>,
 }
 
 #[derive(IntoPyObject)]
@@ -67,7 +84,20 @@ impl GroupDefinition {
             late_horizon_us: group.late_horizon_us,
             schema_version: group.schema_version,
             features: group.features.iter().map(FeatureDefinition::of).collect(),
+            aggregates: group
+                .aggregates()
+                .map(|(at, one)| AggregateDefinition::of(at, &one, &group.features))
+                .collect(),
         }
+    }
+}
+
+impl AggregateDefinition {
+    fn of(position: u16, aggregate: &Aggregate, features: &[Feature]) -> Self {
+        let Aggregate { function, of, window_us, hop_us, .. } = *aggregate;
+        let filter = aggregate.compile_filter(features).expect("the catalog has checked it");
+        let (filter_sql, inputs) = (filter.map(|filter| filter.sql().to_owned()), aggregate.inputs(features));
+        Self { position, function: function.name(), of, limit: function.n(), window_us, hop_us, filter_sql, inputs }
     }
 }
 
@@ -85,7 +115,7 @@ impl FeatureDefinition {
 }
 
 impl ViewDefinition {
-    pub fn of(view: &ViewAnswer) -> PyResult<Self> {
+    pub fn of(view: &ViewAnswer, on_demand: Option<&OnDemand>) -> PyResult<Self> {
         let plan = ViewPlan::new(view).map_err(invalid)?;
         let column = |column: &ColumnPlan| {
             let group = &plan.groups[column.group];
@@ -96,12 +126,14 @@ impl ViewDefinition {
                 keys: plan.entities[group.entity].columns.iter().map(|at| plan.keys[*at].name.clone()).collect(),
             }
         };
+        let stored: Vec<_> = plan.columns.iter().map(|column| (column.name.as_str(), column.ty)).collect();
         Ok(Self {
             id: view.view.id.0,
             name: plan.name.clone(),
             keys: keys(&plan.keys),
             groups: view.groups.iter().map(GroupDefinition::of).collect(),
             columns: plan.columns.iter().map(column).collect(),
+            on_demand: on_demand.map(|of| OnDemandDefinition::of(of, &stored)).transpose()?,
         })
     }
 }

@@ -6,6 +6,7 @@
 //!
 //! - [`catalog`]: what it holds, by numbers and by names. Copies share what is equal in them.
 //! - [`define`]: definitions by names become definitions by numbers; those of views in `views.rs`.
+//! - `on_demand.rs`: the expressions of views.
 //! - [`drops`]: what leaves it; [`change`]: several changes at once.
 //! - [`rights`]: who may do what; `keys.rs`: keys that stand for a role.
 //! - `pools.rs`: on which nodes the rows of a project lie.
@@ -16,6 +17,7 @@
 //! - `search.rs`, `lineage.rs`: what people ask.
 //! - [`changes`]: what one catalog has that another has not, as bytes.
 
+mod aggregates;
 mod backup;
 pub mod catalog;
 pub mod change;
@@ -27,6 +29,7 @@ pub mod federation;
 mod histories;
 mod keys;
 mod lineage;
+mod on_demand;
 mod pools;
 mod records;
 mod recovery;
@@ -51,7 +54,7 @@ pub use rights::{ADMINISTRATOR, Sight, Who};
 pub use search::SearchIndex;
 pub use source_progress::SourceProgress;
 pub use sources::KnownSource;
-pub use write::{json_as_yaml, write_definition, write_document, write_documents};
+pub use write::{json_as_yaml, write_aggregate, write_definition, write_document, write_documents};
 
 use std::collections::BTreeMap;
 

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 
 use stoa_protocol::about::{About, DefinitionId};
+use stoa_protocol::aggregate::{Aggregate, aggregates_of, writable_count};
 use stoa_protocol::catalog::{
     Definition, Entity, Feature, GrantDefinition, GroupDefinition, OnExpired, ProjectDefinition, ViewDefinition,
     ViewEntity,
 };
 use stoa_protocol::history::HistorySetting;
 use stoa_protocol::limits::LATE_HORIZON_US_DEFAULT;
+use stoa_protocol::on_demand::OnDemand;
 use stoa_protocol::source::{Deletes, KeyFormat, SourceDefinition, StartPosition};
 use stoa_protocol::text;
 use stoa_protocol::value::Value;
@@ -58,6 +60,10 @@ pub fn write_document(definition: &Definition, about: Option<&About>, history: O
             line(&mut out, "to", &scalar(to));
         }
         Definition::View(view) => write_view(&mut out, view, about),
+        Definition::OnDemandView(of) => {
+            write_view(&mut out, &of.view, about);
+            write_on_demand(&mut out, &of.on_demand);
+        }
         Definition::Source(source) => write_source(&mut out, source),
         Definition::About(about) => said(&mut out, "", Some(about)),
         Definition::History(history) => write_history(&mut out, history.setting),
@@ -110,9 +116,17 @@ fn write_group(out: &mut String, group: &GroupDefinition, about: Option<&About>,
         write_history(out, history);
     }
     out.push_str("features:\n");
-    for feature in &group.features {
+    let (writable, aggregates) = (writable_count(&group.features), aggregates_of(&group.features));
+    for (at, feature) in group.features.iter().enumerate().take(writable + aggregates.len()) {
+        if at == writable {
+            out.push_str("aggregates:\n");
+        }
         let more = about.and_then(|about| about.features.iter().find(|more| more.name == feature.name));
         let mut fields = feature_fields(feature);
+        if let Some(aggregate) = at.checked_sub(writable) {
+            // In place of the type.
+            fields[1] = write_aggregate(&aggregates[aggregate], &group.features);
+        }
         if let Some(more) = more {
             fields.extend((!more.owner.is_empty()).then(|| format!("owner: {}", scalar(&more.owner))));
             let tags = || list(more.tags.iter().map(|tag| scalar(tag)));
@@ -126,6 +140,18 @@ fn write_group(out: &mut String, group: &GroupDefinition, about: Option<&About>,
 fn write_history(out: &mut String, setting: HistorySetting) {
     let value = setting.retention_us().map_or_else(|| (setting == HistorySetting::On).to_string(), duration);
     line(out, "history", &value);
+}
+
+/// What an aggregate computes, as the fields of a YAML mapping.
+pub fn write_aggregate(aggregate: &Aggregate, features: &[Feature]) -> String {
+    let mut fields = vec![format!("function: {}", aggregate.function.name())];
+    fields.extend(
+        aggregate.of.and_then(|at| features.get(usize::from(at))).map(|of| format!("of: {}", scalar(&of.name))),
+    );
+    fields.extend(aggregate.function.n().map(|n| format!("limit: {n}")));
+    fields.push(format!("window: {}, hop: {}", duration(aggregate.window_us), duration(aggregate.hop_us)));
+    fields.extend(aggregate.filter.as_ref().map(|filter| format!("filter: {}", quoted(filter))));
+    fields.join(", ")
 }
 
 fn feature_fields(feature: &Feature) -> Vec<String> {
@@ -157,6 +183,23 @@ fn write_view(out: &mut String, view: &ViewDefinition, about: Option<&About>) {
         fields.extend(feature.of.as_ref().map(|of| format!("of: {}", scalar(of))));
         fields.extend(feature.alias.as_ref().map(|alias| format!("as: {}", scalar(alias))));
         *out += &format!("  - {{{}}}\n", fields.join(", "));
+    }
+}
+
+fn write_on_demand(out: &mut String, OnDemand { inputs, features }: &OnDemand) {
+    if !inputs.is_empty() {
+        out.push_str("inputs:\n");
+    }
+    for input in inputs {
+        *out += &format!("  - {{name: {}, type: {}}}\n", scalar(&input.name), scalar(&input.ty.to_string()));
+    }
+    out.push_str("on_demand:\n");
+    for feature in features {
+        let mut fields = format!("name: {}, expression: {}", scalar(&feature.name), quoted(&feature.expression));
+        if !feature.description.is_empty() {
+            fields += &format!(", description: {}", quoted(&feature.description));
+        }
+        *out += &format!("  - {{{fields}}}\n");
     }
 }
 

@@ -195,6 +195,13 @@ impl Changes {
                 _ => ('~', differences(&document(&pair.before), &document(&pair.after))),
             };
             out += &format!("{sign} {id}\n{lines}");
+            out.extend(
+                pair.after
+                    .definition
+                    .as_ref()
+                    .and_then(crate::aggregates::memory_note)
+                    .map(|note| format!("    {note}\n")),
+            );
         }
         out
     }
@@ -268,6 +275,7 @@ fn of_project(definition: &Definition) -> Option<&str> {
         Definition::Group(group) => Some(&group.project),
         Definition::Grant(grant) => Some(&grant.project),
         Definition::View(view) => Some(&view.project),
+        Definition::OnDemandView(of) => Some(&of.view.project),
         Definition::Source(source) => Some(&source.project),
         Definition::History(history) => Some(&history.group.project),
         Definition::About(About { subject: subject @ (Subject::Group(_) | Subject::View(_)), .. }) => subject.project(),

@@ -16,6 +16,7 @@ from ._streams import ChangeBatch, Changes, Gap, Scan
 from ._view import View
 from .definitions import (
     Access,
+    Aggregate,
     Deprecated,
     Entity,
     EventTime,
@@ -23,6 +24,7 @@ from .definitions import (
     FeatureGroup,
     FeatureView,
     Grant,
+    OnDemandFeature,
     Project,
     Quota,
     Role,
@@ -45,6 +47,7 @@ from .errors import (
 __version__ = _native.VERSION
 __all__ = [
     "Access",
+    "Aggregate",
     "Answer",
     "Applied",
     "BadRow",
@@ -68,6 +71,7 @@ __all__ = [
     "InvalidInput",
     "LocalClient",
     "NotFound",
+    "OnDemandFeature",
     "Overloaded",
     "Plan",
     "Project",

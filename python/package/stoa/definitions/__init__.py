@@ -2,6 +2,7 @@
 
 from ._kinds import (
     Access,
+    Aggregate,
     Definition,
     Deprecated,
     Entity,
@@ -10,6 +11,7 @@ from ._kinds import (
     FeatureGroup,
     FeatureView,
     Grant,
+    OnDemandFeature,
     Project,
     Quota,
     Role,
@@ -21,6 +23,7 @@ from ._yaml import to_yaml
 
 __all__ = [
     "Access",
+    "Aggregate",
     "Definition",
     "Deprecated",
     "Entity",
@@ -29,6 +32,7 @@ __all__ = [
     "FeatureGroup",
     "FeatureView",
     "Grant",
+    "OnDemandFeature",
     "Project",
     "Quota",
     "Role",

@@ -93,6 +93,24 @@ class Feature:
 
 
 @dataclass(frozen=True)
+class Aggregate:
+    """A function of a key's recent events: `Aggregate("spend_7d", "sum", of="amount", window="7d")`."""
+
+    name: str
+    function: Literal["count", "sum", "mean", "min", "max", "last", "distinct"]
+    _: KW_ONLY
+    window: timedelta | str
+    of: str | None = None
+    limit: int | None = None
+    hop: timedelta | str | None = None
+    filter: str | None = None
+    description: str | None = None
+    owner: str | None = None
+    tags: Sequence[str] | None = None
+    personal: bool | None = None
+
+
+@dataclass(frozen=True)
 class EventTime:
     """The event time column and the unit of its numeric values."""
 
@@ -117,6 +135,7 @@ class FeatureGroup(_Versioned):
 
     entity: Entity | str
     features: Sequence[Feature]
+    aggregates: Sequence[Aggregate] | None = None
     event_time: str | EventTime | None = None
     ttl: timedelta | str | None = None
     on_expired: Literal["expire", "serve_last"] | None = None
@@ -128,6 +147,7 @@ class FeatureGroup(_Versioned):
 
     def __getitem__(self, feature: str) -> "ViewFeature":
         names = [name for one in self.features if not one.dropped for name in (one.name, *(one.aliases or ()))]
+        names += [one.name for one in self.aggregates or ()]
         if feature not in names:
             raise InvalidInput(f"{self.full_name} has no feature {feature}; available: {', '.join(names)}")
         return ViewFeature(self.full_name, feature)
@@ -153,6 +173,16 @@ class ViewFeature:
     as_: str | None = None
 
 
+@dataclass(frozen=True)
+class OnDemandFeature:
+    """A feature that a SQL expression computes from a view's stored features and request inputs."""
+
+    name: str
+    expression: str
+    _: KW_ONLY
+    description: str | None = None
+
+
 @dataclass(frozen=True, kw_only=True)
 class FeatureView(_Versioned):
     """The features that a model reads. A feature group in `features` expands to all its features."""
@@ -160,6 +190,8 @@ class FeatureView(_Versioned):
     entities: Sequence[Entity | Role | str]
     features: Sequence[ViewFeature | FeatureGroup]
     models: Sequence[str] | None = None
+    inputs: Mapping[str, FeatureType] | None = None
+    on_demand: Sequence[OnDemandFeature] | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

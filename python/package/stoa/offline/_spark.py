@@ -1,4 +1,4 @@
-"""The Spark engine. It uses only SQL and Parquet, so it needs neither Python workers nor the Delta connector."""
+"""The Spark engine. It needs no Delta connector. Only on-demand features need Python workers."""
 
 import re
 import uuid
@@ -87,6 +87,9 @@ class Spark:
 
     def explode(self, array: str) -> str:
         return f"explode({array})"
+
+    def collect(self, item: str, rank: str) -> str:
+        return f"transform(sort_array(collect_list(struct({rank} AS r, {item} AS item))), one -> one.item)"
 
     def fold(self, item: str, step: str) -> str:
         items = f"sort_array(collect_list({item}))"

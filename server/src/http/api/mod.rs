@@ -24,6 +24,7 @@ mod facts;
 mod federation;
 mod find;
 pub(super) mod given;
+mod inputs;
 mod json;
 pub(super) mod named;
 mod nodes;

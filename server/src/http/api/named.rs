@@ -9,6 +9,7 @@ use stoa_catalog::Catalog;
 use stoa_client::{Client, View};
 use stoa_protocol::about::FullName;
 use stoa_protocol::message::{GroupRequest, ViewAnswer, ViewRequest};
+use stoa_protocol::on_demand::OnDemand;
 use stoa_protocol::view::ViewFeature;
 use stoa_protocol::{ErrorCode, FeatureGroup, FeatureView, ViewId};
 use utoipa::IntoParams;
@@ -59,10 +60,16 @@ impl Asker {
         }
     }
 
-    pub(super) async fn view(&self, named: &Named) -> Result<ViewAnswer, Problem> {
+    pub(super) async fn view(&self, named: &Named) -> Result<(ViewAnswer, Option<OnDemand>), Problem> {
         let FullName { project, name, version } = named.full()?;
         let request = ViewRequest { project, name, version };
-        let look = || self.inside().state().catalog.open_view(&self.who, &request);
+        let look = || {
+            let state = self.inside().state();
+            state.catalog.open_view(&self.who, &request).map(|found| {
+                let on_demand = state.catalog.on_demand(&found.view).cloned();
+                (found, on_demand)
+            })
+        };
         if let Ok(view) = look() {
             return Ok(view);
         }
@@ -138,10 +145,10 @@ impl Asker {
             description: String::new(),
             roles: Vec::new(),
         };
-        open(&client, &ViewAnswer { view, groups: vec![group] })
+        open(&client, &(ViewAnswer { view, groups: vec![group] }, None))
     }
 }
 
-fn open(client: &Client<Way>, definition: &ViewAnswer) -> Result<Open, Problem> {
-    Ok(Open { view: client.view_of(definition)?, schema: OnceLock::new(), is_forwarded: false })
+fn open(client: &Client<Way>, (definition, on_demand): &(ViewAnswer, Option<OnDemand>)) -> Result<Open, Problem> {
+    Ok(Open { view: client.view_with(definition, on_demand.as_ref())?, schema: OnceLock::new(), is_forwarded: false })
 }

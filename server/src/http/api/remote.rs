@@ -76,10 +76,10 @@ impl Asker {
 
     /// A view in the cluster of its project.
     pub(super) async fn locate_view(&self, named: &Named) -> Result<(Client<Way>, ViewAnswer), Problem> {
-        let found = self.view(named).await?;
+        let (found, _) = self.view(named).await?;
         let Some(member) = self.member_for(&named.project) else { return Ok((self.client.clone(), found)) };
         let open = |client: Client<Way>| async move {
-            let found = client.view_definition(&found.view.full_name()).await?;
+            let found = client.view_definition(&found.view.full_name()).await?.message;
             Ok((client, found))
         };
         self.in_cluster(&member, open).await

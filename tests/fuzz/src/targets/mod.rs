@@ -1,8 +1,10 @@
 //! One module for each target.
 
+pub mod aggregates;
 pub mod answers;
 pub mod commands;
 pub mod csv_files;
+pub mod expressions;
 pub mod frames;
 pub mod group_logs;
 pub mod keys;
@@ -42,9 +44,11 @@ macro_rules! targets {
     };
 }
 targets!(
+    aggregates,
     answers,
     commands,
     csv_files,
+    expressions,
     frames,
     group_logs,
     keys,
