@@ -16,7 +16,7 @@ use stoa_protocol::erasure::{
 use stoa_protocol::key::{KeyBlock, encode_key, key_prefix, partition_hash};
 use stoa_protocol::map::PartitionSet;
 use stoa_protocol::message::Kind;
-use stoa_protocol::{DecodeError, ErrorClass, FeatureGroup, KeyValue, MapVersion, NodeId, PartitionId};
+use stoa_protocol::{DecodeError, ErrorClass, ErrorCode, FeatureGroup, KeyValue, MapVersion, NodeId, PartitionId};
 
 use crate::admin::failed;
 use crate::client::{Client, OPEN_DEADLINE};
@@ -62,6 +62,13 @@ pub struct ErasedGroup {
     later: Vec<(KeyHash, i64)>,
 }
 
+impl ErasedGroup {
+    /// Whether the only error is that the rows belong to another cluster. A mirror in this one has been erased.
+    pub fn is_elsewhere(&self) -> bool {
+        self.error.as_ref().is_some_and(|error| error.code() == Some(ErrorCode::WrongCluster))
+    }
+}
+
 /// One erasure, while its rows are deleted.
 struct Purge<'a, T: Transport> {
     client: &'a Client<T>,
@@ -81,7 +88,8 @@ impl<T: Transport> Client<T> {
     }
 
     /// Erases keys of an entity from every feature group whose key contains them, and blocks their old events for
-    /// good. It does not rewrite history, as `stoa forget` does. Repeating the call finishes an interrupted one.
+    /// good. It does not rewrite history or reach other clusters, as `stoa forget` does.
+    /// Repeating the call finishes an interrupted one.
     ///
     /// # Errors
     /// [`AdminError`]. Failures in single feature groups are in [`Forgotten::groups`].
@@ -167,11 +175,16 @@ fn hashes(list: &ListId, keys: &[Vec<KeyValue>]) -> Result<Vec<KeyHash>, DecodeE
 impl<T: Transport> Purge<'_, T> {
     async fn group(&self, name: &str) -> ErasedGroup {
         let mut erased = ErasedGroup::default();
-        erased.error = self.try_group(name, &mut erased).await.err();
+        erased.error = self.try_group(name, Kind::Purge, &mut erased).await.err();
+        if erased.is_elsewhere()
+            && let Err(error) = self.try_group(name, Kind::PurgeMirror, &mut erased).await
+        {
+            erased.error = Some(error);
+        }
         erased
     }
 
-    async fn try_group(&self, name: &str, erased: &mut ErasedGroup) -> Result<(), WriteError> {
+    async fn try_group(&self, name: &str, kind: Kind, erased: &mut ErasedGroup) -> Result<(), WriteError> {
         let (shared, opened, mut end) = (&self.client.inner.shared, self.client.group(name).await?, None);
         let group = opened.definition();
         erased.late_horizon_us = group.late_horizon_us;
@@ -184,7 +197,7 @@ impl<T: Transport> Purge<'_, T> {
             })?;
             let mut work = self.work(group, set);
             work.retain(|partition, _| !erased.partitions.contains(partition));
-            let purges = stream::iter(work).map(|(partition, rows)| self.partition(group, partition, rows));
+            let purges = stream::iter(work).map(|(partition, rows)| self.partition(kind, group, partition, rows));
             let mut failure = None;
             for (partition, purged, result) in purges.buffered(AT_ONCE).collect::<Vec<_>>().await {
                 erased.later.extend(purged.later);
@@ -240,6 +253,7 @@ impl<T: Transport> Purge<'_, T> {
 
     async fn partition(
         &self,
+        kind: Kind,
         group: &FeatureGroup,
         partition: PartitionId,
         mut work: Vec<PurgeRows>,
@@ -249,7 +263,7 @@ impl<T: Transport> Purge<'_, T> {
             let request =
                 PurgeRequest { partition, group: group.id, salt: self.list.salt, erased_us: self.erased_us, rows };
             let Purged { deleted, later, next } =
-                match self.client.ask_leader(partition, Kind::Purge, &request, DEADLINE, Again::Freely).await {
+                match self.client.ask_leader(partition, kind, &request, DEADLINE, Again::Freely).await {
                     Ok(purged) => purged,
                     Err(error) => return (partition, total, Err(error)),
                 };

@@ -635,7 +635,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 let asked = asked!(Purge);
                 // The rows to delete are those of the list as the caller knows it.
                 self.wait_version(header.map_version, (limit / 2).min(BEHIND_LIMIT)).await?;
-                Box::pin(self.purge(asked, limit)).await.map(|purged| purged.to_bytes())
+                Box::pin(self.purge(asked, Kind::Purge, limit)).await.map(|purged| purged.to_bytes())
+            }
+            ControlKind::PurgeMirror => {
+                let asked = asked!(PurgeMirror);
+                // The rows to delete are those of the list as the caller knows it.
+                self.wait_version(header.map_version, (limit / 2).min(BEHIND_LIMIT)).await?;
+                Box::pin(self.purge(asked, Kind::PurgeMirror, limit)).await.map(|purged| purged.to_bytes())
             }
             ControlKind::Memory => {
                 let (who, Empty) = asked!(Memory);

@@ -321,6 +321,8 @@ operations! {
         Replace = 115, RestoreRows => Empty, Operate, InSession;
         /// Ends the writes to a feature group that is being moved.
         Fence = 116, FenceRequest => LogIndex, Read, Freely;
+        /// As [`Kind::Purge`], which refuses another cluster's feature group so that it is not reported as erased.
+        PurgeMirror = 117, PurgeRequest => Purged, Define, Freely;
     }
     /// Requests between nodes. All except `Raft` and `Bundle` may end with tagged fields.
     Node(NodeKind) {

@@ -115,7 +115,11 @@ async fn a_mirror_equals_its_source_after_kills_splits_an_erasure_and_a_gap() ->
         apply(&home, &[wider]).await
     };
     under_writes(&source, 2, faults).await?;
+    fails(forget(&mirror, 21).await, "is in cluster home")?;
+    let (group, rows_left) = (mirror.group(GROUP).await?, live_rows(&mirror).await?);
+    ensure!(!rows_left.contains_key(&key(group.definition(), 21)?));
     forget(&source, 20).await?;
+    forget(&source, 21).await?;
     equal(&source, &mirror, "after kills").await?;
 
     // While the mirror is down, rows change without a newer event, others vanish, and the log is compacted.

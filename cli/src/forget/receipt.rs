@@ -73,8 +73,8 @@ impl Receipt {
             for (name, erased) in of.forgotten.plan.groups.iter().zip(&of.forgotten.groups) {
                 let (cluster, mirror) = (of.cluster().map(str::to_owned), !of.is_primary(name));
                 groups.push(GroupRows { group: name.clone(), rows: erased.rows, cluster, mirror });
-                problems
-                    .extend(erased.error.iter().map(|error| of.label(format!("{name} may still have rows: {error}"))));
+                let error = erased.error.iter().filter(|_| !(mirror && erased.is_elsewhere()));
+                problems.extend(error.map(|error| of.label(format!("{name} may still have rows: {error}"))));
             }
             problems.extend(of.forgotten.unconfirmed.iter().map(|(node, reason)| {
                 of.label(format!(

@@ -8,6 +8,7 @@ use stoa_catalog::{ErasureList, Who};
 use stoa_env::{BootTime, Disk, Transport};
 use stoa_protocol::erasure::{ERASURE_SEQUENCE, KeyHash, KeyHasher, PURGE_KEYS_MAX, PurgeRequest, PurgeRows, Purged};
 use stoa_protocol::key::KeyBlock;
+use stoa_protocol::message::Kind;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, RowBatchBuilder};
 use stoa_raft::PartitionMachine;
 use stoa_store::{Command, Fate};
@@ -39,12 +40,16 @@ impl<D: Disk, T: Transport> Node<D, T> {
     pub(crate) async fn purge(
         &self,
         (who, request): (Who, PurgeRequest),
+        kind: Kind,
         limit: Duration,
     ) -> Result<Purged, ErrorBody> {
         let PurgeRequest { partition, group, salt, erased_us, rows } = request;
         let (hosted, state, end) = (self.hosted_leader(partition)?, self.state(), self.now().plus(limit));
         let group = known_group(&state, group)?;
         state.catalog.may_define(&who, &group.project)?;
+        if kind != Kind::PurgeMirror {
+            state.catalog.check_primary(&group.project)?;
+        }
         let list = state.erasures.list(salt)?.clone();
         let hasher = list.id().hasher(group).ok_or_else(|| {
             ErrorBody::new(ErrorCode::BadRequest, format!("the erasure list does not cover {}", group.full_name()))

@@ -101,7 +101,7 @@ pub fn run(data: &[u8]) {
         Kind::ErasureLists => drop(canonical::<stoa_protocol::erasure::ListsAnswer>(body)),
         Kind::ErasurePage => drop(canonical::<stoa_protocol::erasure::ListPage>(body)),
         Kind::ErasurePlan => drop(canonical::<stoa_protocol::erasure::ErasurePlan>(body)),
-        Kind::Purge => drop(canonical::<stoa_protocol::erasure::Purged>(body)),
+        Kind::Purge | Kind::PurgeMirror => drop(canonical::<stoa_protocol::erasure::Purged>(body)),
         Kind::Examples => drop(canonical::<stoa_protocol::key::KeyBlock>(body)),
         Kind::Changes => drop(canonical::<stoa_protocol::change_stream::ChangesAnswer>(body)),
         Kind::Register | Kind::Followers => drop(canonical::<stoa_protocol::change_stream::FollowersAnswer>(body)),

@@ -78,7 +78,7 @@ pub fn run(data: &[u8]) {
         Kind::ErasureLists => drop(canonical::<stoa_protocol::tagged::Tagged<Empty>>(body)),
         Kind::ErasurePage => drop(canonical::<stoa_protocol::erasure::ListPageRequest>(body)),
         Kind::ErasurePlan => drop(canonical::<stoa_protocol::erasure::ErasurePlanRequest>(body)),
-        Kind::Purge => drop(canonical::<stoa_protocol::erasure::PurgeRequest>(body)),
+        Kind::Purge | Kind::PurgeMirror => drop(canonical::<stoa_protocol::erasure::PurgeRequest>(body)),
         Kind::Examples => drop(canonical::<stoa_protocol::facts::ExamplesRequest>(body)),
         Kind::Changes => drop(canonical::<stoa_protocol::change_stream::ChangesRequest>(body)),
         Kind::Register => drop(canonical::<stoa_protocol::change_stream::RegisterRequest>(body)),
