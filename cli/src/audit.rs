@@ -83,8 +83,17 @@ async fn fetch(connect: &Connect) -> anyhow::Result<Gathered<Vec<(String, String
     let (own, federation) = join(fetch_cluster(&client), client.federation()).await;
     let mut all = Gathered { found: own?, missing: Vec::new() };
     // The audit log must stay readable without a metadata leader.
-    let warn = |error| note(&format!("warning: member clusters, if there are any, are not included: {error}"));
-    let Some(federation) = federation.map_err(warn).ok().filter(|of| !of.name.is_empty()) else { return Ok(all) };
+    let federation = match federation {
+        Ok(federation) if !federation.name.is_empty() => federation,
+        Ok(_) => return Ok(all),
+        Err(error) => {
+            if let Some(home) = crate::locate::cluster_of(&client, "").await {
+                note(&format!("warning: the member clusters are not included: {error}"));
+                all = Gathered { found: labelled(&home, all.found), missing: vec![(home, error.to_string())] };
+            }
+            return Ok(all);
+        }
+    };
     let is_member = |name: &str| federation.is_home() && name != federation.name;
     let ask = |member| async move { Ok(fetch_cluster(&member).await) };
     let members = client.ask_clusters(&federation, is_member, CLUSTER_LIMIT, ask).await;

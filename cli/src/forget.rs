@@ -141,8 +141,13 @@ impl ForgetCommand {
         ensure!(!self.receipt.as_ref().is_some_and(|path| path.is_dir()), "--receipt must name a file");
 
         let (federation, erase) = (client.federation().await?, |client| Erased::run(client, &request, &keys));
+        let is_confirmed = |of: &String| *of == self.entity || plan.entities.contains(of) || self.include.contains(of);
+        let in_member = |member| async {
+            clusters::check_confirmed(&member, &request, is_confirmed).await?;
+            erase(member).await
+        };
         let (own, (mut erased, problems)) =
-            join(erase(client.clone()), in_members(&client, &federation, &plan, erase)).await;
+            join(erase(client.clone()), in_members(&client, &federation, &plan, in_member)).await;
         erased.insert(0, own.context("the erasure may be incomplete; it is safe to run the command again")?);
         let mut receipt = Receipt::of(&self.entity, &erased);
         receipt.problems.extend(problems);

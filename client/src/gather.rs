@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use stoa_env::{Transport, TransportError};
 use stoa_protocol::about::FullName;
-use stoa_protocol::access::KEY_MARK;
 use stoa_protocol::federation::ClusterInfo;
 use stoa_protocol::federation_status::FederationStatus;
 use stoa_protocol::history::HistoryStatus;
@@ -32,7 +31,7 @@ pub struct Gathered<V> {
 
 impl<T: Transport> Client<T> {
     /// Runs `ask` in those clusters of `federation` that `is_wanted` accepts, concurrently and within `limit`.
-    /// The error is `Forbidden` where the credentials are not valid. An API key is not sent to such a cluster.
+    /// The error is `Forbidden` where the credentials are not valid. An API key or token is not sent there.
     pub async fn ask_clusters<V, F: Future<Output = Result<V, AdminError>>>(
         &self,
         federation: &FederationStatus,
@@ -145,13 +144,6 @@ impl<T: Transport> Client<T> {
         cluster: &ClusterInfo,
         ask: &impl Fn(Self) -> F,
     ) -> Result<V, ErrorBody> {
-        // An API key sees only its own project.
-        let has_key = self.inner.shared.caller.borrow().principal.starts_with(KEY_MARK);
-        let hosts = federation.projects.iter().any(|of| of.definition.clusters().any(|name| name == cluster.name));
-        if has_key && !hosts && cluster.name != federation.home {
-            let message = "an API key is valid only in the home cluster and in its project's clusters";
-            return Err(ErrorBody::new(ErrorCode::Forbidden, message));
-        }
         let client = self.for_cluster(cluster).await.map_err(|error| match refuses_certificate(&error) {
             true if !federation.is_home() => {
                 let message =

@@ -8,7 +8,7 @@ use futures_util::future::select_ok;
 use stoa_env::{Address, Bounds, Transport};
 use stoa_protocol::federation::ClusterInfo;
 use stoa_protocol::message::{Caller, Kind};
-use stoa_protocol::{ClusterId, ClusterMap, ErrorClass, ErrorCode, MapVersion};
+use stoa_protocol::{ClusterId, ClusterMap, ErrorBody, ErrorClass, ErrorCode, MapVersion};
 use tokio::sync::watch;
 
 use crate::admin::failed;
@@ -70,6 +70,15 @@ impl<T: Transport> Client<T> {
     /// [`AdminError`] if the cluster is unreachable or rejects the credentials.
     pub async fn for_project(&self, name: &str) -> Result<Self, AdminError> {
         let found = Box::pin(self.find_project(name, AsOf::Now)).await;
+        found.map_err(|error| failed("connection to the project's cluster", error, OPEN_DEADLINE, 1))
+    }
+
+    /// As [`Client::for_project`], but if that fails and this cluster mirrors the project, this cluster.
+    ///
+    /// # Errors
+    /// As for [`Client::for_project`].
+    pub async fn for_project_or_mirror(&self, name: &str) -> Result<Self, AdminError> {
+        let found = Box::pin(self.find_view(name)).await;
         found.map_err(|error| failed("connection to the project's cluster", error, OPEN_DEADLINE, 1))
     }
 
@@ -164,7 +173,9 @@ impl<T: Transport> Client<T> {
         if answers.len() >= ANSWERS_MAX {
             answers.clear();
         }
-        answers.insert(project.to_owned(), (version, found.clone()));
+        if !found.as_ref().is_some_and(is_withheld) {
+            answers.insert(project.to_owned(), (version, found.clone()));
+        }
         Ok(found)
     }
 
@@ -187,6 +198,11 @@ impl<T: Transport> Client<T> {
         let shared = &self.inner.shared;
         if cluster.id == shared.cluster {
             return Ok(self.clone());
+        }
+        if is_withheld(cluster) {
+            let message = "a token or API key is valid only in the home cluster and in its projects' clusters";
+            let from = self.map().nodes.first().map_or(([0, 0, 0, 0], 0).into(), |node| node.addr);
+            return Err(CallError::Refused { from, error: ErrorBody::new(ErrorCode::Forbidden, message) });
         }
         let transport =
             shared.transport.for_cluster(cluster.id.0, &cluster.contact.authorities).map_err(nobody_asked)?;
@@ -229,6 +245,11 @@ impl<T: Transport> Client<T> {
         }
         select_ok(seeds.iter().cloned().map(resolve_and_ask).map(Box::pin)).await.map(|(map, _)| map)
     }
+}
+
+/// Nodes leave out the addresses of a cluster that must not get the caller's secret.
+fn is_withheld(cluster: &ClusterInfo) -> bool {
+    cluster.seeds.is_empty() && cluster.contact.addresses.is_empty()
 }
 
 pub(crate) fn project_of(name: &str) -> &str {

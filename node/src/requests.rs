@@ -615,7 +615,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             ControlKind::TrainingExports => Box::pin(self.training_exports(asked!(TrainingExports), limit)).await,
             ControlKind::ChangeTraining => Box::pin(self.change_training(asked!(ChangeTraining), attempt)).await,
             ControlKind::Backup => Box::pin(self.backup_command(asked!(Backup), attempt)).await,
-            ControlKind::Locate => Ok(federation::locate(catalog, &asked!(Locate).1).to_bytes()),
+            ControlKind::Locate => Ok(federation::locate(catalog, asked!(Locate)).to_bytes()),
             ControlKind::Federation => Box::pin(self.federation_status(&asked!(Federation).0, limit)).await,
             ControlKind::Federate => Box::pin(self.federate(asked!(Federate), attempt)).await,
             ControlKind::Sync => Box::pin(self.sync(asked!(Sync), limit)).await,

@@ -86,6 +86,11 @@ impl Connection {
         Ok(Self { client: client.into(), engine: self.engine.clone().into() })
     }
 
+    fn for_project_or_mirror(&self, py: Python<'_>, name: &str) -> PyResult<Self> {
+        let client = self.engine.wait(py, self.client.for_project_or_mirror(name))?.map_err(of_admin)?;
+        Ok(Self { client: client.into(), engine: self.engine.clone().into() })
+    }
+
     fn view(&self, py: Python<'_>, name: &str) -> PyResult<View> {
         let view = self.engine.wait(py, self.client.view(name))?.map_err(of_read)?;
         Ok(View { view: view.into(), engine: self.engine.clone().into() })

@@ -2,6 +2,7 @@
 
 import pickle
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import datetime, timezone
 from tempfile import TemporaryDirectory
 
@@ -17,12 +18,17 @@ PERSON = stoa.Entity("person", keys={"id": "Int64"})
 
 
 @pytest.fixture(scope="module")
-def home() -> Iterator[stoa.Client]:
+def home(clusters) -> stoa.Client:
+    return clusters[0]
+
+
+@pytest.fixture(scope="module")
+def clusters() -> Iterator[tuple[stoa.Client, stoa.Client]]:
     with TemporaryDirectory() as directory:
         home, member = stoa.local(f"{directory}/home"), stoa.local(f"{directory}/member")
         command(member, "federation", "join", "member", "--yes", "--home", home.seeds[0], "--home-certs", home.certs)
         home.apply(PERSON)
-        yield home
+        yield home, member
         member.stop()
         home.stop()
 
@@ -69,13 +75,22 @@ def test_rows_training_sets_and_erasure_span_clusters(home: stoa.Client) -> None
     assert home.training_sets() == []
 
 
-def test_writers_and_history_follow_a_move(home: stoa.Client) -> None:
+def test_writers_and_history_follow_a_move(clusters) -> None:
+    home, member = clusters
     definition = group_of("ads", "clicks")
     home.apply(stoa.Project("ads"), definition)
     writer, deleter = home.group(definition), home.group(definition)
     writer.write({"id": [11, 12], "clicks": [1, 2]})
     before = writer.history.location
     home.apply(stoa.Project("ads", cluster="home", mirrors=["member"]))
+
+    def is_mirrored() -> bool:
+        # The member's own certificate is not valid at home.
+        with suppress(stoa.StoaError):
+            return stored(member.group(definition)) == [11, 12]
+        return False
+
+    eventually(is_mirrored)
     command(home, "federation", "promote", "ads", "--to=member")
     writer.write({"id": [13], "clicks": [3]})
     deleter.delete([11])

@@ -128,7 +128,8 @@ impl Readers {
     /// Starts a reader for each view.
     pub fn start<'v>(views: impl IntoIterator<Item = &'v View<QuicTransport>>) -> Self {
         let mut readers = Self { tasks: JoinSet::new(), counts: Vec::new() };
-        for view in views.into_iter().cloned() {
+        for view in views {
+            let view = view.clone();
             let count = Arc::new(AtomicU64::new(0));
             readers.counts.push(count.clone());
             readers.tasks.spawn(async move {

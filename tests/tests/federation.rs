@@ -76,7 +76,7 @@ async fn three_clusters_share_a_catalog_and_fail_independently() -> anyhow::Resu
     fails(write(&client, "shop", &BOTH, &rows(READ_ITEMS, 9)).await, "is in cluster ranking")?;
     fails(try_apply(&ranking, &[project("local", "")]).await?.succeeded(), "make this change in cluster home")?;
 
-    members_are_isolated(&ranking, &client, &key).await.context("isolation")?;
+    members_are_isolated(&home, &ranking, &client, &key).await.context("isolation")?;
     let mut clusters = [home, ranking, people];
     outages_stay_local(&mut clusters, &client).await.context("outages")?;
     let [mut home, mut ranking, people] = clusters;
@@ -85,13 +85,20 @@ async fn three_clusters_share_a_catalog_and_fail_independently() -> anyhow::Resu
 }
 
 /// Every project is open, and still the certificates of `ranking` reach only what was granted to it.
-async fn members_are_isolated(ranking: &LocalCluster, client: &Client, key: &Caller) -> anyhow::Result<()> {
+async fn members_are_isolated(
+    home_cluster: &LocalCluster,
+    ranking: &LocalCluster,
+    client: &Client,
+    key: &Caller,
+) -> anyhow::Result<()> {
     let [home, _, people] = &client.federation().await?.clusters[..] else { anyhow::bail!("expected three clusters") };
     let admin = administrator(ranking.seeds(), &ranking.certs()).await?;
     fails(client.for_cluster(people).await?.federate(&FederationCommand::Leave).await, "only admin")?;
     fails(admin.for_cluster(people).await, "Untrusted")?;
     fails(admin.for_cluster(home).await, "Untrusted")?;
     fails(client.for_cluster(people).await?.on_behalf(key.clone()).list().await, "unknown API key")?;
+    let with_key = home_cluster.client("a").await?.on_behalf(key.clone());
+    fails(with_key.for_project("crm").await, "valid only in")?;
     fails(stored(&admin, "crm/item_stock@1").await, "is in cluster people")?;
     fails(write(&admin, "crm", &BOTH, &rows(READ_ITEMS, 9)).await, "is in cluster people")?;
     let mirror = admin.group("crm/item_stock@1").await?.definition().clone();

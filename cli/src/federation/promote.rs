@@ -83,7 +83,10 @@ impl PromoteCommand {
         let entries = home.export_catalog(Some(&self.name)).await?.entries;
         let history = entries.iter().map(|entry| entry.definition.id()).find(DefinitionId::is_history);
         if let Some(history) = history.filter(|_| !self.restart_history) {
-            bail!("the {history} does not move with the project; pass --restart-history to start a new one");
+            bail!(
+                "the {history} does not move with the project; pass --restart-history to start a new one, \
+                 and from then on name the old destination in `stoa forget --history`"
+            );
         }
         let cluster = home.federation().await?.clusters.into_iter().find(|cluster| cluster.name == self.to);
         let target = home.for_cluster(&cluster.context("the cluster has not joined")?).await;

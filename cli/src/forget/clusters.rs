@@ -8,12 +8,14 @@ use stoa_env::QuicTransport;
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::erasure::{ErasurePlan, ErasurePlanRequest};
 use stoa_protocol::federation_status::{FederationStatus, MirrorState};
-use stoa_protocol::{ErrorCode, KeyValue};
+use stoa_protocol::{DecodeError, ErrorCode, KeyValue};
 
 type Client = stoa_client::Client<QuicTransport>;
 
 /// Each request has its own deadline, but an erasure can scan whole feature groups.
 const CLUSTER_LIMIT: Duration = Duration::from_hours(24);
+/// A connected member synchronizes every second.
+const CURRENT_US: i64 = 5_000_000;
 
 /// The erasure in one cluster.
 pub(super) struct Erased {
@@ -69,8 +71,9 @@ pub(super) async fn in_members<V, F: Future<Output = Result<V, AdminError>>>(
         client.ask_clusters(federation, |name| name != federation.name, CLUSTER_LIMIT, change).await
     {
         let Err(error) = result.map(|result| done.push(result)) else { continue };
-        // A project's owner has no permission in a cluster that holds nothing of it.
-        if error.code == ErrorCode::Forbidden {
+        // A project's owner has no permission in a cluster that holds nothing of it. One that is behind may still.
+        let copy = federation.member(&cluster).filter(|copy| copy.problems.is_empty());
+        if error.code == ErrorCode::Forbidden && copy.and_then(|copy| copy.age_us).is_some_and(|us| us < CURRENT_US) {
             if holders.is_none() {
                 holders = clusters_in_scope(client, federation, plan).await;
             }
@@ -81,6 +84,17 @@ pub(super) async fn in_members<V, F: Future<Output = Result<V, AdminError>>>(
         problems.push(format!("cluster {cluster} has not confirmed the change: {}", error.message));
     }
     (done, problems)
+}
+
+/// A member can keep feature groups that its home has lost, so its plan can go beyond the one that the user has seen.
+pub(super) async fn check_confirmed(
+    member: &Client,
+    request: &ErasurePlanRequest,
+    is_confirmed: impl Fn(&String) -> bool,
+) -> Result<(), AdminError> {
+    let other = member.plan_erasure(request).await?.entities.into_iter().find(|entity| !is_confirmed(entity));
+    let allowed = "those in the home cluster's plan or in --include";
+    other.map_or(Ok(()), |entity| Err(DecodeError::invalid("an entity to erase", entity, allowed).into()))
 }
 
 /// What a member cannot change.

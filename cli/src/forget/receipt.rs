@@ -82,7 +82,8 @@ impl Receipt {
                 ))
             }));
         }
-        let mismatched = forgotten.plan.mismatched.iter().map(|name| {
+        let mismatched = std::collections::BTreeSet::from_iter(clusters.iter().flat_map(|of| &of.plan.mismatched));
+        let mismatched = mismatched.iter().map(|name| {
             format!(
                 "entity {name} has these key columns with another type, and was not erased; run `stoa forget {name}` \
                  if it identifies the same people, and pass --exclude {name} here"

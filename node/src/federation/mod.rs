@@ -49,10 +49,19 @@ pub(crate) fn check_kind(who: &Who, kind: ControlKind) -> Result<(), ErrorBody> 
     }
 }
 
-/// The primary of a project, if this cluster is federated and knows the project.
-pub(crate) fn locate(catalog: &Catalog, project: &str) -> Option<ClusterInfo> {
-    catalog.project(project)?;
-    catalog.federation()?.cluster(catalog.primary(project)).cloned()
+/// The primary of a project, if this cluster is federated and knows the project. For no project, a home names itself.
+pub(crate) fn locate(catalog: &Catalog, (who, project): (Who, String)) -> Option<ClusterInfo> {
+    let federation = catalog.federation()?;
+    let is_known = catalog.project(&project).is_some() || (project.is_empty() && federation.is_home());
+    federation.cluster(catalog.primary(&project)).filter(|_| is_known).map(|cluster| shown_to(catalog, &who, cluster))
+}
+
+/// A cluster that must not get the caller's secret is shown without addresses, so that no client sends it there.
+fn shown_to(catalog: &Catalog, who: &Who, cluster: &ClusterInfo) -> ClusterInfo {
+    match catalog.may_present(who, &cluster.name) {
+        true => cluster.clone(),
+        false => ClusterInfo { seeds: Vec::new(), contact: Contact::default(), ..cluster.clone() },
+    }
 }
 
 /// The definitions that a command adds or updates.

@@ -51,15 +51,14 @@ impl<D: Disk, T: Transport> Node<D, T> {
             let age_us = agent.synced_us.max(state.mirroring.synced_us).map(|us| (now_us - us).max(0));
             vec![member(&federation.name, agent.revision.max(federation.revision), age_us, &agent.problems)]
         };
-        let projects =
-            catalog.locations().filter(|of| catalog.sees(who, &Subject::Project(of.definition.project.clone())));
+        let projects = catalog.locations().filter(|of| catalog.uses_project(who, &of.definition.project));
         let mirrors = catalog.mirrored().map(|(group, _)| mirror_status(state, &agent, group, now_us));
         FederationStatus {
             name: federation.name.clone(),
             home: federation.home.clone(),
             version,
             contact,
-            clusters: federation.clusters.clone(),
+            clusters: federation.clusters.iter().map(|cluster| super::shown_to(catalog, who, cluster)).collect(),
             members,
             projects: projects.cloned().collect(),
             mirrors: mirrors.filter(|mirror| catalog.sees(who, &Subject::Group(mirror.group.clone()))).collect(),

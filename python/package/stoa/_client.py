@@ -231,7 +231,7 @@ class Client:
 
 
 def _open_group(name: str, connection: _native.Connection) -> _native.Group:
-    return connection.for_project(name).group(name)
+    return connection.for_project_or_mirror(name).group(name)
 
 
 def _flatten(definitions: Iterable[Definitions | Iterable[Definitions]]) -> Iterator[Definitions]:

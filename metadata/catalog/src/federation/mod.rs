@@ -220,6 +220,23 @@ impl Catalog {
         )
     }
 
+    /// Whether a caller has a role in a project or, unless it is an API key, a grant on one of its feature groups.
+    pub fn uses_project(&self, who: &Who, project: &str) -> bool {
+        let is_granted = || self.groups_of_project(project).any(|group| !self.readable(who, group.id).is_empty());
+        who.is_administrator() || self.role(who, project).is_some() || (!matches!(who, Who::Key { .. }) && is_granted())
+    }
+
+    /// Whether a caller's credential may be sent to a cluster. A cluster could reuse an API key or token elsewhere.
+    pub fn may_present(&self, who: &Who, cluster: &str) -> bool {
+        let mut hosted = self.locations().map(|of| &of.definition.project).filter(|of| self.hosts(cluster, of));
+        match who {
+            _ if self.federation().is_none_or(|of| cluster == of.home || cluster == of.name) => true,
+            Who::Key { project, .. } => self.hosts(cluster, project),
+            Who::Token(_) => self.may_operate(who).is_ok() || hosted.any(|project| self.uses_project(who, project)),
+            _ => true,
+        }
+    }
+
     /// Checks that a feature group accepts rows. `epoch` is given by the writer of a mirror.
     ///
     /// # Errors

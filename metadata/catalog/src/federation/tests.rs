@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 
-use stoa_protocol::about::{About, AboutFeature, DefinitionId};
-use stoa_protocol::access::{ApiKey, KeysRequest, Role};
+use stoa_protocol::about::{About, AboutFeature, DefinitionId, Subject};
+use stoa_protocol::access::{Access, ApiKey, KeysRequest, Role};
 use stoa_protocol::catalog::{Definition, GrantDefinition, ProjectDefinition};
 use stoa_protocol::change::ChangeRequest;
 use stoa_protocol::federation::{FederationCommand as Command, Membership, Steps};
@@ -308,4 +308,20 @@ fn joining_again_does_not_bring_back_a_revoked_key() {
     let JoinPlan { imports, changes, conflicts, .. } = plan(&home.catalog, ("a", &a.catalog));
     assert_eq!((imports, conflicts), (vec![], vec![]));
     assert!(changes.iter().map(ToString::to_string).eq(["revoke API key crmxxxxxxxxx"]), "{changes:?}");
+}
+
+#[test]
+fn secrets_go_only_to_the_clusters_that_their_holders_use() {
+    let [mut home, ..] = federation();
+    for project in ["crm", "shop"] {
+        let access = Some(Access { owners: vec![format!("group:{project}")], ..Access::default() });
+        home.edit(&[Definition::About(About { access, ..About::nothing(Subject::Project(project.into())) })], &[])
+            .unwrap();
+    }
+    let token = Who::Token(vec!["user:analyst".into(), "group:shop".into()]);
+    let key = Who::Key { name: "key".into(), project: "shop".into(), role: Role::Owner };
+    let allowed = |home: &Cluster, who| ["home", "a", "b"].map(|cluster| home.catalog.may_present(who, cluster));
+    assert_eq!(allowed(&home, &token), [true, false, true]);
+    home.edit(&[grant("age")], &[]).unwrap();
+    assert_eq!((allowed(&home, &token), allowed(&home, &key)), ([true; 3], [true, false, true]));
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use stoa_catalog::{Catalog, Who};
+use stoa_catalog::Catalog;
 use stoa_client::Client;
 use stoa_protocol::message::ViewAnswer;
 use stoa_protocol::{ErrorCode, FeatureGroup};
@@ -22,13 +22,13 @@ pub(super) fn cluster_of(catalog: &Catalog, project: &str) -> Option<String> {
 }
 
 impl Asker {
-    /// The member to forward a project's requests to. If the caller's API key is not valid there, this cluster serves
+    /// The member to forward a project's requests to. If the caller's secret must not go there, this cluster serves
     /// them from a mirror or rejects them.
     pub(super) fn member_for(&self, project: &str) -> Option<String> {
         let catalog = &self.inside().state().catalog;
         catalog.federation().filter(|federation| federation.is_home() && !catalog.is_primary(project))?;
         let member = catalog.primary(project);
-        (!matches!(&self.who, Who::Key { project, .. } if !catalog.hosts(member, project))).then(|| member.to_owned())
+        catalog.may_present(&self.who, member).then(|| member.to_owned())
     }
 
     /// Runs `ask` with a client of a cluster. Errors name the cluster.
