@@ -2,9 +2,11 @@
 
 import pickle
 from collections.abc import Iterator
+from contextlib import ExitStack
 from datetime import datetime, timezone
 from tempfile import TemporaryDirectory
 
+import pyarrow.parquet as pq
 import pytest
 from deltalake import DeltaTable
 from feast import types
@@ -18,13 +20,16 @@ PERSON = stoa.Entity("person", keys={"id": "Int64"})
 
 @pytest.fixture(scope="module")
 def home() -> Iterator[stoa.Client]:
-    with TemporaryDirectory() as directory:
+    with TemporaryDirectory() as directory, ExitStack() as stack:
         home, member = stoa.local(f"{directory}/home"), stoa.local(f"{directory}/member")
+        stack.callback(home.stop)
+        stack.callback(member.stop)
+        # Both archivers get the same destination.
+        (home.directory / "history").mkdir(exist_ok=True)
+        (member.directory / "history").symlink_to(home.directory / "history")
         command(member, "federation", "join", "member", "--yes", "--home", home.seeds[0], "--home-certs", home.certs)
         home.apply(PERSON)
         yield home
-        member.stop()
-        home.stop()
 
 
 def group_of(project: str, feature: str) -> stoa.FeatureGroup:
@@ -37,14 +42,14 @@ def stored(group: stoa.Group) -> list[int]:
 
 
 def archived(location: str) -> set[int]:
-    return set(DeltaTable(location).to_pyarrow_table()["id"].to_pylist())
+    return set(pq.read_table(DeltaTable(location).file_uris(), columns=["id"], partitioning=None)["id"].to_pylist())
 
 
 def test_rows_training_sets_and_erasure_span_clusters(home: stoa.Client) -> None:
     people, carts = group_of("crm", "age"), group_of("shop", "n")
     rank = stoa.FeatureView("rank", project="shop", entities=[PERSON], features=[carts, people])
     projects = stoa.Project("crm"), stoa.Project("shop", cluster="member")
-    grant = stoa.Grant(people, features=["age"], to="shop")
+    grant = stoa.Grant(group=people, features=["age"], to="shop")
     assert home.apply(projects, people, carts, grant, rank).unconfirmed_clusters == ()
     here, there, view = home.group(people), pickle.loads(pickle.dumps(home.group(carts))), home.view(rank)
     there.register_consumer("c")
@@ -76,14 +81,18 @@ def test_writers_and_history_follow_a_move(home: stoa.Client) -> None:
     writer.write({"id": [11, 12], "clicks": [1, 2]})
     before = writer.history.location
     home.apply(stoa.Project("ads", cluster="home", mirrors=["member"]))
-    command(home, "federation", "promote", "ads", "--to=member")
+    command(home, "federation", "promote", "ads", "--to=member", "--restart-history")
     writer.write({"id": [13], "clicks": [3]})
     deleter.delete([11])
     assert stored(writer) == [12, 13]
     writer.history.flush()
-    assert writer.history.location != before and archived(writer.history.location) >= {12, 13}
+    assert writer.history.location.endswith("ads/g_v1.2") and archived(writer.history.location) >= {12, 13}
+    assert archived(before) == {11, 12}
+    home.forget("person", id=[12])
+    assert archived(before) == {11}
 
 
+@pytest.mark.full
 def test_feast_follows_its_project_to_a_member(home: stoa.Client) -> None:
     project = feast_project.Project(home, "served")
     rows = feast_project.source("sales", {"shop_id": [1], "units": [7]})

@@ -10,6 +10,7 @@ import pytest
 import yaml
 
 from cluster import REPOSITORY, Cluster, until
+from dev_cluster import DevCluster
 
 PROMETHEUS = REPOSITORY / "deploy/prometheus"
 DASHBOARD = json.loads((REPOSITORY / "deploy/grafana/stoa.json").read_text())
@@ -25,12 +26,18 @@ MORE = """
 ---
 {kind: feature_group, project: shop, name: stock, version: 1, entity: product, history: true,
  features: [{name: units, type: Int32}]}
+---
+{kind: project, name: ads, cluster: member, mirrors: [home]}
+---
+{kind: feature_group, project: ads, name: clicks, version: 1, entity: product, features: [{name: n, type: Int32}]}
 """
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with Cluster(tmp_path_factory.mktemp("metrics")) as cluster:
+    directory = tmp_path_factory.mktemp("metrics")
+    with DevCluster(directory / "member") as member, Cluster(directory) as cluster:
+        member.join(cluster)
         cluster.load_example()
         cluster.apply(MORE)
         yield cluster
@@ -48,7 +55,12 @@ def served(cluster, key):
     def complete(node):
         cluster.ask("GET", f"/v1/views/{RANK}/row?product_id=1", key, node).raise_for_status()
         text = scrape(cluster, node)
-        series = ("stoa_read_keys_total{", "stoa_capacity_wanted_nodes{", "stoa_source_state{")
+        series = (
+            "stoa_read_keys_total{",
+            "stoa_capacity_wanted_nodes{",
+            "stoa_source_state{",
+            "stoa_mirror_lag_seconds{",
+        )
         return all(one in text for one in series) and text
 
     return until("all series", lambda: next(filter(None, map(complete, cluster.processes)), None))
