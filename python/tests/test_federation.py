@@ -25,8 +25,8 @@ def home() -> Iterator[stoa.Client]:
         stack.callback(home.stop)
         stack.callback(member.stop)
         # Both archivers get the same destination.
-        (home.directory / "history").mkdir(exist_ok=True)
-        (member.directory / "history").symlink_to(home.directory / "history")
+        (home.directory / "stoa-history").mkdir(exist_ok=True)
+        (member.directory / "stoa-history").symlink_to(home.directory / "stoa-history")
         command(member, "federation", "join", "member", "--yes", "--home", home.seeds[0], "--home-certs", home.certs)
         home.apply(PERSON)
         yield home

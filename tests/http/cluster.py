@@ -89,7 +89,9 @@ class Cluster:
             self.stoa("status", "--wait", "90")
             until(
                 "the newest cluster version",
-                lambda: not re.search(r'"cluster_version":(\d|1[0-2])\b', self.stoa("status", "--wait", "90", "--json")),
+                lambda: (
+                    not re.search(r'"cluster_version":(\d|1[0-2])\b', self.stoa("status", "--wait", "90", "--json"))
+                ),
             )
         except BaseException:
             self.__exit__()
