@@ -7,8 +7,10 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use stoa_client::{Client, ReadOptions, Rows, WriteRow, WriterOptions};
 use stoa_env::{Clock, Credentials, QuicTransport, RealClock};
+use stoa_protocol::aggregate::Layout;
 use stoa_protocol::calendar::DAY_US;
 use stoa_protocol::placement::NodeState::{Active, Drained};
+use stoa_protocol::stored_rows::Cell;
 use stoa_protocol::{KeyValue, Value};
 use stoa_tests::command::{finish, run};
 use stoa_tests::replicas::{equal_digests, raised};
@@ -340,4 +342,55 @@ async fn a_backup_of_format_3_restores() -> anyhow::Result<()> {
     raised(&client).await?;
     run(&cluster, &["restore", "backup-3"]).await?.succeeded()?;
     has_the_records_of_version_12(&client).await
+}
+
+/// What the cluster of `version-13.tar.zst` and its backup have in common.
+async fn has_the_features_of_version_13(client: &Client<QuicTransport>) -> anyhow::Result<()> {
+    let mut rows = Rows::new(&["buyer_id"]);
+    rows.push(&[1_i64.into()])?;
+    rows.set_input("factor", [Value::Int(3)]);
+    let options = ReadOptions { deadline: Duration::from_secs(20), ..ReadOptions::default() }.linearizable();
+    let answer = client.view("sales/totals@1").await?.get(&rows, &options).await?;
+    ensure!(answer.column("scaled").and_then(|column| column.i64(0)) == Some(1_200));
+
+    // Windows move on, so the stored state is evaluated as of 2026-12-31.
+    let (mut scan, mut found) = (client.scan("sales/purchases@1").await?, Vec::new());
+    let group = scan.definition().clone();
+    let layout = Layout::new(&group.features)?.context("the feature group has no aggregates")?;
+    while let Some(page) = scan.next().await? {
+        for row in page.rows.decode(&group)? {
+            let Some(Cell::Value(state)) = row?.values.pop().map(|value| value.cell) else { continue };
+            let values = layout.values(&group.features, &state, FIRST_MOMENT + 364 * DAY_US);
+            for (feature, bytes) in group.features[2..].iter().zip(values) {
+                found.push(Value::decode(feature.ty, &bytes.context("an aggregate is null")?)?);
+            }
+        }
+    }
+    let (int, recent) = (Value::Int, Value::Array(vec![Value::String("tea".into()), Value::String("jam".into())]));
+    ensure!(found == [int(3), int(1_200), Value::Float64(400.0), int(400), int(700), recent, int(2)], "{found:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn directories_of_version_13_open_as_a_member_with_a_mirror_aggregates_and_expressions() -> anyhow::Result<()> {
+    let more = async |dir: &Path| {
+        let client = administrator(vec![NODES[0].parse()?], &dir.join("certs")).await?;
+        has_the_features_of_version_13(&client).await?;
+        let status = client.federation().await?;
+        ensure!(status.name == "ranking" && status.denied == ["intruder"], "{status:?}");
+        ensure!(matches!(&status.mirrors[..], [mirror] if mirror.source == "home"), "{status:?}");
+        says(dir, "get sales/scored@1 buyer_id=2 --deadline-ms 20000", 0, "7772").await
+    };
+    tokio::time::timeout(4 * LIMIT, opens("version-13", more)).await?
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_format_4_restores() -> anyhow::Result<()> {
+    let cluster = start("released_backup_4", PROGRAM, 1).await?;
+    let file = std::fs::File::open(repository("tests/fixtures/backup-4.tar.zst"))?;
+    tar::Archive::new(zstd::Decoder::new(file)?).unpack(cluster.dir())?;
+    let client = administrator(cluster.seeds(), &cluster.certs()).await?;
+    raised(&client).await?;
+    run(&cluster, &["restore", "backup-4"]).await?.succeeded()?;
+    has_the_features_of_version_13(&client).await
 }
