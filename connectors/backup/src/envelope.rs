@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! 0  7 bytes   "STOABAK"
-//! 7  u8        format version, 1 to 3
+//! 7  u8        format version, 1 to 4
 //! 8  u8        cipher: 0 none, 1 AES-256-GCM
 //! 9  32 bytes  salt, only with a cipher
 //!    ...       a zstd frame, encrypted and followed by a 16-byte tag if there is a cipher
@@ -28,6 +28,8 @@ pub(crate) const FIRST_FORMAT: u8 = 1;
 pub(crate) const SOURCES_FORMAT: u8 = 2;
 /// The format of a catalog that has history settings or tagged fields.
 pub(crate) const HISTORY_FORMAT: u8 = 3;
+/// The format of a catalog that has on-demand features or window aggregates.
+pub(crate) const EXPRESSIONS_FORMAT: u8 = 4;
 const SALT_BYTES: usize = 32;
 const ZSTD_LEVEL: i32 = 1;
 /// Limits the memory that a crafted file can claim. Only a catalog near its own limits comes close.
@@ -109,7 +111,7 @@ pub(crate) fn open(name: &str, mut file: Vec<u8>, key: Option<&Key>) -> Result<V
     let length = check(name, &file)?;
     let header = file[..length].split_first_chunk_mut::<9>().filter(|(header, _)| header.starts_with(MAGIC));
     let (&mut [.., version, cipher], rest) = header.ok_or_else(|| damaged("it has no header"))?;
-    if !(FIRST_FORMAT..=HISTORY_FORMAT).contains(&version) {
+    if !(FIRST_FORMAT..=EXPRESSIONS_FORMAT).contains(&version) {
         return Err(unreadable(&format!("has format version {version}; read it with a newer release of Stoa")));
     }
     let compressed = match (cipher, key) {

@@ -3,15 +3,17 @@
 //! A backup is a set of immutable data files, some written by earlier backups, and for each file a mask of the rows that
 //! belong to it. It is complete once its manifest exists.
 
+use stoa_catalog::version_of;
 use stoa_protocol::backup::{CatalogEntry, RestoreSource};
 use stoa_protocol::change_position::ChangePosition;
 use stoa_protocol::codec::{DecodeError, Reader, get_list, put_list};
 use stoa_protocol::scan::HashRange;
 use stoa_protocol::tagged::{Tag, TaggedFields};
 use stoa_protocol::training::TrainingRecords;
+use stoa_protocol::versions::EXPRESSIONS_VERSION;
 use stoa_protocol::{ClusterId, Wire, wire_struct};
 
-use crate::envelope::{FIRST_FORMAT, HISTORY_FORMAT, SOURCES_FORMAT};
+use crate::envelope::{EXPRESSIONS_FORMAT, FIRST_FORMAT, HISTORY_FORMAT, SOURCES_FORMAT};
 
 pub(crate) const BACKUPS: &str = "backups";
 pub(crate) const RUNNING: &str = "running";
@@ -202,6 +204,9 @@ pub(crate) struct SavedCatalog {
 
 impl SavedCatalog {
     pub fn format(&self) -> u8 {
+        if self.entries.iter().any(|entry| version_of(&entry.definition) >= EXPRESSIONS_VERSION) {
+            return EXPRESSIONS_FORMAT;
+        }
         let has_history = self.entries.iter().any(|entry| entry.definition.id().is_history());
         match self.sources.is_empty() {
             _ if has_history || self.fields != TaggedFields::default() => HISTORY_FORMAT,

@@ -8,18 +8,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use stoa_catalog::version_of;
 use stoa_client::Client;
 use stoa_env::Transport;
 use stoa_protocol::about::{DefinitionId, FullName};
 use stoa_protocol::backup::{BackupCommand, CatalogEntry, FinishRestore, RestoreCatalog};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::placement::NodeState;
+use stoa_protocol::versions::BACKUP_VERSION;
 use stoa_protocol::{FeatureGroupId, Wire};
 
 pub use self::plan::Action;
 use self::plan::Target;
 pub use self::sources::{Replay, SourceOutcome};
-use self::sources::{Sources, placeholder};
+use self::sources::{Sources, has_version, placeholder};
 use crate::erasures::covers;
 use crate::error::first_few;
 use crate::manifest::GroupData;
@@ -124,6 +126,7 @@ pub async fn restore<T: Transport>(
     sources.check_version(client).await?;
     let training = training::select(&saved, &plan.steps, &target.catalog, &options.selection);
     training::check_version(client, &plan.steps, &training).await?;
+    check_version(client, &plan.steps).await?;
     let mut erasures = repository.erasures(manifest, &saved).await?;
     erasures.retain(|of| matches!(options.selection, Selection::All) || covers(&of.list, &filled, &saved.entries));
     if !erasures.is_empty() {
@@ -171,6 +174,23 @@ pub async fn restore<T: Transport>(
     };
     write.await.map_err(|cause| Error::Incomplete { backup: manifest.number, cause: Box::new(cause) })?;
     Ok(report)
+}
+
+/// Refuses, before anything is written, definitions that the cluster cannot store yet.
+async fn check_version<T: Transport>(client: &Client<T>, steps: &[(CatalogEntry, Action)]) -> Result<(), Error> {
+    match required_version(steps) {
+        Some((version, name)) if !has_version(client, version).await => Err(Error::Refused(format!(
+            "nothing was restored: the {name} needs cluster version {version}; upgrade all nodes"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// The highest cluster version that a written definition needs, if that is more than every restore needs.
+fn required_version(steps: &[(CatalogEntry, Action)]) -> Option<(u32, DefinitionId)> {
+    let written = steps.iter().filter(|(_, action)| matches!(action, Action::Create | Action::Replace));
+    let versions = written.map(|(entry, _)| (version_of(&entry.definition), entry.definition.id()));
+    versions.max().filter(|(version, _)| *version > BACKUP_VERSION)
 }
 
 /// The pools that can hold a project.
@@ -222,4 +242,31 @@ async fn restore_rows<T: Transport>(
     });
     writes.buffer_unordered(JOBS).try_collect::<()>().await?;
     Ok(group.definition().id)
+}
+
+#[cfg(test)]
+mod tests {
+    use stoa_protocol::catalog::ViewDefinition;
+    use stoa_protocol::on_demand::OnDemand;
+    use stoa_protocol::tagged::TaggedFields;
+
+    use super::*;
+    use crate::envelope::{open, seal};
+    use crate::manifest::SavedCatalog;
+
+    #[test]
+    fn on_demand_features_need_a_newer_cluster_and_backup_format() {
+        let on_demand = OnDemand { inputs: Vec::new(), features: Vec::new() };
+        for (on_demand, version, format) in [(None, None, 1), (Some(on_demand), Some(13), 4)] {
+            let (project, name, description) = ("shop".into(), "offers".into(), String::new());
+            let view = ViewDefinition { project, name, version: 1, entities: vec![], features: vec![], description };
+            let definition = Definition::of_view(view, on_demand);
+            let entry = CatalogEntry { definition, group: None, about: None, grants: Vec::new(), keys: Vec::new() };
+            let required = |action| required_version(&[(entry.clone(), action)]).map(|(version, _)| version);
+            assert_eq!([Action::Create, Action::Replace, Action::Merge].map(required), [version, version, None]);
+            let saved = SavedCatalog { entries: vec![entry], sources: Vec::new(), fields: TaggedFields::default() };
+            assert_eq!(saved.format(), format);
+            assert!(open("a", seal(format, "a", &saved.to_bytes(), None), None).is_ok());
+        }
+    }
 }
