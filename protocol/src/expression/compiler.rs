@@ -5,9 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::functions::{FUNCTIONS, INT_TO_FLOAT, Parameter, VARIADIC};
 use super::parser::{CAST_FLOAT32, NodeKind, parse};
 use super::program::{Output, Source, Step};
-use super::{ExpressionError, ITEMS_PER_OPERATION, OPERATIONS_MAX};
+use super::{ExpressionError, ITEMS_PER_OPERATION, OPERATIONS_MAX, STRING_COMPARISON_OPERATIONS};
 use crate::on_demand::OnDemandFeature;
 use crate::{FeatureType as T, Value};
+
+/// A comparison with a literal up to this long counts as one operation.
+const SHORT_LITERAL_BYTES_MAX: usize = 128;
 
 /// The step that computes a value, and the value's type. `None` is the literal `NULL`, which fits every type.
 type Operand = Option<(usize, T)>;
@@ -22,8 +25,8 @@ pub(super) struct Compiler<'a> {
     loaded: BTreeMap<Source, usize>,
     /// The sources of the current expression.
     sources: BTreeSet<Source>,
-    /// What dot products count toward the limit, beyond one step each.
-    array_operations: usize,
+    /// What dot products and string comparisons count toward the limit, beyond one step each.
+    extra_operations: usize,
 }
 
 /// The type that a column has in expressions, if it can be used. Widening a feature does not change it.
@@ -48,7 +51,7 @@ impl Compiler<'_> {
                 NodeKind::Call(name, nodes) => self.call(name, &Vec::from_iter(nodes.iter().map(|at| operands[*at]))),
             };
             operands.push(operand.map_err(|message| ExpressionError::at(text, node.offset, message))?);
-            if self.steps.len() + self.array_operations > OPERATIONS_MAX {
+            if self.steps.len() + self.extra_operations > OPERATIONS_MAX {
                 let message = format!("the view's expressions exceed the limit of {OPERATIONS_MAX} operations");
                 return Err(ExpressionError::at(text, node.offset, message));
             }
@@ -109,7 +112,11 @@ impl Compiler<'_> {
                 *step = self.convert(*argument, type_of(parameter));
             }
             if let ("dot", Some(T::FixedArray { items })) = (name, generic) {
-                self.array_operations += usize::from(items) / ITEMS_PER_OPERATION;
+                self.extra_operations += usize::from(items) / ITEMS_PER_OPERATION;
+            }
+            let compares_strings = generic == Some(T::String) && !matches!(name, "IS NULL" | "CASE" | "coalesce");
+            if compares_strings && !steps[..2].iter().any(|step| is_short_literal(&self.steps[*step])) {
+                self.extra_operations += STRING_COMPARISON_OPERATIONS - 1;
             }
             return Ok(Some((self.push(Step::Call(*kernel, steps)), type_of(result))));
         }
@@ -152,6 +159,10 @@ fn bind(parameters: &[Parameter], arguments: &[Operand]) -> Option<Option<T>> {
     }
     let has_right_shape = generic.is_some_and(is_array) == parameters.contains(&Parameter::AnyArray);
     (parameters.len() == arguments.len() && has_right_shape).then_some(generic)
+}
+
+fn is_short_literal(step: &Step) -> bool {
+    matches!(step, Step::Constant(_, bytes) if bytes.as_ref().map_or(0, Vec::len) <= SHORT_LITERAL_BYTES_MAX)
 }
 
 fn is_array(ty: T) -> bool {

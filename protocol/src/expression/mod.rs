@@ -27,6 +27,8 @@ pub const EXPRESSION_DEPTH_MAX: usize = 32;
 pub const OPERATIONS_MAX: usize = 1_024;
 /// A dot product counts as one more operation for every this many items.
 pub const ITEMS_PER_OPERATION: usize = 32;
+/// What a comparison of two strings counts as, unless one is a short literal. Its cost grows with their length.
+pub const STRING_COMPARISON_OPERATIONS: usize = 32;
 /// Maximum total size of the `String` results of one evaluation, which can repeat a long value in every row.
 pub const STRING_RESULT_BYTES_MAX: usize = 32 << 20;
 

@@ -4,10 +4,12 @@ use super::*;
 use crate::on_demand::{OnDemand, OnDemandFeature};
 use crate::{FeatureType as T, Value};
 
-fn stored() -> [(&'static str, T, Value); 6] {
+fn stored() -> [(&'static str, T, Value); 8] {
     [
         ("n", T::Int16, Value::Int(-7)),
         ("end", T::Decimal128 { scale: 2 }, Value::Decimal128(1_999)),
+        ("price", T::Decimal128 { scale: 18 }, Value::Decimal128(2_048_990_000_000_000_000_000)),
+        ("tiny", T::Decimal128 { scale: 23 }, Value::Decimal128(-1)),
         ("v", T::FixedArray { items: 5 }, Value::FixedArray(vec![1.0, 2.0, 3.0, 4.0, 5.0])),
         ("wide", T::FixedArray { items: 4_096 }, Value::Null),
         ("doc", T::Json, Value::Null),
@@ -48,6 +50,7 @@ fn precedence_literals_and_nulls_follow_sql() {
         ("n NOT IN (1, NULL)", Value::Null),
         ("CASE s WHEN 'it''s é' THEN '' WHEN 'END' THEN NULL END", Value::String(String::new())),
         ("coalesce(NULL, NULL, \"end\", 0)", Value::Float64(19.99)),
+        ("price = 2048.99 AND tiny = -1e-23", Value::Bool(true)),
         ("(CAST(dot(v, v) AS real))", Value::Float32(55.0)),
         ("CAST(1e39 AS Float32)", Value::Null),
         ("CAST(9223372036854775808.0 AS Int64)", Value::Null),
@@ -95,6 +98,9 @@ fn limits_are_exact() {
     check(|depth| "- ".repeat(depth - 1) + "n", EXPRESSION_DEPTH_MAX, "32 levels");
     check(|terms| vec!["n"; terms].join("+"), OPERATIONS_MAX, "1024 operations");
     check(|terms| vec!["dot(wide, wide)"; terms].join("+"), 7, "1024 operations");
+    check(|calls| format!("least(s{})", ",s".repeat(calls)), 31, "1024 operations");
+    check(|calls| format!("coalesce(s{})", ",s".repeat(calls)), 1_023, "1024 operations");
+    check(|bytes| format!("'{:bytes$}' IN (s{})", "", ",s".repeat(99)), 128, "1024 operations");
 
     let (program, long) = (compile("s").unwrap(), vec![b'a'; STRING_RESULT_BYTES_MAX / 512]);
     let fits = |rows| program.evaluate(rows, |_| Vector::repeat(T::String, Some(&long), rows)).is_ok();

@@ -37,8 +37,8 @@ impl<'a> Vector<'a> {
             T::Float32 => Self::floats(fixed(values, f64::NAN, |bytes| f32::from_le_bytes(bytes).into())),
             T::Float64 => Self::floats(fixed(values, f64::NAN, f64::from_le_bytes)),
             T::Decimal128 { scale } => {
-                let divisor = 10_u128.saturating_pow(scale.into()) as f64;
-                Self::Float(fixed(values, f64::NAN, |bytes| i128::from_le_bytes(bytes) as f64 / divisor))
+                let convert = decimal_to_float(scale);
+                Self::Float(fixed(values, f64::NAN, |bytes| convert(i128::from_le_bytes(bytes))))
             }
             T::String | T::Binary | T::Json | T::Array(_) | T::FixedArray { .. } => Self::Bytes(values.collect()),
         }
@@ -52,6 +52,16 @@ impl<'a> Vector<'a> {
     fn floats(mut numbers: Vec<f64>) -> Self {
         numbers.iter_mut().for_each(|number| *number = finite(*number));
         Self::Float(numbers)
+    }
+}
+
+/// Converts unscaled decimals to the nearest float, which is also the value of a literal with the same digits.
+fn decimal_to_float(scale: u8) -> impl Fn(i128) -> f64 {
+    // A division rounds only once if both operands are exact, as floats are up to 2^53 and 10^22.
+    let divisor = (scale <= 22).then(|| 10_u128.pow(scale.into()) as f64);
+    move |unscaled| match divisor {
+        Some(divisor) if unscaled.unsigned_abs() <= 1 << f64::MANTISSA_DIGITS => unscaled as f64 / divisor,
+        _ => format!("{unscaled}e-{scale}").parse().expect("an integer with an exponent is a float"),
     }
 }
 
