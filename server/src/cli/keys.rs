@@ -77,11 +77,25 @@ pub fn parse_inputs(rows: &mut Rows, inputs: &[RequestInput], arguments: &[Strin
             ty @ FeatureType::FixedArray { .. } if texts.starts_with('[') => {
                 texts.split_inclusive(']').map(|text| parse_value(ty, text.trim_start_matches([',', ' ']))).collect()
             }
-            ty => split(texts).iter().map(|text| parse_value(ty, text)).collect(),
+            ty => split(texts).iter().map(|text| parse_input(ty, text)).collect(),
         };
         rows.set_input(name, values.map_err(|why| anyhow!("input {name}: {why}"))?);
     }
     Ok(())
+}
+
+/// Dates and times are written as in keys.
+fn parse_input(ty: FeatureType, text: &str) -> Result<Value, String> {
+    let key_type = match ty {
+        FeatureType::Date if !text.is_empty() => KeyType::Date,
+        FeatureType::Timestamp if !text.is_empty() => KeyType::Timestamp,
+        _ => return parse_value(ty, text),
+    };
+    match parse_key_column(key_type, text).map_err(|error| error.to_string())? {
+        KeyValue::Date(days) => Ok(Value::Date(days)),
+        KeyValue::Timestamp(us) => Ok(Value::Timestamp(us)),
+        _ => unreachable!("a key has the type that it was parsed as"),
+    }
 }
 
 /// The values of an argument. Quotes that do not enclose a whole value are part of it.
@@ -218,6 +232,15 @@ mod tests {
             shown(KeyType::Date, "20261324"),
             Err("20261324 is not a valid date; expected a date such as 20261224".into())
         );
+    }
+
+    #[test]
+    fn time_inputs_have_the_formats_of_keys() {
+        for text in ["1798070400", "1798070400000000", "2026-12-24", "2026-12-24T00:00:00Z"] {
+            assert_eq!(parse_input(FeatureType::Timestamp, text), Ok(Value::Timestamp(20_811 * DAY_US)), "{text}");
+        }
+        assert_eq!(parse_input(FeatureType::Date, "20261224"), Ok(Value::Date(20_811)));
+        assert_eq!(parse_input(FeatureType::Timestamp, ""), Ok(Value::Null));
     }
 
     #[test]
