@@ -19,8 +19,9 @@ use stoa_protocol::placement::LifecycleRequest;
 use stoa_protocol::repartition::RepartitionReport;
 use stoa_protocol::source_status::SourceControl;
 use stoa_protocol::versions::{
-    BACKUP_VERSION, CATALOG_VERSION, DROP_VERSION, EXPRESSIONS_VERSION, FEDERATION_VERSION, FIRST_VERSION,
-    HISTORY_VERSION, MOVES_VERSION, PLACEMENT_VERSION, REPARTITION_VERSION, SOURCES_VERSION, WRITES_VERSION,
+    AGGREGATES_VERSION, BACKUP_VERSION, CATALOG_VERSION, DROP_VERSION, EXPRESSIONS_VERSION, FEDERATION_VERSION,
+    FIRST_VERSION, HISTORY_VERSION, MOVES_VERSION, PLACEMENT_VERSION, REPARTITION_VERSION, SOURCES_VERSION,
+    WRITES_VERSION,
 };
 
 use super::followers::Register;
@@ -130,6 +131,12 @@ impl RootCommand {
                 if restore.entries.iter().any(|entry| entry.definition.on_demand().is_some()) =>
             {
                 EXPRESSIONS_VERSION
+            }
+            Self::Change(change) if change.definitions.iter().any(Definition::has_aggregates) => AGGREGATES_VERSION,
+            Self::Backup(BackupCommand::RestoreCatalog(restore))
+                if restore.entries.iter().any(|entry| entry.definition.has_aggregates()) =>
+            {
+                AGGREGATES_VERSION
             }
             Self::Record(_) | Self::MarkLogs(_) => HISTORY_VERSION,
             Self::Change(change) if names(change, DefinitionId::is_history) => HISTORY_VERSION,
