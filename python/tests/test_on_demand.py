@@ -45,9 +45,21 @@ def test_every_form_of_a_result_has_them(view):
     matrix = answer.to_numpy(["near", "price", "rest", "score"], dtype=np.float32, missing=-1)
     assert matrix.tolist() == [[1, 2, 8, 21], [1, -1, -1, -1]]
     assert (answer.status("rest"), answer.event_time("rest")) == (["present", "null"], [AT, None])
+    for query in (np.full(2, np.nan), pd.Series([np.nan] * 3)):
+        assert view.get([1, 2, 3], inputs=INPUTS | {"query": query}).to_dict()["score"] == [None] * 3
 
 
-def test_inputs_stay_with_their_rows_across_batches(client, view):
+def test_series_must_have_the_index_of_the_keys(view):
+    frame = pd.DataFrame({"id": [2, 1], "budget": [10, 20]})
+    inputs = INPUTS | {"budget": frame.budget, "query": pd.Series({"x": 1.0, "y": 2.0})}
+    assert view.get(frame, inputs=inputs).to_dict()["rest"] == [6, 18]
+    ordered = frame.sort_values("id")
+    for keys in (ordered, ordered.id, {"id": ordered.id}):
+        with pytest.raises(stoa.InvalidInput, match="different indexes"):
+            view.get(keys, inputs=inputs)
+
+
+def test_inputs_stay_with_their_rows_across_batches(client, view, monkeypatch):
     rows = 9000
     labels = pd.DataFrame({"id": [1, 2] * (rows // 2), "at": AT, "budget": range(rows), "zip": pd.NA})
     labels["query"] = list(np.ones((rows, 2)))
@@ -58,13 +70,21 @@ def test_inputs_stay_with_their_rows_across_batches(client, view):
     assert list(view.training_set("labels.parquet", "at").to_pandas().rest) == expected
     assert view.training_set(labels, "at", name="saved").statistics().loc["rest", "max"] == max(expected)
     assert list(client.training_set("od/saved").to_pandas().rest) == expected
+    assert view.training_set(labels, "at", name="saved").report.rows == rows
+    # A restore can replace the expressions of a version.
+    restored = view._open().definition()
+    restored["on_demand"]["features"][2]["expression"] = "zip = '20095'"
+    monkeypatch.setattr("stoa.offline._training.authorize", lambda _: restored)
+    with pytest.raises(stoa.Conflict, match="other on-demand features"):
+        view.training_set(labels, "at", name="saved")
     client.drop_training_set("od/saved")
 
 
 def test_labels_from_csv_without_rows_or_with_wrong_columns(view):
-    Path("labels.csv").write_text('id,at,budget,query,zip\n1,2025-02-01,,"[1, 1]",10115\n')
-    [row] = view.training_set("labels.csv", "at").to_arrow().select(["rest", "score", "near"]).to_pylist()
-    assert row == {"rest": None, "score": 3, "near": True}
+    lines = ["id,at,budget,query,zip", '1,2025-02-01,,"[1, 1]",10115', '1,2025-02-01,"","",""', "1,2025-02-01,,,"]
+    Path("labels.csv").write_text("\n".join(lines))
+    rows = view.training_set("labels.csv", "at").to_arrow().select(["rest", "score", "near"]).to_pylist()
+    assert [list(row.values()) for row in rows] == [[None, 3, True], [None, None, False], [None, None, None]]
     assert view.training_set([], "at").to_arrow().column_names[-3:] == ["rest", "score", "near"]
     with pytest.raises(stoa.InvalidInput, match="no column budget, query, zip"):
         view.training_set({"id": [1], "at": AT}, "at")

@@ -10,19 +10,24 @@ from . import _keys
 from .errors import InvalidInput
 
 
-def request_inputs(given: Any, wanted: Mapping[str, str]) -> list[list[Any]]:
+def request_inputs(given: Any, wanted: Mapping[str, str], keys: Any) -> list[list[Any]]:
     """One list per input, with a value for each row or a single value for all rows."""
     columns = {} if given is None else _keys._columns(given, list(wanted))
     if columns and not wanted:
         raise InvalidInput("the view takes no inputs")
     if missing := [name for name in wanted if name not in columns]:
         raise InvalidInput(f"input {missing[0]} is missing; pass inputs= with {', '.join(wanted)}")
-    _keys.check_aligned(columns[name] for name in wanted)
-    lists = []
+    lists, per_row = [], []
     for name, kind in wanted.items():
         values = to_python(columns[name])
-        is_single = type(values) is not list or (kind.startswith("FixedArray") and _is_one_array(values))
+        is_single = type(values) is not list or (
+            kind.startswith("FixedArray") and _is_one_array(kind, columns[name], values)
+        )
         lists.append(input_values(name, kind, [values] if is_single else values))
+        if len(lists[-1]) > 1 and _keys.is_a(columns[name], "pandas", "Series"):
+            per_row.append(columns[name])
+    if per_row:
+        _keys.check_aligned([*per_row, *(keys.values() if isinstance(keys, Mapping) else [keys])])
     return lists
 
 
@@ -51,7 +56,11 @@ def to_python(value: Any) -> Any:
     return list(value) if isinstance(value, tuple | range) else value
 
 
-def _is_one_array(values: list[Any]) -> bool:
+def _is_one_array(kind: str, column: Any, values: list[Any]) -> bool:
+    """NaNs alone are an array if they have its length, except in pandas, where they mark missing rows."""
+    is_whole = kind.endswith(f" {len(values)}>") and all(isinstance(value, float) for value in map(to_python, values))
+    if is_whole and not _keys.is_a(column, "pandas", "Series"):
+        return True
     return any(isinstance(value, int | float) and not _is_missing(value) for value in map(to_python, values))
 
 

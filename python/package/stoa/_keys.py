@@ -52,8 +52,8 @@ def loose_name(name: object) -> str:
 
 def check_aligned(columns: Iterable[Any]) -> None:
     """Columns are paired by position, where pandas would pair them by index."""
-    series = [column for column in columns if is_a(column, "pandas", "Series")]
-    if not all(one.index.equals(series[0].index) for one in series[1:]):
+    indexes = [index for index in map(index_of, columns) if index is not None]
+    if not all(index.equals(indexes[0]) for index in indexes[1:]):
         raise InvalidInput("the columns are Series with different indexes; pass a DataFrame or lists")
 
 

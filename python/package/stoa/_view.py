@@ -56,7 +56,7 @@ class View(Handle[_native.View]):
         """
         native = self._open()
         ready = native.ready_keys(keys)
-        request = None if inputs is None and now is None else self._request(inputs, now)
+        request = None if inputs is None and now is None else self._request(keys, inputs, now)
         found = native.get(ready or key_lists(keys, self.keys), timeout, self._link.freshness(max_age), request)
         return Answer(self.name, found if partial else self._whole(found), None if ready else index_of(keys))
 
@@ -74,7 +74,7 @@ class View(Handle[_native.View]):
         native = self._link.here().opened.get(self) or await asyncio.to_thread(self._open)
         loop = asyncio.get_running_loop()
         reads = _reads.get(id(loop)) or _reads.setdefault(id(loop), _Reads(loop))
-        request = None if inputs is None and now is None else self._request(inputs, now)
+        request = None if inputs is None and now is None else self._request(keys, inputs, now)
         number = native.begin(
             key_lists(keys, self.keys), timeout, self._link.freshness(max_age), reads.mailbox, request
         )
@@ -116,10 +116,10 @@ class View(Handle[_native.View]):
 
         return compare(self, keys, progress)
 
-    def _request(self, inputs: Any, now: datetime | None) -> "_native.Inputs":
+    def _request(self, keys: Any, inputs: Any, now: datetime | None) -> "_native.Inputs":
         if not isinstance(now, datetime | None):
             raise InvalidInput(f"now is {now!r}; expected a datetime")
-        return request_inputs(inputs, self.inputs), None if now is None else microseconds(now)
+        return request_inputs(inputs, self.inputs, keys), None if now is None else microseconds(now)
 
     def _adopt(self, keys: dict[str, str], features: dict[str, str]) -> None:
         # A forked or unpickled view is opened by name, and must not give its model other columns.

@@ -51,14 +51,18 @@ def read_csv(path: str, view: Mapping[str, Any], time: str) -> pa.Table:
     parsing = pyarrow.csv.ParseOptions(delimiter=delimiter, newlines_in_values=True)
     with pyarrow.csv.open_csv(path, parse_options=parsing) as reader:
         types = dict.fromkeys(reader.schema.names, pa.string())
-    as_text = pyarrow.csv.ConvertOptions(column_types=types, null_values=[""], strings_can_be_null=True)
-    table = pyarrow.csv.read_csv(path, parse_options=parsing, convert_options=as_text)
+    as_text = pyarrow.csv.ConvertOptions(
+        column_types=types, null_values=[""], strings_can_be_null=True, quoted_strings_can_be_null=False
+    )
+    raw = pyarrow.csv.read_csv(path, parse_options=parsing, convert_options=as_text)
+    # A quoted "" is an empty string only in inputs.
+    table = pa.table([pc.if_else(pc.equal(text, ""), None, text) for text in raw.columns], raw.column_names)
     # Spreadsheets add empty columns.
     table = table.select(
         [at for at, name in enumerate(table.column_names) if name or table[at].null_count < len(table)]
     )
     kinds = dict(find_columns(table.column_names, view, time).values())
-    strings = {name: table[name] for name, kind in inputs_of(view).items() if kind == "String"}
+    strings = {name: raw[name] for name, kind in inputs_of(view).items() if kind == "String"}
     return pa.table(
         {
             name: convert(name, table[name], kinds[name]) if name in kinds else _infer(table[name], delimiter)

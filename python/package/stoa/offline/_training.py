@@ -51,7 +51,7 @@ def build(link: Link, view: View, labels: Any, time: str, options: Options) -> A
         saved = next((one for one in _named.list_saved(link, near=name) if one.name == name), None) if name else None
         if saved:
             recipe = Recipe.read(saved)
-            _check_same_request(saved, recipe, definition["name"], time, options.as_served, job)
+            _check_same_request(saved, recipe, definition, time, options.as_served, job)
             return _rejoin(link, saved.name, recipe, definition, job)
         tables = open_tables(link, _groups_of(definition), wait=options.wait, meter=meter)
         # Fetched after the tables, so that its types are wide enough for all their rows.
@@ -140,10 +140,12 @@ def _result(link: Link, job: Job, view: Mapping[str, Any], name: str | None) -> 
 
 
 def _check_same_request(
-    saved: SavedTrainingSet, recipe: Recipe, view: str, time: str, as_served: bool, job: Job
+    saved: SavedTrainingSet, recipe: Recipe, view: Mapping[str, Any], time: str, as_served: bool, job: Job
 ) -> None:
-    if saved.view != view:
+    if saved.view != view["name"]:
         difference = f"the view {saved.view}"
+    elif recipe.view.get("on_demand") != view.get("on_demand"):
+        difference = "other on-demand features"
     elif (recipe.time, recipe.as_served) != (time, as_served):
         difference = f"time={recipe.time!r} and as_served={recipe.as_served}"
     elif saved.rows != job.table.rows or not job.has_labels(saved.storage, recipe.labels):
