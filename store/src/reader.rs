@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use stoa_planted::planted;
+use stoa_protocol::aggregate::Layout;
 use stoa_protocol::key::{KeyBlock, KeyRange};
 use stoa_protocol::message::DigestAnswer;
 use stoa_protocol::read::{Projection, SectionHead, SectionResult};
@@ -182,7 +183,10 @@ impl PartitionReader {
     /// Whether that limit leaves room for a batch all of whose rows are new, of a group that need not have been learnt.
     pub fn has_room_for_new(&self, group: &FeatureGroup, batch: &RowBatch) -> bool {
         let used = self.shared.logical_bytes.load(Ordering::Relaxed);
-        self.shared.logical_bytes_max.is_none_or(|limit| used.saturating_add(growth_max(group, batch)) <= limit)
+        self.shared.logical_bytes_max.is_none_or(|limit| {
+            let layout = Layout::new(&group.features).ok().flatten();
+            used.saturating_add(growth_max(group, batch) + state_growth_max(layout.as_ref(), batch)) <= limit
+        })
     }
 }
 
@@ -480,12 +484,12 @@ pub(crate) fn admits(shared: &Shared, batch: &RowBatch) -> Result<(), ErrorBody>
     };
     let row_bytes = row_logical_bytes(&group.definition);
     let used = shared.logical_bytes.load(Ordering::Relaxed);
+    let mut growth = state_growth_max(group.aggregates.as_deref(), batch);
     // Far from the limit no key has to be looked for.
-    if used.saturating_add(growth_max(&group.definition, batch)) <= limit {
+    if used.saturating_add(growth + growth_max(&group.definition, batch)) <= limit {
         return Ok(());
     }
     let index = group.index.view(&guard);
-    let mut growth = 0;
     for row in 0..batch.rows() {
         let key = batch.key(row);
         let hash = index_hash(shared.seed, key);
@@ -511,7 +515,12 @@ pub(crate) fn admits(shared: &Shared, batch: &RowBatch) -> Result<(), ErrorBody>
     Err(ErrorBody::new(ErrorCode::TooLarge, message))
 }
 
-/// The most logical bytes that a batch can add.
+/// The most logical bytes that a batch can add to the states of aggregates.
+fn state_growth_max(layout: Option<&Layout>, batch: &RowBatch) -> u64 {
+    layout.map_or(0, |layout| (layout.event_bytes_max() * batch.rows()) as u64)
+}
+
+/// The most logical bytes that a batch can add, apart from those states.
 fn growth_max(group: &FeatureGroup, batch: &RowBatch) -> u64 {
     row_logical_bytes(group) * batch.rows() as u64 + batch.bytes().len() as u64
 }

@@ -146,6 +146,30 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
+#[test]
+fn a_batch_stores_the_state_of_a_busy_key_once() {
+    let memory_after = |events: i64| {
+        let (group, (mut partition, _reader)) = (group(), Partition::new(StoreOptions::default()));
+        partition.apply(LogIndex(1), &Command::Define(group.clone()));
+        let mut batch = RowBatchBuilder::new(&group, &[0]);
+        (0..events).for_each(|at| batch.upsert(&key(at % 2), -(at % 300) * SECOND_US, 0, &[Value::Int(1)]).unwrap());
+        partition.apply(LogIndex(2), &Command::Write { stamp_us: 0, step: None, batch: batch.finish().unwrap() });
+        partition.memory().total
+    };
+    assert_eq!(memory_after(3_000), memory_after(300));
+}
+
+#[test]
+fn admission_counts_the_state() {
+    let options = StoreOptions { logical_bytes_max: Some(1_000), ..StoreOptions::default() };
+    let (group, (mut partition, reader)) = (group(), Partition::new(options));
+    partition.apply(LogIndex(1), &Command::Define(group.clone()));
+    let mut batch = RowBatchBuilder::new(&group, &[0]);
+    (0..KEYS).for_each(|id| batch.upsert(&key(id), 0, 0, &[Value::Int(1)]).unwrap());
+    let batch = batch.finish().unwrap();
+    assert!(reader.admits(&batch).is_err() && !reader.has_room_for_new(&group, &batch));
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(100))]
 

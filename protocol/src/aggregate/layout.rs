@@ -121,6 +121,11 @@ impl Layout {
         8 * self.sections.iter().map(|section| 1 + section.stride * section.count_max).sum::<usize>()
     }
 
+    /// The most bytes that one event adds to a key's state: an entry in each section, and a mark.
+    pub fn event_bytes_max(&self) -> usize {
+        8 * (self.sections.iter().map(|section| 1 + section.stride).sum::<usize>() + MARK_WORDS)
+    }
+
     /// The section that an aggregate reads, if there is such an aggregate. Reading in this order is fastest.
     pub fn section_of(&self, aggregate: usize) -> Option<usize> {
         self.outputs.get(aggregate).map(|output| output.section)

@@ -5,7 +5,6 @@ mod events;
 use std::cell::{OnceCell, RefCell};
 
 use stoa_planted::planted;
-use stoa_protocol::aggregate::{EventBatch, State};
 use stoa_protocol::message::RowOutcome;
 use stoa_protocol::widen::widen;
 use stoa_protocol::{LogIndex, RowBatch, RowOp};
@@ -103,23 +102,17 @@ impl GroupWriter {
         // Spread over many partitions a batch has few rows for each: the first ones are most of them.
         hashes.iter().take(2 * AHEAD).for_each(|hash| self.index.prefetch(*hash));
         let coming = Coming::new(&group.plan, &self.whole, batch, rule, time_us);
-        hashes.iter().take(AHEAD).enumerate().for_each(|(ahead, hash)| self.prefetch_rows(*hash, ahead));
         let mut older = Vec::new();
-        let mut events = group.aggregates.as_deref().map(|layout| (EventBatch::new(layout, batch), State::new(layout)));
-        for (row, &hash) in hashes.iter().enumerate() {
-            if let Some(&far) = hashes.get(row + 2 * AHEAD) {
-                self.index.prefetch(far);
-            }
-            if let Some(&near) = hashes.get(row + AHEAD) {
-                self.prefetch_rows(near, AHEAD);
-            }
-            let outcome = match &mut events {
-                None => self.apply_row(space, &group, &coming, (row, hash)),
-                Some(events) => self.apply_event(space, &group, &coming, (row, hash), events),
-            };
-            match outcome {
-                RowOutcome::Older => older.push(row as u32),
-                _ => self.changes.note(hash, index),
+        if let Some(layout) = group.aggregates.as_deref() {
+            older = self.apply_events(space, (&group, layout), &coming, &hashes, index);
+        } else {
+            hashes.iter().take(AHEAD).enumerate().for_each(|(ahead, hash)| self.prefetch_rows(*hash, ahead));
+            for (row, &hash) in hashes.iter().enumerate() {
+                self.prefetch_ahead(&hashes, row);
+                match self.apply_row(space, &group, &coming, (row, hash)) {
+                    RowOutcome::Older => older.push(row as u32),
+                    _ => self.changes.note(hash, index),
+                }
             }
         }
         if older.len() < batch.rows() {
@@ -128,6 +121,16 @@ impl GroupWriter {
             self.latest = Latest { written_us: Some(time_us), event_us: self.latest.event_us.max(events.max()) };
         }
         older
+    }
+
+    #[inline(always)]
+    fn prefetch_ahead(&self, hashes: &[u64], at: usize) {
+        if let Some(&far) = hashes.get(at + 2 * AHEAD) {
+            self.index.prefetch(far);
+        }
+        if let Some(&near) = hashes.get(at + AHEAD) {
+            self.prefetch_rows(near, AHEAD);
+        }
     }
 
     /// Asks for the row that a hash most likely leads to, and for the place of its new version, so many rows ahead.
