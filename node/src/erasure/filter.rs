@@ -1,16 +1,17 @@
 //! Drops erased events before the leader proposes them, so that they reach no log, snapshot or change stream.
 
 use stoa_catalog::{ErasureList, Erasures};
+use stoa_protocol::aggregate::{Layout, State};
 use stoa_protocol::codec::put_bytes;
 use stoa_protocol::erasure::KeyHasher;
 use stoa_protocol::message::WriteAnswer;
-use stoa_protocol::stored_rows::{RowHeader, StoredRow, StoredRows, StoredValue};
+use stoa_protocol::stored_rows::{Cell, RowHeader, StoredRow, StoredRows, StoredValue};
 use stoa_protocol::{DecodeError, FeatureGroup, RowBatch, RowOp};
 
 /// The erasure lists that cover one feature group.
 pub(crate) struct Filter<'a> {
     lists: Vec<(&'a ErasureList, KeyHasher)>,
-    has_event_time: bool,
+    group: &'a FeatureGroup,
 }
 
 /// The positions of a batch's rows, divided by the filter.
@@ -21,12 +22,12 @@ pub(crate) struct Divided {
 
 impl<'a> Filter<'a> {
     /// `None` if no list covers the group.
-    pub fn of(erasures: &'a Erasures, group: &FeatureGroup) -> Option<Self> {
+    pub fn of(erasures: &'a Erasures, group: &'a FeatureGroup) -> Option<Self> {
         if erasures.is_empty() {
             return None;
         }
         let lists: Vec<_> = erasures.lists().filter_map(|list| Some((list, list.id().hasher(group)?))).collect();
-        (!lists.is_empty()).then_some(Self { lists, has_event_time: group.event_time.is_some() })
+        (!lists.is_empty()).then_some(Self { lists, group })
     }
 
     /// `None` if every row is kept.
@@ -39,6 +40,7 @@ impl<'a> Filter<'a> {
 
     /// Restored rows without their erased values.
     pub fn retain(&self, rows: &StoredRows) -> Result<StoredRows, DecodeError> {
+        let aggregates = Layout::new(&self.group.features)?;
         let mut out = Vec::with_capacity(rows.bytes().len());
         for row in rows.iter() {
             let RowHeader { key, event: (newest_us, _), .. } = RowHeader::parse(row)?;
@@ -50,6 +52,9 @@ impl<'a> Filter<'a> {
                     let erased =
                         row.values.iter_mut().filter(|value| value.event.is_some_and(|(us, _)| us <= cutoff_us));
                     erased.for_each(|value| *value = StoredValue { event: value.event, ..StoredValue::default() });
+                    if let Some(layout) = &aggregates {
+                        clear_erased_state(&mut row, layout, cutoff_us);
+                    }
                     row.encode(rows.layout(), &mut out);
                 }
             }
@@ -72,7 +77,17 @@ impl<'a> Filter<'a> {
 
     fn cutoff_us(&self, key: &[u8]) -> Option<i64> {
         let erasures = self.lists.iter().filter_map(|(list, hasher)| list.get(hasher.hash(key)));
-        erasures.map(|erasure| erasure.cutoff_us(self.has_event_time)).max()
+        erasures.map(|erasure| erasure.cutoff_us(self.group.event_time.is_some())).max()
+    }
+}
+
+/// Aggregates cannot give up single events, so all go. A state that began after the erasure stays.
+fn clear_erased_state(row: &mut StoredRow<'_>, layout: &Layout, cutoff_us: i64) {
+    let Some(StoredValue { cell: Cell::Value(bytes), .. }) = row.values.last_mut() else { return };
+    let mut state = State::new(layout);
+    if state.load(bytes.len(), |to| to.copy_from_slice(bytes)) && state.has_event_until(cutoff_us) {
+        state.clear();
+        *bytes = state.bytes().to_vec().into();
     }
 }
 

@@ -53,6 +53,16 @@ impl<'a> State<'a> {
         self.words.as_flattened()
     }
 
+    /// Whether it is known to hold an event at or before a time. The tile of that time's own hop cannot tell.
+    pub fn has_event_until(&self, time_us: i64) -> bool {
+        self.layout.sections.iter().enumerate().any(|(number, section)| match section.kind {
+            Kind::Tiles(_) => {
+                self.words[self.range(number)].first().is_some_and(|expiry| int(*expiry) < section.expiry_us(time_us))
+            }
+            Kind::Last(_) | Kind::Distinct(_) => self.entries(number).any(|(_, entry)| entry.0 <= time_us),
+        })
+    }
+
     /// Raises the mark of an event's stream. Returns false if the mark already covers the event.
     pub fn advance(&mut self, origin: Origin, event_us: i64) -> bool {
         let start = self.range(self.layout.sections.len()).start;

@@ -79,6 +79,17 @@ fn the_state_reaches_its_bound_and_stays_there() {
     assert_eq!(layout.check_state(&group.features, state.bytes()), Ok(()));
 }
 
+#[test]
+fn a_state_shows_old_events_by_their_time_or_their_hop() {
+    for (function, known_from_s) in [(Function::Sum, 10), (Function::Last(2), 7), (Function::Distinct(2), 7)] {
+        let group = group(T::Int32, &[function]);
+        let layout = layout(&group);
+        let mut state = State::new(&layout);
+        add(&mut state, &group, [7, 20].map(|at| (at, Value::Int(at))));
+        assert_eq!((0..30).find(|at| state.has_event_until(at * SECOND_US)), Some(known_from_s));
+    }
+}
+
 proptest! {
     #[test]
     fn a_damaged_state_is_read_safely_and_is_well_formed_after_a_write(
