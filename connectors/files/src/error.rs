@@ -18,12 +18,6 @@ pub enum LoadError {
         /// The operating system's reason.
         reason: std::io::Error,
     },
-    /// A load into the named group cannot be resumed without counting some events twice.
-    #[error(
-        "this load has run before, and partitions of {0} were split or merged since then, so its aggregates could \
-         count events twice. If it was interrupted, load the file into a new version of the feature group"
-    )]
-    NotResumable(String),
     /// The file is of no kind that can be loaded.
     #[error("{path}: expected CSV or Parquet, but this is {what}; {instead}")]
     Kind {
@@ -66,7 +60,7 @@ pub enum LoadError {
         /// What is wrong.
         why: String,
     },
-    /// The text of a CSV file makes no table, or leaves open which.
+    /// The text of a CSV file makes no table, or leaves open which. Also any input that is unsafe to load again.
     #[error("{path}: {why}")]
     Csv {
         /// The file.

@@ -220,10 +220,15 @@ impl<T: Transport> OpenLoad<T> {
             text: &request.text,
         };
         let (session, set) = find_session(client, &identity, own_now_us).await.map_err(LoadFailure::Session)?;
-        // Batches that were forwarded to new partitions would be sent again.
-        let is_current = |id| identity.set.partitions.iter().any(|partition| partition.id == id);
-        if group.has_aggregates() && !set.partitions.iter().all(|partition| is_current(partition.id)) {
-            return Err(LoadError::NotResumable(group.full_name()).into());
+        if group.has_aggregates()
+            && let Some(change) = change_since_first_run(client, &identity, &set).await?
+        {
+            let why = format!(
+                "this load has run before, and partitions of {} were {change} since then, so its aggregates could \
+                 count events twice. If events are missing, load them into a new version of the feature group",
+                group.full_name()
+            );
+            return Err(LoadError::Csv { path: request.file.clone(), why }.into());
         }
         source.set_load_time(session.at_us());
         let report =
@@ -283,6 +288,28 @@ impl<T: Transport> OpenLoad<T> {
         let input = read_on_a_thread(move |send| read_batches(&source, batcher, &*progress, send))?;
         transfer(input, lanes, pacer, report).await
     }
+}
+
+/// What has happened to the partitions since a load began, if it makes the load send applied batches again.
+async fn change_since_first_run<T: Transport>(
+    client: &Client<T>,
+    identity: &LoadIdentity<'_>,
+    began_with: &PartitionSet,
+) -> Result<Option<&'static str>, LoadFailure> {
+    let is_current = |id| identity.set.partitions.iter().any(|partition| partition.id == id);
+    if !began_with.partitions.iter().all(|partition| is_current(partition.id)) {
+        return Ok(Some("split or merged"));
+    }
+    // A recovery raises the incarnation, which gives the same load a new session.
+    for incarnation in 0..identity.set.incarnation {
+        let set = PartitionSet { incarnation, ..identity.set.clone() };
+        let earlier = LoadIdentity { set: &set, ..*identity };
+        let (session, _) = find_session(client, &earlier, 0).await.map_err(LoadFailure::Session)?;
+        if session.is_known {
+            return Ok(Some("recovered"));
+        }
+    }
+    Ok(None)
 }
 
 /// The current partitions of a feature group.
