@@ -62,9 +62,13 @@ impl DescribeCommand {
         let (mut as_text, mut as_json) = (text(group, &RowFacts::default()), json(group));
         if let Some(found) = or_say_why(client.group_facts(group).await) {
             let now_us = RealClock.wall().0;
-            as_text =
-                [text(group, &found.rows), facts::about(&found), facts::rows(&found, now_us), facts::readers(&found)]
-                    .concat();
+            as_text = [
+                text(group, &found.rows),
+                facts::about(&found, Some(group)),
+                facts::rows(&found, now_us),
+                facts::readers(&found),
+            ]
+            .concat();
             facts::add_json(&mut as_json, &found);
             facts::add_rows_json(&mut as_json, &found, now_us);
         }
@@ -119,7 +123,7 @@ impl DescribeCommand {
             add_on_demand(program, &mut as_text, &mut as_json);
         }
         if let Some(found) = or_say_why(client.view_facts(FullName::parse("a view", &view.name)?).await) {
-            as_text += &(facts::about(&found) + &facts::readers(&found));
+            as_text += &(facts::about(&found, None) + &facts::readers(&found));
             facts::add_json(&mut as_json, &found);
         }
         self.print(client, as_text, as_json).await

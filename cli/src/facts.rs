@@ -2,15 +2,17 @@
 
 use serde_json::{Value, json};
 use stoa_client::Facts;
+use stoa_protocol::FeatureGroup;
 use stoa_protocol::text::{date, timestamp};
 
 use super::describe::duration;
 
 /// Lines of what is said of a group or view, each behind a line end.
-pub(super) fn about(facts: &Facts) -> String {
+pub(super) fn about(facts: &Facts, group: Option<&FeatureGroup>) -> String {
     let Some(about) = &facts.about else { return String::new() };
-    let personal = about.features.iter().filter(|said| said.personal == Some(true));
-    let personal: Vec<&str> = personal.map(|said| said.name.as_str()).collect();
+    let personal = Vec::from_iter(group.into_iter().flat_map(|group| {
+        about.personal_features(group).into_iter().map(|at| group.features[usize::from(at)].name.as_str())
+    }));
     let lines = [
         ("owner", about.owner.clone()),
         ("tags", about.tags.join(", ")),

@@ -9,7 +9,7 @@ use crate::catalog::{Definition, GrantDefinition, parse_full_name};
 use crate::codec::{DecodeError, Wire, check_name};
 use crate::map::SHARED_POOL;
 use crate::quota::Quota;
-use crate::text;
+use crate::{FeatureGroup, text};
 
 /// Bytes of an owner, a source or a model.
 pub const ABOUT_TEXT_BYTES_MAX: usize = 256;
@@ -266,6 +266,20 @@ impl About {
             check_texts("a tag", &feature.tags, 1, TAG_BYTES_MAX, TAGS_MAX)?;
         }
         Ok(())
+    }
+
+    /// The positions of a group's personal features: those that are marked, and the aggregates that depend on them.
+    pub fn personal_features(&self, group: &FeatureGroup) -> BTreeSet<u16> {
+        let marked = self.features.iter().filter(|said| said.personal == Some(true));
+        let names: BTreeSet<&String> = marked.map(|said| &said.name).collect();
+        let features = (0..).zip(&group.features).filter(|(_, feature)| names.contains(&feature.name));
+        let mut personal: BTreeSet<u16> = features.map(|(at, _)| at).collect();
+        for (at, aggregate) in group.aggregates().filter(|_| !names.is_empty()) {
+            if aggregate.inputs(&group.features).iter().any(|input| personal.contains(input)) {
+                personal.insert(at);
+            }
+        }
+        personal
     }
 }
 

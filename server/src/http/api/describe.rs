@@ -162,6 +162,7 @@ struct Seen<'a> {
     group: &'a FeatureGroup,
     owner: &'a str,
     said: BTreeMap<u16, &'a AboutFeature>,
+    personal: BTreeSet<u16>,
     readable: BTreeSet<u16>,
 }
 
@@ -177,6 +178,7 @@ impl<'a> Seen<'a> {
             group,
             owner: about.map_or("", |about| &about.owner),
             said: said.collect(),
+            personal: about.map(|about| about.personal_features(group)).unwrap_or_default(),
             readable: catalog.readable(who, group.id),
         }
     }
@@ -191,7 +193,7 @@ impl<'a> Seen<'a> {
             feature: feature.name.clone(),
             owner: said.filter(|said| !said.owner.is_empty()).map_or(self.owner, |said| &said.owner).into(),
             tags: said.map(|said| said.tags.clone()).unwrap_or_default(),
-            personal: said.is_some_and(|said| said.personal == Some(true)),
+            personal: self.personal.contains(&at),
             may_read: self.readable.contains(&at),
         }
     }
