@@ -294,21 +294,7 @@ impl Catalog {
         let has_right = self.role(who, &group.project) == Some(Role::Owner)
             || self.access(&group.project).is_none_or(|access| who.reads_personal(&group.project, access));
         let about = if has_right { None } else { self.about(&subject_of(group)) };
-        let said = about.into_iter().flat_map(|about| &about.features);
-        let personal: BTreeSet<&String> =
-            said.filter(|said| said.personal == Some(true)).map(|said| &said.name).collect();
-        let mut withheld: BTreeSet<u16> = (0..)
-            .zip(&group.features)
-            .filter(|(_, feature)| personal.contains(&feature.name))
-            .map(|(at, _)| at)
-            .collect();
-        // An aggregate is personal if a feature that it depends on is.
-        for (at, aggregate) in group.aggregates().filter(|_| !personal.is_empty()) {
-            if aggregate.inputs(&group.features).iter().any(|input| withheld.contains(input)) {
-                withheld.insert(at);
-            }
-        }
-        withheld
+        about.map(|about| about.personal_features(group)).unwrap_or_default()
     }
 
     /// Whether somebody is told who reads something of a project, by a view of project `by` or by none. Its owners are; but everybody owns
@@ -530,6 +516,10 @@ impl Catalog {
         };
         let mut seen = group.clone();
         for (at, feature) in (0..).zip(&mut seen.features).filter(|(at, _)| !some.contains(at)) {
+            if feature.is_aggregate_state() {
+                // It defines all aggregates, and their filters name hidden features.
+                feature.default = None;
+            }
             feature.name = format!("hidden_{at}");
             (feature.aliases, feature.description) = (Vec::new(), String::new());
         }

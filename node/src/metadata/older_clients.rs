@@ -27,7 +27,9 @@ pub(crate) fn encode_view(
         let message = format!("view {name} has on-demand features, which this client cannot compute; upgrade it");
         return Err(ErrorBody::new(ErrorCode::BadRequest, message));
     }
-    if client_version < Some(AGGREGATES_VERSION) && view.groups.iter().any(|group| group.has_aggregates()) {
+    // The response does not show the aggregates of a group that is read through a grant.
+    let mut groups = view.groups.iter().filter_map(|group| catalog.group(group.id));
+    if client_version < Some(AGGREGATES_VERSION) && groups.any(|known| known.group.has_aggregates()) {
         let message =
             format!("view {} reads a feature group with aggregates; upgrade this client", view.view.full_name());
         return Err(ErrorBody::new(ErrorCode::BadRequest, message));
