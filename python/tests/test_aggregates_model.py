@@ -125,10 +125,13 @@ def test_serving_and_training_agree_with_the_model(define, joiner, here, seed):
 
     # The same events arrive early or late, and some of them twice.
     chance, rows = random.Random(seed), []
-    for offset, event in enumerate(events):
+    for event in events:
         event["arrival"] = event["at"] + chance.choice([-300, 0, 0, 10, 1000, 5000]) * SECOND_US
+    for offset, event in enumerate(sorted(events, key=lambda event: event["arrival"]), 1):
         row = event | {"_event_time": event["at"], "_aggregates": offset.to_bytes(16, "big")}
         rows += [row | {"_arrival_time": event["arrival"] + delay} for delay in chance.choice([[0], [0, 10**9]])]
+    # The store skips a new record below its key's mark.
+    rows += [row | {"_aggregates": bytes(16)} for row in rows[::10]]
     delayed = create_table(here / "delayed", table.spec.definition)
     append(delayed, sorted(rows, key=lambda row: row["_arrival_time"]))
     check(joiner(definition, pins_of(delayed), frame, as_served=True), labels, aggregates, events, "arrival")

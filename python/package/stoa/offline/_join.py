@@ -15,7 +15,7 @@ import pyarrow as pa
 
 from . import _join_history as history
 from ._files import DataFile
-from ._join_aggregates import aggregate, events_of
+from ._join_aggregates import above_marks, aggregate, events_of
 from ._join_engine import NARROW_TYPES, Engine, same_keys
 from ._join_history import FeatureSet, Pin
 from ._join_served import replay
@@ -110,7 +110,9 @@ def _join(
     sources = {}
     for group in dict.fromkeys(group for group, _ in roles):
         wanted = {column["feature"] for column in view["columns"] if column["group"] == group}
-        sources[group] = _Source(engine, specs[group], pins[specs[group].name], wanted, labels, as_served, details)
+        pin = pins[specs[group].name]
+        specs[group] = specs[group].with_aggregates_of(pin.table.spec)
+        sources[group] = _Source(engine, specs[group], pin, wanted, labels, as_served, details)
     projection = _Projection(engine, labels, details)
     for (group, keys), positions in roles.items():
         chosen = sources[group].choose([places[key] for key in keys], positions, 0.9 / len(roles))
@@ -204,6 +206,8 @@ class _Source:
         # Eight aggregates take about as much memory as the rest of a row.
         size = (self._labels.rows + sum(file.rows for file in self._files)) * (2 + len(positions) // 8)
         buckets = engine.buckets(self._labels_by(places), events, self._keys, size)
+        if self._as_served:
+            buckets = [(labels, above_marks(self._keys, labels, events)) for labels, events in buckets]
         parts = [aggregate(engine, spec, aggregates, *bucket) for bucket in buckets]
         relation = engine.store(" UNION ALL ".join(f"SELECT * FROM {part}" for part in parts))
         engine.drop(*parts)

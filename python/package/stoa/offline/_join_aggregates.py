@@ -52,6 +52,18 @@ def events_of(
     return f"(SELECT {', '.join([*kept, *values])} FROM (SELECT {', '.join(columns)} FROM {rows} h WHERE {IS_EVENT}) h)"
 
 
+def above_marks(keys: Sequence[str], labels: str, events: str) -> str:
+    """The events of the labels' keys that the store counted: those beyond all earlier offsets of their key and stream.
+
+    This is only for `as_served`. By event time, it would make a label's value depend on events after the label.
+    """
+    names = ", ".join(keys)
+    earlier = "ORDER BY _order ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING"
+    own = f"SELECT e.* FROM {events} e JOIN (SELECT DISTINCT {names} FROM {labels} l) s ON {same_keys(keys, 'e', 's')}"
+    mark = f"max(_origin) OVER (PARTITION BY {names}, substr(_origin, 1, 16) {earlier})"
+    return f"(SELECT * FROM (SELECT *, {mark} AS _mark FROM ({own}) e) e WHERE _mark IS NULL OR _origin > _mark)"
+
+
 def aggregate(engine: Engine, spec: GroupSpec, aggregates: Sequence[AggregateSpec], labels: str, events: str) -> str:
     """Stores each label's `_row`, and for aggregate N its `_value_N`, `_count_N` of inputs and latest `_arrival_N`."""
     keys = [f"_key_{at}" for at in range(len(spec.keys))]
@@ -108,7 +120,7 @@ class _Window:
                 kind = self._type_of(one)
                 partials[value] = "sum", f"CAST({value} AS DECIMAL(38, 0))" if kind.startswith("Int") else value
                 mean = _finite(f"CAST({value} AS DOUBLE) / nullif({counted}, 0)")
-                results.append(f"{_sum(value, kind) if one.function == 'sum' else mean} AS {value}")
+                results.append(f"{_sum(value, counted, kind) if one.function == 'sum' else mean} AS {value}")
         slot, functions = self._slot, {name: function for name, (function, _) in partials.items()}
         inputs = ", ".join(f"{value} AS {name}" for name, (_, value) in partials.items())
         merged = ", ".join(f"{function}({name}) AS {name}" for name, function in functions.items())
@@ -188,9 +200,12 @@ def _finite(number: str) -> str:
     return f"CASE WHEN abs({number}) < CAST('Infinity' AS DOUBLE) THEN {number} END"
 
 
-def _sum(total: str, kind: str) -> str:
+def _sum(total: str, count: str, kind: str) -> str:
     if kind.startswith("Int"):
         return f"try_cast(coalesce({total}, 0) AS BIGINT)"
     if kind.startswith("Float"):
         return _finite(f"coalesce({total}, 0)")
-    return f"coalesce({total}, CAST(0 AS {kind.replace('Decimal128(', 'DECIMAL(38, ')}))"
+    # After an overflow, Spark has a null and DuckDB a number with 39 digits.
+    scale = int(kind.removeprefix("Decimal128(").removesuffix(")"))
+    zero, most = (f"CAST('{text}' AS DECIMAL(38, {scale}))" for text in ("0", f"{'9' * (38 - scale)}.{'9' * scale}"))
+    return f"CASE WHEN {count} = 0 THEN {zero} WHEN abs({total}) <= {most} THEN {total} END"

@@ -97,6 +97,12 @@ class GroupSpec:
         self.span_us: int = max((one.window_us + one.hop_us for one in self.aggregates.values()), default=0)
         """The greatest age at which an event counts in an aggregate."""
 
+    def with_aggregates_of(self, archived: "GroupSpec") -> "GroupSpec":
+        """A grant hides aggregates and their inputs. They never change, so the history table's definition has them."""
+        if self.aggregates or not archived.aggregates:
+            return self
+        return GroupSpec(self.definition | {part: archived.definition[part] for part in ("features", "aggregates")})
+
     @cached_property
     def schema(self) -> pa.Schema:
         """The columns of new files. Older files lack the features that were added since."""
