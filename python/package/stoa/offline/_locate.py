@@ -39,6 +39,19 @@ def open_tables(
     return tables
 
 
+def flush_if_live(link: Link, table: Table, meter: Meter) -> Table:
+    """Waits for the archiver if the table belongs to a feature group that still exists, and returns it up to date."""
+    name = table.spec.name
+    try:
+        status = statuses_of(link, [name])[name]
+    except (InvalidInput, NotFound):
+        return table
+    if (table.state.cluster, table.spec.id) != (status["cluster"], status["group_id"]):
+        return table
+    _flush(link, {name: status}, meter)
+    return Table(table.storage)
+
+
 def statuses_of(link: Link, groups: list[str]) -> dict[str, dict[str, Any]]:
     """Each status comes from the cluster of its project, whose ID it has as `cluster`."""
     connections = map(link.for_project, {name.partition("/")[0] for name in groups})

@@ -20,7 +20,7 @@ from .._progress import Meter, Progress
 from ..errors import InvalidInput, Unavailable, _from_message
 from ._duckdb import DuckDB
 from ._files import DataFile
-from ._locate import open_tables
+from ._locate import flush_if_live, open_tables
 from ._refill_events import refill_events
 from ._schema import TIME, FeatureSpec, GroupSpec, decode_supplied
 from ._storage import Storage
@@ -65,8 +65,11 @@ def refill(
             table = open_tables(group._link, [group.name], wait=wait, meter=meter)[group.name]
         else:
             table = Table(Storage(location))
+            if wait and table.spec.aggregates:
+                table = flush_if_live(group._link, table, meter)
         try:
-            return _Refill(table, group._reopen(), meter).run(group._link.for_project(group.name).now_us())
+            connection = group._link.for_project(group.name)
+            return _Refill(table, group._reopen(), meter).run(connection)
         except FileNotFoundError as error:
             raise Unavailable(f"a file of {table.storage} is gone, perhaps after an erasure; run it again") from error
         finally:
@@ -91,12 +94,13 @@ class _Refill:
         self._rows = self._deletes = 0
         self._notes = [f"the history has a gap {gap}" for gap in table.state.gaps if not gap.repaired]
 
-    def run(self, now_us: int) -> RefillReport:
+    def run(self, connection: _native.Connection) -> RefillReport:
         if self._target.aggregates:
             written, notes = refill_events(
-                self._table, self._native, sorted(self._positions.values()), now_us, self._meter
+                self._table, self._native, sorted(self._positions.values()), connection, self._meter
             )
             return RefillReport(sum(file.rows for file in self._table.files), written, 0, 0, self._left_out, notes)
+        now_us = connection.now_us()
         # Opened first, so that an unavailable cluster is noticed before the long part.
         stored, expired = _native.StoredEvents(self._native), 0
         with closing(DuckDB(_MEMORY_LIMIT)) as engine:

@@ -24,15 +24,21 @@ _BATCH_ROWS = 65_536
 
 
 def refill_events(
-    table: Table, group: _native.Group, positions: list[int], now_us: int, meter: Meter
+    table: Table, group: _native.Group, positions: list[int], connection: _native.Connection, meter: Meter
 ) -> tuple[int, list[str]]:
     """`positions` are the group's features that the table has. Returns the number of events sent, and notes."""
     target = GroupSpec(group.definition())
-    if table.spec.name == target.name:
+    if (table.state.cluster, table.spec.id) == (connection.cluster_id(), target.id):
         # The feature group has counted all other events of its own history.
         sent, notes = _replay(table, group, positions, "_source = 'backfill'", meter)
         return sent, [*notes, "only backfilled events were sent; refill a new version to count all events again"]
-    _check_table(table, target, now_us)
+    _check_table(table, target, connection.now_us())
+    if table.spec.name == target.name and _native.StoredEvents(group).read():
+        # It may have been restored, and would not recognize the events that it counted without an origin.
+        raise Conflict(
+            f"{table.storage} is the history of an earlier {target.name}, and this one already has rows, so events "
+            "could count twice; refill a new version instead"
+        )
     if sources := group.sources():
         raise Conflict(
             f"{target.name} has the source {sources[0]}, and would skip all events before those that it has read; "
