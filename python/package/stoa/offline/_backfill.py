@@ -39,6 +39,7 @@ _TIES_NOTE = (
     "these rows do not replace online writes with the same key and event time, including those of a refill; to correct "
     "such rows, load the input instead"
 )
+_EVENTS_NOTE = "these events replace no earlier ones; an event that the history already had now counts twice"
 
 _Start = Callable[[str, int | None], None]
 _Convert = Callable[[_Start, Callable[[bytes], None]], WriteReport]
@@ -155,7 +156,8 @@ class _Attempt:
         erased = read.rows_read - read.rows_bad - self._added
         state = self._table.state
         may_correct_refill = self._added and state.order and len(state.backfills) > (not self._dry_run)
-        details = read.bad, read.notes + [_TIES_NOTE] * bool(may_correct_refill), read.ignored_columns
+        note = _EVENTS_NOTE if self._spec.aggregates else _TIES_NOTE
+        details = read.bad, read.notes + [note] * bool(may_correct_refill), read.ignored_columns
         return BackfillReport(read.rows_read, self._added, read.rows_bad, erased, *details, dry_run=self._dry_run)
 
     def _start(self, fingerprint: str, rows: int | None) -> None:

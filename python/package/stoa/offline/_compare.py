@@ -44,6 +44,7 @@ CAUSES = {
     "awaiting_removal": "the row expired more than the late horizon ago, and is served until it is removed",
     "added_feature": "a feature that was added after the key's delete was written with an event from before it",
     "missing_online": "the store has lost the row, or removed it under a shorter TTL; run `stoa history refill`",
+    "missing_events": "the store has lost or skipped events; refill a new version with `stoa history refill --from`",
     "gap": "the history has a gap, in which this write or delete was lost",
     "missing_in_history": "the history lacks the served event",
     "stored_feature": "a stored feature that this on-demand feature uses differs",
@@ -93,6 +94,8 @@ def compare(view: View, keys: int, progress: Progress) -> Comparison:
     names = {group["id"]: group["name"] for group in definition["groups"]}
     with closing(Meter(progress)) as meter:
         tables = open_tables(link, names.values(), meter=meter)
+        specs = [GroupSpec(group).with_aggregates_of(tables[group["name"]].spec) for group in definition["groups"]]
+        definition = {**definition, "groups": [spec.definition for spec in specs]}
         roles = dict.fromkeys((column["group"], tuple(column["keys"])) for column in definition["columns"])
         parts = [_Part(view, definition, *role, sample_keys(link, tables[names[role[0]]], keys)) for role in roles]
         before = [part.read() for part in parts]
@@ -187,7 +190,9 @@ class _Part:
         if not _differing(online[name], served[name], rounded=name in self.aggregates):
             if max(head_us or now_us, event_us or now_us) > now_us:
                 return "future_event"
-            return "backfill" if was_backfilled or name in self.aggregates else "expired_tombstone"
+            if name in self.aggregates:
+                return "backfill" if table.state.backfills else "missing_events"
+            return "backfill" if was_backfilled else "expired_tombstone"
         if status == "expired" and event_us == head_us and self.spec.serve_last:
             return "awaiting_removal"
         if status == "present" and event_us == head_us and detail(served, "deleted") and self.spec.schema_version > 1:
@@ -195,7 +200,7 @@ class _Part:
         if table.state.gaps:
             return "gap"
         if status == "not_found" or (head_us is not None and event_us < head_us):
-            return "missing_online"
+            return "missing_events" if table.spec.aggregates else "missing_online"
         return "missing_in_history" if head_us is None or event_us > head_us else "unexplained"
 
 
