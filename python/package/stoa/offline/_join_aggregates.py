@@ -205,7 +205,5 @@ def _sum(total: str, count: str, kind: str) -> str:
         return f"try_cast(coalesce({total}, 0) AS BIGINT)"
     if kind.startswith("Float"):
         return _finite(f"coalesce({total}, 0)")
-    # After an overflow, Spark has a null and DuckDB a number with 39 digits.
-    scale = int(kind.removeprefix("Decimal128(").removesuffix(")"))
-    zero, most = (f"CAST('{text}' AS DECIMAL(38, {scale}))" for text in ("0", f"{'9' * (38 - scale)}.{'9' * scale}"))
-    return f"CASE WHEN {count} = 0 THEN {zero} WHEN abs({total}) <= {most} THEN {total} END"
+    # Without ANSI mode, Spark also gives null for an overflow.
+    return f"CASE WHEN {count} = 0 THEN CAST(0 AS {kind.replace('Decimal128(', 'DECIMAL(38, ')}) ELSE {total} END"
