@@ -1,6 +1,7 @@
 """Feature groups with aggregates: definitions, writes, refills, erasure and backups."""
 
 import re
+import shutil
 from dataclasses import replace
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
@@ -110,6 +111,10 @@ def test_a_new_version_is_refilled_from_history_once(client, define):
     assert not old_view.compare().differences
     assert not view.compare().differences
 
+    old.write(events(1, key=2))
+    new.history.refill(old.history.location)
+    assert read(view, key=2) == 1
+
     labels = {"id": [1], "t": [NOW - timedelta(19)]}
     training = view.training_set(labels, time="t", name="refilled")
     assert (training.to_arrow()["events"].to_pylist(), training.report.late["events"]) == ([2], 1)
@@ -131,6 +136,22 @@ def test_retention_keeps_the_windows_of_its_period(define):
     assert view.training_set({"id": [1], "t": [NOW - timedelta(10)]}, time="t").to_arrow()["events"].to_pylist() == [3]
     with pytest.raises(InvalidInput, match="that its aggregates need"):
         view.training_set({"id": [1], "t": [NOW - timedelta(11)]}, time="t")
+
+
+def test_a_grantee_trains_on_an_aggregate_whose_inputs_are_hidden(client, define):
+    other, _ = define(FIELDS)
+    secret = definition_of(other, aggregates=[replace(SUM, filter="item <> 'i2'")], history=True)
+    secret = replace(secret, project="till")
+    view = stoa.FeatureView("granted", project="p", entities=[other.entity], features=[secret["spend"]])
+    closed = stoa.Project("till", access={"owners": ["admin"]})
+    client.apply(closed, secret, stoa.Grant(group=secret, features=["spend"], to="p"), view)
+    client.group(secret).write(events(1, 2, 3))
+    with stoa.connect(client.seeds, certs=client.certs, principal="app", project="p") as app:
+        granted = app.view(view)
+        assert granted._open().definition()["groups"][0]["features"][-1]["default"] is None
+        trained = granted.training_set({"id": [1], "t": [NOW]}, time="t").to_arrow()
+        assert [trained["spend"][0].as_py(), read(granted, "spend")] == pytest.approx([0.4, 0.4])
+        assert not granted.compare().differences
 
 
 def test_erasure_restore_and_a_load_after_a_split(here):
@@ -160,7 +181,15 @@ def test_erasure_restore_and_a_load_after_a_split(here):
 
         with pytest.raises(StoaError, match="cannot be merged"):
             client._run(["restore", "backup", "--merge"], {})
+        shutil.copytree(group.history.location, here / "earlier")
         command(client, "restore", "backup", "--overwrite")
         assert [read(client.view("p/v@1"), key=key) for key in (1, 2)] == [None, 3]
+
+        with pytest.raises(Conflict, match="already has rows"):
+            client.group(definition).history.refill(here / "earlier")
+        client.drop("view", "p/v@1")
+        client.drop("group", "p/g@1")
+        client.apply(definition)
+        assert client.group(definition).history.refill(here / "earlier").rows_written == 4
     finally:
         client.stop()
