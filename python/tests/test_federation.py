@@ -2,10 +2,15 @@
 
 import pickle
 from collections.abc import Iterator
+<<<<<<< HEAD
 from contextlib import suppress
+=======
+from contextlib import ExitStack
+>>>>>>> signin
 from datetime import datetime, timezone
 from tempfile import TemporaryDirectory
 
+import pyarrow.parquet as pq
 import pytest
 from deltalake import DeltaTable
 from feast import types
@@ -18,6 +23,7 @@ PERSON = stoa.Entity("person", keys={"id": "Int64"})
 
 
 @pytest.fixture(scope="module")
+<<<<<<< HEAD
 def home(clusters) -> stoa.Client:
     return clusters[0]
 
@@ -25,12 +31,25 @@ def home(clusters) -> stoa.Client:
 @pytest.fixture(scope="module")
 def clusters() -> Iterator[tuple[stoa.Client, stoa.Client]]:
     with TemporaryDirectory() as directory:
+=======
+def home() -> Iterator[stoa.Client]:
+    with TemporaryDirectory() as directory, ExitStack() as stack:
+>>>>>>> signin
         home, member = stoa.local(f"{directory}/home"), stoa.local(f"{directory}/member")
+        stack.callback(home.stop)
+        stack.callback(member.stop)
+        # Both archivers get the same destination.
+        (home.directory / "stoa-history").mkdir(exist_ok=True)
+        (member.directory / "stoa-history").symlink_to(home.directory / "stoa-history")
         command(member, "federation", "join", "member", "--yes", "--home", home.seeds[0], "--home-certs", home.certs)
         home.apply(PERSON)
+<<<<<<< HEAD
         yield home, member
         member.stop()
         home.stop()
+=======
+        yield home
+>>>>>>> signin
 
 
 def group_of(project: str, feature: str) -> stoa.FeatureGroup:
@@ -43,14 +62,14 @@ def stored(group: stoa.Group) -> list[int]:
 
 
 def archived(location: str) -> set[int]:
-    return set(DeltaTable(location).to_pyarrow_table()["id"].to_pylist())
+    return set(pq.read_table(DeltaTable(location).file_uris(), columns=["id"], partitioning=None)["id"].to_pylist())
 
 
 def test_rows_training_sets_and_erasure_span_clusters(home: stoa.Client) -> None:
     people, carts = group_of("crm", "age"), group_of("shop", "n")
     rank = stoa.FeatureView("rank", project="shop", entities=[PERSON], features=[carts, people])
     projects = stoa.Project("crm"), stoa.Project("shop", cluster="member")
-    grant = stoa.Grant(people, features=["age"], to="shop")
+    grant = stoa.Grant(group=people, features=["age"], to="shop")
     assert home.apply(projects, people, carts, grant, rank).unconfirmed_clusters == ()
     here, there, view = home.group(people), pickle.loads(pickle.dumps(home.group(carts))), home.view(rank)
     there.register_consumer("c")
@@ -83,6 +102,7 @@ def test_writers_and_history_follow_a_move(clusters) -> None:
     writer.write({"id": [11, 12], "clicks": [1, 2]})
     before = writer.history.location
     home.apply(stoa.Project("ads", cluster="home", mirrors=["member"]))
+<<<<<<< HEAD
 
     def is_mirrored() -> bool:
         # The member's own certificate is not valid at home.
@@ -92,13 +112,20 @@ def test_writers_and_history_follow_a_move(clusters) -> None:
 
     eventually(is_mirrored)
     command(home, "federation", "promote", "ads", "--to=member")
+=======
+    command(home, "federation", "promote", "ads", "--to=member", "--restart-history")
+>>>>>>> signin
     writer.write({"id": [13], "clicks": [3]})
     deleter.delete([11])
     assert stored(writer) == [12, 13]
     writer.history.flush()
-    assert writer.history.location != before and archived(writer.history.location) >= {12, 13}
+    assert writer.history.location.endswith("ads/g_v1.2") and archived(writer.history.location) >= {12, 13}
+    assert archived(before) == {11, 12}
+    home.forget("person", id=[12])
+    assert archived(before) == {11}
 
 
+@pytest.mark.full
 def test_feast_follows_its_project_to_a_member(home: stoa.Client) -> None:
     project = feast_project.Project(home, "served")
     rows = feast_project.source("sales", {"shop_id": [1], "units": [7]})
