@@ -25,7 +25,7 @@ pub type Offsets = BTreeMap<i32, i64>;
 /// The source cannot continue without skipping records.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct MustStop(String);
+pub struct MustStop(pub String);
 
 #[derive(Debug, thiserror::Error)]
 #[error("topic {0} does not exist")]
