@@ -114,7 +114,7 @@ async fn reloads_the_ca(cluster: &LocalCluster, key: &str) -> anyhow::Result<()>
     let file = cluster.dir().join("other-ca.pem");
     std::fs::write(&file, rcgen::generate_simple_self_signed(["other".to_owned()])?.cert.pem())?;
     let connection = Connection::new(cluster, &Credentials::from_ca_file(&file, RealClock.wall())?, Over::Tcp)?;
-    let error = connection.ping(key).await.unwrap_err();
+    let Err(error) = connection.ping(key).await else { anyhow::bail!("a node of another CA was trusted") };
     ensure!(error.to_string().contains("not signed by this cluster's CA"), "{error}");
     std::fs::copy(cluster.certs().join("ca.pem"), file)?;
     until("the new CA", async || connection.ping(key).await?.is_none().then_some(()).context("refused")).await

@@ -131,7 +131,13 @@ impl PromoteCommand {
             if RealClock.boot() >= end {
                 home.federate(&FederationCommand::AbortPromotion((self.name.clone(), id))).await?;
             }
-            let location = self.location(home).await?;
+            let location = match self.location(home).await {
+                Err(_) if RealClock.boot() < end => {
+                    tokio::time::sleep(POLL_PAUSE).await;
+                    continue;
+                }
+                found => found.context("the outcome of the move is unknown; see `stoa federation status`")?,
+            };
             if location.promotion.as_ref().is_none_or(|promotion| promotion.id != id) {
                 let cluster = &location.definition.cluster;
                 ensure!(
