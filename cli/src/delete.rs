@@ -68,6 +68,11 @@ impl DeleteCommand {
         };
         let client = crate::locate::client_for(&self.connect, &self.group).await?;
         let group = client.group(&self.group).await?;
+        anyhow::ensure!(
+            !group.definition().has_aggregates(),
+            "{} has aggregates, so its events cannot be deleted; use `stoa forget` to erase a key",
+            self.group
+        );
         let columns = &group.definition().entity.keys;
         let rows = parse_keys(&format!("group {}", self.group), columns, &self.keys)?;
         let rows = delete(&group, in_order(&group, &rows), event_time).await?;

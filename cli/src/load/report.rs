@@ -121,7 +121,8 @@ fn remarks(report: &LoadReport) -> Vec<String> {
     if report.was_loaded_before() {
         let when = report.began_us.map_or(String::new(), |began_us| format!(", on {}", time_text(began_us)));
         said.push(format!(
-            "this file was loaded before{when}: newer values are kept. Use --name NAME to load it again"
+            "this file was loaded before{when}: newer values are kept. Use --name NAME to load it again \
+             (aggregates would count its rows twice)"
         ));
     } else if report.rows_before > 0 {
         let when =

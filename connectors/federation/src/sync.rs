@@ -69,10 +69,15 @@ pub(crate) fn commands(steps: Vec<Step>, federation: u128, revision: MapVersion)
 
 impl Agent {
     pub(crate) async fn synchronize(&self) {
+        let mut failures = 0_u64;
         loop {
             let home = self.state().catalog.federation().map(|federation| federation.home.clone()).unwrap_or_default();
+            let synced_us = self.report().synced_us;
             let Err(error) = self.with_cluster(&self.control, &home, |home| self.follow(home)).await;
-            if std::mem::replace(&mut self.report().problems, vec![format!("{error:#}")]).is_empty() {
+            self.report().problems = vec![format!("{error:#}")];
+            failures = if self.report().synced_us == synced_us { failures + 1 } else { 1 };
+            // One failure is normal during an election, and during a join until home trusts this cluster's CA.
+            if failures == 2 {
                 tracing::warn!("cannot synchronize with the home cluster: {error:#}");
             }
             stoa_env::sleep(RETRY_PAUSE).await;
