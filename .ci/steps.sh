@@ -48,3 +48,8 @@ yield_cores() {
   local shell=$BASHPID
   chrt --idle --pid 0 "$shell" 2>/dev/null || renice -n 19 -p "$shell" >/dev/null
 }
+
+# Runs `cargo clippy`, unless the builds already lint through `with-clippy`.
+clippy() {
+  [[ ${RUSTC_WORKSPACE_WRAPPER:-} == */with-clippy ]] || step cargo clippy --quiet --locked "$@" -- -D warnings
+}
