@@ -53,3 +53,7 @@ yield_cores() {
 clippy() {
   [[ ${RUSTC_WORKSPACE_WRAPPER:-} == */with-clippy ]] || step cargo clippy --quiet --locked "$@" -- -D warnings
 }
+
+# The tests of `cargo test --workspace` that only `.ci/full` runs. The first three need builds of earlier releases.
+slow_tests=(upgraded_from_33688c3 two_programs:: the_program_that_was_released_first
+  killing_the_storage_never_leaves_a_false_backup damaged_files::a_node_with_a_damaged_file)

@@ -30,6 +30,7 @@ def test_the_manual_defines_writes_and_reads() -> None:
     ]
 
 
+@pytest.mark.full
 def test_the_notebook_trains_a_model_that_forked_workers_serve(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     # On a busy machine the threads of scikit-learn spin for each other.
     monkeypatch.setenv("OMP_NUM_THREADS", "1")
@@ -61,6 +62,7 @@ def test_the_notebook_trains_a_model_that_forked_workers_serve(here: Path, monke
     assert [(one["score"], one["product_id"]) for one in ranked] == sorted(zip(scores, products, strict=True))[::-1]
 
 
+@pytest.mark.full
 def test_a_repository_moves_from_feast() -> None:
     said = subprocess.check_output([sys.executable, EXAMPLES / "from_feast/move.py"], text=True)
     assert "Without Feast: {'units': [7, 40, None], 'price': [12.25, 1.5, None]}" in said

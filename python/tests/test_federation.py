@@ -4,6 +4,7 @@ import pickle
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from datetime import datetime, timezone
+from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pyarrow.parquet as pq
@@ -73,7 +74,9 @@ def test_rows_training_sets_and_erasure_span_clusters(home: stoa.Client) -> None
 
     receipt = home.forget("person", id=[2])
     assert (receipt.groups["crm/g@1"], receipt.groups["shop/g@1"]) == (1, 1)
-    assert [one["name"] for one in receipt.remaining["training_sets"]] == ["shop/march"]
+    # The shared destination has two paths, so the same directory is listed under each.
+    remaining = receipt.remaining["training_sets"]
+    assert remaining[0]["name"] == "shop/march" and len({Path(one["location"]).resolve() for one in remaining}) == 1
     assert archived(here.history.location) == archived(there.history.location) == {1}
     home.drop_training_set("shop/march")
     assert home.training_sets() == []
@@ -82,7 +85,8 @@ def test_rows_training_sets_and_erasure_span_clusters(home: stoa.Client) -> None
 def test_writers_and_history_follow_a_move(clusters) -> None:
     home, member = clusters
     definition = group_of("ads", "clicks")
-    home.apply(stoa.Project("ads"), definition)
+    view = stoa.FeatureView("v", project="ads", entities=[PERSON], features=[definition])
+    home.apply(stoa.Project("ads"), definition, view)
     writer, deleter = home.group(definition), home.group(definition)
     writer.write({"id": [11, 12], "clicks": [1, 2]})
     before = writer.history.location
@@ -91,7 +95,7 @@ def test_writers_and_history_follow_a_move(clusters) -> None:
     def is_mirrored() -> bool:
         # The member's own certificate is not valid at home.
         with suppress(stoa.StoaError):
-            return stored(member.group(definition)) == [11, 12]
+            return member.view(view).get([11, 12]).to_arrow()["clicks"].to_pylist() == [1, 2]
         return False
 
     eventually(is_mirrored)

@@ -322,7 +322,7 @@ impl State {
             Kind::Ping => Ok(Vec::new()),
             Kind::Map => Ok(map(self.map_version).to_bytes()),
             Kind::View => {
-                let (_, request) = decode_request::<ViewRequest>(body)?;
+                let request = decode_request::<tagged::Tagged<ViewRequest>>(body)?.1.message;
                 let answer = ViewAnswer { view: view(), groups: vec![household(), product()] };
                 if known(&request.name) { Ok(answer.to_bytes()) } else { Err(missing()) }
             }

@@ -183,8 +183,10 @@ pub fn check_last_record(
 }
 
 pub fn recreated(topic: &str, evidence: &str) -> MustStop {
-    MustStop(format!("topic {topic} {TOPIC_RECREATED}: {evidence}. To read it again, rewind the source to `earliest`; if the \
-         feature group has aggregates, use a topic with a new name instead"))
+    MustStop(format!(
+        "topic {topic} {TOPIC_RECREATED}: {evidence}. To read it again, rewind the source to `earliest`; if the \
+         feature group has aggregates, use a topic with a new name instead"
+    ))
 }
 
 /// Stored in checkpoints, so it must never change.
