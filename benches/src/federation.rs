@@ -35,6 +35,8 @@ use crate::workload::{Keys, PROJECT, Reads, Shape, VERSION, rows_of};
 use crate::workloads::reason;
 use crate::writes::{RowsByPartition, Writes, versions};
 
+type Admin = stoa_client::Client<stoa_env::QuicTransport>;
+
 const SOURCE: &str = "source";
 const MIRROR: &str = "mirror";
 const PARTITIONS: u64 = 8;
@@ -89,7 +91,7 @@ impl FederationBench {
         for (member, name) in [(source, SOURCE), (mirror, MIRROR)] {
             Join::plan(joining(home, "home").await?, joining(member, name).await?).await?.apply().await?;
         }
-        let (home, target) = (home.client(ZONES[0]).await?, mirror.client(ZONES[0]).await?);
+        let (home, target) = (admin(home).await?, mirror.client(ZONES[0]).await?);
         synchronize(&home).await?;
         step("first copy");
         let copy_s = first_copy(&home, &target).await?.as_secs_f64();
@@ -136,7 +138,7 @@ impl FederationBench {
     }
 
     /// For each key, the time from sending its revocation until the last node rejects it.
-    async fn revoke(&self, home: &BenchClient, members: [&Fixture; 2]) -> anyhow::Result<Vec<Duration>> {
+    async fn revoke(&self, home: &Admin, members: [&Fixture; 2]) -> anyhow::Result<Vec<Duration>> {
         let nodes = members.iter().flat_map(|of| of.cluster.nodes().into_iter().map(|node| of.client_of_node(node)));
         let (nodes, mut times) = (try_join_all(nodes).await?, Vec::new());
         for at in 0..self.revocations {
@@ -161,13 +163,18 @@ impl FederationBench {
     }
 }
 
+async fn admin(fixture: &Fixture) -> anyhow::Result<Admin> {
+    let credentials = stoa_client::credentials(&fixture.cluster.certs(), "admin")?;
+    Ok(Admin::connect(fixture.cluster.seeds(), ZONES[0], PROJECT, credentials).await?)
+}
+
 async fn joining(fixture: &Fixture, name: &str) -> anyhow::Result<JoiningCluster> {
     let seeds: Vec<String> = fixture.cluster.seeds().iter().map(ToString::to_string).collect();
     // A new cluster takes a moment to reach its cluster version.
-    retry(async || JoiningCluster::read(fixture.cluster.client(ZONES[0]).await?, name, seeds.clone()).await).await
+    retry(async || JoiningCluster::read(admin(fixture).await?, name, seeds.clone()).await).await
 }
 
-async fn synchronize(home: &BenchClient) -> anyhow::Result<()> {
+async fn synchronize(home: &Admin) -> anyhow::Result<()> {
     retry(async || match home.unconfirmed_clusters(LIMIT).await?.first() {
         Some((name, why)) => bail!("cluster {name} has not synchronized: {why}"),
         None => Ok(()),
@@ -176,7 +183,7 @@ async fn synchronize(home: &BenchClient) -> anyhow::Result<()> {
 }
 
 /// The time from defining the mirror until it is readable.
-async fn first_copy(home: &BenchClient, target: &BenchClient) -> anyhow::Result<Duration> {
+async fn first_copy(home: &Admin, target: &BenchClient) -> anyhow::Result<Duration> {
     let location = LocationDefinition { mirrors: vec![MIRROR.into()], ..LocationDefinition::new(PROJECT, SOURCE) };
     let (start, mut percent) = (Instant::now(), 0);
     home.apply(vec![Definition::Location(location)], LIMIT).await?;
@@ -194,7 +201,7 @@ async fn first_copy(home: &BenchClient, target: &BenchClient) -> anyhow::Result<
 }
 
 /// The longest interval between the acknowledgements of a writer that adds rows from `first` on while the project moves.
-async fn promote(home: &BenchClient, scene: &Scene, target: &BenchClient, first: u64) -> anyhow::Result<Duration> {
+async fn promote(home: &Admin, scene: &Scene, target: &BenchClient, first: u64) -> anyhow::Result<Duration> {
     let target_rows = RowsByPartition::of(target, ROWS_MIN).await?;
     let (start, next) = (Instant::now(), Cell::new(first));
     let write = async {

@@ -17,7 +17,9 @@ from contextlib import ExitStack
 from importlib.resources import files
 
 import pandas as pd
-from confluent_kafka import Producer
+from confluent_kafka import KafkaError, Producer
+from confluent_kafka.admin import AdminClient
+from confluent_kafka.cimpl import NewTopic
 from sklearn.ensemble import HistGradientBoostingClassifier
 from sklearn.metrics import roc_auc_score
 
@@ -70,9 +72,14 @@ def load_purchases(households: int) -> pd.DataFrame:
     return purchases[[*KEYS, *FIELDS]].assign(at=at).sort_values("at")
 
 
+def check_delivery(error: KafkaError | None, _: object) -> None:
+    if error:
+        sys.exit(f"Kafka did not accept a purchase: {error}")
+
+
 def produce(producer: Producer, purchases: pd.DataFrame) -> None:
     for line in purchases.to_json(orient="records", lines=True, date_format="iso").splitlines():
-        producer.produce(TOPIC, line)
+        producer.produce(TOPIC, line, on_delivery=check_delivery)
     if producer.flush(120):
         sys.exit("Kafka is unavailable; start it with deploy/kafka.sh start")
 
@@ -103,6 +110,8 @@ def rank(view: stoa.View, model: HistGradientBoostingClassifier, household: int,
 
 
 def main(brokers: str, households: int, stack: ExitStack) -> None:
+    admin = AdminClient({"bootstrap.servers": brokers})
+    admin.create_topics([NewTopic(TOPIC, 3)], request_timeout=30)[TOPIC].result()
     client = stoa.local(stack.enter_context(tempfile.TemporaryDirectory()))
     stack.callback(client.stop)
     view, purchases = define(client), load_purchases(households)
