@@ -164,7 +164,7 @@ impl FederationBench {
 }
 
 async fn admin(fixture: &Fixture) -> anyhow::Result<Admin> {
-    let credentials = stoa_client::credentials(&fixture.cluster.certs(), "admin")?;
+    let credentials = stoa_client::credentials(fixture.cluster.certs(), "admin")?;
     Ok(Admin::connect(fixture.cluster.seeds(), ZONES[0], PROJECT, credentials).await?)
 }
 
