@@ -41,11 +41,12 @@ def table_of(rows, columns):
 
 
 def random_features(rng, depth):
-    """Every rule once. With depth, expressions are nested and use earlier ones."""
+    """Each rule at most once. With depth, expressions are nested and use earlier ones."""
     names, features = {"time": ["now()"]}, {}
     for name, kind in (INPUTS | GROUPS["a"] | GROUPS["b"]).items():
         names.setdefault(TYPES[kind][0], []).append(name)
-    for at, rule in enumerate(rng.sample(RULES, len(RULES))):
+    # At depth 2, more would exceed the limit on the operations of a view.
+    for at, rule in enumerate(rng.sample(RULES, len(RULES))[: 50 if depth > 1 else None]):
         features[f"e{at}"] = generate(rng, rule, names, depth)
         names[rule[0]] += [f"e{at}"] * (depth > 0 and at < 20)
     return features
