@@ -12,6 +12,7 @@ import pytest
 
 import stoa
 from offline_support import all_rows
+from stoa.offline import _compare
 from stoa.offline._storage import Storage
 from stoa.offline._table import Table
 from support import command
@@ -43,6 +44,19 @@ def test_values_agree_while_they_are_being_written(client, define):
         writer.join()
     assert (comparison.differences, comparison.keys, comparison.values + comparison.changing) == ([], 60, 180)
     assert "compared 30 values of 10 keys; all agree" in command(client, "compare", view.name, "--keys", "10")
+
+
+def test_a_write_that_arrives_after_the_time_of_the_comparison_is_no_difference(client, define, monkeypatch):
+    group, view = define({"x": "Int32"}, event_time="at", history=True)
+    open_tables, numbers = _compare.open_tables, count()
+
+    def write_and_open(*arguments, **options):
+        group.write({"id": [1], "at": [ago(hours=1)], "x": [next(numbers)]})
+        return open_tables(*arguments, **options)
+
+    monkeypatch.setattr(_compare, "open_tables", write_and_open)
+    comparison = view.compare()
+    assert (comparison.differences, comparison.changing) == ([], 1)
 
 
 def test_each_difference_has_its_cause(client, define):

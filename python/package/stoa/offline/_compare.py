@@ -86,7 +86,11 @@ class Comparison:
 
 
 def compare(view: View, keys: int, progress: Progress) -> Comparison:
-    """Reads online before and after the time of the comparison, so that concurrent writes are not differences."""
+    """Reads online three times, so that concurrent writes are not differences.
+
+    Two reads surround the time of the comparison. The third follows the snapshot of the history, which can include
+    events from before that time that were still in flight.
+    """
     if not 1 <= keys <= KEYS_MAX:
         raise InvalidInput(f"keys is {keys}; expected 1 to {KEYS_MAX:,}")
     link, definition = view._link, view._open().definition()
@@ -105,9 +109,12 @@ def compare(view: View, keys: int, progress: Progress) -> Comparison:
             computed.read_again(now_us)
         after = [part.read() for part in parts]
         tables = open_tables(link, names.values(), meter=meter)
+        last = [part.read() for part in parts]
+        if computed:
+            computed.read_again(now_us)
         differences, changing = [], 0
-        for part, first, second in zip(parts, before, after, strict=True):
-            for found in part.compare(tables[part.spec.name], now_us, first, second, meter):
+        for part, *reads in zip(parts, before, after, last, strict=True):
+            for found in part.compare(tables[part.spec.name], now_us, reads, meter):
                 differences += [found] if found else []
                 changing += found is None
         for found in computed.compare(tables, meter) if computed else ():
@@ -144,14 +151,12 @@ class _Part:
         rows = answer.to_arrow().select(self.columns).append_column("_status", pa.array(statuses, pa.string()))
         return rows.append_column("_event", pa.array(answer._found.event_times(group), pa.int64()))
 
-    def compare(
-        self, table: Table, now_us: int, before: pa.Table, after: pa.Table, meter: Meter
-    ) -> Iterator[Difference | None]:
+    def compare(self, table: Table, now_us: int, reads: list[pa.Table], meter: Meter) -> Iterator[Difference | None]:
         """Yields None for a value that was changing."""
         expected, served = self._recompute(table, now_us, meter, as_served=False), None
-        moved = _differing(before["_event"], after["_event"]) | _differing(before["_status"], after["_status"])
+        after, moved = reads[1], _changed(reads, ["_event", "_status"])
         for name in self.columns:
-            changed = moved | _differing(before[name], after[name])
+            changed = moved | _changed(reads, [name])
             for row in sorted(_differing(after[name], expected[name], rounded=name in self.aggregates)):
                 if row in changed:
                     yield None
@@ -218,11 +223,11 @@ class _OnDemandPart:
             keys |= dict(zip(repeated.column_names, repeated.columns, strict=True))
         self._keys, self._now = pa.table(keys), _EPOCH
         self.values = count * len(definition["on_demand"]["features"])
-        self._before = self._read()
+        self._reads = [self._read()]
 
     def read_again(self, now_us: int) -> None:
         self._now = _EPOCH + timedelta(microseconds=now_us)
-        self._after = self._read()
+        self._reads.append(self._read())
 
     def compare(self, tables: Mapping[str, Table], meter: Meter) -> Iterator[Difference | None]:
         """Yields None for a value that was changing."""
@@ -231,11 +236,11 @@ class _OnDemandPart:
             labels = labels.append_column(name, pa.repeat(value, len(labels)))
         pins = {name: Pin.of(table) for name, table in tables.items()}
         expected = join_labels(self._definition, pins, labels, "_now", meter=meter).to_arrow()
-        online = self._after
+        online = self._reads[1]
         for feature in self._definition["on_demand"]["features"]:
             name, stored = feature["name"], feature["stored"]
             watched = [one + detail for one in stored for detail in ("", ".event_time", ".status")]
-            changed = {row for one in watched for row in _differing(self._before[one], online[one])}
+            changed = _changed(self._reads, watched)
             inherited = {row for one in stored for row in _differing(online[one], expected[one])}
             for row in sorted(
                 _differing(online[name], expected[name], rounded=not self._aggregates.isdisjoint(stored))
@@ -263,6 +268,11 @@ def _placeholders(view: View, count: int) -> dict[str, pa.Array]:
     """Valid values for the keys of a view."""
     values = {"String": "0", "Binary": b"0", "Bool": False}
     return {name: pa.array([values.get(kind, 0)] * count, type_of(kind)) for name, kind in view.keys.items()}
+
+
+def _changed(reads: list[pa.Table], names: list[str]) -> set[int]:
+    """The rows in which any of these columns differs between reads."""
+    return {row for later in reads[1:] for name in names for row in _differing(reads[0][name], later[name])}
 
 
 def _differing(online: pa.ChunkedArray, other: pa.ChunkedArray, *, rounded: bool = False) -> set[int]:
