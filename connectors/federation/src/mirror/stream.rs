@@ -194,6 +194,8 @@ impl<'a> Stream<'a> {
         let end = self.source.fence(partitions, promotion).await.context("fencing the source")?;
         self.changes.hurry_to(end.clone());
         while !self.checkpoint.position.has_reached(&end) {
+            // The home cluster cancels a promotion that takes too long.
+            ensure!(self.promotion() == Some(promotion), "the promotion was cancelled");
             self.apply_changes(ROUND_LIMIT).await?;
         }
         Ok(())
