@@ -99,7 +99,7 @@ def test_writes_count_once_and_what_would_miscount_is_refused(client, define, he
 
 def test_a_new_version_is_refilled_from_history_once(client, define):
     old, old_view = define(FIELDS, aggregates=[COUNT], event_time="at", history=True)
-    old.write(events(1, 1, 20))
+    old.write(events(1, 1, 20), name="events")
     old.history.flush()
     old.history.backfill(events(2, 25))
     assert {one.cause for one in old_view.compare().differences} == {"backfill"}
@@ -111,14 +111,14 @@ def test_a_new_version_is_refilled_from_history_once(client, define):
     assert not old_view.compare().differences
     assert not view.compare().differences
 
-    old.write(events(1, key=2))
+    old.write(events(1, key=2), name="events")
     new.history.refill(old.history.location)
     assert read(view, key=2) == 1
 
     labels = {"id": [1], "t": [NOW - timedelta(19)]}
     training = view.training_set(labels, time="t", name="refilled")
     assert (training.to_arrow()["events"].to_pylist(), training.report.late["events"]) == ([2], 1)
-    new.write(events(21))
+    new.write(events(21), name="events")
     assert client.training_set("refilled").to_arrow()["events"].to_pylist() == [2]
     client.drop_training_set("refilled")
 
@@ -145,7 +145,7 @@ def test_a_grantee_trains_on_an_aggregate_whose_inputs_are_hidden(client, define
     view = stoa.FeatureView("granted", project="p", entities=[other.entity], features=[secret["spend"]])
     closed = stoa.Project("till", access={"owners": ["admin"]})
     client.apply(closed, secret, stoa.Grant(group=secret, features=["spend"], to="p"), view)
-    client.group(secret).write(events(1, 2, 3))
+    client.group(secret).write(events(1, 2, 3), name="events")
     with stoa.connect(client.seeds, certs=client.certs, principal="app", project="p") as app:
         granted = app.view(view)
         assert granted._open().definition()["groups"][0]["features"][-1]["default"] is None

@@ -3,6 +3,7 @@
 import json
 import shutil
 import subprocess
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -134,6 +135,7 @@ def test_credentials_that_are_not_valid_everywhere(clusters: Clusters) -> None:
     assert "member's own certificates" in by_cluster(status, "problem")["fraud"]
 
     key = home.stoa("key", "create", "k", "--project=shop", "--role=reader").strip()
+    until("the key", lambda: ranking.ask("GET", "/v1/session", key).ok)
     assert get(ranking, "session", key)["cluster"] == "ranking"
     status = get(home, "federation", key)
     assert "API key is valid only" in by_cluster(status, "problem")["fraud"]
@@ -252,7 +254,7 @@ def test_an_unreachable_member_is_named_and_the_rest_answer(clusters: Clusters, 
         return names(cli(home, "apply", home.dir / "more.yaml")["unconfirmed_clusters"]) == {"fraud"}
 
     def key() -> bool:
-        created = home.ask("POST", "/v1/projects/risk/keys", json={"name": "k", "role": "reader"})
+        created = home.ask("POST", "/v1/projects/risk/keys", json={"name": f"k{time.time_ns()}", "role": "reader"})
         return created.headers["Stoa-Unconfirmed-Clusters"] == "fraud"
 
     def audit() -> bool:

@@ -108,16 +108,16 @@ def compare(view: View, keys: int, progress: Progress) -> Comparison:
         if computed:
             computed.read_again(now_us)
         after = [part.read() for part in parts]
-        tables = open_tables(link, names.values(), meter=meter)
+        pins = {name: Pin.of(table) for name, table in open_tables(link, names.values(), meter=meter).items()}
         last = [part.read() for part in parts]
         if computed:
             computed.read_again(now_us)
         differences, changing = [], 0
         for part, *reads in zip(parts, before, after, last, strict=True):
-            for found in part.compare(tables[part.spec.name], now_us, reads, meter):
+            for found in part.compare(pins[part.spec.name], now_us, reads, meter):
                 differences += [found] if found else []
                 changing += found is None
-        for found in computed.compare(tables, meter) if computed else ():
+        for found in computed.compare(pins, meter) if computed else ():
             differences += [found] if found else []
             changing += found is None
     values = sum(len(part.keys) * len(part.columns) for part in parts) - changing
@@ -151,9 +151,9 @@ class _Part:
         rows = answer.to_arrow().select(self.columns).append_column("_status", pa.array(statuses, pa.string()))
         return rows.append_column("_event", pa.array(answer._found.event_times(group), pa.int64()))
 
-    def compare(self, table: Table, now_us: int, reads: list[pa.Table], meter: Meter) -> Iterator[Difference | None]:
+    def compare(self, pin: Pin, now_us: int, reads: list[pa.Table], meter: Meter) -> Iterator[Difference | None]:
         """Yields None for a value that was changing."""
-        expected, served = self._recompute(table, now_us, meter, as_served=False), None
+        expected, served = self._recompute(pin, now_us, meter, as_served=False), None
         after, moved = reads[1], _changed(reads, ["_event", "_status"])
         for name in self.columns:
             changed = moved | _changed(reads, [name])
@@ -161,20 +161,19 @@ class _Part:
                 if row in changed:
                     yield None
                     continue
-                served = served or self._recompute(table, now_us, meter, as_served=True)
+                served = served or self._recompute(pin, now_us, meter, as_served=True)
                 online = after.select([name, "_status", "_event"]).slice(row, 1)
-                cause = self._cause(table, now_us, name, online, expected.slice(row, 1), served.slice(row, 1))
+                cause = self._cause(pin.table, now_us, name, online, expected.slice(row, 1), served.slice(row, 1))
                 key = {key: _plain(self.keys[key].slice(row, 1)) for key in self.keys.column_names}
                 yield Difference(key, name, _plain(online[name]), _plain(expected[name].slice(row, 1)), cause)
 
-    def _recompute(self, table: Table, now_us: int, meter: Meter, *, as_served: bool) -> pa.Table:
+    def _recompute(self, pin: Pin, now_us: int, meter: Meter, *, as_served: bool) -> pa.Table:
         count = len(self.keys)
         labels = {"_row": pa.array(range(count), pa.int64()), "_time": pa.array([now_us] * count, pa.int64())}
         labels |= {f"_key_{at}": column for at, column in enumerate(self.keys.columns)}
         with closing(DuckDB(meter=meter)) as engine:
             loaded = LabelTable.of(engine, engine.load([pa.table(labels)], count))
-            pins = {self.spec.name: Pin.of(table)}
-            joined = join(engine, self._definition, pins, loaded, as_served=as_served, details=True)
+            joined = join(engine, self._definition, {self.spec.name: pin}, loaded, as_served=as_served, details=True)
             return pa.concat_tables(engine.read(f"SELECT * FROM {joined.relation} ORDER BY _row", KEYS_MAX))
 
     def _cause(
@@ -229,12 +228,11 @@ class _OnDemandPart:
         self._now = _EPOCH + timedelta(microseconds=now_us)
         self._reads.append(self._read())
 
-    def compare(self, tables: Mapping[str, Table], meter: Meter) -> Iterator[Difference | None]:
+    def compare(self, pins: Mapping[str, Pin], meter: Meter) -> Iterator[Difference | None]:
         """Yields None for a value that was changing."""
         labels = self._keys
         for name, value in (self._inputs | {"_now": self._now}).items():
             labels = labels.append_column(name, pa.repeat(value, len(labels)))
-        pins = {name: Pin.of(table) for name, table in tables.items()}
         expected = join_labels(self._definition, pins, labels, "_now", meter=meter).to_arrow()
         online = self._reads[1]
         for feature in self._definition["on_demand"]["features"]:

@@ -28,6 +28,7 @@ from ._training_set import absolute_path
 if TYPE_CHECKING:
     from .._client import Client
 
+_AUTHORIZE_TIMEOUT_S = 30.0
 _ANY_KEY = {"String": "key", "Binary": b"key", "Bool": False, "Date": date(2000, 1, 1), "Timestamp": date(2000, 1, 1)}
 
 
@@ -81,7 +82,8 @@ def reproduce(client: "Client", name: str, options: Options) -> Any:
 
 def authorize(view: View) -> dict[str, Any]:
     """Reads the view online, so that the cluster checks the caller's permissions. Returns its current definition."""
-    view.get({name: [_ANY_KEY.get(kind, 0)] for name, kind in view.keys.items()}, inputs=dict.fromkeys(view.inputs))
+    keys = {name: [_ANY_KEY.get(kind, 0)] for name, kind in view.keys.items()}
+    view.get(keys, inputs=dict.fromkeys(view.inputs), timeout=_AUTHORIZE_TIMEOUT_S)
     return view._open().definition()
 
 
