@@ -249,12 +249,12 @@ impl<T: Transport> Client<T> {
         let shared = &*self.inner.shared;
         let deadline = shared.now().plus(OPEN_DEADLINE);
         let body = shared.body(request);
-        let mut backoff = Backoff::default();
+        let (mut backoff, mut node_limit) = (Backoff::default(), NODE_LIMIT);
         loop {
             let routes = shared.routes();
             let mut last = None;
             for node in nodes_in_use_first(shared, &routes) {
-                let limit = NODE_LIMIT.min(deadline.since(shared.now()));
+                let limit = node_limit.min(deadline.since(shared.now()));
                 let Some(to) = routes.peer(node).filter(|_| !limit.is_zero()) else { continue };
                 let result = shared.call_node(node, to, kind, &body, limit).await;
                 let answer = result.and_then(|body| {
@@ -273,6 +273,8 @@ impl<T: Transport> Client<T> {
             if let Some(last) = last.filter(|_| over) {
                 return Err(last);
             }
+            // All nodes may be slow, or far away.
+            node_limit = (node_limit * 2).min(NODE_LIMIT * 4);
             stoa_env::sleep(pause).await;
         }
     }

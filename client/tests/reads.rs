@@ -115,6 +115,14 @@ async fn a_hedge_that_is_declined_leaves_the_first_request_its_chance_and_is_ask
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_view_opens_when_all_nodes_are_slow() {
+    let cluster = Cluster::new();
+    let client = cluster.client().await;
+    (1..=3).for_each(|node| cluster.set(node, Mood::Slow(Duration::from_millis(800))));
+    assert_eq!(client.view("test/rank@1").await.unwrap().plan().name, "test/rank@1");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_view_reads_on_when_a_feature_is_appended_to_a_group() {
     let cluster = Cluster::new();
     let view = cluster.client().await.view("test/rank@1").await.unwrap();
