@@ -276,6 +276,18 @@ impl ViewAnswer {
         position
     }
 
+    /// Every section by its index, with `None` for those that have no rows of this group.
+    pub(crate) fn sections_of(&self, group: usize) -> impl Iterator<Item = Option<&SectionRows>> {
+        let all = self.sections.iter().zip(&self.split.sections);
+        all.map(move |(rows, asked)| rows.as_ref().filter(|_| asked.group == group))
+    }
+
+    /// Maps the section of each row and its index there.
+    #[inline]
+    pub(crate) fn map_places<V>(&self, group: usize, map: impl Fn((usize, usize)) -> V) -> Vec<V> {
+        self.split.map_places(&self.plan, group, map)
+    }
+
     #[inline]
     pub(crate) fn section(&self, row: usize, group: usize) -> Option<(&SectionRows, usize)> {
         assert!(row < self.rows, "row {row} of {}", self.rows);

@@ -86,6 +86,7 @@ mod federation;
 mod followers;
 mod forget;
 mod gather;
+mod group_rows;
 pub mod group_writer;
 pub mod history;
 mod housekeeper;

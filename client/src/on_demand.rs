@@ -10,14 +10,13 @@ use stoa_env::Transport;
 use stoa_protocol::expression::{OutputColumn, Program, Source, Vector};
 use stoa_protocol::message::ViewAnswer as ViewDefinition;
 use stoa_protocol::on_demand::{ON_DEMAND, OnDemand, RequestInput};
-use stoa_protocol::read::RowStatus;
-use stoa_protocol::row_block::{BlockColumn, STATUS_AT, VALIDITY_AT};
 use stoa_protocol::tagged::Tagged;
-use stoa_protocol::{ErrorBody, ErrorCode, Width};
+use stoa_protocol::{ErrorBody, ErrorCode};
 
-use crate::answer::{Column, ValueStatus, ViewAnswer};
+use crate::answer::{ValueStatus, ViewAnswer};
 use crate::client::Client;
 use crate::error::ReadError;
+use crate::group_rows::GroupRows;
 use crate::plan::{ColumnPlan, ViewPlan};
 use crate::rows::Rows;
 use crate::view::View;
@@ -145,35 +144,4 @@ pub(crate) fn combined_status(answer: &ViewAnswer, row: usize, groups: &BTreeSet
         .into_iter()
         .find(occurs)
         .unwrap_or(ValueStatus::Present)
-}
-
-/// The rows of one stored group, located once for all its columns.
-struct GroupRows<'a> {
-    /// Empty where there is no row.
-    rows: Vec<&'a [u8]>,
-    /// The layout, if all rows have the same.
-    layout: Option<&'a [BlockColumn]>,
-}
-
-impl<'a> GroupRows<'a> {
-    fn new(answer: &'a ViewAnswer, group: usize) -> Self {
-        let (mut layout, mut is_uniform) = (None, true);
-        let locate = |row| {
-            let Some((section, at)) = answer.section(row, group) else { return &[][..] };
-            is_uniform &= std::ptr::eq(*layout.get_or_insert(section.columns()), section.columns());
-            let bytes = section.row(at);
-            if bytes[STATUS_AT] == RowStatus::NotFound as u8 { &[] } else { bytes }
-        };
-        Self { rows: (0..answer.rows()).map(locate).collect(), layout: layout.filter(|_| is_uniform) }
-    }
-
-    fn load(&self, column: Column<'a>) -> Vector<'a> {
-        let (Some(layout), Width::Fixed(width)) = (self.layout, column.ty().width()) else {
-            return Vector::decode(column.ty(), (0..self.rows.len()).map(|row| column.value(row)));
-        };
-        let BlockColumn { ty, offset, bit } = layout[column.place()];
-        let (start, validity_at, mask) = (offset as usize, VALIDITY_AT + usize::from(bit / 8), 1 << (bit % 8));
-        let value = move |row: &&'a [u8]| row.get(start..start + width).filter(|_| row[validity_at] & mask != 0);
-        Vector::decode(ty, self.rows.iter().map(value))
-    }
 }

@@ -215,6 +215,18 @@ impl Split {
         (parts.start + chunk, at as usize)
     }
 
+    /// Maps the [place](Self::place) of every row, with the lookups that rows share made once.
+    #[inline]
+    pub(crate) fn map_places<V>(&self, plan: &ViewPlan, group: usize, map: impl Fn((usize, usize)) -> V) -> Vec<V> {
+        let (slots, first) = (&self.entities[plan.groups[group].entity], self.first_section[group] as usize);
+        if !self.apart.is_empty() {
+            return (0..slots.key_of_row.len()).map(|row| map(self.place(plan, group, row))).collect();
+        }
+        let places = &slots.place_of_key[..];
+        let of_rows = slots.key_of_row.iter().map(|&key| places.get(key as usize).copied().unwrap_or((0, key)));
+        of_rows.map(|(chunk, at)| map((first + chunk as usize, at as usize))).collect()
+    }
+
     /// The keys that a section asks for.
     pub fn keys_of(&self, _plan: &ViewPlan, section: usize) -> impl ExactSizeIterator<Item = &[u8]> {
         self.keys(section).iter().map(|key| &self.bytes[key.bytes()])
@@ -620,6 +632,9 @@ pub(crate) mod tests {
         assert_eq!([4, 1].map(|section| taken.take_apart(&plan, section).len()), [10, 6]);
         for (group, row) in (0..plan.groups.len()).flat_map(|group| (0..rows.len()).map(move |row| (group, row))) {
             let ((section, at), (own, own_at)) = (taken.place(&plan, group, row), apart.place(&plan, group, row));
+            for split in [&mixed, &apart, &taken] {
+                assert_eq!(split.map_places(&plan, group, |place| place)[row], split.place(&plan, group, row));
+            }
             assert_eq!(taken.keys_of(&plan, section).nth(at), apart.keys_of(&plan, own).nth(own_at));
             let SectionPlan { is_mixed, partition, .. } = taken.sections[section];
             assert!(![1, 4].contains(&section) && (is_mixed || partition == apart.sections[own].partition));

@@ -557,6 +557,14 @@ impl SectionRows {
         &self.block.columns.all
     }
 
+    /// All rows, one after the other, and the size of each.
+    #[inline]
+    pub fn bytes(&self) -> (&[u8], usize) {
+        let stride = self.block.stride;
+        let start = self.block.rows_at + self.head.first_row as usize * stride;
+        (&self.block.body[start..start + self.rows() * stride], stride)
+    }
+
     /// The bytes of a row.
     #[inline]
     pub fn row(&self, row: usize) -> &[u8] {

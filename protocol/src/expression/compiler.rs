@@ -128,7 +128,12 @@ impl Compiler<'_> {
         match operand {
             None => self.push(Step::Constant(wanted, None)),
             Some((step, ty)) if ty == wanted => step,
-            Some((step, _)) => self.push(Step::Call(INT_TO_FLOAT, [step; 3])),
+            Some((step, _)) => self.push(match &self.steps[step] {
+                Step::Constant(_, Some(bytes)) if let Some(bytes) = bytes.first_chunk() => {
+                    Step::Constant(wanted, Some((i64::from_le_bytes(*bytes) as f64).to_le_bytes().into()))
+                }
+                _ => Step::Call(INT_TO_FLOAT, [step; 3]),
+            }),
         }
     }
 

@@ -1,7 +1,9 @@
 //! Columns during and after evaluation.
 
+use std::ops::Range;
+
+use crate::FeatureType;
 use crate::calendar::DAY_US;
-use crate::{FeatureType, Width};
 
 /// One value per row, in the representation that operations work on.
 #[derive(Debug, Clone)]
@@ -44,9 +46,19 @@ impl<'a> Vector<'a> {
         }
     }
 
+    /// Decodes contiguous `Float32` values. NaN and infinities become null.
+    pub fn from_f32(values: &[[u8; 4]]) -> Self {
+        Self::Float(values.iter().map(|bytes| finite(f32::from_le_bytes(*bytes).into())).collect())
+    }
+
     /// The same value in every row.
     pub fn repeat(ty: FeatureType, value: Option<&'a [u8]>, rows: usize) -> Self {
-        Self::decode(ty, (0..rows).map(|_| value))
+        match Self::decode(ty, std::iter::once(value)) {
+            Self::Bool(one) => Self::Bool(vec![one[0]; rows]),
+            Self::Int(one) => Self::Int(vec![one[0]; rows]),
+            Self::Float(one) => Self::Float(vec![one[0]; rows]),
+            Self::Bytes(one) => Self::Bytes(vec![one[0]; rows]),
+        }
     }
 
     fn floats(mut numbers: Vec<f64>) -> Self {
@@ -76,55 +88,58 @@ fn fixed<'a, const N: usize, V: Copy>(
 
 /// The values of an on-demand feature, in the encoding of rows.
 #[derive(Debug, Clone)]
-pub struct OutputColumn {
-    width: Width,
-    valid: Vec<bool>,
-    bytes: Vec<u8>,
-    /// For strings: 0, then the end of each value in `bytes`.
-    offsets: Vec<usize>,
+pub struct OutputColumn(Encoded);
+
+/// As in a [`Vector`], NaN is null.
+#[derive(Debug, Clone)]
+enum Encoded {
+    Bool(Vec<Option<bool>>),
+    Int(Vec<Option<[u8; 8]>>),
+    Float32(Vec<[u8; 4]>),
+    Float64(Vec<[u8; 8]>),
+    Bytes(Vec<Option<Range<usize>>>, Vec<u8>),
 }
 
 impl OutputColumn {
     /// The value of a row, unless it is null. Panics beyond the last row.
     #[inline]
     pub fn value(&self, row: usize) -> Option<&[u8]> {
-        self.valid[row].then(|| match self.width {
-            Width::Fixed(width) => &self.bytes[row * width..][..width],
-            Width::Variable => &self.bytes[self.offsets[row]..self.offsets[row + 1]],
-        })
+        match &self.0 {
+            Encoded::Bool(values) => Some(if values[row]? { &[1] } else { &[0] }),
+            Encoded::Int(values) => Some(values[row].as_ref()?),
+            Encoded::Float32(values) => (!f32::from_le_bytes(values[row]).is_nan()).then_some(&values[row]),
+            Encoded::Float64(values) => (!f64::from_le_bytes(values[row]).is_nan()).then_some(&values[row]),
+            Encoded::Bytes(ranges, bytes) => Some(&bytes[ranges[row].clone()?]),
+        }
     }
 
     /// Removes the value of a row. Panics beyond the last row.
     pub fn set_null(&mut self, row: usize) {
-        self.valid[row] = false;
+        match &mut self.0 {
+            Encoded::Bool(values) => values[row] = None,
+            Encoded::Int(values) => values[row] = None,
+            Encoded::Float32(values) => values[row] = f32::NAN.to_le_bytes(),
+            Encoded::Float64(values) => values[row] = f64::NAN.to_le_bytes(),
+            Encoded::Bytes(ranges, _) => ranges[row] = None,
+        }
     }
 
     pub(super) fn encode(ty: FeatureType, vector: &Vector<'_>) -> Self {
-        fn flat<V: Copy, const N: usize>(values: &[V], encode: impl Fn(V) -> [u8; N]) -> Vec<u8> {
-            values.iter().map(|value| encode(*value)).collect::<Vec<_>>().into_flattened()
-        }
-        let valid = match vector {
-            Vector::Bool(values) => values.iter().map(Option::is_some).collect(),
-            Vector::Int(values) => values.iter().map(Option::is_some).collect(),
-            Vector::Float(values) => values.iter().map(|value| !value.is_nan()).collect(),
-            Vector::Bytes(values) => values.iter().map(Option::is_some).collect(),
-        };
-        let mut offsets = Vec::new();
-        let bytes = match vector {
-            Vector::Bool(values) => flat(values, |value| [u8::from(value == Some(true))]),
-            Vector::Int(values) => flat(values, |value| value.unwrap_or(0).to_le_bytes()),
-            Vector::Float(values) if ty == FeatureType::Float32 => flat(values, |value| (value as f32).to_le_bytes()),
-            Vector::Float(values) => flat(values, f64::to_le_bytes),
+        Self(match vector {
+            Vector::Bool(values) => Encoded::Bool(values.clone()),
+            Vector::Int(values) => Encoded::Int(values.iter().map(|value| value.map(i64::to_le_bytes)).collect()),
+            Vector::Float(values) if ty == FeatureType::Float32 => {
+                Encoded::Float32(values.iter().map(|value| (*value as f32).to_le_bytes()).collect())
+            }
+            Vector::Float(values) => Encoded::Float64(values.iter().map(|value| value.to_le_bytes()).collect()),
             Vector::Bytes(values) => {
                 let mut bytes = Vec::new();
-                offsets.push(0);
-                for value in values {
-                    bytes.extend_from_slice(value.unwrap_or_default());
-                    offsets.push(bytes.len());
-                }
-                bytes
+                let mut append = |value: &[u8]| {
+                    bytes.extend_from_slice(value);
+                    bytes.len() - value.len()..bytes.len()
+                };
+                Encoded::Bytes(values.iter().map(|value| value.map(&mut append)).collect(), bytes)
             }
-        };
-        Self { width: ty.width(), valid, bytes, offsets }
+        })
     }
 }
