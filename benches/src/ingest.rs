@@ -138,7 +138,7 @@ impl Run<'_> {
         let group = |definition| if let Definition::Group(group) = definition { Some(group) } else { None };
         let mut aggregated = client.definitions(&[]).await?.into_iter().find_map(group).context("no feature group")?;
         aggregated.version = 2;
-        crate::aggregates::add_aggregates(&mut aggregated)?;
+        aggregated.ttl = crate::aggregates::add_aggregates(&mut aggregated.features)?;
         client.apply(vec![Definition::Group(aggregated)], WAIT_LIMIT).await?;
         step("producing the backlog");
         let mut command = Command::new(&self.options.python);

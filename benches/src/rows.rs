@@ -100,7 +100,8 @@ pub fn key_value(id: u64) -> KeyValue {
     (mix(id) as i64).into()
 }
 
-fn key(id: u64) -> Vec<u8> {
+/// The canonical key of a row.
+pub fn key(id: u64) -> Vec<u8> {
     let mut out = Vec::new();
     encode_key(&[KeyType::Int64], &[key_value(id)], &mut out).expect("an integer key always fits");
     out

@@ -11,8 +11,8 @@ use anyhow::bail;
 use clap::{Args, value_parser};
 
 use self::sorted_sets::SortedSets;
-pub use self::workload::add_aggregates;
 use self::workload::{Events, Table};
+pub use self::workload::{add_aggregates, times_of_all_tiles};
 use crate::fixture::{Fixture, FixtureOptions};
 use crate::machine::{self, Cores};
 use crate::measure::{Measured, Repetitions, closed};

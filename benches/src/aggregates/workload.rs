@@ -30,14 +30,22 @@ fn aggregates() -> impl Iterator<Item = Aggregate> {
         .flat_map(move |hours| functions.map(|function| Aggregate::new(function, Some(0), hours * HOUR_US)))
 }
 
-/// Gives a feature group the twelve aggregates.
-pub fn add_aggregates(group: &mut GroupDefinition) -> anyhow::Result<()> {
+/// Appends the twelve aggregates to a group's features, and returns the TTL that they need.
+pub fn add_aggregates(features: &mut Vec<Feature>) -> anyhow::Result<Option<Ttl>> {
     for (at, aggregate) in aggregates().enumerate() {
-        group.features.push(Feature::new(&format!("a{at}"), aggregate.result_type(&group.features)?));
+        features.push(Feature::new(&format!("a{at}"), aggregate.result_type(features)?));
     }
-    group.features.push(state_feature(&Vec::from_iter(aggregates())));
-    group.ttl = aggregates().last().map(|last| Ttl { after_us: last.span_us(), on_expired: OnExpired::Expire });
-    Ok(())
+    features.push(state_feature(&Vec::from_iter(aggregates())));
+    Ok(aggregates().last().map(|last| Ttl { after_us: last.span_us(), on_expired: OnExpired::Expire }))
+}
+
+/// One event time in every tile, ascending.
+pub fn times_of_all_tiles(now_us: i64) -> Vec<i64> {
+    let tiles = |of: Aggregate| (0..of.window_us / of.hop_us).map(move |hops| now_us - hops * of.hop_us);
+    let mut times_us = Vec::from_iter(aggregates().flat_map(tiles));
+    times_us.sort_unstable();
+    times_us.dedup();
+    times_us
 }
 
 /// Every key has the fewest events that fill all tiles, which favors Redis. Their value is the key.
@@ -50,12 +58,7 @@ pub struct Events {
 
 impl Events {
     pub fn new(keys: u64) -> Self {
-        let now_us = RealClock.wall().0;
-        let tiles = |of: Aggregate| (0..of.window_us / of.hop_us).map(move |hops| now_us - hops * of.hop_us);
-        let mut times_us = Vec::from_iter(aggregates().flat_map(tiles));
-        times_us.sort_unstable();
-        times_us.dedup();
-        Self { keys, times_us }
+        Self { keys, times_us: times_of_all_tiles(RealClock.wall().0) }
     }
 
     /// The keys of read `n`.
@@ -78,7 +81,7 @@ pub struct Table {
 impl Table {
     pub async fn aggregated(client: &BenchClient, events: &Events) -> anyhow::Result<Self> {
         let mut group = definition("aggregated", vec![Feature::new("amount", FeatureType::Float64)]);
-        add_aggregates(&mut group)?;
+        group.ttl = add_aggregates(&mut group.features)?;
         Self::load(client, group, events, &events.times_us, |key| key as f64).await
     }
 

@@ -85,7 +85,7 @@ impl Work for Overwrite {
     }
 }
 
-fn assert_applied(outcome: &Outcome) {
+pub(super) fn assert_applied(outcome: &Outcome) {
     let Outcome::Wrote(answer) = black_box(outcome) else { panic!("a command of the benchmark was refused") };
     assert_eq!(u64::from(answer.applied), BATCH_ROWS, "every row of the benchmark is newer than what it meets");
 }

@@ -12,6 +12,7 @@ mod baseline;
 mod callgrind;
 mod codec;
 mod count;
+mod events;
 mod log;
 mod made_with;
 mod reads;

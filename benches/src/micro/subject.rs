@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{apply, codec, log, reads, rights, snapshot, view};
+use super::{apply, codec, events, log, reads, rights, snapshot, view};
 
 /// Operations of one kind, prepared from fixed seeds, so that they are the same in every run.
 pub trait Work {
@@ -61,6 +61,7 @@ pub fn all() -> Vec<Subject> {
         rights::subjects(),
         view::subjects(),
         apply::subjects(),
+        events::subjects(),
         codec::subjects(),
         log::subjects(),
         snapshot::subjects(),

@@ -238,7 +238,7 @@ impl Accumulator {
         });
     }
 
-    fn add<'t>(self, value: i128, tiles: impl Iterator<Item = &'t mut [Word]>) {
+    fn add<'t>(self, value: i128, tiles: impl DoubleEndedIterator<Item = &'t mut [Word]>) {
         match self.operation {
             Operation::Count => self.update(tiles, |count| count.wrapping_add(1)),
             Operation::IntegerSum => {
@@ -247,8 +247,16 @@ impl Accumulator {
             Operation::FloatSum => {
                 self.update(tiles, |sum| (f64::from_bits(sum as u64) + ordinal::to_float(value)).to_bits().into())
             }
-            Operation::Min => self.update(tiles, |min| min.min(value)),
-            Operation::Max => self.update(tiles, |max| max.max(value)),
+            // Older tiles include newer ones, so none changes after the first that does not.
+            Operation::Min => self.update(tiles.rev().take_while(|tile| value < self.get(tile)), |_| value),
+            Operation::Max => self.update(tiles.rev().take_while(|tile| value > self.get(tile)), |_| value),
+        }
+    }
+
+    fn get(self, tile: &[Word]) -> i128 {
+        match tile[self.at..].as_flattened().first_chunk() {
+            Some(bytes) if self.is_wide => i128::from_le_bytes(*bytes),
+            _ => int(tile[self.at]).into(),
         }
     }
 

@@ -24,10 +24,13 @@ impl GroupWriter {
     ) -> Vec<u32> {
         let batch = coming.batch;
         let mut rows = Vec::from_iter(0..batch.rows());
+        let by_key = |&a: &usize, &b: &usize| hashes[a].cmp(&hashes[b]).then_with(|| batch.key(a).cmp(batch.key(b)));
         // The sort is stable, so the events of each key keep their order.
-        rows.sort_by_key(|row| batch.key(*row));
-        let is_event = |row| batch.op(row) == RowOp::Upsert;
-        let runs = Vec::from_iter(rows.chunk_by(|&a, &b| batch.key(a) == batch.key(b) && is_event(a) && is_event(b)));
+        rows.sort_by(by_key);
+        let is_event = |row: &usize| batch.op(*row) == RowOp::Upsert;
+        let mut runs = Vec::from_iter(rows.chunk_by(|a, b| by_key(a, b).is_eq() && is_event(a) && is_event(b)));
+        // Hashes differ between replicas, and inserting in their order would crowd a growing index.
+        runs.sort_unstable_by_key(|run| run[0]);
         let hashes = Vec::from_iter(runs.iter().map(|run| hashes[run[0]]));
         let (mut events, mut older) = ((EventBatch::new(layout, batch), State::new(layout)), Vec::new());
         for (at, (run, &hash)) in runs.into_iter().zip(&hashes).enumerate() {
