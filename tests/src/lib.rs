@@ -49,7 +49,10 @@ use wait::LIMIT;
 /// Three nodes in three zones, formed. Few partitions: a busy machine has to carry them all.
 pub async fn start(name: &str, program: &str, partitions: u64) -> anyhow::Result<LocalCluster> {
     let options = LocalClusterOptions { partitions, ..LocalClusterOptions::new(name, program) };
-    LocalCluster::start(options, LIMIT).await
+    let cluster = LocalCluster::start(options, LIMIT).await?;
+    // At the first cluster version, definitions reach partitions in the background and change their digests.
+    replicas::raised(&cluster.client("a").await?).await?;
+    Ok(cluster)
 }
 
 /// A file of the repository.
