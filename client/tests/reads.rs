@@ -7,6 +7,8 @@ mod support;
 
 #[path = "reads/lagging.rs"]
 mod lagging;
+#[path = "reads/on_demand.rs"]
+mod on_demand;
 
 use std::time::Duration;
 
