@@ -125,7 +125,14 @@ impl PromoteCommand {
     }
 
     async fn promote(&self, home: &Client<QuicTransport>) -> anyhow::Result<Location> {
-        let id = home.federate(&FederationCommand::Promote((self.name.clone(), self.to.clone()))).await?.id;
+        let id = match home.federate(&FederationCommand::Promote((self.name.clone(), self.to.clone()))).await {
+            Ok(started) => started.id,
+            // The move of an interrupted command may have finished while this one waited for the mirrors.
+            Err(error) => {
+                let moved = self.location(home).await.ok().filter(|found| found.definition.cluster == self.to);
+                return Ok(moved.ok_or(error)?);
+            }
+        };
         let end = RealClock.boot().plus(Duration::from_secs(self.max_pause));
         loop {
             if RealClock.boot() >= end {
