@@ -106,13 +106,12 @@ def test_serving_and_training_agree_with_the_model(define, joiner, here, seed):
         # Without a name, a write that meets a leader election is not retried.
         group.write(pa.table(columns | {"at": times([event["at"] for event in part])}), name="events")
 
-    # The model needs to know the hop in which the store was read, and the clock of a busy replica lags.
+    # The model needs to know the hop in which the store was read.
     while True:
         now = time.time()
         online, scanned = view.get({"id": KEYS}, max_age=0, timeout=60).to_arrow(), group.scan().to_arrow()
-        if (now - 10) // 150 == (time.time() + 1) // 150:
+        if (now - 1) // 150 == (time.time() + 1) // 150:
             break
-        time.sleep(1)
     for rows, keys in ((online, KEYS), (scanned, scanned["id"].to_pylist())):
         check(rows, [(key, int(now * SECOND_US)) for key in keys], aggregates, events, "arrival")
     assert len(scanned) >= 4

@@ -36,9 +36,7 @@ AT = datetime(2025, 1, 1, tzinfo=timezone.utc)
 def view(client):
     client.apply(stoa.Project("od"), ENTITY, GROUP, VIEW)
     client.group(GROUP).write({"id": [1, 2], "at": [AT] * 2, "price": [2, 4], "taste": [[1, 2], [3, 4]]})
-    view = client.view(VIEW)
-    view.get([1, 2, 3], inputs=INPUTS, max_age=0, timeout=60)
-    return view
+    return client.view(VIEW)
 
 
 def test_every_form_of_a_result_has_them(view):

@@ -135,7 +135,6 @@ def test_credentials_that_are_not_valid_everywhere(clusters: Clusters) -> None:
     assert "member's own certificates" in by_cluster(status, "problem")["fraud"]
 
     key = home.stoa("key", "create", "k", "--project=shop", "--role=reader").strip()
-    until("the key", lambda: ranking.ask("GET", "/v1/session", key).ok)
     assert get(ranking, "session", key)["cluster"] == "ranking"
     status = get(home, "federation", key)
     assert "API key is valid only" in by_cluster(status, "problem")["fraud"]

@@ -203,9 +203,9 @@ def test_personal_names_only_the_projects_own_keys(cluster: Cluster, keys: Keys)
         return {name for name, key in keys.items() if cluster.ask("GET", path.format(name.split("/")[0]), key).ok}
 
     cluster.apply(PROJECT % "*")
-    until("the first policy", lambda: readers() == {"crm/owner"})
+    assert readers() == {"crm/owner"}
     cluster.apply(PROJECT % "key:reader")
-    until("the second policy", lambda: readers() == {"crm/owner", "crm/reader"})
+    assert readers() == {"crm/owner", "crm/reader"}
 
 
 def test_metrics_hide_closed_projects_and_keep_the_totals(cluster: Cluster, issuer: Issuer, keys: Keys) -> None:

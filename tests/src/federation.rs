@@ -134,7 +134,6 @@ impl Readers {
             readers.counts.push(count.clone());
             readers.tasks.spawn(async move {
                 let mut ticks = tokio::time::interval(Duration::from_millis(20));
-                ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
                 loop {
                     ticks.tick().await;
                     match units(&view).await {

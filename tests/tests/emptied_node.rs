@@ -28,8 +28,7 @@ async fn a_node_without_its_data_serves_nothing_and_is_built_anew_by_one_command
     for batch in writer(&client).await?.write_rows(&rows(ITEMS, 1)).await? {
         batch.result?;
     }
-    // Only the rows: a delayed copy of a resent write can still advance a partition's time.
-    let before = of_rows(&equal_digests(&client).await?);
+    let mut before = equal_digests(&client).await?;
     // Any of them: the one that forms the cluster, and the two others.
     for (place, node) in cluster.nodes().into_iter().enumerate() {
         let (kept, dir) = (cluster.dir().join("kept"), cluster.data_dir(node));
@@ -47,14 +46,14 @@ async fn a_node_without_its_data_serves_nothing_and_is_built_anew_by_one_command
         let status = run(&cluster, &["status"]).await?;
         ensure!(status.code == Some(1) && status.out.contains("data is missing"), "{}", status.out);
         let others = cluster.nodes().into_iter().filter(|other| *other != node).map(NodeId).collect();
-        ensure!(of_rows(&equal_digests_of(&client, &others).await?) == before, "the others have changed");
+        ensure!(equal_digests_of(&client, &others).await? == before, "the others have changed");
         if place == 0 {
             // With its data it may come back.
             cluster.kill(&[node]).await?;
             std::fs::remove_dir_all(&dir)?;
             std::fs::rename(&kept, &dir)?;
             cluster.start_node(node)?;
-            ensure!(of_rows(&equal_digests(&client).await?) == before, "node {node} came back with something else");
+            ensure!(equal_digests(&client).await? == before, "node {node} came back with something else");
             serves(&cluster, &client, node).await?;
             continue;
         }
@@ -63,7 +62,8 @@ async fn a_node_without_its_data_serves_nothing_and_is_built_anew_by_one_command
         ensure!(done.out.contains("done"), "{}", done.out);
         serves(&cluster, &client, node).await?;
         let after = equal_digests(&client).await?;
-        ensure!(of_rows(&after) == before, "node {node} was built of something else");
+        ensure!(of_rows(&after) == of_rows(&before), "node {node} was built of something else");
+        before = after;
         until("a cluster that is well", async || run(&cluster, &["status"]).await?.succeeded()).await?;
         std::fs::remove_dir_all(&kept)?;
     }

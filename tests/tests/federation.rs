@@ -69,7 +69,7 @@ async fn three_clusters_share_a_catalog_and_fail_independently() -> anyhow::Resu
         fill(&client, project, units).await?;
     }
     let with_key = client.on_behalf(key.clone());
-    ensure!(until("the rows", async || units(&with_key.view("shop/item@1").await?).await).await? == [1; 10]);
+    ensure!(units(&with_key.view("shop/item@1").await?).await? == [1; 10]);
     let shared = with_key.view("shop/shared@1").await?;
     until("mirrored rows", async || units(&shared).await).await?;
     streaming(&ranking.client("a").await?).await?;
@@ -238,7 +238,7 @@ async fn a_lost_home_and_a_lost_member_are_replaced_from_backups() -> anyhow::Re
         let saved = home.dir().join("saved").display().to_string();
         run(&member, &["restore", &saved, "--group", "shop/item_stock@1", "--overwrite"]).await?.succeeded()?;
         let client = home.client("a").await?;
-        ensure!(until("restored rows", async || units(&client.view("shop/item@1").await?).await).await? == [1; 10]);
+        ensure!(units(&client.view("shop/item@1").await?).await? == [1; 10]);
         fill(&client, "ads", round).await?;
         let view = client.view("shop/shared@1").await?;
         until("mirrored rows", async || Some(units(&view).await?).filter(|of| *of == [round; 10]).context("old"))

@@ -159,9 +159,7 @@ def test_values_and_dead_letters_are_exact_while_workers_the_broker_and_nodes_fa
 
     def split_partition():
         partition = re.search(r"(\d+)\W+[\d.]+ %", store.stoa("partition", "list"))[1]
-        # A split aborts if it pauses writes for 4 s, which a busy machine can cause.
-        attempts = (store.run("partition", "split", partition, "--wait", str(WAIT_S)) for _ in range(4))
-        assert any(done.returncode == 0 for done in attempts), f"see the logs in {store.dir}"
+        store.stoa("partition", "split", partition, "--wait", str(WAIT_S))
 
     faults = [kill_worker, kill_node, split_partition, kill_broker, freeze_worker, freeze_node, freeze_broker]
     stream = Stream(pipeline)
