@@ -52,6 +52,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use futures_util::future::LocalBoxFuture;
 
+pub use crate::demo::DemoCommand;
 use crate::dev::DevCommand;
 pub use stoa::cli::Heap;
 use stoa::cli::{Connect, LOG_FILTER, begin_in_small_pages, keep_code_in_memory, logged_above};

@@ -1,23 +1,15 @@
-//! Runs a [`node`] on a real machine: configuration, certificates, the HTTP API, the console and local clusters. It owns
-//! sockets, files and clocks. Subcommands are in `stoa-cli`.
-//!
-//! Start at [`config`], then `machine`.
+//! The Stoa server and command line, as a library. It only re-exports `stoa-runtime` and `stoa-cli`.
 
-pub mod api_key;
-pub mod certs;
-pub mod cli;
-pub mod config;
-pub mod demo;
-pub mod dev;
-mod http;
-pub mod local_cluster;
-mod machine;
-pub mod operator;
-pub mod port;
-pub mod statistics;
-pub mod survey;
-mod web;
+pub use stoa_runtime::*;
 
-pub use stoa_definitions as definitions;
-pub use stoa_load as load;
-pub use stoa_node as node;
+/// The `stoa` command and its building blocks.
+pub mod cli {
+    pub use stoa_cli::{Cli, main, main_of};
+    pub use stoa_runtime::cli::*;
+}
+
+/// The `stoa demo` command, its data set and its expected values.
+pub mod demo {
+    pub use stoa_cli::DemoCommand;
+    pub use stoa_runtime::demo::*;
+}

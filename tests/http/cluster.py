@@ -136,8 +136,8 @@ class Cluster:
 
     def load_example(self) -> None:
         """The shop of the quickstart."""
-        self.stoa("apply", REPOSITORY / "server/src/dev/example/shop.yaml")
-        self.stoa("load", "shop/products@1", REPOSITORY / "server/src/dev/example/products.csv")
+        self.stoa("apply", REPOSITORY / "server/runtime/src/dev/example/shop.yaml")
+        self.stoa("load", "shop/products@1", REPOSITORY / "server/runtime/src/dev/example/products.csv")
 
     def key(self, project: str, role: str) -> str:
         """A new key, once all nodes know it."""

@@ -20,7 +20,7 @@ from test_console import press, region
 
 browser, page = test_console.browser, test_console.page
 UNCONFIRMED = "Stoa-Unconfirmed-Nodes"
-SHOP = REPOSITORY / "server/src/dev/example/shop.yaml"
+SHOP = REPOSITORY / "server/runtime/src/dev/example/shop.yaml"
 
 
 @pytest.fixture

@@ -25,7 +25,9 @@ async fn a_row_that_one_node_took_is_read_at_another_when_the_first_is_dead() ->
     let mut options = LocalClusterOptions { partitions: 2, ..LocalClusterOptions::new("http_port", PROGRAM) };
     options.config += "http: {listen: \"127.0.0.1:0\"}\n";
     let mut cluster = LocalCluster::start(options, LIMIT).await?;
-    run(&cluster, &["apply", &repository("server/src/dev/example/shop.yaml").to_string_lossy()]).await?.succeeded()?;
+    run(&cluster, &["apply", &repository("server/runtime/src/dev/example/shop.yaml").to_string_lossy()])
+        .await?
+        .succeeded()?;
     let key = run(&cluster, &["key", "create", "app", "--project", "shop", "--role", "writer"]).await?.succeeded()?.out;
     let rows = json!({"rows": [{"product_id": 7, "title": "Scarf", "price": 24.9}]});
     let written =

@@ -50,12 +50,12 @@ pub async fn load_shop<T: Transport>(client: &Client<T>, data: &Path) -> anyhow:
 
 /// The catalog and its rows, which travel inside the program.
 const FILES: [(&str, &[u8]); 6] = [
-    ("shop.yaml", include_bytes!("../../../examples/demo/shop.yaml")),
-    ("data/household_profile.parquet", include_bytes!("../../../examples/demo/data/household_profile.parquet")),
-    ("data/household_activity.parquet", include_bytes!("../../../examples/demo/data/household_activity.parquet")),
-    ("data/product_catalog.parquet", include_bytes!("../../../examples/demo/data/product_catalog.parquet")),
-    ("data/product_activity.parquet", include_bytes!("../../../examples/demo/data/product_activity.parquet")),
-    ("data/product_store_promo.parquet", include_bytes!("../../../examples/demo/data/product_store_promo.parquet")),
+    ("shop.yaml", include_bytes!("../../../../examples/demo/shop.yaml")),
+    ("data/household_profile.parquet", include_bytes!("../../../../examples/demo/data/household_profile.parquet")),
+    ("data/household_activity.parquet", include_bytes!("../../../../examples/demo/data/household_activity.parquet")),
+    ("data/product_catalog.parquet", include_bytes!("../../../../examples/demo/data/product_catalog.parquet")),
+    ("data/product_activity.parquet", include_bytes!("../../../../examples/demo/data/product_activity.parquet")),
+    ("data/product_store_promo.parquet", include_bytes!("../../../../examples/demo/data/product_store_promo.parquet")),
 ];
 
 /// The directory with the catalog and its rows.

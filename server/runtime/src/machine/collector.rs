@@ -81,7 +81,7 @@ impl Collector {
         let now = RealClock.boot();
         if self.warned.is_none_or(|(status, at)| status != failure.status || now.since(at) >= WARN_EVERY) {
             self.warned = Some((failure.status, now));
-            tracing::warn!(error = failure.reason, "cannot export spans to traces.endpoint; dropping them");
+            tracing::warn!(target: "stoa::machine::collector", error = failure.reason, "cannot export spans to traces.endpoint; dropping them");
         }
     }
 }

@@ -61,14 +61,14 @@ async fn follow<T: Transport>(
         match found {
             Ok((_, bytes)) if known.as_ref() == Some(&bytes) => {}
             Ok((issuer, bytes)) => {
-                tracing::info!(keys = issuer.keys(), "loaded the OIDC issuer's current signing keys");
+                tracing::info!(target: "stoa::machine::issuer", keys = issuer.keys(), "loaded the OIDC issuer's current signing keys");
                 strong.gate.trust(Ok(issuer));
                 known = Some(bytes);
             }
             Err(error) => {
                 let why = format!("{error:#}");
                 if !failed_before {
-                    tracing::warn!(why, "failed to fetch oidc.keys; keeping the cached keys");
+                    tracing::warn!(target: "stoa::machine::issuer", why, "failed to fetch oidc.keys; keeping the cached keys");
                 }
                 if known.is_none() {
                     strong.gate.trust(Err(why));
@@ -109,7 +109,7 @@ fn load(config: OidcConfig, copy: Option<&Path>) -> anyhow::Result<(Issuer, Vec<
             std::fs::File::create(copy).and_then(|mut file| file.write_all(&bytes).and_then(|()| file.sync_all()));
         let named = || copy.parent().map_or(Ok(()), |dir| std::fs::File::open(dir)?.sync_all());
         if let Err(error) = written.and_then(|()| named()) {
-            tracing::warn!(%error, "failed to cache the issuer's keys for the next start");
+            tracing::warn!(target: "stoa::machine::issuer", %error, "failed to cache the issuer's keys for the next start");
         }
     }
     Ok((issuer, bytes))

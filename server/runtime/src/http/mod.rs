@@ -104,7 +104,7 @@ impl Port {
             listen::bind(http.listen).with_context(|| format!("http.listen: cannot listen on {}", http.listen))?;
         port.addr = listener.local_addr()?;
         stoa_env::spawn("listen for HTTP", listen::listen(listener, door));
-        tracing::info!("the HTTP port is open at {}", port.url());
+        tracing::info!(target: "stoa::http", "the HTTP port is open at {}", port.url());
         Ok(port)
     }
 

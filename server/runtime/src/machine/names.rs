@@ -34,7 +34,7 @@ pub(super) async fn own(config: &Config) -> anyhow::Result<SocketAddr> {
                 });
             }
             Err(error) if !is_told => {
-                tracing::warn!(name = %config.advertise, %error, "cannot resolve this node's host name yet");
+                tracing::warn!(target: "stoa::machine::names", name = %config.advertise, %error, "cannot resolve this node's host name yet");
                 is_told = true;
             }
             Err(_) => {}
@@ -54,7 +54,7 @@ pub(super) async fn watch_own<D: Disk, T: Transport>(node: Weak<Node<D, T>>, con
         // DNS servers rotate their records; a different order is not a change.
         found.sort_by_key(|addr| *addr != old);
         if let Some(new) = reachable(&found, &config).ok().filter(|new| *new != old) {
-            tracing::info!(name = %config.advertise, %old, %new, "this node's advertised address has changed");
+            tracing::info!(target: "stoa::machine::names", name = %config.advertise, %old, %new, "this node's advertised address has changed");
             node.set_resolved_addr(new);
         }
     }
@@ -78,7 +78,7 @@ fn reachable(found: &[SocketAddr], config: &Config) -> io::Result<SocketAddr> {
 pub(super) async fn members(config: &Config) -> Vec<RootMember> {
     let members = config.root.iter().map(|member| async {
         let found = member.addr.look_up().await.inspect_err(|error| {
-            tracing::warn!(node = member.node.0, name = %member.addr, %error, "cannot resolve a node's host name yet");
+            tracing::warn!(target: "stoa::machine::names", node = member.node.0, name = %member.addr, %error, "cannot resolve a node's host name yet");
         });
         let addr = found.ok().map(|found| best(&found, config));
         RootMember { node: member.node, zone: member.zone.clone(), addr }

@@ -16,7 +16,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 
 macro_rules! files {
-    ($($name:literal),* $(,)?) => { &[$(($name, include_str!(concat!("../../console/", $name)))),*] };
+    ($($name:literal),* $(,)?) => { &[$(($name, include_str!(concat!("../../../console/", $name)))),*] };
 }
 
 const FILES: &[(&str, &str)] = files![
@@ -70,7 +70,7 @@ pub(super) fn routes() -> Router<Arc<Door>> {
 /// The page's relative URLs work at `/stoa/` but not at `/stoa`, so they are made absolute if the prefix is known.
 async fn page(headers: HeaderMap) -> Response {
     let root = forwarded_prefix(&headers).unwrap_or(".");
-    let html = include_str!("../../console/index.html").replace("=\"./", &format!("=\"{root}/"));
+    let html = include_str!("../../../console/index.html").replace("=\"./", &format!("=\"{root}/"));
     let vary = [(header::VARY, "accept-encoding, x-forwarded-prefix")];
     (file_headers("text/html; charset=utf-8", &html), vary, html).into_response()
 }

@@ -54,7 +54,7 @@ impl DataDir {
                 return Err(DataDirError::InUse { path: dir.to_owned(), holder });
             }
             Err(errno @ (Errno::NOSYS | Errno::OPNOTSUPP | Errno::NOLCK)) => {
-                tracing::warn!(dir = %dir.display(), %errno, "file locks are unsupported; no other node may use this directory");
+                tracing::warn!(target: "stoa::machine::data_dir", dir = %dir.display(), %errno, "file locks are unsupported; no other node may use this directory");
             }
             Err(errno) => return Err(io(errno.into())),
         }

@@ -87,7 +87,7 @@ fn start(inputs: Inputs, me: NodeInfo) -> oneshot::Sender<()> {
             }
         })
     };
-    let log = |error: anyhow::Error| tracing::warn!("cannot run the federation agent: {error:#}");
+    let log = |error: anyhow::Error| tracing::warn!(target: "stoa::machine::federation", "cannot run the federation agent: {error:#}");
     if let Err(error) = std::thread::Builder::new().name("federation".into()).spawn(move || thread().map_err(log)) {
         log(error.into());
     }

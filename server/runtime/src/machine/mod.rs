@@ -80,7 +80,7 @@ impl<T: Transport> RealNode<T> {
         over: impl FnOnce(&Config, QuicTransport) -> anyhow::Result<T>,
     ) -> anyhow::Result<Self> {
         if let Some(doubt) = config.raft.doubt() {
-            tracing::warn!("{doubt}");
+            tracing::warn!(target: "stoa::machine", "{doubt}");
         }
         let certificates = Certificates::of(config)?;
         let port = config.http.as_ref().map(|http| Port::open(config, http, certificates.watch())).transpose()?;
@@ -145,7 +145,7 @@ impl<T: Transport> RealNode<T> {
     pub async fn stop(self) {
         drop(self.port);
         if tokio::time::timeout(SHUTDOWN_LIMIT, self.node.shutdown()).await.is_err() {
-            tracing::warn!("the node did not shut down gracefully within {SHUTDOWN_LIMIT:?}");
+            tracing::warn!(target: "stoa::machine", "the node did not shut down gracefully within {SHUTDOWN_LIMIT:?}");
         }
         self.transport.close().await;
     }

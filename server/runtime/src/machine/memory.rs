@@ -36,14 +36,14 @@ pub(super) async fn watch<D: Disk, T: Transport>(node: Weak<Node<D, T>>, max_mib
             && let Ok(new) = budget(max_mib)
         {
             if read_at.is_some() && new != max {
-                tracing::info!(old_mib = max >> 20, new_mib = new >> 20, "the memory limit has changed");
+                tracing::info!(target: "stoa::machine::memory", old_mib = max >> 20, new_mib = new >> 20, "the memory limit has changed");
             }
             (max, read_at) = (new, Some(RealClock.boot()));
         }
         match std::fs::read_to_string("/proc/self/status") {
             Ok(status) => strong.note_memory(of_process(&status, max)).await,
             Err(error) if !has_warned => {
-                tracing::warn!(%error, "cannot determine memory usage; the memory limit is not enforced meanwhile");
+                tracing::warn!(target: "stoa::machine::memory", %error, "cannot determine memory usage; the memory limit is not enforced meanwhile");
                 has_warned = true;
             }
             Err(_) => {}

@@ -86,14 +86,14 @@ async fn run<T: Transport>(
     let node = tokio::select! {
         biased;
         () = stop_requested() => {
-            tracing::info!("stopped by a signal during startup");
+            tracing::info!(target: "stoa::cli::node", "stopped by a signal during startup");
             // Disk threads may still be writing, so the data directory must stay locked until the process exits.
             std::mem::forget(startup);
             return Ok(0);
         }
         node = &mut startup => node?,
     };
-    tracing::info!(node = config.node.0, zone = config.zone, listen = %config.listen, "node is serving");
+    tracing::info!(target: "stoa::cli::node", node = config.node.0, zone = config.zone, listen = %config.listen, "node is serving");
     let fatal = tokio::select! {
         biased;
         why = node.wait_fatal() => Some(why),

@@ -57,6 +57,7 @@ pub(super) fn connections_max() -> usize {
 fn warn_of_eviction(connections_max: usize) {
     if (connections_max as u64) < CONNECTIONS_MAX {
         tracing::warn!(
+            target: "stoa::http::listen",
             connections_max,
             open_files = getrlimit(Resource::Nofile).current,
             "closing the oldest HTTP connections because of the limit on open files; raise it (LimitNOFILE, ulimit -n) \
@@ -64,7 +65,7 @@ fn warn_of_eviction(connections_max: usize) {
             reserved_files() + CONNECTIONS_MAX
         );
     } else {
-        tracing::warn!(connections_max, "closing the oldest HTTP connections because the connection limit is reached");
+        tracing::warn!(target: "stoa::http::listen", connections_max, "closing the oldest HTTP connections because the connection limit is reached");
     }
 }
 

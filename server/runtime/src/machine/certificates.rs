@@ -119,7 +119,7 @@ impl Certificates {
             {
                 warned = Some(now);
                 let (cert, days) = (self.files.cert.display(), left_us / 86_400_000_000);
-                tracing::warn!(%cert, days, "the node certificate or a CA in its chain expires soon; replace it");
+                tracing::warn!(target: "stoa::machine::certificates", %cert, days, "the node certificate or a CA in its chain expires soon; replace it");
             }
             tokio::time::sleep(LOOK_EVERY).await;
             let contents = self.files.clone().contents_apart().await;
@@ -141,14 +141,14 @@ impl Certificates {
                 transport.renew(credentials.clone());
                 self.credentials.send_replace(credentials);
                 self.contents = contents;
-                tracing::info!(cert = %self.files.cert.display(), "the certificates were renewed");
+                tracing::info!(target: "stoa::machine::certificates", cert = %self.files.cert.display(), "the certificates were renewed");
                 true
             }
             // They are tried again: one may be valid from a minute later on.
             Err(error) if self.refused != contents => {
                 self.refused = contents;
                 let why = format!("{error:#}");
-                tracing::warn!(why, "the new certificates cannot be used; keeping the current ones");
+                tracing::warn!(target: "stoa::machine::certificates", why, "the new certificates cannot be used; keeping the current ones");
                 false
             }
             Err(_) => false,

@@ -52,7 +52,7 @@ pub(super) fn export(traces: &TracesConfig, of: &Config) -> anyhow::Result<SpanS
             collector.export(&body.to_string());
             let spans = dropped.swap(0, Ordering::Relaxed);
             if !std::mem::replace(&mut was_full, spans > 0) && spans > 0 {
-                tracing::warn!(spans, "the queue for traces.endpoint is full; dropping spans until it has room");
+                tracing::warn!(target: "stoa::machine::telemetry", spans, "the queue for traces.endpoint is full; dropping spans until it has room");
             }
         }
     })?;
