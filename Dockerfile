@@ -13,7 +13,7 @@ COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
     cargo build --release --locked --package stoa \
     && cargo build --release --locked --manifest-path connectors/kafka/Cargo.toml \
-    && cargo build --release --locked --manifest-path deploy/controller/Cargo.toml \
+    && cargo build --release --locked --package stoa-controller \
     && install -D --target-directory /out/bin /target/release/stoa /target/release/stoa-ingest /target/release/stoa-controller \
     && pip install --no-cache-dir --constraint python/requirements.txt maturin \
     && STOA_PROGRAM=/out/bin/stoa maturin build --release --locked --manifest-path python/Cargo.toml --out /out \

@@ -5,6 +5,9 @@ use std::process::Command;
 use std::{env, fs};
 
 fn main() {
+    if env::var_os("CARGO_FEATURE_PROGRAM").is_none() {
+        return println!("cargo::rerun-if-changed=build.rs");
+    }
     println!("cargo::rerun-if-env-changed=STOA_PROGRAM");
     let out = PathBuf::from(variable("OUT_DIR"));
     let program = env::var_os("STOA_PROGRAM").map_or_else(|| build(&out), PathBuf::from);
