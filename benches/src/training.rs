@@ -14,7 +14,7 @@ const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../python/benches");
 /// Options of `stoa-bench training`.
 #[derive(Debug, Args)]
 pub struct TrainingBench {
-    /// Python interpreter with a release build of `stoa[offline]`, and Feast.
+    /// Python interpreter with a release build of the package, its `offline` extra, and Feast.
     #[arg(long, env = "STOA_FEAST_PYTHON", default_value = "python3")]
     python: PathBuf,
     /// Number of labels. The history has 10 times as many rows.

@@ -12,8 +12,8 @@ use serde::Serialize;
 
 use crate::Connect;
 
-const INSTALL: &str =
-    "install it with `pip install \"stoa[offline]\"`, or set STOA_PYTHON to an interpreter that has it";
+const INSTALL: &str = "install it from a Stoa checkout with `pip install \"./python[offline]\"` or from its wheel \
+    (`stoa` on PyPI is an unrelated package), or set STOA_PYTHON to an interpreter that has it";
 /// Exits with status 1 unless the package is installed and recent enough. It imports nothing, which would take longer.
 const HAS_PACKAGE: &str = "import importlib.util as u, os, sys; s = u.find_spec('stoa'); \
     sys.exit(not (s and s.origin and os.path.isdir(os.path.join(os.path.dirname(s.origin), 'offline'))))";

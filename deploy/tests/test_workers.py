@@ -1,7 +1,7 @@
 """The backup job, the archiver, a Kafka worker and the application in the notes run from their rendered specs.
 
 Besides STOA_PROGRAM and STOA_CONTROLLER_PROGRAM, this needs STOA_INGEST_PROGRAM, a STOA_PYTHON that has
-stoa[offline], and an earlier `deploy/kafka.sh fetch`.
+the package and its `offline` extra, and an earlier `deploy/kafka.sh fetch`.
 """
 
 import json

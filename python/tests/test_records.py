@@ -223,7 +223,7 @@ def test_a_command_says_how_to_install_python_and_the_package(admin, here):
         ended = run(admin, "archive", "--to=history", STOA_PYTHON=str(python))
         assert ended.returncode == 1
         assert cause in ended.stderr
-        assert 'pip install "stoa[offline]"' in ended.stderr
+        assert 'pip install "./python[offline]"' in ended.stderr
 
 
 def test_a_command_imports_nothing_from_the_current_directory(admin, here):

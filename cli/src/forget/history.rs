@@ -131,7 +131,7 @@ fn run(
             }
         }
     }
-    ensure!(output.status.success(), "Python ended with {}; it needs the package stoa[offline]", output.status);
+    ensure!(output.status.success(), "Python ended with {}; it needs Stoa's `offline` extra", output.status);
     Ok(sent?)
 }
 

@@ -37,7 +37,7 @@ class Group(Handle[_native.Group]):
 
     @property
     def history(self) -> History:
-        """The feature group's past rows. It needs `stoa[offline]`."""
+        """The feature group's past rows. It needs the `offline` extra."""
         from .offline._history import History
 
         return History(self)

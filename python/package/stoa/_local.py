@@ -40,7 +40,7 @@ def local(
     """Connects to the cluster running in `directory`, or starts one. Its data persists there between runs.
 
     A cluster started by this call stops when this process exits for any reason, unless `keep` is set. `fresh` deletes
-    its existing data. If `stoa[offline]` is installed, history is archived to a subdirectory while the cluster runs.
+    its existing data. With the `offline` extra, history is archived to a subdirectory while the cluster runs.
     """
     place = Path(directory).expanduser().resolve()
     place.mkdir(parents=True, exist_ok=True)

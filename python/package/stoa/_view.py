@@ -93,7 +93,7 @@ class View(Handle[_native.View]):
         memory_limit: int | str | None = None,
         progress: Progress = True,
     ) -> "TrainingSet | Any":
-        """Joins each label with the values that the features had at its time. Requires `stoa[offline]`.
+        """Joins each label with the values that the features had at its time. Requires the `offline` extra.
 
         labels: a pandas, polars or Arrow frame, a dict of columns, a list of dicts, or a Parquet or CSV path, with the
             view's keys and inputs and a time column. Given a Spark DataFrame, the join runs on Spark and returns one.
