@@ -1,4 +1,4 @@
-"""A pytest plugin that points Feast's own tests at a local cluster of Stoa; docs/guides/feast.md has the command."""
+"""A pytest plugin that points Feast's own tests at a local cluster of Stoa; see docs/internals/development.md."""
 
 import os
 import tempfile

@@ -1,7 +1,7 @@
 """Statistics of a training set, computed with aggregate SQL on DuckDB or Spark.
 
 `describe` covers every row. `profile` takes one row per entity key, because it is compared with the online store, which
-has one row per key however many labels the key has. docs/guides/statistics.md specifies the profile's format.
+has one row per key however many labels the key has. docs/internals/profiles.md specifies the profile's format.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 //! A training set's profile, as `python/package/stoa/offline/_statistics.py` writes it and
-//! `docs/guides/statistics.md` specifies it.
+//! `docs/internals/profiles.md` specifies it.
 
 use std::collections::BTreeMap;
 
