@@ -17,8 +17,8 @@ pub struct Files {
     /// Same as the FILE argument.
     #[arg(short = 'f', long = "file", value_name = "FILE")]
     file: Vec<PathBuf>,
-    /// In the projects that the files define, delete feature groups (with their rows), grants and views that are not in
-    /// the files.
+    /// In the projects that the files define, delete feature groups (with their rows), sources (with their
+    /// checkpoints), grants and views that are not in the files.
     #[arg(long)]
     delete: bool,
     /// Like --delete, but also allow deleting every feature group of a project that has several.

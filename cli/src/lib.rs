@@ -20,6 +20,7 @@ mod federation;
 mod files;
 mod forget;
 mod get;
+mod help;
 mod history;
 mod import;
 mod ingest;
@@ -71,7 +72,7 @@ pub fn main_of(commit: &str) -> ExitCode {
     begin_in_small_pages();
     let release = env!("CARGO_PKG_VERSION");
     let version = if commit.is_empty() { release.to_owned() } else { format!("{release} ({commit})") };
-    let cli = Cli::from_arg_matches(&Cli::command().version(&*version.leak()).get_matches())
+    let cli = Cli::from_arg_matches(&help::grouped(Cli::command()).version(&*version.leak()).get_matches())
         .unwrap_or_else(|error| error.exit());
     let kept = matches!(&cli.command, Command::Node(node) if node.runs_server()).then(keep_code_in_memory);
     logged_above(cli.log_filter(), || {
