@@ -88,7 +88,7 @@ impl Columns {
         let time_target = Target {
             times: TimesOf::Events,
             unit: group.event_time_unit,
-            unit_option: time_slot.map(|_| "the group's `event_time_unit`"),
+            unit_option: time_slot.map(|_| "the `unit` of the feature group's `event_time`"),
             ..target(FeatureType::Timestamp)
         };
         let features = group.writable_features().zip(keys.len()..).map(|((position, feature), slot)| {

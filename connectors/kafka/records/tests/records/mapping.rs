@@ -60,7 +60,7 @@ fn the_event_time_comes_from_the_path_the_column_or_the_record() {
         assert_eq!(reader.value(format!(r#"{{"id":1,"a":2,"ts":{ts}}}"#)), "1 a=2 @2025-02-19T21:20:00Z", "{ts}");
     }
     assert_unusable(&reader.value(r#"{"id":1,"a":2}"#), "`event_time: $timestamp`");
-    assert_unusable(&reader.value(r#"{"id":1,"a":2,"ts":864000}"#), "event_time_unit");
+    assert_unusable(&reader.value(r#"{"id":1,"a":2,"ts":864000}"#), "the `unit` of the feature group's `event_time`");
     assert_eq!(reader.value(r#"{"id":1,"a":2,"ts":"2026-01-01T00:04:45Z"}"#), "1 a=2 @2026-01-01T00:04:45Z");
     assert_unusable(&reader.value(r#"{"id":1,"a":2,"ts":"2026-01-01T00:04:59Z"}"#), "future");
 
