@@ -1,0 +1,304 @@
+//! Describes every checker for the manual. The tests compare this table with the names that the simulator reports.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use super::READ_JUDGES;
+
+pub(crate) struct Checker {
+    /// The file that implements it, relative to `sim/src` and without its extension.
+    pub(crate) module: &'static str,
+    /// Its name in the simulator's output.
+    pub(crate) name: &'static str,
+    pub(crate) invariant: &'static str,
+}
+
+pub(crate) const CHECKERS: &[Checker] = &[
+    Checker {
+        module: "judges/bounds",
+        name: "what is bounded stays in its bounds",
+        invariant: "Every bounded resource stays within its limit, in every node process and client.",
+    },
+    Checker {
+        module: "judges/can_stop",
+        name: "a node reported as safe to stop can stop",
+        invariant: "If a report says \"healthy\" or that a node can stop, every group in which the node votes has a \
+                    working, mutually connected quorum without it.",
+    },
+    Checker {
+        module: "judges/catalog_grows",
+        name: "what a node has of the catalog only grows",
+        invariant: "A node's catalog never regresses, and a schema version always has the same features.",
+    },
+    Checker {
+        module: "judges/changes",
+        name: "changes come once and in order",
+        invariant: "Each acknowledged batch is delivered at its index or falls in a reported gap. Unapplied batches \
+                    are never delivered.",
+    },
+    Checker {
+        module: "judges/committed",
+        name: "committed entries stay",
+        invariant: "No log loses an entry that it knows to be committed.",
+    },
+    Checker {
+        module: "judges/converges",
+        name: "placement converges",
+        invariant: "After healing, no replica is on a lost or draining node, no move is left, and the cluster is \
+                    healthy.",
+    },
+    Checker {
+        module: "judges/deltas",
+        name: "base and deltas add up",
+        invariant: "A snapshot's rows match the digest of its replica.",
+    },
+    Checker {
+        module: "judges/digests",
+        name: "equal digests at equal positions",
+        invariant: "Replicas at the same log index have the same state.",
+    },
+    Checker {
+        module: "judges/durable_quorum",
+        name: "acknowledged is durable on a quorum",
+        invariant: "A write is durable on a majority of voters when it is acknowledged.",
+    },
+    Checker {
+        module: "judges/election_safety",
+        name: "one leader a term",
+        invariant: "Each term has at most one leader.",
+    },
+    Checker {
+        module: "judges/half_row",
+        name: "no half row",
+        invariant: "If any value of a write is visible, all its values or newer ones are.",
+    },
+    Checker {
+        module: "judges/invented",
+        name: "no invented value",
+        invariant: "Every value read was written to that key by a write that was not reported as failed.",
+    },
+    Checker {
+        module: "judges/kept_promises",
+        name: "a promise is durable first",
+        invariant: "Votes, appended entries and the entries of a skipped snapshot are durable before the response.",
+    },
+    Checker {
+        module: "judges/leader_completeness",
+        name: "a leader has what was committed",
+        invariant: "A new leader has every committed entry in its log or snapshot.",
+    },
+    Checker {
+        module: "judges/lifetimes",
+        name: "rows live as long as their group says",
+        invariant: "TTL, tombstones and sequence tie-breaking behave as specified.",
+    },
+    Checker {
+        module: "judges/linearizable",
+        name: "strong reads are linearizable",
+        invariant: "A linearizable read sees everything acknowledged or read linearizably before it started.",
+    },
+    Checker {
+        module: "judges/log_matching",
+        name: "logs match",
+        invariant: "Entries with the same index and term have the same content and predecessor.",
+    },
+    Checker {
+        module: "judges/lost_row",
+        name: "no acknowledged row lost",
+        invariant: "After healing, each key has its last acknowledged write or one that supersedes it.",
+    },
+    Checker {
+        module: "judges/newest_wins",
+        name: "the newest event time wins",
+        invariant: "The newest event wins, and write responses identify superseded rows correctly.",
+    },
+    Checker {
+        module: "judges/old_disk",
+        name: "an old disk answers for nothing",
+        invariant: "A rolled-back disk acknowledges no votes or appends.",
+    },
+    Checker {
+        module: "judges/one_majority",
+        name: "one voting majority",
+        invariant: "Two leaders never hold a lease at once, and majorities of successive memberships overlap.",
+    },
+    Checker {
+        module: "judges/one_move",
+        name: "one move of a partition at a time",
+        invariant: "A partition has at most one move in progress.",
+    },
+    Checker {
+        module: "judges/one_vote",
+        name: "one vote a term",
+        invariant: "A replica votes at most once per term, even across crashes.",
+    },
+    Checker {
+        module: "judges/own_writes",
+        name: "own writes are read",
+        invariant: "A read at a write's position sees that write.",
+    },
+    Checker {
+        module: "judges/partial_rows",
+        name: "absent features keep their values",
+        invariant: "Each feature shows its own newest event.",
+    },
+    Checker {
+        module: "judges/progress",
+        name: "progress goes one way",
+        invariant: "purged ≤ snapshot ≤ applied ≤ committed ≤ last, and none decreases while a process runs.",
+    },
+    Checker {
+        module: "judges/purged",
+        name: "what is purged is in a snapshot",
+        invariant: "Purged entries are covered by a durable snapshot.",
+    },
+    Checker {
+        module: "judges/replica_ids",
+        name: "a replica id is one replica",
+        invariant: "A replica ID always refers to one node and one data directory.",
+    },
+    Checker {
+        module: "judges/root_state",
+        name: "equal root states at equal versions",
+        invariant: "Cluster metadata at the same version is identical.",
+    },
+    Checker {
+        module: "judges/rot_found",
+        name: "rot in a log is found",
+        invariant: "A replica with a corrupt log never starts as healthy.",
+    },
+    Checker {
+        module: "judges/rot_found",
+        name: "rot in a snapshot is found",
+        invariant: "A corrupt snapshot is found at startup, and corrupt rows within 1 s after the hydration delay.",
+    },
+    Checker {
+        module: "judges/staleness",
+        name: "no staler than said",
+        invariant: "Reported staleness and stale flags are correct within the configured clock drift.",
+    },
+    Checker {
+        module: "judges/stays_out",
+        name: "a removed node stays out",
+        invariant: "A removed node never returns to the map. After a restart, it stops its replicas and is not \
+                    ready.",
+    },
+    Checker {
+        module: "judges/versions",
+        name: "versions interoperate",
+        invariant: "All running nodes support the cluster version and can decode their logs.",
+    },
+    Checker {
+        module: "judges/voter_sets",
+        name: "a voter in each of three zones",
+        invariant: "Every voter set spans three zones, including both halves of a joint configuration.",
+    },
+    Checker {
+        module: "judges/whole_changes",
+        name: "a change is whole",
+        invariant: "A change to several definitions is atomic on every node.",
+    },
+    Checker { module: "panics", name: "nothing panics", invariant: "No task panics." },
+    Checker { module: "run", name: "liveness", invariant: "Each phase of a run completes in time." },
+    Checker {
+        module: "run",
+        name: "clients get work done",
+        invariant: "Clients complete the minimum work that the plan requires.",
+    },
+    Checker {
+        module: "scenarios/handed_over",
+        name: "a hand-over holds no write up",
+        invariant: "No write takes as long as an election during a leadership transfer.",
+    },
+    Checker {
+        module: "scenarios/slow_voter",
+        name: "heavy writers wait where that helps, and nowhere else",
+        invariant: "Only bulk writes are throttled, and only for a voter that is slow but making progress.",
+    },
+    Checker {
+        module: "scenarios/stage",
+        name: "a scenario can be played",
+        invariant: "A scenario's scripted steps succeed.",
+    },
+    Checker {
+        module: "workload/definer",
+        name: "the catalog is what was defined",
+        invariant: "Every node's final catalog matches the submitted definitions.",
+    },
+    Checker {
+        module: "workload/follower",
+        name: "logs are held for followers",
+        invariant: "Without faults or moves, a consumer with enough retention sees no gap.",
+    },
+    Checker {
+        module: "workload/ingester",
+        name: "each event is counted once",
+        invariant: "Aggregates count each event exactly once, although workers crash and overlap.",
+    },
+    Checker {
+        module: "workload/loader",
+        name: "a load says what is loaded",
+        invariant: "A load reports what it wrote accurately.",
+    },
+    Checker { module: "workload/mod", name: "what fits is taken", invariant: "No valid request is rejected." },
+    Checker {
+        module: "workload/mod",
+        name: "every row's outcome is told once",
+        invariant: "Each row's outcome is reported exactly once.",
+    },
+    Checker {
+        module: "workload/mod",
+        name: "a call ends by its deadline",
+        invariant: "A call returns by its deadline. A write has several steps and is allowed eight times the \
+                    timeout.",
+    },
+    Checker {
+        module: "workload/mod",
+        name: "nothing is unavailable in a calm cluster",
+        invariant: "Runs without faults have no unavailability.",
+    },
+    Checker {
+        module: "workload/teams",
+        name: "rights in force are kept to",
+        invariant: "Reads are allowed or denied according to the permissions that all nodes know.",
+    },
+    Checker { module: "world", name: "a node goes on", invariant: "No process exits unless a fault explains it." },
+];
+
+const SOURCE_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src");
+
+/// The source under `path`, without unit tests and the tables, which only refer to checkers.
+fn source(path: &Path) -> String {
+    if path.is_dir() {
+        let entries = std::fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path());
+        return entries.filter(|entry| !entry.ends_with("table.rs")).map(|entry| source(&entry)).collect();
+    }
+    std::fs::read_to_string(path).unwrap().split("mod tests {").next().unwrap().to_owned()
+}
+
+#[test]
+fn table_lists_each_reported_name_once() {
+    let source = source(Path::new(SOURCE_DIR));
+    let after = |marker: &str| source.split(marker).skip(1).map(str::trim_start).collect::<Vec<_>>();
+    let mut reported = BTreeSet::from(READ_JUDGES.map(|(name, _)| name));
+    for argument in [after("judge: "), after(".report(")].concat() {
+        // The name is a string literal or a constant.
+        let constant = argument.split(',').next().unwrap().rsplit("::").next().unwrap();
+        let values =
+            if argument.starts_with('"') { vec![argument] } else { after(&format!("const {constant}: &str =")) };
+        reported.extend(values.iter().filter_map(|value| value.split('"').nth(1)));
+    }
+    // Constants are matched without their module, and one `NAME` is that of a feature group.
+    reported.retain(|name| !name.contains('@'));
+    for Checker { name, .. } in CHECKERS {
+        assert!(reported.remove(name), "{name:?} is never reported, or is listed twice");
+    }
+    assert!(reported.is_empty(), "add {reported:?} to CHECKERS");
+}
+
+#[test]
+fn listed_modules_exist() {
+    for Checker { module, .. } in CHECKERS {
+        assert!(Path::new(SOURCE_DIR).join(module).with_extension("rs").is_file(), "{module}");
+    }
+}
