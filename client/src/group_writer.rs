@@ -83,6 +83,8 @@ struct Job {
     batch: RowBatch,
     /// What became of a batch of an earlier call that had to be settled before this one.
     settled: Option<Result<WriteAnswer, WriteError>>,
+    /// Whether a partition that has since been split or merged may have applied these rows.
+    maybe_applied: bool,
 }
 
 impl<T: Transport> Group<T> {
@@ -203,11 +205,15 @@ impl<T: Transport> GroupWriter<T> {
     }
 
     async fn write_plain(&self, partition: PartitionId, batch: &RowBatch) -> Result<WriteAnswer, WriteError> {
-        let WriterOptions { deadline, on_lost_answer, .. } = self.options;
-        let on_lost_answer =
-            if batch.is_idempotent(self.group.definition()) { on_lost_answer } else { OnLostAnswer::Report };
-        let options = WriteOptions { deadline, step: None, on_lost_answer };
+        let on_lost_answer = if self.may_resend(batch) { OnLostAnswer::Resend } else { OnLostAnswer::Report };
+        let options = WriteOptions { deadline: self.options.deadline, step: None, on_lost_answer };
         self.group.client.write_shared(partition, batch, options).await
+    }
+
+    /// Whether the batch may be applied twice.
+    fn may_resend(&self, batch: &RowBatch) -> bool {
+        let WriterOptions { session, on_lost_answer, .. } = self.options;
+        session.is_none() && on_lost_answer == OnLostAnswer::Resend && batch.is_idempotent(self.group.definition())
     }
 
     /// Writes a batch as the next step of the session. First is what became of an earlier batch that was open still, if
@@ -326,7 +332,7 @@ fn has_code(error: &WriteError, code: ErrorCode) -> bool {
 }
 
 fn finish(partition: PartitionId, rows: Vec<u32>, builder: RowBatchBuilder) -> Option<Job> {
-    builder.finish().map(|batch| Job { partition, rows, batch, settled: None })
+    builder.finish().map(|batch| Job { partition, rows, batch, settled: None, maybe_applied: false })
 }
 
 /// Bytes of a row's values of variable width, not less.

@@ -4,6 +4,8 @@
 
 #[path = "writes/sharing.rs"]
 mod sharing;
+#[path = "writes/splits.rs"]
+mod splits;
 #[allow(dead_code)] // each test binary uses a part
 mod support;
 

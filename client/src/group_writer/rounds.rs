@@ -1,5 +1,5 @@
 //! The batches of one call, sent until each has its outcome. One whose partition was split or merged before it took the batch is cut anew by
-//! the newer map, and its parts are sent in the next round.
+//! the newer map, and its parts are sent in the next round. So is one with an unknown outcome, if it may be resent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -45,20 +45,24 @@ impl<T: Transport> GroupWriter<T> {
                 .chain(jobs.drain(..))
                 .for_each(|job| pipeline.push(job.partition, job.batch.bytes().len(), job));
             let mut left = BTreeSet::new();
-            while let Some((Job { partition, rows, batch, settled }, result)) = pipeline.next().await {
+            while let Some((Job { partition, rows, batch, settled, maybe_applied }, result)) = pipeline.next().await {
                 let settled = settled.map(|result| result.map_err(still_unknown));
                 results.extend(settled.map(|result| BatchResult { partition, rows: Vec::new(), result }));
                 let goes_on = match &result {
                     Err(WriteError::Skipped { .. }) => left.contains(&partition),
-                    Err(error) => round < ROUNDS_MAX && was_not_taken(error) && client.has_left(partition),
+                    Err(error) => round < ROUNDS_MAX && self.may_reroute(&batch, error) && client.has_left(partition),
                     Ok(_) => false,
                 };
                 match goes_on.then(|| self.cut(&batch, &rows)) {
                     Some(Ok(parts)) => {
                         left.insert(partition);
-                        jobs.extend(parts);
+                        let maybe_applied = maybe_applied || result.is_err_and(|error| error.may_have_happened());
+                        jobs.extend(parts.into_iter().map(|part| Job { maybe_applied, ..part }));
                     }
-                    _ => results.push(BatchResult { partition, rows, result }),
+                    _ => {
+                        let result = if maybe_applied { result.map_err(unknown) } else { result };
+                        results.push(BatchResult { partition, rows, result });
+                    }
                 }
             }
             if jobs.is_empty() {
@@ -66,6 +70,11 @@ impl<T: Transport> GroupWriter<T> {
             }
         }
         results
+    }
+
+    /// Whether a failed batch may be sent to the partitions that replaced its own.
+    fn may_reroute(&self, batch: &RowBatch, error: &WriteError) -> bool {
+        if error.may_have_happened() { self.may_resend(batch) } else { error.class() != ErrorClass::Reject }
     }
 
     /// Forgets the session's places in partitions that have left. A batch whose outcome was open there is told, or given back in parts.
@@ -98,15 +107,18 @@ impl<T: Transport> GroupWriter<T> {
         }
         let job = |(partition, places): (PartitionId, Vec<u32>)| {
             let rows = places.iter().filter_map(|at| rows.get(*at as usize).copied()).collect();
-            Some(Job { partition, rows, batch: batch.select(&places)?, settled: None })
+            Some(Job { partition, rows, batch: batch.select(&places)?, settled: None, maybe_applied: false })
         };
         Ok(parts.into_iter().filter_map(job).collect())
     }
 }
 
-/// Whether a batch has certainly not happened, and nothing is wrong with it.
-fn was_not_taken(error: &WriteError) -> bool {
-    !error.may_have_happened() && error.class() != ErrorClass::Reject
+/// Like [`still_unknown`], but without a session not even a rejection settles an earlier attempt.
+fn unknown(error: WriteError) -> WriteError {
+    match error {
+        WriteError::Rejected(last) => WriteError::OutcomeUnknown { waited: Duration::ZERO, last },
+        other => still_unknown(other),
+    }
 }
 
 /// That it was not taken this time says nothing of the time before.

@@ -58,6 +58,8 @@ pub struct State {
     /// The last number of each session, and the bytes of its batch.
     pub sessions: BTreeMap<(PartitionId, u128), (u64, Vec<u8>)>,
     pub map_version: u64,
+    /// Whether the first partitions are sealed, and others have their keys.
+    is_repartitioned: bool,
     pub hide_from: Option<u64>,
     /// Nodes that never apply any position: they wait for it as long as they may.
     pub behind: Option<u64>,
@@ -199,7 +201,14 @@ impl Cluster {
     }
 
     pub fn map(&self) -> ClusterMap {
-        map(self.state().map_version)
+        self.state().map()
+    }
+
+    /// Replaces every partition, as splits and merges do.
+    pub fn repartition(&self) {
+        let mut state = self.state();
+        state.is_repartitioned = true;
+        state.map_version += 1;
     }
 }
 
@@ -315,12 +324,20 @@ impl Cluster {
 }
 
 impl State {
+    fn map(&self) -> ClusterMap {
+        let mut map = map(self.map_version);
+        if self.is_repartitioned {
+            map.sets[0].partitions.iter_mut().for_each(|partition| partition.id.0 += PARTITIONS);
+        }
+        map
+    }
+
     fn carry_out(&mut self, node: u64, kind: Kind, body: &[u8]) -> Result<Vec<u8>, ErrorBody> {
         let known = |name: &str| name == "rank" || name == "product";
         let missing = || ErrorBody::new(ErrorCode::NotFound, "there is no such thing");
         match kind {
             Kind::Ping => Ok(Vec::new()),
-            Kind::Map => Ok(map(self.map_version).to_bytes()),
+            Kind::Map => Ok(self.map().to_bytes()),
             Kind::View => {
                 let request = decode_request::<tagged::Tagged<ViewRequest>>(body)?.1.message;
                 let answer = ViewAnswer { view: view(), groups: vec![household(), product()] };
@@ -340,6 +357,9 @@ impl State {
             }
             Kind::Write => {
                 let (_, request) = decode_request::<WriteRequest>(body)?;
+                if self.is_repartitioned && self.map().partition(request.partition).is_none() {
+                    return Err(ErrorBody::new(ErrorCode::Sealed, "the partition was replaced"));
+                }
                 self.write(node, request)
             }
             Kind::Session => {
@@ -465,7 +485,7 @@ impl State {
         if !repeated {
             self.index += 1;
             self.batches += 1;
-            let set = map(1).sets.remove(0);
+            let set = self.map().sets.remove(0);
             for row in 0..batch.rows() {
                 let key = batch.key(row).to_vec();
                 assert_eq!(set.partition_of(partition_hash(&key)).unwrap().id, request.partition);
