@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use stoa_env::{Address, Bounded, Bounds, Clock, Entropy, TaskGroup, Transport};
 use stoa_protocol::catalog::parse_full_name;
 use stoa_protocol::message::{
@@ -24,7 +25,7 @@ use crate::routes::Routes;
 use crate::shared::Shared;
 use crate::view::View;
 use crate::writer::rejects_tagged_fields;
-use crate::writer::{Group, ask_root};
+use crate::writer::{Decode, Group, ask_root, decode_into};
 
 /// Time for the first contact with a cluster, over all seeds.
 pub const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
@@ -227,28 +228,41 @@ impl<T: Transport> Client<T> {
     }
 
     /// Asks any node for a definition, nearest first. What was defined before the call, by whomever, is seen.
-    pub(crate) async fn fetch<R: Wire, A: Wire>(&self, kind: Kind, request: &R) -> Result<A, CallError> {
+    pub(crate) async fn fetch<R: Wire, A: Wire + Send>(&self, kind: Kind, request: &R) -> Result<A, CallError> {
         self.hear_of_newest().await;
         self.fetch_heard(kind, request).await
     }
 
     /// The same, from a node that knows what this client has heard of so far.
-    pub(crate) async fn fetch_heard<R: Wire, A: Wire>(&self, kind: Kind, request: &R) -> Result<A, CallError> {
-        if matches!(kind, Kind::View | Kind::List | Kind::Definitions | Kind::Search | Kind::ExportCatalog) {
-            let mut tagged = Tagged::from(Encoded(request.to_bytes()));
-            tagged.fields.set(CLIENT_VERSION, Some(&SPOKEN_VERSIONS.1));
-            match self.ask_any_node(kind, &tagged).await {
-                Err(error) if rejects_tagged_fields(&error) => {}
-                outcome => return outcome,
-            }
-        }
-        self.ask_any_node(kind, request).await
+    pub(crate) async fn fetch_heard<R: Wire, A: Wire + Send>(&self, kind: Kind, request: &R) -> Result<A, CallError> {
+        let mut answer = None;
+        self.fetch_encoded(kind, Encoded(request.to_bytes()), &mut decode_into(&mut answer)).await?;
+        Ok(answer.expect("a successful call has decoded its response"))
     }
 
-    async fn ask_any_node<R: Wire, A: Wire>(&self, kind: Kind, request: &R) -> Result<A, CallError> {
+    #[inline(never)]
+    fn fetch_encoded<'a>(
+        &'a self,
+        kind: Kind,
+        request: Encoded,
+        decode: Decode<'a>,
+    ) -> BoxFuture<'a, Result<(), CallError>> {
+        Box::pin(async move {
+            let (shared, mut tagged) = (&self.inner.shared, Tagged::from(request));
+            if matches!(kind, Kind::View | Kind::List | Kind::Definitions | Kind::Search | Kind::ExportCatalog) {
+                tagged.fields.set(CLIENT_VERSION, Some(&SPOKEN_VERSIONS.1));
+                match self.ask_any_node(kind, shared.body(&tagged), decode).await {
+                    Err(error) if rejects_tagged_fields(&error) => {}
+                    outcome => return outcome,
+                }
+            }
+            self.ask_any_node(kind, shared.body(&tagged.message), decode).await
+        })
+    }
+
+    async fn ask_any_node(&self, kind: Kind, body: Vec<u8>, decode: Decode<'_>) -> Result<(), CallError> {
         let shared = &*self.inner.shared;
         let deadline = shared.now().plus(OPEN_DEADLINE);
-        let body = shared.body(request);
         let (mut backoff, mut node_limit) = (Backoff::default(), NODE_LIMIT);
         loop {
             let routes = shared.routes();
@@ -258,10 +272,10 @@ impl<T: Transport> Client<T> {
                 let Some(to) = routes.peer(node).filter(|_| !limit.is_zero()) else { continue };
                 let result = shared.call_node(node, to, kind, &body, limit).await;
                 let answer = result.and_then(|body| {
-                    A::from_bytes(&body).map_err(|error| CallError::Unfit { from: to.addr, what: error.to_string() })
+                    decode(&body).map_err(|error| CallError::Unfit { from: to.addr, what: error.to_string() })
                 });
                 match answer {
-                    Ok(answer) => return Ok(answer),
+                    Ok(()) => return Ok(()),
                     Err(error) if error.class() == ErrorClass::Reject => return Err(error),
                     Err(error) => last = Some(error),
                 }

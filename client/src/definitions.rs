@@ -121,7 +121,7 @@ impl<T: Transport> Client<T> {
         result.map_err(|failure| failed("API key request", failure.last, shared.now().since(started), failure.attempts))
     }
 
-    async fn ask_catalog<R: Wire, A: Wire>(
+    async fn ask_catalog<R: Wire, A: Wire + Send>(
         &self,
         what: &'static str,
         kind: Kind,

@@ -99,7 +99,7 @@ impl<T: Transport> Client<T> {
         Ok(found.id)
     }
 
-    async fn find<R: Wire, A: Wire>(&self, kind: Kind, request: &R) -> Result<A, AdminError> {
+    async fn find<R: Wire, A: Wire + Send>(&self, kind: Kind, request: &R) -> Result<A, AdminError> {
         let started = self.inner.shared.now();
         self.fetch(kind, request).await.map_err(|error| failed(DROP, error, self.inner.shared.now().since(started), 1))
     }

@@ -234,7 +234,7 @@ impl<T: Transport> Client<T> {
         self.ask_records("training set update", Kind::ChangeTraining, &change, deadline).await.map(|Empty| ())
     }
 
-    async fn ask_records<R: Wire, A: Wire>(
+    async fn ask_records<R: Wire, A: Wire + Send>(
         &self,
         what: &'static str,
         kind: Kind,

@@ -55,7 +55,7 @@ impl<T: Transport> Client<T> {
         self.ask_metadata("source command", Kind::ControlSource, control, deadline).await
     }
 
-    pub(crate) async fn ask_metadata<R: Wire, A: Wire>(
+    pub(crate) async fn ask_metadata<R: Wire, A: Wire + Send>(
         &self,
         what: &'static str,
         kind: Kind,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use stoa_env::{BootTime, Channel, Peer, Transport, TransportError, planted};
 use stoa_protocol::ids::ROOT_PARTITION;
 use stoa_protocol::limits::DEADLINE_US_MAX;
@@ -13,7 +14,9 @@ use stoa_protocol::message::{
 };
 use stoa_protocol::operations::{Encoded, REQUEST_ID, Repeat};
 use stoa_protocol::tagged::Tagged;
-use stoa_protocol::{ErrorClass, ErrorCode, FeatureGroup, MapVersion, NodeId, PartitionId, RowBatch, Wire};
+use stoa_protocol::{
+    DecodeError, ErrorClass, ErrorCode, FeatureGroup, MapVersion, NodeId, PartitionId, RowBatch, Wire,
+};
 
 use crate::client::{Client, NODE_LIMIT};
 use crate::error::{CallError, WriteError};
@@ -78,6 +81,14 @@ pub(crate) struct LeaderFailure {
     pub(crate) attempts: u32,
     /// Whether some attempt may have been carried out.
     pub(crate) open: bool,
+}
+
+/// Decodes a response and keeps it for the caller. The leader search takes this instead of a type parameter, so that it is
+/// not compiled again for every operation.
+pub(crate) type Decode<'a> = &'a mut (dyn FnMut(&[u8]) -> Result<(), DecodeError> + Send);
+
+pub(crate) fn decode_into<A: Wire>(answer: &mut Option<A>) -> impl FnMut(&[u8]) -> Result<(), DecodeError> {
+    |body| A::from_bytes(body).map(|decoded| *answer = Some(decoded))
 }
 
 /// A feature group, opened for writing. Cheap to clone.
@@ -169,7 +180,7 @@ impl<T: Transport> Client<T> {
     }
 
     /// Asks the leader of a partition, whoever it is.
-    pub(crate) async fn ask_leader<R: Wire, A: Wire>(
+    pub(crate) async fn ask_leader<R: Wire, A: Wire + Send>(
         &self,
         partition: PartitionId,
         kind: Kind,
@@ -177,6 +188,19 @@ impl<T: Transport> Client<T> {
         deadline: Duration,
         again: Again,
     ) -> Result<A, WriteError> {
+        let (body, mut answer) = (self.inner.shared.body(request), None);
+        self.call_leader(partition, (kind, &body), deadline, again, &mut decode_into(&mut answer)).await?;
+        Ok(answer.expect("a successful call has decoded its response"))
+    }
+
+    async fn call_leader(
+        &self,
+        partition: PartitionId,
+        request: (Kind, &[u8]),
+        deadline: Duration,
+        again: Again,
+        decode: Decode<'_>,
+    ) -> Result<(), WriteError> {
         if deadline.is_zero() || deadline > Duration::from_micros(DEADLINE_US_MAX) {
             return Err(WriteError::Deadline { given: deadline });
         }
@@ -187,9 +211,9 @@ impl<T: Transport> Client<T> {
             let map_version = shared.routes().map().version.0;
             return Err(WriteError::NoPartition { what: format!("no partition {partition}"), map_version });
         }
-        let failure = match search_leader(shared, partition, kind, request, started.plus(deadline), again).await {
-            Ok(answer) => return Ok(answer),
-            Err(failure) => failure,
+        let Err(failure) = search_leader(shared, partition, request, started.plus(deadline), again, decode).await
+        else {
+            return Ok(());
         };
         let waited = shared.now().since(started);
         let last = Box::new(failure.last);
@@ -215,23 +239,39 @@ pub(crate) fn asked_in_vain(error: WriteError) -> WriteError {
 }
 
 /// Asks the leader of the root group; again after a lost answer, if the table of operations allows that.
-pub(crate) async fn ask_root<T: Transport, R: Wire, A: Wire>(
+pub(crate) async fn ask_root<T: Transport, R: Wire, A: Wire + Send>(
     shared: &Shared<T>,
     kind: Kind,
     request: &R,
     deadline: BootTime,
 ) -> Result<A, LeaderFailure> {
-    let again = if kind.repeat() == Repeat::Freely { Again::Freely } else { Again::Never };
-    if kind != Kind::Version {
-        let mut tagged = Tagged::from(Encoded(request.to_bytes()));
-        let id = u128::from(shared.entropy.next_u64()) << 64 | u128::from(shared.entropy.next_u64());
-        tagged.fields.set(REQUEST_ID, Some(&id));
-        match search_leader(shared, ROOT_PARTITION, kind, &tagged, deadline, again).await {
-            Err(failure) if rejects_tagged_fields(&failure.last) => {}
-            outcome => return outcome,
+    let mut answer = None;
+    call_root(shared, kind, Encoded(request.to_bytes()), deadline, &mut decode_into(&mut answer)).await?;
+    Ok(answer.expect("a successful call has decoded its response"))
+}
+
+/// Boxed, so that its state and drop code are not part of every caller's future.
+#[inline(never)]
+fn call_root<'a, T: Transport>(
+    shared: &'a Shared<T>,
+    kind: Kind,
+    request: Encoded,
+    deadline: BootTime,
+    decode: Decode<'a>,
+) -> BoxFuture<'a, Result<(), LeaderFailure>> {
+    Box::pin(async move {
+        let again = if kind.repeat() == Repeat::Freely { Again::Freely } else { Again::Never };
+        let mut tagged = Tagged::from(request);
+        if kind != Kind::Version {
+            let id = u128::from(shared.entropy.next_u64()) << 64 | u128::from(shared.entropy.next_u64());
+            tagged.fields.set(REQUEST_ID, Some(&id));
+            match search_leader(shared, ROOT_PARTITION, (kind, &shared.body(&tagged)), deadline, again, decode).await {
+                Err(failure) if rejects_tagged_fields(&failure.last) => {}
+                outcome => return outcome,
+            }
         }
-    }
-    search_leader(shared, ROOT_PARTITION, kind, request, deadline, again).await
+        search_leader(shared, ROOT_PARTITION, (kind, &shared.body(&tagged.message)), deadline, again, decode).await
+    })
 }
 
 /// Whether the error is from a release that predates tagged fields.
@@ -245,16 +285,15 @@ pub(crate) fn rejects_tagged_fields(error: &CallError) -> bool {
 /// if `again` says that it may be; else there is nothing to gain by waiting for less than the deadline. A slow commit must not
 /// make the same batch come again and again: so a write begins with the [patience](crate::patience) that others have taught, and a node that
 /// is heard and does not answer in time is given twice as long the next time.
-async fn search_leader<T: Transport, R: Wire, A: Wire>(
+async fn search_leader<T: Transport>(
     shared: &Shared<T>,
     partition: PartitionId,
-    kind: Kind,
-    request: &R,
+    (kind, body): (Kind, &[u8]),
     deadline: BootTime,
     again: Again,
-) -> Result<A, LeaderFailure> {
+    decode: Decode<'_>,
+) -> Result<(), LeaderFailure> {
     let resend = again != Again::Never;
-    let body = shared.body(request);
     let mut search = LeaderSearch::new(shared.leaders().get(&partition).copied());
     let mut backoff = Backoff::default();
     let mut open = false;
@@ -305,18 +344,18 @@ async fn search_leader<T: Transport, R: Wire, A: Wire>(
         // Half of the time is left for a successor, should this one be cut off from its followers.
         let left = deadline.since(sent);
         let limit = patience.max(usual.min(left / 2)).min(left);
-        let (answer, alive) = call_watched(shared, (node, to), kind, &body, limit, again).await;
+        let (answer, alive) = call_watched(shared, (node, to), kind, body, limit, again).await;
         let answer = answer.and_then(|body| {
-            A::from_bytes(&body).map_err(|error| CallError::Unfit { from: to.addr, what: error.to_string() })
+            decode(&body).map_err(|error| CallError::Unfit { from: to.addr, what: error.to_string() })
         });
         let error = match answer {
-            Ok(answer) => {
+            Ok(()) => {
                 if kind == Kind::Write {
                     let now = shared.now();
                     shared.patience.on_answer(now.since(sent), now);
                 }
                 shared.set_leader(partition, node);
-                return Ok(answer);
+                return Ok(());
             }
             Err(error) => error,
         };

@@ -9,7 +9,7 @@ use stoa_env::{Clock, QuicTransport, RealClock, Transport};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::config::Config;
-use crate::machine::RealNode;
+use crate::machine::{NodeTransport, RealNode, WrapTransport};
 
 /// How long the exit waits for the runtime's threads. A DNS lookup cannot be cancelled and may take much longer.
 const RUNTIME_SHUTDOWN_LIMIT: Duration = Duration::from_secs(1);
@@ -45,6 +45,11 @@ impl NodeCommand {
         clock: Arc<dyn Clock>,
         over: impl FnOnce(&Config, QuicTransport) -> anyhow::Result<T>,
     ) -> anyhow::Result<u8> {
+        self.run_boxed(clock, Box::new(|config, transport| over(config, transport).map(NodeTransport::new)))
+    }
+
+    #[inline(never)]
+    fn run_boxed(self, clock: Arc<dyn Clock>, over: WrapTransport<'_>) -> anyhow::Result<u8> {
         let config = Config::load(&self.config)?;
         if self.end_with_stdin {
             std::thread::spawn(|| {
@@ -68,11 +73,7 @@ impl NodeCommand {
     }
 }
 
-async fn run<T: Transport>(
-    config: Config,
-    clock: Arc<dyn Clock>,
-    over: impl FnOnce(&Config, QuicTransport) -> anyhow::Result<T>,
-) -> anyhow::Result<u8> {
+async fn run(config: Config, clock: Arc<dyn Clock>, over: WrapTransport<'_>) -> anyhow::Result<u8> {
     // Handlers come first: the kernel discards a signal to PID 1 that has none.
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let mut stop_requested = async || {

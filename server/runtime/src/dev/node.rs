@@ -3,19 +3,23 @@
 use std::sync::Arc;
 
 use futures_util::future::LocalBoxFuture;
-use stoa_env::{QuicTransport, RealClock};
+use stoa_env::RealClock;
 
 use crate::config::Config;
-use crate::machine::RealNode;
+use crate::machine::{NodeTransport, RealNode};
 
 /// A running node. Its futures are boxed so that the generic node is compiled here and not again in each calling crate.
-pub struct DevNode(RealNode<QuicTransport>);
+pub struct DevNode(RealNode);
 
 impl DevNode {
     /// Starts the node.
     #[inline(never)]
     pub fn start(config: &Config) -> LocalBoxFuture<'_, anyhow::Result<Self>> {
-        Box::pin(async { RealNode::start(config, Arc::new(RealClock), |_, transport| Ok(transport)).await.map(Self) })
+        Box::pin(async {
+            RealNode::start(config, Arc::new(RealClock), Box::new(|_, real| Ok(NodeTransport::Real(real))))
+                .await
+                .map(Self)
+        })
     }
 
     /// The URL of its HTTP port, if it has one.

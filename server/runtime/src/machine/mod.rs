@@ -25,12 +25,13 @@ mod mapping;
 mod memory;
 mod names;
 mod telemetry;
+mod transport;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use stoa_env::{Bounds, Clock, OsEntropy, QuicOptions, QuicTransport, RealDisk, TaskGroup, Transport};
+use stoa_env::{Bounds, Clock, OsEntropy, QuicOptions, QuicTransport, RealDisk, TaskGroup};
 use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_raft::wal::WalOptions;
 
@@ -42,6 +43,7 @@ use certificates::Certificates;
 pub use code::keep_code_in_memory;
 pub use data_dir::{DataDir, DataDirError};
 pub use heap::{Heap, begin_in_small_pages};
+pub use transport::{NodeTransport, WrapTransport};
 
 /// How long an orderly end may take before the process ends anyhow; everything acknowledged is durable.
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(2);
@@ -60,8 +62,8 @@ const SNAPSHOT_LOG_BYTES: u64 = 32 << 20;
 const PARTITION_BYTES_MAX: u64 = 64 << 30;
 
 /// A node that runs in this process.
-pub struct RealNode<T: Transport> {
-    node: Arc<Node<RealDisk, T>>,
+pub struct RealNode {
+    node: Arc<Node<RealDisk, NodeTransport>>,
     transport: QuicTransport,
     port: Option<Port>,
     _upkeep: TaskGroup,
@@ -69,16 +71,12 @@ pub struct RealNode<T: Transport> {
     _data_dir: DataDir,
 }
 
-impl<T: Transport> RealNode<T> {
+impl RealNode {
     /// Starts a node; what it sends goes through what `over` makes of its transport.
     ///
     /// # Errors
     /// Whatever keeps the node from starting, in the operator's words.
-    pub async fn start(
-        config: &Config,
-        clock: Arc<dyn Clock>,
-        over: impl FnOnce(&Config, QuicTransport) -> anyhow::Result<T>,
-    ) -> anyhow::Result<Self> {
+    pub async fn start(config: &Config, clock: Arc<dyn Clock>, over: WrapTransport<'_>) -> anyhow::Result<Self> {
         if let Some(doubt) = config.raft.doubt() {
             tracing::warn!(target: "stoa::machine", "{doubt}");
         }
