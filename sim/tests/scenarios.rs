@@ -56,7 +56,7 @@ fn the_follower_with_the_longer_log_does_not_wait_for_the_other_to_fail() {
     keeps_all(scenarios::shorter_log);
 }
 
-/// That the scenarios can fail: `cargo test -p stoa-sim --features planted --test scenarios`.
+/// That the scenarios can fail: `cargo test -p stoa-sim --features planted --test integration scenarios`.
 #[cfg(feature = "planted")]
 mod planted {
     use stoa_planted::Bug;

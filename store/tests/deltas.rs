@@ -2,13 +2,13 @@
 
 #![allow(clippy::unwrap_used)] // a helper of a test may panic as the test may
 
-mod layers;
-
 use bytes::Bytes;
 use stoa_protocol::key::{KeyBlock, encode_key};
 use stoa_protocol::read::{Projection, RowStatus};
 use stoa_protocol::{ErrorCode, FeatureGroup, FeatureType, KeyType, KeyValue, LogIndex, RowBatchBuilder, Value};
 use stoa_store::{Command, Outcome, Partition, PartitionReader, SnapshotPart, StoreOptions, Sweep};
+
+use crate::layers;
 
 /// A row with its entry, and all of a snapshot that is no row.
 const ROW_BYTES: usize = 49;

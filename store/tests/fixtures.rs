@@ -2,8 +2,6 @@
 
 #![allow(clippy::unwrap_used)] // a test that cannot go on says where
 
-mod layers;
-
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -14,6 +12,8 @@ use stoa_protocol::message::SessionStep;
 use stoa_protocol::types::ItemType;
 use stoa_protocol::{FeatureGroup, FeatureType, KeyType, KeyValue, LogIndex, RowBatchBuilder, Storage, Value};
 use stoa_store::{Command, Outcome, Partition, StoreOptions, Sweep};
+
+use crate::layers;
 
 /// A partition with a row of every kind: all types at their ends, nulls, a group that grew, tombstones, sessions.
 fn partition() -> Partition {

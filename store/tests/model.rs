@@ -2,8 +2,6 @@
 
 #![allow(clippy::unwrap_used)] // a helper of a test may panic as the test may
 
-mod layers;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -26,6 +24,8 @@ use stoa_store::{
     SnapshotSource, StoreOptions, Sweep, read_sections,
 };
 use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::layers;
 
 /// What times are multiples of: the shortest time to live is four of them.
 const UNIT: i64 = TTL_US_MIN / 4;

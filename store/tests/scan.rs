@@ -2,8 +2,6 @@
 
 #![allow(clippy::unwrap_used)] // a helper of a test may panic as the test may
 
-mod layers;
-
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -17,6 +15,8 @@ use stoa_protocol::{
     DecodeError, Feature, FeatureGroup, FeatureType, KeyType, LogIndex, OnExpired, RowBatchBuilder, Storage, Ttl, Value,
 };
 use stoa_store::{Command, Outcome, Partition, PartitionReader, StoreOptions, Sweep};
+
+use crate::layers;
 
 const KEYS: u32 = 6;
 /// Times are multiples of this.

@@ -2,8 +2,6 @@
 
 #![allow(clippy::unwrap_used)] // a helper of a test may panic as the test may
 
-mod layers;
-
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
@@ -18,6 +16,8 @@ use stoa_protocol::{
 use stoa_store::{
     Command, ExportPart, Finish, Import, Outcome, Partition, PartitionReader, Round, StoreOptions, Sweep, Transfer,
 };
+
+use crate::layers;
 
 const KEYS: u8 = 8;
 /// Features of the first schema, and of the last.

@@ -64,11 +64,15 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_stoa-under-test");
 
 #[test]
 fn no_file_of_a_scenario_is_left_out() -> anyhow::Result<()> {
-    for entry in std::fs::read_dir(stoa_tests::repository("tests/tests"))? {
-        let file = entry?.file_name();
-        let Some(name) = file.to_str().and_then(|file| file.strip_suffix(".rs")) else { continue };
-        let line = format!("mod {name};");
-        assert!(name == "main" || include_str!("main.rs").lines().any(|has| has == line), "main.rs lacks `{line}`");
+    for root in ["tests/tests/main.rs", "sim/tests/integration.rs", "store/tests/integration.rs"] {
+        let path = stoa_tests::repository(root);
+        let modules = std::fs::read_to_string(&path)?;
+        for entry in std::fs::read_dir(path.with_file_name(""))? {
+            let file = entry?.path();
+            let Some(name) = file.file_name().and_then(|file| file.to_str()?.strip_suffix(".rs")) else { continue };
+            let (line, is_binary) = (format!("mod {name};"), file == path || file.ends_with("store/tests/memory.rs"));
+            assert!(is_binary || modules.lines().any(|has| has == line), "{root} lacks `{line}`");
+        }
     }
     Ok(())
 }

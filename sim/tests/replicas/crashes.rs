@@ -6,8 +6,8 @@ use std::time::Duration;
 use stoa_protocol::{NodeId, ReplicaId};
 use stoa_sim::disk::SimDisk;
 
-use crate::harness::*;
-use crate::{cut, disks, snapshots};
+use super::harness::*;
+use super::{cut, disks, snapshots};
 
 #[test]
 fn a_crash_at_any_step_of_a_first_start_leaves_one_that_starts() {

@@ -9,8 +9,8 @@ use stoa_protocol::{NodeId, PartitionId, ReplicaId};
 use stoa_raft::wal::RecoveredGroup;
 use stoa_raft::{CutBounds, Replica};
 
-use crate::harness::*;
-use crate::{bytes, cut, disks};
+use super::harness::*;
+use super::{bytes, cut, disks};
 
 const MIB: u64 = 1 << 20;
 

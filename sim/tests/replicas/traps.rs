@@ -5,7 +5,7 @@ use std::time::Duration;
 use stoa_protocol::ErrorCode;
 use stoa_sim::disk::SimDisk;
 
-use crate::harness::*;
+use super::harness::*;
 
 async fn pause(ms: u64) {
     tokio::time::sleep(Duration::from_millis(ms)).await;
