@@ -3,14 +3,14 @@
 import json
 import os
 import shutil
-import socket
 import subprocess
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
 
+from ports import free_ports
 from stoa.errors import Unavailable
 from stoa.offline._storage import Storage
 from support import eventually
@@ -34,9 +34,7 @@ class S3:
         if not self._program:
             (pytest.fail if os.getenv("CI") else pytest.skip)("SeaweedFS is not installed; run .ci/install")
         self._directory = directory
-        with ExitStack() as stack:
-            sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(8)]
-            ports = iter([one.getsockname()[1] for one in sockets])
+        ports = iter(free_ports(8))
         self._ports = {service: (next(ports), next(ports)) for service in _SERVICES}
         keys = {"accessKey": "test-access-key", "secretKey": "test-secret-key"}
         identity = {"name": "test", "credentials": [keys], "actions": ["Read", "Write", "List"]}

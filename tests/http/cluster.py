@@ -1,23 +1,20 @@
 """Three real nodes with HTTP ports on loopback. STOA_PROGRAM names the program."""
 
 import os
-import random
 import re
 import shutil
-import socket
 import subprocess
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
 import requests
 
+from ports import free_ports
+
 REPOSITORY = Path(__file__).resolve().parents[2]
 NODES = (1, 2, 3)
-# Below those that the system gives to clients, and above those of the clusters of other tests.
-PORTS = range(32_000, 32_768)
 T = TypeVar("T")
 
 
@@ -32,18 +29,6 @@ def until(what: str, look: Callable[[], T | None], limit_s: float = 90) -> T:
             pass
         assert time.monotonic() < end, f"waited in vain for {what}"
         time.sleep(0.1)
-
-
-def free_ports(count: int) -> list[int]:
-    """Ports that are free for TCP and for UDP."""
-    free = []
-    for port in random.sample(PORTS, len(PORTS)):
-        with suppress(OSError), socket.create_server(("127.0.0.1", port)), socket.socket(type=socket.SOCK_DGRAM) as udp:
-            udp.bind(("127.0.0.1", port))
-            free.append(port)
-        if len(free) == count:
-            return free
-    raise OSError(f"fewer than {count} ports of {PORTS} are free")
 
 
 class Cluster:

@@ -3,6 +3,7 @@ import os
 import pytest
 
 os.environ["NO_PROXY"] = os.environ["no_proxy"] = "127.0.0.1,localhost"
+os.environ["STOA_DEV_RANDOM_PORTS"] = "1"
 
 
 def pytest_configure(config):

@@ -7,7 +7,8 @@ import subprocess
 from pathlib import Path
 from typing import Self
 
-from cluster import Cluster, free_ports, until
+from cluster import Cluster, until
+from ports import free_ports
 
 
 class DevCluster(Cluster):

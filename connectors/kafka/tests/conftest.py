@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-import cluster
 from harness.broker import Broker
 from harness.downloads import download
 from harness.pipeline import Pipeline
@@ -17,10 +16,7 @@ from harness.store import Store
 from harness.tools import missing, program
 
 os.environ["NO_PROXY"] = os.environ["no_proxy"] = "127.0.0.1,localhost"
-
-# The port of a killed server looks free, so parallel test processes must not choose from the same ones.
-if worker := os.environ.get("PYTEST_XDIST_WORKER"):
-    cluster.PORTS = cluster.PORTS[int(worker.removeprefix("gw")) :: int(os.environ["PYTEST_XDIST_WORKER_COUNT"])]
+os.environ["STOA_DEV_RANDOM_PORTS"] = "1"
 
 
 @pytest.fixture(scope="session", autouse=True)

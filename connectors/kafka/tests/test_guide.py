@@ -6,7 +6,8 @@ import shutil
 import socket
 import subprocess
 
-from cluster import free_ports, until
+from cluster import until
+from ports import free_ports
 from harness.downloads import DOWNLOADS, REPOSITORY
 from harness.tools import program
 
@@ -25,6 +26,7 @@ def test_five_commands_lead_from_a_topic_to_a_read(tmp_path):
     env = {
         **{name: value for name, value in os.environ.items() if not name.startswith("STOA_")},
         "PATH": f"{tmp_path}/bin:{os.environ['PATH']}",
+        "STOA_DEV_RANDOM_PORTS": "1",
         "STOA_KAFKA_PORT": port,
         "STOA_KAFKA_CONTROLLER_PORT": controller_port,
         "STOA_KAFKA_DOWNLOADS": str(DOWNLOADS),

@@ -36,7 +36,7 @@ impl Port {
         self.number
     }
 
-    fn claim(number: u16) -> io::Result<Self> {
+    pub(crate) fn claim(number: u16) -> io::Result<Self> {
         let claim = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(format!("stoa-port-{number}"))?)?;
         UdpSocket::bind((Ipv4Addr::LOCALHOST, number))?;
         TcpListener::bind((Ipv4Addr::LOCALHOST, number))?;

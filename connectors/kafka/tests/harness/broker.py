@@ -23,7 +23,8 @@ from confluent_kafka import (
 )
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic, OffsetSpec
 
-from cluster import free_ports, until
+from cluster import until
+from ports import free_ports
 from harness.certificates import write_certificates
 from harness.downloads import REPOSITORY
 

@@ -9,7 +9,8 @@ from typing import Self
 import requests
 from confluent_kafka.schema_registry import SchemaRegistryClient
 
-from cluster import free_ports, until
+from cluster import until
+from ports import free_ports
 from harness.downloads import REGISTRY_JAR
 
 API = "/apis/ccompat/v6"

@@ -9,8 +9,9 @@
 //! | `made-by-stoa-dev` | says that `--fresh` may clear the directory; written last |
 //! | `lock` | held by the process that runs the cluster |
 
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, bail};
 use stoa_env::{Entropy, OsEntropy};
@@ -142,16 +143,18 @@ fn write(dir: &Path, files: &[(&str, &str)]) -> anyhow::Result<()> {
     files.iter().try_for_each(|(name, text)| std::fs::write(dir.join(name), text)).with_context(doing)
 }
 
-/// The usual ports, or others if one of them is taken.
+/// The usual ports, or random ones if one of them is taken or `STOA_DEV_RANDOM_PORTS` is set.
 fn addresses() -> anyhow::Result<Vec<SocketAddr>> {
-    let addr = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let usual: Vec<_> = (FIRST_PORT..).take(ZONES.len()).map(addr).collect();
-    if usual.iter().all(|addr| UdpSocket::bind(addr).is_ok()) {
-        return Ok(usual);
-    }
-    // All are held until all are found, so that no port is given twice.
-    let ports: Vec<Port> = ZONES.iter().map(|_| Port::free()).collect::<anyhow::Result<_>>()?;
-    Ok(ports.iter().map(Port::number).map(addr).collect())
+    // The claims outlast this call, so that a process that starts at the same time chooses other ports.
+    static CLAIMED: Mutex<Vec<Port>> = Mutex::new(Vec::new());
+    let mut ports = CLAIMED.lock().unwrap_or_else(PoisonError::into_inner);
+    ports.clear();
+    let usual = match std::env::var_os("STOA_DEV_RANDOM_PORTS") {
+        Some(_) => None,
+        None => (FIRST_PORT..).take(ZONES.len()).map(|number| Port::claim(number).ok()).collect(),
+    };
+    *ports = usual.map_or_else(|| ZONES.iter().map(|_| Port::free()).collect(), Ok)?;
+    Ok(ports.iter().map(|port| (Ipv4Addr::LOCALHOST, port.number()).into()).collect())
 }
 
 #[cfg(test)]

@@ -1,0 +1,1 @@
+../../tests/http/ports.py
