@@ -9,12 +9,12 @@ use anyhow::ensure;
 use arrow_array::{RecordBatch, make_array};
 use arrow_buffer::Buffer;
 use arrow_data::ArrayData;
-use arrow_schema::{ArrowError, DataType, Field, Schema, SchemaRef, TimeUnit};
+use arrow_schema::{ArrowError, Field, Schema, SchemaRef};
 use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use stoa_client::arrow::{ArrowBatch, ArrowColumn, ArrowValues};
-use stoa_protocol::FeatureType;
+use stoa_files::arrow_type;
 use tempfile::TempPath;
 
 /// A row group is held in memory, and written when it uses this much beyond the fixed cost of each column's encoder.
@@ -49,7 +49,7 @@ pub struct DumpFile {
 
 impl DumpFile {
     pub fn create(path: &Path, empty: ArrowBatch) -> anyhow::Result<Self> {
-        let fields = empty.into_columns().into_iter().map(|(name, of)| Field::new(name, data_type(of.ty), true));
+        let fields = empty.into_columns().into_iter().map(|(name, of)| Field::new(name, arrow_type(of.ty), true));
         let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
         // Readers of a directory skip names that start with a dot. The umask applies to the mode.
         let (file, temporary) = tempfile::Builder::new()
@@ -70,7 +70,7 @@ impl DumpFile {
         let (mut columns, mut arrays) = (batch.into_columns().into_iter(), Vec::new());
         for field in self.schema.fields() {
             let same =
-                columns.next().filter(|(name, of)| name == field.name() && data_type(of.ty) == *field.data_type());
+                columns.next().filter(|(name, of)| name == field.name() && arrow_type(of.ty) == *field.data_type());
             let Some((_, column)) = same else {
                 anyhow::bail!("feature {} was dropped or widened during the dump; run it again", field.name())
             };
@@ -101,27 +101,8 @@ pub(crate) fn directory_of(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-fn data_type(ty: FeatureType) -> DataType {
-    match ty {
-        FeatureType::Bool => DataType::Boolean,
-        FeatureType::Int8 => DataType::Int8,
-        FeatureType::Int16 => DataType::Int16,
-        FeatureType::Int32 => DataType::Int32,
-        FeatureType::Int64 => DataType::Int64,
-        FeatureType::Float32 => DataType::Float32,
-        FeatureType::Float64 => DataType::Float64,
-        FeatureType::Decimal128 { scale } => DataType::Decimal128(38, scale as i8),
-        FeatureType::Date => DataType::Date32,
-        FeatureType::Timestamp => DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into())),
-        FeatureType::String | FeatureType::Json => DataType::Utf8,
-        FeatureType::Binary => DataType::Binary,
-        FeatureType::Array(item) => DataType::new_list(data_type(item.as_feature_type()), true),
-        FeatureType::FixedArray { items } => DataType::new_fixed_size_list(DataType::Float32, items.into(), true),
-    }
-}
-
 fn array_data(column: ArrowColumn) -> Result<ArrayData, ArrowError> {
-    let builder = ArrayData::builder(data_type(column.ty))
+    let builder = ArrayData::builder(arrow_type(column.ty))
         .len(column.rows)
         .null_bit_buffer(Some(Buffer::from_vec(column.validity)))
         .buffers(column.offsets.into_iter().map(Buffer::from_vec).collect())
@@ -134,7 +115,7 @@ fn array_data(column: ArrowColumn) -> Result<ArrayData, ArrowError> {
 
 #[cfg(test)]
 mod tests {
-    use stoa_protocol::{Feature, FeatureGroup, KeyType};
+    use stoa_protocol::{Feature, FeatureGroup, FeatureType, KeyType};
 
     use super::*;
 

@@ -13,11 +13,11 @@ use stoa_protocol::storage::Storage;
 use stoa_protocol::types::FeatureType;
 
 pub(crate) use self::names::names_of;
-pub use self::names::plain;
 use self::names::{Names, join, meant, near};
 use super::error::LoadError;
 use super::options::{LoadOptions, UnknownColumns};
 use super::spelling::Stated;
+pub use crate::plain_name::plain;
 
 /// Unknown columns for which a message says what was probably meant.
 const MEANT_MAX: usize = 10;

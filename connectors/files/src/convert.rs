@@ -104,8 +104,8 @@ pub(crate) fn fits(found: &DataType, uuid: bool, ty: FeatureType) -> bool {
     convert(&source, ty, &mut Faults::new(0)).is_ok()
 }
 
-/// The Arrow type in which the values of a feature leave here.
-pub(crate) fn target(ty: FeatureType) -> DataType {
+/// The Arrow type of a feature in dumps and HTTP responses.
+pub fn arrow_type(ty: FeatureType) -> DataType {
     match ty {
         FeatureType::Bool => DataType::Boolean,
         FeatureType::Int8 => DataType::Int8,
@@ -116,11 +116,23 @@ pub(crate) fn target(ty: FeatureType) -> DataType {
         FeatureType::Float64 => DataType::Float64,
         FeatureType::Decimal128 { scale } => DataType::Decimal128(38, scale as i8),
         FeatureType::Date => DataType::Date32,
+        FeatureType::Timestamp => DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into())),
+        FeatureType::String | FeatureType::Json => DataType::Utf8,
+        FeatureType::Binary => DataType::Binary,
+        FeatureType::Array(item) => DataType::new_list(arrow_type(item.as_feature_type()), true),
+        FeatureType::FixedArray { items } => DataType::new_fixed_size_list(DataType::Float32, items.into(), true),
+    }
+}
+
+/// The Arrow type in which the values of a feature leave here.
+pub(crate) fn target(ty: FeatureType) -> DataType {
+    match ty {
         FeatureType::Timestamp => DataType::Timestamp(TimeUnit::Microsecond, None),
         FeatureType::String | FeatureType::Json => DataType::LargeUtf8,
         FeatureType::Binary => DataType::LargeBinary,
         FeatureType::Array(item) => list_of(target(item.as_feature_type())),
         FeatureType::FixedArray { .. } => list_of(DataType::Float32),
+        other => arrow_type(other),
     }
 }
 

@@ -8,37 +8,85 @@
 //!
 //! Start reading at [`SourceFile::open`].
 
+// Value parsing has helpers that only the readers call.
+#![cfg_attr(not(feature = "readers"), allow(dead_code, unused_imports))]
+
+#[cfg(feature = "readers")]
 mod ahead;
+#[cfg(feature = "readers")]
 mod aligned;
+#[cfg(feature = "readers")]
 mod arrow_rows;
+#[cfg(feature = "readers")]
 mod columns;
+#[cfg(feature = "readers")]
 mod convert;
+#[cfg(feature = "readers")]
 pub mod csv;
+#[cfg(feature = "readers")]
 mod error;
+#[cfg(feature = "readers")]
 mod filling;
+#[cfg(feature = "readers")]
 mod frame;
+#[cfg(feature = "readers")]
 mod keys;
+#[cfg(feature = "readers")]
 mod kind;
+#[cfg(feature = "readers")]
 mod options;
+#[cfg(feature = "readers")]
 mod origin;
+#[cfg(feature = "readers")]
 mod parquet_file;
+#[cfg(feature = "readers")]
 mod parts;
+mod plain_name;
+#[cfg(feature = "readers")]
 mod remote;
+#[cfg(feature = "readers")]
 mod row;
+#[cfg(feature = "readers")]
 mod source;
 pub mod spelling;
+#[cfg(feature = "readers")]
 mod units;
 
-pub use columns::plain as plain_name;
+#[cfg(feature = "readers")]
+pub use convert::arrow_type;
+#[cfg(feature = "readers")]
 pub use error::LoadError;
+#[cfg(feature = "readers")]
 pub use frame::Frame;
+#[cfg(feature = "readers")]
 pub use keys::{KeyLiteral, read_key_column};
+#[cfg(feature = "readers")]
 pub use options::{ColumnMap, LoadOptions, TextOptions, UnknownColumns};
+#[cfg(feature = "readers")]
 pub use parquet_file::panic_is_told;
+pub use plain_name::plain as plain_name;
+#[cfg(feature = "readers")]
 pub use remote::{ObjectReader, Remote, Version};
-pub use row::{BadRow, ColumnChunk, LoadRow, ROW_BYTES_MAX, variable_bytes};
+#[cfg(feature = "readers")]
+pub use row::{BadRow, ColumnChunk, LoadRow, variable_bytes};
+#[cfg(feature = "readers")]
 pub use source::{CHUNK_ROWS_MAX, Chunk, Chunks, ColumnChunks, SourceColumn, SourceFile};
 pub use spelling::{
     DateOrder, DecimalSign, Noted, Number, TimesOf, UnitProblem, UnitSurvey, digits_us, parse_key, parse_value,
 };
+#[cfg(feature = "readers")]
 pub use units::Role;
+
+/// Bytes of the key and the variable-width values of one row: half a batch, so that any row fits one.
+pub const ROW_BYTES_MAX: usize = stoa_protocol::limits::BATCH_BYTES_MAX / 2;
+
+/// What value parsing needs of CSV.
+#[cfg(not(feature = "readers"))]
+pub mod csv {
+    mod dialect;
+    mod field;
+
+    pub use self::dialect::Delimiter;
+    pub use self::field::Field;
+    pub(crate) use self::field::shown;
+}

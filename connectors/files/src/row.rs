@@ -14,9 +14,7 @@ use stoa_protocol::{RowColumns, ValueColumn};
 use super::columns::FeatureColumn;
 use super::convert::Faults;
 use super::filling::Filling;
-
-/// Bytes of the key and the variable-width values of one row: half a batch, so that any row fits one.
-pub const ROW_BYTES_MAX: usize = BATCH_BYTES_MAX / 2;
+pub use crate::ROW_BYTES_MAX;
 
 const _: () = {
     assert!(ROW_BYTES_MAX >= KEY_BYTES_MAX + VALUE_BYTES_MAX, "a row with one value at its limit must pass");

@@ -10,7 +10,6 @@ mod dead_letters;
 mod dry_run;
 mod job;
 mod kafka;
-mod log;
 mod monitor;
 mod offsets;
 mod progress;
@@ -38,20 +37,17 @@ fn main() -> ExitCode {
         _ = print(&format!("stoa-ingest {}", env!("CARGO_PKG_VERSION")));
         return ExitCode::SUCCESS;
     }
-    let status = run().unwrap_or_else(|error| {
-        let is_closed_pipe = |error: &std::io::Error| error.kind() == std::io::ErrorKind::BrokenPipe;
-        if error.downcast_ref().is_some_and(is_closed_pipe) {
-            return 0;
-        }
-        log::failure(&error);
-        1
-    });
-    ExitCode::from(status)
+    let job = Job::from_env();
+    let is_worker = job.as_ref().is_ok_and(|job| matches!(job.command, Command::Run { .. }));
+    let filter = if is_worker { "warn,stoa_ingest=info" } else { "warn" };
+    let is_closed_pipe = |error: &std::io::Error| error.kind() == std::io::ErrorKind::BrokenPipe;
+    stoa_log::run(stoa_log::Style::Worker, filter, || match run(job?) {
+        Err(error) if error.downcast_ref().is_some_and(is_closed_pipe) => Ok(0),
+        outcome => outcome,
+    })
 }
 
-fn run() -> anyhow::Result<u8> {
-    let job = Job::from_env()?;
-    log::start(matches!(job.command, Command::Run { .. }))?;
+fn run(job: Job) -> anyhow::Result<u8> {
     let kafka = Kafka::new(&job.kafka)?;
     // Never dropped: at exit, a thread may still be closing its consumer.
     let runtime =

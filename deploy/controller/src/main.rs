@@ -36,25 +36,9 @@ fn main() -> ExitCode {
             eprintln!("error: unexpected argument {other:?}\n\n{USAGE}");
             return ExitCode::from(2);
         }
-        None => {
-            start_logging();
-            if let Err(error) = run() {
-                tracing::error!("{error:#}");
-                return ExitCode::FAILURE;
-            }
-        }
+        None => return stoa_log::run(stoa_log::Style::Controller, "warn,stoa_controller=info", || run().map(|()| 0)),
     }
     ExitCode::SUCCESS
-}
-
-fn start_logging() {
-    let filter = std::env::var("STOA_LOG").ok().filter(|filter| !filter.is_empty());
-    let log = tracing_subscriber::fmt().with_env_filter(filter.as_deref().unwrap_or("warn,stoa_controller=info"));
-    let log = log.with_writer(std::io::stderr);
-    match std::env::var("STOA_LOG_FORMAT").as_deref() {
-        Ok("json") => log.json().flatten_event(true).init(),
-        _ => log.init(),
-    }
 }
 
 #[tokio::main(flavor = "current_thread")]

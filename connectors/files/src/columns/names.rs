@@ -11,6 +11,7 @@ use stoa_protocol::catalog::FeatureGroup;
 
 use crate::error::LoadError;
 use crate::options::ColumnMap;
+use crate::plain_name::plain;
 
 /// How near a name must lie to another to be what was meant, by Jaro and Winkler: a slip of the hand or two.
 const NEAR: f64 = 0.87;
@@ -177,19 +178,6 @@ fn shared_names(group: &FeatureGroup) -> BTreeMap<String, (&str, &str)> {
         }
     }
     shared
-}
-
-/// A name without what people and programs spell differently.
-pub fn plain(name: &str) -> String {
-    let mut plain = String::with_capacity(name.len());
-    for char in name.chars() {
-        match char {
-            '_' | '-' | '\u{feff}' => plain.push('_'),
-            blank if blank.is_whitespace() => plain.push('_'),
-            other => plain.extend(other.to_lowercase()),
-        }
-    }
-    plain.trim_matches('_').to_owned()
 }
 
 /// The name that was probably meant, as the end of a sentence; empty if none is near.

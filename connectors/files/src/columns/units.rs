@@ -7,7 +7,8 @@ use stoa_protocol::Unit;
 use stoa_protocol::catalog::FeatureGroup;
 
 use super::Columns;
-use super::names::{join, meant, plain};
+use super::names::{join, meant};
+use super::plain;
 use crate::error::LoadError;
 use crate::units::{ReadColumn, Role, read_columns};
 

@@ -10,7 +10,7 @@ use memchr::memchr;
 
 use super::blocks::Block;
 use super::dialect::{Delimiter, Dialect, LineEnd, Padding, Quotes};
-use super::records::Field;
+use super::field::Field;
 use super::{CsvOptions, shown};
 use crate::columns::plain;
 

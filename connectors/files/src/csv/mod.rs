@@ -7,6 +7,7 @@
 mod blocks;
 mod charset;
 mod dialect;
+mod field;
 mod head;
 mod quick;
 mod records;
@@ -22,7 +23,9 @@ use std::path::{Path, PathBuf};
 pub use self::blocks::{Block, Blocks};
 pub(crate) use self::charset::named as encoding_named;
 pub use self::dialect::{Delimiter, Dialect, LineEnd, Padding, Quotes};
-pub use self::records::{Field, Record, Records};
+pub use self::field::Field;
+pub(crate) use self::field::shown;
+pub use self::records::{Record, Records};
 pub(super) use self::table::{Table, TableSurvey};
 
 use self::charset::Charset;
@@ -126,14 +129,5 @@ impl CsvFile {
             Blocks::new(&self.path, reader, self.head.dialect, self.head.place as u64, self.head.line)
         };
         blocks().map_err(|reason| LoadError::Read { path: self.path.clone(), reason })
-    }
-}
-
-/// A text for a message, not more of it than anybody reads.
-pub(crate) fn shown(text: &str) -> String {
-    const CHARS_MAX: usize = 60;
-    match text.char_indices().nth(CHARS_MAX) {
-        Some((at, _)) => format!("{:?}…", &text[..at]),
-        None => format!("{text:?}"),
     }
 }

@@ -8,7 +8,7 @@ use stoa_protocol::limits::VALUE_BYTES_MAX;
 use stoa_protocol::types::FeatureType;
 use stoa_protocol::value::Value;
 
-use super::records::Field;
+use super::field::Field;
 use crate::filling::ColumnFilling;
 use crate::spelling::{NULL_MARK, Spelling, is_null};
 

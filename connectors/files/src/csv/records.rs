@@ -5,65 +5,11 @@
 //! are no part of the text, nor is the [`Padding`](super::Padding) of others. What else stands behind a closing quote makes a
 //! record that is [at fault](Record::fault): somebody forgot to write a quote twice, and every guess would change the text.
 
-use std::borrow::Cow;
-
 use memchr::{memchr, memchr_iter, memchr2};
 
 use super::blocks::Block;
 use super::dialect::{Dialect, Quotes};
-
-/// One field of a record.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Field<'b> {
-    /// As it stands in the file, without outer quotes.
-    raw: &'b str,
-    form: Form,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Form {
-    Plain,
-    Quoted,
-    /// Quoted, with quotes or backslashes inside that are written as two characters.
-    Escaped(Quotes),
-}
-
-impl<'b> Field<'b> {
-    /// A field that stands in the file without quotes.
-    pub fn plain(text: &'b str) -> Self {
-        Self { raw: text, form: Form::Plain }
-    }
-
-    /// A field that stands in quotes.
-    pub fn quoted(text: &'b str) -> Self {
-        Self { raw: text, form: Form::Quoted }
-    }
-
-    /// Its text.
-    pub fn text(&self) -> Cow<'b, str> {
-        match self.form {
-            Form::Plain | Form::Quoted => Cow::Borrowed(self.raw),
-            Form::Escaped(Quotes::Doubled) => Cow::Owned(self.raw.replace("\"\"", "\"")),
-            Form::Escaped(Quotes::Backslash) => Cow::Owned(without_backslashes(self.raw)),
-        }
-    }
-
-    /// Its text, if the file has it as it is.
-    pub(crate) fn unescaped(&self) -> Option<&'b str> {
-        (!matches!(self.form, Form::Escaped(_))).then_some(self.raw)
-    }
-
-    /// Whether it stands in quotes.
-    pub fn is_quoted(&self) -> bool {
-        self.form != Form::Plain
-    }
-
-    /// Whether it has nothing but blanks.
-    pub fn is_blank(&self) -> bool {
-        // Most texts have a letter at their beginning, which tells.
-        !self.raw.as_bytes().first().is_some_and(u8::is_ascii_graphic) && self.raw.trim().is_empty()
-    }
-}
+use super::field::{Field, Form};
 
 /// One record of a file.
 #[derive(Debug)]
@@ -296,19 +242,4 @@ fn closing(bytes: &[u8], begin: usize, quotes: Quotes) -> (usize, bool) {
 /// Whether the text ends in a backslash that belongs to what follows: an odd number of them.
 pub(super) fn is_behind_backslash(text: &[u8]) -> bool {
     text.iter().rev().take_while(|byte| **byte == b'\\').count() % 2 == 1
-}
-
-fn without_backslashes(raw: &str) -> String {
-    let mut text = String::with_capacity(raw.len());
-    let mut letters = raw.chars().peekable();
-    while let Some(letter) = letters.next() {
-        match letters.peek() {
-            Some(next @ ('"' | '\\')) if letter == '\\' => {
-                text.push(*next);
-                letters.next();
-            }
-            _ => text.push(letter),
-        }
-    }
-    text
 }

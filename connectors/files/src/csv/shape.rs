@@ -7,7 +7,8 @@
 use stoa_protocol::key::KeyType;
 use stoa_protocol::types::FeatureType;
 
-use super::records::{Field, Record};
+use super::field::Field;
+use super::records::Record;
 use crate::spelling::{Spelling, Wanted, is_sum, may_be_value};
 
 /// Digits behind a comma that divides fields where it should divide a number: amounts have two, and measures three.

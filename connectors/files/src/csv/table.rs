@@ -9,8 +9,9 @@ use std::path::Path;
 use stoa_protocol::key::{KeyType, KeyValue};
 
 use super::blocks::Block;
+use super::field::Field;
 use super::quick::{self, Quick};
-use super::records::{Field, Record};
+use super::records::Record;
 use super::shape::{Kind, Shape};
 use super::shown;
 use super::widths::Widths;

@@ -10,9 +10,10 @@ use arrow_ipc::writer::StreamWriter;
 use arrow_ipc::{
     Buffer, FieldNode, Message, MessageArgs, MessageHeader, MetadataVersion, RecordBatch, RecordBatchArgs,
 };
-use arrow_schema::{DataType, Field, Schema, TimeUnit};
+use arrow_schema::{DataType, Field, Schema};
 use stoa_client::plan::ViewPlan;
 use stoa_client::{Column, Columnar, ValueStatus, ViewAnswer};
+use stoa_files::arrow_type;
 use stoa_protocol::row_block::bytes_in_row;
 use stoa_protocol::value::array_items;
 use stoa_protocol::{FeatureType, Width};
@@ -57,10 +58,10 @@ fn number_of(status: ValueStatus) -> u8 {
 
 fn schema(answer: &ViewAnswer) -> Vec<u8> {
     let mut fields: Vec<Field> =
-        answer.columns().map(|column| Field::new(column.name(), type_of(column.ty()), true)).collect();
+        answer.columns().map(|column| Field::new(column.name(), arrow_type(column.ty()), true)).collect();
     for group in 0..answer.groups().len() {
         fields.push(Field::new(format!("stoa.status.{group}"), DataType::Int8, false));
-        fields.push(Field::new(format!("stoa.event_time.{group}"), type_of(FeatureType::Timestamp), true));
+        fields.push(Field::new(format!("stoa.event_time.{group}"), arrow_type(FeatureType::Timestamp), true));
         fields.push(Field::new(format!("stoa.age_us.{group}"), DataType::Int64, true));
     }
     let group_of: Vec<String> = answer.columns().map(|column| column.group().to_string()).collect();
@@ -68,25 +69,6 @@ fn schema(answer: &ViewAnswer) -> Vec<u8> {
     schema.metadata.insert("stoa.groups".to_owned(), answer.groups().collect::<Vec<_>>().join(","));
     schema.metadata.insert("stoa.group_of".to_owned(), group_of.join(","));
     StreamWriter::try_new(Vec::new(), &schema).expect("it goes into memory").get_ref().clone()
-}
-
-fn type_of(ty: FeatureType) -> DataType {
-    match ty {
-        FeatureType::Bool => DataType::Boolean,
-        FeatureType::Int8 => DataType::Int8,
-        FeatureType::Int16 => DataType::Int16,
-        FeatureType::Int32 => DataType::Int32,
-        FeatureType::Int64 => DataType::Int64,
-        FeatureType::Float32 => DataType::Float32,
-        FeatureType::Float64 => DataType::Float64,
-        FeatureType::Decimal128 { scale } => DataType::Decimal128(38, scale as i8),
-        FeatureType::Date => DataType::Date32,
-        FeatureType::Timestamp => DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into())),
-        FeatureType::String | FeatureType::Json => DataType::Utf8,
-        FeatureType::Binary => DataType::Binary,
-        FeatureType::Array(item) => DataType::new_list(type_of(item.as_feature_type()), true),
-        FeatureType::FixedArray { items } => DataType::new_fixed_size_list(DataType::Float32, items.into(), true),
-    }
 }
 
 struct Batch {

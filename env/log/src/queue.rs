@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tracing::Level;
 
-use super::log_format::LogFormat;
+use crate::format::LogFormat;
 
 /// Bytes that may wait to be written: some thousand lines, more than a node says in an hour of health.
 const BYTES_MAX: usize = 1 << 20;
