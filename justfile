@@ -43,5 +43,5 @@ ci:
     .ci/run
 
 # Runs the slower checks: full optimisation, more seeds, every injected bug.
-full:
-    .ci/full
+full *PARTS:
+    .ci/full {{PARTS}}

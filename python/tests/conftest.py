@@ -17,10 +17,18 @@ _numbers = itertools.count()
 # No test may find the cluster of whoever runs it.
 for _name in [name for name in os.environ if name.startswith("STOA_")]:
     del os.environ[_name]
+# Otherwise another test process could take the default ports while a cluster restarts.
+os.environ["STOA_DEV_RANDOM_PORTS"] = "1"
 
 
 def pytest_addoption(parser):
     parser.addoption("--full", action="store_true", help="also run the slow tests")
+
+
+def pytest_itemcollected(item):
+    for name in ("spark", "s3"):
+        if name in item.nodeid or name in item.fixturenames:
+            item.add_marker(name)
 
 
 def pytest_runtest_setup(item):
