@@ -17,7 +17,7 @@ use self::names::{Names, join, meant, near};
 use super::error::LoadError;
 use super::options::{LoadOptions, UnknownColumns};
 use super::spelling::Stated;
-pub use crate::plain_name::plain;
+pub use crate::plain_name::{normalized, plain};
 
 /// Unknown columns for which a message says what was probably meant.
 const MEANT_MAX: usize = 10;
@@ -115,10 +115,10 @@ impl Columns {
     ) -> Result<Self, LoadError> {
         let names = Names::new(path, &columns.names, group, &options.map)?;
         let name_of = |at: usize| columns.names[at].clone();
-        let known: BTreeSet<String> = names_of(group).map(plain).collect();
+        let known: BTreeSet<String> = names_of(group).map(normalized).collect();
         let has_header = !columns.is_text
             || !options.map.is_empty()
-            || columns.names[..columns.in_file()].iter().any(|name| known.contains(&plain(name)));
+            || columns.names[..columns.in_file()].iter().any(|name| known.contains(&normalized(name)));
         let required = |what: &'static str, name: &str| {
             names.find(&[name])?.ok_or_else(|| LoadError::MissingColumn {
                 path: path.to_owned(),

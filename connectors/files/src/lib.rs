@@ -64,7 +64,7 @@ pub use keys::{KeyLiteral, read_key_column};
 pub use options::{ColumnMap, LoadOptions, TextOptions, UnknownColumns};
 #[cfg(feature = "readers")]
 pub use parquet_file::panic_is_told;
-pub use plain_name::plain as plain_name;
+pub use plain_name::{normalized as normalized_name, plain as plain_name};
 #[cfg(feature = "readers")]
 pub use remote::{ObjectReader, Remote, Version};
 #[cfg(feature = "readers")]

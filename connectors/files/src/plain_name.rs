@@ -12,3 +12,9 @@ pub fn plain(name: &str) -> String {
     }
     plain.trim_matches('_').to_owned()
 }
+
+/// A name in lowercase, with one underscore for each run of separators and none at the ends. Names can match only if
+/// this form is equal.
+pub fn normalized(name: &str) -> String {
+    Vec::from_iter(plain(name).split('_').filter(|word| !word.is_empty())).join("_")
+}

@@ -2,7 +2,8 @@
 //!
 //! What the caller says ([`ColumnMap`]) goes first, then the name itself, then the name as people and programs spell it elsewhere:
 //! without regard to case, with blanks and dashes for underscores, and nothing of these at the edges ("Customer ID" is
-//! `customer_id`). Where two columns would do, none is taken: the caller says which.
+//! `customer_id`). Last, a run of separators counts as one ("customer - id").
+//! Where two columns would do, none is taken: the caller says which.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -11,7 +12,7 @@ use stoa_protocol::catalog::FeatureGroup;
 
 use crate::error::LoadError;
 use crate::options::ColumnMap;
-use crate::plain_name::plain;
+use crate::plain_name::{normalized, plain};
 
 /// How near a name must lie to another to be what was meant, by Jaro and Winkler: a slip of the hand or two.
 const NEAR: f64 = 0.87;
@@ -26,9 +27,15 @@ pub(super) struct Names<'a> {
     mapped: BTreeMap<&'a str, usize>,
     /// The others, by their names: the first of that name, and whether there is a second.
     exact: BTreeMap<&'a str, (usize, bool)>,
-    /// Those of them that have no name of the group, by their [`plain`] names.
-    loose: BTreeMap<String, Vec<usize>>,
-    /// Plain names that two things of the group share, with the names of both.
+    /// Those of them that have no name of the group, by their [`plain`] and then by their [`normalized`] names.
+    loose: [Loose<'a>; 2],
+}
+
+/// The columns by one form of their names.
+struct Loose<'a> {
+    form: fn(&str) -> String,
+    columns: BTreeMap<String, Vec<usize>>,
+    /// Forms that two columns of the group share, with the names of both.
     shared: BTreeMap<String, (&'a str, &'a str)>,
 }
 
@@ -45,14 +52,20 @@ impl<'a> Names<'a> {
             known: names_of(group).collect(),
             mapped: BTreeMap::new(),
             exact: BTreeMap::new(),
-            loose: BTreeMap::new(),
-            shared: shared_names(group),
+            loose: [plain, normalized].map(|form| Loose {
+                form,
+                columns: BTreeMap::new(),
+                shared: shared_names(group, form),
+            }),
         };
+        let known_plain: BTreeSet<String> = names_of(group).map(plain).collect();
         let taken = names.take_mapped(group, map)?;
         for (at, name) in columns.iter().enumerate().filter(|(at, _)| !taken.contains(at)) {
             names.exact.entry(name).and_modify(|(_, twice)| *twice = true).or_insert((at, false));
             if !names.known.contains(name.as_str()) {
-                names.loose.entry(plain(name)).or_default().push(at);
+                // A column that matches `a__b` is no candidate for `a_b`.
+                let loose = &mut names.loose[usize::from(!known_plain.contains(&plain(name)))];
+                loose.columns.entry((loose.form)(name)).or_default().push(at);
             }
         }
         Ok(names)
@@ -78,9 +91,12 @@ impl<'a> Names<'a> {
             }
             let same = self.columns.iter().enumerate().filter(|(_, other)| *other == column);
             let mut places: Vec<usize> = same.map(|(at, _)| at).collect();
-            if places.is_empty() {
-                let wanted = plain(column);
-                let like = self.columns.iter().enumerate().filter(|(_, other)| plain(other) == wanted);
+            for Loose { form, .. } in &self.loose {
+                if !places.is_empty() {
+                    break;
+                }
+                let wanted = form(column);
+                let like = self.columns.iter().enumerate().filter(|(_, other)| form(other) == wanted);
                 places = like.map(|(at, _)| at).collect();
             }
             let &[at] = places.as_slice() else {
@@ -126,13 +142,13 @@ impl<'a> Names<'a> {
         }
         match found {
             Some((_, at)) => Ok(Some(at)),
-            None => self.find_loosely(names),
+            None => self.loose.iter().find_map(|loose| self.find_loosely(loose, names).transpose()).transpose(),
         }
     }
 
-    fn find_loosely(&self, names: &[&str]) -> Result<Option<usize>, LoadError> {
-        let plain_names: BTreeSet<String> = names.iter().map(|name| plain(name)).collect();
-        let alike = plain_names.iter().filter_map(|name| self.loose.get(name)).flatten();
+    fn find_loosely(&self, loose: &Loose<'_>, names: &[&str]) -> Result<Option<usize>, LoadError> {
+        let plain_names: BTreeSet<String> = names.iter().map(|name| (loose.form)(name)).collect();
+        let alike = plain_names.iter().filter_map(|name| loose.columns.get(name)).flatten();
         let mut alike = alike.copied();
         let Some(at) = alike.next() else { return Ok(None) };
         let column = &self.columns[at];
@@ -146,7 +162,7 @@ impl<'a> Names<'a> {
             let name = names[0];
             return Err(unclear(format!("columns {column:?} and {:?} both match {name}", self.columns[second]), name));
         }
-        if let Some((one, other)) = self.shared.get(&plain(column)) {
+        if let Some((one, other)) = loose.shared.get(&(loose.form)(column)) {
             return Err(unclear(format!("column {column:?} matches both {one} and {other}"), one));
         }
         Ok(Some(at))
@@ -159,7 +175,7 @@ pub(crate) fn names_of(group: &FeatureGroup) -> impl Iterator<Item = &str> {
     keys.chain(group.event_time.as_deref()).chain(group.writable_features().flat_map(|(_, feature)| feature.names()))
 }
 
-fn shared_names(group: &FeatureGroup) -> BTreeMap<String, (&str, &str)> {
+fn shared_names(group: &FeatureGroup, form: fn(&str) -> String) -> BTreeMap<String, (&str, &str)> {
     let keys = group.entity.keys.iter().map(|key| (key.name.as_str(), key.name.as_str()));
     let event_time = group.event_time.as_deref().map(|name| (name, name));
     let features = group.writable_features();
@@ -167,7 +183,7 @@ fn shared_names(group: &FeatureGroup) -> BTreeMap<String, (&str, &str)> {
     let mut first: BTreeMap<String, (&str, &str)> = BTreeMap::new();
     let mut shared = BTreeMap::new();
     for (owner, name) in keys.chain(event_time).chain(features) {
-        let plain = plain(name);
+        let plain = form(name);
         match first.get(&plain) {
             // The event time may be a feature as well.
             Some((other_owner, other)) if *other_owner != owner && *other != name => {

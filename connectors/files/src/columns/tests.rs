@@ -69,6 +69,7 @@ fn names_are_matched_as_people_and_warehouses_spell_them() {
     for names in [
         ["CUSTOMER_ID", "EVENT_TIME", "TOTAL_SPEND"],
         ["Customer ID", "Event Time", "Total Spend"],
+        ["customer - id", "event__time", "Total  Spend"],
         [" customer-id", "event_time ", "_total-spend_"],
         ["\u{feff}customer_id", "Event\u{a0}time", "total_spend"],
     ] {
@@ -83,6 +84,19 @@ fn a_column_with_the_very_name_goes_before_one_that_is_like_it() {
     let group = FeatureGroup::simple(1, "g", &[("id", KeyType::Int64)], &[("spend", FeatureType::Float64)]);
     let columns = resolve_in(&group, &["Spend", "spend", "id"], &options(UnknownColumns::Ignore, &[])).unwrap();
     assert_eq!((places(&columns).2, columns.ignored), (vec![(0, 1)], vec!["Spend".to_owned()]));
+}
+
+#[test]
+fn the_number_of_separators_decides_between_similar_names() {
+    let features = [("a_b", FeatureType::Int8), ("a__b", FeatureType::Int8)];
+    let group = FeatureGroup::simple(1, "g", &[("id", KeyType::Int64)], &features);
+    let resolve = |names: &[&str], map: &[&str]| {
+        resolve_in(&group, names, &options(UnknownColumns::Ignore, map)).map(|columns| places(&columns).2)
+    };
+    assert_eq!(resolve(&["id", "A__B", "A_B", "a - b"], &[]), Ok(vec![(0, 2), (1, 1)]));
+    assert_eq!(resolve(&["id", "A__B"], &[]), Ok(vec![(1, 1)]));
+    assert_eq!(resolve(&["id", "x - y"], &["x_y=a_b"]), Ok(vec![(0, 1)]));
+    assert!(resolve(&["id", "a - b"], &[]).unwrap_err().contains("matches both a_b and a__b"));
 }
 
 #[test]

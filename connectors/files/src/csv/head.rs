@@ -12,7 +12,7 @@ use super::blocks::Block;
 use super::dialect::{Delimiter, Dialect, LineEnd, Padding, Quotes};
 use super::field::Field;
 use super::{CsvOptions, shown};
-use crate::columns::plain;
+use crate::columns::normalized;
 
 /// Bytes of text in which the header must end: 3,000 names of 300 letters.
 pub(super) const HEAD_BYTES: usize = 1 << 20;
@@ -62,7 +62,7 @@ impl Head {
         let mut block = Block::new(text, 1, dialect(Delimiter::Comma));
         let told = said_first(&block.text);
         let only = options.delimiter.or(told);
-        let plain_names = |names: &Vec<String>| names.iter().map(|name| plain(name)).collect::<BTreeSet<String>>();
+        let plain_names = |names: &Vec<String>| names.iter().map(|name| normalized(name)).collect::<BTreeSet<String>>();
         let wanted = plain_names(&options.wanted);
         let required: Vec<BTreeSet<String>> = options.required.iter().map(plain_names).collect();
         let mut candidates = Vec::new();
@@ -112,7 +112,7 @@ impl Candidate {
             let line = record.line;
             let names: Vec<String> = record.fields.iter().map(|field| field.text().trim().to_owned()).collect();
             let known: BTreeSet<String> =
-                names.iter().map(|name| plain(name)).filter(|name| wanted.contains(name)).collect();
+                names.iter().map(|name| normalized(name)).filter(|name| wanted.contains(name)).collect();
             if best.as_ref().is_none_or(|best| known.len() > best.found) {
                 let dialect = Dialect { padding: padding_of(record.fields), ..block.dialect };
                 let (place, next_line) = (records.place(), records.line());
