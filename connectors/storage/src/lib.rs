@@ -11,4 +11,5 @@ mod storage;
 
 pub use bucket::{Bucket, ObjectVersion};
 pub use error::StorageError;
+pub use settings::s3_options;
 pub use storage::{Object, Storage, is_url};

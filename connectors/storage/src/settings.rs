@@ -25,6 +25,32 @@ enum Credentials {
     Instance,
 }
 
+/// Validates the S3 settings among environment variables, and returns them as the storage options of delta-rs, which
+/// accesses history tables with its own client. The result contains secrets.
+pub fn s3_options(variables: impl Iterator<Item = (String, String)>) -> Result<BTreeMap<&'static str, String>, String> {
+    let settings = Settings::new(variables);
+    settings.check_headers()?;
+    let region = settings.get("AWS_REGION").or(settings.get("AWS_DEFAULT_REGION")).unwrap_or("us-east-1");
+    let retry = format!("{}s", settings.retry_time()?.as_secs());
+    let mut options = vec![("AWS_REGION", region), ("conditional_put", "etag"), ("retry_timeout", &retry)];
+    if let Some(endpoint) = settings.endpoint()? {
+        let allow_http = if endpoint.starts_with("http://") { "true" } else { "false" };
+        options.extend([("AWS_ENDPOINT_URL", endpoint), ("allow_http", allow_http)]);
+    }
+    options.extend(settings.get("AWS_CA_BUNDLE").map(|path| ("certificate_path", path)));
+    match settings.credentials()? {
+        Credentials::Anonymous => options.push(("AWS_SKIP_SIGNATURE", "true")),
+        Credentials::Static => {
+            let names = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
+            options.extend(names.into_iter().filter_map(|name| Some((name, settings.get(name)?))));
+        }
+        // delta-rs reads the variables of a role itself.
+        Credentials::WebIdentity | Credentials::Container => options.push(("AWS_EC2_METADATA_DISABLED", "true")),
+        Credentials::Instance => {}
+    }
+    Ok(options.into_iter().map(|(name, value)| (name, value.to_owned())).collect())
+}
+
 impl Settings {
     pub fn from_env() -> Self {
         Self::new(std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok())))
@@ -39,11 +65,7 @@ impl Settings {
 
     /// A client that makes one attempt per request.
     pub fn client(&self, bucket: &str) -> Result<AmazonS3, String> {
-        for name in ["AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN", "AWS_REGION", "AWS_DEFAULT_REGION"] {
-            if self.get(name).is_some_and(|value| !value.bytes().all(|byte| byte.is_ascii_graphic())) {
-                return Err(format!("{name} contains whitespace or non-ASCII characters"));
-            }
-        }
+        self.check_headers()?;
         let _already_installed = rustls::crypto::ring::default_provider().install_default();
         // Not every compatible server has bulk deletes.
         let mut builder = AmazonS3Builder::new().with_client_options(self.options()?).with_disable_bulk_delete(true);
@@ -73,6 +95,16 @@ impl Settings {
         let seconds = self.get("STOA_S3_RETRY_SECONDS").map_or(Ok(RETRY_SECONDS), str::parse);
         let seconds = seconds.map_err(|_| "STOA_S3_RETRY_SECONDS must be a whole number of seconds")?;
         Ok(Duration::from_secs(seconds.into()))
+    }
+
+    /// These values are sent in HTTP headers.
+    fn check_headers(&self) -> Result<(), String> {
+        for name in ["AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN", "AWS_REGION", "AWS_DEFAULT_REGION"] {
+            if self.get(name).is_some_and(|value| !value.bytes().all(|byte| byte.is_ascii_graphic())) {
+                return Err(format!("{name} contains whitespace or non-ASCII characters"));
+            }
+        }
+        Ok(())
     }
 
     fn options(&self) -> Result<ClientOptions, String> {
