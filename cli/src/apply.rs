@@ -1,20 +1,11 @@
 //! `stoa apply`: definitions from files into the catalog.
 
-use std::time::Duration;
-
 use clap::Args;
-use stoa_client::Client;
-use stoa_env::QuicTransport;
-use stoa_protocol::catalog::Definition;
-use stoa_protocol::versions::CATALOG_VERSION;
+use stoa_definitions::Applied;
 
 use super::confirm::{confirm, confirm_clusters};
 use super::files::Files;
-use super::{Connect, say};
-use stoa_definitions::{Changes, Delete};
-
-/// An election, and a machine that has much else to do, end earlier.
-const APPLY_DEADLINE: Duration = Duration::from_secs(30);
+use super::{Connect, note, say};
 
 const EXAMPLES: &str = "Examples:
   stoa apply shop.yaml
@@ -39,14 +30,9 @@ impl ApplyCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
         let definitions = self.files.load()?;
         let client = self.connect.client().await?;
-        let (defined, unchanged, deleted, version) =
-            match self.files.deletes() != Delete::Nothing || speaks_of_changes(&client).await? {
-                true => change(&client, definitions, self.files.deletes()).await?,
-                false => {
-                    let answer = client.apply(definitions, APPLY_DEADLINE).await?;
-                    (answer.created as usize, answer.unchanged as usize, 0, answer.version)
-                }
-            };
+        let Applied { defined, unchanged, deleted, version, warnings, .. } =
+            stoa_definitions::apply(&client, definitions, self.files.deletes()).await?;
+        warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
         // Also without changes, so that repeating the command checks again.
         let (unconfirmed, clusters) = (confirm(&client).await, confirm_clusters(&client).await);
         if self.json {
@@ -62,29 +48,4 @@ impl ApplyCommand {
         say(&format!("{defined} defined, {unchanged} unchanged{deleted}; catalog version {version}"))?;
         Ok(0)
     }
-}
-
-type Done = (usize, usize, usize, stoa_protocol::MapVersion);
-
-async fn change(client: &Client<QuicTransport>, wanted: Vec<Definition>, delete: Delete) -> anyhow::Result<Done> {
-    let changes = Changes::find(client, wanted, delete).await?;
-    let [new, differ, go, stay] = changes.counts();
-    if changes.is_empty() {
-        return Ok((0, stay, 0, client.map().version));
-    }
-    let request = changes.request();
-    let answer = client.change(&request, APPLY_DEADLINE).await?;
-    crate::forget::warn_of_erasures(client, &request.definitions).await;
-    Ok((new + differ, stay, go, answer.version))
-}
-
-/// Whether all nodes know of changes; while a cluster is upgraded, or has just begun, they do not.
-async fn speaks_of_changes(client: &Client<QuicTransport>) -> anyhow::Result<bool> {
-    for node in client.map().nodes.iter().map(|node| node.id) {
-        // Any of them knows what all have agreed on.
-        if let Ok(status) = client.status(node, Duration::from_secs(1)).await {
-            return Ok(status.cluster_version >= CATALOG_VERSION);
-        }
-    }
-    Ok(false)
 }

@@ -24,6 +24,8 @@ const FORM_LIMIT: Duration = Duration::from_secs(60);
 /// How often it is asked whether it does.
 const ASK_EVERY: Duration = Duration::from_millis(20);
 const HTTP_PORT: u16 = 8080;
+/// Appears in the data directory once the cluster responds, and has the console URL. `stoa.local()` waits for it.
+const READY_FILE: &str = "dev-ready.json";
 
 /// Run a local cluster until Ctrl-C. Data is kept between runs.
 #[derive(Debug, Args)]
@@ -54,6 +56,7 @@ impl DevCommand {
             ),
             other => other.into(),
         })?;
+        _ = std::fs::remove_file(self.dir.join(READY_FILE));
         mine.sign();
         if self.fresh {
             Place::clear(&self.dir)?;
@@ -112,6 +115,7 @@ async fn run(place: &Place, nodes: &[DevNode], is_new: bool) -> anyhow::Result<(
     let fatal = async { select_all(nodes.iter().map(DevNode::wait_fatal)).await.0 };
     let ready = async {
         wait_until_it_answers(place).await?;
+        write_ready_file(&place.dir, nodes[0].url()).with_context(|| format!("writing {READY_FILE}"))?;
         say(&next_steps(place, nodes[0].url(), is_new))?;
         std::future::pending::<anyhow::Result<()>>().await
     };
@@ -120,6 +124,12 @@ async fn run(place: &Place, nodes: &[DevNode], is_new: bool) -> anyhow::Result<(
         why = fatal => bail!(why),
         failed = ready => failed,
     }
+}
+
+fn write_ready_file(dir: &Path, console: Option<String>) -> io::Result<()> {
+    let partial = dir.join(READY_FILE).with_extension("partial");
+    std::fs::write(&partial, serde_json::json!({"console": console}).to_string())?;
+    std::fs::rename(partial, dir.join(READY_FILE))
 }
 
 async fn told_to_end() -> anyhow::Result<()> {

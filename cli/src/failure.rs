@@ -2,14 +2,35 @@
 
 use serde_json::json;
 use stoa_client::{AdminError, CallError, ConnectError, ReadError, ScanError, WriteError};
+use stoa_erasure::ErasureError;
 use stoa_load::LoadFailure;
 use stoa_protocol::{ErrorClass, ErrorCode};
 
-/// Writes the classification as JSON to the file that `STOA_ERROR_FILE` names, if any.
+/// A load's failure, with the code that a node returned for the failed batch.
+#[derive(Debug)]
+pub(crate) struct FailedLoad {
+    pub failure: LoadFailure,
+    pub code: Option<ErrorCode>,
+}
+
+impl std::fmt::Display for FailedLoad {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.failure.fmt(f)
+    }
+}
+
+impl std::error::Error for FailedLoad {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        self.failure.source()
+    }
+}
+
+/// Writes the message and its classification as JSON to the file that `STOA_ERROR_FILE` names, if any.
 pub(crate) fn report(error: &anyhow::Error) {
     let Some(path) = std::env::var_os("STOA_ERROR_FILE") else { return };
-    let Some((class, code)) = error.chain().find_map(classify) else { return };
-    let report = json!({"unavailable": class != ErrorClass::Reject, "code": code.map(|code| format!("{code:?}"))});
+    let (class, code) = error.chain().find_map(classify).unwrap_or((ErrorClass::Reject, None));
+    let code = code.map(|code| format!("{code:?}"));
+    let report = json!({"unavailable": class != ErrorClass::Reject, "code": code, "message": format!("{error:#}")});
     if let Err(error) = std::fs::write(path, report.to_string()) {
         tracing::warn!(%error, "cannot write STOA_ERROR_FILE");
     }
@@ -17,7 +38,13 @@ pub(crate) fn report(error: &anyhow::Error) {
 
 fn classify(error: &(dyn std::error::Error + 'static)) -> Option<(ErrorClass, Option<ErrorCode>)> {
     let of_call = |call: &CallError| call.refusal().map(|body| body.code);
-    let (class, code) = if let Some(error) = error.downcast_ref::<LoadFailure>() {
+    let (class, code) = if let Some(load) = error.downcast_ref::<FailedLoad>() {
+        classify(&load.failure).map(|(class, code)| (class, code.or(load.code)))?
+    } else if let Some(ErasureError::Cluster(error)) = error.downcast_ref() {
+        classify(error)?
+    } else if let Some(ErasureError::Group(error)) = error.downcast_ref() {
+        classify(error)?
+    } else if let Some(error) = error.downcast_ref::<LoadFailure>() {
         match error {
             LoadFailure::Group(error) | LoadFailure::Session(error) => return classify(error),
             LoadFailure::Write { .. } => (ErrorClass::Retry, None),

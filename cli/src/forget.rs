@@ -1,28 +1,19 @@
 //! `stoa forget`: erases people from the online store and from history, and writes a receipt.
 
-mod clusters;
 mod history;
 mod keys;
-mod receipt;
-mod remaining;
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::ensure;
 use clap::Args;
-use futures_util::future::join;
 use serde_json::json;
 use stoa::cli::keys::KEYS_HELP;
-use stoa_client::Client;
-use stoa_env::QuicTransport;
+use stoa_erasure::{Erasure, Lifted, ReceiptFile, Request, count};
 use stoa_files::ColumnMap;
-use stoa_protocol::KeyValue;
-use stoa_protocol::catalog::Definition;
-use stoa_protocol::erasure::{ErasurePlan, ErasurePlanRequest};
+use stoa_protocol::erasure::ErasurePlan;
 
-use self::clusters::{Erased, in_members};
-use self::receipt::Receipt;
 use crate::backup::source::Access;
 use crate::{Connect, note, say};
 
@@ -89,99 +80,45 @@ pub struct ForgetCommand {
     connect: Connect,
 }
 
-/// Warns about entities among new definitions that an erasure list applies to. A failed check is ignored.
-pub(crate) async fn warn_of_erasures(client: &Client<QuicTransport>, definitions: &[Definition]) {
-    let entities = Vec::from_iter(definitions.iter().filter_map(|definition| match definition {
-        Definition::Entity(entity) => Some(entity),
-        _ => None,
-    }));
-    if entities.is_empty() {
-        return;
-    }
-    let scopes = client.erasure_scopes().await.unwrap_or_default();
-    for entity in entities {
-        if let Some(scope) = scopes.iter().find(|scope| scope.positions(entity).is_some()) {
-            let columns = Vec::from_iter(scope.columns.iter().map(|column| column.name.as_str())).join(", ");
-            note(&format!(
-                "warning: `stoa forget` has erased keys by {columns}, and entity {} drops old rows of these keys too; \
-                 rename its key column if it identifies something else",
-                entity.name
-            ));
-        }
-    }
-}
-
 impl ForgetCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
-        let client = self.connect.client().await?;
-        let request = ErasurePlanRequest { entity: self.entity.clone(), excluded: self.exclude.clone() };
-        let plan = client.plan_erasure(&request).await?;
-        if let Some(name) = self.exclude_history.iter().find(|name| plan.entities.contains(name)) {
-            ensure!(*name != self.entity, "cannot exclude {name} itself");
-            bail!("entity {name} has feature groups that would be erased; to leave it alone, pass --exclude {name}");
-        }
+        let erasure = Erasure::prepare(self.connect.client().await?, self.request()).await?;
+        let plan = erasure.plan();
         let keys = match &self.from {
-            Some(file) => keys::of_file(&self.entity, &plan.scope.columns, file, &self.map)?,
+            Some(file) => erasure.keys_of_file(file, &self.map)?,
             None => keys::of_arguments(&self.entity, &plan.scope.columns, &self.keys)?,
         };
         if self.dry_run {
-            return self.show(&plan, keys.len()).map(|()| 0);
+            return self.show(plan, keys.len()).map(|()| 0);
         }
-        self.check_namesakes(&client, &plan).await?;
-        self.confirm(&plan, keys.len())?;
+        if !self.yes {
+            erasure.check_entities().await?;
+            self.confirm(plan, keys.len())?;
+        }
         if self.lift {
-            return self.lift(&client, &plan, &keys).await;
+            return self.show_lifted(erasure.lift(&keys).await?);
         }
 
-        // Created first, so that a wrong path is noticed while nothing has changed.
-        let directory = self.receipt.as_ref().and_then(|path| path.parent()).filter(|path| *path != "");
-        let directory = directory.unwrap_or(".".as_ref());
-        let draft = tempfile::NamedTempFile::new_in(directory);
-        let draft = draft.with_context(|| format!("cannot write a receipt in {}", directory.display()))?;
-        ensure!(!self.receipt.as_ref().is_some_and(|path| path.is_dir()), "--receipt must name a file");
-
-        let (federation, erase) = (client.federation().await?, |client| Erased::run(client, &request, &keys));
-        let is_confirmed = |of: &String| *of == self.entity || plan.entities.contains(of) || self.include.contains(of);
-        let in_member = |member| async {
-            clusters::check_confirmed(&member, &request, is_confirmed).await?;
-            erase(member).await
-        };
-        let (own, (mut erased, problems)) =
-            join(erase(client.clone()), in_members(&client, &federation, &plan, in_member)).await;
-        erased.insert(0, own.context("the erasure may be incomplete; it is safe to run the command again")?);
-        let mut receipt = Receipt::of(&self.entity, &erased);
-        receipt.problems.extend(problems);
-        history::erase(&self, &keys, &erased, &mut receipt).await;
-        remaining::list(&self, &erased, &mut receipt).await;
-        let path = self.receipt.clone().unwrap_or_else(|| receipt.default_name().into());
-        let saved = receipt.save(draft, &path);
+        let file = ReceiptFile::create(self.receipt.as_deref())?;
+        let receipt = erasure.run(&keys, |job| std::future::ready(history::erase(&self.connect, &job))).await?;
+        let saved = file.save(&receipt);
         say(&if self.access.json { serde_json::to_string(&receipt)? } else { receipt.to_string() })?;
-        saved.with_context(|| format!("writing the receipt to {}", path.display()))?;
+        let path = saved?;
         if !self.access.json {
             say(&format!("\nReceipt: {}", path.display()))?;
         }
         Ok(if receipt.problems.is_empty() { 0 } else { INCOMPLETE })
     }
 
-    /// A customer and a product can both have a key `id`, and only the caller knows whether they are the same thing.
-    async fn check_namesakes(&self, client: &Client<QuicTransport>, plan: &ErasurePlan) -> anyhow::Result<()> {
-        let is_settled = |entity: &String| *entity == self.entity || self.include.contains(entity);
-        if plan.entities.iter().all(is_settled) {
-            return Ok(());
-        }
-        for name in &plan.groups {
-            let group = client.group(name).await?;
-            let entity = &group.definition().entity;
-            if entity.keys.len() == plan.scope.columns.len() && !is_settled(&entity.name) {
-                bail!(
-                    "entity {0} has the same key columns as {1}; pass --include {0} if it identifies the same people, \
-                     or --exclude {0} if not",
-                    entity.name,
-                    self.entity
-                );
-            }
-        }
-        Ok(())
+    fn request(&self) -> Request {
+        let mut request = Request::new(&self.entity);
+        request.include = self.include.clone();
+        request.exclude = self.exclude.clone();
+        request.exclude_history = self.exclude_history.clone();
+        request.history = self.history.clone();
+        request.backups = self.backups.clone();
+        request.backup_key_file = self.access.key_file.clone();
+        request
     }
 
     fn show(&self, plan: &ErasurePlan, keys: usize) -> anyhow::Result<()> {
@@ -196,8 +133,8 @@ impl ForgetCommand {
             return say(&shown.to_string());
         }
         let action = if self.lift { "Lifts the erasure of" } else { "Erases" };
-        let keys = if keys == 0 { "keys".to_owned() } else { receipt::count(keys as u64, "key") };
-        let groups = receipt::count(plan.groups.len() as u64, "feature group");
+        let keys = if keys == 0 { "keys".to_owned() } else { count(keys as u64, "key") };
+        let groups = count(plan.groups.len() as u64, "feature group");
         let mut lines = vec![format!("{action} {keys} of {} in {groups} and their history:", self.entity)];
         lines.extend(plan.groups.iter().map(|name| format!("  {name}")));
         lines.extend(plan.mismatched.iter().map(|name| format!("Not entity {name}, whose key has another type.")));
@@ -205,9 +142,6 @@ impl ForgetCommand {
     }
 
     fn confirm(&self, plan: &ErasurePlan, keys: usize) -> anyhow::Result<()> {
-        if self.yes {
-            return Ok(());
-        }
         self.show(plan, keys)?;
         let mut line = String::new();
         if !self.access.json && std::io::stdin().is_terminal() && std::io::stdout().is_terminal() {
@@ -219,32 +153,12 @@ impl ForgetCommand {
         Ok(())
     }
 
-    async fn lift(
-        &self,
-        client: &Client<QuicTransport>,
-        plan: &ErasurePlan,
-        keys: &[Vec<KeyValue>],
-    ) -> anyhow::Result<u8> {
-        let lift = |client: Client<QuicTransport>| async move {
-            let lifted = client.lift_erasure(&self.entity, &plan.scope, keys).await?;
-            for (node, reason) in client.unconfirmed_nodes(stoa::operator::CONFIRM_LIMIT).await? {
-                note(&format!("warning: node {node} drops rows of these keys until it catches up ({reason})"));
-            }
-            Ok(lifted)
-        };
-        let (members, problems) = in_members(client, &client.federation().await?, plan, lift).await;
-        // Each cluster has a record of the same erasure.
-        let lifted = members.into_iter().fold(lift(client.clone()).await?, u64::max);
-        let mut scopes = client.erasure_scopes().await?;
-        scopes.retain(|scope| scope.columns == plan.scope.columns && !scope.excluded.contains(&self.entity));
-        for name in self.exclude.iter().filter(|name| scopes.iter().any(|scope| !scope.excluded.contains(name))) {
-            note(&format!("warning: erasures that also apply to {name} were not lifted; that needs --include {name}"));
-        }
-        problems.iter().for_each(|problem| note(&format!("warning: {problem}")));
+    fn show_lifted(&self, Lifted { count: lifted, warnings, problems, .. }: Lifted) -> anyhow::Result<u8> {
+        warnings.iter().chain(&problems).for_each(|warning| note(&format!("warning: {warning}")));
         match self.access.json {
             true if problems.is_empty() => say(&json!({"lifted": lifted}).to_string())?,
             true => say(&json!({"lifted": lifted, "problems": problems}).to_string())?,
-            false => say(&format!("{} lifted", receipt::count(lifted, "erasure")))?,
+            false => say(&format!("{} lifted", count(lifted, "erasure")))?,
         }
         Ok(if problems.is_empty() { 0 } else { INCOMPLETE })
     }

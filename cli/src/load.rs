@@ -1,32 +1,34 @@
 //! `stoa load`: files into a feature group.
 
 mod bad_rows;
+mod bar;
 mod buckets;
 mod convert;
 pub(crate) mod options;
+mod output;
 mod preview;
+mod progress_file;
 mod report;
 
-use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::bail;
 use clap::{Args, ValueEnum};
-use indicatif::{ProgressBar, ProgressStyle};
 use stoa_client::Client;
 use stoa_env::{Clock, QuicTransport, RealClock};
 
 use self::bad_rows::BadRowsFile;
+use self::bar::Bar;
 use self::buckets::Buckets;
 use self::options::ReadingArgs;
 use self::preview::Previewed;
+use self::progress_file::ProgressFile;
 use self::report::Ended;
 use super::{Connect, say};
-use stoa_load::{
-    self as load, BadRow, LoadFailure, LoadReport, LoadRequest, OnBad, OpenLoad, Progress, UnknownColumns,
-};
+use crate::failure::FailedLoad;
+use stoa_load::{self as load, LoadFailure, LoadReport, LoadRequest, OnBad, OpenLoad, UnknownColumns};
 
 /// The exit status when bad rows were left out and the user wants to be told so.
 const ROWS_LEFT_OUT: u8 = 3;
@@ -73,6 +75,10 @@ pub struct LoadCommand {
     /// Write at most this many rows to the --bad-rows file.
     #[arg(long, value_name = "ROWS", requires = "bad_rows")]
     bad_rows_max: Option<usize>,
+    /// Write progress to FILE as JSON Lines with the fields `file`, `phase` (checking, loading or waiting for history),
+    /// `rows` and `total` (null if unknown).
+    #[arg(long, value_name = "FILE")]
+    progress_file: Option<PathBuf>,
     /// Ignore columns that are not in the feature group even if the file lacks some features. By default, such a file
     /// is rejected, because a column may be misspelled.
     #[arg(long)]
@@ -112,45 +118,6 @@ enum OnBadArg {
     Abort,
 }
 
-struct Bar(ProgressBar, Option<BadRowsFile>);
-
-impl Bar {
-    fn new(bad_rows: Option<BadRowsFile>) -> Self {
-        let bar = match std::io::stderr().is_terminal() {
-            true => ProgressBar::new(0),
-            false => ProgressBar::hidden(),
-        };
-        let style = ProgressStyle::with_template("{msg:9} {wide_bar} {human_pos}/{human_len} rows {per_sec} {eta}");
-        bar.set_style(style.expect("the template is a constant that parses"));
-        Self(bar, bad_rows)
-    }
-
-    fn begin(&self, file: &Path) {
-        self.1.iter().for_each(|bad_rows| bad_rows.begin(file));
-    }
-
-    fn show(&self, what: &'static str, rows: u64, total: Option<u64>) {
-        self.0.set_message(what);
-        self.0.set_length(total.unwrap_or(rows));
-        self.0.set_position(rows);
-    }
-}
-
-impl Progress for Bar {
-    fn checked(&self, rows: u64, total: Option<u64>) {
-        self.show("checking", rows, total);
-    }
-    fn acknowledged(&self, rows: u64, total: Option<u64>) {
-        self.show("loading", rows, total);
-    }
-    fn waiting_for_history(&self) {
-        self.0.set_message("waiting for history");
-    }
-    fn bad_rows(&self, rows: &[BadRow]) {
-        self.1.iter().for_each(|bad_rows| bad_rows.add(rows));
-    }
-}
-
 impl LoadCommand {
     /// Runs the command; the number is the exit status.
     pub async fn run(self) -> anyhow::Result<u8> {
@@ -161,13 +128,14 @@ impl LoadCommand {
             .as_deref()
             .map(|path| BadRowsFile::create(path, self.bad_rows_max, &self.files))
             .transpose()?;
-        let bar = Arc::new(Bar::new(bad_rows));
+        let progress = self.progress_file.as_deref().map(|path| ProgressFile::create(path, &self.files)).transpose()?;
+        let bar = Arc::new(Bar::new(bad_rows, progress));
         let status = match self.dry_run {
             _ if self.convert => self.convert(&client, &buckets, &bar).await,
             true => self.preview_all(&client, &buckets, &bar).await,
             false => self.load_and_report(&client, &buckets, &bar).await,
         };
-        bar.1.iter().try_for_each(BadRowsFile::finish)?;
+        bar.finish()?;
         status
     }
 
@@ -184,7 +152,7 @@ impl LoadCommand {
         bar: &Arc<Bar>,
     ) -> anyhow::Result<u8> {
         let ended = self.load_all(client, buckets, bar).await;
-        bar.0.finish_and_clear();
+        bar.clear();
         match self.json {
             _ if !ended.iter().any(Ended::has_report) => {}
             true => say(&report::json(&ended).to_string())?,
@@ -192,7 +160,7 @@ impl LoadCommand {
         }
         let status = self.status(&ended.iter().map(|load| &load.report).collect::<Vec<_>>());
         match ended.into_iter().find_map(|load| load.failure) {
-            Some(failure) => Err(failure.into()),
+            Some(failure) => Err(FailedLoad { failure, code: bar.error_code() }.into()),
             None => Ok(status),
         }
     }
@@ -286,7 +254,7 @@ impl LoadCommand {
             let seconds = RealClock.boot().since(start).as_secs_f64();
             files.push(Previewed::new(file, found, request.on_bad, seconds));
         }
-        bar.0.finish_and_clear();
+        bar.clear();
         let failed = files.iter().filter(|file| file.ended.failure.is_some()).count();
         // A file alone whose columns do not fit has nothing to show beside the error.
         match self.json {

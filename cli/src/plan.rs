@@ -3,8 +3,8 @@
 use clap::Args;
 
 use super::files::Files;
-use super::{Connect, say};
-use stoa_definitions::Changes;
+use super::{Connect, note, say};
+use stoa_definitions::Planned;
 
 /// The exit status of `--check` if something would change.
 const WOULD_CHANGE: u8 = 3;
@@ -34,13 +34,8 @@ impl PlanCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
         let wanted = self.files.load()?;
         let client = self.connect.client().await?;
-        let changes = Changes::find(&client, wanted, self.files.deletes()).await?;
-        if !changes.is_empty() {
-            // What the catalog would refuse is no plan.
-            let request = changes.request();
-            client.plan(&request).await?;
-            crate::forget::warn_of_erasures(&client, &request.definitions).await;
-        }
+        let Planned { changes, warnings, .. } = stoa_definitions::plan(&client, wanted, self.files.deletes()).await?;
+        warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
         match self.json {
             true => say(&serde_json::json!(changes.list()).to_string())?,
             false => {

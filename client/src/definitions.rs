@@ -18,6 +18,10 @@ use crate::gather::Gathered;
 use crate::records::upgrade_needed;
 use crate::writer::ask_root;
 
+/// A deadline for [`Client::unconfirmed_nodes`] that is enough to find the metadata leader and wait for a node that is
+/// down.
+pub const CONFIRM_LIMIT: Duration = Duration::from_secs(7);
+
 /// How often the definitions are asked for anew.
 const BEGUN_MAX: u32 = 3;
 

@@ -109,7 +109,9 @@ impl<T: Transport> Client<T> {
 
         let plan = self.plan_erasure(request).await?;
         let purge = Purge { client: self, list: &list, erased_us, keys };
-        let groups: Vec<_> = stream::iter(&plan.groups).map(|name| purge.group(name)).buffered(AT_ONCE).collect().await;
+        // By index, because a closure that takes a reference would keep this future from being `Send`.
+        let purges = stream::iter(0..plan.groups.len()).map(|at| purge.group(&plan.groups[at]));
+        let groups: Vec<_> = purges.buffered(AT_ONCE).collect().await;
         let (mut later, ours) = (BTreeMap::new(), BTreeSet::from_iter(&hashes));
         for &(hash, us) in groups.iter().flat_map(|group| &group.later).filter(|(hash, _)| ours.contains(hash)) {
             later.entry(hash).and_modify(|known| *known = us.max(*known)).or_insert(us);

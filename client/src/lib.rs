@@ -127,6 +127,7 @@ pub use chunks::{Chunk, ChunkBuilder};
 pub use client::Client;
 pub use columnar::Columnar;
 pub use connect::{credentials, credentials_or_ca};
+pub use definitions::CONFIRM_LIMIT;
 pub use drops::Droppable;
 pub use erasures::ErasureFilter;
 pub use error::{AdminError, CallError, ConnectError, ReadError, RowsError, WriteError};

@@ -27,8 +27,8 @@ const CONSUMER_DEADLINE: Duration = Duration::from_secs(10);
 
 #[pyclass(frozen)]
 pub struct Connection {
-    client: OfProcess<Client<RealTransport>>,
-    engine: OfProcess<Arc<Engine>>,
+    pub client: OfProcess<Client<RealTransport>>,
+    pub engine: OfProcess<Arc<Engine>>,
 }
 
 #[derive(FromPyObject)]

@@ -2,6 +2,7 @@
 
 use pyo3::prelude::*;
 use stoa_client::{AdminError, CallError, ChangesError, ConnectError, HistoryError, ReadError, ScanError, WriteError};
+use stoa_erasure::ErasureError;
 use stoa_protocol::{ErrorClass, ErrorCode};
 
 pub fn invalid(message: impl ToString) -> PyErr {
@@ -57,6 +58,23 @@ pub fn of_history(error: HistoryError) -> PyErr {
         HistoryError::NoBarrier => exception("Unavailable", None, error),
         HistoryError::Recreated(error) => of_class(ErrorClass::Reject, Some(error.code), error.message),
         _ => invalid(error),
+    }
+}
+
+pub fn of_erasure(error: ErasureError) -> PyErr {
+    match error {
+        ErasureError::Cluster(error) => of_admin(error),
+        ErasureError::Group(error) => of_write(error),
+        other => of_chain(other.into()),
+    }
+}
+
+/// The input is to blame, unless one of the causes is a failed request.
+pub fn of_chain(error: anyhow::Error) -> PyErr {
+    let message = format!("{error:#}");
+    match error.chain().find_map(|cause| cause.downcast_ref::<AdminError>()).cloned().map(ScanError::from) {
+        Some(cause) => of_class(cause.class(), cause.code(), message),
+        None => invalid(message),
     }
 }
 

@@ -27,6 +27,12 @@ pub fn with_frame<R>(batch: &Bound<'_, PyAny>, work: impl FnOnce(Frame) -> PyRes
     result
 }
 
+/// The form in which the loader compares column names.
+#[pyfunction]
+pub fn normalized_name(name: &Bound<'_, PyAny>) -> PyResult<String> {
+    Ok(stoa_files::normalized_name(&name.str()?.to_string_lossy()))
+}
+
 #[allow(unsafe_code)] // the Arrow C data interface consists of raw pointers
 fn import(batch: &Bound<'_, PyAny>) -> PyResult<ArrayData> {
     let capsules = batch.call_method0("__arrow_c_array__")?;

@@ -1,14 +1,16 @@
 //! `stoa._native`: the client for Rust, as the package `stoa` calls it.
 //!
-//! It must never know pandas, files or definitions: those belong to the package and the program. No thread that it starts touches
+//! It must never know pandas or Delta Lake: those belong to the package. No thread that it starts touches
 //! the interpreter. Start reading at [`engine`].
 
 mod answer;
 mod arrow;
 mod backfill;
+mod catalog;
 mod connection;
 mod definition;
 mod engine;
+mod erasure;
 mod error;
 mod feast;
 mod frame;
@@ -20,6 +22,7 @@ mod mailbox;
 mod on_demand;
 mod records;
 mod refill;
+mod storage;
 mod streams;
 mod values;
 mod view;
@@ -43,6 +46,9 @@ mod _native {
 
     #[pymodule_export]
     use crate::{keys::convert_keys, on_demand::evaluate};
+
+    #[pymodule_export]
+    use crate::{catalog::Catalog, erasure::Erasure, frame::normalized_name, storage::s3_options};
 
     #[pymodule_export]
     const SMALL_FRAME_ROWS_MAX: usize = stoa_load::FRAME_ROWS_DIRECT_MAX;

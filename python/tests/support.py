@@ -44,6 +44,11 @@ def frozen(client: stoa.LocalClient) -> Iterator[Callable[[], None]]:
         os.kill(process, signal.SIGCONT)
 
 
+def another(client: stoa.Client) -> stoa.Client:
+    """A second connection, for changes that the first must find out about by itself."""
+    return stoa.connect(client.seeds, certs=client.certs)
+
+
 def variables(client: stoa.Client) -> dict[str, str]:
     return os.environ | {"STOA_SEEDS": ",".join(client.seeds), "STOA_CERTS": client.certs}
 

@@ -209,3 +209,21 @@ def test_s3_without_credentials_is_refused_before_any_request(monkeypatch):
         monkeypatch.delenv(name)
     with pytest.raises(stoa.InvalidInput, match="AWS_ACCESS_KEY_ID"):
         _ = Storage("s3://bucket/path").options
+
+
+def test_a_trailing_newline_is_not_part_of_an_s3_secret(monkeypatch):
+    for name in [name for name in os.environ if name.startswith("AWS_")]:
+        monkeypatch.delenv(name)
+    secrets = {"AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "secret", "AWS_SESSION_TOKEN": "token"}
+    for name, value in secrets.items():
+        monkeypatch.setenv(name, value + "\n")
+    assert secrets.items() <= Storage("s3://bucket/path").options.items()
+
+
+@pytest.mark.full
+def test_s3_accepts_secrets_with_a_trailing_newline(s3, monkeypatch):
+    for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
+        monkeypatch.setenv(name, os.environ[name] + "\n")
+    storage = Storage(s3.url("newline"))
+    storage.write("file", b"data")
+    assert storage.read("file") == b"data"

@@ -94,6 +94,7 @@ def test_mistakes_are_told_with_their_place(client: stoa.Client) -> None:
         (stoa.Entity("e", keys={"id": "Int65"}), "<Entity e>.*Int65"),
         (stoa.Entity("e", keys={"id": int}), "stoa.types"),
         ("kind: projekt", "<text>.*projekt"),
+        (["{kind: project, name: twice}"] * 2, "<text>: project twice is already defined in <text>"),
         ("missing.yaml", "missing.yaml"),
         ([], "no definitions"),
     ]:
@@ -126,3 +127,18 @@ def test_a_source_is_planned_applied_and_dropped_like_other_definitions(client: 
         client.apply(replace(source, topic="no blanks"))
     client.drop("source", source.full_name)
     assert client.names("source") == []
+
+
+def test_definitions_do_not_need_the_binary(client: stoa.Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(subprocess, "Popen")
+    project, entity = stoa.Project("native"), stoa.Entity("native", keys={"id": "Int64"})
+    groups = [stoa.FeatureGroup(n, project=project, entity=entity, features=[stoa.Feature("x", "Int8")]) for n in "abc"]
+    first = client.apply(project, entity, groups)
+    again = client.apply(project, entity, groups)
+    assert (first.defined, again.defined, again.unchanged) == (5, 0, 5) and again.version >= first.version
+    client.drop("group", "native/c@1")
+    assert [change.action for change in client.plan(project, groups[0], delete=True)] == ["delete"]
+    assert client.apply(project, groups[0], delete=True).deleted == 1
+    with pytest.raises(stoa.NotFound) as raised:
+        client.apply(replace(groups[0], project="missing"))
+    assert raised.value.code == "NotFound"

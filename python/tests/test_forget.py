@@ -181,6 +181,21 @@ def test_a_restore_does_not_bring_erased_rows_back(cluster, here):
     assert [one["backup"] for one in receipt.remaining["backups"]] == [1]
     command(cluster, "restore", "backups", "--merge")
     assert keys_in(group, "member_id") == [2]
+    # The recreated feature group starts without rows or tombstones, so only the erasure list keeps member 1 out.
+    cluster.drop("group", group.name)
+    command(cluster, "restore", "backups", "--merge")
+    assert keys_in(cluster.group(group.name), "member_id") == [2]
+
+
+def test_encrypted_backups_are_listed_with_the_key_from_the_environment(cluster, here, monkeypatch):
+    cluster.apply(stoa.Project("bank"))
+    define(cluster, "savers", Entity("saver", keys={"saver": "Int64"}), project="bank")
+    (here / "key").write_text("k" * 64)
+    command(cluster, "backup", "backups", "--project=bank", "--key-file=key")
+    with pytest.raises(stoa.IncompleteErasure, match="backups were not listed"):
+        cluster.forget("saver", saver=1, backups="backups")
+    monkeypatch.setenv("STOA_BACKUP_KEY_FILE", "key")
+    assert cluster.forget("saver", saver=1, backups="backups").remaining["backups"][0]["started"]
 
 
 @pytest.mark.full
@@ -276,6 +291,46 @@ def test_the_table_of_a_dropped_group_of_another_entity_needs_a_decision(cluster
     assert [one["location"] for one in receipt.remaining["training_sets"]] == [str(labels.parent)]
     cluster.forget("payer", code=7, include="part")
     assert len(all_rows(Table(Storage(history / "p/part_v1")))) == 0
+
+
+def test_python_erases_in_process_and_gets_the_receipt_of_the_command(cluster, history, here, monkeypatch):
+    group = define(cluster, "calls", Entity("caller", keys={"caller": "Int64"}), history=True)
+    write(group, ago(days=1), caller=[1, 2, 3, 4])
+    archive(cluster, history)
+    stop_archiving(cluster)
+    printed = json.loads(command(cluster, "forget", "caller", "caller=1", "--yes", "--json"))
+    (here / "keys.csv").write_text("Caller\n2\n")
+    with monkeypatch.context() as patch:
+        patch.delattr(subprocess, "Popen")
+        assert cluster.forget("caller", caller=3, dry_run=True).groups == {group.name: 0}
+        with pytest.raises(stoa.InvalidInput, match="cannot write a receipt"):
+            cluster.forget("caller", caller=4, receipt="missing/receipt.json")
+        cluster.forget("caller", "keys.csv", receipt="receipt.json")
+    saved = json.loads((here / "receipt.json").read_text())
+    for receipt in (printed, saved):
+        assert " ".join(receipt) == "cluster entity erased_at key_hashes groups history remaining problems"
+        assert receipt["groups"] == [{"group": group.name, "rows": 1}]
+        assert [one["group"] for one in receipt["history"]] == [group.name]
+    archived = all_rows(Table(Storage(history / "p/calls_v1")))["caller"].to_pylist()
+    assert keys_in(group, "caller") == sorted(set(archived)) == [3, 4]
+
+
+def test_a_crash_of_the_history_job_is_a_problem_and_ctrl_c_is_not(cluster, monkeypatch):
+    group = define(cluster, "votes", Entity("voter", keys={"voter": "Int64"}))
+    write(group, ago(days=1), voter=[1])
+    errors = [RuntimeError("crash"), KeyboardInterrupt()]
+
+    def run_job(*_):
+        yield {"problem": "first"}
+        raise errors.pop(0)
+
+    monkeypatch.setattr("stoa.offline._forget.run_job", run_job)
+    with pytest.raises(stoa.IncompleteErasure) as raised:
+        cluster.forget("voter", voter=1, history="history")
+    assert raised.value.receipt.problems == ["first", "history was not erased: RuntimeError: crash"]
+    assert raised.value.receipt.groups == {group.name: 1}
+    with pytest.raises(KeyboardInterrupt):
+        cluster.forget("voter", voter=1, history="history")
 
 
 def test_a_local_cluster_erases_its_tables_when_no_group_has_history_any_more(request):

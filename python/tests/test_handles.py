@@ -8,12 +8,13 @@ from typing import Any
 import pytest
 
 import stoa
-from support import Define
+from support import Define, another
 
 
 def drop(client: stoa.Client, group: stoa.Group, view: stoa.View) -> None:
-    client.drop("view", view.name)
-    client.drop("group", group.name)
+    with another(client) as other:
+        other.drop("view", view.name)
+        other.drop("group", group.name)
 
 
 def recreate(
@@ -25,7 +26,8 @@ def recreate(
     columns = [stoa.Feature(*feature) for feature in features.items()]
     group = stoa.FeatureGroup(name, project="p", entity=entity, features=columns)
     view = stoa.FeatureView(f"{name}_view", project="p", entities=[entity], features=[group])
-    client.apply(entity, group, view)
+    with another(client) as other:
+        other.apply(entity, group, view)
     client.group(group).write(rows)
     return client.view(view)
 

@@ -145,3 +145,7 @@ def test_a_cluster_that_cannot_be_had_says_why(here: Path) -> None:
         stoa.local(here)
     with pytest.raises(stoa.InvalidInput, match="no cluster specified"):
         stoa.connect()
+
+
+def test_a_local_client_knows_its_console(client: stoa.LocalClient) -> None:
+    assert f"The console is at {client.console} " in (client.directory / "dev.log").read_text()

@@ -17,7 +17,7 @@ import pyarrow.parquet as pq
 import pytest
 
 import stoa
-from support import command, variables
+from support import another, command, variables
 
 NOON = datetime(2024, 3, 2, 12, tzinfo=timezone.utc)
 
@@ -125,7 +125,8 @@ def test_an_open_group_writes_by_the_current_definition(client):
 
     def apply(**features):
         columns = [stoa.Feature(*feature) for feature in features.items()]
-        client.apply(entity, stoa.FeatureGroup("evolving", project="p", entity=entity, features=columns))
+        with another(client) as other:
+            other.apply(entity, stoa.FeatureGroup("evolving", project="p", entity=entity, features=columns))
 
     def write(**values):
         group.write({"id": [1]} | {name: [value] for name, value in values.items()})
@@ -214,3 +215,11 @@ stoa.connect().group(sys.argv[1]).write({"id": rows, "x": rows}, progress=interr
 def test_a_process_can_exit_in_the_middle_of_a_write(client, define):
     group, _ = define({"x": "Int64"})
     assert subprocess.run([sys.executable, "-c", INTERRUPTED, group.name], env=variables(client)).returncode == 7
+
+
+def test_a_run_of_separators_in_a_column_name_counts_as_one(define):
+    group, view = define({"total_spend": "Int8"}, {"customer_id": "Int64"})
+    Path("rows.csv").write_text("customer - id,Total  Spend\n1,10\n")
+    group.write("rows.csv")
+    group.write({"customer - id": [2], "total__spend": [20]})
+    assert view.get({"\ufeffcustomer - id": [1, 2]}).to_dict() == {"total_spend": [10, 20]}

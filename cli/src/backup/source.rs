@@ -24,7 +24,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 pub struct Access {
     /// File with the encryption key, for example from `openssl rand -hex 32`.
     #[arg(long, env = "STOA_BACKUP_KEY_FILE", value_name = "FILE")]
-    key_file: Option<PathBuf>,
+    pub key_file: Option<PathBuf>,
     /// Print JSON.
     #[arg(long)]
     pub json: bool,

@@ -1,11 +1,10 @@
 //! `--bad-rows`: every invalid row of a load, as JSON Lines.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use anyhow::{Context, ensure};
 use serde_json::json;
 use stoa_load::BadRow;
 
@@ -26,13 +25,7 @@ struct State {
 impl BadRowsFile {
     /// Creates or truncates the file, unless it would be read as one of the `inputs`.
     pub fn create(path: &Path, rows_max: Option<usize>, inputs: &[PathBuf]) -> anyhow::Result<Self> {
-        let failed = || format!("cannot create {}", path.display());
-        let directory = std::path::absolute(path).with_context(failed)?.parent().map(fs::canonicalize);
-        let target = fs::canonicalize(path).ok().or(directory.and_then(Result::ok)).unwrap_or_default();
-        let is_input =
-            inputs.iter().filter_map(|input| fs::canonicalize(input).ok()).any(|input| target.starts_with(input));
-        ensure!(!is_input, "--bad-rows {} is part of the input; choose another path", path.display());
-        let writer = Ok(BufWriter::new(File::create(path).with_context(failed)?));
+        let writer = Ok(BufWriter::new(super::output::create("--bad-rows", path, inputs)?));
         Ok(Self {
             path: path.to_owned(),
             state: Mutex::new(State { input: String::new(), room: rows_max.unwrap_or(usize::MAX), writer }),

@@ -130,12 +130,13 @@ async fn write_directly<T: Transport>(
                 report.rows_older += older.len() as u64;
                 report.fates.add(&judge.fates(&batch, &older));
             }
-            Err(error) => failed = failed.or(Some((partition, sequence, error.to_string()))),
+            Err(error) => failed = failed.or(Some((partition, sequence, error))),
         }
     }
     if let Some((partition, sequence, error)) = failed {
+        progress.write_failed(&error);
         let sequence = if group.definition().has_aggregates() { NO_SESSION } else { sequence };
-        return Err(LoadFailure::Write { partition, sequence, error, report: Box::new(report) });
+        return Err(LoadFailure::Write { partition, sequence, error: error.to_string(), report: Box::new(report) });
     }
     report.fates.correct(&judge.kept_out().await);
     progress.acknowledged(report.rows_acknowledged, Some(report.rows_read));
@@ -192,6 +193,10 @@ impl Progress for Repeated {
 
     fn waiting_for_history(&self) {
         self.0.waiting_for_history();
+    }
+
+    fn write_failed(&self, error: &WriteError) {
+        self.0.write_failed(error);
     }
 
     fn is_cancelled(&self) -> bool {

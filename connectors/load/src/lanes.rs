@@ -168,7 +168,12 @@ impl Told {
         let Step { ready: ReadyBatch { partition, sequence, lines, batch }, before } = step;
         self.sums().bytes += batch.bytes().len() as u64;
         let older = match outcome {
-            Err(error) => return self.fail(partition, error.to_string()),
+            Err(error) => {
+                if !self.has_failed() {
+                    self.progress.write_failed(&error);
+                }
+                return self.fail(partition, error.to_string());
+            }
             // Behind a batch that has failed none counts, whatever became of one that was sent ahead.
             Ok(_) if self.has_failed() && sequence != self.next_of(partition) => return,
             Ok(answer) => answer.older,

@@ -129,6 +129,8 @@ pub trait Progress: Send + Sync + 'static {
     fn bad_rows(&self, _rows: &[BadRow]) {}
     /// Called repeatedly while the load waits for history to be archived.
     fn waiting_for_history(&self) {}
+    /// Receives the error that [`LoadFailure::Write`] has as text, if the batch was sent.
+    fn write_failed(&self, _error: &WriteError) {}
     /// Return true after dropping a load, to stop the thread that checks its input.
     fn is_cancelled(&self) -> bool {
         false

@@ -8,7 +8,31 @@ use anyhow::{Context, bail};
 use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::catalog::Definition;
 
-use super::parse::load_definitions;
+use super::parse::{load_definitions, parse_definitions};
+
+/// Where definitions come from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Input {
+    /// A YAML file, a Python file or a directory.
+    Path(PathBuf),
+    /// YAML in memory.
+    Text {
+        /// Its name in messages. It need not be unique.
+        name: String,
+        /// The documents.
+        yaml: String,
+    },
+}
+
+impl Input {
+    fn name(&self) -> String {
+        match self {
+            Self::Path(path) => path.display().to_string(),
+            Self::Text { name, .. } => name.clone(),
+        }
+    }
+}
 
 /// The definitions of files, and of all .yaml and .yml files in directories and below them; each behind what it refers to. Names that
 /// begin with a dot are passed over.
@@ -16,27 +40,42 @@ use super::parse::load_definitions;
 /// # Errors
 /// All that is wrong with them.
 pub fn load_files(paths: &[PathBuf]) -> anyhow::Result<Vec<Definition>> {
+    let python = std::env::var_os("STOA_PYTHON").unwrap_or_else(|| "python3".into());
+    load_inputs(paths.iter().cloned().map(Input::Path).collect(), &|| Command::new(&python))
+}
+
+/// Like [`load_files`], for paths and texts. `python` returns the interpreter that runs .py files.
+pub fn load_inputs(inputs: Vec<Input>, python: &dyn Fn() -> Command) -> anyhow::Result<Vec<Definition>> {
     let mut files = Vec::new();
-    for path in paths {
+    for input in inputs {
+        let Input::Path(path) = input else {
+            files.push(input);
+            continue;
+        };
         let before = files.len();
-        find(path, true, &mut files)?;
+        find(&path, true, &mut files)?;
         if files.len() == before {
             bail!("{} has no .yaml file", path.display());
         }
     }
     let (mut definitions, mut wrong) = (Vec::new(), Vec::new());
-    let mut given: BTreeMap<DefinitionId, &Path> = BTreeMap::new();
-    for file in &files {
-        let found = match file.extension().is_some_and(|end| end == "py") {
-            true => super::parse_definitions(&format!("{} as YAML", file.display()), &run_python(file)?),
-            false => load_definitions(file),
+    let mut given: BTreeMap<DefinitionId, usize> = BTreeMap::new();
+    for (at, file) in files.iter().enumerate() {
+        let found = match file {
+            Input::Path(path) if path.extension().is_some_and(|end| end == "py") => {
+                parse_definitions(&format!("{} as YAML", path.display()), &run_python(python(), path)?)
+            }
+            Input::Path(path) => load_definitions(path),
+            Input::Text { name, yaml } => parse_definitions(name, yaml),
         };
+        // A file may be reached twice, by its name and through its directory.
+        let is_same = |other: usize| other == at || (matches!(file, Input::Path(_)) && files[other] == *file);
         match found {
             Err(errors) => wrong.push(errors.to_string()),
             Ok(found) => {
                 for definition in found {
-                    if let Some(first) = given.insert(definition.id(), file).filter(|first| first != file) {
-                        let (file, first) = (file.display(), first.display());
+                    if let Some(first) = given.insert(definition.id(), at).filter(|first| !is_same(*first)) {
+                        let (file, first) = (file.name(), files[first].name());
                         wrong
                             .push(format!("{file}: {} is already defined in {first}; define it once", definition.id()));
                     }
@@ -52,9 +91,8 @@ pub fn load_files(paths: &[PathBuf]) -> anyhow::Result<Vec<Definition>> {
 }
 
 /// The YAML of definitions in Python. Such a file is a program, so it is run when it is named, and never for lying in a directory.
-fn run_python(file: &Path) -> anyhow::Result<String> {
-    let python = std::env::var_os("STOA_PYTHON").unwrap_or_else(|| "python3".into());
-    let ran = Command::new(&python)
+fn run_python(mut python: Command, file: &Path) -> anyhow::Result<String> {
+    let ran = python
         .args(["-m", "stoa.definitions"])
         .arg(Path::new(".").join(file))
         .env("PYTHONIOENCODING", "utf-8")
@@ -63,7 +101,7 @@ fn run_python(file: &Path) -> anyhow::Result<String> {
         format!(
             "running {} with {}; set STOA_PYTHON to a Python interpreter that has the stoa package",
             file.display(),
-            python.display()
+            python.get_program().display()
         )
     };
     let ran = ran.with_context(doing)?;
@@ -91,12 +129,12 @@ fn rank(definition: &Definition) -> u8 {
     }
 }
 
-fn find(path: &Path, is_named: bool, files: &mut Vec<PathBuf>) -> anyhow::Result<()> {
+fn find(path: &Path, is_named: bool, files: &mut Vec<Input>) -> anyhow::Result<()> {
     if !path.is_dir() {
         let is_yaml = path.extension().is_some_and(|end| end == "yaml" || end == "yml");
         // One that is named is what it is said to be.
         if is_named || is_yaml {
-            files.push(path.to_owned());
+            files.push(Input::Path(path.to_owned()));
         }
         return Ok(());
     }

@@ -9,7 +9,9 @@
 
 mod about;
 mod aggregates;
+mod apply;
 mod changes;
+mod confirm;
 mod error;
 mod fields;
 mod files;
@@ -23,10 +25,12 @@ mod sources;
 mod tests;
 mod views;
 
+pub use apply::{Applied, Planned, apply, plan};
 pub use changes::{Change, Changes, Delete};
+pub use confirm::{UnconfirmedCluster, confirm_clusters, confirm_nodes};
 pub use error::{DefinitionError, DefinitionErrors};
 pub use files::in_order;
-pub use files::load_files;
+pub use files::{Input, load_files, load_inputs};
 pub use parse::{DEFINITIONS_BYTES_MAX, DOCUMENTS_MAX, load_definitions, parse_definitions};
 pub use sources::parse_start;
 pub use stoa_catalog::{write_aggregate, write_definition, write_documents};

@@ -2,31 +2,27 @@
 
 import json
 import os
-import re
-import tempfile
-import textwrap
-import warnings
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from operator import methodcaller
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
-from . import _erasure, _native, _program
+from . import _catalog, _erasure, _native, _program
+from ._catalog import Definitions
 from ._group import Group
 from ._link import Link
 from ._progress import Progress
-from ._reports import Applied, Change, Plan, Receipt
+from ._reports import Applied, Plan, Receipt
 from ._settings import DEV_DIRECTORY, Settings, of_dev
 from ._view import View
-from .definitions import Definition, FeatureGroup, FeatureView, to_yaml
+from .definitions import FeatureGroup, FeatureView
 from .errors import InvalidInput
 
 if TYPE_CHECKING:
     from .offline._named import SavedTrainingSet
     from .offline._training_set import TrainingSet
 
-Definitions = str | os.PathLike[str] | Definition
 Self = TypeVar("Self", bound="Client")
 
 
@@ -101,14 +97,11 @@ class Client:
         In the projects that `definitions` define, `delete` removes the feature groups, grants, views and sources
         that they omit.
         """
-        done = self._define(["apply", *["--delete"] * delete], definitions)
-        unconfirmed = tuple(one["cluster"] for one in done["unconfirmed_clusters"] or ())
-        return Applied(done["defined"], done["unchanged"], done["deleted"], done["version"], unconfirmed)
+        return _catalog.apply(self._link, definitions, delete=delete)
 
     def plan(self, *definitions: Definitions | Iterable[Definitions], delete: bool = False) -> Plan:
         """Returns the changes that `apply` would make."""
-        changes = self._define(["plan", *["--delete"] * delete], definitions)
-        return Plan(Change(one["action"], one["name"], one.get("before"), one.get("after")) for one in changes)
+        return _catalog.plan(self._link, definitions, delete=delete)
 
     def names(self, kind: Literal["project", "entity", "group", "view", "source"]) -> list[str]:
         """Lists the catalog objects of one kind that this client is allowed to see."""
@@ -116,7 +109,7 @@ class Client:
 
     def drop(self, kind: Literal["group", "view", "source"], name: str) -> None:
         """Drops a view, a source, or a feature group and its rows. Fails while anything still uses it."""
-        self._run(["drop", kind, "--", name], {})
+        _catalog.drop(self._link, kind, name)
 
     def forget(
         self,
@@ -140,7 +133,7 @@ class Client:
         something was out of reach; repeating the call is safe.
         """
         lists = {"include": include, "exclude": exclude, "history": history or self._idle_history()}
-        lists |= {"backups": backups, "exclude-history": exclude_history}
+        lists |= {"backups": backups, "exclude_history": exclude_history}
         return _erasure.forget(self._link, entity, _erasure.keys_of(people, keys), lists, receipt, dry_run)
 
     def lift_erasure(
@@ -196,26 +189,6 @@ class Client:
         who = "with API key" if settings.api_key else "with a token" if settings.token else f"as {settings.principal}"
         return f"<stoa.Client of {', '.join(self.seeds)} {who}{', closed' if self._link.is_closed else ''}>"
 
-    def _define(self, command: list[str], definitions: Iterable[Definitions | Iterable[Definitions]]) -> Any:
-        files, names = [], {}
-        with tempfile.TemporaryDirectory(prefix="stoa-") as directory:
-            for place, source in enumerate(_flatten(definitions)):
-                file = Path(directory, f"{place}.yaml")
-                if isinstance(source, Definition):
-                    file.write_text(to_yaml(source), encoding="utf-8")
-                    names[str(file)] = f"<{type(source).__name__} {source.full_name}>"
-                elif isinstance(source, str) and ("\n" in source or ":" in source) and not os.path.exists(source):
-                    file.write_text(textwrap.dedent(source), encoding="utf-8")
-                    names[str(file)] = "<text>"
-                elif source:
-                    file = Path(source).expanduser()
-                else:
-                    continue
-                files.append(str(file))
-            if not files:
-                raise InvalidInput("no definitions specified")
-            return json.loads(self._run([*command, "--json", "--", *files], names))
-
     def _idle_history(self) -> _erasure.Paths:
         """Destinations with history tables that this client knows of, and the cluster no longer does."""
         return ()
@@ -225,20 +198,8 @@ class Client:
         ended = _program.run(self._link.settings, arguments)
         if ended.status:
             raise ended.error(names)
-        for message in re.findall(r"warning: (`stoa forget` .*|cluster \w+ has not confirmed .*)", ended.said):
-            warnings.warn(message, stacklevel=4)
         return ended.output
 
 
 def _open_group(name: str, connection: _native.Connection) -> _native.Group:
     return connection.for_project_or_mirror(name).group(name)
-
-
-def _flatten(definitions: Iterable[Definitions | Iterable[Definitions]]) -> Iterator[Definitions]:
-    for source in definitions:
-        if isinstance(source, str | os.PathLike | Definition):
-            yield source
-        elif isinstance(source, Iterable) and not isinstance(source, Mapping | bytes):
-            yield from _flatten(source)
-        else:
-            raise InvalidInput(f"expected a definition, YAML string or path, got {type(source).__name__}")

@@ -1,21 +1,21 @@
-"""`Client.forget`, which runs `stoa forget`."""
+"""`Client.forget` and `Client.lift_erasure`."""
 
 import json
 import os
-import tempfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
-from . import _program
-from ._keys import key_lists, loose_name
+from . import _native
+from ._keys import key_lists
 from ._link import Link
+from ._native import normalized_name
 from ._reports import Receipt
-from .errors import IncompleteErasure, InvalidInput, Unavailable
+from .errors import IncompleteErasure, InvalidInput, Unavailable, _in_python_terms
 
 Paths = str | os.PathLike[str] | Sequence[str | os.PathLike[str]]
-
-_INCOMPLETE = 3
 
 
 def forget(
@@ -27,16 +27,11 @@ def forget(
     dry_run: bool,
 ) -> Receipt:
     """`lists` has the repeatable options by name."""
-    options = [option for name, values in lists.items() for option in _options(name, values)]
-    with tempfile.TemporaryDirectory(prefix="stoa-") as directory:
-        options += [
-            "--dry-run" if dry_run else "--yes",
-            f"--receipt={Path(receipt or f'{directory}/receipt').expanduser()}",
-        ]
-        source = _keys_option(link, entity, keys, directory, _options("exclude", lists["exclude"]))
-        found = _run(link, entity, [*options, source])
-    if dry_run:
-        return Receipt(entity, None, [], dict.fromkeys(found["groups"], 0), [], {}, [])
+    with _keyword_hints():
+        erasure = _prepare(link, entity, keys, lists)
+        if dry_run:
+            return Receipt(entity, None, [], dict.fromkeys(erasure.groups(), 0), [], {}, [])
+        found = json.loads(erasure.run(partial(_erase_history, link), Path(receipt).expanduser() if receipt else None))
     link.note_write()
     done = Receipt(
         entity,
@@ -55,13 +50,11 @@ def forget(
 
 
 def lift(link: Link, entity: str, keys: Any, include: Paths, exclude: Paths) -> int:
-    excluded = _options("exclude", exclude)
-    with tempfile.TemporaryDirectory(prefix="stoa-") as directory:
-        source = _keys_option(link, entity, keys, directory, excluded)
-        found = _run(link, entity, ["--lift", "--yes", *_options("include", include), *excluded, source])
-    if problems := found.get("problems"):
+    with _keyword_hints():
+        lifted, problems = _prepare(link, entity, keys, {"include": include, "exclude": exclude}).lift()
+    if problems:
         raise Unavailable("the erasure was not lifted everywhere:\n  " + "\n  ".join(problems))
-    return int(found["lifted"])
+    return lifted
 
 
 def keys_of(people: Any, keys: Mapping[str, Any]) -> Any:
@@ -70,33 +63,43 @@ def keys_of(people: Any, keys: Mapping[str, Any]) -> Any:
     return keys or people
 
 
-def _keys_option(link: Link, entity: str, keys: Any, directory: str, excluded: list[str]) -> str:
-    """Keys go through a private file, because other users can read a program's arguments."""
+def _prepare(link: Link, entity: str, keys: Any, lists: Mapping[str, Paths]) -> _native.Erasure:
+    options = {name: _strings(values) for name, values in lists.items()}
+    key_file = os.getenv("STOA_BACKUP_KEY_FILE")
+    erasure = _native.Erasure(link.connection(), entity, {**options, "backup_key_file": key_file})
     if isinstance(keys, str | os.PathLike):
-        return f"--from={Path(keys).expanduser()}"
-    import pyarrow as pa
-    import pyarrow.parquet as pq
+        erasure.read_file(Path(keys).expanduser())
+    else:
+        erasure.read_batch(_to_batch(entity, keys, dict(erasure.key_columns())))
+    return erasure
 
+
+def _to_batch(entity: str, keys: Any, types: Mapping[str, str]) -> Any:
     from ._frames import to_record_batch
 
-    types = {one["name"]: one["type"] for one in _run(link, entity, ["--dry-run", *excluded])["key_columns"]}
     # Ignoring a column would erase more than the caller asked for.
-    if isinstance(keys, Mapping) and (unknown := {*map(loose_name, keys)} - {*map(loose_name, types)}):
+    if isinstance(keys, Mapping) and (unknown := {*map(normalized_name, keys)} - {*map(normalized_name, types)}):
         raise InvalidInput(f"{entity} has no key column {min(unknown)}; its key columns are {', '.join(types)}")
-    # Times are converted with the file, like those of a write.
+    # Times are converted by the loader, like those of a write.
     columns = key_lists(keys, dict.fromkeys(types, ""))
-    batch = to_record_batch(dict(zip(types, columns, strict=True)), types, {}, types)
-    pq.write_table(pa.Table.from_batches([batch]), f"{directory}/keys.parquet")
-    return f"--from={directory}/keys.parquet"
+    return to_record_batch(dict(zip(types, columns, strict=True)), types, {}, types)
 
 
-def _run(link: Link, entity: str, options: list[str]) -> Any:
-    link.here()
-    ended = _program.run(link.settings, ["forget", "--json", *options, "--", entity])
-    if ended.status not in (0, _INCOMPLETE):
-        raise ended.error({option[7:]: "the keys" for option in options if option.endswith("/keys.parquet")})
-    return json.loads(ended.output)
+def _erase_history(link: Link, job: str) -> Iterator[str]:
+    """Called only if the cluster has history, so other erasures do not need the offline dependencies."""
+    from .offline._forget import run_job
+
+    return map(json.dumps, run_job(link, json.loads(job)))
 
 
-def _options(name: str, values: Paths) -> list[str]:
-    return [f"--{name}={os.fspath(one)}" for one in ([values] if isinstance(values, str | os.PathLike) else values)]
+@contextmanager
+def _keyword_hints() -> Iterator[None]:
+    try:
+        yield
+    except InvalidInput as error:
+        error.args = (_in_python_terms(str(error), {}),)
+        raise
+
+
+def _strings(values: Paths) -> list[str]:
+    return [os.fspath(one) for one in ([values] if isinstance(values, str | os.PathLike) else values)]

@@ -13,7 +13,8 @@ import pyarrow as pa
 
 from ._encodings import plain_array
 from ._json import to_json
-from ._keys import check_aligned, is_a, is_integer, loose_name
+from ._keys import check_aligned, is_a, is_integer
+from ._native import normalized_name
 from .errors import InvalidInput
 
 # Unlike a String feature, it takes integers.
@@ -26,13 +27,13 @@ def to_record_batch(
     """`types` has all names that the group knows, and `keys` those of its key columns."""
     types = {**types, **{name: _STRING_KEY for name in keys if types[name] == "String"}}
     loose: dict[str, str] = {}
-    mapped = {loose_name(name): to for name, to in renamed.items()}
+    mapped = {normalized_name(name): to for name, to in renamed.items()}
 
     def kind_of(name: str) -> str | None:
-        to = (renamed.get(name) or mapped.get(loose_name(name), name)) if renamed else name
+        to = (renamed.get(name) or mapped.get(normalized_name(name), name)) if renamed else name
         if to not in types and not loose:
-            loose.update({loose_name(known): kind for known, kind in types.items()})
-        return types.get(to) or loose.get(loose_name(to))
+            loose.update({normalized_name(known): kind for known, kind in types.items()})
+        return types.get(to) or loose.get(normalized_name(to))
 
     columns = {}
     for name, values in _columns(frame, kind_of):

@@ -1,6 +1,5 @@
 """Keys in the forms that people have them in, as one list for each key column."""
 
-import re
 import sys
 import uuid
 from collections.abc import Collection, Iterable, Mapping
@@ -9,6 +8,7 @@ from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 from typing import Any
 
+from ._native import normalized_name
 from .errors import InvalidInput
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
@@ -45,11 +45,6 @@ def simple_keys(values: list[Any], kind: str) -> list[Any]:
     return [_simple(value, kind) for value in values]
 
 
-def loose_name(name: object) -> str:
-    """What remains of a column name when case and separators are ignored."""
-    return re.sub(r"[\s_-]+", "_", str(name).lower()).strip("_")
-
-
 def check_aligned(columns: Iterable[Any]) -> None:
     """Columns are paired by position, where pandas would pair them by index."""
     indexes = [index for index in map(index_of, columns) if index is not None]
@@ -82,7 +77,7 @@ def microseconds(time: datetime) -> int:
 
 def _find(name: str, columns: Iterable[Any], wanted: Collection[str]) -> Any:
     """The column that a write would take for `name`, if none has exactly that name."""
-    alike = [column for column in columns if column not in wanted and loose_name(column) == loose_name(name)]
+    alike = [column for column in columns if column not in wanted and normalized_name(column) == normalized_name(name)]
     if len(alike) != 1:
         raise InvalidInput(f"the keys have no column {name}; got {list(columns)}, expected {list(wanted)}")
     return alike[0]

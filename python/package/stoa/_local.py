@@ -2,8 +2,8 @@
 
 import atexit
 import fcntl
+import json
 import os
-import re
 import shutil
 import signal
 import subprocess
@@ -24,6 +24,7 @@ from .errors import InvalidInput, StoaError, Unavailable
 HISTORY_DIRECTORY = "stoa-history"
 
 _LOG = "dev.log"
+_READY = "dev-ready.json"
 _ARCHIVER_LOG = "archive.log"
 _ARCHIVER_LOCK = "archive.lock"
 # Longer than `stoa dev` itself waits for its nodes, so that its own words are heard.
@@ -61,7 +62,7 @@ def local(
 
 
 class LocalClient(Client):
-    """A client of the cluster in `directory`. `console` is the console URL, if the cluster was started from Python."""
+    """A client of the cluster in `directory`. `console` is the console URL, if it is known."""
 
     def __init__(self, directory: Path) -> None:
         settings = of_dev(directory)
@@ -70,10 +71,8 @@ class LocalClient(Client):
         super().__init__(settings)
         self.directory = directory
         self.console: str | None = None
-        log = directory / _LOG
-        # An older log is of an earlier run.
-        if log.exists() and log.stat().st_mtime >= (directory / "lock").stat().st_mtime:
-            self.console = next(iter(re.findall(r"console is at (\S+)", log.read_text(errors="replace"))), None)
+        with suppress(FileNotFoundError):
+            self.console = json.loads((directory / _READY).read_bytes())["console"]
 
     def stop(self) -> None:
         """Stops the cluster, even if another process started it. Its data is kept."""
@@ -98,12 +97,13 @@ class LocalClient(Client):
 def _start(place: Path, *, keep: bool, fresh: bool) -> None:
     tie = [] if keep else [sys.executable, "-IS", str(Path(__file__).with_name("_tied.py")), str(os.getpid())]
     command = [*tie, str(PROGRAM), "dev", f"--dir={place}", *["--fresh"] * fresh]
-    log = place / _LOG
+    log, ready = place / _LOG, place / _READY
+    ready.unlink(missing_ok=True)
     started: Future[subprocess.Popen[bytes]] = Future()
     threading.Thread(target=_parent, args=(command, log, started), name="stoa dev", daemon=True).start()
     process = started.result()
     try:
-        _wait(lambda: process.poll() is not None or b"run here" in log.read_bytes(), f"cluster not ready (see {log})")
+        _wait(lambda: process.poll() is not None or ready.exists(), f"cluster not ready (see {log})")
         if process.returncode is not None:
             raise StoaError(f"the cluster in {place} did not start: {log.read_text(errors='replace').strip()}")
     except BaseException:

@@ -1,9 +1,11 @@
 """How far a load has come."""
 
-import re
+import json
+import os
 import sys
 import time
 from collections.abc import Callable
+from typing import IO
 
 Progress = bool | Callable[[str, int, int], object]
 
@@ -23,10 +25,14 @@ class Meter:
         self._drawn = 0
         self.is_cancelled = False
 
-    def watch(self, said: str) -> None:
-        """Reads the progress bar of `stoa load`."""
-        bars = re.findall(r"(checking|loading|waiting for history) \D*(\d+)/([1-9]\d*) rows", said.replace(",", ""))
-        self.show((bars[-1][0], int(bars[-1][1]), int(bars[-1][2])) if bars else None)
+    def follow(self, file: IO[bytes]) -> None:
+        """Shows the new lines of `stoa load --progress-file`. An incomplete line is left for the next call."""
+        self.show(None)  # A load without progress can be cancelled too.
+        while (line := file.readline()).endswith(b"\n"):
+            event = json.loads(line)
+            if total := event["total"] or event["rows"]:
+                self.show((event["phase"], event["rows"], total))
+        file.seek(-len(line), os.SEEK_CUR)
 
     def show(self, progress: tuple[str, int, int] | None) -> None:
         if self.is_cancelled:

@@ -6,7 +6,7 @@ import tempfile
 from collections.abc import Callable, Mapping, Sized
 from dataclasses import fields
 from datetime import datetime
-from functools import cache
+from functools import cache, partial
 from itertools import islice
 from pathlib import Path
 from typing import Any, Literal, TypedDict
@@ -17,7 +17,7 @@ from ._progress import Meter
 from ._reports import BadRow, WriteReport, describe_bad_rows
 from ._settings import Settings
 from .definitions import Unit
-from .errors import BadRows, InvalidInput, Unavailable, _from_message
+from .errors import BadRows, InvalidInput, Unavailable, _from_message, _in_python_terms
 
 # The exit status of a load whose rows no read shows; its report says why.
 _NOTHING_READABLE = 4
@@ -91,14 +91,16 @@ def report_of(outcome: tuple[dict[str, Any], tuple[str, bool] | None], options: 
             listed.writelines(json.dumps({"line": bad.row, "reason": bad.reason}) + "\n" for bad in report.bad)
     if not failure:
         return report
-    message, is_input = _program.in_python_terms(failure[0], {"the file": "the frame"}), failure[1]
+    message, is_input = _in_python_terms(failure[0], {"the file": "the frame"}), failure[1]
     if is_input and report.bad:
         raise _bad_rows(message, report)
     raise InvalidInput(message) if is_input else _from_message(message, Unavailable)
 
 
 def load_file(settings: Settings, group: str, file: Path, options: WriteOptions, meter: Meter) -> WriteReport:
-    return run_load(options, lambda command: _program.run(settings, [*command, "--", group, str(file)], meter.watch))
+    with tempfile.NamedTemporaryFile(prefix="stoa-") as progress:
+        rest, poll = [f"--progress-file={progress.name}", "--", group, str(file)], partial(meter.follow, progress)
+        return run_load(options, lambda command: _program.run(settings, [*command, *rest], poll))
 
 
 def run_load(options: WriteOptions, run: Callable[[list[str]], _program.Ended]) -> WriteReport:

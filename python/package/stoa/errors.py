@@ -1,6 +1,7 @@
 """Exceptions, grouped by how the caller should react."""
 
 import re
+from collections.abc import Mapping
 
 from ._reports import Receipt, WriteReport
 
@@ -54,6 +55,23 @@ _BY_CODE = {
     "Overloaded": Overloaded,
     "QuotaExceeded": Overloaded,
 }
+_OPTIONS = {
+    r"--on-bad (\w+)": r'on_bad="\1"',
+    r"--no-wait-for-history": "wait_for_history=False",
+    r"--(include|exclude) (\w+)": r'\1="\2"',
+    r"--ignore-unknown": "ignore_unknown=True",
+    r'--(map|unit) "([^"]*)=([^"=]*)"': r'\1={"\2": "\3"}',
+    r"--(dates|decimal) (\w+-first|point|comma)": r'\1="\2"',
+}
+
+
+def _in_python_terms(message: str, names: Mapping[str, str]) -> str:
+    """The message with keyword arguments in place of flags, and with `names` in place of files."""
+    for name, shown in names.items():
+        message = message.replace(name, shown)
+    for option, argument in _OPTIONS.items():
+        message = re.sub(option, argument, message)
+    return message
 
 
 def _from_code(message: str, code: str | None, otherwise: type[StoaError]) -> StoaError:

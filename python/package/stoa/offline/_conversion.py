@@ -17,7 +17,7 @@ class EndedWithFlags(Ended):
     """For the command line: its messages name flags instead of keyword arguments."""
 
     def message(self, names: Mapping[str, str]) -> str:
-        return self.said.split("stoa: ", 1)[-1].strip() or super().message(names)
+        return self.original_message()
 
 
 def convert_file(
@@ -34,7 +34,7 @@ def convert_file(
     def run(arguments: list[str]) -> Ended:
         with ExitStack() as stack:
             errors = stack.enter_context(tempfile.TemporaryFile("w+", errors="replace"))
-            failure = stack.enter_context(tempfile.NamedTemporaryFile("r"))
+            failure = stack.enter_context(tempfile.NamedTemporaryFile("r", encoding="utf-8"))
             process = subprocess.Popen(
                 [PROGRAM, *arguments, "--convert", "--", group, file],
                 stdin=subprocess.DEVNULL,

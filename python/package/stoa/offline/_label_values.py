@@ -74,7 +74,7 @@ def convert_time(name: str, values: Any, first_row: int = 0) -> pa.Array:
 
 
 def _find(name: str, names: Sequence[str], taken: Collection[str], fix: str) -> str:
-    alike = [one for one in names if one not in taken and _keys.loose_name(one) == _keys.loose_name(name)]
+    alike = [one for one in names if one not in taken and _native.normalized_name(one) == _native.normalized_name(name)]
     if name not in names and len(alike) != 1:
         raise InvalidInput(f"the labels have no column {name}, only {', '.join(names) or 'none'}; {fix}")
     return name if name in names else alike[0]

@@ -18,16 +18,12 @@ import pyarrow.fs
 from deltalake.exceptions import DeltaError
 from deltalake.fs import DeltaStorageHandler
 
+from .. import _native
 from ..errors import InvalidInput, StoaError, Unavailable
 
 # deltalake panics on these, or reads them as URL syntax.
 _FORBIDDEN = "[]%#?\\^|"
 _COPY_BYTES = 8 << 20
-_ROLE_VARIABLES = (
-    "AWS_WEB_IDENTITY_TOKEN_FILE",
-    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
-    "AWS_CONTAINER_CREDENTIALS_FULL_URI",
-)
 
 
 @dataclass(frozen=True)
@@ -69,7 +65,7 @@ class Storage:
     @cached_property
     def options(self) -> dict[str, str]:
         """The `storage_options` for deltalake."""
-        return {} if self.is_local else _s3_options()
+        return {} if self.is_local else _native.s3_options(list(os.environ.items()))
 
     @contextmanager
     def errors(self) -> Iterator[None]:
@@ -154,30 +150,6 @@ class Storage:
     @cached_property
     def _s3(self) -> Any:
         return DeltaStorageHandler(self.uri, self.options)
-
-
-def _s3_options() -> dict[str, str]:
-    """The settings of docs/reference/object-storage.md. deltalake reads the credentials themselves."""
-    environment = os.environ
-    options = {
-        "AWS_REGION": environment.get("AWS_REGION") or environment.get("AWS_DEFAULT_REGION") or "us-east-1",
-        "conditional_put": "etag",
-        "retry_timeout": f"{environment.get('STOA_S3_RETRY_SECONDS') or 30}s",
-    }
-    if endpoint := environment.get("AWS_ENDPOINT_URL_S3") or environment.get("AWS_ENDPOINT_URL"):
-        options |= {"AWS_ENDPOINT_URL": endpoint, "allow_http": str(endpoint.startswith("http://")).lower()}
-    if bundle := environment.get("AWS_CA_BUNDLE"):
-        options["certificate_path"] = bundle
-    if environment.get("AWS_SKIP_SIGNATURE", "").lower() == "true":
-        return options | {"AWS_SKIP_SIGNATURE": "true"}
-    names = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN")
-    if all(environment.get(name) for name in names[:2]):
-        return options | {name: environment[name] for name in names if environment.get(name)}
-    if environment.get("STOA_S3_INSTANCE_CREDENTIALS", "").lower() == "true":
-        return options
-    if not any(environment.get(name) for name in _ROLE_VARIABLES):
-        raise InvalidInput("no S3 credentials are configured; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
-    return options | {"AWS_EC2_METADATA_DISABLED": "true"}
 
 
 def sync_path(path: Path) -> None:

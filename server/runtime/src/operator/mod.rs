@@ -25,7 +25,7 @@ pub const REQUEST_LIMIT: Duration = Duration::from_secs(15);
 /// How long the planner may take to report after a start or a failover.
 pub const PLANNER_LIMIT: Duration = Duration::from_secs(10);
 /// Enough for [`unconfirmed_nodes`] to find the metadata leader and wait for a node that is down.
-pub const CONFIRM_LIMIT: Duration = Duration::from_secs(7);
+pub const CONFIRM_LIMIT: Duration = stoa_client::CONFIRM_LIMIT;
 
 /// The code with which a node rejected a request.
 pub fn rejection(error: &AdminError) -> Option<ErrorCode> {

@@ -1,73 +1,80 @@
 //! The receipt of an erasure, as JSON and as text. It has no keys or values.
 
 use std::fmt;
-use std::fs::File;
-use std::io::Write;
-use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use stoa_env::Transport;
 use stoa_protocol::text::timestamp;
-use tempfile::NamedTempFile;
 
-use super::clusters::Erased;
-use crate::dump::file::directory_of;
+use crate::clusters::Erased;
+use crate::{HistoryResult, Remaining};
 
 /// Items of one kind that the text lists. The file has all.
 const LISTED_MAX: usize = 20;
 
+/// What an erasure removed, and what it could not reach.
 #[derive(Debug, Serialize)]
-pub(super) struct Receipt {
-    cluster: String,
-    entity: String,
-    erased_at: String,
+#[non_exhaustive]
+pub struct Receipt {
+    /// The ID of the cluster that received the request.
+    pub cluster: String,
+    /// The entity whose keys were erased.
+    pub entity: String,
+    /// The time of the erasure, in RFC 3339 format.
+    pub erased_at: String,
     /// The same key has the same hash in every receipt for its entity.
-    key_hashes: Vec<String>,
-    groups: Vec<GroupRows>,
+    pub key_hashes: Vec<String>,
+    /// The feature groups of the online store, in each cluster.
+    pub groups: Vec<GroupRows>,
+    /// The history tables.
     pub history: Vec<TableRows>,
+    /// What may still hold the keys or values.
     pub remaining: Vec<Remaining>,
-    /// What failed or was out of reach.
+    /// What failed or was out of reach. The erasure is complete if this is empty.
     pub problems: Vec<String>,
     /// The history destinations that were searched.
     #[serde(skip)]
-    pub searched: Vec<String>,
+    pub(crate) searched: Vec<String>,
     /// The directories of named training sets under them.
     #[serde(skip)]
-    pub saved_sets: Vec<String>,
+    pub(crate) saved_sets: Vec<String>,
 }
 
+/// The erasure in one feature group of one cluster.
 #[derive(Debug, Serialize)]
-struct GroupRows {
-    group: String,
-    rows: u64,
+#[non_exhaustive]
+pub struct GroupRows {
+    /// The feature group's full name.
+    pub group: String,
+    /// The number of rows deleted.
+    pub rows: u64,
+    /// The cluster's name, in a federation.
     #[serde(skip_serializing_if = "Option::is_none")]
-    cluster: Option<String>,
+    pub cluster: Option<String>,
+    /// Whether the rows were in a mirror.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    mirror: bool,
+    pub mirror: bool,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct TableRows {
+/// The erasure in one history table.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TableRows {
+    /// The table's location.
     pub table: String,
-    group: String,
-    rows: u64,
-    files_rewritten: u64,
-    files_deleted: u64,
-}
-
-/// One kind of copy that an erasure does not reach.
-#[derive(Debug, Serialize)]
-pub(super) struct Remaining {
-    pub kind: &'static str,
-    /// What it is, and when or how it goes.
-    pub note: &'static str,
-    pub items: Vec<serde_json::Value>,
-    #[serde(skip)]
-    pub lines: Vec<String>,
+    /// The full name of its feature group.
+    pub group: String,
+    /// The number of rows erased.
+    pub rows: u64,
+    /// The number of data files that held them.
+    pub files_rewritten: u64,
+    /// The number of data files deleted, including those that the table no longer used.
+    pub files_deleted: u64,
 }
 
 impl Receipt {
-    /// The part about the online store. The first cluster is the one that the command ran in.
-    pub fn of(entity: &str, clusters: &[Erased]) -> Self {
+    /// The part about the online store. The first cluster is the one that received the request.
+    pub(crate) fn of(entity: &str, clusters: &[Erased<impl Transport>]) -> Self {
         let (Erased { client, forgotten, .. }, mut groups, mut problems) = (&clusters[0], Vec::new(), Vec::new());
         for of in clusters {
             for (name, erased) in of.forgotten.plan.groups.iter().zip(&of.forgotten.groups) {
@@ -103,15 +110,15 @@ impl Receipt {
         }
     }
 
-    pub fn default_name(&self) -> String {
-        format!("erasure-{}.json", self.erased_at.replace(['-', ':'], ""))
-    }
-
-    pub fn save(&self, mut draft: NamedTempFile, path: &Path) -> anyhow::Result<()> {
-        draft.write_all((serde_json::to_string_pretty(self)? + "\n").as_bytes())?;
-        draft.as_file().sync_all()?;
-        draft.persist(path)?;
-        Ok(File::open(directory_of(path))?.sync_all()?)
+    pub(crate) fn add_history(&mut self, result: HistoryResult) {
+        match result {
+            HistoryResult::Erased(table) => self.history.push(table),
+            HistoryResult::Failed { problem } => self.problems.push(problem),
+            HistoryResult::Searched { searched, training_sets } => {
+                self.searched.push(searched);
+                self.saved_sets.extend(training_sets);
+            }
+        }
     }
 }
 
@@ -131,7 +138,7 @@ impl fmt::Display for Receipt {
         }
         f.write_str("\n\nWhat may still hold the keys or values:")?;
         for remaining in &self.remaining {
-            section(f, &format!("- {}", remaining.note), remaining.lines.clone())?;
+            section(f, &format!("- {}", remaining.note), remaining.items.iter().map(ToString::to_string).collect())?;
         }
         if !self.problems.is_empty() {
             section(
@@ -153,6 +160,7 @@ fn section(f: &mut fmt::Formatter<'_>, title: &str, lines: Vec<String>) -> fmt::
     }
 }
 
-pub(super) fn count(number: u64, noun: &str) -> String {
+/// A number with its noun, such as "1 key" or "2 keys".
+pub fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }

@@ -3,14 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use stoa_client::{AdminError, Forgotten};
-use stoa_env::QuicTransport;
+use stoa_client::{AdminError, Client, Forgotten};
+use stoa_env::Transport;
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::erasure::{ErasurePlan, ErasurePlanRequest};
 use stoa_protocol::federation_status::{FederationStatus, MirrorState};
 use stoa_protocol::{DecodeError, ErrorCode, KeyValue};
-
-type Client = stoa_client::Client<QuicTransport>;
 
 /// Each request has its own deadline, but an erasure can scan whole feature groups.
 const CLUSTER_LIMIT: Duration = Duration::from_hours(24);
@@ -18,8 +16,8 @@ const CLUSTER_LIMIT: Duration = Duration::from_hours(24);
 const CURRENT_US: i64 = 5_000_000;
 
 /// The erasure in one cluster.
-pub(super) struct Erased {
-    pub client: Client,
+pub(super) struct Erased<T: Transport> {
+    pub client: Client<T>,
     /// Limited to the feature groups that have rows there.
     pub forgotten: Forgotten,
     /// The plan with all feature groups in that cluster's catalog.
@@ -27,8 +25,12 @@ pub(super) struct Erased {
     federation: FederationStatus,
 }
 
-impl Erased {
-    pub async fn run(client: Client, request: &ErasurePlanRequest, keys: &[Vec<KeyValue>]) -> Result<Self, AdminError> {
+impl<T: Transport> Erased<T> {
+    pub async fn run(
+        client: Client<T>,
+        request: &ErasurePlanRequest,
+        keys: &[Vec<KeyValue>],
+    ) -> Result<Self, AdminError> {
         let mut forgotten = client.forget(request, keys).await?;
         let (plan, results) = (forgotten.plan.clone(), std::mem::take(&mut forgotten.groups));
         let mut this = Self { federation: client.federation().await?, client, forgotten, plan };
@@ -57,11 +59,11 @@ impl Erased {
 
 /// Runs `change` in every member of a home cluster, so that their future feature groups are covered too. Returns the
 /// results and the problems.
-pub(super) async fn in_members<V, F: Future<Output = Result<V, AdminError>>>(
-    client: &Client,
+pub(super) async fn in_members<T: Transport, V, F: Future<Output = Result<V, AdminError>>>(
+    client: &Client<T>,
     federation: &FederationStatus,
     plan: &ErasurePlan,
-    change: impl Fn(Client) -> F,
+    change: impl Fn(Client<T>) -> F,
 ) -> (Vec<V>, Vec<String>) {
     if !federation.is_home() {
         return (Vec::new(), out_of_reach(federation, plan).into_iter().collect());
@@ -88,7 +90,7 @@ pub(super) async fn in_members<V, F: Future<Output = Result<V, AdminError>>>(
 
 /// A member can keep feature groups that its home has lost, so its plan can go beyond the one that the user has seen.
 pub(super) async fn check_confirmed(
-    member: &Client,
+    member: &Client<impl Transport>,
     request: &ErasurePlanRequest,
     is_confirmed: impl Fn(&String) -> bool,
 ) -> Result<(), AdminError> {
@@ -112,7 +114,7 @@ fn out_of_reach(federation: &FederationStatus, plan: &ErasurePlan) -> Option<Str
 
 /// The clusters of the projects that own the plan's feature groups or have grants on them, if that can be determined.
 async fn clusters_in_scope(
-    client: &Client,
+    client: &Client<impl Transport>,
     federation: &FederationStatus,
     plan: &ErasurePlan,
 ) -> Option<BTreeSet<String>> {

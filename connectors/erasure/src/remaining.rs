@@ -1,25 +1,26 @@
 //! Finds the copies that an erasure does not reach.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::{Value, json};
-use stoa_client::Forgotten;
-use stoa_env::QuicTransport;
+use anyhow::Context;
+use stoa_backup::{Key, Repository, Silent};
+use stoa_client::{Client, Forgotten};
+use stoa_env::Transport;
 use stoa_protocol::erasure::ErasurePlan;
 use stoa_protocol::federation::mirror_consumer;
 use stoa_protocol::history::HISTORY_CONSUMER;
 use stoa_protocol::listing::ItemKind;
 use stoa_protocol::text::timestamp;
 use stoa_protocol::{NodeId, PartitionId};
+use stoa_storage::Storage;
 
-use super::ForgetCommand;
-use super::clusters::Erased;
-use super::receipt::{Receipt, Remaining};
+use crate::clusters::Erased;
+use crate::{Holder, Receipt, Remaining, RemainingItem, Request};
 
-type Client = stoa_client::Client<QuicTransport>;
-/// Each item as JSON and as text.
-type Items = Vec<(Value, String)>;
+type Items = Vec<RemainingItem>;
 
 /// It covers an election.
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -34,91 +35,75 @@ const EXPORTS: &str = "Exported training sets, until you delete them or export t
 const CONSUMERS: &str = "Whatever these change stream consumers have stored. They receive the deletes.";
 const TOPICS: &str = "Kafka topics and their dead letters, until Kafka's retention removes the records.";
 
-pub(super) async fn list(command: &ForgetCommand, clusters: &[Erased], receipt: &mut Receipt) {
+pub(super) async fn list(request: &Request, clusters: &[Erased<impl Transport>], receipt: &mut Receipt) {
     // These consumers feed mirrors that have been erased too.
     let mirrors = Vec::from_iter(clusters.iter().filter_map(Erased::cluster).map(mirror_consumer));
-    let tables = receipt.history.iter().map(|erased| (json!({"table": erased.table}), erased.table.clone()));
-    let searched = match receipt.searched.is_empty() {
-        true => "no destination was searched".to_owned(),
-        false => format!("searched only {}", receipt.searched.join(", ")),
-    };
+    let tables =
+        Items::from_iter(receipt.history.iter().map(|of| Holder::StorageVersions { table: of.table.clone() }.into()));
     let found = [
-        ("nodes", NODES, of_each(clusters, async |client, of| Ok(nodes(client, of))).await),
+        ("nodes", NODES, of_each(clusters, |client, of| std::future::ready(Ok(nodes(client, of)))).await),
         ("tombstones", TOMBSTONES, of_each(clusters, tombstones).await),
-        ("storage_versions", VERSIONS, Ok(tables.collect())),
-        ("other_history", ELSEWHERE, Ok(vec![(json!({"searched": receipt.searched}), searched)])),
-        ("backups", BACKUPS, Ok(backups(command, &clusters[0].plan, &mut receipt.problems).await)),
+        ("storage_versions", VERSIONS, Ok(tables)),
+        ("other_history", ELSEWHERE, Ok(vec![Holder::OtherHistory { searched: receipt.searched.clone() }.into()])),
+        ("backups", BACKUPS, Ok(backups(request, &clusters[0].plan, &mut receipt.problems).await)),
         ("training_sets", SETS, training_sets(clusters, &receipt.saved_sets, &mut receipt.problems).await),
         ("exports", EXPORTS, of_each(clusters, exports).await),
-        ("consumers", CONSUMERS, of_each(clusters, async |client, of| consumers(client, of, &mirrors).await).await),
+        ("consumers", CONSUMERS, of_each(clusters, |client, of| consumers(client, of, &mirrors)).await),
         ("kafka_topics", TOPICS, of_each(clusters, topics).await),
     ];
     for (kind, note, items) in found {
         match items {
             Ok(items) if items.is_empty() => {}
-            Ok(items) => {
-                let (items, lines) = items.into_iter().unzip();
-                receipt.remaining.push(Remaining { kind, note, items, lines });
-            }
+            Ok(items) => receipt.remaining.push(Remaining { kind, note, items }),
             Err(error) => receipt.problems.push(format!("the {} were not listed: {error:#}", kind.replace('_', " "))),
         }
     }
 }
 
 /// The items of all clusters. In a federation, each names its cluster.
-async fn of_each(
-    clusters: &[Erased],
-    find: impl AsyncFn(&Client, &Forgotten) -> anyhow::Result<Items>,
+async fn of_each<'a, T: Transport, F: Future<Output = anyhow::Result<Items>>>(
+    clusters: &'a [Erased<T>],
+    find: impl Fn(&'a Client<T>, &'a Forgotten) -> F,
 ) -> anyhow::Result<Items> {
     let mut items = Items::new();
     for of in clusters {
         let found = find(&of.client, &of.forgotten).await;
-        for (mut item, line) in found.map_err(|error| anyhow::anyhow!(of.label(format!("{error:#}"))))? {
-            if let Some(cluster) = of.cluster() {
-                item["cluster"] = cluster.into();
-            }
-            items.push((item, of.label(line)));
+        for item in found.map_err(|error| anyhow::anyhow!(of.label(format!("{error:#}"))))? {
+            items.push(RemainingItem { cluster: of.cluster().map(str::to_owned), ..item });
         }
     }
     Ok(items)
 }
 
-async fn tombstones(client: &Client, forgotten: &Forgotten) -> anyhow::Result<Items> {
+async fn tombstones(client: &Client<impl Transport>, forgotten: &Forgotten) -> anyhow::Result<Items> {
     let (now_us, groups) = (client.cluster_time_us().await, forgotten.plan.groups.iter().zip(&forgotten.groups));
     let items = groups.filter(|(_, erased)| !erased.partitions.is_empty()).map(|(name, erased)| {
         let until = timestamp(now_us.saturating_add(erased.late_horizon_us));
-        (json!({"group": name, "until": until}), format!("{name}: {until}"))
+        Holder::Tombstones { group: name.clone(), until }.into()
     });
     Ok(items.collect())
 }
 
-fn nodes(client: &Client, forgotten: &Forgotten) -> Items {
+fn nodes(client: &Client<impl Transport>, forgotten: &Forgotten) -> Items {
     let (map, mut nodes) = (client.map(), BTreeMap::<NodeId, BTreeSet<PartitionId>>::new());
     for partition in forgotten.groups.iter().flat_map(|group| &group.partitions).filter_map(|id| map.partition(*id)) {
         partition.replicas.iter().for_each(|replica| _ = nodes.entry(replica.node).or_default().insert(partition.id));
     }
     let item = |(node, partitions): (NodeId, BTreeSet<PartitionId>)| {
-        let line = format!(
-            "node {node}: partitions {}",
-            Vec::from_iter(partitions.iter().map(ToString::to_string)).join(", ")
-        );
-        (json!({"node": node.0, "partitions": Vec::from_iter(partitions.iter().map(|id| id.0))}), line)
+        Holder::Node { node: node.0, partitions: partitions.iter().map(|id| id.0).collect() }.into()
     };
     nodes.into_iter().map(item).collect()
 }
 
-async fn backups(command: &ForgetCommand, plan: &ErasurePlan, problems: &mut Vec<String>) -> Items {
+async fn backups(request: &Request, plan: &ErasurePlan, problems: &mut Vec<String>) -> Items {
     let mut items = Items::new();
-    if command.backups.is_empty() {
+    if request.backups.is_empty() {
         // The cluster has no record of backups of single projects.
-        let last = plan.last_backup_us.map(timestamp);
-        let known = last.as_ref().map(|last| format!(" (the last of the whole cluster began at {last})"));
-        let line = format!("backups were not searched{}; pass --backups DEST to list them", known.unwrap_or_default());
-        items.push((json!({"destination": null, "started": last}), line));
+        items.push(Holder::UnlistedBackups { destination: (), started: plan.last_backup_us.map(timestamp) }.into());
     }
     let is_affected = |project: &String| plan.groups.iter().any(|name| name.split('/').next() == Some(project));
-    for destination in &command.backups {
-        let listed = match async { anyhow::Ok(command.access.open(destination)?.list().await?) }.await {
+    for destination in &request.backups {
+        let listed = match async { anyhow::Ok(open_backups(request, destination)?.list().await?) }.await {
             Ok(listed) if listed.is_empty() => Err("there are none".to_owned()),
             listed => listed.map_err(|error| format!("{error:#}")),
         };
@@ -129,20 +114,22 @@ async fn backups(command: &ForgetCommand, plan: &ErasurePlan, problems: &mut Vec
             let manifest = backup.manifest.ok();
             if manifest.as_ref().and_then(|of| of.project.as_ref()).is_none_or(is_affected) {
                 let started = manifest.map(|of| timestamp(of.started_us));
-                let line = format!(
-                    "{destination}: backup {} of {}",
-                    backup.number,
-                    started.as_deref().unwrap_or("an unknown date")
-                );
-                items.push((json!({"destination": destination, "backup": backup.number, "started": started}), line));
+                items.push(Holder::Backup { destination: destination.clone(), backup: backup.number, started }.into());
             }
         }
     }
     items
 }
 
+fn open_backups(request: &Request, destination: &str) -> anyhow::Result<Repository> {
+    let read = |path: &PathBuf| std::fs::read(path).with_context(|| format!("reading {}", path.display()));
+    let secret = request.backup_key_file.as_ref().map(read).transpose()?;
+    let key = secret.as_deref().map(Key::derive).transpose()?;
+    Ok(Repository::new(Storage::open(destination)?, key, Arc::new(Silent)))
+}
+
 async fn training_sets(
-    clusters: &[Erased],
+    clusters: &[Erased<impl Transport>],
     directories: &[String],
     problems: &mut Vec<String>,
 ) -> anyhow::Result<Items> {
@@ -166,50 +153,51 @@ async fn training_sets(
     for of in clusters {
         sets.extend(of.client.training_sets(None, DEADLINE).await?);
     }
-    let unrecorded = directories.iter().filter(|path| !sets.iter().any(|set| set.location == **path)).map(|path| {
-        (json!({"name": null, "view": null, "location": path}), format!("{path}, of a dropped or hidden training set"))
-    });
+    let unrecorded = directories
+        .iter()
+        .filter(|path| !sets.iter().any(|set| set.location == **path))
+        .map(|path| Holder::TrainingSet { name: None, view: None, location: path.clone() }.into());
     let affected = sets.iter().filter(|set| forgotten.plan.views.contains(&set.view.to_string())).map(|set| {
-        let line = format!("{}: {}", set.name, set.location);
-        (json!({"name": set.name, "view": set.view.to_string(), "location": set.location}), line)
+        let (name, view) = (Some(set.name.clone()), Some(set.view.to_string()));
+        Holder::TrainingSet { name, view, location: set.location.clone() }.into()
     });
     Ok(affected.chain(unrecorded).collect())
 }
 
-async fn exports(client: &Client, forgotten: &Forgotten) -> anyhow::Result<Items> {
+async fn exports(client: &Client<impl Transport>, forgotten: &Forgotten) -> anyhow::Result<Items> {
     let (recorded, plan, mut items) = (client.training_exports(DEADLINE).await?, &forgotten.plan, Items::new());
     for export in recorded.exports {
-        let (view, by, created) = (export.view.to_string(), export.created_by, timestamp(export.created_us));
+        let (view, created_by, created) = (export.view.to_string(), export.created_by, timestamp(export.created_us));
         if plan.views.contains(&view) || export.entities.iter().any(|entity| plan.entities.contains(entity)) {
-            let line = format!("{}, by {by} at {created}", export.path);
-            items.push((json!({"path": export.path, "view": view, "created": created, "created_by": by}), line));
+            items.push(Holder::Export { path: export.path, view, created, created_by }.into());
         }
     }
     if recorded.dropped > 0 {
-        let line = format!("{} older exports of any view, whose records were discarded", recorded.dropped);
-        items.push((json!({"path": null, "unrecorded": recorded.dropped}), line));
+        items.push(Holder::UnrecordedExports { path: (), unrecorded: recorded.dropped }.into());
     }
     Ok(items)
 }
 
-async fn consumers(client: &Client, forgotten: &Forgotten, mirrors: &[String]) -> anyhow::Result<Items> {
+async fn consumers(
+    client: &Client<impl Transport>,
+    forgotten: &Forgotten,
+    mirrors: &[String],
+) -> anyhow::Result<Items> {
     let mut items = Items::new();
     for group in &forgotten.plan.groups {
         let all = client.followers(group).await?;
         for consumer in all.into_iter().filter(|of| of.name != HISTORY_CONSUMER && !mirrors.contains(&of.name)) {
-            let line = format!("{} of {group}, registered by {}", consumer.name, consumer.owner);
-            items.push((json!({"group": group, "name": consumer.name, "owner": consumer.owner}), line));
+            items.push(Holder::Consumer { group: group.clone(), name: consumer.name, owner: consumer.owner }.into());
         }
     }
     Ok(items)
 }
 
-async fn topics(client: &Client, forgotten: &Forgotten) -> anyhow::Result<Items> {
+async fn topics(client: &Client<impl Transport>, forgotten: &Forgotten) -> anyhow::Result<Items> {
     let sources = client.sources(None, DEADLINE).await?.sources.into_iter().map(|source| source.definition);
     let affected = sources.filter(|source| forgotten.plan.groups.contains(&source.group.to_string())).map(|source| {
-        let (name, dead_letters) = (source.full_name(), source.dead_letter_topic());
-        let line = format!("{} and {dead_letters}, of source {name}", source.topic);
-        (json!({"source": name, "topic": source.topic, "dead_letter_topic": dead_letters}), line)
+        let (name, dead_letter_topic) = (source.full_name(), source.dead_letter_topic());
+        Holder::Topic { source: name, topic: source.topic, dead_letter_topic }.into()
     });
     Ok(affected.collect())
 }

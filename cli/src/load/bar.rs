@@ -1,0 +1,84 @@
+//! Shows the progress of a load on the terminal, and passes it on to the output files.
+
+use std::io::IsTerminal;
+use std::path::Path;
+use std::sync::{Mutex, OnceLock, PoisonError};
+
+use indicatif::{ProgressBar, ProgressStyle};
+use stoa_client::WriteError;
+use stoa_load::{BadRow, Progress};
+use stoa_protocol::ErrorCode;
+
+use super::bad_rows::BadRowsFile;
+use super::progress_file::{CHECKING, LOADING, ProgressFile, WAITING};
+
+pub(super) struct Bar {
+    bar: ProgressBar,
+    bad_rows: Option<BadRowsFile>,
+    progress: Option<Mutex<ProgressFile>>,
+    write_error: OnceLock<WriteError>,
+}
+
+impl Bar {
+    pub fn new(bad_rows: Option<BadRowsFile>, progress: Option<ProgressFile>) -> Self {
+        let bar = match std::io::stderr().is_terminal() {
+            true => ProgressBar::new(0),
+            false => ProgressBar::hidden(),
+        };
+        let style = ProgressStyle::with_template("{msg:9} {wide_bar} {human_pos}/{human_len} rows {per_sec} {eta}");
+        bar.set_style(style.expect("the template is a constant that parses"));
+        Self { bar, bad_rows, progress: progress.map(Mutex::new), write_error: OnceLock::new() }
+    }
+
+    pub fn begin(&self, file: &Path) {
+        self.bad_rows.iter().for_each(|bad_rows| bad_rows.begin(file));
+        self.record(|progress| progress.begin(file));
+    }
+
+    pub fn clear(&self) {
+        self.bar.finish_and_clear();
+    }
+
+    /// Completes the output files.
+    pub fn finish(&self) -> anyhow::Result<()> {
+        self.record(ProgressFile::flush);
+        self.bad_rows.iter().try_for_each(BadRowsFile::finish)
+    }
+
+    /// The code that a node returned for the first failed batch.
+    pub fn error_code(&self) -> Option<ErrorCode> {
+        self.write_error.get()?.code()
+    }
+
+    fn show(&self, phase: &'static str, rows: u64, total: Option<u64>) {
+        self.bar.set_message(phase);
+        self.bar.set_length(total.unwrap_or(rows));
+        self.bar.set_position(rows);
+        self.record(|progress| progress.update(phase, rows, total));
+    }
+
+    fn record(&self, update: impl FnOnce(&mut ProgressFile)) {
+        if let Some(progress) = &self.progress {
+            update(&mut progress.lock().unwrap_or_else(PoisonError::into_inner));
+        }
+    }
+}
+
+impl Progress for Bar {
+    fn checked(&self, rows: u64, total: Option<u64>) {
+        self.show(CHECKING, rows, total);
+    }
+    fn acknowledged(&self, rows: u64, total: Option<u64>) {
+        self.show(LOADING, rows, total);
+    }
+    fn waiting_for_history(&self) {
+        self.bar.set_message(WAITING);
+        self.record(ProgressFile::waiting_for_history);
+    }
+    fn bad_rows(&self, rows: &[BadRow]) {
+        self.bad_rows.iter().for_each(|bad_rows| bad_rows.add(rows));
+    }
+    fn write_failed(&self, error: &WriteError) {
+        self.write_error.get_or_init(|| error.clone());
+    }
+}

@@ -1,0 +1,167 @@
+//! The steps of an erasure, and of lifting one.
+
+use std::path::PathBuf;
+
+use futures_util::future::{BoxFuture, join};
+use stoa_client::{CONFIRM_LIMIT, Client};
+use stoa_env::Transport;
+use stoa_protocol::KeyValue;
+use stoa_protocol::erasure::{ErasurePlan, ErasurePlanRequest};
+
+use crate::clusters::{Erased, check_confirmed, in_members};
+use crate::{ErasureError, HistoryJob, HistoryResult, Receipt, history, remaining};
+
+/// What to erase, and where to look for copies.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Request {
+    /// The entity whose keys are erased.
+    pub entity: String,
+    /// Entities with the same key columns that identify the same people.
+    pub include: Vec<String>,
+    /// Entities to leave alone although they have these key columns.
+    pub exclude: Vec<String>,
+    /// Entities whose history tables are left alone.
+    pub exclude_history: Vec<String>,
+    /// History destinations, in addition to those that archivers have reported.
+    pub history: Vec<String>,
+    /// Backup destinations to list in the receipt.
+    pub backups: Vec<String>,
+    /// The file with the encryption key of those backups.
+    pub backup_key_file: Option<PathBuf>,
+}
+
+impl Request {
+    /// A request with no options.
+    pub fn new(entity: impl Into<String>) -> Self {
+        Self { entity: entity.into(), ..Self::default() }
+    }
+
+    fn scope(&self) -> ErasurePlanRequest {
+        ErasurePlanRequest { entity: self.entity.clone(), excluded: self.exclude.clone() }
+    }
+
+    fn includes(&self, entity: &String) -> bool {
+        *entity == self.entity || self.include.contains(entity)
+    }
+}
+
+/// The result of [`Erasure::lift`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Lifted {
+    /// The number of erasures lifted.
+    pub count: u64,
+    /// Nodes that are behind, and erasures that the request did not cover.
+    pub warnings: Vec<String>,
+    /// Clusters that failed or were out of reach.
+    pub problems: Vec<String>,
+}
+
+/// A planned erasure. Only [`Self::run`] and [`Self::lift`] change anything, and both are safe to repeat. They take
+/// distinct keys, each with its values in the order of the plan's key columns.
+pub struct Erasure<T: Transport> {
+    client: Client<T>,
+    pub(crate) request: Request,
+    plan: ErasurePlan,
+}
+
+impl<T: Transport> Erasure<T> {
+    /// Finds what the request affects. The caller must be an operator or own every affected project.
+    pub async fn prepare(client: Client<T>, request: Request) -> Result<Self, ErasureError> {
+        let plan = client.plan_erasure(&request.scope()).await?;
+        match request.exclude_history.iter().find(|name| plan.entities.contains(name)) {
+            Some(name) if *name == request.entity => {
+                Err(ErasureError::Invalid(format!("cannot exclude {name} itself")))
+            }
+            Some(name) => Err(ErasureError::Invalid(format!(
+                "entity {name} has feature groups that would be erased; to leave it alone, pass --exclude {name}"
+            ))),
+            None => Ok(Self { client, request, plan }),
+        }
+    }
+
+    /// The key columns, and the affected feature groups and views.
+    pub fn plan(&self) -> &ErasurePlan {
+        &self.plan
+    }
+
+    /// Fails if another entity has the same key columns and the request neither includes nor excludes it. A customer
+    /// and a product can both have a key `id`, and only the caller knows whether they are the same thing.
+    ///
+    /// [`Self::run`] and [`Self::lift`] check this too. Call it to fail before asking for confirmation.
+    pub async fn check_entities(&self) -> Result<(), ErasureError> {
+        let Self { client, request, plan } = self;
+        if plan.entities.iter().all(|entity| request.includes(entity)) {
+            return Ok(());
+        }
+        for name in &plan.groups {
+            let group = client.group(name).await?;
+            let entity = &group.definition().entity;
+            if entity.keys.len() == plan.scope.columns.len() && !request.includes(&entity.name) {
+                return Err(ErasureError::Invalid(format!(
+                    "entity {0} has the same key columns as {1}; pass --include {0} if it identifies the same people, \
+                     or --exclude {0} if not",
+                    entity.name, request.entity
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Erases the keys from the online store of every cluster. Then calls `erase_history`, if there are history tables
+    /// or the request names a destination.
+    pub fn run<'a, F: Future<Output = Vec<HistoryResult>> + Send>(
+        &'a self,
+        keys: &'a [Vec<KeyValue>],
+        erase_history: impl FnOnce(HistoryJob) -> F + Send + 'a,
+    ) -> BoxFuture<'a, Result<Receipt, ErasureError>> {
+        Box::pin(async move {
+            self.check_entities().await?;
+            let Self { client, request, plan } = self;
+            let (scope, federation) = (&request.scope(), client.federation().await?);
+            let in_member = |member| async move {
+                check_confirmed(&member, scope, |of| request.includes(of) || plan.entities.contains(of)).await?;
+                Erased::run(member, scope, keys).await
+            };
+            let (own, (mut erased, problems)) =
+                join(Erased::run(client.clone(), scope, keys), in_members(client, &federation, plan, in_member)).await;
+            erased.insert(0, own.map_err(ErasureError::Interrupted)?);
+            let mut receipt = Receipt::of(&request.entity, &erased);
+            receipt.problems.extend(problems);
+
+            let histories = history::locate(request, &erased, &mut receipt.problems).await;
+            if let Some(job) = HistoryJob::new(request, &histories, keys, &erased) {
+                erase_history(job).await.into_iter().for_each(|result| receipt.add_history(result));
+            }
+            remaining::list(request, &erased, &mut receipt).await;
+            Ok(receipt)
+        })
+    }
+
+    /// Lets feature groups without event time accept erased keys again.
+    pub fn lift<'a>(&'a self, keys: &'a [Vec<KeyValue>]) -> BoxFuture<'a, Result<Lifted, ErasureError>> {
+        Box::pin(async move {
+            self.check_entities().await?;
+            let Self { client, request, plan } = self;
+            let lift = |client: Client<T>| async move {
+                let count = client.lift_erasure(&request.entity, &plan.scope, keys).await?;
+                Ok((count, client.unconfirmed_nodes(CONFIRM_LIMIT).await?))
+            };
+            let (mut clusters, problems) = in_members(client, &client.federation().await?, plan, lift).await;
+            clusters.push(lift(client.clone()).await?);
+            let mut scopes = client.erasure_scopes().await?;
+            scopes.retain(|scope| scope.columns == plan.scope.columns && !scope.excluded.contains(&request.entity));
+
+            let behind = clusters.iter().flat_map(|(_, nodes)| nodes);
+            let behind = behind
+                .map(|(node, reason)| format!("node {node} drops rows of these keys until it catches up ({reason})"));
+            let kept = request.exclude.iter().filter(|name| scopes.iter().any(|scope| !scope.excluded.contains(name)));
+            let kept = kept
+                .map(|name| format!("erasures that also apply to {name} were not lifted; that needs --include {name}"));
+            // Each cluster has a record of the same erasure.
+            let count = clusters.iter().map(|(count, _)| *count).fold(0, u64::max);
+            Ok(Lifted { count, warnings: behind.chain(kept).collect(), problems })
+        })
+    }
+}

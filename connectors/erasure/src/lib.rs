@@ -1,0 +1,21 @@
+//! Erases keys from every cluster of a federation and from history, and returns a [`Receipt`].
+//!
+//! It must never know terminals, HTTP or Delta Lake. The caller asks for confirmation, and rewrites history tables in a
+//! callback that receives a [`HistoryJob`]. Start reading at [`Erasure`].
+
+mod clusters;
+mod copies;
+mod erasure;
+mod error;
+mod history;
+mod keys;
+mod receipt;
+mod receipt_file;
+mod remaining;
+
+pub use copies::{Holder, Remaining, RemainingItem};
+pub use erasure::{Erasure, Lifted, Request};
+pub use error::ErasureError;
+pub use history::{HistoryJob, HistoryResult};
+pub use receipt::{GroupRows, Receipt, TableRows, count};
+pub use receipt_file::ReceiptFile;

@@ -1,0 +1,108 @@
+//! Plans and applies definitions.
+
+use std::time::Duration;
+
+use stoa_client::Client;
+use stoa_env::Transport;
+use stoa_protocol::MapVersion;
+use stoa_protocol::catalog::Definition;
+use stoa_protocol::versions::CATALOG_VERSION;
+
+use crate::{Changes, Delete};
+
+/// It covers an election on a busy machine.
+const APPLY_DEADLINE: Duration = Duration::from_secs(30);
+
+/// The result of [`plan`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Planned {
+    /// What [`apply`] would change.
+    pub changes: Changes,
+    /// Messages for the user.
+    pub warnings: Vec<String>,
+}
+
+/// The result of [`apply`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Applied {
+    /// The number of definitions created or changed.
+    pub defined: usize,
+    /// The number that the catalog already had.
+    pub unchanged: usize,
+    /// The number deleted.
+    pub deleted: usize,
+    /// The resulting catalog version.
+    pub version: MapVersion,
+    /// Messages for the user.
+    pub warnings: Vec<String>,
+}
+
+/// Finds what [`apply`] would change. Fails if the catalog would reject the change.
+pub async fn plan(client: &Client<impl Transport>, wanted: Vec<Definition>, delete: Delete) -> anyhow::Result<Planned> {
+    let changes = Changes::find(client, wanted, delete).await?;
+    if changes.is_empty() {
+        return Ok(Planned { changes, warnings: Vec::new() });
+    }
+    let request = changes.request();
+    client.plan(&request).await?;
+    Ok(Planned { changes, warnings: erasure_warnings(client, &request.definitions).await })
+}
+
+/// Applies definitions atomically. [`crate::confirm_nodes`] waits for the change to reach every node.
+pub async fn apply(
+    client: &Client<impl Transport>,
+    wanted: Vec<Definition>,
+    delete: Delete,
+) -> anyhow::Result<Applied> {
+    if delete == Delete::Nothing && !supports_changes(client).await {
+        let answer = client.apply(wanted, APPLY_DEADLINE).await?;
+        let (defined, unchanged) = (answer.created as usize, answer.unchanged as usize);
+        return Ok(Applied { defined, unchanged, deleted: 0, version: answer.version, warnings: Vec::new() });
+    }
+    let changes = Changes::find(client, wanted, delete).await?;
+    let [created, changed, deleted, unchanged] = changes.counts();
+    if changes.is_empty() {
+        return Ok(Applied {
+            defined: 0,
+            unchanged,
+            deleted: 0,
+            version: client.catalog_version(),
+            warnings: Vec::new(),
+        });
+    }
+    let request = changes.request();
+    let version = client.change(&request, APPLY_DEADLINE).await?.version;
+    let warnings = erasure_warnings(client, &request.definitions).await;
+    Ok(Applied { defined: created + changed, unchanged, deleted, version, warnings })
+}
+
+/// Whether the cluster version allows change requests. It may not during an upgrade, or just after bootstrap.
+async fn supports_changes(client: &Client<impl Transport>) -> bool {
+    for node in &client.map().nodes {
+        if let Ok(status) = client.status(node.id, Duration::from_secs(1)).await {
+            return status.cluster_version >= CATALOG_VERSION;
+        }
+    }
+    false
+}
+
+/// A warning for each entity among the definitions that an erasure list applies to. A failed check is ignored.
+async fn erasure_warnings(client: &Client<impl Transport>, definitions: &[Definition]) -> Vec<String> {
+    if !definitions.iter().any(|definition| matches!(definition, Definition::Entity(_))) {
+        return Vec::new();
+    }
+    let scopes = client.erasure_scopes().await.unwrap_or_default();
+    let warnings = definitions.iter().filter_map(|definition| {
+        let Definition::Entity(entity) = definition else { return None };
+        let scope = scopes.iter().find(|scope| scope.positions(entity).is_some())?;
+        let columns = Vec::from_iter(scope.columns.iter().map(|column| column.name.as_str())).join(", ");
+        Some(format!(
+            "`stoa forget` has erased keys by {columns}, and entity {} drops old rows of these keys too; rename its \
+             key column if it identifies something else",
+            entity.name
+        ))
+    });
+    warnings.collect()
+}

@@ -1,0 +1,71 @@
+"""`Client.plan`, `Client.apply` and `Client.drop`."""
+
+import json
+import operator
+import os
+import sys
+import textwrap
+import warnings
+from collections.abc import Iterable, Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+from . import _native
+from ._link import Link
+from ._reports import Applied, Change, Plan
+from .definitions import Definition, to_yaml
+from .errors import InvalidInput
+
+Definitions = str | os.PathLike[str] | Definition
+_Nested = Iterable[Definitions | Iterable[Definitions]]
+
+
+def plan(link: Link, definitions: _Nested, *, delete: bool) -> Plan:
+    changes, messages = _native.Catalog(link.connection()).plan(_request(link, definitions, delete=delete))
+    _warn(messages)
+    return Plan(Change(one["action"], one["name"], one["before"], one["after"]) for one in json.loads(changes))
+
+
+def apply(link: Link, definitions: _Nested, *, delete: bool) -> Applied:
+    summary, messages = _native.Catalog(link.connection()).apply(_request(link, definitions, delete=delete))
+    _warn(messages)
+    defined, unchanged, deleted, version, unconfirmed = summary
+    return Applied(defined, unchanged, deleted, version, tuple(unconfirmed))
+
+
+def drop(link: Link, kind: str, name: str) -> None:
+    _warn(_native.Catalog(link.connection()).drop(kind, name))
+
+
+def _request(link: Link, definitions: _Nested, *, delete: bool) -> dict[str, Any]:
+    inputs: list[Path | tuple[str, str]] = []
+    for source in _flatten(definitions):
+        if isinstance(source, Definition):
+            inputs.append((f"<{type(source).__name__} {source.full_name}>", to_yaml(source)))
+        elif isinstance(source, str) and ("\n" in source or ":" in source) and not os.path.exists(source):
+            inputs.append(("<text>", textwrap.dedent(source)))
+        elif source:
+            inputs.append(Path(source).expanduser())
+    if not inputs:
+        raise InvalidInput("no definitions specified")
+    return {
+        "inputs": inputs,
+        "delete": operator.index(delete) > 0,
+        "python": sys.executable,
+        "environment": link.settings.environment(),
+    }
+
+
+def _warn(messages: list[str]) -> None:
+    for message in messages:
+        warnings.warn(message, stacklevel=4)
+
+
+def _flatten(definitions: _Nested) -> Iterator[Definitions]:
+    for source in definitions:
+        if isinstance(source, str | os.PathLike | Definition):
+            yield source
+        elif isinstance(source, Iterable) and not isinstance(source, Mapping | bytes):
+            yield from _flatten(source)
+        else:
+            raise InvalidInput(f"expected a definition, YAML string or path, got {type(source).__name__}")

@@ -1,0 +1,104 @@
+//! Plans, applies and drops definitions. Each call also returns the warnings for the user.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use pyo3::prelude::*;
+use stoa_client::Droppable;
+use stoa_definitions::{Applied, Delete, Input, UnconfirmedCluster, confirm_clusters, confirm_nodes, load_inputs};
+use stoa_protocol::catalog::Definition;
+
+use crate::connection::Connection;
+use crate::error::{invalid, of_admin, of_chain};
+
+/// It covers an election.
+const DROP_DEADLINE: Duration = Duration::from_secs(10);
+
+#[pyclass(frozen)]
+pub struct Catalog(Py<Connection>);
+
+#[derive(FromPyObject)]
+#[pyo3(from_item_all)]
+struct Request {
+    inputs: Vec<Source>,
+    delete: bool,
+    /// The interpreter for .py files, and its environment.
+    python: PathBuf,
+    environment: BTreeMap<OsString, OsString>,
+}
+
+#[derive(FromPyObject)]
+enum Source {
+    /// A name for messages, and YAML.
+    Text(String, String),
+    Path(PathBuf),
+}
+
+/// The fields of `Applied`.
+type Summary = (usize, usize, usize, u64, Vec<String>);
+
+#[pymethods]
+impl Catalog {
+    #[new]
+    fn new(connection: Py<Connection>) -> Self {
+        Self(connection)
+    }
+
+    /// Returns the changes as JSON.
+    fn plan(&self, py: Python<'_>, request: Request) -> PyResult<(String, Vec<String>)> {
+        let (Connection { client, engine }, (wanted, delete)) = (self.0.get(), request.load(py)?);
+        let planned = engine.wait(py, Box::pin(stoa_definitions::plan(client, wanted, delete)))?.map_err(of_chain)?;
+        Ok((serde_json::json!(planned.changes.list()).to_string(), planned.warnings))
+    }
+
+    fn apply(&self, py: Python<'_>, request: Request) -> PyResult<(Summary, Vec<String>)> {
+        let (Connection { client, engine }, (wanted, delete)) = (self.0.get(), request.load(py)?);
+        let Applied { defined, unchanged, deleted, version, mut warnings, .. } =
+            engine.wait(py, Box::pin(stoa_definitions::apply(client, wanted, delete)))?.map_err(of_chain)?;
+        let clusters = self.confirm(py)?;
+        warnings.extend(clusters.iter().map(ToString::to_string));
+        Ok(((defined, unchanged, deleted, version.0, clusters.into_iter().map(|of| of.cluster).collect()), warnings))
+    }
+
+    fn drop(&self, py: Python<'_>, kind: &str, name: String) -> PyResult<Vec<String>> {
+        let what = match kind {
+            "group" => Droppable::Group(name),
+            "view" => Droppable::View(name),
+            "source" => Droppable::Source(name),
+            _ => return Err(invalid(format!(r#"kind is {kind:?}; expected "group", "view" or "source""#))),
+        };
+        let Connection { client, engine } = self.0.get();
+        engine.wait(py, Box::pin(stoa_client::Client::drop(client, &what, DROP_DEADLINE)))?.map_err(of_admin)?;
+        Ok(self.confirm(py)?.iter().map(ToString::to_string).collect())
+    }
+}
+
+impl Catalog {
+    /// Waits for all nodes and members. The change stands either way, so a failed check is not an error.
+    fn confirm(&self, py: Python<'_>) -> PyResult<Vec<UnconfirmedCluster>> {
+        let Connection { client, engine } = self.0.get();
+        engine.wait(py, confirm_nodes(client))?;
+        Ok(engine.wait(py, confirm_clusters(client))?.unwrap_or_default())
+    }
+}
+
+impl Request {
+    fn load(self, py: Python<'_>) -> PyResult<(Vec<Definition>, Delete)> {
+        let inputs = self.inputs.into_iter().map(|source| match source {
+            Source::Text(name, yaml) => Input::Text { name, yaml },
+            Source::Path(path) => Input::Path(path),
+        });
+        let python = || {
+            let mut command = Command::new(&self.python);
+            command.env_clear().envs(&self.environment);
+            command
+        };
+        let loaded = py.detach(|| load_inputs(inputs.collect(), &python));
+        // Nothing is applied after a Ctrl-C that arrived while a file was running.
+        py.check_signals()?;
+        Ok((loaded.map_err(of_chain)?, if self.delete { Delete::Some } else { Delete::Nothing }))
+    }
+}

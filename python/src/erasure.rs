@@ -1,0 +1,126 @@
+//! Runs an erasure in this process.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use pyo3::exceptions::{PyKeyboardInterrupt, PySystemExit};
+use pyo3::prelude::*;
+use stoa_env::RealTransport;
+use stoa_erasure::{HistoryJob, HistoryResult, ReceiptFile, Request};
+use stoa_protocol::KeyValue;
+use tokio::sync::oneshot;
+
+use crate::connection::Connection;
+use crate::engine::{Engine, OfProcess};
+use crate::error::{invalid, of_chain, of_erasure};
+use crate::frame::with_frame;
+
+#[pyclass]
+pub struct Erasure {
+    erasure: OfProcess<stoa_erasure::Erasure<RealTransport>>,
+    engine: OfProcess<Arc<Engine>>,
+    keys: Vec<Vec<KeyValue>>,
+}
+
+/// The fields of [`Request`] that are set.
+#[derive(FromPyObject)]
+#[pyo3(from_item_all)]
+struct Options {
+    include: Vec<String>,
+    exclude: Vec<String>,
+    #[pyo3(default)]
+    exclude_history: Vec<String>,
+    #[pyo3(default)]
+    history: Vec<String>,
+    #[pyo3(default)]
+    backups: Vec<String>,
+    backup_key_file: Option<PathBuf>,
+}
+
+#[pymethods]
+impl Erasure {
+    #[new]
+    fn new(py: Python<'_>, connection: &Connection, entity: &str, options: Options) -> PyResult<Self> {
+        let mut request = Request::new(entity);
+        request.include = options.include;
+        request.exclude = options.exclude;
+        request.exclude_history = options.exclude_history;
+        request.history = options.history;
+        request.backups = options.backups;
+        request.backup_key_file = options.backup_key_file;
+        let Connection { client, engine } = connection;
+        let erasure =
+            engine.wait(py, stoa_erasure::Erasure::prepare((**client).clone(), request))?.map_err(of_erasure)?;
+        Ok(Self { erasure: erasure.into(), engine: Arc::clone(engine).into(), keys: Vec::new() })
+    }
+
+    fn key_columns(&self) -> Vec<(String, String)> {
+        self.erasure.plan().scope.columns.iter().map(|column| (column.name.clone(), column.ty.to_string())).collect()
+    }
+
+    fn groups(&self) -> Vec<String> {
+        self.erasure.plan().groups.clone()
+    }
+
+    fn read_file(&mut self, py: Python<'_>, path: PathBuf) -> PyResult<()> {
+        self.keys = py.detach(|| self.erasure.keys_of_file(&path, &[])).map_err(of_erasure)?;
+        Ok(())
+    }
+
+    fn read_batch(&mut self, py: Python<'_>, batch: &Bound<'_, PyAny>) -> PyResult<()> {
+        self.keys = with_frame(batch, |frame| py.detach(|| self.erasure.keys_of_frame(frame)).map_err(of_erasure))?;
+        Ok(())
+    }
+
+    /// Erases the keys that were read. `history` takes the job and yields its results. These and the receipt are JSON.
+    fn run(&self, py: Python<'_>, history: &Bound<'_, PyAny>, path: Option<PathBuf>) -> PyResult<String> {
+        let file = path.map(|path| ReceiptFile::create(Some(&path))).transpose().map_err(of_chain)?;
+        // `history` uses the connection, so it cannot be called from inside the runtime.
+        let ((send_job, job), (send_results, results)) = (oneshot::channel(), oneshot::channel());
+        let mut run = self.erasure.run(&self.keys, |job| async {
+            _ = send_job.send(job);
+            results.await.expect("the erasure is not polled again without results")
+        });
+        let until_history = async {
+            tokio::select! {
+                biased;
+                receipt = &mut run => Ok(receipt),
+                Ok(job) = job => Err(job),
+            }
+        };
+        let receipt = match self.engine.wait(py, until_history)? {
+            Ok(receipt) => receipt,
+            Err(job) => {
+                _ = send_results.send(erase_history(history, &job)?);
+                self.engine.wait(py, run)?
+            }
+        };
+        let receipt = receipt.map_err(of_erasure)?;
+        py.detach(|| file.map(|file| file.save(&receipt)).transpose()).map_err(of_chain)?;
+        serde_json::to_string(&receipt).map_err(invalid)
+    }
+
+    /// Returns the number of erasures lifted, and the problems.
+    fn lift(&self, py: Python<'_>) -> PyResult<(u64, Vec<String>)> {
+        let lifted = self.engine.wait(py, self.erasure.lift(&self.keys))?.map_err(of_erasure)?;
+        Ok((lifted.count, lifted.problems))
+    }
+}
+
+/// An exception becomes a problem in the receipt, unless it is meant to end the program.
+fn erase_history(history: &Bound<'_, PyAny>, job: &HistoryJob) -> PyResult<Vec<HistoryResult>> {
+    let (py, mut results) = (history.py(), Vec::new());
+    let mut collect = || {
+        for result in history.call1((serde_json::to_string(job).map_err(invalid)?,))?.try_iter()? {
+            results.push(serde_json::from_str(&result?.extract::<String>()?).map_err(invalid)?);
+        }
+        PyResult::Ok(())
+    };
+    if let Err(error) = collect() {
+        if error.is_instance_of::<PyKeyboardInterrupt>(py) || error.is_instance_of::<PySystemExit>(py) {
+            return Err(error);
+        }
+        results.push(HistoryResult::aborted(error));
+    }
+    Ok(results)
+}
