@@ -118,12 +118,18 @@ impl Traffic {
 
     /// After [`Self::stop`]: all replicas are equal, and hold exactly the acknowledged rows.
     pub async fn verify(&self, cluster: &LocalCluster) -> anyhow::Result<()> {
+        self.verify_with_other_rows(cluster, 0).await
+    }
+
+    /// [`Self::verify`] for a cluster that also has this many rows in other feature groups.
+    pub async fn verify_with_other_rows(&self, cluster: &LocalCluster, other_rows: u64) -> anyhow::Result<()> {
         let writes = self.shared.lock().writes;
         let items: Vec<i64> = (0..inserts(writes).start).collect();
         for zone in ZONES {
             let client = cluster.client(zone).await?;
             let stored = replicas::rows(&equal_digests(&client).await?);
-            ensure!(stored == items.len() as u64, "{stored} rows are stored, {} were acknowledged", items.len());
+            let acknowledged = items.len() as u64 + other_rows;
+            ensure!(stored == acknowledged, "{stored} rows are stored, {acknowledged} were acknowledged");
             for (item, units) in read(&client, &items, None).await? {
                 ensure!(units == expected(item, writes), "zone {zone}: item {item} is {units} after {writes} writes");
             }

@@ -1,10 +1,13 @@
-//! A rolling upgrade under load from 33688c3, a release at cluster version 8 that cannot remove nodes. The cluster has
-//! a dead node whose replica was replaced by hand; it blocks version 9 until it is removed.
+//! Rolling upgrades from earlier releases, under load.
+
+use std::ffi::OsStr;
 
 use anyhow::{Context, ensure};
 use stoa::local_cluster::{LocalCluster, LocalClusterOptions, ZONES};
-use stoa_protocol::NodeId;
+use stoa_client::{ReadOptions, Rows};
+use stoa_env::{Clock, RealClock};
 use stoa_protocol::map::ClusterMap;
+use stoa_protocol::{NodeId, Value};
 use stoa_tests::command::run;
 use stoa_tests::operator::{complete, decommission, healthy, member, node_command, settled};
 use stoa_tests::replicas::{partitions, raised};
@@ -14,20 +17,23 @@ use stoa_tests::wait::{LIMIT, until};
 
 use crate::PROGRAM;
 
-const VARIABLE: &str = "STOA_TEST_RELEASED_V8";
+const RELEASED_V8: &str = "STOA_TEST_RELEASED_V8";
+const RELEASED_V13: &str = "STOA_TEST_RELEASED_V13";
 const PARTITIONS: u64 = 4;
 const INITIAL: [u64; 3] = [1, 2, 3];
 const READS_PER_S: u32 = 200;
 
+/// 33688c3 is at cluster version 8 and cannot remove nodes. The cluster has a dead node whose replica was replaced by
+/// hand; it blocks version 9 until it is removed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_with_a_dead_node_is_upgraded_from_33688c3_under_load() -> anyhow::Result<()> {
-    let Some(released) = std::env::var_os(VARIABLE) else {
-        return skip_release(VARIABLE, "33688c3");
+    let Some(released) = std::env::var_os(RELEASED_V8) else {
+        return skip_release(RELEASED_V8, "33688c3");
     };
     let options = LocalClusterOptions::new("rolling_upgrade", &released);
     let mut cluster = LocalCluster::start(LocalClusterOptions { partitions: PARTITIONS, ..options }, LIMIT).await?;
     healthy(&cluster).await?;
-    at_version_8(&cluster).await?;
+    at_version(&cluster, 8).await?;
     let mut traffic = Traffic::start(&cluster, READS_PER_S).await?;
     let dead = move_to_new_node(&mut cluster, INITIAL[0]).await?;
     healthy(&cluster).await?;
@@ -37,7 +43,7 @@ async fn a_cluster_with_a_dead_node_is_upgraded_from_33688c3_under_load() -> any
 
     cluster.set_program(PROGRAM);
     // `can-stop` needs one upgraded node, so the first restart relies on the status of the replicas.
-    at_version_8(&cluster).await?;
+    at_version(&cluster, 8).await?;
     upgrade(&mut cluster, spare).await?;
     // The metadata group cannot remove a node while its members run the old release.
     let early = node_command(&cluster, "remove", dead).await?;
@@ -49,7 +55,7 @@ async fn a_cluster_with_a_dead_node_is_upgraded_from_33688c3_under_load() -> any
         traffic.checkpoint(&format!("node {node} upgraded")).await?;
     }
 
-    at_version_8(&cluster).await?;
+    at_version(&cluster, 8).await?;
     let status = run(&cluster, &["status"]).await?;
     ensure!(status.code == Some(1), "node {dead} is down: {status:?}");
     complete(&cluster, "remove", dead).await?;
@@ -69,6 +75,75 @@ async fn a_cluster_with_a_dead_node_is_upgraded_from_33688c3_under_load() -> any
 
     cluster.set_program(released);
     healthy(&cluster).await.context("the old CLI")
+}
+
+/// 636266f1 is at cluster version 13. The first upgraded node is also rolled back once.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_with_aggregates_is_upgraded_from_636266f1_under_load() -> anyhow::Result<()> {
+    let Some(released) = std::env::var_os(RELEASED_V13) else {
+        return skip_release(RELEASED_V13, "636266f1");
+    };
+    let (old, new) = (released.as_os_str(), OsStr::new(PROGRAM));
+    let options = LocalClusterOptions::new("rolling_upgrade_v13", old);
+    let mut cluster = LocalCluster::start(LocalClusterOptions { partitions: PARTITIONS, ..options }, LIMIT).await?;
+    healthy(&cluster).await?;
+    at_version(&cluster, 13).await?;
+    // Few enough reads that unoptimized nodes also have time for the loads and backups.
+    let mut traffic = Traffic::start(&cluster, READS_PER_S / 5).await?;
+    let mut projects = 1;
+    add_project(&cluster, projects).await?;
+
+    for (node, program) in [(1, new), (1, old), (1, new), (2, new), (3, new)] {
+        at_version(&cluster, 13).await?;
+        complete(&cluster, "can-stop", node).await?;
+        cluster.set_program(program);
+        upgrade(&mut cluster, node).await?;
+        healthy(&cluster).await?;
+        projects += 1;
+        add_project(&cluster, projects).await?;
+        traffic.checkpoint(&format!("node {node} runs {}", program.display())).await?;
+    }
+    raised(&cluster.client(ZONES[0]).await?).await?;
+
+    cluster.set_program(old);
+    add_project(&cluster, projects + 1).await.context("the old CLI")?;
+    for (program, destination) in [(old, "old-backup"), (new, "new-backup")] {
+        cluster.set_program(program);
+        for project in 1..=projects + 1 {
+            let plan = run(&cluster, &["plan", "--json", &format!("sales{project}.yaml")]).await?.succeeded()?;
+            ensure!(plan.json()? == serde_json::json!([]), "a definition has changed: {plan:?}");
+        }
+        run(&cluster, &["backup", destination]).await?.succeeded()?;
+    }
+    run(&cluster, &["backup", "verify", "old-backup"]).await?.succeeded()?;
+    traffic.checkpoint("all nodes upgraded").await?;
+    traffic.stop().await?;
+    traffic.verify_with_other_rows(&cluster, projects as u64 + 1).await
+}
+
+/// Defines and loads project `sales{number}` with the cluster's current CLI, then reads all such projects in every zone.
+async fn add_project(cluster: &LocalCluster, number: i64) -> anyhow::Result<()> {
+    let project = format!("sales{number}");
+    let (file, group) = (format!("{project}.yaml"), format!("{project}/orders@1"));
+    std::fs::write(cluster.dir().join(&file), include_str!("../catalog/sales.yaml").replace("sales", &project))?;
+    run(cluster, &["apply", &file]).await?.succeeded()?;
+    let at = RealClock.wall().0 / 1_000_000;
+    std::fs::write(cluster.dir().join("orders.csv"), format!("buyer_id,at,amount\n1,{at},100\n1,{at},{number}\n"))?;
+    run(cluster, &["load", &group, "orders.csv"]).await?.succeeded()?;
+
+    let mut keys = Rows::new(&["buyer_id"]);
+    keys.push(&[1_i64.into()])?;
+    let options = ReadOptions { deadline: LIMIT / 3, ..ReadOptions::default() }.linearizable();
+    for zone in ZONES {
+        let client = cluster.client(zone).await?;
+        for earlier in 1..=number {
+            let answer = client.view(&format!("sales{earlier}/spending@1")).await?.get(&keys, &options).await?;
+            ensure!(answer.is_complete(), "sales{earlier} is unavailable in zone {zone}: {:?}", answer.stats());
+            let found: Vec<Value> = answer.columns().map(|column| column.to_value(0)).collect();
+            ensure!(found == [100 + earlier, earlier].map(Value::Int), "sales{earlier} in zone {zone}: {found:?}");
+        }
+    }
+    Ok(())
 }
 
 /// Adds a node to the first zone, and moves a replica there as the old release requires.
@@ -109,14 +184,14 @@ async fn upgrade(cluster: &mut LocalCluster, node: u64) -> anyhow::Result<()> {
     until("a started node", async || Ok(client.status_at(addr, LIMIT / 12).await.map(drop)?)).await
 }
 
-/// Waits until all running nodes are at cluster version 8 and serve their replicas.
-async fn at_version_8(cluster: &LocalCluster) -> anyhow::Result<()> {
+/// Waits until all running nodes are at a cluster version and serve their replicas.
+async fn at_version(cluster: &LocalCluster, version: u32) -> anyhow::Result<()> {
     let client = cluster.client(ZONES[0]).await?;
-    until("serving nodes at cluster version 8", async || {
+    until(&format!("serving nodes at cluster version {version}"), async || {
         for node in cluster.nodes() {
             let status = client.status_at(cluster.addr(node)?, LIMIT).await?;
             let serves = status.replicas.iter().all(|replica| replica.trouble.is_empty());
-            ensure!(status.cluster_version == 8 && serves, "{status:?}");
+            ensure!(status.cluster_version == version && serves, "{status:?}");
         }
         Ok(())
     })
