@@ -21,6 +21,7 @@ mod emptied_node;
 mod faults;
 mod federation;
 mod few_files;
+mod frozen_programs;
 mod full_disk;
 mod full_memory;
 mod grow_and_shrink;

@@ -1,0 +1,69 @@
+"""The packages stay compatible with the releases in tests/compat."""
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import griffe
+import pytest
+
+pytestmark = pytest.mark.parametrize("release", ["636266f1"])
+
+ROOT = Path(__file__).resolve().parents[2]
+PACKAGES = {"stoa": "python/package", "feast_stoa": "python/feast-stoa"}
+# Public methods take or return these, but griffe skips them because no public module exports them.
+UNEXPORTED = {
+    "BackfillReport",
+    "Comparison",
+    "Difference",
+    "History",
+    "HistoryGap",
+    "RefillReport",
+    "SavedTrainingSet",
+    "TrainingReport",
+    "TrainingSet",
+    "WriteOptions",
+}
+
+
+def load_api(tree: Path) -> dict[str, griffe.Object | griffe.Alias]:
+    loader = griffe.GriffeLoader(search_paths=[tree / path for path in PACKAGES.values()], allow_inspection=False)
+    api = {name: loader.load(name, try_relative_path=False) for name in PACKAGES}
+    for package in (api["stoa"], api["stoa"]["offline"]):
+        for module in (one for one in package.members.values() if isinstance(one, griffe.Module)):
+            for name in UNEXPORTED & module.members.keys():
+                if not module[name].is_alias:
+                    assert name not in api, f"two classes are named {name}"
+                    api[name] = module[name]
+    return api
+
+
+def affects_callers(breakage: griffe.Breakage) -> bool:
+    changed = breakage.obj
+    if changed.name == "__init__" and changed.parent and changed.parent.name in UNEXPORTED:
+        return False
+    if breakage.kind is griffe.BreakageKind.ATTRIBUTE_CHANGED_VALUE:
+        # The right side of `self.x = ...` is an implementation detail.
+        return changed.labels != {"instance-attribute"}
+    variadic = griffe.ParameterKind.var_positional
+    if breakage.kind is griffe.BreakageKind.PARAMETER_REMOVED and breakage.old_value.kind is variadic:
+        return not any(parameter.kind is variadic for parameter in getattr(changed, "parameters", ()))
+    return True
+
+
+def test_griffe_finds_no_break(release: str, tmp_path: Path) -> None:
+    if subprocess.call(["git", "archive", "-o", tmp_path / "old.zip", release, *PACKAGES.values()], cwd=ROOT) != 0:
+        give_up = pytest.fail if os.environ.get("CI") == "true" else pytest.skip
+        give_up(f"needs commit {release} in the Git history")
+    shutil.unpack_archive(tmp_path / "old.zip", tmp_path)
+    old, new = load_api(tmp_path), load_api(ROOT)
+    found = [one for name in [*PACKAGES, *UNEXPORTED] for one in griffe.find_breaking_changes(old[name], new[name])]
+    breaks = [one.explain() for one in found if affects_callers(one)]
+    assert not breaks, "\n".join(breaks)
+
+
+def test_the_frozen_program_runs(release: str) -> None:
+    program = ROOT / "tests/compat" / release / "consumer.py"
+    assert subprocess.check_output([sys.executable, program], text=True) == "ok\n"
