@@ -14,6 +14,7 @@ use stoa_raft::root::RootCommand;
 use stoa_raft::root::command::Definitions;
 
 use super::cluster::{Cluster, TestNode, until};
+use super::fixture::shop;
 
 const LIMIT: Duration = Duration::from_secs(10);
 const SECOND: i64 = 1_000_000;
@@ -25,11 +26,7 @@ fn now_us() -> i64 {
 
 /// A group with these lines in its definition, and the one partition.
 async fn define(cluster: &Cluster, lines: &str) -> (FeatureGroup, PartitionId) {
-    let text = format!(
-        "kind: project\nname: shop\n---\nkind: entity\nname: item\nkeys: [{{name: id, type: Int64}}]\n---\nkind: \
-         feature_group\nproject: shop\nname: row\nversion: 1\nentity: item\nevent_time: event_time\nfeatures: [{{name: \
-         number, type: Int64}}]\n{lines}"
-    );
+    let text = format!("{}event_time: event_time\n{lines}", shop!());
     let definitions = stoa_definitions::parse_definitions("catalog", &text).unwrap();
     let command = RootCommand::Define(Definitions { definitions });
     cluster.root_leader().await.propose_to_root(command, LIMIT).await.unwrap();

@@ -15,6 +15,7 @@ use stoa_protocol::{FeatureGroupId, KeyType, LogIndex, Position, Value};
 use stoa_store::{SectionSource, read_sections};
 
 use super::cluster::{Cluster, MemoryTransport, TestNode, addr, until};
+use super::fixture::shop;
 
 const LIMIT: Duration = Duration::from_secs(30);
 /// Features of the group, of which the view reads every eighth.
@@ -23,22 +24,7 @@ const STEP: u16 = 8;
 const ROWS: i64 = 40;
 
 fn group() -> String {
-    let mut text = "
-kind: project
-name: shop
----
-kind: entity
-name: item
-keys: [{name: id, type: Int64}]
----
-kind: feature_group
-project: shop
-name: row
-version: 1
-entity: item
-features:
-"
-    .to_owned();
+    let mut text = shop!("features:\n").to_owned();
     (0..FEATURES).for_each(|at| writeln!(text, "  - {{name: f{at}, type: Float32}}").unwrap());
     text
 }

@@ -7,6 +7,7 @@ mod drops;
 mod errands;
 mod expiry;
 mod federation;
+mod fixture;
 mod forming;
 mod hosting;
 mod lane_orders;

@@ -9,27 +9,14 @@ use stoa_protocol::message::Caller;
 use stoa_protocol::{ErrorCode, ROOT_PARTITION};
 
 use super::cluster::{Cluster, MemoryTransport, addr, until};
+use super::fixture::shop;
 
 const LIMIT: Duration = Duration::from_secs(30);
 
 /// No node has this number: nothing is cut off from who asks with it.
 const OUTSIDE: u64 = 9;
 
-const CATALOG: &str = "
-kind: project
-name: shop
----
-kind: entity
-name: item
-keys: [{name: id, type: Int64}]
----
-kind: feature_group
-project: shop
-name: row
-version: 1
-entity: item
-features: [{name: number, type: Int64}]
-";
+const CATALOG: &str = shop!();
 
 /// A process of its own, which knows of the cluster what one node tells it.
 async fn process(cluster: &Cluster, seed: u64) -> Client<MemoryTransport> {

@@ -10,24 +10,11 @@ use stoa_protocol::message::Caller;
 use stoa_protocol::{KeyType, NodeId, RowBatchBuilder, Value};
 
 use super::cluster::{Cluster, addr};
+use super::fixture::shop;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-const CATALOG: &str = "
-kind: project
-name: shop
----
-kind: entity
-name: item
-keys: [{name: id, type: Int64}]
----
-kind: feature_group
-project: shop
-name: row
-version: 1
-entity: item
-features: [{name: picture, type: Binary}]
-";
+const CATALOG: &str = shop!("features: [{name: picture, type: Binary}]");
 
 #[tokio::test]
 async fn a_writer_that_outruns_a_follower_is_held_until_that_is_gone() {

@@ -6,16 +6,9 @@ use stoa_protocol::placement::LifecycleRequest::{Drain, Undrain};
 use stoa_protocol::{NodeId, Value};
 
 use super::cluster::{Cluster, lags, until};
+use super::fixture::shop;
 use super::schemas::{LIMIT, apply, client, write};
 use crate::PlacementOptions;
-
-const SHOP: &str = "
-{kind: project, name: shop}
----
-{kind: entity, name: item, keys: [{name: id, type: Int64}]}
----
-{kind: feature_group, project: shop, name: items, version: 1, entity: item, features: [{name: count, type: Int64}]}
-";
 
 #[tokio::test]
 async fn an_idle_client_learns_of_new_nodes() {
@@ -62,7 +55,7 @@ async fn a_metadata_replica_moves_away_and_back_and_survives_a_restart() {
     }
     cluster.start(1).await;
     // This needs the vote of the replica that came back.
-    apply(&client, SHOP).await;
+    apply(&client, shop!()).await;
 }
 
 #[tokio::test]
@@ -71,7 +64,7 @@ async fn a_node_with_a_stuck_metadata_replica_confirms_changes_and_a_stopped_one
     let client = client(&cluster).await;
     let stuck = cluster.stall_quiescent_follower(|node| node.root_replica()).await.info().id.0;
     cluster.stop(4).await;
-    apply(&client, SHOP).await;
+    apply(&client, shop!()).await;
 
     let unconfirmed = client.unconfirmed_nodes(LIMIT).await.unwrap();
     assert_eq!(Vec::from_iter(unconfirmed.iter().map(|(node, _)| node.0)), [4], "{unconfirmed:?}");
@@ -86,9 +79,9 @@ async fn a_node_with_a_stuck_metadata_replica_confirms_changes_and_a_stopped_one
 async fn a_quiescent_replica_that_gets_heartbeats_but_no_entries_reports_lag() {
     let cluster = Cluster::formed(1, 3).await;
     let client = client(&cluster).await;
-    apply(&client, SHOP).await;
-    let group = client.group("shop/items@1").await.unwrap();
-    let writer = group.writer(&["count"], WriterOptions { deadline: LIMIT, ..Default::default() }).unwrap();
+    apply(&client, shop!()).await;
+    let group = client.group("shop/row@1").await.unwrap();
+    let writer = group.writer(&["number"], WriterOptions { deadline: LIMIT, ..Default::default() }).unwrap();
     let stuck = cluster.stall_quiescent_follower(|node| Some(node.all_hosted().pop()?.replica.clone())).await;
     write(&writer, &client, 1, 1, vec![Value::Null]).await;
     until("the lag is a fault", || lags(&stuck)).await;
@@ -98,8 +91,8 @@ async fn a_quiescent_replica_that_gets_heartbeats_but_no_entries_reports_lag() {
 async fn a_command_whose_response_is_lost_reports_what_it_did() {
     let cluster = Cluster::formed(1, 3).await;
     let client = client(&cluster).await;
-    apply(&client, SHOP).await;
+    apply(&client, shop!()).await;
     cluster.net.lose_next_success(Kind::Drop);
-    let answer = client.drop(&Droppable::Group("shop/items@1".into()), LIMIT).await.unwrap();
+    let answer = client.drop(&Droppable::Group("shop/row@1".into()), LIMIT).await.unwrap();
     assert_eq!(answer.dropped, 1);
 }

@@ -13,6 +13,7 @@ use stoa_raft::root::RootCommand;
 use stoa_raft::root::command::Definitions;
 
 use super::cluster::{Cluster, TestNode, until};
+use super::fixture::shop;
 use crate::replicas::upkeep::teach;
 
 #[tokio::test]
@@ -41,22 +42,7 @@ async fn a_section_that_is_late_takes_no_other_one_with_it() {
     assert_eq!(codes, [ErrorCode::NotCaughtUp, ErrorCode::SchemaNotReady, ErrorCode::NotCaughtUp]);
 }
 
-const CATALOG: &str = "
-kind: project
-name: shop
----
-kind: entity
-name: item
-keys: [{name: id, type: Int64}]
----
-kind: feature_group
-project: shop
-name: row
-version: 1
-entity: item
-event_time: event_time
-features: [{name: number, type: Int64}]
-";
+const CATALOG: &str = concat!(shop!(), "event_time: event_time");
 
 /// Three nodes, one partition, and a group that nobody has written to.
 async fn cluster_with_group() -> (Cluster, ReadRequest) {

@@ -14,23 +14,12 @@ use stoa_protocol::versions::STORAGE_VERSION;
 use stoa_protocol::{ErrorClass, FeatureType, Position, Value};
 
 use super::cluster::{Cluster, MemoryTransport, addr, until};
+use super::fixture::shop;
 
 pub(super) const LIMIT: Duration = Duration::from_secs(30);
 
-pub(super) const CATALOG: &str = "
-kind: project
-name: shop
----
-kind: entity
-name: item
-keys: [{name: id, type: Int64}]
----
-kind: feature_group
-project: shop
-name: row
-version: 1
-entity: item
-features:
+pub(super) const CATALOG: &str = shop!(
+    "features:
   - {name: number, type: Int16}
   - {name: share, type: Float32}
   - {name: gone, type: String}
@@ -43,7 +32,8 @@ entities: [item]
 features:
   - {group: shop/row@1, feature: number}
   - {group: shop/row@1, feature: share}
-";
+"
+);
 
 const CHANGED: &str = "
 kind: feature_group
@@ -195,20 +185,8 @@ async fn clients_of_the_earlier_schema_work_on_while_features_are_widened_droppe
     assert_eq!((types[0], &values[0]), (FeatureType::Int64, &Value::Int(1 << 40)));
 }
 
-const NARROW: &str = "
-kind: project
-name: shop
----
-kind: entity
-name: item
-keys: [{name: id, type: Int64}]
----
-kind: feature_group
-project: shop
-name: row
-version: 1
-entity: item
-features:
+const NARROW: &str = shop!(
+    "features:
   - {name: share, type: Float32, storage: float16}
   - {name: taste, type: 'FixedArray<Float32, 3>', storage: int8_scaled}
   - {name: mood, type: 'FixedArray<Float32, 3>', storage: float16, default: [0.1, 0, 1]}
@@ -222,7 +200,8 @@ features:
   - {group: shop/row@1, feature: mood}
   - {group: shop/row@1, feature: taste}
   - {group: shop/row@1, feature: share}
-";
+"
+);
 
 #[tokio::test]
 async fn clients_write_and_read_single_floats_whatever_a_feature_is_kept_as() {
