@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use stoa_protocol::backup::{BackupCommand, CatalogEntry, RestoreCatalog};
+use stoa_protocol::change::ChangeRequest;
 use stoa_protocol::key::KeyBlock;
 use stoa_protocol::map::NodeInfo;
 use stoa_protocol::message::{
@@ -9,12 +11,14 @@ use stoa_protocol::message::{
 };
 use stoa_protocol::read::{ConfirmBy, Projection, ReadLevel, ReadRequest, ReadSection};
 use stoa_protocol::row_block::parse_answer;
-use stoa_protocol::versions::{FIRST_VERSION, HEARTBEAT_VERSION, MOVES_VERSION, SPOKEN_VERSIONS};
+use stoa_protocol::versions::{AGGREGATES_VERSION, FIRST_VERSION, HEARTBEAT_VERSION, MOVES_VERSION, SPOKEN_VERSIONS};
 use stoa_protocol::{ErrorCode, FeatureGroupId, LogIndex, NodeId, ReplicaId};
 use stoa_raft::CallError;
 
 use super::cluster::{CLUSTER, Cluster, TestNode, end_of, until};
+use super::fixture::shop;
 use super::hosting::refusal;
+use super::schemas::{LIMIT, client};
 use crate::metadata::propose::Attempt;
 use crate::{HELD_CALLS, NODE_CALL_LIMIT, NodeError, NodeOptions};
 
@@ -31,6 +35,40 @@ async fn restart(cluster: &mut Cluster, node: u64, speaks: u32) {
         cluster.node(node).state().spoken_by(NodeId(node)) == Some((SPOKEN_VERSIONS.0, speaks))
     })
     .await;
+}
+
+/// A cluster whose nodes support no later version.
+pub(super) async fn formed_at(version: u32) -> Cluster {
+    let mut cluster = Cluster::new(1, 3);
+    for node in 1..=3 {
+        start(&mut cluster, node, version).await.unwrap();
+    }
+    cluster.settle().await;
+    until("the version is raised", || (1..=3).all(|node| cluster.node(node).state().cluster_version == version)).await;
+    cluster
+}
+
+#[tokio::test]
+async fn aggregates_are_applied_and_restored_only_from_their_cluster_version() {
+    let text = concat!(shop!(), "event_time: at\naggregates: [{name: events, function: count, window: 1h}]");
+    let definitions = stoa_definitions::parse_definitions("catalog", text).unwrap();
+    let entry = |definition| CatalogEntry { definition, group: None, about: None, grants: vec![], keys: vec![] };
+    let entries = definitions.iter().cloned().map(entry).collect();
+    let restore = BackupCommand::RestoreCatalog(RestoreCatalog { backup: 1, overwrite: true, entries });
+    let change = ChangeRequest { definitions, gone: Vec::new(), seen: Vec::new() };
+    for (version, is_supported) in [(AGGREGATES_VERSION - 1, false), (AGGREGATES_VERSION, true)] {
+        let cluster = formed_at(version).await;
+        let client = client(&cluster).await;
+        for result in [
+            client.apply(change.definitions.clone(), LIMIT).await.map(drop),
+            client.change(&change, LIMIT).await.map(drop),
+            client.backup_command(&restore).await,
+        ] {
+            assert_eq!(result.is_ok(), is_supported, "{result:?}");
+            assert!(result.err().is_none_or(|error| error.to_string().contains("needs cluster version 13")));
+        }
+        assert_eq!(client.definitions(&[]).await.unwrap(), if is_supported { &change.definitions[..] } else { &[] });
+    }
 }
 
 #[tokio::test]

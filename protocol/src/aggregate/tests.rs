@@ -110,16 +110,24 @@ proptest! {
         add(&mut state, &group, events);
         prop_assert!(State::new(&layout).load(state.bytes().len(), |to| to.copy_from_slice(state.bytes())));
     }
+}
 
-    #[test]
-    fn a_damaged_definition_is_refused_or_usable(at in 0..90_usize, byte: u8) {
-        let mut group = group(T::Int32, &[Function::Mean, Function::Max, Function::Last(1), Function::Distinct(2)]);
+#[test]
+fn a_damaged_definition_is_refused_or_usable() {
+    let intact = group(T::Int32, &[Function::Mean, Function::Max, Function::Last(1), Function::Distinct(2)]);
+    let (mut refused, mut usable) = (0, 0);
+    for (at, byte) in (0..90).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
+        let mut group = intact.clone();
         group.features[5].default.as_mut().unwrap()[at] = byte;
-        if group.check().is_ok() {
-            let layout = layout(&group);
-            let mut state = State::new(&layout);
-            add(&mut state, &group, [(0, Value::Int(1))]);
-            prop_assert_eq!(layout.check_state(&group.features, state.bytes()), Ok(()));
+        if group.check().is_err() {
+            refused += 1;
+            continue;
         }
+        let layout = layout(&group);
+        let mut state = State::new(&layout);
+        add(&mut state, &group, [(0, Value::Int(1))]);
+        assert_eq!(layout.check_state(&group.features, state.bytes()), Ok(()), "{byte} at {at}");
+        usable += usize::from(group != intact);
     }
+    assert!(refused > 0 && usable > 0, "{refused} refused, {usable} usable");
 }

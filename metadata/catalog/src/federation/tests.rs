@@ -275,9 +275,17 @@ fn a_mirror_is_replaced_when_its_group_was_revoked_redefined_and_granted_again()
     let [mut home, _, mut b] = federation();
     home.edit(&[grant("age")], &[]).unwrap();
     b.sync(&home);
+    b.fill_mirror();
+    let old = b.profile().unwrap().id;
+    assert_eq!(b.read_error(0), None);
     [grant("age"), profile()].into_iter().for_each(|gone| home.edit(&[], &[gone]).unwrap());
     home.edit(&[Definition::Group(group(&["size"])), grant("size")], &[]).unwrap();
     assert_eq!(b.sync(&home), [""; 0]);
+    let new = b.profile().unwrap();
+    assert_ne!(new.id, old);
+    assert_eq!(new.features, group(&["size"]).features);
+    assert!(b.catalog.was_dropped(old, b.next_id));
+    assert_eq!(b.read_error(0), Some(ErrorCode::WrongCluster), "the old ages must not be served as sizes");
 }
 
 fn plan(home: &Catalog, (name, member): (&str, &Catalog)) -> JoinPlan {
