@@ -7,9 +7,10 @@ use anyhow::{Context, bail};
 use clap::Args;
 use stoa_protocol::about::{DefinitionId, FullName, Subject};
 use stoa_protocol::catalog::Definition;
+use stoa_protocol::extension::Extended;
 
 use super::{Connect, say};
-use stoa_definitions::write_documents;
+use stoa_definitions::write_extended;
 
 /// Export the catalog as files for `stoa apply`, for example to keep in Git: one directory per project and one file per
 /// feature group, view, source and entity.
@@ -29,7 +30,7 @@ impl ExportCommand {
     /// Runs the command.
     pub async fn run(self) -> anyhow::Result<u8> {
         let client = self.connect.client().await?;
-        let definitions = client.definitions(&[]).await?;
+        let definitions = client.definitions_extended(&[]).await?;
         let files = files(&definitions, self.only.as_deref());
         if let (Some(project), true) = (&self.only, files.is_empty()) {
             bail!("project {project} does not exist");
@@ -47,9 +48,9 @@ impl ExportCommand {
 }
 
 /// The documents of each file.
-fn files(definitions: &[Definition], only: Option<&str>) -> BTreeMap<PathBuf, Vec<String>> {
+fn files(definitions: &Extended<Vec<Definition>>, only: Option<&str>) -> BTreeMap<PathBuf, Vec<String>> {
     let mut files: BTreeMap<PathBuf, Vec<String>> = BTreeMap::new();
-    for (id, document) in write_documents(definitions) {
+    for (id, document) in write_extended(definitions) {
         let versioned =
             |dir: &str, name: &FullName| format!("{}/{dir}/{}@{}.yaml", name.project, name.name, name.version);
         let file = PathBuf::from(match &id {

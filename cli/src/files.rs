@@ -4,8 +4,9 @@ use std::path::PathBuf;
 
 use clap::Args;
 use stoa_protocol::catalog::Definition;
+use stoa_protocol::extension::Extended;
 
-use stoa_definitions::{Delete, load_files};
+use stoa_definitions::{Delete, load_files_extended};
 
 /// Which files, and whether what is in none of them goes.
 #[derive(Debug, Args)]
@@ -28,8 +29,8 @@ pub struct Files {
 
 impl Files {
     /// The definitions of all files.
-    pub fn load(&self) -> anyhow::Result<Vec<Definition>> {
-        load_files(&[&self.paths[..], &self.file[..]].concat())
+    pub fn load(&self) -> anyhow::Result<Extended<Vec<Definition>>> {
+        load_files_extended(&[&self.paths[..], &self.file[..]].concat())
     }
 
     /// What is to be taken away.

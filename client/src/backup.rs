@@ -8,6 +8,7 @@ use futures_util::stream::FuturesUnordered;
 use stoa_env::Transport;
 use stoa_protocol::backup::{BackupCommand, CatalogExport, ExportRequest, RestoreRows};
 use stoa_protocol::codec::put_bytes;
+use stoa_protocol::extension::Extended;
 use stoa_protocol::limits::BATCH_BYTES_MAX;
 use stoa_protocol::map::PartitionSet;
 use stoa_protocol::message::{Empty, Kind};
@@ -24,7 +25,7 @@ use crate::writer::{Again, ask_root};
 pub(crate) const ATTEMPT_LIMIT: Duration = Duration::from_secs(10);
 const DEADLINE: Duration = Duration::from_secs(20);
 /// How long calls are retried without progress.
-const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The size of a request, which takes about a millisecond to apply, and how many one call has in flight.
 const REQUEST_BYTES: usize = 256 << 10;
@@ -33,10 +34,19 @@ const REQUESTS_AT_ONCE: usize = 4;
 
 impl<T: Transport> Client<T> {
     /// The catalog, or one project of it, including every change that was acknowledged before this call.
+    /// Use [`Self::export_catalog_extended`] for a backup: this omits the extensions.
     ///
     /// # Errors
     /// [`AdminError`]: rejected unless the caller is an operator or owns the project.
     pub async fn export_catalog(&self, project: Option<&str>) -> Result<CatalogExport, AdminError> {
+        Ok(self.export_catalog_extended(project).await?.base)
+    }
+
+    /// [`Self::export_catalog`] with extensions.
+    ///
+    /// # Errors
+    /// [`AdminError`]: also rejected if an extension is newer than this client.
+    pub async fn export_catalog_extended(&self, project: Option<&str>) -> Result<Extended<CatalogExport>, AdminError> {
         let end = self.inner.shared.now().plus(PATIENCE);
         loop {
             match self.try_export(project).await {
@@ -46,7 +56,7 @@ impl<T: Transport> Client<T> {
         }
     }
 
-    async fn try_export(&self, project: Option<&str>) -> Result<CatalogExport, AdminError> {
+    async fn try_export(&self, project: Option<&str>) -> Result<Extended<CatalogExport>, AdminError> {
         let shared = &self.inner.shared;
         let newest = ask_root(shared, Kind::Version, &Empty, shared.now().plus(DEADLINE)).await;
         let newest: stoa_protocol::message::VersionAnswer =
@@ -54,14 +64,16 @@ impl<T: Transport> Client<T> {
         shared.hear_of_map(newest.version);
         let fetch = |after| async move {
             let request = ExportRequest { project: project.map(str::to_owned), after };
-            let page = self.fetch_heard::<_, CatalogExport>(Kind::ExportCatalog, &request).await;
-            page.map_err(|error| failed("catalog export", error, OPEN_DEADLINE, 1))
+            let page = self.fetch_heard(Kind::ExportCatalog, &request).await;
+            let page = page.map_err(|error| failed("catalog export", error, OPEN_DEADLINE, 1))?;
+            Extended::<CatalogExport>::from_response(page).map_err(AdminError::from)
         };
         let mut export = fetch(None).await?;
-        while export.next.is_some() {
-            let page = fetch(export.next).await?;
-            export.entries.extend(page.entries);
-            export.next = page.next;
+        while export.base.next.is_some() {
+            let page = fetch(export.base.next).await?;
+            export.base.entries.extend(page.base.entries);
+            export.extensions.extend(page.extensions);
+            export.base.next = page.base.next;
         }
         Ok(export)
     }

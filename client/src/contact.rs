@@ -84,7 +84,7 @@ pub(crate) async fn ask_for_map<T: Transport>(
     limit: Duration,
 ) -> Result<ClusterMap, CallError> {
     let ask = Ask {
-        kind: Kind::Map,
+        kind: Kind::Map.into(),
         request_id: entropy.next_u64(),
         cluster: ClusterId(0),
         map_version: MapVersion(0),

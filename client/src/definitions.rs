@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use stoa_env::Transport;
+use stoa_env::{BootTime, Transport};
 use stoa_protocol::Wire;
 use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::access::{KeysAnswer, KeysRequest};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::change::{ChangeAnswer, ChangeRequest, DefinitionsAnswer, DefinitionsRequest};
+use stoa_protocol::extension::Extended;
 use stoa_protocol::message::Kind;
 use stoa_protocol::search::{LineageAnswer, LineageRequest, SearchAnswer, SearchRequest};
 
@@ -27,22 +28,33 @@ const BEGUN_MAX: u32 = 3;
 
 impl<T: Transport> Client<T> {
     /// Definitions as they were given, each behind those that it refers to: all, or those of `only` that there are.
+    /// Use [`Self::definitions_extended`] to copy or export them: this omits their extensions.
     ///
     /// # Errors
     /// [`AdminError`]: rejected by nodes of an earlier version, which do not know the question.
     pub async fn definitions(&self, only: &[DefinitionId]) -> Result<Vec<Definition>, AdminError> {
-        let (mut definitions, mut after, mut begun) = (Vec::new(), None, 0);
+        Ok(self.definitions_extended(only).await?.base)
+    }
+
+    /// [`Self::definitions`] with extensions.
+    ///
+    /// # Errors
+    /// [`AdminError`]: a request for all definitions is also rejected if an extension is newer than this client.
+    pub async fn definitions_extended(&self, only: &[DefinitionId]) -> Result<Extended<Vec<Definition>>, AdminError> {
+        let (mut definitions, mut after, mut begun) = (Extended::from(Vec::new()), None, 0);
         loop {
             let request = DefinitionsRequest { only: only.to_vec(), after };
-            let answer: DefinitionsAnswer = match self.ask_catalog("catalog read", Kind::Definitions, &request).await {
+            let page = match self.ask_catalog("catalog read", Kind::Definitions, &request).await {
                 // The catalog changes faster than it is told: what has come so far is of a version that nobody remembers.
                 Err(AdminError::NotDone { .. }) if after.is_some() && begun < BEGUN_MAX => {
-                    (definitions, after, begun) = (Vec::new(), None, begun + 1);
+                    (definitions, after, begun) = (Extended::default(), None, begun + 1);
                     continue;
                 }
                 answer => answer?,
             };
-            definitions.extend(answer.definitions);
+            let Extended { base: answer, extensions, .. } = Extended::<DefinitionsAnswer>::from_response(page)?;
+            definitions.base.extend(answer.definitions);
+            definitions.extensions.extend(extensions);
             match answer.next {
                 Some(next) => after = Some((answer.version, next)),
                 None => return Ok(definitions),
@@ -63,11 +75,16 @@ impl<T: Transport> Client<T> {
         let answer: ChangeAnswer = result
             .map_err(|failure| failed("catalog update", failure.last, shared.now().since(started), failure.attempts))
             .map_err(upgrade_needed)?;
-        shared.hear_of_map(answer.version);
-        if request.gone.iter().any(|id| matches!(id, DefinitionId::Of(Subject::Group(_) | Subject::View(_)))) {
-            self.wait_for_nodes(started.plus(deadline)).await;
-        }
+        self.finish_change(request, answer, started.plus(deadline)).await;
         Ok(answer)
+    }
+
+    /// Makes a committed change visible to this client's next calls.
+    pub(crate) async fn finish_change(&self, request: &ChangeRequest, answer: ChangeAnswer, deadline: BootTime) {
+        self.inner.shared.hear_of_map(answer.version);
+        if request.gone.iter().any(|id| matches!(id, DefinitionId::Of(Subject::Group(_) | Subject::View(_)))) {
+            self.wait_for_nodes(deadline).await;
+        }
     }
 
     /// What a change would come to; nothing changes.

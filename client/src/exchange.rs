@@ -6,6 +6,7 @@ use bytes::Bytes;
 use stoa_env::trace::{Span, SpanKind};
 use stoa_env::{Channel, Peer, Transport};
 use stoa_protocol::access::{KEY_MARK, TOKEN_MARK};
+use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::frame::{FRAME_HEADER_BYTES, FrameHeader, FramedBody, decode_frame, seal_frame};
 use stoa_protocol::limits::{DEADLINE_US_MAX, FRAME_BYTES_MAX};
 use stoa_protocol::message::{ANSWER, KIND_ERROR, Kind};
@@ -17,7 +18,7 @@ use crate::error::CallError;
 /// What the header of a request says.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Ask {
-    pub(crate) kind: Kind,
+    pub(crate) kind: AnyKind,
     pub(crate) request_id: u64,
     /// 0 in the first contact alone.
     pub(crate) cluster: ClusterId,
@@ -50,12 +51,12 @@ async fn send_traced<T: Transport>(
     mut span: Box<Span>,
 ) -> Result<(FrameHeader, Bytes), CallError> {
     span.attributes.push(("server.address", to.addr.to_string()));
-    let head = TraceHead { trace: span.trace.id, span: span.id, kind: ask.kind as u16 };
+    let head = TraceHead { trace: span.trace.id, span: span.id, kind: ask.kind.number() };
     let send = |kind, body: &[u8]| {
         let request = seal(ask, kind, body.into(), limit);
         async move { open(to, ask, &transport.call(to, Channel::Client, request?, limit).await?) }
     };
-    let mut outcome = send(Kind::Traced, &[&head.to_bytes()[..], &body].concat()).await;
+    let mut outcome = send(Kind::Traced.into(), &[&head.to_bytes()[..], &body].concat()).await;
     // Nothing came of it, and the head may be the cause: an earlier node does not know it.
     let is_unfit = |error: &CallError| {
         matches!(error, CallError::TooLarge { .. }) || error.to_body().code == ErrorCode::BadRequest
@@ -67,13 +68,13 @@ async fn send_traced<T: Transport>(
     outcome
 }
 
-fn seal(ask: Ask, kind: Kind, body: FramedBody, limit: Duration) -> Result<Bytes, CallError> {
+fn seal(ask: Ask, kind: AnyKind, body: FramedBody, limit: Duration) -> Result<Bytes, CallError> {
     let limit_bytes = FRAME_BYTES_MAX - FRAME_HEADER_BYTES;
     if body.len() > limit_bytes {
         return Err(CallError::TooLarge { bytes: body.len(), limit: limit_bytes });
     }
     let header = FrameHeader {
-        kind: kind as u16,
+        kind: kind.number(),
         request_id: ask.request_id,
         cluster: ask.cluster,
         map_version: ask.map_version,
@@ -116,7 +117,7 @@ fn check(to: Peer, ask: Ask, header: &FrameHeader) -> Result<(), CallError> {
     if header.request_id != ask.request_id {
         return unfit(format!("request ID is {}; expected {}", header.request_id, ask.request_id));
     }
-    let wanted = ask.kind as u16 | ANSWER;
+    let wanted = ask.kind.number() | ANSWER;
     if header.kind != wanted && header.kind != KIND_ERROR {
         return unfit(format!("message kind is {:#06x}; expected {wanted:#06x} or {KIND_ERROR:#06x}", header.kind));
     }
@@ -151,8 +152,13 @@ mod tests {
     #[tokio::test]
     async fn a_request_goes_without_its_trace_where_that_is_not_known_or_does_not_fit() {
         let to = Peer { addr: ([127, 0, 0, 1], 1).into(), node: None };
-        let ask =
-            Ask { kind: Kind::Read, request_id: 1, cluster: ClusterId(1), map_version: MapVersion(1), remaining: None };
+        let ask = Ask {
+            kind: Kind::Read.into(),
+            request_id: 1,
+            cluster: ClusterId(1),
+            map_version: MapVersion(1),
+            remaining: None,
+        };
         let most = FRAME_BYTES_MAX - FRAME_HEADER_BYTES;
         for bytes in [3, most, most + 1] {
             let (body, trace) = (vec![7; bytes], Trace { id: 1, parent: 1, sink: Arc::new(|_| {}) });

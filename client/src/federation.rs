@@ -21,7 +21,7 @@ use crate::records::or_empty;
 use crate::writer::Again;
 
 /// How long a change may take. It covers an election.
-const DEADLINE: Duration = Duration::from_secs(10);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(10);
 const POLL_PAUSE: Duration = Duration::from_millis(10);
 const FENCES_AT_ONCE: usize = 16;
 

@@ -80,6 +80,7 @@ pub mod drops;
 mod erasures;
 pub mod error;
 mod exchange;
+mod extended;
 mod facts;
 mod fates;
 mod federation;

@@ -241,7 +241,7 @@ impl<T: Transport> Scan<T> {
         let to = shared.routes().peer(node).ok_or_else(|| *outdated_map())?;
         loop {
             let body = shared.body(request);
-            match call_watched(shared, (node, to), Kind::Scan, &body, CALL_LIMIT, Again::Freely).await.0 {
+            match call_watched(shared, (node, to), Kind::Scan.into(), &body, CALL_LIMIT, Again::Freely).await.0 {
                 // Waiting here keeps the scan from using up the quota on the other replicas too.
                 Err(CallError::Refused { error, .. }) if error.code == ErrorCode::QuotaExceeded => {
                     stoa_env::sleep(Duration::from_millis(error.retry_after_ms.max(1).into())).await;

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use stoa_env::{BootTime, Bounds, Clock, Entropy, Gauge, Peer, Transport, TransportError};
+use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::frame::FramedBody;
 use stoa_protocol::ids::ROOT_PARTITION;
 use stoa_protocol::limits::{NODES_MAX, SET_PARTITIONS_MAX};
-use stoa_protocol::message::{Caller, Kind};
+use stoa_protocol::message::Caller;
 use stoa_protocol::{ClusterId, ClusterMap, MapVersion, NodeId, PartitionId, Wire};
 use tokio::sync::{Notify, watch};
 
@@ -238,18 +239,18 @@ impl<T: Transport> Shared<T> {
     pub(crate) async fn call(
         &self,
         to: Peer,
-        kind: Kind,
+        kind: impl Into<AnyKind>,
         body: &[u8],
         limit: Duration,
     ) -> Result<(MapVersion, Bytes), CallError> {
-        self.call_for(to, kind, body.into(), limit, None).await
+        self.call_for(to, kind.into(), body.into(), limit, None).await
     }
 
     /// As [`Shared::call`]; the node may work on it for `remaining`, if that is less.
     pub(crate) async fn call_for(
         &self,
         to: Peer,
-        kind: Kind,
+        kind: AnyKind,
         body: FramedBody,
         limit: Duration,
         remaining: Option<Duration>,
@@ -276,7 +277,7 @@ impl<T: Transport> Shared<T> {
         &self,
         node: NodeId,
         to: Peer,
-        kind: Kind,
+        kind: impl Into<AnyKind>,
         body: &[u8],
         limit: Duration,
     ) -> Result<Bytes, CallError> {

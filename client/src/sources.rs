@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use stoa_env::Transport;
 use stoa_protocol::Wire;
+use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::message::{Kind, VersionAnswer};
 use stoa_protocol::source_status::{ReportAnswer, SourceControl, SourcesAnswer, SourcesRequest, WorkerReport};
 
@@ -58,7 +59,7 @@ impl<T: Transport> Client<T> {
     pub(crate) async fn ask_metadata<R: Wire, A: Wire + Send>(
         &self,
         what: &'static str,
-        kind: Kind,
+        kind: impl Into<AnyKind>,
         request: &R,
         deadline: Duration,
     ) -> Result<A, AdminError> {

@@ -416,7 +416,7 @@ impl<T: Transport> View<T> {
         // A node waits for a position that it has not applied, or for a leader, with all sections of the request. Half of the
         // time is left to ask another one.
         let remaining = may_wait.then_some(limit / 2);
-        let result = shared.call_for(to, Kind::Read, body, limit, remaining).await;
+        let result = shared.call_for(to, Kind::Read.into(), body, limit, remaining).await;
         let results = result.and_then(|(_, body)| {
             let unfit = |what| CallError::Unfit { from: to.addr, what };
             let answer = parse_answer(body).map_err(|error| unfit(error.to_string()))?;

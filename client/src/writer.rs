@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use stoa_env::{BootTime, Channel, Peer, Transport, TransportError, planted};
+use stoa_protocol::added_operations::{AddedKind, AnyKind};
 use stoa_protocol::ids::ROOT_PARTITION;
 use stoa_protocol::limits::DEADLINE_US_MAX;
 use stoa_protocol::message::{
@@ -189,14 +190,14 @@ impl<T: Transport> Client<T> {
         again: Again,
     ) -> Result<A, WriteError> {
         let (body, mut answer) = (self.inner.shared.body(request), None);
-        self.call_leader(partition, (kind, &body), deadline, again, &mut decode_into(&mut answer)).await?;
+        self.call_leader(partition, (kind.into(), &body), deadline, again, &mut decode_into(&mut answer)).await?;
         Ok(answer.expect("a successful call has decoded its response"))
     }
 
     async fn call_leader(
         &self,
         partition: PartitionId,
-        request: (Kind, &[u8]),
+        request: (AnyKind, &[u8]),
         deadline: Duration,
         again: Again,
         decode: Decode<'_>,
@@ -241,12 +242,12 @@ pub(crate) fn asked_in_vain(error: WriteError) -> WriteError {
 /// Asks the leader of the root group; again after a lost answer, if the table of operations allows that.
 pub(crate) async fn ask_root<T: Transport, R: Wire, A: Wire + Send>(
     shared: &Shared<T>,
-    kind: Kind,
+    kind: impl Into<AnyKind>,
     request: &R,
     deadline: BootTime,
 ) -> Result<A, LeaderFailure> {
     let mut answer = None;
-    call_root(shared, kind, Encoded(request.to_bytes()), deadline, &mut decode_into(&mut answer)).await?;
+    call_root(shared, kind.into(), Encoded(request.to_bytes()), deadline, &mut decode_into(&mut answer)).await?;
     Ok(answer.expect("a successful call has decoded its response"))
 }
 
@@ -254,7 +255,7 @@ pub(crate) async fn ask_root<T: Transport, R: Wire, A: Wire + Send>(
 #[inline(never)]
 fn call_root<'a, T: Transport>(
     shared: &'a Shared<T>,
-    kind: Kind,
+    kind: AnyKind,
     request: Encoded,
     deadline: BootTime,
     decode: Decode<'a>,
@@ -288,7 +289,7 @@ pub(crate) fn rejects_tagged_fields(error: &CallError) -> bool {
 async fn search_leader<T: Transport>(
     shared: &Shared<T>,
     partition: PartitionId,
-    (kind, body): (Kind, &[u8]),
+    (kind, body): (AnyKind, &[u8]),
     deadline: BootTime,
     again: Again,
     decode: Decode<'_>,
@@ -335,10 +336,11 @@ async fn search_leader<T: Transport>(
         let sent = shared.now();
         let others = shared.gauges.writes.now().saturating_sub(1) as u32;
         let usual = match kind {
-            Kind::Write => shared.patience.limit(others, sent),
-            Kind::Lifecycle => crate::cluster::ASSESSMENT_LIMIT,
-            Kind::Restore | Kind::Backup | Kind::Erase | Kind::Purge => crate::backup::ATTEMPT_LIMIT,
-            Kind::Federate | Kind::Sync | Kind::Fence => crate::backup::ATTEMPT_LIMIT,
+            AnyKind::Base(Kind::Write) => shared.patience.limit(others, sent),
+            AnyKind::Base(Kind::Lifecycle) => crate::cluster::ASSESSMENT_LIMIT,
+            AnyKind::Base(Kind::Restore | Kind::Backup | Kind::Erase | Kind::Purge) => crate::backup::ATTEMPT_LIMIT,
+            AnyKind::Added(AddedKind::BackupExtended | AddedKind::FederateExtended) => crate::backup::ATTEMPT_LIMIT,
+            AnyKind::Base(Kind::Federate | Kind::Sync | Kind::Fence) => crate::backup::ATTEMPT_LIMIT,
             _ => NODE_LIMIT,
         };
         // Half of the time is left for a successor, should this one be cut off from its followers.
@@ -436,7 +438,7 @@ async fn knock<T: Transport>(shared: &Shared<T>, (node, to): (NodeId, Peer), unt
 pub(crate) async fn call_watched<T: Transport>(
     shared: &Shared<T>,
     (node, to): (NodeId, Peer),
-    kind: Kind,
+    kind: AnyKind,
     body: &[u8],
     limit: Duration,
     again: Again,

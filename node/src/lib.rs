@@ -3,6 +3,7 @@
 //!
 //! It has no sockets, files or configuration of its own. Start at [`Node::start`] and [`requests`].
 
+mod added_requests;
 mod auth;
 mod backup;
 mod changes;

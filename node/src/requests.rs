@@ -5,10 +5,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa_catalog::Sight;
+use stoa_catalog::{Sight, Who};
 use stoa_env::trace::{Span, SpanKind};
 use stoa_env::{Bounds, Disk, Gauge, PeerIdentity, Taken, Transport};
+use stoa_protocol::added_operations::{AddedKind, AnyKind};
 use stoa_protocol::codec::{Reader, Wire};
+use stoa_protocol::extension::{Extended, ExtensionMap};
 use stoa_protocol::frame::{FRAME_HEADER_BYTES, FrameError, FrameHeader, FramedBody, decode_frame, seal_frame};
 use stoa_protocol::limits::FRAME_BYTES_MAX;
 use stoa_protocol::map::NodeInfo;
@@ -27,10 +29,8 @@ use stoa_raft::{Epochs, NODE_BYTES_MAX, RaftAnswer, RaftCall, answer_bundle, ope
 use crate::auth::audit::differences;
 use crate::metadata::dropped::refuse_dropped;
 use crate::metadata::listing::list;
-use crate::metadata::older_clients::{ListsDefinitions, encode_view};
+use crate::metadata::older_clients::{ListsDefinitions, check_extensions, encode_view};
 use crate::metadata::propose::Attempt;
-use crate::metadata::questions::check_size;
-use crate::write::writes::check_json_defaults;
 use crate::{Node, federation};
 
 /// Requests of clients that this node answers at once, over all connections. A read that waits for nothing takes some
@@ -150,7 +150,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
             Ok(answer) => self.frame(header.kind | ANSWER, header.request_id, answer),
             Err(error) => {
-                let kind = Kind::from_number(header.kind);
+                let kind = AnyKind::from_number(header.kind);
                 // A node asks what clients ask for those who come by HTTP.
                 if matches!(from, PeerIdentity::Client(_)) || kind.is_some_and(|kind| kind.right() != Right::BeNode) {
                     self.note_refusal(from, kind, body, &error);
@@ -168,7 +168,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
     }
 
-    fn note_refusal(&self, from: &PeerIdentity, kind: Option<Kind>, body: &[u8], error: &ErrorBody) {
+    fn note_refusal(&self, from: &PeerIdentity, kind: Option<AnyKind>, body: &[u8], error: &ErrorBody) {
         self.metrics.refused(error.code);
         if error.code == ErrorCode::Forbidden {
             let caller = Caller::get(&mut Reader::new(body)).unwrap_or_default();
@@ -207,11 +207,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
         header: &FrameHeader,
         body: Bytes,
     ) -> Result<FramedBody, ErrorBody> {
-        let Some(kind) = Kind::from_number(header.kind) else {
+        let Some(kind) = AnyKind::from_number(header.kind) else {
             return Err(ErrorBody::new(ErrorCode::BadRequest, format!("there is no request of kind {}", header.kind)));
         };
         self.authenticate_request(from, kind, &body)?;
-        let first_contact = header.cluster == ClusterId(0) && matches!(kind, Kind::Map | Kind::Ping);
+        let first_contact = header.cluster == ClusterId(0) && matches!(kind, AnyKind::Base(Kind::Map | Kind::Ping));
         if header.cluster != self.options.cluster && !first_contact {
             let message =
                 format!("the request is for cluster {}, but this is cluster {}", header.cluster, self.options.cluster);
@@ -226,7 +226,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let is_of_catalog = kind == Kind::Map || kind.right() == Right::Find;
         if (is_of_catalog || kind == Kind::Health) && self.map_version() < header.map_version {
             // Those that bring definitions are few, and people wait for them.
-            let may_be_large = matches!(kind, Kind::Plan | Kind::Definitions);
+            let may_be_large =
+                matches!(kind, AnyKind::Base(Kind::Plan | Kind::Definitions) | AnyKind::Added(AddedKind::PlanExtended));
             if body.len() > CATALOG_REQUEST_BYTES_MAX && !may_be_large {
                 let message = format!(
                     "the request has {} bytes; the limit for catalog requests is {CATALOG_REQUEST_BYTES_MAX}",
@@ -240,6 +241,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
             self.wait_version(header.map_version, (limit / 4 * 3).min(BEHIND_LIMIT)).await?;
         }
         let _place = counted.then(|| self.requests.take(body.len())).transpose()?;
+        let kind = match kind {
+            AnyKind::Base(kind) => kind,
+            AnyKind::Added(kind) => return Ok(Box::pin(self.answer_added(from, kind, &body, limit)).await?[..].into()),
+        };
         match kind.route() {
             Route::Node(kind) => {
                 let PeerIdentity::Node(id) = from else {
@@ -472,13 +477,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
             ControlKind::Definitions => {
                 let (who, request) = asked!(Definitions);
-                Ok(self.definitions(&request, &who).await?.encode_for(catalog, client_version!(Definitions)))
+                let (page, client_version) = (self.definitions(&request, &who).await?, client_version!(Definitions));
+                if request.only.is_empty() {
+                    check_extensions(&page.extensions, client_version)?;
+                }
+                Ok(page.encode_for(catalog, client_version))
             }
-            ControlKind::Plan => {
-                let (who, request) = asked!(Plan);
-                catalog.may_change(&who, &request.definitions, &request.gone)?;
-                self.plan(request, limit).await.map(|answer| answer.to_bytes())
-            }
+            ControlKind::Plan => self.plan(unextended(asked!(Plan)), limit).await,
             ControlKind::Search => {
                 let (who, request) = asked!(Search);
                 Ok(self.search(request, who, limit).await?.encode_for(catalog, client_version!(Search)))
@@ -524,23 +529,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 let (who, Empty) = asked!(Open);
                 Ok(self.tell_open(&who, &state).to_bytes())
             }
-            ControlKind::Change => {
-                let (who, request) = asked!(Change);
-                catalog.may_change(&who, &request.definitions, &request.gone)?;
-                check_json_defaults(&request.definitions)?;
-                check_size(&request)?;
-                let changes = differences(catalog, &request.definitions, &request.gone);
-                let Some(changes) = changes else {
-                    return self
-                        .change_catalog(RootCommand::Change(request), attempt)
-                        .await
-                        .map(|body| body[..].into());
-                };
-                let number = self.audit(&who, "change", changes).await?;
-                let done = self.change_catalog(RootCommand::Change(request), attempt).await;
-                self.audit_outcome(&who, number, &done).await;
-                done
-            }
+            ControlKind::Change => self.change(unextended(asked!(Change)), attempt).await,
             ControlKind::Fates => {
                 let (project, who, request) = asked!(Fates, for);
                 refuse_dropped(&state, request.group)?;
@@ -566,7 +555,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             ControlKind::Apply => {
                 let (who, request) = asked!(Apply);
                 catalog.may_change(&who, &request.definitions, &[])?;
-                let changes = differences(catalog, &request.definitions, &[]);
+                let changes = differences(catalog, &request.definitions, &ExtensionMap::new(), &[]);
                 let Some(changes) = changes else {
                     return self.define(request, attempt).await.map(|body| body[..].into());
                 };
@@ -579,7 +568,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 let (who, request) = asked!(Drop);
                 catalog.may_drop(&who, &request)?;
                 let gone = catalog.ids_of(&request);
-                let changes = differences(catalog, [], &gone);
+                let changes = differences(catalog, [], &ExtensionMap::new(), &gone);
                 let Some(changes) = changes else {
                     return self.change_catalog(RootCommand::Drop(request), attempt).await.map(|body| body[..].into());
                 };
@@ -603,6 +592,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
             ControlKind::ExportCatalog => {
                 let export = Box::pin(self.export_catalog(asked!(ExportCatalog))).await?;
+                check_extensions(&export.extensions, client_version!(ExportCatalog))?;
                 Ok(export.encode_for(catalog, client_version!(ExportCatalog)))
             }
             ControlKind::Sources => Box::pin(self.source_status(asked!(Sources), limit)).await,
@@ -614,10 +604,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
             ControlKind::TrainingSets => Box::pin(self.training_sets(asked!(TrainingSets), limit)).await,
             ControlKind::TrainingExports => Box::pin(self.training_exports(asked!(TrainingExports), limit)).await,
             ControlKind::ChangeTraining => Box::pin(self.change_training(asked!(ChangeTraining), attempt)).await,
-            ControlKind::Backup => Box::pin(self.backup_command(asked!(Backup), attempt)).await,
+            ControlKind::Backup => Box::pin(self.backup_command(unextended(asked!(Backup)), attempt)).await,
             ControlKind::Locate => Ok(federation::locate(catalog, asked!(Locate)).to_bytes()),
             ControlKind::Federation => Box::pin(self.federation_status(&asked!(Federation).0, limit)).await,
-            ControlKind::Federate => Box::pin(self.federate(asked!(Federate), attempt)).await,
+            ControlKind::Federate => Box::pin(self.federate(unextended(asked!(Federate)), attempt)).await,
             ControlKind::Sync => Box::pin(self.sync(asked!(Sync), limit)).await,
             ControlKind::Progress => Box::pin(self.progress(asked!(Progress), attempt)).await,
             ControlKind::Fence => Box::pin(self.fence_writes(asked!(Fence), limit)).await.map(|index| index.to_bytes()),
@@ -699,6 +689,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         Err(ErrorBody { retry_after_ms: 100, ..ErrorBody::new(ErrorCode::NotFormed, message) })
     }
+}
+
+fn unextended<R>((who, request): (Who, R)) -> (Who, Extended<R>) {
+    (who, request.into())
 }
 
 #[cfg(test)]

@@ -284,6 +284,13 @@ pub struct Definitions {
 }
 crate::wire_struct!(Definitions { all: list });
 
+impl Step {
+    /// The definitions that it creates or updates.
+    pub fn definitions(&self) -> &[Definition] {
+        if let Self::Put(definitions) = self { &definitions.all } else { &[] }
+    }
+}
+
 impl std::fmt::Display for Step {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {

@@ -9,6 +9,7 @@
 
 pub mod about;
 pub mod access;
+pub mod added_operations;
 pub mod aggregate;
 pub mod backlog;
 pub mod backup;
@@ -25,6 +26,7 @@ pub mod erasure;
 pub mod error;
 pub mod evolution;
 pub mod expression;
+pub mod extension;
 pub mod facts;
 pub mod fate;
 pub mod feature;
@@ -54,6 +56,7 @@ pub mod quota;
 pub mod read;
 pub mod recovery;
 pub mod repartition;
+pub mod requirements;
 pub mod row_block;
 pub mod sample;
 pub mod scan;

@@ -1,6 +1,8 @@
 //! Every operation that a node answers, in one table: its number on the wire, what is asked and answered, the right that it
 //! needs, and whether it may be sent again. Decoding, routing, retries and the rights to the whole cluster follow
 //! from it; a right to a project is checked where it is known which project a request is about.
+//!
+//! This table is frozen. New operations go into [`crate::added_operations`].
 
 use crate::access::{AuditAnswer, AuditRequest, KeysAnswer, KeysRequest, OpenAnswer};
 use crate::backlog::BacklogAnswer;

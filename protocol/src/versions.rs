@@ -46,5 +46,7 @@ pub const EXPRESSIONS_VERSION: u32 = 13;
 pub const FEDERATION_VERSION: u32 = 13;
 /// From this cluster version on feature groups may have window aggregates.
 pub const AGGREGATES_VERSION: u32 = 13;
+/// From this cluster version on definitions may have [extensions](crate::extension).
+pub const EXTENSIONS_VERSION: u32 = 14;
 /// The cluster versions that this program speaks, the lowest and the highest.
-pub const SPOKEN_VERSIONS: (u32, u32) = (FIRST_VERSION, FEDERATION_VERSION);
+pub const SPOKEN_VERSIONS: (u32, u32) = (FIRST_VERSION, EXTENSIONS_VERSION);

@@ -10,6 +10,7 @@ use pyo3::prelude::*;
 use stoa_client::Droppable;
 use stoa_definitions::{Applied, Delete, Input, UnconfirmedCluster, confirm_clusters, confirm_nodes, load_inputs};
 use stoa_protocol::catalog::Definition;
+use stoa_protocol::extension::Extended;
 
 use crate::connection::Connection;
 use crate::error::{invalid, of_admin, of_chain};
@@ -86,7 +87,7 @@ impl Catalog {
 }
 
 impl Request {
-    fn load(self, py: Python<'_>) -> PyResult<(Vec<Definition>, Delete)> {
+    fn load(self, py: Python<'_>) -> PyResult<(Extended<Vec<Definition>>, Delete)> {
         let inputs = self.inputs.into_iter().map(|source| match source {
             Source::Text(name, yaml) => Input::Text { name, yaml },
             Source::Path(path) => Input::Path(path),

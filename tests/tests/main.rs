@@ -18,6 +18,7 @@ mod damaged_files;
 mod definitions_in_files;
 mod dump;
 mod emptied_node;
+mod extensions;
 mod faults;
 mod federation;
 mod few_files;

@@ -9,6 +9,7 @@ use stoa_client::{Client, ReadOptions, Rows, WriteRow, WriterOptions};
 use stoa_env::{Clock, Credentials, QuicTransport, RealClock};
 use stoa_protocol::aggregate::Layout;
 use stoa_protocol::calendar::DAY_US;
+use stoa_protocol::extension::options::Documentation;
 use stoa_protocol::placement::NodeState::{Active, Drained};
 use stoa_protocol::stored_rows::Cell;
 use stoa_protocol::{KeyValue, Value};
@@ -393,4 +394,30 @@ async fn a_backup_of_format_4_restores() -> anyhow::Result<()> {
     raised(&client).await?;
     run(&cluster, &["restore", "backup-4"]).await?.succeeded()?;
     has_the_features_of_version_13(&client).await
+}
+
+/// What the cluster of `version-14.tar.zst` and its backup have in common.
+async fn has_the_extensions_of_version_14(client: &Client<QuicTransport>) -> anyhow::Result<()> {
+    let all = client.definitions_extended(&[]).await?.extensions;
+    let found = all.values().map(|of| of.value::<Documentation>()).collect::<Result<Vec<_>, _>>()?;
+    let link = |page| Some(Documentation::new(&format!("https://wiki.example/{page}")));
+    ensure!(found == ["project", "group", "view", "source"].map(link), "{found:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn directories_of_version_14_open_with_extensions() -> anyhow::Result<()> {
+    let more = async |dir: &Path| has_the_extensions_of_version_14(&connect(dir).await?).await;
+    tokio::time::timeout(4 * LIMIT, opens("version-14", more)).await?
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_format_5_restores() -> anyhow::Result<()> {
+    let cluster = start("released_backup_5", PROGRAM, 1).await?;
+    let file = std::fs::File::open(repository("tests/fixtures/backup-5.tar.zst"))?;
+    tar::Archive::new(zstd::Decoder::new(file)?).unpack(cluster.dir())?;
+    let client = administrator(cluster.seeds(), &cluster.certs()).await?;
+    raised(&client).await?;
+    run(&cluster, &["restore", "backup-5"]).await?.succeeded()?;
+    has_the_extensions_of_version_14(&client).await
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! 0  7 bytes   "STOABAK"
-//! 7  u8        format version, 1 to 4
+//! 7  u8        format version, 1 to 5
 //! 8  u8        cipher: 0 none, 1 AES-256-GCM
 //! 9  32 bytes  salt, only with a cipher
 //!    ...       a zstd frame, encrypted and followed by a 16-byte tag if there is a cipher
@@ -17,6 +17,8 @@ use std::num::NonZeroU32;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce};
 use ring::rand::{SecureRandom, SystemRandom};
 use ring::{hkdf, pbkdf2};
+use stoa_protocol::requirements::backup_format;
+use stoa_protocol::versions::SPOKEN_VERSIONS;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use crate::Error;
@@ -24,12 +26,6 @@ use crate::Error;
 const MAGIC: &[u8; 7] = b"STOABAK";
 /// The format of every file that earlier releases can read.
 pub(crate) const FIRST_FORMAT: u8 = 1;
-/// The format of a catalog that has sources.
-pub(crate) const SOURCES_FORMAT: u8 = 2;
-/// The format of a catalog that has history settings or tagged fields.
-pub(crate) const HISTORY_FORMAT: u8 = 3;
-/// The format of a catalog that has on-demand features or window aggregates.
-pub(crate) const EXPRESSIONS_FORMAT: u8 = 4;
 const SALT_BYTES: usize = 32;
 const ZSTD_LEVEL: i32 = 1;
 /// Limits the memory that a crafted file can claim. Only a catalog near its own limits comes close.
@@ -111,7 +107,7 @@ pub(crate) fn open(name: &str, mut file: Vec<u8>, key: Option<&Key>) -> Result<V
     let length = check(name, &file)?;
     let header = file[..length].split_first_chunk_mut::<9>().filter(|(header, _)| header.starts_with(MAGIC));
     let (&mut [.., version, cipher], rest) = header.ok_or_else(|| damaged("it has no header"))?;
-    if !(FIRST_FORMAT..=EXPRESSIONS_FORMAT).contains(&version) {
+    if !(FIRST_FORMAT..=backup_format(SPOKEN_VERSIONS.1)).contains(&version) {
         return Err(unreadable(&format!("has format version {version}; read it with a newer release of Stoa")));
     }
     let compressed = match (cipher, key) {

@@ -3,17 +3,16 @@
 //! A backup is a set of immutable data files, some written by earlier backups, and for each file a mask of the rows that
 //! belong to it. It is complete once its manifest exists.
 
-use stoa_catalog::version_of;
 use stoa_protocol::backup::{CatalogEntry, RestoreSource};
 use stoa_protocol::change_position::ChangePosition;
 use stoa_protocol::codec::{DecodeError, Reader, get_list, put_list};
+use stoa_protocol::extension::ExtensionMap;
+use stoa_protocol::requirements::{backup_format, version_of};
 use stoa_protocol::scan::HashRange;
 use stoa_protocol::tagged::{Tag, TaggedFields};
 use stoa_protocol::training::TrainingRecords;
-use stoa_protocol::versions::EXPRESSIONS_VERSION;
+use stoa_protocol::versions::{FIRST_VERSION, HISTORY_VERSION, SOURCES_VERSION};
 use stoa_protocol::{ClusterId, Wire, wire_struct};
-
-use crate::envelope::{EXPRESSIONS_FORMAT, FIRST_FORMAT, HISTORY_FORMAT, SOURCES_FORMAT};
 
 pub(crate) const BACKUPS: &str = "backups";
 pub(crate) const RUNNING: &str = "running";
@@ -191,6 +190,8 @@ pub(crate) fn catalog_name(backup: u64) -> String {
 
 /// The training sets and exports in [`SavedCatalog::fields`].
 pub(crate) const TRAINING: Tag<TrainingRecords> = Tag::new(1);
+/// The extensions of the entries in [`SavedCatalog::fields`].
+pub(crate) const EXTENSIONS: Tag<ExtensionMap> = Tag::new(3);
 
 /// The catalog at the end of a backup.
 #[derive(Debug)]
@@ -204,22 +205,21 @@ pub(crate) struct SavedCatalog {
 
 impl SavedCatalog {
     pub fn format(&self) -> u8 {
-        if self.entries.iter().any(|entry| version_of(&entry.definition) >= EXPRESSIONS_VERSION) {
-            return EXPRESSIONS_FORMAT;
-        }
-        let has_history = self.entries.iter().any(|entry| entry.definition.id().is_history());
-        match self.sources.is_empty() {
-            _ if has_history || self.fields != TaggedFields::default() => HISTORY_FORMAT,
-            true => FIRST_FORMAT,
-            false => SOURCES_FORMAT,
-        }
+        let definitions = self.entries.iter().map(|entry| version_of(&entry.definition));
+        let extensions = self.extensions().into_values().map(|extensions| extensions.version());
+        let fields = if self.fields == TaggedFields::default() { FIRST_VERSION } else { HISTORY_VERSION };
+        backup_format(definitions.chain(extensions).fold(fields, u32::max))
+    }
+
+    pub fn extensions(&self) -> ExtensionMap {
+        self.fields.value(EXTENSIONS).expect("it was validated when the catalog was decoded").unwrap_or_default()
     }
 }
 
 impl Wire for SavedCatalog {
     fn put(&self, out: &mut Vec<u8>) {
         put_list(&self.entries, out);
-        if self.format() >= SOURCES_FORMAT {
+        if self.format() >= backup_format(SOURCES_VERSION) {
             put_list(&self.sources, out);
         }
         self.fields.put(out);
@@ -230,6 +230,7 @@ impl Wire for SavedCatalog {
         let sources = if input.left() == 0 { Vec::new() } else { get_list(input, "sources")? };
         let fields = TaggedFields::get(input)?;
         fields.value(TRAINING)?;
+        fields.value(EXTENSIONS)?;
         fields.value(crate::erasures::ERASURES)?;
         Ok(Self { entries, sources, fields })
     }

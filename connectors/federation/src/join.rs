@@ -122,8 +122,8 @@ impl Join {
             let member = JoiningCluster::read(member.client, &member.info.name, member.info.seeds).await?;
             let Self { home, member, plan: current } = Self::plan(home, member).await?;
             ensure!(current.conflicts.is_empty() && current.imports == plan.imports, "the plan has changed");
-            for steps in commands(current.imports, federation, revision) {
-                home.client.federate(&FederationCommand::Import(steps)).await?;
+            for steps in commands(current.imports, [&member.share.catalog, &home.share.catalog], federation, revision) {
+                home.client.federate_extended(&steps.map(FederationCommand::Import)).await?;
             }
             for cluster in [home.info, member.info] {
                 home.client.federate(&FederationCommand::AddCluster(cluster)).await?;

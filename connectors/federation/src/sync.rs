@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use stoa_catalog::{Catalog, Change};
 use stoa_client::AdminError;
+use stoa_protocol::extension::Extended;
 use stoa_protocol::federation::{FederationCommand, MemberReport, ProgressRequest, Step, Steps, SyncRequest};
 use stoa_protocol::{MapVersion, Reader, Wire};
 
@@ -50,16 +51,25 @@ impl Share {
     }
 }
 
-/// Divides steps among commands.
-pub(crate) fn commands(steps: Vec<Step>, federation: u128, revision: MapVersion) -> Vec<Steps> {
-    let (mut commands, mut bytes) = (Vec::<Steps>::new(), 0);
+/// Divides steps that copy from `source` into `target` among commands, and adds the extensions of their definitions.
+pub(crate) fn commands(
+    steps: Vec<Step>,
+    [source, target]: [&Catalog; 2],
+    federation: u128,
+    revision: MapVersion,
+) -> Vec<Extended<Steps>> {
+    let (mut commands, mut bytes) = (Vec::<Extended<Steps>>::new(), 0);
     for step in steps {
-        let size = step.to_bytes().len();
+        let extensions = target.extensions_for(&step, source);
+        let size = step.to_bytes().len() + extensions.to_bytes().len();
         bytes += size;
         match commands.last_mut() {
-            Some(last) if bytes <= COMMAND_BYTES => last.steps.push(step),
+            Some(last) if bytes <= COMMAND_BYTES => {
+                last.base.steps.push(step);
+                last.extensions.extend(extensions);
+            }
             _ => {
-                commands.push(Steps { federation, revision, steps: vec![step] });
+                commands.push(Extended::new(Steps { federation, revision, steps: vec![step] }, extensions));
                 bytes = size;
             }
         }
@@ -154,7 +164,7 @@ impl Agent {
         local.check_revision(theirs.id, share.revision)?;
         for _ in 0..ROUNDS_MAX {
             failures.clear();
-            for steps in commands(local.steps_to(&share.catalog), theirs.id, share.revision) {
+            for steps in commands(local.steps_to(&share.catalog), [&share.catalog, &local], theirs.id, share.revision) {
                 failures.extend(self.propose(steps).await?);
             }
             let before = std::mem::replace(&mut local, self.current_catalog().await?);
@@ -167,15 +177,20 @@ impl Agent {
     }
 
     /// If the combined result is rejected, the steps are sent one by one. Returns their failures.
-    async fn propose(&self, all: Steps) -> anyhow::Result<Vec<String>> {
-        let has_deletions = all.steps.iter().any(|step| matches!(step, Step::Delete(_)));
-        match self.control.federate(&FederationCommand::Sync(all.clone())).await {
+    async fn propose(&self, all: Extended<Steps>) -> anyhow::Result<Vec<String>> {
+        let has_deletions = all.base.steps.iter().any(|step| matches!(step, Step::Delete(_)));
+        match self.control.federate_extended(&all.clone().map(FederationCommand::Sync)).await {
             Err(AdminError::Rejected { .. }) if !has_deletions => {}
             outcome => return Ok(outcome?.failures),
         }
         let mut failures = Vec::new();
-        for step in &all.steps {
-            match self.control.federate(&FederationCommand::Sync(Steps { steps: vec![step.clone()], ..all })).await {
+        for step in &all.base.steps {
+            let command = FederationCommand::Sync(Steps { steps: vec![step.clone()], ..all.base });
+            let subjects = step.definitions().iter().filter_map(|definition| definition.subject());
+            let extensions =
+                subjects.filter_map(|subject| all.extensions.get(&subject).map(|of| (subject, of.clone())));
+            let command = Extended::new(command, extensions.collect());
+            match self.control.federate_extended(&command).await {
                 Err(error @ AdminError::Rejected { .. }) => failures.push(format!("cannot {step}: {error}")),
                 outcome => failures.extend(outcome?.failures),
             }

@@ -11,6 +11,7 @@ use stoa_protocol::catalog::{
     Entity, FeatureGroup, FeatureView, GrantDefinition, GroupDefinition, ProjectDefinition, ViewDefinition,
 };
 use stoa_protocol::codec::{DecodeError, Reader, Wire, get_list};
+use stoa_protocol::extension::Extensions;
 use stoa_protocol::message::{GroupRequest, ViewAnswer, ViewRequest};
 use stoa_protocol::on_demand::OnDemand;
 use stoa_protocol::quota::Quota;
@@ -69,6 +70,8 @@ pub struct Catalog {
     pub(crate) federation: Option<Arc<crate::federation::Federation>>,
     /// The projects that were assigned to a cluster.
     pub(crate) locations: OrdMap<String, Arc<stoa_protocol::federation::Location>>,
+    /// The extensions of the definitions that have any.
+    pub(crate) extensions: OrdMap<Subject, Arc<(Subject, Extensions)>>,
     /// The numbers of groups and views by their names.
     group_ids: OrdMap<FullName, FeatureGroupId>,
     view_ids: OrdMap<FullName, ViewId>,
@@ -303,6 +306,7 @@ impl Catalog {
     pub(crate) fn remove_project(&mut self, name: &str) {
         self.projects.remove(name);
         self.locations.remove(name);
+        self.extensions.remove(&Subject::Project(name.to_owned()));
         self.put_about(About::nothing(Subject::Project(name.to_owned())));
         let keys: Vec<String> = self.keys_of(name).map(|key| key.prefix.clone()).collect();
         keys.iter().for_each(|prefix| _ = self.keys.remove(prefix));
@@ -317,6 +321,7 @@ impl Catalog {
     pub(crate) fn remove_group(&mut self, id: FeatureGroupId) -> bool {
         let Some(known) = self.forget_group(id) else { return false };
         self.abouts.remove(&subject_of(&known.group));
+        self.extensions.remove(&subject_of(&known.group));
         self.histories.remove(&id);
         true
     }
@@ -337,6 +342,7 @@ impl Catalog {
     pub(crate) fn remove_view(&mut self, id: ViewId) -> bool {
         let Some(known) = self.forget_view(id) else { return false };
         self.abouts.remove(&subject_of_view(&known.view));
+        self.extensions.remove(&subject_of_view(&known.view));
         true
     }
 

@@ -6,6 +6,7 @@ use stoa_planted::planted;
 use stoa_protocol::about::{About, DefinitionId, Subject};
 use stoa_protocol::catalog::{Definition, FeatureView, GrantDefinition};
 use stoa_protocol::change::ChangeRequest;
+use stoa_protocol::extension::{ExtensionMap, Extensions};
 use stoa_protocol::history::HistorySetting;
 use stoa_protocol::{ErrorBody, ErrorCode};
 
@@ -87,7 +88,25 @@ impl Catalog {
     /// # Errors
     /// [`ErrorCode::Conflict`] if something is not as it was seen, or is read by somebody; what is wrong with a definition.
     pub fn change(&mut self, asked: &ChangeRequest, around: &mut Around<'_>) -> Result<Changed, ErrorBody> {
-        let fingerprint = |id: &DefinitionId| self.definition(id).map_or(0, |known| known.fingerprint());
+        self.change_extended(asked, &ExtensionMap::new(), around)
+    }
+
+    /// The same with extensions. The precondition of a definition that has an entry covers its extensions too.
+    ///
+    /// # Errors
+    /// As [`Self::change`] and [`Self::extend`].
+    pub fn change_extended(
+        &mut self,
+        asked: &ChangeRequest,
+        extensions: &ExtensionMap,
+        around: &mut Around<'_>,
+    ) -> Result<Changed, ErrorBody> {
+        let entry = |definition: &Definition| extensions.get_key_value(&definition.subject()?);
+        let fingerprint = |id: &DefinitionId| {
+            let Some(known) = self.definition(id) else { return 0 };
+            let replaced = entry(&known).and_then(|(subject, _)| self.extensions(subject));
+            known.fingerprint() ^ replaced.map_or(0, Extensions::fingerprint)
+        };
         // What is as it is to become is nobody's reason to refuse: it may be the same request again, after an answer that was lost.
         let wanted = asked.definitions.iter().map(|definition| match definition {
             Definition::About(about) => {
@@ -95,7 +114,9 @@ impl Catalog {
                 (definition.id(), if about.is_empty() { 0 } else { Definition::About(about).fingerprint() })
             }
             Definition::History(history) if history.setting == HistorySetting::Off => (definition.id(), 0),
-            _ => (definition.id(), definition.fingerprint()),
+            _ => {
+                (definition.id(), definition.fingerprint() ^ entry(definition).map_or(0, |(_, new)| new.fingerprint()))
+            }
         });
         let wanted: BTreeMap<DefinitionId, u64> = wanted.chain(asked.gone.iter().map(|id| (id.clone(), 0))).collect();
         // Each is looked at once, and none that the change has nothing to do with: whoever asks decides how many there are.
@@ -132,6 +153,9 @@ impl Catalog {
             false => &asked.definitions[..],
         };
         (changed.changed, changed.unchanged) = self.define(definitions, around)?;
+        for definition in definitions {
+            changed.changed += u32::from(self.extend(definition, extensions)?);
+        }
         for id in &gone[first..] {
             changed.gone += u32::from(self.remove(id)?);
         }

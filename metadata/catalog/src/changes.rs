@@ -7,6 +7,7 @@ use imbl::ordset;
 use stoa_protocol::about::{About, Subject};
 use stoa_protocol::access::ApiKey;
 use stoa_protocol::catalog::{Entity, GrantDefinition, ProjectDefinition};
+use stoa_protocol::extension::Extensions;
 use stoa_protocol::{FeatureGroupId, ViewId};
 
 use crate::catalog::{Catalog, KnownGroup, KnownView};
@@ -38,10 +39,12 @@ pub enum Item {
     Location(Arc<stoa_protocol::federation::Location>),
     /// The state of the federation.
     Federation(Option<Arc<crate::federation::Federation>>),
+    /// The extensions of a definition.
+    Extensions(Arc<(Subject, Extensions)>),
 }
 stoa_protocol::wire_enum!(Item {
     1 => Project(x), 2 => Entity(x), 3 => Group(x), 4 => View(x), 5 => Grant(x), 6 => About(x), 7 => Key(x),
-    8 => Source(x), 9 => History(x), 10 => Location(x), 11 => Federation(x),
+    8 => Source(x), 9 => History(x), 10 => Location(x), 11 => Federation(x), 12 => Extensions(x),
 });
 
 /// What names an item.
@@ -67,10 +70,12 @@ pub enum ItemId {
     History(FeatureGroupId),
     /// The location of a project.
     Location(String),
+    /// The extensions of a definition.
+    Extensions(Subject),
 }
 stoa_protocol::wire_enum!(ItemId {
     1 => Project(x), 2 => Entity(x), 3 => Group(x), 4 => View(x), 5 => Grant(x), 6 => About(x), 7 => Key(x),
-    8 => Source(x), 9 => History(x), 10 => Location(x),
+    8 => Source(x), 9 => History(x), 10 => Location(x), 12 => Extensions(x),
 });
 
 /// One difference.
@@ -93,6 +98,7 @@ impl Catalog {
             .chain(gone(&before.histories, &self.histories, |group| ItemId::History(*group)))
             .chain(gone(&before.locations, &self.locations, |project| ItemId::Location(project.clone())))
             .chain(gone(&before.abouts, &self.abouts, |subject| ItemId::About(subject.clone())))
+            .chain(gone(&before.extensions, &self.extensions, |subject| ItemId::Extensions(subject.clone())))
             .chain(gone(&before.keys, &self.keys, |prefix| ItemId::Key(prefix.clone())))
             .chain(gone(&before.projects, &self.projects, |name| ItemId::Project(name.clone())))
             .chain(gone(&before.entities, &self.entities, |name| ItemId::Entity(name.clone())));
@@ -107,6 +113,7 @@ impl Catalog {
                 (before.federation != self.federation).then(|| Change::Put(Item::Federation(self.federation.clone()))),
             )
             .chain(there(&before.abouts, &self.abouts, Item::About))
+            .chain(there(&before.extensions, &self.extensions, Item::Extensions))
             .chain(there(&before.keys, &self.keys, Item::Key));
         let grants = before.grants.diff(&self.grants).map(|difference| match difference {
             ordset::DiffItem::Add(grant) => Change::Put(Item::Grant(grant.clone())),
@@ -125,12 +132,14 @@ impl Catalog {
             Change::Put(Item::Grant(grant)) => self.put_grant(grant),
             Change::Put(Item::About(about)) => self.put_about(about),
             Change::Put(Item::Source(source)) => self.put_source(source),
-            Change::Remove(ItemId::Source(name)) => self.remove_source(&name),
+            Change::Remove(ItemId::Source(name)) => self.forget_source(&name),
             Change::Put(Item::History(history)) => self.put_history(history),
             Change::Remove(ItemId::History(group)) => _ = self.histories.remove(&group),
             Change::Put(Item::Location(location)) => self.put_location(location),
             Change::Remove(ItemId::Location(project)) => _ = self.locations.remove(&project),
             Change::Put(Item::Federation(federation)) => self.federation = federation,
+            Change::Put(Item::Extensions(entry)) => self.put_extensions(entry),
+            Change::Remove(ItemId::Extensions(subject)) => _ = self.extensions.remove(&subject),
             Change::Put(Item::Key(key)) => _ = self.keys.insert(key.prefix.clone(), key),
             Change::Remove(ItemId::About(subject)) => self.put_about(About::nothing(subject)),
             Change::Remove(ItemId::Key(prefix)) => _ = self.keys.remove(&prefix),

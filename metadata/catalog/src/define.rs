@@ -11,10 +11,7 @@ use stoa_protocol::catalog::{
 use stoa_protocol::codec::check_name;
 use stoa_protocol::evolution::evolve;
 use stoa_protocol::limits::{DESCRIPTION_BYTES_MAX, GROUP_FEATURES_MAX_BEFORE_5};
-use stoa_protocol::versions::{
-    CATALOG_VERSION, EVOLUTION_VERSION, EXPIRY_VERSION, EXPRESSIONS_VERSION, FILE_COLUMNS_VERSION, FIRST_VERSION,
-    HISTORY_VERSION, ROLES_VERSION, SOURCES_VERSION, STORAGE_VERSION, WIDE_VERSION,
-};
+use stoa_protocol::versions::{CATALOG_VERSION, EVOLUTION_VERSION, FILE_COLUMNS_VERSION, WIDE_VERSION};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
 use crate::catalog::{Catalog, KnownGroup};
@@ -25,24 +22,6 @@ use crate::{Around, bad, named, pools_named, refuse};
 pub const CATALOG_ITEMS_MAX: usize = 100_000;
 /// The same before cluster version 6.
 pub const CATALOG_ITEMS_MAX_BEFORE_6: usize = 10_000;
-
-/// The cluster version from which on a definition may be proposed: an earlier program cannot read it.
-pub fn version_of(definition: &Definition) -> u32 {
-    match definition {
-        _ if definition.id().is_source() => SOURCES_VERSION,
-        Definition::Location(_) => stoa_protocol::versions::FEDERATION_VERSION,
-        Definition::History(_) => HISTORY_VERSION,
-        Definition::About(_) => CATALOG_VERSION,
-        Definition::OnDemandView(_) => EXPRESSIONS_VERSION,
-        Definition::View(view) if view.has_roles() => ROLES_VERSION,
-        Definition::Group(_) if definition.has_aggregates() => stoa_protocol::versions::AGGREGATES_VERSION,
-        Definition::Group(_) if definition.has_units() => FILE_COLUMNS_VERSION,
-        Definition::Group(_) if definition.has_storage() => STORAGE_VERSION,
-        Definition::Group(_) if definition.has_more() => EVOLUTION_VERSION,
-        Definition::Group(group) if group.ttl.is_some() => EXPIRY_VERSION,
-        _ => FIRST_VERSION,
-    }
-}
 
 impl Catalog {
     /// Takes definitions in order; counts those that were new or grew, and those that stood already. After an error some may have been

@@ -11,6 +11,7 @@
 //! - [`rights`]: who may do what; `keys.rs`: keys that stand for a role.
 //! - `pools.rs`: on which nodes the rows of a project lie.
 //! - `sources.rs`: Kafka sources; `source_progress.rs`: their checkpoints.
+//! - `extensions.rs`: options that are stored beside their definitions.
 //! - `erasures.rs`: the hashes of erased keys.
 //! - `histories.rs`: the feature groups that are archived; `records.rs`: their status, training sets and exports.
 //! - [`federation`]: other clusters, and which rows this one holds.
@@ -25,6 +26,7 @@ pub mod changes;
 mod define;
 mod drops;
 mod erasures;
+mod extensions;
 pub mod federation;
 mod histories;
 mod keys;
@@ -45,7 +47,7 @@ mod write;
 pub use catalog::{Catalog, KnownGroup, KnownView};
 pub use change::Changed;
 pub use changes::{Change, Item, ItemId};
-pub use define::{CATALOG_ITEMS_MAX, CATALOG_ITEMS_MAX_BEFORE_6, version_of};
+pub use define::{CATALOG_ITEMS_MAX, CATALOG_ITEMS_MAX_BEFORE_6};
 pub use erasures::{ErasureList, Erasures};
 pub use histories::KnownHistory;
 pub use pools::pools_named;
@@ -54,7 +56,10 @@ pub use rights::{ADMINISTRATOR, Sight, Who};
 pub use search::SearchIndex;
 pub use source_progress::SourceProgress;
 pub use sources::KnownSource;
-pub use write::{json_as_yaml, write_aggregate, write_definition, write_document, write_documents};
+pub use stoa_protocol::requirements::version_of;
+pub use write::{
+    json_as_yaml, write_aggregate, write_definition, write_document, write_documents, write_extended, write_extensions,
+};
 
 use std::collections::BTreeMap;
 

@@ -95,6 +95,8 @@ impl SearchIndex {
                 Change::Put(
                     Item::Grant(_) | Item::Key(_) | Item::History(_) | Item::Location(_) | Item::Federation(_),
                 )
+                | Change::Put(Item::Extensions(_))
+                | Change::Remove(ItemId::Extensions(_))
                 | Change::Remove(ItemId::Grant(_) | ItemId::Key(_) | ItemId::History(_) | ItemId::Location(_)) => {
                     continue;
                 }

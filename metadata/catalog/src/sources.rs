@@ -160,12 +160,18 @@ impl Catalog {
     pub(crate) fn put_source(&mut self, source: impl Into<Arc<KnownSource>>) {
         let source: Arc<KnownSource> = source.into();
         let name = source.definition.full_name();
-        self.remove_source(&name);
+        self.forget_source(&name);
         self.source_epochs.insert(source.epoch, name.clone());
         self.sources.insert(name, source);
     }
 
     pub(crate) fn remove_source(&mut self, name: &str) {
+        self.forget_source(name);
+        self.extensions.remove(&Subject::Source(name.to_owned()));
+    }
+
+    /// Removes a source, but not its extensions.
+    pub(crate) fn forget_source(&mut self, name: &str) {
         if let Some(source) = self.sources.remove(name) {
             self.source_epochs.remove(&source.epoch);
         }

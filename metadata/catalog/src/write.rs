@@ -8,6 +8,7 @@ use stoa_protocol::catalog::{
     Definition, Entity, Feature, GrantDefinition, GroupDefinition, OnExpired, ProjectDefinition, ViewDefinition,
     ViewEntity,
 };
+use stoa_protocol::extension::{Extended, Extensions};
 use stoa_protocol::history::HistorySetting;
 use stoa_protocol::limits::LATE_HORIZON_US_DEFAULT;
 use stoa_protocol::on_demand::OnDemand;
@@ -34,6 +35,22 @@ pub fn write_documents(definitions: &[Definition]) -> Vec<(DefinitionId, String)
         (id, text)
     };
     own.into_iter().map(write).collect()
+}
+
+/// As [`write_documents`], with extensions.
+pub fn write_extended(definitions: &Extended<Vec<Definition>>) -> Vec<(DefinitionId, String)> {
+    let mut documents = write_documents(&definitions.base);
+    for (id, text) in &mut documents {
+        if let DefinitionId::Of(subject) = id {
+            text.extend(definitions.extensions.get(subject).map(write_extensions));
+        }
+    }
+    documents
+}
+
+/// The lines that extensions add to the end of a document.
+pub fn write_extensions(extensions: &Extensions) -> String {
+    extensions.fields().map(|(name, json)| format!("{name}: {}\n", json_as_yaml(&json))).collect()
 }
 
 /// A document, without the line that divides it from others. `about` is what is said of what it defines.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::backup::{BackupCommand, RestoreCatalog};
 use stoa_protocol::catalog::Definition;
+use stoa_protocol::extension::ExtensionMap;
 use stoa_protocol::tagged::Tag;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
@@ -36,11 +37,11 @@ impl RootState {
         backups
     }
 
-    pub(crate) fn apply_backup(&mut self, command: &BackupCommand) -> Result<(), ErrorBody> {
+    pub(crate) fn apply_backup(&mut self, command: &BackupCommand, extensions: &ExtensionMap) -> Result<(), ErrorBody> {
         let mut backups = self.backups();
         match command {
             BackupCommand::Completed(started_us) => backups.last_us = backups.last_us.max(Some(*started_us)),
-            BackupCommand::RestoreCatalog(restore) => self.restore_catalog(restore, &mut backups)?,
+            BackupCommand::RestoreCatalog(restore) => self.restore_catalog(restore, extensions, &mut backups)?,
             BackupCommand::RestoreSource(source) => self.restore_source(source)?,
             BackupCommand::FinishRestore(finish) => {
                 let finished = BTreeSet::from_iter(&finish.groups);
@@ -51,7 +52,12 @@ impl RootState {
         Ok(())
     }
 
-    fn restore_catalog(&mut self, restore: &RestoreCatalog, backups: &mut Backups) -> Result<(), ErrorBody> {
+    fn restore_catalog(
+        &mut self,
+        restore: &RestoreCatalog,
+        extensions: &ExtensionMap,
+        backups: &mut Backups,
+    ) -> Result<(), ErrorBody> {
         for entry in &restore.entries {
             let id = entry.definition.id();
             if !restore.overwrite && self.catalog.definition(&id).is_some() {
@@ -71,6 +77,7 @@ impl RootState {
             self.place_pools(&Vec::from_iter(entry.about.clone().map(Definition::About)))?;
             let (catalog, mut around) = self.catalog_and_around();
             catalog.restore(entry, &mut around)?;
+            catalog.extend(&entry.definition, extensions)?;
             if let Definition::Group(group) = &entry.definition {
                 let created = catalog.find_group(&group.project, &group.name, group.version)?;
                 backups.restoring.push((created.id, restore.backup));

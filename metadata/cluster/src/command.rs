@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use stoa_catalog::version_of;
 use stoa_protocol::ReplicaId;
-use stoa_protocol::about::{DefinitionId, Subject};
+use stoa_protocol::about::DefinitionId;
 use stoa_protocol::access::KeysRequest;
 use stoa_protocol::backup::BackupCommand;
 use stoa_protocol::catalog::Definition;
@@ -12,18 +11,20 @@ use stoa_protocol::change::ChangeRequest;
 use stoa_protocol::codec::{DecodeError, Reader, Wire, get_list, put_list};
 use stoa_protocol::drops::DropRequest;
 use stoa_protocol::erasure::ErasureChange;
-use stoa_protocol::federation::FederationCommand;
+use stoa_protocol::extension::{Extended, Extensions};
+use stoa_protocol::federation::{FederationCommand, Step};
 use stoa_protocol::map::{NodeInfo, ReplicaInfo};
 use stoa_protocol::message::{AbortMove, MoveReport, ReplaceNode, ReplaceReplica};
 use stoa_protocol::placement::LifecycleRequest;
 use stoa_protocol::repartition::RepartitionReport;
+use stoa_protocol::requirements::{version_of, version_of_id};
 use stoa_protocol::source_status::SourceControl;
 use stoa_protocol::versions::{
-    AGGREGATES_VERSION, BACKUP_VERSION, CATALOG_VERSION, DROP_VERSION, EXPRESSIONS_VERSION, FEDERATION_VERSION,
-    FIRST_VERSION, HISTORY_VERSION, MOVES_VERSION, PLACEMENT_VERSION, REPARTITION_VERSION, SOURCES_VERSION,
-    WRITES_VERSION,
+    BACKUP_VERSION, CATALOG_VERSION, DROP_VERSION, EXTENSIONS_VERSION, FEDERATION_VERSION, FIRST_VERSION,
+    HISTORY_VERSION, MOVES_VERSION, PLACEMENT_VERSION, REPARTITION_VERSION, SOURCES_VERSION, WRITES_VERSION,
 };
 
+use super::extended::BaseCommand;
 use super::followers::Register;
 use super::history_starts::AppliedIndexes;
 use super::lifecycle::Actions;
@@ -91,6 +92,8 @@ pub enum RootCommand {
     MarkLogs(AppliedIndexes),
     /// Changes the federation.
     Federate(Arc<FederationCommand>),
+    /// Another command, with extensions for its definitions.
+    Extended(Extended<BaseCommand>),
 }
 stoa_protocol::wire_enum!(RootCommand {
     1 => Form(x), 2 => Join(x), 3 => CreateSet(x), 4 => Define(x), 5 => RaiseVersion(x),
@@ -105,6 +108,7 @@ stoa_protocol::wire_enum!(RootCommand {
     36 => Erase(x),
     40 => MarkLogs(x),
     44 => Federate(x),
+    45 => Extended(x),
 });
 
 impl RootCommand {
@@ -118,40 +122,60 @@ impl RootCommand {
 
     /// The cluster version from which on it may be proposed: an earlier program cannot read it.
     pub fn version(&self) -> u32 {
+        let definitions = self.definitions().into_iter().map(version_of);
+        let extensions = self.split().1.values().map(Extensions::version);
+        self.other_ids()
+            .iter()
+            .map(version_of_id)
+            .chain(definitions)
+            .chain(extensions)
+            .fold(self.kind_version(), u32::max)
+    }
+
+    /// The definitions that it creates or updates.
+    pub fn definitions(&self) -> Vec<&Definition> {
+        match self.split().0 {
+            Self::Define(Definitions { definitions }) | Self::Change(ChangeRequest { definitions, .. }) => {
+                definitions.iter().collect()
+            }
+            Self::Backup(BackupCommand::RestoreCatalog(restore)) => {
+                restore.entries.iter().map(|entry| &entry.definition).collect()
+            }
+            Self::Federate(command) => match command.as_ref() {
+                FederationCommand::Sync(all) | FederationCommand::Import(all) => {
+                    all.steps.iter().flat_map(Step::definitions).collect()
+                }
+                _ => Vec::new(),
+            },
+            _ => Vec::new(),
+        }
+    }
+
+    /// What it names besides those definitions.
+    fn other_ids(&self) -> Vec<DefinitionId> {
+        match self.split().0 {
+            Self::Change(change) => {
+                change.gone.iter().chain(change.seen.iter().map(|seen| &seen.id)).cloned().collect()
+            }
+            Self::Backup(BackupCommand::RestoreCatalog(restore)) => {
+                let abouts = restore.entries.iter().filter_map(|entry| entry.about.as_ref());
+                abouts.map(|about| DefinitionId::About(about.subject.clone())).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// The cluster version that introduces this kind of command.
+    fn kind_version(&self) -> u32 {
         match self {
             Self::Federate(_) | Self::Record(Record { change: RecordChange::Federation(_), .. }) => FEDERATION_VERSION,
-            Self::Change(change) if names(change, DefinitionId::is_location) => FEDERATION_VERSION,
-            Self::Backup(BackupCommand::RestoreCatalog(restore))
-                if restore.entries.iter().any(|entry| entry.definition.id().is_location()) =>
-            {
-                FEDERATION_VERSION
-            }
-            Self::Change(change) if change.definitions.iter().any(|of| of.on_demand().is_some()) => EXPRESSIONS_VERSION,
-            Self::Backup(BackupCommand::RestoreCatalog(restore))
-                if restore.entries.iter().any(|entry| entry.definition.on_demand().is_some()) =>
-            {
-                EXPRESSIONS_VERSION
-            }
-            Self::Change(change) if change.definitions.iter().any(Definition::has_aggregates) => AGGREGATES_VERSION,
-            Self::Backup(BackupCommand::RestoreCatalog(restore))
-                if restore.entries.iter().any(|entry| entry.definition.has_aggregates()) =>
-            {
-                AGGREGATES_VERSION
-            }
+            Self::Extended(_) => EXTENSIONS_VERSION,
             Self::Record(_) | Self::MarkLogs(_) => HISTORY_VERSION,
-            Self::Change(change) if names(change, DefinitionId::is_history) => HISTORY_VERSION,
-            Self::Backup(BackupCommand::RestoreCatalog(restore))
-                if restore.entries.iter().any(|entry| entry.definition.id().is_history()) =>
-            {
-                HISTORY_VERSION
-            }
             Self::ReportSources(_) | Self::StopSource(_) | Self::ControlSource(_) => SOURCES_VERSION,
-            Self::Change(change) if names(change, DefinitionId::is_source) => SOURCES_VERSION,
-            Self::Backup(command) if restores_source(command) => SOURCES_VERSION,
-            Self::Define(Definitions { definitions }) => {
-                definitions.iter().map(version_of).max().unwrap_or(FIRST_VERSION)
+            Self::Backup(BackupCommand::RestoreSource(_)) => SOURCES_VERSION,
+            Self::Define(_) | Self::Form(_) | Self::Join(_) | Self::CreateSet(_) | Self::RaiseVersion(_) => {
+                FIRST_VERSION
             }
-            Self::Form(_) | Self::Join(_) | Self::CreateSet(_) | Self::RaiseVersion(_) => FIRST_VERSION,
             Self::Change(_) | Self::Keys(_) | Self::JoinPool(_) => CATALOG_VERSION,
             Self::Lifecycle(_) | Self::Plan(_) => PLACEMENT_VERSION,
             Self::Once(once) => once.command.version().max(PLACEMENT_VERSION),
@@ -163,22 +187,6 @@ impl RootCommand {
             Self::Repartition(_) | Self::ReportRepartition(_) => REPARTITION_VERSION,
             Self::ReplaceReplica(_) | Self::ReplaceNode(_) | Self::AbortMove(_) | Self::ReportMove(_) => MOVES_VERSION,
         }
-    }
-}
-
-fn names(change: &ChangeRequest, is_meant: fn(&DefinitionId) -> bool) -> bool {
-    change.definitions.iter().any(|definition| is_meant(&definition.id()))
-        || change.gone.iter().chain(change.seen.iter().map(|seen| &seen.id)).any(is_meant)
-}
-
-fn restores_source(command: &BackupCommand) -> bool {
-    match command {
-        BackupCommand::RestoreSource(_) => true,
-        BackupCommand::RestoreCatalog(restore) => restore.entries.iter().any(|entry| {
-            entry.definition.id().is_source()
-                || entry.about.as_ref().is_some_and(|about| matches!(about.subject, Subject::Source(_)))
-        }),
-        BackupCommand::Completed(_) | BackupCommand::FinishRestore(_) => false,
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use stoa_catalog::{Catalog, Who};
 use stoa_protocol::about::{DefinitionId, Subject};
+use stoa_protocol::extension::ExtensionMap;
 use stoa_protocol::federation::{Contact, FederationCommand, MirrorCheckpoint, ProgressRequest, Step, mirror_consumer};
 use stoa_protocol::{ErrorBody, FeatureGroupId, MapVersion, Wire};
 
@@ -64,7 +65,11 @@ impl RootState {
         Contact { addresses: nodes.map(|node| node.addr.to_string()).collect(), authorities }
     }
 
-    pub(crate) fn federate(&mut self, command: &FederationCommand) -> Result<Vec<u8>, ErrorBody> {
+    pub(crate) fn federate(
+        &mut self,
+        command: &FederationCommand,
+        extensions: &ExtensionMap,
+    ) -> Result<Vec<u8>, ErrorBody> {
         // The profiles of a dropped view must not become readable through a new one with its name.
         if let FederationCommand::Sync(sync) = command {
             for step in &sync.steps {
@@ -74,7 +79,7 @@ impl RootState {
             }
         }
         let (catalog, mut around) = self.catalog_and_around();
-        Ok(catalog.federate(command, &mut around)?.to_bytes())
+        Ok(catalog.federate(command, extensions, &mut around)?.to_bytes())
     }
 
     /// Applies the federation's rules after a command has changed the catalog from `before`.

@@ -8,6 +8,7 @@ use stoa_protocol::change_stream::Follower;
 use stoa_protocol::codec::{DecodeError, Reader, Wire, check_name, get_list, put_list};
 use stoa_protocol::drops::DropAnswer;
 use stoa_protocol::erasure::ErasureChanged;
+use stoa_protocol::extension::ExtensionMap;
 use stoa_protocol::limits::{NODES_MAX, SET_PARTITIONS_MAX};
 use stoa_protocol::map::{NodeInfo, PartitionInfo, PartitionSet, ReplicaInfo, SHARED_POOL};
 use stoa_protocol::message::{ApplyAnswer, MoveInfo};
@@ -45,6 +46,8 @@ const FORMAT_WITHOUT_MOVES: u16 = 1;
 const HAS_ERASURES: u16 = 1 << 8;
 /// Set in the format number if the state of the federation follows the catalog.
 const HAS_FEDERATION: u16 = 1 << 9;
+/// Set in the format number if the extensions of definitions follow the catalog and the federation.
+const HAS_EXTENSIONS: u16 = 1 << 10;
 /// Zones that a cluster has at the most: three hold voters, the others may hold learners later.
 pub const ZONES_MAX: usize = 16;
 /// Nodes that a refusal names.
@@ -106,8 +109,10 @@ impl RootState {
             .catalog
             .federation()
             .map(|_| self.catalog.clone().federation_pieces().chain([self.mirroring.to_bytes()]));
+        let extensions = self.catalog.has_extensions().then(|| self.catalog.clone().extension_pieces());
         let catalog = self.catalog.pieces(with_abouts).chain(sources.into_iter().flatten());
         let catalog = catalog.chain(histories.into_iter().flatten()).chain(federation.into_iter().flatten());
+        let catalog = catalog.chain(extensions.into_iter().flatten());
         let erasures = (!self.erasures.is_empty()).then(|| self.erasures.pieces()).into_iter().flatten();
         std::iter::once(head).chain(erasures).chain(catalog).chain(std::iter::once(tail))
     }
@@ -131,7 +136,8 @@ impl RootState {
     fn put_around(&self, out: &mut Vec<u8>, tail: &mut Vec<u8>) {
         let format = self.format();
         let federation = self.catalog.federation().map_or(0, |_| HAS_FEDERATION);
-        (format | federation | if self.erasures.is_empty() { 0 } else { HAS_ERASURES }).put(out);
+        let extensions = if self.catalog.has_extensions() { HAS_EXTENSIONS } else { 0 };
+        (format | federation | extensions | if self.erasures.is_empty() { 0 } else { HAS_ERASURES }).put(out);
         self.map.put(out);
         self.cluster_version.put(out);
         put_list(&self.versions, out);
@@ -167,6 +173,7 @@ impl Wire for RootState {
 
     fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let format = u16::get(input)?;
+        let (format, has_extensions) = (format & !HAS_EXTENSIONS, format & HAS_EXTENSIONS != 0);
         let (format, has_federation) = (format & !HAS_FEDERATION, format & HAS_FEDERATION != 0);
         let (format, has_erasures) = (format & !HAS_ERASURES, format & HAS_ERASURES != 0);
         if !(FORMAT_WITHOUT_MOVES..=FORMAT).contains(&format) {
@@ -189,6 +196,9 @@ impl Wire for RootState {
         if has_federation {
             catalog.read_federation(input)?;
             mirroring = Wire::get(input)?;
+        }
+        if has_extensions {
+            catalog.read_extensions(input)?;
         }
         let mut state = Self {
             map,
@@ -260,10 +270,12 @@ impl RootState {
     /// Carries a command out; on an error the state may be half changed and must be thrown away.
     pub fn apply(&mut self, command: &RootCommand) -> Result<Vec<u8>, ErrorBody> {
         self.check_version(command)?;
+        command.check_envelope()?;
+        let (command, extensions) = command.split();
         let first_id = self.next_id;
         let before =
             (command.changes_definitions() || matches!(command, RootCommand::Keys(_))).then(|| self.catalog.clone());
-        let response = self.dispatch(command)?;
+        let response = self.dispatch(command, extensions)?;
         before.map_or(Ok(()), |before| self.settle_federation(command, &before))?;
         if command.changes_definitions() {
             self.update_history_consumers()?;
@@ -275,11 +287,12 @@ impl RootState {
         Ok(response)
     }
 
-    fn dispatch(&mut self, command: &RootCommand) -> Result<Vec<u8>, ErrorBody> {
+    fn dispatch(&mut self, command: &RootCommand, extensions: &ExtensionMap) -> Result<Vec<u8>, ErrorBody> {
         match command {
+            RootCommand::Extended(_) => unreachable!("envelopes cannot be nested"),
             RootCommand::Once(once) => self.apply_once(once),
             RootCommand::Recover(command) => self.recover(command).map(|()| Vec::new()),
-            RootCommand::Backup(command) => self.apply_backup(command).map(|()| Vec::new()),
+            RootCommand::Backup(command) => self.apply_backup(command, extensions).map(|()| Vec::new()),
             RootCommand::ReportSources(report) => Ok(self.record_progress(report)),
             RootCommand::StopSource((epoch, reason)) => {
                 self.catalog.stop_source(*epoch, reason);
@@ -290,7 +303,7 @@ impl RootState {
                 let version = MapVersion(self.map.version.0 + u64::from(changed > 0));
                 Ok(ErasureChanged { version, changed }.to_bytes())
             }
-            RootCommand::Federate(command) => self.federate(command),
+            RootCommand::Federate(command) => self.federate(command, extensions),
             RootCommand::Record(record) => self.record(record),
             RootCommand::ControlSource(control) => self.control_source(control),
             RootCommand::MarkLogs(applied) => {
@@ -310,13 +323,16 @@ impl RootState {
                 self.place_pools(&definitions.definitions)?;
                 let (catalog, mut around) = self.catalog_and_around();
                 let (created, unchanged) = catalog.define(&definitions.definitions, &mut around)?;
+                for definition in &definitions.definitions {
+                    catalog.extend(definition, extensions)?;
+                }
                 let raised = MapVersion(self.map.version.0 + u64::from(created > 0));
                 Ok(ApplyAnswer { version: raised, created, unchanged }.to_bytes())
             }
             RootCommand::Change(asked) => {
                 self.place_pools(&asked.definitions)?;
                 let (catalog, mut around) = self.catalog_and_around();
-                let Changed { changed, unchanged, gone } = catalog.change(asked, &mut around)?;
+                let Changed { changed, unchanged, gone } = catalog.change_extended(asked, extensions, &mut around)?;
                 self.prune_followers();
                 let version = MapVersion(self.map.version.0 + u64::from(changed + gone > 0));
                 Ok(ChangeAnswer { version, changed, unchanged, gone }.to_bytes())

@@ -6,6 +6,7 @@ use stoa_client::Client;
 use stoa_env::Transport;
 use stoa_protocol::MapVersion;
 use stoa_protocol::catalog::Definition;
+use stoa_protocol::extension::Extended;
 use stoa_protocol::versions::CATALOG_VERSION;
 
 use crate::{Changes, Delete};
@@ -40,28 +41,32 @@ pub struct Applied {
 }
 
 /// Finds what [`apply`] would change. Fails if the catalog would reject the change.
-pub async fn plan(client: &Client<impl Transport>, wanted: Vec<Definition>, delete: Delete) -> anyhow::Result<Planned> {
-    let changes = Changes::find(client, wanted, delete).await?;
+pub async fn plan(
+    client: &Client<impl Transport>,
+    wanted: Extended<Vec<Definition>>,
+    delete: Delete,
+) -> anyhow::Result<Planned> {
+    let changes = Changes::find_extended(client, wanted, delete).await?;
     if changes.is_empty() {
         return Ok(Planned { changes, warnings: Vec::new() });
     }
-    let request = changes.request();
-    client.plan(&request).await?;
-    Ok(Planned { changes, warnings: erasure_warnings(client, &request.definitions).await })
+    let request = changes.request_extended();
+    client.plan_extended(&request).await?;
+    Ok(Planned { changes, warnings: erasure_warnings(client, &request.base.definitions).await })
 }
 
 /// Applies definitions atomically. [`crate::confirm_nodes`] waits for the change to reach every node.
 pub async fn apply(
     client: &Client<impl Transport>,
-    wanted: Vec<Definition>,
+    wanted: Extended<Vec<Definition>>,
     delete: Delete,
 ) -> anyhow::Result<Applied> {
-    if delete == Delete::Nothing && !supports_changes(client).await {
-        let answer = client.apply(wanted, APPLY_DEADLINE).await?;
+    if delete == Delete::Nothing && wanted.extensions.is_empty() && !supports_changes(client).await {
+        let answer = client.apply(wanted.base, APPLY_DEADLINE).await?;
         let (defined, unchanged) = (answer.created as usize, answer.unchanged as usize);
         return Ok(Applied { defined, unchanged, deleted: 0, version: answer.version, warnings: Vec::new() });
     }
-    let changes = Changes::find(client, wanted, delete).await?;
+    let changes = Changes::find_extended(client, wanted, delete).await?;
     let [created, changed, deleted, unchanged] = changes.counts();
     if changes.is_empty() {
         return Ok(Applied {
@@ -72,9 +77,9 @@ pub async fn apply(
             warnings: Vec::new(),
         });
     }
-    let request = changes.request();
-    let version = client.change(&request, APPLY_DEADLINE).await?.version;
-    let warnings = erasure_warnings(client, &request.definitions).await;
+    let request = changes.request_extended();
+    let version = client.change_extended(&request, APPLY_DEADLINE).await?.version;
+    let warnings = erasure_warnings(client, &request.base.definitions).await;
     Ok(Applied { defined: created + changed, unchanged, deleted, version, warnings })
 }
 

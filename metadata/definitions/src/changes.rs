@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::bail;
-use stoa_catalog::write_document;
+use stoa_catalog::{write_document, write_extensions};
 use stoa_client::Client;
 use stoa_env::Transport;
 use stoa_protocol::about::{About, DefinitionId, Subject};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::change::{ChangeRequest, Seen};
+use stoa_protocol::extension::{Extended, Extensions, replacements};
 use stoa_protocol::history::{HistoryDefinition, HistorySetting};
 
 /// What goes of what no file has.
@@ -36,6 +37,7 @@ struct Document {
     about: Option<About>,
     history: Option<HistoryDefinition>,
     location: Option<Definition>,
+    extensions: Extensions,
 }
 
 /// A change to one definition.
@@ -58,12 +60,25 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// Compares definitions with what the catalog has.
+    /// Compares definitions with what the catalog has. Their extensions stay as they are.
     pub async fn find(
         client: &Client<impl Transport>,
         wanted: Vec<Definition>,
         delete: Delete,
     ) -> anyhow::Result<Self> {
+        let mut found = Self::find_extended(client, wanted.into(), delete).await?;
+        found.pairs.values_mut().for_each(|pair| pair.after.extensions.clone_from(&pair.before.extensions));
+        Ok(found)
+    }
+
+    /// Compares extensions too. Those that `wanted` omits are removed, unless they are from a newer release. Apply the
+    /// result with [`Self::request_extended`].
+    pub async fn find_extended(
+        client: &Client<impl Transport>,
+        wanted: Extended<Vec<Definition>>,
+        delete: Delete,
+    ) -> anyhow::Result<Self> {
+        let Extended { base: wanted, extensions: mut wanted_extensions, .. } = wanted;
         let deletes = delete != Delete::Nothing;
         let all_of = |definitions: &[Definition]| {
             let said = |definition: &Definition| match definition.id() {
@@ -75,7 +90,8 @@ impl Changes {
             ids.filter(|id| !id.is_history() && !id.is_location()).collect::<BTreeSet<_>>()
         };
         let ids: Vec<DefinitionId> = all_of(&wanted).into_iter().collect();
-        let mut known = client.definitions(if deletes { &[] } else { &ids }).await?;
+        let Extended { base: mut known, extensions: mut known_extensions, .. } =
+            client.definitions_extended(if deletes { &[] } else { &ids }).await?;
         if deletes {
             let projects: BTreeSet<&str> = wanted.iter().filter_map(project_defined).collect();
             let ids: BTreeSet<DefinitionId> = ids.into_iter().collect();
@@ -104,6 +120,11 @@ impl Changes {
         }
         for (id, pair) in &mut pairs {
             pair.settle(id, deletes);
+            if let DefinitionId::Of(subject) = id {
+                pair.before.extensions = known_extensions.remove(subject).unwrap_or_default();
+                pair.after.extensions = wanted_extensions.remove(subject).unwrap_or_default();
+                pair.after.extensions.keep_unknown(&pair.before.extensions);
+            }
         }
         let found = Self { pairs, wanted };
         if delete == Delete::Some {
@@ -183,6 +204,21 @@ impl Changes {
         let definitions = self.wanted.iter().filter(changes).cloned().chain(silent).collect();
         let gone = changing().filter(|(_, pair)| pair.goes()).map(|(id, _)| id.clone()).collect();
         ChangeRequest { definitions, gone, seen }
+    }
+
+    /// [`Self::request`] with extensions.
+    pub fn request_extended(&self) -> Extended<ChangeRequest> {
+        let mut request = self.request();
+        let extensions = replacements(&request.definitions, |subject| {
+            let Pair { before, after } = &self.pairs[&DefinitionId::Of(subject.clone())];
+            [Some(&before.extensions), Some(&after.extensions)]
+        });
+        for seen in &mut request.seen {
+            if matches!(&seen.id, DefinitionId::Of(subject) if extensions.contains_key(subject)) {
+                seen.fingerprint ^= self.pairs[&seen.id].before.extensions.fingerprint();
+            }
+        }
+        Extended::new(request, extensions)
     }
 
     /// The differences, line by line of the files that there are or would be.
@@ -283,9 +319,10 @@ fn of_project(definition: &Definition) -> Option<&str> {
     }
 }
 
-fn document(Document { definition, about, history, location }: &Document) -> String {
+fn document(Document { definition, about, history, location, extensions }: &Document) -> String {
     let history = history.as_ref().map(|history| history.setting);
-    definition.iter().chain(location).map(|definition| write_document(definition, about.as_ref(), history)).collect()
+    let parts = definition.iter().chain(location).map(|definition| write_document(definition, about.as_ref(), history));
+    parts.chain([write_extensions(extensions)]).collect()
 }
 
 fn differences(before: &str, after: &str) -> String {

@@ -7,8 +7,9 @@ use std::process::Command;
 use anyhow::{Context, bail};
 use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::catalog::Definition;
+use stoa_protocol::extension::{Extended, ExtensionMap};
 
-use super::parse::{load_definitions, parse_definitions};
+use super::parse::{load_extended, parse_extended, without_extensions};
 
 /// Where definitions come from.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,12 +41,18 @@ impl Input {
 /// # Errors
 /// All that is wrong with them.
 pub fn load_files(paths: &[PathBuf]) -> anyhow::Result<Vec<Definition>> {
+    let names = Vec::from_iter(paths.iter().map(|path| path.display().to_string())).join(", ");
+    Ok(without_extensions(&names, load_files_extended(paths)?)?)
+}
+
+/// Like [`load_files`], but accepts options that are stored as extensions.
+pub fn load_files_extended(paths: &[PathBuf]) -> anyhow::Result<Extended<Vec<Definition>>> {
     let python = std::env::var_os("STOA_PYTHON").unwrap_or_else(|| "python3".into());
     load_inputs(paths.iter().cloned().map(Input::Path).collect(), &|| Command::new(&python))
 }
 
-/// Like [`load_files`], for paths and texts. `python` returns the interpreter that runs .py files.
-pub fn load_inputs(inputs: Vec<Input>, python: &dyn Fn() -> Command) -> anyhow::Result<Vec<Definition>> {
+/// Like [`load_files_extended`], for paths and texts. `python` returns the interpreter that runs .py files.
+pub fn load_inputs(inputs: Vec<Input>, python: &dyn Fn() -> Command) -> anyhow::Result<Extended<Vec<Definition>>> {
     let mut files = Vec::new();
     for input in inputs {
         let Input::Path(path) = input else {
@@ -58,22 +65,23 @@ pub fn load_inputs(inputs: Vec<Input>, python: &dyn Fn() -> Command) -> anyhow::
             bail!("{} has no .yaml file", path.display());
         }
     }
-    let (mut definitions, mut wrong) = (Vec::new(), Vec::new());
+    let (mut definitions, mut extensions, mut wrong) = (Vec::new(), ExtensionMap::new(), Vec::new());
     let mut given: BTreeMap<DefinitionId, usize> = BTreeMap::new();
     for (at, file) in files.iter().enumerate() {
         let found = match file {
             Input::Path(path) if path.extension().is_some_and(|end| end == "py") => {
-                parse_definitions(&format!("{} as YAML", path.display()), &run_python(python(), path)?)
+                parse_extended(&format!("{} as YAML", path.display()), &run_python(python(), path)?)
             }
-            Input::Path(path) => load_definitions(path),
-            Input::Text { name, yaml } => parse_definitions(name, yaml),
+            Input::Path(path) => load_extended(path),
+            Input::Text { name, yaml } => parse_extended(name, yaml),
         };
         // A file may be reached twice, by its name and through its directory.
         let is_same = |other: usize| other == at || (matches!(file, Input::Path(_)) && files[other] == *file);
         match found {
             Err(errors) => wrong.push(errors.to_string()),
             Ok(found) => {
-                for definition in found {
+                extensions.extend(found.extensions);
+                for definition in found.base {
                     if let Some(first) = given.insert(definition.id(), at).filter(|first| !is_same(*first)) {
                         let (file, first) = (file.name(), files[first].name());
                         wrong
@@ -87,7 +95,7 @@ pub fn load_inputs(inputs: Vec<Input>, python: &dyn Fn() -> Command) -> anyhow::
     if !wrong.is_empty() {
         bail!("{}", wrong.join("\n"));
     }
-    Ok(in_order(definitions))
+    Ok(Extended::new(in_order(definitions), extensions))
 }
 
 /// The YAML of definitions in Python. Such a file is a program, so it is run when it is named, and never for lying in a directory.

@@ -9,11 +9,13 @@ use stoa_protocol::catalog::{
     ProjectDefinition, Ttl, parse_full_name,
 };
 use stoa_protocol::codec::check_column_name;
+use stoa_protocol::extension::field_names;
 use stoa_protocol::history::{HistoryDefinition, HistorySetting};
 use stoa_protocol::key::KeyType;
 use stoa_protocol::limits::{
     COLUMN_NAME_BYTES_MAX, FEATURE_ALIASES_MAX, GROUP_FEATURES_MAX, KEY_COLUMNS_MAX, LATE_HORIZON_US_DEFAULT,
 };
+use stoa_protocol::listing::ItemKind;
 use stoa_protocol::storage::Storage;
 use stoa_protocol::types::FeatureType;
 use stoa_protocol::unit::Unit;
@@ -64,7 +66,7 @@ fn project(notes: &mut Notes<'_>, node: &Node) -> Option<ProjectDefinition> {
         notes,
         node,
         String::new(),
-        &[&["kind", "name", "description"], &OF_ALL[..], &OF_PROJECTS].concat(),
+        &[&["kind", "name", "description"], &OF_ALL[..], &OF_PROJECTS, &field_names(ItemKind::Project)].concat(),
     )?;
     let name = fields.name("name", "the name of a project");
     let description = fields.description();
@@ -130,7 +132,7 @@ fn group(notes: &mut Notes<'_>, node: &Node) -> Option<GroupDefinition> {
         "features",
         "aggregates",
     ];
-    let known = [&known[..], &OF_ALL, &OF_GROUPS].concat();
+    let known = [&known[..], &OF_ALL, &OF_GROUPS, &field_names(ItemKind::Group)].concat();
     let mut fields = Fields::of(notes, node, String::new(), &known)?;
     let project = fields.name("project", "the name of a project");
     let name = fields.name("name", "the name of a feature group");

@@ -6,9 +6,11 @@ use std::io::Read;
 use std::path::Path;
 
 use stoa_protocol::catalog::Definition;
+use stoa_protocol::extension::{Extended, ExtensionMap};
 
 use super::about::{about, location};
 use super::error::{DefinitionError, DefinitionErrors};
+use super::extensions::extensions;
 use super::fields::Notes;
 use super::kinds::{definition, history};
 use super::node::{Node, Spot};
@@ -21,6 +23,10 @@ pub const DOCUMENTS_MAX: usize = 4_096;
 
 /// Reads a file of definitions; `-` has no meaning here.
 pub fn load_definitions(path: &Path) -> Result<Vec<Definition>, DefinitionErrors> {
+    without_extensions(&path.display().to_string(), load_extended(path)?)
+}
+
+pub(super) fn load_extended(path: &Path) -> Result<Extended<Vec<Definition>>, DefinitionErrors> {
     let name = path.display().to_string();
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(DEFINITIONS_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
@@ -32,7 +38,7 @@ pub fn load_definitions(path: &Path) -> Result<Vec<Definition>, DefinitionErrors
         ));
     }
     match std::str::from_utf8(&bytes) {
-        Ok(text) => parse_definitions(&name, text),
+        Ok(text) => parse_extended(&name, text),
         // A file cut at the limit may end inside a character: the limit is what the user should hear of.
         Err(_) if bytes.len() > DEFINITIONS_BYTES_MAX => Err(too_large(&name)),
         Err(error) => {
@@ -42,6 +48,7 @@ pub fn load_definitions(path: &Path) -> Result<Vec<Definition>, DefinitionErrors
 }
 
 /// The definitions of a text, in its order; `file` names it in messages. Fails with all errors of the text.
+/// Options that are stored as extensions are errors too: use [`parse_extended`] for those.
 ///
 /// ```
 /// let found = stoa_definitions::parse_definitions("shop.yaml", "kind: project\nname: shop\n").unwrap();
@@ -50,6 +57,11 @@ pub fn load_definitions(path: &Path) -> Result<Vec<Definition>, DefinitionErrors
 /// assert!(errors.to_string().starts_with("shop.yaml:2:1: document 1, nmae: unknown field"));
 /// ```
 pub fn parse_definitions(file: &str, text: &str) -> Result<Vec<Definition>, DefinitionErrors> {
+    without_extensions(file, parse_extended(file, text)?)
+}
+
+/// As [`parse_definitions`], with extensions.
+pub fn parse_extended(file: &str, text: &str) -> Result<Extended<Vec<Definition>>, DefinitionErrors> {
     if text.len() > DEFINITIONS_BYTES_MAX {
         return Err(too_large(file));
     }
@@ -69,6 +81,7 @@ pub fn parse_definitions(file: &str, text: &str) -> Result<Vec<Definition>, Defi
     }
     let mut errors = Vec::new();
     let mut definitions: Vec<Definition> = Vec::new();
+    let mut extended = ExtensionMap::new();
     // By what may be defined once: the document that did.
     let mut first: BTreeMap<String, usize> = BTreeMap::new();
     for (at, (lines_before, text)) in documents.into_iter().enumerate() {
@@ -88,6 +101,7 @@ pub fn parse_definitions(file: &str, text: &str) -> Result<Vec<Definition>, Defi
         let said = about(&mut notes, &node, &found).filter(|about| !about.is_empty());
         let history = history(&mut notes, &node, &found);
         let location = location(&mut notes, &node, &found);
+        extended.extend(found.subject().zip(extensions(&mut notes, &node, &found)));
         match first.entry(identity(&found)) {
             Entry::Occupied(first) => {
                 let problem = format!("{} is already defined in document {}", first.key(), first.get());
@@ -102,7 +116,17 @@ pub fn parse_definitions(file: &str, text: &str) -> Result<Vec<Definition>, Defi
             }
         }
     }
-    if errors.is_empty() { Ok(definitions) } else { Err(DefinitionErrors { errors }) }
+    if errors.is_empty() { Ok(Extended::new(definitions, extended)) } else { Err(DefinitionErrors { errors }) }
+}
+
+/// Fails rather than lose options that the caller has no place for.
+pub(super) fn without_extensions(
+    file: &str,
+    all: Extended<Vec<Definition>>,
+) -> Result<Vec<Definition>, DefinitionErrors> {
+    let Some((subject, extensions)) = all.extensions.first_key_value() else { return Ok(all.base) };
+    let names = Vec::from_iter(extensions.fields().map(|(name, _)| name)).join(", ");
+    Err(whole_file(file, format!("{subject} has options ({names}) that this program cannot apply"), "use `stoa apply`"))
 }
 
 /// What may be defined once.

@@ -2,6 +2,8 @@
 
 use stoa_files::parse_value;
 use stoa_protocol::about::FullName;
+use stoa_protocol::extension::field_names;
+use stoa_protocol::listing::ItemKind;
 use stoa_protocol::source::{DeleteMarker, Deletes, KeyFormat, RecordFormat, SourceDefinition, StartPosition};
 use stoa_protocol::{DecodeError, FeatureType, Value};
 
@@ -49,7 +51,7 @@ pub fn parse_start(text: &str) -> Result<StartPosition, DecodeError> {
 
 pub(super) fn source(notes: &mut Notes<'_>, node: &Node) -> Option<SourceDefinition> {
     let node = without_connection(notes, node);
-    let mut fields = Fields::of(notes, &node, String::new(), &KNOWN)?;
+    let mut fields = Fields::of(notes, &node, String::new(), &[&KNOWN[..], &field_names(ItemKind::Source)].concat())?;
     let project = fields.name("project", "the name of a project");
     let name = fields.name("name", "the name of a source");
     let description = fields.description();

@@ -6,7 +6,9 @@ use stoa_protocol::catalog::{
     Definition, KeyGiven, ViewDefinition, ViewEntity, ViewFeatureDefinition, parse_full_name,
 };
 use stoa_protocol::codec::check_name;
+use stoa_protocol::extension::field_names;
 use stoa_protocol::limits::{KEY_COLUMNS_MAX, VIEW_FEATURES_MAX};
+use stoa_protocol::listing::ItemKind;
 
 use super::about::{OF_ALL, OF_VIEWS};
 use super::fields::{Fields, Notes};
@@ -19,7 +21,7 @@ const VIEW_ENTITIES_MAX: usize = 64;
 /// The view of one document; `None` if it has errors, which are in `notes` then.
 pub(super) fn view(notes: &mut Notes<'_>, node: &Node) -> Option<Definition> {
     let known = ["kind", "project", "name", "version", "description", "entities", "features", "inputs", "on_demand"];
-    let known = [&known[..], &OF_ALL, &OF_VIEWS].concat();
+    let known = [&known[..], &OF_ALL, &OF_VIEWS, &field_names(ItemKind::View)].concat();
     let mut fields = Fields::of(notes, node, String::new(), &known)?;
     let project = fields.name("project", "the name of a project");
     let name = fields.name("name", "the name of a feature view");

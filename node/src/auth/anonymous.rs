@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use stoa_env::{Disk, PeerIdentity, Transport};
+use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::frame::{FrameHeader, decode_frame, encode_frame};
 use stoa_protocol::message::{Caller, KIND_ERROR, Kind};
 use stoa_protocol::traffic::TraceHead;
@@ -32,8 +33,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     /// Authenticates a request before it can wait, or get a response that certificate holders get without a check:
     /// a ping, or the stored outcome of a request ID. Reads and writes start with their own check.
-    pub(crate) fn authenticate_request(&self, from: &PeerIdentity, kind: Kind, body: &[u8]) -> Result<(), ErrorBody> {
-        if !from.is_anonymous() || matches!(kind, Kind::Read | Kind::Write) {
+    pub(crate) fn authenticate_request(
+        &self,
+        from: &PeerIdentity,
+        kind: AnyKind,
+        body: &[u8],
+    ) -> Result<(), ErrorBody> {
+        if !from.is_anonymous() || matches!(kind, AnyKind::Base(Kind::Read | Kind::Write)) {
             return Ok(());
         }
         self.check_caller(&mut Reader::new(body))

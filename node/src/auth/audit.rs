@@ -23,13 +23,14 @@ use stoa_env::{Disk, DiskFile, Transport};
 use stoa_protocol::about::{About, DefinitionId};
 use stoa_protocol::access::{AuditAnswer, AuditChain, AuditRequest};
 use stoa_protocol::catalog::Definition;
+use stoa_protocol::extension::ExtensionMap;
 use stoa_protocol::history::HistorySetting;
 use stoa_protocol::text::timestamp;
 use stoa_protocol::{ErrorBody, ErrorCode};
 
 use crate::Node;
 use crate::auth::gate::Admitted;
-use stoa_catalog::write_definition;
+use stoa_catalog::{write_definition, write_extensions};
 
 /// The directories, and what records call the chains.
 const CHAINS: [(AuditChain, &str); 2] = [(AuditChain::Changes, "changes"), (AuditChain::Reads, "reads")];
@@ -333,6 +334,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 pub(crate) fn differences<'a>(
     catalog: &Catalog,
     definitions: impl IntoIterator<Item = &'a Definition>,
+    extensions: &ExtensionMap,
     gone: &[DefinitionId],
 ) -> Option<Value> {
     // A definition and what is said of it are one document.
@@ -352,11 +354,17 @@ pub(crate) fn differences<'a>(
         DefinitionId::Of(subject) => catalog.about(subject),
         _ => None,
     };
-    let before = |id: &DefinitionId| catalog.definition(id).map(|known| write_definition(&known, said(id)));
+    let options = |id: &DefinitionId, replaced: &ExtensionMap| {
+        let DefinitionId::Of(subject) = id else { return String::new() };
+        replaced.get(subject).or(catalog.extensions(subject)).map(write_extensions).unwrap_or_default()
+    };
+    let before = |id: &DefinitionId| {
+        Some(write_definition(&catalog.definition(id)?, said(id)) + &options(id, &ExtensionMap::new()))
+    };
     let changed = after.iter().filter_map(|(id, (definition, about))| {
         let known = catalog.definition(id);
         let definition = definition.cloned().or(known)?;
-        let text = write_definition(&definition, about.as_ref().or(said(id)));
+        let text = write_definition(&definition, about.as_ref().or(said(id))) + &options(id, extensions);
         let before = before(id);
         (before.as_ref() != Some(&text)).then(|| (id.to_string(), before, Some(text)))
     });

@@ -5,6 +5,7 @@ use stoa_catalog::Who;
 use stoa_env::{Disk, Transport};
 use stoa_protocol::about::DefinitionId;
 use stoa_protocol::backup::{BackupCommand, CatalogExport, ExportRequest};
+use stoa_protocol::extension::{Extended, ExtensionMap};
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 use stoa_raft::root::RootCommand;
 
@@ -20,7 +21,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     pub(crate) async fn export_catalog(
         &self,
         (who, request): (Who, ExportRequest),
-    ) -> Result<CatalogExport, ErrorBody> {
+    ) -> Result<Extended<CatalogExport>, ErrorBody> {
         let (current, only) = (self.state(), request.project.as_deref());
         current.catalog.may_back_up(&who, only)?;
         if let Some(project) = only.filter(|project| current.catalog.project(project).is_none()) {
@@ -39,7 +40,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             is_administrator: who.is_administrator(),
             now_us: self.env.context.clock.wall().0,
         };
-        let mut bytes = 0;
+        let (mut extensions, mut bytes) = (ExtensionMap::new(), 0);
         for (examined, definition) in (0..).zip(state.catalog.definitions_from(skip as usize)) {
             if bytes >= PAGE_BYTES || examined == PAGE_DEFINITIONS {
                 export.next = Some((version, skip + examined));
@@ -49,19 +50,21 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 && only.zip(subject.project()).is_none_or(|(only, project)| only == project)
                 && let Some(entry) = state.catalog.export(definition)
             {
-                bytes += entry.to_bytes().len();
+                let extended = state.catalog.extension_entry(&entry.definition);
+                bytes += entry.to_bytes().len() + extended.as_ref().map_or(0, |of| of.to_bytes().len());
+                extensions.extend(extended);
                 export.entries.push(entry);
             }
         }
-        Ok(export)
+        Ok(Extended::new(export, extensions))
     }
 
     pub(crate) async fn backup_command(
         &self,
-        (who, mut command): (Who, BackupCommand),
+        (who, mut command): (Who, Extended<BackupCommand>),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let (what, details) = match &mut command {
+        let (what, details) = match &mut command.base {
             BackupCommand::Completed(started_us) => {
                 // A time in the future would silence the alert until then.
                 *started_us = self.env.context.clock.wall().0.min(*started_us);
@@ -77,7 +80,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             BackupCommand::FinishRestore(finish) => ("restore complete", json!({"groups": finish.groups.len()})),
         };
         let number = self.audit(&who, what, details).await?;
-        let done = self.change_catalog(RootCommand::Backup(command), attempt).await;
+        let done = self.change_catalog(RootCommand::Backup(command.base).with(command.extensions), attempt).await;
         self.audit_outcome(&who, number, &done).await;
         done
     }

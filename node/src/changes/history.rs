@@ -30,10 +30,8 @@ const BACKLOG_BYTES_MIN: u64 = 1 << 20;
 impl<D: Disk, T: Transport> Node<D, T> {
     /// Commits a [mark](stoa_cluster::history_starts) if `command` would enable the history of a feature group.
     pub(crate) async fn mark_logs_before(&self, command: &RootCommand, limit: Duration) -> Result<(), ErrorBody> {
-        let definitions: Vec<&Definition> = match command {
-            RootCommand::Define(define) => define.definitions.iter().collect(),
-            RootCommand::Change(change) => change.definitions.iter().collect(),
-            RootCommand::Federate(command) => crate::federation::definitions_of(command).collect(),
+        let definitions: Vec<&Definition> = match command.split().0 {
+            RootCommand::Define(_) | RootCommand::Change(_) | RootCommand::Federate(_) => command.definitions(),
             _ => return Ok(()),
         };
         let state = self.state();

@@ -14,7 +14,7 @@ use stoa_cluster::federation::AgentReport;
 use stoa_cluster::records::RecordChange;
 use stoa_env::transport::share_authority;
 use stoa_env::{BootTime, Disk, Transport};
-use stoa_protocol::catalog::Definition;
+use stoa_protocol::extension::Extended;
 use stoa_protocol::federation::{ClusterInfo, Contact, FederationCommand, MemberReport, ProgressRequest, Step};
 use stoa_protocol::operations::ControlKind;
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
@@ -64,15 +64,6 @@ fn shown_to(catalog: &Catalog, who: &Who, cluster: &ClusterInfo) -> ClusterInfo 
     }
 }
 
-/// The definitions that a command adds or updates.
-pub(crate) fn definitions_of(command: &FederationCommand) -> impl Iterator<Item = &Definition> {
-    let steps = match command {
-        FederationCommand::Sync(steps) | FederationCommand::Import(steps) => &steps.steps[..],
-        _ => &[],
-    };
-    steps.iter().flat_map(|step| if let Step::Put(definitions) = step { &definitions.all[..] } else { &[] })
-}
-
 impl<D: Disk, T: Transport> Node<D, T> {
     /// Where the federation agent reports to this node.
     pub fn agent_report(&self) -> Arc<Mutex<AgentReport>> {
@@ -87,7 +78,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     pub(crate) async fn federate(
         &self,
-        (who, command): (Who, FederationCommand),
+        (who, Extended { base: command, extensions, .. }): (Who, Extended<FederationCommand>),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         use FederationCommand as C;
@@ -111,7 +102,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             check_authorities(&catalog, &cluster.name, &cluster.contact)?;
         }
         let details = audit_details(&command);
-        let command = RootCommand::Federate(command.into());
+        let command = RootCommand::Federate(command.into()).with(extensions);
         let Some(details) = details else { return self.change_catalog(command, attempt).await };
         let number = self.audit(&who, "federation", details).await?;
         let done = self.change_catalog(command, attempt).await;

@@ -1,17 +1,18 @@
-//! Removes sources, history settings, locations and views with on-demand features from responses to older clients.
+//! Adapts responses to clients that do not support every [form of definition](stoa_protocol::requirements).
 
 use stoa_catalog::Catalog;
-use stoa_protocol::about::{About, DefinitionId, Subject};
 use stoa_protocol::backup::CatalogExport;
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::change::DefinitionsAnswer;
+use stoa_protocol::extension::{Extended, ExtensionMap};
 use stoa_protocol::listing::{ItemKind, ListAnswer};
 use stoa_protocol::message::ViewAnswer;
 use stoa_protocol::on_demand::ON_DEMAND;
+use stoa_protocol::requirements::version_of;
 use stoa_protocol::search::{FoundKind, SearchAnswer};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::versions::{
-    AGGREGATES_VERSION, EXPRESSIONS_VERSION, FEDERATION_VERSION, HISTORY_VERSION, SOURCES_VERSION,
+    AGGREGATES_VERSION, EXPRESSIONS_VERSION, EXTENSIONS_VERSION, SOURCES_VERSION, SPOKEN_VERSIONS,
 };
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 
@@ -39,97 +40,82 @@ pub(crate) fn encode_view(
     Ok(response.to_bytes())
 }
 
+/// Refuses an export or backup that would lose options which the client does not support.
+pub(crate) fn check_extensions(extensions: &ExtensionMap, client_version: Option<u32>) -> Result<(), ErrorBody> {
+    let Some((subject, newer)) = extensions.iter().find(|(_, of)| client_version < Some(of.version())) else {
+        return Ok(());
+    };
+    let (names, version) = (Vec::from_iter(newer.fields().map(|(name, _)| name)).join(", "), newer.version());
+    let message = format!("{subject} has options ({names}) that need cluster version {version}; upgrade this client");
+    Err(ErrorBody::new(ErrorCode::BadRequest, message))
+}
+
 /// A response that can contain newer kinds of definitions.
 pub(crate) trait ListsDefinitions: Wire {
-    fn remove_sources(&mut self);
+    /// Removes what was introduced after a cluster version.
+    fn limit_to(&mut self, version: u32, catalog: &Catalog);
 
-    fn remove_histories(&mut self) {}
-
-    fn remove_locations(&mut self) {}
-
-    /// An older backup keeps them and fails, instead of leaving out their rows.
-    fn remove_aggregated_groups(&mut self, _: &Catalog) {}
-
-    fn remove_on_demand_views(&mut self, _: &Catalog) {}
+    fn encode(self) -> Vec<u8> {
+        self.to_bytes()
+    }
 
     /// Encodes it for a client that supports cluster versions up to this one, if the client said so.
     fn encode_for(mut self, catalog: &Catalog, client_version: Option<u32>) -> Vec<u8> {
-        if client_version < Some(SOURCES_VERSION) {
-            self.remove_sources();
+        // Clients state their version since sources were introduced.
+        let version = client_version.unwrap_or(0).max(SOURCES_VERSION - 1);
+        if version < SPOKEN_VERSIONS.1 {
+            self.limit_to(version, catalog);
         }
-        if client_version < Some(HISTORY_VERSION) {
-            self.remove_histories();
-        }
-        if client_version < Some(FEDERATION_VERSION) {
-            self.remove_locations();
-        }
-        if client_version < Some(EXPRESSIONS_VERSION) {
-            self.remove_on_demand_views(catalog);
-        }
-        if client_version < Some(AGGREGATES_VERSION) {
-            self.remove_aggregated_groups(catalog);
-        }
-        self.to_bytes()
+        self.encode()
     }
 }
 
-impl ListsDefinitions for ListAnswer {
-    fn remove_sources(&mut self) {
-        // Sources come last.
-        self.more &= self.items.last().is_none_or(|item| item.kind != ItemKind::Source);
-        self.items.retain(|item| item.kind != ItemKind::Source);
+impl<R: ListsDefinitions> ListsDefinitions for Extended<R> {
+    /// A client that knows the envelope gets unknown extensions too, and sends them back with a change.
+    fn limit_to(&mut self, version: u32, catalog: &Catalog) {
+        self.base.limit_to(version, catalog);
+        if version < EXTENSIONS_VERSION {
+            self.extensions.clear();
+        }
+    }
+
+    fn encode(self) -> Vec<u8> {
+        self.into_response().to_bytes()
     }
 }
 
 impl ListsDefinitions for DefinitionsAnswer {
-    fn remove_aggregated_groups(&mut self, catalog: &Catalog) {
+    /// The annotations of a removed definition go too. Otherwise `apply --delete` would find them and delete it.
+    fn limit_to(&mut self, version: u32, catalog: &Catalog) {
+        let is_supported = |definition: &Definition| version_of(definition) <= version;
         self.definitions.retain(|definition| {
-            let DefinitionId::Of(Subject::Group(name)) = definition.id().document() else { return true };
-            catalog.group_named(&name.project, &name.name, name.version).is_none_or(|of| !of.group.has_aggregates())
+            let document = Some(definition.id().document()).filter(|document| *document != definition.id());
+            is_supported(definition) && document.and_then(|id| catalog.definition(&id)).iter().all(is_supported)
         });
-    }
-
-    /// Their annotations go too. Otherwise `apply --delete` would find them and delete the views.
-    fn remove_on_demand_views(&mut self, catalog: &Catalog) {
-        self.definitions.retain(|definition| match definition {
-            Definition::About(About { subject: Subject::View(name), .. }) => {
-                catalog.view_named(&name.project, &name.name, name.version).is_none_or(|of| of.on_demand.is_none())
-            }
-            _ => definition.on_demand().is_none(),
-        });
-    }
-
-    fn remove_sources(&mut self) {
-        self.definitions.retain(|definition| !definition.id().is_source());
-    }
-
-    fn remove_histories(&mut self) {
-        self.definitions.retain(|definition| !definition.id().is_history());
-    }
-
-    fn remove_locations(&mut self) {
-        self.definitions.retain(|definition| !definition.id().is_location());
     }
 }
 
 impl ListsDefinitions for CatalogExport {
-    fn remove_on_demand_views(&mut self, _: &Catalog) {
-        self.entries.retain(|entry| entry.definition.on_demand().is_none());
+    /// Feature groups stay, so that an older backup fails instead of leaving out their rows.
+    fn limit_to(&mut self, version: u32, _: &Catalog) {
+        self.entries.retain(|entry| entry.group.is_some() || version_of(&entry.definition) <= version);
     }
+}
 
-    fn remove_sources(&mut self) {
-        self.entries.retain(|entry| !entry.definition.id().is_source());
-    }
-
-    fn remove_histories(&mut self) {
-        self.entries.retain(|entry| !entry.definition.id().is_history());
+impl ListsDefinitions for ListAnswer {
+    fn limit_to(&mut self, version: u32, _: &Catalog) {
+        if version < SOURCES_VERSION {
+            // Sources come last.
+            self.more &= self.items.last().is_none_or(|item| item.kind != ItemKind::Source);
+            self.items.retain(|item| item.kind != ItemKind::Source);
+        }
     }
 }
 
 impl ListsDefinitions for SearchAnswer {
-    fn remove_sources(&mut self) {
+    fn limit_to(&mut self, version: u32, _: &Catalog) {
         let before = self.found.len();
-        self.found.retain(|found| found.kind != FoundKind::Source);
+        self.found.retain(|found| found.kind != FoundKind::Source || version >= SOURCES_VERSION);
         self.total -= (before - self.found.len()) as u32;
     }
 }

@@ -4,15 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use stoa_catalog::{SearchIndex, Who};
+use stoa_catalog::{Catalog, SearchIndex, Who};
 use stoa_env::{Disk, Transport};
-use stoa_protocol::about::DefinitionId;
+use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::access::{ApiKey, KeysRequest};
 use stoa_protocol::catalog::Definition;
-use stoa_protocol::change::{
-    ChangeAnswer, ChangeRequest, DEFINITIONS_ANSWER_BYTES_MAX, DefinitionsAnswer, DefinitionsRequest,
-};
+use stoa_protocol::change::{ChangeRequest, DEFINITIONS_ANSWER_BYTES_MAX, DefinitionsAnswer, DefinitionsRequest};
 use stoa_protocol::codec::Wire;
+use stoa_protocol::extension::{Extended, ExtensionMap};
 use stoa_protocol::limits::NAME_BYTES_MAX;
 use stoa_protocol::search::{SearchAnswer, SearchRequest};
 use stoa_protocol::{ErrorBody, ErrorCode};
@@ -20,6 +19,7 @@ use stoa_raft::COMMAND_BYTES_MAX;
 use stoa_raft::root::{RootCommand, RootState};
 
 use crate::Node;
+use crate::auth::audit::differences;
 use crate::metadata::propose::Attempt;
 use crate::write::writes::check_json_defaults;
 
@@ -37,7 +37,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         &self,
         asked: &DefinitionsRequest,
         who: &Who,
-    ) -> Result<DefinitionsAnswer, ErrorBody> {
+    ) -> Result<Extended<DefinitionsAnswer>, ErrorBody> {
         let now = self.state();
         let (state, skip) = match asked.after {
             None => (now.clone(), 0),
@@ -57,30 +57,53 @@ impl<D: Disk, T: Transport> Node<D, T> {
             true => Box::new(state.catalog.definitions_from(skip).map(Some)),
             false => Box::new(only.into_iter().skip(skip).map(|id| state.catalog.definition(id))),
         };
-        let (mut definitions, mut bytes) = (Vec::new(), 0);
+        let (mut definitions, mut extensions, mut bytes, mut next) = (Vec::new(), ExtensionMap::new(), 0, None);
         for (at, definition) in (skip as u32..).zip(all) {
             if bytes >= DEFINITIONS_ANSWER_BYTES_MAX {
-                return Ok(DefinitionsAnswer { version: state.map.version, definitions, next: Some(at) });
+                next = Some(at);
+                break;
             }
             if at % LOOKED_AT_ONCE == 0 {
                 tokio::task::yield_now().await;
             }
             if let Some(definition) = definition.filter(|definition| now.catalog.sees_definition(who, definition)) {
-                bytes += definition.to_bytes().len();
+                let extended = state.catalog.extension_entry(&definition);
+                bytes += definition.to_bytes().len() + extended.as_ref().map_or(0, |of| of.to_bytes().len());
+                extensions.extend(extended);
                 definitions.push(definition);
             }
         }
-        Ok(DefinitionsAnswer { version: state.map.version, definitions, next: None })
+        Ok(Extended::new(DefinitionsAnswer { version: state.map.version, definitions, next }, extensions))
     }
 
     /// What a change would come to, if nobody else changed anything before.
-    pub(crate) async fn plan(&self, asked: ChangeRequest, limit: Duration) -> Result<ChangeAnswer, ErrorBody> {
-        check_json_defaults(&asked.definitions)?;
-        check_size(&asked)?;
-        let command = RootCommand::Change(asked);
+    pub(crate) async fn plan(
+        &self,
+        (who, request): (Who, Extended<ChangeRequest>),
+        limit: Duration,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        check_change(&self.state().catalog, &who, &request)?;
+        let command = RootCommand::Change(request.base).with(request.extensions);
         self.wait_raised(&command, limit / 4 * 3).await;
         let mut next = RootState::clone(&self.state());
-        apart(move || Ok(ChangeAnswer::from_bytes(&next.apply(&command)?)?)).await
+        apart(move || next.apply(&command)).await
+    }
+
+    /// Checks, audits and commits a change.
+    pub(crate) async fn change(
+        &self,
+        (who, request): (Who, Extended<ChangeRequest>),
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let state = self.state();
+        check_change(&state.catalog, &who, &request)?;
+        let changes = differences(&state.catalog, &request.base.definitions, &request.extensions, &request.base.gone);
+        let command = RootCommand::Change(request.base).with(request.extensions);
+        let Some(changes) = changes else { return self.change_catalog(command, attempt).await };
+        let number = self.audit(&who, "change", changes).await?;
+        let done = self.change_catalog(command, attempt).await;
+        self.audit_outcome(&who, number, &done).await;
+        done
     }
 
     /// Lists, adds or ends the keys of a project, for those who may change it.
@@ -133,8 +156,18 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 }
 
+fn check_change(catalog: &Catalog, who: &Who, request: &Extended<ChangeRequest>) -> Result<(), ErrorBody> {
+    catalog.may_change(who, &request.base.definitions, &request.base.gone)?;
+    // `may_change` lets anyone repeat an unchanged definition.
+    for project in request.extensions.keys().filter_map(Subject::project) {
+        catalog.may_define(who, project)?;
+    }
+    check_json_defaults(&request.base.definitions)?;
+    check_size(request)
+}
+
 /// Refuses a change that no entry of the log holds, as long as it can be divided.
-pub(crate) fn check_size(asked: &ChangeRequest) -> Result<(), ErrorBody> {
+fn check_size(asked: &Extended<ChangeRequest>) -> Result<(), ErrorBody> {
     let bytes = asked.to_bytes().len();
     if bytes + ENTRY_OVERHEAD_BYTES <= COMMAND_BYTES_MAX {
         return Ok(());

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use stoa_env::{Channel, Disk, PeerIdentity, Transport};
+use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::codec::Wire;
 use stoa_protocol::frame::FrameHeader;
 use stoa_protocol::message::{Caller, Empty, Kind, encode_request};
@@ -30,7 +31,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Rejects requests to an outdated node, and from one. A request is never trusted to fence a node.
-    pub(crate) fn check_epoch(&self, from: &PeerIdentity, kind: Kind, header: &FrameHeader) -> Result<(), ErrorBody> {
+    pub(crate) fn check_epoch(
+        &self,
+        from: &PeerIdentity,
+        kind: AnyKind,
+        header: &FrameHeader,
+    ) -> Result<(), ErrorBody> {
         let sender = match from {
             PeerIdentity::Node(node) => Some(NodeId(*node)),
             PeerIdentity::Client(_) => None,
@@ -41,7 +47,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         let changes_cluster = matches!(kind.right(), Right::BeNode | Right::Operate);
         match sender {
-            Some(_) if kind.crosses_epochs() => Ok(()),
+            Some(_) if matches!(kind, AnyKind::Base(kind) if kind.crosses_epochs()) => Ok(()),
             _ if is_outdated => Err(Epochs::outdated(format_args!("node {}", self.info.id))),
             Some(sender) if changes_cluster && header.map_version.epoch() < self.env.peers.epochs().own() => {
                 Err(Epochs::outdated(format_args!("node {sender}")))

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use stoa_env::trace::{SpanKind, Trace};
 use stoa_env::{Disk, PeerIdentity, Transport};
+use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::frame::FrameHeader;
 use stoa_protocol::message::Kind;
 use stoa_protocol::traffic::TraceHead;
@@ -26,7 +27,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         };
         let (header, body) = (FrameHeader { kind: head.kind, ..header }, body.slice(input.position()..));
         let sink = self.spans.get().cloned().unwrap_or_else(|| Arc::new(|_| {}));
-        let name = format!("stoa/{:?}", Kind::from_number(head.kind).unwrap_or(Kind::Traced));
+        let name = format!("stoa/{:?}", AnyKind::from_number(head.kind).unwrap_or(Kind::Traced.into()));
         let mut span = Trace { id: head.trace, parent: head.span, sink }.span(SpanKind::Server, name);
         let answer = span.within().over(self.answer(from, &header, body.clone())).await;
         span.error = answer.as_ref().err().map(|error| format!("{:?}", error.code));

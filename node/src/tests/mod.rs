@@ -6,6 +6,7 @@ mod cuts;
 mod drops;
 mod errands;
 mod expiry;
+mod extensions;
 mod federation;
 mod fixture;
 mod forming;

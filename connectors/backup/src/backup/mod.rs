@@ -14,6 +14,7 @@ use stoa_client::{ChangePosition, Client, ScanError};
 use stoa_env::{Clock, Entropy, OsEntropy, RealClock, Transport};
 use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::backup::{BackupCommand, CatalogExport};
+use stoa_protocol::extension::Extended;
 use stoa_protocol::federation_status::FederationStatus;
 use stoa_protocol::tagged::TaggedFields;
 use stoa_protocol::training::TrainingRecords;
@@ -24,7 +25,7 @@ use self::claim::Claim;
 use self::group::Copier;
 use crate::erasures::{ERASURES, SavedErasures, covers};
 use crate::manifest::{
-    DataFile, GroupData, Manifest, SavedCatalog, TRAINING, UsedFile, catalog_name, group_hash, number_of,
+    DataFile, EXTENSIONS, GroupData, Manifest, SavedCatalog, TRAINING, UsedFile, catalog_name, group_hash, number_of,
 };
 use crate::repository::Contents;
 use crate::sources::{DEADLINE, statuses};
@@ -55,7 +56,7 @@ pub async fn back_up<T: Transport>(
     repository: &Repository,
     options: &BackupOptions,
 ) -> Result<Manifest, Error> {
-    let catalog = client.export_catalog(options.project.as_deref()).await?;
+    let catalog = client.export_catalog_extended(options.project.as_deref()).await?;
     let federation = client.federation().await?;
     if let Some((project, cluster)) =
         options.project.as_ref().and_then(|name| Some((name, federation.elsewhere(name)?)))
@@ -66,7 +67,7 @@ pub async fn back_up<T: Transport>(
     }
     let before = repository.contents().await?;
     let last_rows = check_destination(repository, &before, client.map().cluster, options).await?;
-    check_restored(&catalog)?;
+    check_restored(&catalog.base)?;
     let (claim, contents) = Claim::take(repository, &before).await?;
     let work = async {
         let earlier = if options.full { Earlier::default() } else { Earlier::find(repository, &contents).await? };
@@ -200,7 +201,7 @@ impl<T: Transport> Run<'_, T> {
         &self,
         repository: &Repository,
         number: u64,
-        mut catalog: CatalogExport,
+        Extended { base: mut catalog, mut extensions, .. }: Extended<CatalogExport>,
     ) -> Result<Manifest, Error> {
         let (started_us, started) = (catalog.now_us, RealClock.boot());
         // Checkpoints come first, so that the scans hold every record before them.
@@ -223,12 +224,14 @@ impl<T: Transport> Run<'_, T> {
             while let Some(group) = groups.try_next().await? {
                 copied.extend(group.map(|group| (group.0.position.group, group)));
             }
-            catalog = self.client.export_catalog(self.options.project.as_deref()).await?;
+            Extended { base: catalog, extensions, .. } =
+                self.client.export_catalog_extended(self.options.project.as_deref()).await?;
         }
         let (groups, masks): (_, Vec<u64>) = groups_of(&catalog).filter_map(|(id, _)| copied.remove(&id)).unzip();
         let after = statuses(self.client, &catalog).await?;
         let sources = sources::saved(repository, &catalog, [&before, &after], started_us);
         let mut saved = SavedCatalog { entries: catalog.entries, sources, fields: TaggedFields::default() };
+        saved.fields.set(EXTENSIONS, Some(&extensions).filter(|all| !all.is_empty()));
         let training = self.client.training_records(self.options.project.as_deref(), DEADLINE).await?;
         saved.fields.set(TRAINING, (training != TrainingRecords::default()).then_some(&training));
         let is_wanted = |list: &_| self.options.project.is_none() || covers(list, &saved.entries, &saved.entries);

@@ -14,12 +14,13 @@ use stoa_env::Transport;
 use stoa_protocol::about::{DefinitionId, FullName};
 use stoa_protocol::backup::{BackupCommand, CatalogEntry, FinishRestore, RestoreCatalog};
 use stoa_protocol::catalog::Definition;
+use stoa_protocol::extension::{Extended, ExtensionMap};
 use stoa_protocol::placement::NodeState;
 use stoa_protocol::versions::BACKUP_VERSION;
 use stoa_protocol::{FeatureGroupId, Wire};
 
 pub use self::plan::Action;
-use self::plan::Target;
+use self::plan::{Plan, Target};
 pub use self::sources::{Replay, SourceOutcome};
 use self::sources::{Sources, has_version, placeholder};
 use crate::erasures::covers;
@@ -100,8 +101,9 @@ pub async fn restore<T: Transport>(
         _ => options.clone(),
     };
     let saved = repository.catalog(manifest).await?;
-    let target = Target { catalog: client.export_catalog(None).await?, pools: pools(client).await? };
-    let plan = plan::plan(manifest, &saved.entries, &target, options)?;
+    let Extended { base: catalog, extensions, .. } = client.export_catalog_extended(None).await?;
+    let target = Target { catalog, extensions, pools: pools(client).await? };
+    let plan = plan::plan(manifest, &saved.entries, &saved.extensions(), &target, options)?;
     let entries = |wanted: &[Action]| -> Vec<CatalogEntry> {
         plan.steps.iter().filter(|(_, action)| wanted.contains(action)).map(|(entry, _)| entry.clone()).collect()
     };
@@ -126,7 +128,7 @@ pub async fn restore<T: Transport>(
     sources.check_version(client).await?;
     let training = training::select(&saved, &plan.steps, &target.catalog, &options.selection);
     training::check_version(client, &plan.steps, &training).await?;
-    check_version(client, &plan.steps).await?;
+    check_version(client, &plan).await?;
     let mut erasures = repository.erasures(manifest, &saved).await?;
     erasures.retain(|of| matches!(options.selection, Selection::All) || covers(&of.list, &filled, &saved.entries));
     if !erasures.is_empty() {
@@ -157,8 +159,8 @@ pub async fn restore<T: Transport>(
     }
     let write = async {
         sources.pause_existing(client).await?;
-        for request in catalog_requests(manifest, &plan.steps) {
-            client.backup_command(&BackupCommand::RestoreCatalog(request)).await?;
+        for request in catalog_requests(manifest, &plan) {
+            client.backup_command_extended(&request.map(BackupCommand::RestoreCatalog)).await?;
         }
         sources.hold(client).await?;
         repository.progress.start(Phase::Restoring, Some(report.rows + report.tombstones));
@@ -177,8 +179,9 @@ pub async fn restore<T: Transport>(
 }
 
 /// Refuses, before anything is written, definitions that the cluster cannot store yet.
-async fn check_version<T: Transport>(client: &Client<T>, steps: &[(CatalogEntry, Action)]) -> Result<(), Error> {
-    match required_version(steps) {
+async fn check_version<T: Transport>(client: &Client<T>, plan: &Plan) -> Result<(), Error> {
+    let extended = plan.extensions.iter().map(|(subject, of)| (of.version(), DefinitionId::Of(subject.clone())));
+    match extended.chain(required_version(&plan.steps)).max() {
         Some((version, name)) if !has_version(client, version).await => Err(Error::Refused(format!(
             "nothing was restored: the {name} needs cluster version {version}; upgrade all nodes"
         ))),
@@ -203,19 +206,25 @@ async fn pools<T: Transport>(client: &Client<T>) -> Result<BTreeSet<String>, Err
 }
 
 /// Only what the plan replaces may be overwritten: the cluster refuses a definition that has appeared since.
-fn catalog_requests(manifest: &Manifest, steps: &[(CatalogEntry, Action)]) -> Vec<RestoreCatalog> {
-    let (mut requests, mut bytes) = (Vec::<RestoreCatalog>::new(), 0);
-    for (entry, action) in steps.iter().filter(|(_, action)| matches!(action, Action::Create | Action::Replace)) {
+fn catalog_requests(manifest: &Manifest, plan: &Plan) -> Vec<Extended<RestoreCatalog>> {
+    let (mut requests, mut bytes) = (Vec::<Extended<RestoreCatalog>>::new(), 0);
+    for (entry, action) in plan.steps.iter().filter(|(_, action)| matches!(action, Action::Create | Action::Replace)) {
         let mut entry = entry.clone();
         if let Definition::Source(source) = &mut entry.definition {
             source.start = placeholder(manifest);
         }
-        let (overwrite, size) = (*action == Action::Replace, entry.to_bytes().len());
+        let own = entry.definition.subject().and_then(|subject| plan.extensions.get_key_value(&subject));
+        let extensions = ExtensionMap::from_iter(own.map(|(subject, of)| (subject.clone(), of.clone())));
+        let (overwrite, size) = (*action == Action::Replace, entry.to_bytes().len() + extensions.to_bytes().len());
         bytes += size;
         match requests.last_mut() {
-            Some(last) if last.overwrite == overwrite && bytes <= REQUEST_BYTES => last.entries.push(entry),
+            Some(last) if last.base.overwrite == overwrite && bytes <= REQUEST_BYTES => {
+                last.base.entries.push(entry);
+                last.extensions.extend(extensions);
+            }
             _ => {
-                requests.push(RestoreCatalog { backup: manifest.id, overwrite, entries: vec![entry] });
+                let request = RestoreCatalog { backup: manifest.id, overwrite, entries: vec![entry] };
+                requests.push(Extended::new(request, extensions));
                 bytes = size;
             }
         }

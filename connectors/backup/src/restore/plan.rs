@@ -7,6 +7,7 @@ use stoa_protocol::about::{About, DefinitionId, Subject};
 use stoa_protocol::backup::{CatalogEntry, CatalogExport};
 use stoa_protocol::catalog::{Definition, GrantDefinition};
 use stoa_protocol::evolution::evolve;
+use stoa_protocol::extension::{ExtensionMap, replacements};
 use stoa_protocol::map::SHARED_POOL;
 use stoa_protocol::on_demand::OnDemandView;
 use stoa_protocol::versions::SPOKEN_VERSIONS;
@@ -40,11 +41,14 @@ pub(super) struct Plan {
     pub steps: Vec<(CatalogEntry, Action)>,
     /// Grants that are left out.
     pub skipped_grants: Vec<String>,
+    /// The extensions to send with the definitions that are created or replaced.
+    pub extensions: ExtensionMap,
 }
 
 /// The cluster to restore into.
 pub(super) struct Target {
     pub catalog: CatalogExport,
+    pub extensions: ExtensionMap,
     /// The pools that have nodes in three zones.
     pub pools: BTreeSet<String>,
 }
@@ -52,6 +56,7 @@ pub(super) struct Target {
 pub(super) fn plan(
     manifest: &Manifest,
     saved: &[CatalogEntry],
+    saved_extensions: &ExtensionMap,
     target: &Target,
     options: &RestoreOptions,
 ) -> Result<Plan, Error> {
@@ -68,6 +73,7 @@ pub(super) fn plan(
             about.pool = None;
         }
         entry.about.take_if(|about| about.is_empty());
+        let extensions = replacements([&entry.definition], |of| [target.extensions.get(of), saved_extensions.get(of)]);
         let action = match existing.get(&id) {
             None => Ok(Action::Create),
             Some(old) if old.group.is_some_and(|group| target.catalog.restoring.contains(&(group, manifest.id))) => {
@@ -78,7 +84,7 @@ pub(super) fn plan(
             Some(CatalogEntry { definition: Definition::Source(old), .. }) if old.start == placeholder(manifest) => {
                 Ok(Action::Replace)
             }
-            Some(old) => resolve(&entry, old, options).map_err(|why| {
+            Some(old) => resolve(&entry, old, [saved_extensions, &target.extensions], options).map_err(|why| {
                 match target.catalog.restoring.iter().any(|(group, _)| Some(*group) == old.group) {
                     true => format!("{why}, partly restored from another backup; finish that restore with --backup"),
                     false => why,
@@ -91,6 +97,9 @@ pub(super) fn plan(
                 return Ok(action);
             }
             check_placement(&entry, target)?;
+            for extensions in extensions.values() {
+                extensions.check(&entry.definition).map_err(|error| format!("cannot be restored: {error}"))?;
+            }
             if action == Action::Create && matches!(entry.definition, Definition::Project(_)) {
                 entry.grants.extend(rehearsal.grants_to(saved, &options.selection));
             }
@@ -101,7 +110,10 @@ pub(super) fn plan(
                 plan.skipped_grants.push(format!("{}: that project does not exist", DefinitionId::Grant(grant)));
             }
             match (rehearsal.apply(&entry), &entry.definition) {
-                (Ok(()), _) => Ok(action),
+                (Ok(()), _) => {
+                    plan.extensions.extend(extensions);
+                    Ok(action)
+                }
                 // It may read another project's features.
                 (Err(error), Definition::View(view) | Definition::OnDemandView(OnDemandView { view, .. }))
                     if view.features.iter().any(|of| of.project != view.project) =>
@@ -186,7 +198,12 @@ impl Selection {
 }
 
 /// What to do with a definition whose name is taken.
-fn resolve(saved: &CatalogEntry, old: &CatalogEntry, options: &RestoreOptions) -> Result<Action, String> {
+fn resolve(
+    saved: &CatalogEntry,
+    old: &CatalogEntry,
+    [saved_extensions, old_extensions]: [&ExtensionMap; 2],
+    options: &RestoreOptions,
+) -> Result<Action, String> {
     match (&saved.definition, &old.definition, options.on_existing) {
         // Other projects may use an entity, so it is never replaced.
         (Definition::Entity(ours), Definition::Entity(theirs), _) => {
@@ -209,6 +226,7 @@ fn resolve(saved: &CatalogEntry, old: &CatalogEntry, options: &RestoreOptions) -
         (Definition::Group(_), _, OnExisting::Refuse) => Err(EXISTS.into()),
         (Definition::Group(_), _, OnExisting::Overwrite) => Ok(Action::Replace),
         _ if (&saved.definition, &saved.about) == (&old.definition, &old.about)
+            && saved.definition.subject().is_none_or(|of| saved_extensions.get(&of) == old_extensions.get(&of))
             && saved.keys.iter().all(|key| old.keys.contains(key)) =>
         {
             Ok(Action::Keep)

@@ -70,7 +70,7 @@ fn a_member_can_have_aggregates_but_no_cluster_can_mirror_them() {
     let steps = Steps { federation: 0, revision: MapVersion(1), steps: member.steps_to(&home.share("edge")) };
     let mut around =
         Around { cluster_version: AGGREGATES_VERSION, sets: [("shared", PartitionSetId(1))].into(), next_id: &mut 100 };
-    member.federate(&FederationCommand::Sync(steps), &mut around).unwrap();
+    member.federate(&FederationCommand::Sync(steps), &Default::default(), &mut around).unwrap();
     assert_eq!(member.definition(&counts().id()), Some(counts()));
 
     let (mut mirrored, mut granted) = (home.clone(), home.clone());

@@ -1,5 +1,6 @@
 use stoa_protocol::catalog::{OnExpired, Ttl, ViewDefinition};
 use stoa_protocol::limits::GROUP_FEATURES_MAX;
+use stoa_protocol::versions::{EXPIRY_VERSION, STORAGE_VERSION};
 use stoa_protocol::{FeatureType, Storage};
 
 use super::*;

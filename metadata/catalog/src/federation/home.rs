@@ -1,6 +1,7 @@
 //! Commands of the home cluster: members, project locations and promotions.
 
 use stoa_protocol::about::DefinitionId;
+use stoa_protocol::extension::ExtensionMap;
 use stoa_protocol::federation::{
     CLUSTERS_MAX, ClusterInfo, Contact, Location, LocationDefinition, Promotion, Step, Steps,
 };
@@ -52,7 +53,12 @@ impl Catalog {
         Ok(())
     }
 
-    pub(super) fn import(&mut self, steps: &Steps, around: &mut Around<'_>) -> Result<(), ErrorBody> {
+    pub(super) fn import(
+        &mut self,
+        steps: &Steps,
+        extensions: &ExtensionMap,
+        around: &mut Around<'_>,
+    ) -> Result<(), ErrorBody> {
         self.need_home()?;
         for step in &steps.steps {
             let is_new = match step {
@@ -63,7 +69,7 @@ impl Catalog {
             if !is_new {
                 return refuse(ErrorCode::Conflict, format!("cannot {step}: it was created during the join"));
             }
-            self.apply_step(step, steps.revision, around)?;
+            self.apply_step(step, steps.revision, extensions, around)?;
         }
         Ok(())
     }

@@ -78,7 +78,7 @@ impl JoinPlan {
                 continue;
             }
             match home.portable(&id) {
-                Some(known) if known == definition => {}
+                Some(known) if known == definition && home.has_same_extensions(member, &id) => {}
                 Some(_) if matches!(id, DefinitionId::About(Subject::Entity(_))) => {}
                 Some(_) => self.conflicts.push(format!("{id} has different definitions in the two clusters")),
                 None if id != document && home.definition(&document).is_none() => {}

@@ -4,6 +4,7 @@ use stoa_protocol::about::{About, DefinitionId, FullName, Subject};
 use stoa_protocol::access::{ApiKey, KeysRequest};
 use stoa_protocol::backup::CatalogEntry;
 use stoa_protocol::catalog::{Definition, GroupDefinition};
+use stoa_protocol::extension::ExtensionMap;
 use stoa_protocol::federation::{Deletion, Location, LocationDefinition, Membership, Step, Steps};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, MapVersion};
 
@@ -57,12 +58,17 @@ impl Catalog {
     }
 
     /// A step that fails is skipped, so that it cannot hold up a revocation.
-    pub(super) fn sync(&mut self, steps: &Steps, around: &mut Around<'_>) -> Result<Vec<String>, ErrorBody> {
+    pub(super) fn sync(
+        &mut self,
+        steps: &Steps,
+        extensions: &ExtensionMap,
+        around: &mut Around<'_>,
+    ) -> Result<Vec<String>, ErrorBody> {
         self.check_revision(steps.federation, steps.revision)?;
         let mut failures = Vec::new();
         for step in &steps.steps {
             let (mut next, next_id) = (self.clone(), *around.next_id);
-            match next.apply_step(step, steps.revision, around) {
+            match next.apply_step(step, steps.revision, extensions, around) {
                 Ok(()) => *self = next,
                 Err(error) => {
                     *around.next_id = next_id;
@@ -94,12 +100,20 @@ impl Catalog {
         &mut self,
         step: &Step,
         revision: MapVersion,
+        extensions: &ExtensionMap,
         around: &mut Around<'_>,
     ) -> Result<(), ErrorBody> {
         match step {
             Step::Put(definitions) => {
                 let first_new_id = *around.next_id;
-                definitions.all.iter().try_for_each(|definition| self.put_copied(definition, first_new_id, around))?;
+                for definition in &definitions.all {
+                    // A view must keep its ID if only its extensions change.
+                    let is_extended = definition.subject().is_some_and(|subject| extensions.contains_key(&subject));
+                    if !is_extended || self.definition(&definition.id()).as_ref() != Some(definition) {
+                        self.put_copied(definition, first_new_id, around)?;
+                    }
+                    self.extend(definition, extensions)?;
+                }
             }
             Step::Remove(id) => self.remove_copied(id)?,
             Step::Locate(location) => self.relocate(location)?,

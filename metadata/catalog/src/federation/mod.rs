@@ -22,6 +22,7 @@ use std::sync::Arc;
 use stoa_protocol::about::{ABOUT_TEXT_BYTES_MAX, FullName};
 use stoa_protocol::access::PRINCIPALS_MAX;
 use stoa_protocol::codec::{DecodeError, Reader, Wire, get_list};
+use stoa_protocol::extension::ExtensionMap;
 use stoa_protocol::federation::{
     ClusterInfo, Deletion, FeatureSet, FederationCommand, FederationOutcome, Location, LocationDefinition, Promotion,
 };
@@ -269,13 +270,14 @@ impl Catalog {
     pub fn federate(
         &mut self,
         command: &FederationCommand,
+        extensions: &ExtensionMap,
         around: &mut Around<'_>,
     ) -> Result<FederationOutcome, ErrorBody> {
         use FederationCommand as C;
         let mut outcome = FederationOutcome::default();
         match command {
             C::Create((id, home)) => self.create_federation(*id, home)?,
-            C::Import(steps) => self.import(steps, around)?,
+            C::Import(steps) => self.import(steps, extensions, around)?,
             C::AddCluster(cluster) => self.add_cluster(cluster)?,
             C::RemoveCluster(name) => self.remove_cluster(name)?,
             C::Acknowledge((name, (contact, revision))) => self.acknowledge(name, contact, *revision)?,
@@ -284,7 +286,7 @@ impl Catalog {
             C::AbortPromotion((project, id)) => self.abort_promotion(project, *id)?,
             C::Join(membership) => self.join(membership)?,
             C::Leave => self.leave()?,
-            C::Sync(steps) => outcome.failures = self.sync(steps, around)?,
+            C::Sync(steps) => outcome.failures = self.sync(steps, extensions, around)?,
             C::Diverge(revision) => {
                 let federation = self.federation_mut()?;
                 federation.has_diverged |= *revision < federation.revision;

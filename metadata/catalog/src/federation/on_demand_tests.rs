@@ -33,7 +33,10 @@ fn a_member_gets_the_expressions_and_follows_their_replacement() {
 
         let share = home.catalog.share("edge");
         let steps = Steps { federation: 0, revision: MapVersion(1), steps: member.steps_to(&share) };
-        assert_eq!(member.sync(&Steps::from_bytes(&steps.to_bytes()).unwrap(), &mut around), Ok(Vec::new()));
+        assert_eq!(
+            member.sync(&Steps::from_bytes(&steps.to_bytes()).unwrap(), &Default::default(), &mut around),
+            Ok(Vec::new())
+        );
         assert_eq!(member.definition(&view.id()), Some(view));
         assert_eq!(member.steps_to(&share), []);
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use stoa_protocol::about::{About, DefinitionId, Subject};
 use stoa_protocol::catalog::Definition;
+use stoa_protocol::extension::{ExtensionMap, replacements};
 use stoa_protocol::federation::{Definitions, Step};
 
 use super::{Federation, name_of};
@@ -46,6 +47,7 @@ impl Catalog {
                 share.put_about(about.clone());
             }
         }
+        share.extensions = self.extensions.clone().into_iter().filter(|(subject, _)| share.has(subject)).collect();
         share.federation = Some(Arc::new(Federation {
             id: federation.id,
             name: member.to_owned(),
@@ -88,8 +90,10 @@ impl Catalog {
         let moved = moved.filter(|(project, location)| location.promotion.is_none() || !has_kept_rows(project));
         steps.extend(moved.map(|(_, location)| Step::Locate(location.as_ref().clone())));
         steps.extend(self.portable_definitions().filter_map(|known| removal(&known, share)));
-        for wanted in share.portable_definitions().filter(|wanted| self.portable(&wanted.id()).as_ref() != Some(wanted))
-        {
+        let differs = |wanted: &Definition| {
+            self.portable(&wanted.id()).as_ref() != Some(wanted) || !self.has_same_extensions(share, &wanted.id())
+        };
+        for wanted in share.portable_definitions().filter(differs) {
             let document = wanted.id().document();
             // The parts of a new document arrive with it.
             if document == wanted.id() || self.definition(&document).is_some() {
@@ -99,6 +103,11 @@ impl Catalog {
         steps.extend((!steps.is_empty()).then_some(Step::Advance));
         steps.sort_by_key(order);
         steps
+    }
+
+    /// The extensions to send with a step that copies definitions from `source` into this catalog.
+    pub fn extensions_for(&self, step: &Step, source: &Self) -> ExtensionMap {
+        replacements(step.definitions(), |subject| [self.extensions(subject), source.extensions(subject)])
     }
 
     /// A definition as other clusters get it: without its node pool.

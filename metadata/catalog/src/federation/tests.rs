@@ -40,7 +40,7 @@ impl Cluster {
     }
 
     fn federate(&mut self, command: Command) -> Result<FederationOutcome, ErrorBody> {
-        self.run(|catalog, around| catalog.federate(&command, around))
+        self.run(|catalog, around| catalog.federate(&command, &ExtensionMap::new(), around))
     }
 
     fn next_sync(&self, home: &Self) -> Command {

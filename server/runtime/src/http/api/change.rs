@@ -13,13 +13,14 @@ use stoa_client::{AdminError, Droppable};
 use stoa_protocol::ErrorCode;
 use stoa_protocol::about::{DefinitionId, FullName, Subject};
 use stoa_protocol::catalog::Definition;
+use stoa_protocol::extension::Extended;
 use utoipa::{IntoParams, ToSchema};
 
 use super::confirm::{Unconfirmed, confirm};
 use super::find::Kind;
 use super::named::Named;
 use super::sources::SourcePath;
-use crate::definitions::{Change, Changes, Delete, in_order, parse_definitions, write_documents};
+use crate::definitions::{Change, Changes, Delete, in_order, parse_extended, write_extended};
 use crate::http::input::{At, Sent, With, has_tag, tag};
 use crate::http::problem::{Problem, Told};
 use crate::http::visitors::Asker;
@@ -60,12 +61,13 @@ pub(super) async fn get_definitions(asker: Asker, With(which): With<Which>) -> R
     };
     let only: Vec<_> =
         subject.iter().flat_map(|of| [DefinitionId::Of(of.clone()), DefinitionId::About(of.clone())]).collect();
-    let (mut all, wants_some) = (asker.client.definitions(&only).await?, subject.is_some() || which.project.is_some());
+    let (mut all, wants_some) =
+        (asker.client.definitions_extended(&only).await?, subject.is_some() || which.project.is_some());
     if let Some(Subject::Project(name)) = &subject {
-        all.extend(asker.client.locations(&[name]).await?);
+        all.base.extend(asker.client.locations(&[name]).await?);
     }
     if let Some(Subject::Group(name)) = subject {
-        all.extend(asker.client.history_settings(&[name]).await?.into_iter().map(Definition::History));
+        all.base.extend(asker.client.history_settings(&[name]).await?.into_iter().map(Definition::History));
     }
     let documents = apart(move || documents(&all, which.project.as_deref())).await?;
     if documents.is_empty() && wants_some {
@@ -77,14 +79,14 @@ pub(super) async fn get_definitions(asker: Asker, With(which): With<Which>) -> R
     Ok(([(header::ETAG, tag_of(&documents))], documents.join("---\n")).into_response())
 }
 
-fn documents(all: &[Definition], project: Option<&str>) -> Vec<String> {
+fn documents(all: &Extended<Vec<Definition>>, project: Option<&str>) -> Vec<String> {
     let is_wanted = |id: &DefinitionId| match id {
         _ if project.is_none() => true,
         DefinitionId::Of(subject) => subject.project() == project,
         DefinitionId::Grant(grant) => Some(grant.project.as_str()) == project,
         DefinitionId::About(_) | DefinitionId::History(_) | DefinitionId::Location(_) => false,
     };
-    write_documents(all).into_iter().filter(|(id, _)| is_wanted(id)).map(|(_, text)| text).collect()
+    write_extended(all).into_iter().filter(|(id, _)| is_wanted(id)).map(|(_, text)| text).collect()
 }
 
 fn tag_of(documents: impl IntoIterator<Item: AsRef<str>>) -> String {
@@ -126,7 +128,7 @@ impl From<&Changes> for Plan {
 pub(super) async fn plan(asker: Asker, With(deleting): With<Deleting>, sent: Sent) -> Result<Response, Problem> {
     let changes = changes(&asker, deleting, sent).await?;
     if !changes.is_empty() {
-        asker.client.plan(&changes.request()).await?;
+        asker.client.plan_extended(&changes.request_extended()).await?;
     }
     Ok(([(header::ETAG, tag_of(changes.before()))], Json(Plan::from(&changes))).into_response())
 }
@@ -156,7 +158,8 @@ pub(super) async fn apply(
         return Err(problem.with(StatusCode::PRECONDITION_FAILED));
     }
     if !changes.is_empty() {
-        let done = asker.client.change(&changes.request(), asker.call.left(DEADLINE_DEFAULT)?).await?;
+        let done =
+            asker.client.change_extended(&changes.request_extended(), asker.call.left(DEADLINE_DEFAULT)?).await?;
         asker.inside().catch_up(done.version).await;
     }
     Ok((confirm(&asker).await, Json(Plan::from(&changes))))
@@ -168,8 +171,8 @@ async fn changes(asker: &Asker, deleting: Deleting, sent: Sent) -> Result<Change
         (Some(true), _) => Delete::Some,
         _ => Delete::Nothing,
     };
-    let wanted = apart(move || parse_definitions("body", sent.text()?).map_err(Problem::unfit)).await??;
-    let changes = Changes::find(&asker.client, in_order(wanted), delete).await;
+    let wanted = apart(move || parse_extended("body", sent.text()?).map_err(Problem::unfit)).await??;
+    let changes = Changes::find_extended(&asker.client, wanted.map(in_order), delete).await;
     changes.map_err(|error| {
         error.downcast::<AdminError>().map_or_else(|why| Problem::new(ErrorCode::Conflict, why), Problem::from)
     })

@@ -1,0 +1,70 @@
+//! The [extensions](stoa_protocol::extension) of definitions. They are stored by name, and removed with their definition.
+
+use std::sync::Arc;
+
+use stoa_protocol::ErrorBody;
+use stoa_protocol::about::{DefinitionId, Subject};
+use stoa_protocol::catalog::Definition;
+use stoa_protocol::codec::{DecodeError, Reader, get_list};
+use stoa_protocol::extension::{ExtensionMap, Extensions};
+
+use crate::catalog::pieces;
+use crate::{Catalog, bad};
+
+impl Catalog {
+    /// The extensions of a definition, if it has any.
+    pub fn extensions(&self, subject: &Subject) -> Option<&Extensions> {
+        self.extensions.get(subject).map(|entry| &entry.1)
+    }
+
+    /// The same, as an entry of an [`ExtensionMap`].
+    pub fn extension_entry(&self, definition: &Definition) -> Option<(Subject, Extensions)> {
+        self.extensions.get(&definition.subject()?).map(|entry| entry.as_ref().clone())
+    }
+
+    /// Whether any definition has extensions.
+    pub fn has_extensions(&self) -> bool {
+        !self.extensions.is_empty()
+    }
+
+    /// Gives a definition that was just stored its entry of `wanted`. Returns whether that changed anything.
+    ///
+    /// # Errors
+    /// If the entry does not fit the definition. Without an entry, if the current extensions no longer do.
+    pub fn extend(&mut self, definition: &Definition, wanted: &ExtensionMap) -> Result<bool, ErrorBody> {
+        let Some(subject) = definition.subject() else { return Ok(false) };
+        let current = self.extensions(&subject);
+        let Some(wanted) = wanted.get(&subject).or(current).cloned() else { return Ok(false) };
+        wanted.check(definition).or_else(|error| bad(format!("{subject}: {error}")))?;
+        let differs = current.map_or(!wanted.is_empty(), |current| *current != wanted);
+        if differs {
+            self.put_extensions(Arc::new((subject, wanted)));
+        }
+        Ok(differs)
+    }
+
+    /// The encoding of the extensions, which [`Self::pieces`] omits.
+    pub fn extension_pieces(self) -> impl Iterator<Item = Vec<u8>> + Send {
+        pieces(self.extensions.into_iter().map(|(_, entry)| entry))
+    }
+
+    /// Adds the contents of [`Self::extension_pieces`].
+    ///
+    /// # Errors
+    /// If the input is malformed.
+    pub fn read_extensions(&mut self, input: &mut Reader<'_>) -> Result<(), DecodeError> {
+        get_list(input, "extensions")?.into_iter().for_each(|entry| self.put_extensions(entry));
+        Ok(())
+    }
+
+    pub(crate) fn put_extensions(&mut self, entry: Arc<(Subject, Extensions)>) {
+        match entry.1.is_empty() {
+            true => self.extensions.remove(&entry.0),
+            false => self.extensions.insert(entry.0.clone(), entry),
+        };
+    }
+
+    pub(crate) fn has_same_extensions(&self, other: &Self, id: &DefinitionId) -> bool {
+        !matches!(id, DefinitionId::Of(subject) if self.extensions(subject) != other.extensions(subject))
+    }
+}

@@ -1,0 +1,60 @@
+//! Commands whose definitions have [extensions](stoa_protocol::extension).
+
+use std::collections::BTreeSet;
+
+use stoa_protocol::catalog::Definition;
+use stoa_protocol::codec::{DecodeError, Reader, Wire};
+use stoa_protocol::extension::{Extended, ExtensionMap};
+use stoa_protocol::{ErrorBody, ErrorCode};
+
+use crate::{RootCommand, refuse};
+
+/// The tags of [`RootCommand::Change`], [`RootCommand::Backup`] and [`RootCommand::Federate`].
+const EXTENSIBLE: [u8; 3] = [11, 20, 44];
+
+/// The command inside [`RootCommand::Extended`]. It cannot wrap another, which bounds the decoder's recursion.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BaseCommand(Box<RootCommand>);
+
+impl Wire for BaseCommand {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.0.put(out);
+    }
+
+    fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        match u8::get(&mut input.clone())? {
+            tag if EXTENSIBLE.contains(&tag) => Ok(Self(Box::new(Wire::get(input)?))),
+            tag => Err(DecodeError::invalid("the tag of an extended command", tag, format!("one of {EXTENSIBLE:?}"))),
+        }
+    }
+}
+
+impl RootCommand {
+    /// Adds extensions. Without any, the command keeps its encoding and its cluster version.
+    ///
+    /// # Panics
+    /// If this kind of command cannot have extensions.
+    #[must_use]
+    pub fn with(self, extensions: ExtensionMap) -> Self {
+        assert!(matches!(self, Self::Change(_) | Self::Backup(_) | Self::Federate(_)));
+        if extensions.is_empty() { self } else { Self::Extended(Extended::new(BaseCommand(self.into()), extensions)) }
+    }
+
+    /// The reverse of [`Self::with`].
+    pub fn split(&self) -> (&Self, &ExtensionMap) {
+        static NONE: ExtensionMap = ExtensionMap::new();
+        match self {
+            Self::Extended(extended) => (&extended.base.0, &extended.extensions),
+            other => (other, &NONE),
+        }
+    }
+
+    /// Refuses extensions that come without their definition, and so would be ignored.
+    pub(crate) fn check_envelope(&self) -> Result<(), ErrorBody> {
+        let Self::Extended(extended) = self else { return Ok(()) };
+        let defined: BTreeSet<_> = self.definitions().into_iter().filter_map(Definition::subject).collect();
+        extended.extensions.keys().find(|subject| !defined.contains(subject)).map_or(Ok(()), |subject| {
+            refuse(ErrorCode::BadRequest, format!("the request has options for {subject}, but not its definition"))
+        })
+    }
+}

@@ -1,0 +1,35 @@
+//! Parses the fields of a document that are stored as [extensions](stoa_protocol::extension).
+
+use stoa_protocol::catalog::Definition;
+use stoa_protocol::extension::options::Documentation;
+use stoa_protocol::extension::{Extension, Extensions};
+
+use super::fields::{Fields, Notes};
+use super::node::Node;
+
+/// The extensions of a document, if it has any. Errors go to `notes`.
+pub(super) fn extensions(notes: &mut Notes<'_>, node: &Node, definition: &Definition) -> Option<Extensions> {
+    let fields = Fields::known(notes, node, String::new())?;
+    let mut parser = Parser { fields, definition, found: Extensions::default() };
+    parser.option(|fields, name| fields.text(name, "a URL").map(Documentation::new));
+    Some(parser.found).filter(|found| !found.is_empty())
+}
+
+struct Parser<'n, 'a, 'e> {
+    fields: Fields<'n, 'a, 'e>,
+    definition: &'a Definition,
+    found: Extensions,
+}
+
+impl Parser<'_, '_, '_> {
+    /// Calls `parse` if the field is present. It returns `None` after an error, and for the option's default value.
+    fn option<E: Extension>(&mut self, parse: impl FnOnce(&mut Fields<'_, '_, '_>, &str) -> Option<E>) {
+        if self.fields.has(E::NAME)
+            && E::applies_to(self.definition)
+            && let Some(value) = parse(&mut self.fields, E::NAME)
+            && self.fields.checked(E::NAME, value.check(self.definition)).is_some()
+        {
+            self.found.set(&value);
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Dispatches the [second table of operations](stoa_protocol::added_operations).
+
+use std::time::Duration;
+
+use stoa_catalog::Who;
+use stoa_env::{Disk, PeerIdentity, Transport};
+use stoa_protocol::added_operations::{self, AddedKind, AddedOperation, AnyKind};
+use stoa_protocol::message::decode_request;
+use stoa_protocol::operations::{REQUEST_ID, Right};
+use stoa_protocol::tagged::Tagged;
+use stoa_protocol::{ErrorBody, ErrorCode};
+
+use crate::Node;
+use crate::metadata::propose::Attempt;
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    pub(crate) async fn answer_added(
+        &self,
+        from: &PeerIdentity,
+        kind: AddedKind,
+        body: &[u8],
+        limit: Duration,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let (state, mut attempt) = (self.state(), Attempt { limit, id: None });
+        macro_rules! request {
+            ($kind:ident) => {{
+                let (caller, request) =
+                    decode_request::<Tagged<<added_operations::$kind as AddedOperation>::Request>>(body)?;
+                attempt.id = request.fields.value(REQUEST_ID)?;
+                // Before the checks, because the first attempt may have removed the caller's permission.
+                if let Some(response) = attempt.id.and_then(|id| state.outcome(id)) {
+                    return Ok(response);
+                }
+                let who = self.gate.who(from, &caller, &state.catalog)?;
+                if matches!(who, Who::Cluster(_)) {
+                    return Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} may not send {kind:?} requests")));
+                }
+                if AnyKind::Added(kind).right() == Right::Operate {
+                    state.catalog.may_operate(&who)?;
+                }
+                (who, request.message)
+            }};
+        }
+        match kind {
+            AddedKind::ChangeExtended => self.change(request!(ChangeExtended), attempt).await,
+            AddedKind::PlanExtended => self.plan(request!(PlanExtended), limit).await,
+            AddedKind::BackupExtended => self.backup_command(request!(BackupExtended), attempt).await,
+            AddedKind::FederateExtended => self.federate(request!(FederateExtended), attempt).await,
+            _ => Err(ErrorBody::new(ErrorCode::BadRequest, format!("there is no handler for {kind:?} requests"))),
+        }
+    }
+}

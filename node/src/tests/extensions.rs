@@ -1,0 +1,183 @@
+//! Extensions of definitions: storage, validation, permissions, and releases that do not know them.
+
+use stoa_client::Droppable;
+use stoa_definitions::{Changes, Delete, parse_definitions, parse_extended};
+use stoa_env::PeerIdentity;
+use stoa_protocol::about::Subject;
+use stoa_protocol::added_operations::AddedKind;
+use stoa_protocol::backup::{BackupCommand, ExportRequest};
+use stoa_protocol::change::{ChangeRequest, DefinitionsAnswer, DefinitionsRequest};
+use stoa_protocol::extension::options::Documentation;
+use stoa_protocol::extension::{Extended, ExtensionMap, Extensions};
+use stoa_protocol::federation::FederationCommand;
+use stoa_protocol::frame::FrameHeader;
+use stoa_protocol::message::{Caller, Kind, encode_request};
+use stoa_protocol::operations::{CLIENT_VERSION, Encoded};
+use stoa_protocol::tagged::Tagged;
+use stoa_protocol::versions::EXTENSIONS_VERSION;
+use stoa_protocol::{ErrorBody, ErrorCode, MapVersion, Wire};
+use stoa_raft::root::{RootCommand, RootState};
+
+use super::cluster::{CLUSTER, Cluster, until};
+use super::schemas::{CATALOG, LIMIT, TestClient, apply, client};
+use super::sources::untagged;
+use super::versions::formed_at;
+
+/// A project, an entity, a feature group, a view and a source. All but the entity link to `page`, unless it is empty.
+fn documents(page: &str) -> String {
+    let all =
+        format!("{CATALOG}---\nkind: source\nproject: shop\nname: rows\ntopic: rows\nformat: json\ngroup: row@1\n");
+    let link = if page.is_empty() { String::new() } else { format!("documentation: https://wiki.example/{page}\n") };
+    ["name: shop\n", "project: shop\n"].iter().fold(all, |all, line| all.replace(line, &format!("{line}{link}")))
+}
+
+async fn plan(client: &TestClient, page: &str) -> Extended<ChangeRequest> {
+    let wanted = parse_extended("", &documents(page)).unwrap();
+    Changes::find_extended(client, wanted, Delete::Nothing).await.unwrap().request_extended()
+}
+
+async fn stored(client: &TestClient) -> ExtensionMap {
+    client.definitions_extended(&[]).await.unwrap().extensions
+}
+
+async fn refusal(client: &TestClient, request: &Extended<ChangeRequest>) -> String {
+    client.change_extended(request, LIMIT).await.unwrap_err().to_string()
+}
+
+async fn started() -> (Cluster, TestClient, Extended<ChangeRequest>) {
+    let cluster = Cluster::formed(1, 3).await;
+    let client = client(&cluster).await;
+    let request = plan(&client, "a").await;
+    client.change_extended(&request, LIMIT).await.unwrap();
+    assert_eq!((request.extensions.len(), &stored(&client).await), (4, &request.extensions));
+    (cluster, client, request)
+}
+
+#[tokio::test]
+async fn extensions_reach_every_node_and_the_snapshot_and_are_dropped_with_their_definitions() {
+    let (mut cluster, client, request) = started().await;
+    let node = cluster.start(4).await;
+    until("node 4 has the extensions", || node.state().catalog.has_extensions()).await;
+    let restored = RootState::from_bytes(&node.state().to_bytes()).unwrap();
+    assert!(request.extensions.iter().all(|(subject, of)| restored.catalog.extensions(subject) == Some(of)));
+
+    client.drop(&Droppable::View("shop/row@1".into()), LIMIT).await.unwrap();
+    let gone = request.base.definitions.iter().map(|definition| definition.id()).collect();
+    client.change(&ChangeRequest { definitions: Vec::new(), gone, seen: Vec::new() }, LIMIT).await.unwrap();
+    apply(&client, &documents("")).await;
+    assert_eq!(stored(&client).await, ExtensionMap::new());
+    until("node 4 has no extensions", || !node.state().catalog.has_extensions()).await;
+}
+
+#[tokio::test]
+async fn a_change_of_extensions_can_be_repeated_but_does_not_overwrite_a_concurrent_one() {
+    let (_cluster, client, _) = started().await;
+    assert_eq!(plan(&client, "a").await.base.definitions, []);
+    let (first, second) = (plan(&client, "b").await, plan(&client, "").await);
+    assert_eq!(client.plan_extended(&first).await.unwrap().changed, 4);
+    for changed in [4, 0] {
+        assert_eq!(client.change_extended(&first, LIMIT).await.unwrap().changed, changed);
+    }
+    assert!(refusal(&client, &second).await.contains("modified concurrently"));
+    assert_eq!(stored(&client).await, first.extensions);
+    client.change_extended(&plan(&client, "").await, LIMIT).await.unwrap();
+    assert_eq!(stored(&client).await, ExtensionMap::new());
+}
+
+#[tokio::test]
+async fn older_clients_keep_extensions_when_they_apply_and_cannot_export_without_them() {
+    let (cluster, client, request) = started().await;
+    let error = parse_definitions("", &documents("a")).unwrap_err().to_string();
+    assert!(error.contains("project shop has options (documentation)"), "{error}");
+    apply(&client, &documents("").replace("json", "avro")).await;
+    let wider = parse_definitions("", &documents("").replace("Int16", "Int64")).unwrap();
+    let changes = Changes::find(&client, wider, Delete::Nothing).await.unwrap();
+    assert_eq!(changes.counts(), [0, 2, 0, 3]);
+    let version = client.change(&changes.request(), LIMIT).await.unwrap().version;
+    assert_eq!(stored(&client).await, request.extensions);
+
+    let older = |request: Vec<u8>| {
+        let mut request = Tagged::from(Encoded(request));
+        request.fields.set(CLIENT_VERSION, Some(&(EXTENSIONS_VERSION - 1)));
+        request
+    };
+    let read = |only| older(DefinitionsRequest { only, after: None }.to_bytes());
+    let project = read(vec![request.base.definitions[0].id()]);
+    let found: DefinitionsAnswer = untagged(&cluster, version, Kind::Definitions, &project).await;
+    assert_eq!(found.definitions, request.base.definitions[..1]);
+    let export = older(ExportRequest { project: None, after: None }.to_bytes());
+    for (kind, request) in [(Kind::Definitions, read(Vec::new())), (Kind::ExportCatalog, export)] {
+        let error: ErrorBody = untagged(&cluster, version, kind, &request).await;
+        assert!(
+            error.message.ends_with("(documentation) that need cluster version 14; upgrade this client"),
+            "{error}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn unknown_invalid_and_misplaced_extensions_are_refused() {
+    let (_cluster, client, valid) = started().await;
+    let raw = |tag: u16, version: u32, bytes| {
+        Extensions::from_bytes(&((1_u32, tag), (version, vec![0_u8; bytes])).to_bytes()).unwrap()
+    };
+    let link = |url| {
+        let mut extensions = Extensions::default();
+        extensions.set(&Documentation::new(url));
+        extensions
+    };
+    let shop = || Subject::Project("shop".into());
+    for (subject, extensions, expected) in [
+        (shop(), raw(999, 99, 1), "needs cluster version 99"),
+        (shop(), raw(999, 14, 1), "project shop: an option is unknown (tag 999"),
+        (shop(), raw(1, 13, 1), "unknown (tag 1, cluster version 13)"),
+        (shop(), raw(1, 14, 1), "too early"),
+        (shop(), raw(1, 14, 70_000), "the size of the options"),
+        (shop(), link("wiki"), "expected an http or https URL"),
+        (Subject::Entity("item".into()), link("http://a"), "this kind of definition"),
+        (Subject::Project("other".into()), link("http://a"), "but not its definition"),
+    ] {
+        let change = ChangeRequest { seen: Vec::new(), ..valid.base.clone() };
+        let error = refusal(&client, &Extended::new(change, [(subject, extensions)].into())).await;
+        assert!(error.contains(expected), "{error}");
+    }
+    assert_eq!(stored(&client).await, valid.extensions);
+    let command = RootCommand::Change(valid.base).with(valid.extensions.clone()).to_bytes();
+    assert!(RootCommand::from_bytes(&[&command[..1], &command, &valid.extensions.to_bytes()].concat()).is_err());
+}
+
+#[tokio::test]
+async fn only_changes_with_extensions_need_their_cluster_version() {
+    let cluster = formed_at(EXTENSIONS_VERSION - 1).await;
+    let client = client(&cluster).await;
+    client.change_extended(&plan(&client, "").await, LIMIT).await.unwrap();
+    assert!(refusal(&client, &plan(&client, "a").await).await.contains("needs cluster version 14"));
+}
+
+/// The node's match on [`AddedKind`] cannot be exhaustive, so this test also finds a missing handler.
+#[tokio::test]
+async fn every_added_operation_checks_the_callers_permissions() {
+    let (cluster, client, _) = started().await;
+    let change = plan(&client, "b").await;
+    apply(&client, "{kind: project, name: shop, access: {owners: [anna], writers: [bert]}}").await;
+    let leader = cluster.root_leader().await;
+    leader.wait_version(client.catalog_version(), LIMIT).await.unwrap();
+    for &kind in AddedKind::ALL {
+        let request = match kind {
+            AddedKind::ChangeExtended | AddedKind::PlanExtended => change.to_bytes(),
+            AddedKind::BackupExtended => Extended::from(BackupCommand::Completed(0)).to_bytes(),
+            AddedKind::FederateExtended => Extended::from(FederationCommand::Leave).to_bytes(),
+            _ => panic!("add a request for {kind:?}"),
+        };
+        let header = FrameHeader {
+            kind: kind as u16,
+            request_id: 1,
+            cluster: CLUSTER,
+            map_version: MapVersion(0),
+            remaining_us: 30_000_000,
+        };
+        let body = encode_request(&Caller::default(), &Encoded(request));
+        let answer = leader.answer(&PeerIdentity::Client("bert".into()), &header, body.into()).await;
+        assert_eq!(answer.unwrap_err().code, ErrorCode::Forbidden, "{kind:?}");
+    }
+}

@@ -1,0 +1,141 @@
+//! The table for new operations. [`Kind`] is exhaustive, so another variant would break programs that match on it.
+//!
+//! Both tables share one number space. These are control requests from clients, and may end with tagged fields.
+
+use std::fmt;
+
+use crate::Wire;
+use crate::backup::BackupCommand;
+use crate::change::{ChangeAnswer, ChangeRequest};
+use crate::extension::Extended;
+use crate::federation::{FederationCommand, FederationOutcome};
+use crate::message::Empty;
+use crate::operations::{Kind, Repeat, Right};
+use crate::versions::EXTENSIONS_VERSION;
+
+/// The counterpart of [`Operation`](crate::operations::Operation) for this table.
+pub trait AddedOperation {
+    /// Its kind.
+    const KIND: AddedKind;
+    /// The request, which follows the [`Caller`](crate::message::Caller).
+    type Request: Wire;
+    /// The response.
+    type Answer: Wire + Send;
+}
+
+macro_rules! added_operations {
+    ($($(#[$doc:meta])* $name:ident = $number:literal, $request:ty => $answer:ty, $right:ident, $repeat:ident, $version:ident;)*) => {
+        /// The kinds of requests from cluster version 14 on.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        #[repr(u16)]
+        #[non_exhaustive]
+        pub enum AddedKind {
+            $($(#[$doc])* $name = $number,)*
+        }
+
+        impl AddedKind {
+            /// All of them.
+            pub const ALL: &[Self] = &[$(Self::$name),*];
+
+            /// The cluster version that introduces it.
+            pub fn version(self) -> u32 {
+                match self { $(Self::$name => $version,)* }
+            }
+        }
+
+        impl AnyKind {
+            /// The permission that it needs.
+            #[inline]
+            pub fn right(self) -> Right {
+                match self { Self::Base(kind) => kind.right(), $(Self::Added(AddedKind::$name) => Right::$right,)* }
+            }
+
+            /// Whether it may be sent again.
+            pub fn repeat(self) -> Repeat {
+                match self { Self::Base(kind) => kind.repeat(), $(Self::Added(AddedKind::$name) => Repeat::$repeat,)* }
+            }
+        }
+
+        $($(#[$doc])* #[derive(Debug, Clone, Copy)] #[non_exhaustive] pub struct $name;
+        impl AddedOperation for $name {
+            const KIND: AddedKind = AddedKind::$name;
+            type Request = $request;
+            type Answer = $answer;
+        })*
+    };
+}
+
+added_operations! {
+    /// [`Kind::Change`] with extensions.
+    ChangeExtended = 120, Extended<ChangeRequest> => ChangeAnswer, Define, Freely, EXTENSIONS_VERSION;
+    /// [`Kind::Plan`] with extensions.
+    PlanExtended = 121, Extended<ChangeRequest> => ChangeAnswer, Find, Freely, EXTENSIONS_VERSION;
+    /// [`Kind::Backup`] with extensions.
+    BackupExtended = 122, Extended<BackupCommand> => Empty, Operate, Freely, EXTENSIONS_VERSION;
+    /// [`Kind::Federate`] with extensions.
+    FederateExtended = 123, Extended<FederationCommand> => FederationOutcome, Define, Freely, EXTENSIONS_VERSION;
+}
+
+/// A kind from either table. There will be no third, so this type is exhaustive.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum AnyKind {
+    /// From the frozen table.
+    Base(Kind),
+    /// From this one.
+    Added(AddedKind),
+}
+
+impl AnyKind {
+    /// The kind with this number on the wire.
+    #[inline]
+    pub fn from_number(number: u16) -> Option<Self> {
+        let added = || AddedKind::ALL.iter().copied().find(|kind| *kind as u16 == number).map(Self::Added);
+        Kind::from_number(number).map(Self::Base).or_else(added)
+    }
+
+    /// Its number on the wire.
+    #[inline]
+    pub fn number(self) -> u16 {
+        match self {
+            Self::Base(kind) => kind as u16,
+            Self::Added(kind) => kind as u16,
+        }
+    }
+}
+
+impl From<Kind> for AnyKind {
+    #[inline]
+    fn from(kind: Kind) -> Self {
+        Self::Base(kind)
+    }
+}
+
+impl PartialEq<Kind> for AnyKind {
+    #[inline]
+    fn eq(&self, other: &Kind) -> bool {
+        *self == Self::Base(*other)
+    }
+}
+
+/// Only the operation's name, which traces and the audit log show.
+impl fmt::Debug for AnyKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Base(kind) => kind.fmt(f),
+            Self::Added(kind) => kind.fmt(f),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn added_kinds_are_for_clients_and_have_unused_numbers() {
+        for kind in AddedKind::ALL.iter().copied().map(AnyKind::Added) {
+            assert_eq!(AnyKind::from_number(kind.number()), Some(kind));
+            assert!(kind.number() < crate::message::ANSWER && kind.right() != Right::BeNode, "{kind:?}");
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! The extensions that this release supports.
+
+use super::Extension;
+use super::set::Known;
+use crate::DecodeError;
+use crate::catalog::Definition;
+use crate::limits::DESCRIPTION_BYTES_MAX;
+use crate::listing::ItemKind;
+use crate::versions::EXTENSIONS_VERSION;
+
+/// Sorted by tag.
+pub(super) const KNOWN: &[Known] = &[Known::of::<Documentation>()];
+
+/// A link to a definition's documentation or runbook.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Documentation {
+    /// An HTTP or HTTPS URL.
+    pub url: String,
+}
+crate::wire_struct!(Documentation { url });
+
+impl Documentation {
+    /// A link to this URL.
+    pub fn new(url: &str) -> Self {
+        Self { url: url.to_owned() }
+    }
+}
+
+impl Extension for Documentation {
+    const TAG: u16 = 1;
+    const NAME: &str = "documentation";
+    const VERSION: u32 = EXTENSIONS_VERSION;
+    const KINDS: &[ItemKind] = &[ItemKind::Project, ItemKind::Group, ItemKind::View, ItemKind::Source];
+
+    fn check(&self, _: &Definition) -> Result<(), DecodeError> {
+        let has_scheme = matches!(self.url.split_once("://"), Some(("http" | "https", rest)) if !rest.is_empty());
+        if has_scheme && self.url.len() <= DESCRIPTION_BYTES_MAX && self.url.bytes().all(|b| b.is_ascii_graphic()) {
+            return Ok(());
+        }
+        let allowed = format!("an http or https URL of up to {DESCRIPTION_BYTES_MAX} ASCII characters, without spaces");
+        Err(DecodeError::invalid("the documentation link", format!("{:?}", self.url), allowed))
+    }
+
+    fn to_json(&self) -> String {
+        // Rust and JSON escape printable ASCII alike.
+        format!("{:?}", self.url)
+    }
+}
