@@ -13,8 +13,9 @@ use stoa_protocol::message::{
     Empty, Kind, NewestSessionAnswer, NewestSessionRequest, SessionAnswer, SessionRequest, SessionStep, WriteAnswer,
     WriteRequest,
 };
-use stoa_protocol::operations::{Encoded, REQUEST_ID, Repeat};
+use stoa_protocol::operations::{CLIENT_VERSION, Encoded, REQUEST_ID, Repeat};
 use stoa_protocol::tagged::Tagged;
+use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_protocol::{
     DecodeError, ErrorClass, ErrorCode, FeatureGroup, MapVersion, NodeId, PartitionId, RowBatch, Wire,
 };
@@ -266,6 +267,7 @@ fn call_root<'a, T: Transport>(
         if kind != Kind::Version {
             let id = u128::from(shared.entropy.next_u64()) << 64 | u128::from(shared.entropy.next_u64());
             tagged.fields.set(REQUEST_ID, Some(&id));
+            tagged.fields.set(CLIENT_VERSION, (kind == Kind::Sync).then_some(&SPOKEN_VERSIONS.1));
             match search_leader(shared, ROOT_PARTITION, (kind, &shared.body(&tagged)), deadline, again, decode).await {
                 Err(failure) if rejects_tagged_fields(&failure.last) => {}
                 outcome => return outcome,

@@ -608,7 +608,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             ControlKind::Locate => Ok(federation::locate(catalog, asked!(Locate)).to_bytes()),
             ControlKind::Federation => Box::pin(self.federation_status(&asked!(Federation).0, limit)).await,
             ControlKind::Federate => Box::pin(self.federate(unextended(asked!(Federate)), attempt)).await,
-            ControlKind::Sync => Box::pin(self.sync(asked!(Sync), limit)).await,
+            ControlKind::Sync => Box::pin(self.sync(asked!(Sync), client_version!(Sync), limit)).await,
             ControlKind::Progress => Box::pin(self.progress(asked!(Progress), attempt)).await,
             ControlKind::Fence => Box::pin(self.fence_writes(asked!(Fence), limit)).await.map(|index| index.to_bytes()),
             ControlKind::Restore | ControlKind::Replace => {

@@ -37,6 +37,7 @@ mod locked_code;
 mod mirrors;
 mod new_addresses;
 mod next_command;
+mod older_member;
 mod own_files;
 mod paused_leader;
 mod pools;

@@ -27,6 +27,13 @@ impl Catalog {
         !self.extensions.is_empty()
     }
 
+    /// The catalog for a release that predates extensions.
+    #[must_use]
+    pub fn without_extensions(mut self) -> Self {
+        self.extensions.clear();
+        self
+    }
+
     /// Gives a definition that was just stored its entry of `wanted`. Returns whether that changed anything.
     ///
     /// # Errors

@@ -5,6 +5,7 @@ use std::time::Duration;
 use stoa_catalog::{Catalog, Who};
 use stoa_env::{Disk, Transport};
 use stoa_protocol::federation::{FederationCommand, MemberReport, SyncPage, SyncRequest};
+use stoa_protocol::versions::EXTENSIONS_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 use stoa_raft::root::RootCommand;
 
@@ -23,7 +24,12 @@ const PROBLEMS_MAX: usize = 20;
 const PROBLEM_CHARS_MAX: usize = 500;
 
 impl<D: Disk, T: Transport> Node<D, T> {
-    pub(crate) async fn sync(&self, (who, request): (Who, SyncRequest), limit: Duration) -> Result<Vec<u8>, ErrorBody> {
+    pub(crate) async fn sync(
+        &self,
+        (who, request): (Who, SyncRequest),
+        client_version: Option<u32>,
+        limit: Duration,
+    ) -> Result<Vec<u8>, ErrorBody> {
         let SyncRequest { known, page, report } = request;
         let member = match &who {
             Who::Cluster(name) if self.state().catalog.federation().is_some_and(|of| of.is_home()) => {
@@ -31,10 +37,20 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
             _ => self.state().catalog.may_operate(&who).map(|()| None)?,
         };
+        // An item that a member cannot decode would keep all later changes from it, including revocations.
+        let omits_extensions = member.is_some() && client_version < Some(EXTENSIONS_VERSION);
         // A deposed leader must not confirm that a copy is current.
         self.wait_version(self.newest_version(limit).await?.version, limit).await?;
         match (&member, report) {
-            (Some(member), Some(report)) => self.note_member(member, report, limit).await?,
+            (Some(member), Some(mut report)) => {
+                if omits_extensions && self.state().catalog.has_extensions() {
+                    let problem = format!(
+                        "options that need cluster version {EXTENSIONS_VERSION} are not synchronized; upgrade it"
+                    );
+                    report.problems.insert(0, problem);
+                }
+                self.note_member(member, report, limit).await?;
+            }
             (Some(_), None) => {}
             (None, _) => self.audit_bulk(&who, "export catalog", "*").await?,
         }
@@ -67,8 +83,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
         apart(move || {
             let before = before.map(|state| state.catalog.clone()).unwrap_or_default();
             if before != after.catalog {
-                let share =
-                    |catalog: &Catalog| member.as_ref().map_or_else(|| catalog.clone(), |name| catalog.share(name));
+                let share = |catalog: &Catalog| match &member {
+                    Some(name) if omits_extensions => catalog.share(name).without_extensions(),
+                    Some(name) => catalog.share(name),
+                    None => catalog.clone(),
+                };
                 fill(&mut page, &share(&before), &share(&after.catalog), skip);
             }
             Ok(page.to_bytes())

@@ -15,7 +15,6 @@ import pyarrow.compute as pc
 
 from .._arrow import type_of
 from .._client import Client
-from .._link import Link
 from ..errors import NotFound, StoaError
 from ._files import DataFile
 from ._locate import open_tables
@@ -75,19 +74,15 @@ class Erasure:
 
 def run_command(client: Client, job: Mapping[str, Any]) -> int:
     """Reads the keys and locations from standard input, and prints a line of JSON for each result and each problem."""
-    for result in run_job(client._link, {**job, **json.load(sys.stdin)}):
-        print(json.dumps(result), flush=True)
-    return 0
-
-
-def run_job(link: Link, job: Mapping[str, Any]) -> Iterator[dict[str, Any]]:
-    """connectors/erasure/src/history.rs describes the job and its results."""
+    job = {**job, **json.load(sys.stdin)}
     erasure = Erasure(dict(job["columns"]), job["keys"], job["until_us"], job["erased_us"])
     if job["flush"]:
         # Without the flush, the archiver's next commit fails, and it reads its uncommitted rows again without the keys.
         with suppress(StoaError):
-            open_tables(link, job["flush"])
-    yield from _erase_all(link.connection().cluster_id(), erasure, job)
+            open_tables(client._link, job["flush"])
+    for result in _erase_all(client._link.connection().cluster_id(), erasure, job):
+        print(json.dumps(result), flush=True)
+    return 0
 
 
 def erase(table: Table, erasure: Erasure) -> dict[str, int]:
