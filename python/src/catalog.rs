@@ -18,6 +18,9 @@ use crate::error::{invalid, of_admin, of_chain};
 /// It covers an election.
 const DROP_DEADLINE: Duration = Duration::from_secs(10);
 
+/// As much as a main thread has, for deeply nested YAML.
+const PARSER_STACK_BYTES: usize = 8 << 20;
+
 #[pyclass(frozen)]
 pub struct Catalog(Py<Connection>);
 
@@ -50,13 +53,13 @@ impl Catalog {
 
     /// Returns the changes as JSON.
     fn plan(&self, py: Python<'_>, request: Request) -> PyResult<(String, Vec<String>)> {
-        let (Connection { client, engine }, (wanted, delete)) = (self.0.get(), request.load(py)?);
+        let (Connection { client, engine }, (wanted, delete)) = (self.0.get(), request.load(py, self.0.get())?);
         let planned = engine.wait(py, Box::pin(stoa_definitions::plan(client, wanted, delete)))?.map_err(of_chain)?;
         Ok((serde_json::json!(planned.changes.list()).to_string(), planned.warnings))
     }
 
     fn apply(&self, py: Python<'_>, request: Request) -> PyResult<(Summary, Vec<String>)> {
-        let (Connection { client, engine }, (wanted, delete)) = (self.0.get(), request.load(py)?);
+        let (Connection { client, engine }, (wanted, delete)) = (self.0.get(), request.load(py, self.0.get())?);
         let Applied { defined, unchanged, deleted, version, mut warnings, .. } =
             engine.wait(py, Box::pin(stoa_definitions::apply(client, wanted, delete)))?.map_err(of_chain)?;
         let clusters = self.confirm(py)?;
@@ -87,17 +90,21 @@ impl Catalog {
 }
 
 impl Request {
-    fn load(self, py: Python<'_>) -> PyResult<(Extended<Vec<Definition>>, Delete)> {
+    fn load(self, py: Python<'_>, connection: &Connection) -> PyResult<(Extended<Vec<Definition>>, Delete)> {
         let inputs = self.inputs.into_iter().map(|source| match source {
             Source::Text(name, yaml) => Input::Text { name, yaml },
             Source::Path(path) => Input::Path(path),
         });
-        let python = || {
+        let python = move || {
             let mut command = Command::new(&self.python);
             command.env_clear().envs(&self.environment);
             command
         };
-        let loaded = py.detach(|| load_inputs(inputs.collect(), &python));
+        // On another thread, so that a signal can interrupt the wait.
+        let (send, loaded) = tokio::sync::oneshot::channel();
+        let loader = std::thread::Builder::new().stack_size(PARSER_STACK_BYTES);
+        loader.spawn(move || drop(send.send(load_inputs(inputs.collect(), &python))))?;
+        let loaded = connection.engine.wait(py, loaded)?.map_err(invalid)?;
         // Nothing is applied after a Ctrl-C that arrived while a file was running.
         py.check_signals()?;
         Ok((loaded.map_err(of_chain)?, if self.delete { Delete::Some } else { Delete::Nothing }))

@@ -1,5 +1,6 @@
 """Definitions in Python are those of the YAML."""
 
+import os
 import subprocess
 import sys
 from dataclasses import replace
@@ -142,3 +143,17 @@ def test_definitions_do_not_need_the_binary(client: stoa.Client, monkeypatch: py
     with pytest.raises(stoa.NotFound) as raised:
         client.apply(replace(groups[0], project="missing"))
     assert raised.value.code == "NotFound"
+
+
+def test_an_option_that_is_an_extension_is_applied(client):
+    client.apply(stoa.Project("linked", documentation="https://wiki.example/a"))
+    assert not client.plan("{kind: project, name: linked, documentation: 'https://wiki.example/a'}")
+    assert len(client.plan(stoa.Project("linked"))) == 1
+
+
+def test_ctrl_c_does_not_wait_for_a_definitions_file(client, here):
+    os.mkfifo("gate")
+    (here / "slow.py").write_text("import os, signal\nos.kill(os.getppid(), signal.SIGINT)\nopen('gate').read()\n")
+    with pytest.raises(KeyboardInterrupt):
+        client.apply("slow.py")
+    (here / "gate").write_text("")

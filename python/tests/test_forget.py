@@ -1,10 +1,12 @@
 """`stoa forget` and `Client.forget`."""
 
 import json
+import multiprocessing
 import shutil
 import subprocess
 from contextlib import closing
 from datetime import datetime, timedelta, timezone
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -293,7 +295,7 @@ def test_the_table_of_a_dropped_group_of_another_entity_needs_a_decision(cluster
     assert len(all_rows(Table(Storage(history / "p/part_v1")))) == 0
 
 
-def test_python_erases_in_process_and_gets_the_receipt_of_the_command(cluster, history, here, monkeypatch):
+def test_python_erases_without_the_cli_and_gets_the_receipt_of_the_command(cluster, history, here, monkeypatch):
     group = define(cluster, "calls", Entity("caller", keys={"caller": "Int64"}), history=True)
     write(group, ago(days=1), caller=[1, 2, 3, 4])
     archive(cluster, history)
@@ -301,11 +303,16 @@ def test_python_erases_in_process_and_gets_the_receipt_of_the_command(cluster, h
     printed = json.loads(command(cluster, "forget", "caller", "caller=1", "--yes", "--json"))
     (here / "keys.csv").write_text("Caller\n2\n")
     with monkeypatch.context() as patch:
-        patch.delattr(subprocess, "Popen")
+        patch.setattr("stoa._program.PROGRAM", here / "missing")
         assert cluster.forget("caller", caller=3, dry_run=True).groups == {group.name: 0}
         with pytest.raises(stoa.InvalidInput, match="cannot write a receipt"):
             cluster.forget("caller", caller=4, receipt="missing/receipt.json")
-        cluster.forget("caller", "keys.csv", receipt="receipt.json")
+        # This process has used deltalake, so its forks cannot.
+        forget = partial(cluster.forget, "caller", "keys.csv", receipt="receipt.json")
+        child = multiprocessing.get_context("fork").Process(target=forget)
+        child.start()
+        child.join()
+        assert child.exitcode == 0
     saved = json.loads((here / "receipt.json").read_text())
     for receipt in (printed, saved):
         assert " ".join(receipt) == "cluster entity erased_at key_hashes groups history remaining problems"
@@ -318,17 +325,13 @@ def test_python_erases_in_process_and_gets_the_receipt_of_the_command(cluster, h
 def test_a_crash_of_the_history_job_is_a_problem_and_ctrl_c_is_not(cluster, monkeypatch):
     group = define(cluster, "votes", Entity("voter", keys={"voter": "Int64"}))
     write(group, ago(days=1), voter=[1])
-    errors = [RuntimeError("crash"), KeyboardInterrupt()]
-
-    def run_job(*_):
-        yield {"problem": "first"}
-        raise errors.pop(0)
-
-    monkeypatch.setattr("stoa.offline._forget.run_job", run_job)
+    crash = """echo '{"problem": "first"}'; echo crash >&2; exit 1"""
+    monkeypatch.setattr("stoa._erasure._HISTORY_COMMAND", ["sh", "-c", crash])
     with pytest.raises(stoa.IncompleteErasure) as raised:
         cluster.forget("voter", voter=1, history="history")
     assert raised.value.receipt.problems == ["first", "history was not erased: RuntimeError: crash"]
     assert raised.value.receipt.groups == {group.name: 1}
+    monkeypatch.setattr("stoa._erasure._HISTORY_COMMAND", ["sh", "-c", "cat >/dev/null; kill -INT $PPID"])
     with pytest.raises(KeyboardInterrupt):
         cluster.forget("voter", voter=1, history="history")
 

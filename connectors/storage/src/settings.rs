@@ -38,7 +38,7 @@ pub fn s3_options(variables: impl Iterator<Item = (String, String)>) -> Result<B
         options.extend([("AWS_ENDPOINT_URL", endpoint), ("allow_http", allow_http)]);
     }
     options.extend(settings.get("AWS_CA_BUNDLE").map(|path| ("certificate_path", path)));
-    match settings.credentials()? {
+    match settings.credentials().or_else(|error| settings.delta_role().ok_or(error))? {
         Credentials::Anonymous => options.push(("AWS_SKIP_SIGNATURE", "true")),
         Credentials::Static => {
             let names = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
@@ -134,13 +134,12 @@ impl Settings {
     /// The source that `object_store` will choose. It falls back to the instance metadata service whenever the other
     /// sources are incomplete, so these conditions must be at least as strict as its own.
     fn credentials(&self) -> Result<Credentials, String> {
-        let is_on = |name| self.get(name).is_some_and(|value| value == "1" || value.eq_ignore_ascii_case("true"));
         let has_both = |a, b| match (self.get(a), self.get(b)) {
             (Some(_), None) => Err(format!("{a} is set, but {b} is not")),
             (None, Some(_)) => Err(format!("{b} is set, but {a} is not")),
             (value, _) => Ok(value.is_some()),
         };
-        if is_on("AWS_SKIP_SIGNATURE") {
+        if self.is_on("AWS_SKIP_SIGNATURE") {
             Ok(Credentials::Anonymous)
         } else if has_both("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")? {
             Ok(Credentials::Static)
@@ -150,7 +149,7 @@ impl Settings {
             || has_both("AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")?
         {
             Ok(Credentials::Container)
-        } else if is_on("STOA_S3_INSTANCE_CREDENTIALS") {
+        } else if self.is_on("STOA_S3_INSTANCE_CREDENTIALS") {
             Ok(Credentials::Instance)
         } else {
             Err("no S3 credentials are configured; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or \
@@ -158,6 +157,19 @@ impl Settings {
                  of an EC2 instance. Profiles in ~/.aws are not read"
                 .into())
         }
+    }
+
+    /// delta-rs can use roles whose settings are incomplete for `object_store`.
+    fn delta_role(&self) -> Option<Credentials> {
+        let is_container = ["RELATIVE", "FULL"]
+            .iter()
+            .any(|kind| self.get(&format!("AWS_CONTAINER_CREDENTIALS_{kind}_URI")).is_some());
+        let instance = self.is_on("STOA_S3_INSTANCE_CREDENTIALS").then_some(Credentials::Instance);
+        instance.or(is_container.then_some(Credentials::Container))
+    }
+
+    fn is_on(&self, name: &str) -> bool {
+        self.get(name).is_some_and(|value| value == "1" || value.eq_ignore_ascii_case("true"))
     }
 
     fn get(&self, name: &str) -> Option<&str> {
@@ -205,5 +217,11 @@ mod tests {
             assert!(message.starts_with("AWS_ENDPOINT_URL must"));
         }
         assert!(settings("STOA_S3_RETRY_SECONDS=1m").retry_time().unwrap_err().contains("STOA_S3_RETRY_SECONDS"));
+    }
+
+    #[test]
+    fn history_accepts_container_credentials_without_a_token_file() {
+        let options = s3_options(settings("AWS_CONTAINER_CREDENTIALS_FULL_URI=http://127.0.0.1:1").0.into_iter());
+        assert_eq!(options.unwrap()["AWS_EC2_METADATA_DISABLED"], "true");
     }
 }

@@ -34,7 +34,10 @@ def apply(link: Link, definitions: _Nested, *, delete: bool) -> Applied:
 
 
 def drop(link: Link, kind: str, name: str) -> None:
-    _warn(_native.Catalog(link.connection()).drop(kind, name))
+    if kind == "training-set":
+        link.for_project(name).drop_training_set(name)
+    else:
+        _warn(_native.Catalog(link.connection()).drop(kind, name))
 
 
 def _request(link: Link, definitions: _Nested, *, delete: bool) -> dict[str, Any]:

@@ -2,6 +2,8 @@
 
 import json
 import os
+import subprocess
+import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -16,6 +18,8 @@ from ._reports import Receipt
 from .errors import IncompleteErasure, InvalidInput, Unavailable, _in_python_terms
 
 Paths = str | os.PathLike[str] | Sequence[str | os.PathLike[str]]
+
+_HISTORY_COMMAND = (sys.executable, "-m", "stoa.offline")
 
 
 def forget(
@@ -86,10 +90,12 @@ def _to_batch(entity: str, keys: Any, types: Mapping[str, str]) -> Any:
 
 
 def _erase_history(link: Link, job: str) -> Iterator[str]:
-    """Called only if the cluster has history, so other erasures do not need the offline dependencies."""
-    from .offline._forget import run_job
-
-    return map(json.dumps, run_job(link, json.loads(job)))
+    """Yields JSON results. The job has its own process, because deltalake does not work across a fork."""
+    environment = link.settings.environment() | {"STOA_OFFLINE_JOB": '{"command": "forget"}', "PYTHONSAFEPATH": "1"}
+    done = subprocess.run(_HISTORY_COMMAND, input=job.encode(), env=environment, capture_output=True, check=False)
+    yield from done.stdout.decode().splitlines()
+    if done.returncode:
+        raise RuntimeError(done.stderr.decode(errors="replace").strip() or f"exit status {done.returncode}")
 
 
 @contextmanager

@@ -64,6 +64,7 @@ class Project(_Named):
     pool: str | None = None
     cluster: str | None = None
     mirrors: Sequence[str] | None = None
+    documentation: str | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -122,6 +123,7 @@ class EventTime:
 class _Versioned(_Named):
     project: Project | str
     version: int = 1
+    documentation: str | None = None
 
     @property
     def full_name(self) -> str:
@@ -228,6 +230,7 @@ class Source:
     deletes: Literal["tombstones", "ignore"] | Mapping[str, str | int | bool] | None = None
     dead_letter_topic: str | None = None
     hopsworks_group_id: int | None = None
+    documentation: str | None = None
 
     @property
     def full_name(self) -> str:
