@@ -7,9 +7,9 @@ import socket
 import subprocess
 
 from cluster import until
-from ports import free_ports
 from harness.downloads import DOWNLOADS, REPOSITORY
 from harness.tools import program
+from ports import free_ports
 
 SCRIPT = REPOSITORY / "deploy/kafka.sh"
 

@@ -24,9 +24,9 @@ from confluent_kafka import (
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic, OffsetSpec
 
 from cluster import until
-from ports import free_ports
 from harness.certificates import write_certificates
 from harness.downloads import REPOSITORY
+from ports import free_ports
 
 USER, PASSWORD = "ingest", "sasl-password"
 T = TypeVar("T")

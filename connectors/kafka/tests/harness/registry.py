@@ -10,8 +10,8 @@ import requests
 from confluent_kafka.schema_registry import SchemaRegistryClient
 
 from cluster import until
-from ports import free_ports
 from harness.downloads import REGISTRY_JAR
+from ports import free_ports
 
 API = "/apis/ccompat/v6"
 
