@@ -16,7 +16,7 @@ pub fn over(partition: &Partition, last: &[Bytes]) -> (Vec<Bytes>, usize) {
 /// The same of one that was begun before.
 pub fn finish(source: SnapshotSource, last: &[Bytes]) -> (Vec<Bytes>, usize) {
     let mut written = 0;
-    let chunks = source.filter_map(|part| match part.unwrap() {
+    let chunks = source.filter_map(|part| match part.expect("the snapshot is readable") {
         SnapshotPart::Kept(place) => Some(last[place as usize].clone()),
         part => part.into_chunk().inspect(|chunk| written += chunk.len()),
     });
