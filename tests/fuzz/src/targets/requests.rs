@@ -4,9 +4,11 @@ use std::fmt::Debug;
 
 use stoa_protocol::about::{DefinitionId, FullName, Subject};
 use stoa_protocol::access::{ApiKey, AuditChain, AuditRequest, KeysRequest, Role};
+use stoa_protocol::added_operations::{AddedKind, AnyKind};
 use stoa_protocol::backup::{BackupCommand, CatalogEntry, ExportRequest, RestoreCatalog, RestoreRows};
 use stoa_protocol::change::{ChangeRequest, DefinitionsRequest, Seen};
 use stoa_protocol::drops::{DropRequest, GrantDrop};
+use stoa_protocol::extension::Extended;
 use stoa_protocol::facts::FactsRequest;
 use stoa_protocol::fate::FatesRequest;
 use stoa_protocol::key::{KeyBlock, KeyType, encode_key};
@@ -27,8 +29,11 @@ use crate::{Input, round_trip, sample};
 /// A byte of kind, then the body.
 pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
-    let Some(kind) = Kind::from_number(u16::from(input.byte())) else { return };
-    let body = input.rest();
+    let (kind, body) = match (AnyKind::from_number(u16::from(input.byte())), input.rest()) {
+        (Some(AnyKind::Base(kind)), body) => (kind, body),
+        (Some(AnyKind::Added(kind)), body) => return added(kind, body),
+        _ => return,
+    };
     match kind {
         Kind::Ping | Kind::Map | Kind::Status | Kind::Clock => drop(canonical::<Empty>(body)),
         Kind::Memory | Kind::Room | Kind::Version | Kind::Open => drop(canonical::<Empty>(body)),
@@ -113,6 +118,19 @@ pub fn run(data: &[u8]) {
         Kind::Epoch => drop(canonical::<Empty>(body)),
         Kind::Rebuild => stable::<stoa_protocol::map::NodeInfo>(body),
         Kind::Follow => drop(canonical::<FollowRequest>(body)),
+    }
+}
+
+fn added(kind: AddedKind, body: &[u8]) {
+    match kind {
+        AddedKind::ChangeExtended | AddedKind::PlanExtended => {
+            let Some(request) = canonical::<Extended<ChangeRequest>>(body) else { return };
+            // The values of options are decoded only when they are used.
+            request.extensions.values().flat_map(|extensions| extensions.fields()).for_each(drop);
+        }
+        AddedKind::BackupExtended => drop(canonical::<Extended<BackupCommand>>(body)),
+        AddedKind::FederateExtended => drop(canonical::<Extended<stoa_protocol::federation::FederationCommand>>(body)),
+        _ => panic!("{kind:?} is not fuzzed"),
     }
 }
 
