@@ -10,7 +10,7 @@ use stoa_sim::plan::{Moves, Plan, Work};
 use stoa_sim::run::{Planted, run};
 use stoa_sim::world::World;
 
-const CRATES: [&str; 8] = ["protocol", "env", "store", "raft", "client", "connectors/load", "node", "server"];
+const CRATES: [&str; 8] = ["protocol", "env", "store", "raft", "client", "connectors/load", "node", "server/runtime"];
 /// The simulator has a network and disks of its own, and Prometheus gauges are not bounds.
 const OUTSIDE: [&str; 3] = ["transport: ", "disk: ", "stoa_"];
 /// What a name stands behind, where it is registered.

@@ -9,5 +9,5 @@ fn a_missing_setting_is_one_json_error() {
     let line: serde_json::Value = serde_json::from_slice(&output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1));
     assert_eq!(line["level"], "ERROR");
-    assert_eq!(line["message"], "STOA_CONTROLLER_SETTINGS is not set; see --help");
+    assert_eq!(line["message"], "STOA_CONTROLLER_SETTINGS is not set; see --help: environment variable not found");
 }

@@ -408,7 +408,7 @@ mod tests {
         "client",
         "connectors/load",
         "node",
-        "server",
+        "server/runtime",
     ];
 
     fn sources(dir: &Path, out: &mut Vec<PathBuf>) {
