@@ -2,6 +2,7 @@
 
 import itertools
 import os
+import signal
 from collections.abc import Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -19,6 +20,8 @@ for _name in [name for name in os.environ if name.startswith("STOA_")]:
     del os.environ[_name]
 # Otherwise another test process could take the default ports while a cluster restarts.
 os.environ["STOA_DEV_RANDOM_PORTS"] = "1"
+# A shell starts background commands with SIGINT ignored.
+signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def pytest_addoption(parser):
