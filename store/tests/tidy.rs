@@ -4,7 +4,7 @@
 #![allow(clippy::unwrap_used)] // a helper of a test may panic as the test may
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use stoa_protocol::key::{KeyBlock, encode_key};
 use stoa_protocol::read::{Projection, RowStatus};
@@ -172,20 +172,30 @@ fn an_index_with_few_entries_left_is_as_large_as_one_that_never_had_more_and_rea
     bench.write(0..MANY, value);
     let full = bench.partition.memory();
     let (group, reader, done) = (bench.group.clone(), bench.reader.clone(), AtomicBool::new(false));
+    let reads = AtomicUsize::new(0);
     std::thread::scope(|scope| {
-        scope.spawn(|| {
+        let reading = scope.spawn(|| {
             let mut last = false;
             while !last {
                 // Once more when all is done.
                 last = done.load(Ordering::Relaxed);
-                FEW.step_by(100).for_each(|first| check(&group, &reader, first..first + 100, value));
+                for first in FEW.step_by(100) {
+                    check(&group, &reader, first..first + 100, value);
+                    reads.fetch_add(1, Ordering::Relaxed);
+                }
             }
         });
         let _raised = Raised(&done);
         for first in (0..FEW.start).step_by(10_000) {
             bench.delete(first..first + 10_000);
         }
-        bench.tidy_up(|_| {});
+        // A reader that is descheduled during a read holds memory, and would let all steps pass without progress.
+        bench.tidy_up(|_| {
+            let before = reads.load(Ordering::Relaxed);
+            while reads.load(Ordering::Relaxed) == before && !reading.is_finished() {
+                std::thread::yield_now();
+            }
+        });
     });
     let (after, never_had_more) = (bench.partition.memory(), never.partition.memory());
     // Segments that have merged are half full at the most; those that have split, at the least.

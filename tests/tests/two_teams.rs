@@ -118,12 +118,17 @@ async fn audit(cluster: &LocalCluster) -> anyhow::Result<()> {
     ensure!(has(&["\"what\":\"key\"", "\"role\":\"reader\""]), "{told}");
     ensure!(has(&["\"who\":\"ranker\"", "\"what\":\"read\"", "crm/profile@1"]), "{told}");
     stoa(cluster, "admin", &["audit", "verify"]).await?.succeeded()?;
+    // Only a gap can be detected, so the removed record must be neither the first nor the last of its node's chain.
+    let records: Vec<serde_json::Value> = told.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
+    let chains = Vec::from_iter(records.iter().map(|record| (&record["node"], &record["chain"])));
+    let is_inner = |&at: &usize| chains[..at].contains(&chains[at]) && chains[at + 1..].contains(&chains[at]);
+    let inner = (3..chains.len()).find(is_inner).expect("a chain has three records");
     for (name, changed, code) in [
         ("whole", told.clone(), 0),
         ("changed", told.replacen("shop_owner", "crm_owner", 1), 1),
         (
             "shorter",
-            told.lines().enumerate().filter(|(at, _)| *at != 3).map(|(_, line)| format!("{line}\n")).collect(),
+            told.lines().enumerate().filter(|(at, _)| *at != inner).map(|(_, line)| format!("{line}\n")).collect(),
             1,
         ),
     ] {
