@@ -24,7 +24,7 @@ impl<T: Transport> Erasure<T> {
     /// Like [`Self::keys_of_file`], for rows in memory.
     pub fn keys_of_frame(&self, frame: Frame) -> Result<Vec<Vec<KeyValue>>, ErasureError> {
         let group = self.key_group();
-        read(&SourceFile::of_frame(frame, Path::new("the keys"), &group, LoadOptions::new(0))?, &group)
+        read(&SourceFile::of_frame(frame, Path::new("the key list"), &group, LoadOptions::new(0))?, &group)
     }
 
     /// A feature group that has only the key columns.
