@@ -1,12 +1,6 @@
-//! The integration tests are one binary, so that the generic code they share is compiled once. Tests that can reach
-//! a node, even through `BUGS`, belong here: as unit tests they would compile the node again.
-
-#![allow(clippy::unwrap_used)] // test helpers may panic
+//! The integration tests are one binary, so that the generic code they share is compiled once.
 
 mod bounds;
-mod bug_report;
-mod bug_table;
-mod checkers;
 mod cluster;
 mod expiry;
 mod fail_stop;
@@ -15,7 +9,6 @@ mod moves;
 mod observer;
 mod placement_runs;
 mod planted;
-mod reference;
 #[path = "replicas/main.rs"]
 mod replicas;
 mod scenarios;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use stoa_sim::judges::READ_JUDGES;
+use super::READ_JUDGES;
 
 pub(crate) struct Checker {
     /// The file that implements it, relative to `sim/src` and without its extension.
