@@ -161,6 +161,14 @@ impl FederatedCluster {
         let status = if known.is_home() { known } else { own.unwrap_or(known) };
         let assigned = status.projects.iter().map(|location| &location.definition.project);
         let projects = assigned.chain(reply.iter().flat_map(|reply| &reply.projects));
+        let mut catalog: Option<CatalogCopy> =
+            own.and_then(|own| own.member(&info.name)).or(known.member(&info.name)).map(CatalogCopy::from);
+        // Only the home cluster knows what it withholds from an older member.
+        if let Some((copy, at_home)) =
+            catalog.as_mut().filter(|copy| copy.problems.is_empty()).zip(known.member(&info.name))
+        {
+            copy.problems.clone_from(&at_home.problems);
+        }
         Self {
             name: info.name.clone(),
             id: info.id.to_string(),
@@ -169,7 +177,7 @@ impl FederatedCluster {
             health,
             problem,
             projects: projects.filter(|project| status.primary(project) == info.name).cloned().collect(),
-            catalog: own.and_then(|own| own.member(&info.name)).or(known.member(&info.name)).map(CatalogCopy::from),
+            catalog,
             mirrors: own.iter().flat_map(|own| &own.mirrors).map(Mirror::from).collect(),
             denied: own.map(|own| own.denied.clone()).unwrap_or_default(),
         }
