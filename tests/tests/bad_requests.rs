@@ -41,10 +41,7 @@ impl State {
         let digests = equal_digests(client).await?;
         // The version rises with every definition; the map's own changes are over once the cluster is formed.
         let catalog = run(cluster, &["status", "--json"]).await?.json()?["map_version"].to_string();
-        // Any node that is asked for a change audits it, and creates the file with its first record.
-        let mut files = files(cluster)?;
-        files.retain(|file| !file.with_file_name("").ends_with("audit/changes"));
-        Ok(Self { digests, catalog, files })
+        Ok(Self { digests, catalog, files: files(cluster)? })
     }
 }
 
