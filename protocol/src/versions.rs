@@ -48,5 +48,7 @@ pub const FEDERATION_VERSION: u32 = 13;
 pub const AGGREGATES_VERSION: u32 = 13;
 /// From this cluster version on definitions may have [extensions](crate::extension).
 pub const EXTENSIONS_VERSION: u32 = 14;
+/// From this cluster version on feature groups have generations, and clusters detect rebuilds and rollbacks.
+pub const GENERATIONS_VERSION: u32 = 15;
 /// The cluster versions that this program speaks, the lowest and the highest.
-pub const SPOKEN_VERSIONS: (u32, u32) = (FIRST_VERSION, EXTENSIONS_VERSION);
+pub const SPOKEN_VERSIONS: (u32, u32) = (FIRST_VERSION, GENERATIONS_VERSION);
