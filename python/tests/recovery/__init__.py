@@ -1,0 +1,1 @@
+"""Recovery tests on clusters of real processes. The fixtures are in conftest.py."""
