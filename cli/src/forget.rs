@@ -59,7 +59,7 @@ pub struct ForgetCommand {
     /// Can be repeated.
     #[arg(long, value_name = "DEST")]
     history: Vec<String>,
-    /// List the backups at this destination in the receipt. Can be repeated.
+    /// Record the erasure at this backup destination, and list its backups in the receipt. Can be repeated.
     #[arg(long, value_name = "DEST")]
     backups: Vec<String>,
     /// Write the receipt to this file. [default: erasure-TIME.json]

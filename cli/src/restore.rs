@@ -38,6 +38,13 @@ pub struct RestoreCommand {
     /// Put restored projects into the shared node pool instead of their original pool.
     #[arg(long)]
     ignore_pools: bool,
+    /// Also reset API keys, roles, grants and personal marks to the backup's, which undoes later revocations.
+    #[arg(long, conflicts_with = "merge")]
+    restore_access: bool,
+    /// Also apply the erasures recorded at this history destination. Those that the backup knows are read without it.
+    /// Can be repeated.
+    #[arg(long, value_name = "DEST")]
+    history: Vec<String>,
     /// Verify the backup and show what would be restored, without writing anything.
     #[arg(long)]
     dry_run: bool,
@@ -59,7 +66,14 @@ impl RestoreCommand {
             (_, true) => OnExisting::Merge,
             _ => OnExisting::Refuse,
         };
-        let options = RestoreOptions { selection, on_existing, ignore_pools: self.ignore_pools, dry_run: self.dry_run };
+        let options = RestoreOptions {
+            selection,
+            on_existing,
+            ignore_pools: self.ignore_pools,
+            restore_access: self.restore_access,
+            history: self.history.clone(),
+            dry_run: self.dry_run,
+        };
         let repository = self.access.open(&self.source)?;
         let manifest = match repository.find(self.backup).await {
             Err(error @ Error::Damaged { .. }) => {
@@ -82,6 +96,9 @@ impl RestoreCommand {
                 "dry_run": self.dry_run,
                 "definitions": report.actions.iter().map(entry).collect::<Vec<_>>(),
                 "sources": report.sources.iter().map(source_json).collect::<Vec<_>>(),
+                "access_changes": report.access.changes,
+                "access_changes_skipped": report.access.skipped,
+                "warnings": report.warnings,
                 "rows": report.rows,
                 "tombstones": report.tombstones,
             });
@@ -90,6 +107,14 @@ impl RestoreCommand {
         for (id, action) in &report.actions {
             let reason = if let Action::Skip(why) = action { format!(": {why}") } else { String::new() };
             say(&format!("{:7} {id}{reason}", verb(action)))?;
+        }
+        for (title, changes) in [
+            ("Access changes:", &report.access.changes),
+            ("Access changes that are skipped without --restore-access:", &report.access.skipped),
+        ] {
+            if !changes.is_empty() {
+                say(&format!("{title}\n  {}", changes.join("\n  ")))?;
+            }
         }
         let done = if self.dry_run { "Would restore" } else { "Restored" };
         say(&format!("{done} {} rows from backup {} of {}.", report.rows, manifest.number, time(manifest.started_us)))?;

@@ -6,8 +6,10 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use stoa_env::Transport;
-use stoa_protocol::backup::{BackupCommand, CatalogExport, ExportRequest, RestoreRows};
+use stoa_protocol::added_operations::{AddBackupDestination, ListBackupDestinations};
+use stoa_protocol::backup::{BackupCommand, BackupDestinations, CatalogExport, ExportRequest, RestoreRows};
 use stoa_protocol::codec::put_bytes;
+use stoa_protocol::erasure::ErasureScope;
 use stoa_protocol::extension::Extended;
 use stoa_protocol::limits::BATCH_BYTES_MAX;
 use stoa_protocol::map::PartitionSet;
@@ -19,6 +21,7 @@ use stoa_protocol::{DecodeError, ErrorClass, FeatureGroup};
 use crate::admin::failed;
 use crate::client::{Client, OPEN_DEADLINE};
 use crate::error::{AdminError, WriteError};
+use crate::records::or_empty;
 use crate::writer::{Again, ask_root};
 
 /// How long a responsive leader gets before a request is sent again.
@@ -86,6 +89,25 @@ impl<T: Transport> Client<T> {
         let shared = &self.inner.shared;
         let done = ask_root(shared, Kind::Backup, command, shared.now().plus(PATIENCE)).await;
         done.map(|Empty| ()).map_err(|failure| failed("metadata update", failure.last, PATIENCE, failure.attempts))
+    }
+
+    /// Where the whole cluster has been backed up to, and when the last such backup began.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected unless the caller is an operator, or may erase keys in `scope`.
+    pub async fn backup_destinations(
+        &self,
+        scope: Option<&ErasureScope>,
+    ) -> Result<(BackupDestinations, Option<i64>), AdminError> {
+        or_empty(self.ask_added::<ListBackupDestinations>("backup status request", &scope.cloned(), PATIENCE).await)
+    }
+
+    /// Adds to [`Self::backup_destinations`]. It does nothing before cluster version 15.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected unless the caller is an operator.
+    pub async fn add_backup_destination(&self, location: String) -> Result<(), AdminError> {
+        or_empty(self.ask_added::<AddBackupDestination>("metadata update", &location, PATIENCE).await.map(|Empty| ()))
     }
 
     /// Merges scanned rows with distinct keys into a feature group, following failovers, splits and merges. For each

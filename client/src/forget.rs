@@ -10,8 +10,8 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use stoa_env::Transport;
 use stoa_protocol::erasure::{
-    Erasure, ErasureChange, ErasurePlan, ErasurePlanRequest, ErasureScope, KeyHash, ListId, PURGE_KEYS_MAX,
-    PurgeRequest, PurgeRows, Purged, Salt,
+    ALL_ERASURES, Erasure, ErasureChange, ErasurePlan, ErasurePlanRequest, ErasureScope, KeyHash, ListId,
+    PURGE_KEYS_MAX, PurgeRequest, PurgeRows, Purged, Salt,
 };
 use stoa_protocol::key::{KeyBlock, encode_key, key_prefix, partition_hash};
 use stoa_protocol::map::PartitionSet;
@@ -124,6 +124,20 @@ impl<T: Transport> Client<T> {
         Ok(Forgotten { erased_us, keys, plan, groups, unconfirmed })
     }
 
+    /// Scans a feature group or its mirror, and deletes what an erasure list covers. Call it after
+    /// [`Self::change_erasures`] with a list from elsewhere. Returns the number of rows affected.
+    ///
+    /// # Errors
+    /// [`WriteError`]. Repeating the call is safe.
+    pub async fn purge_erased(&self, list: &ListId, group: &str) -> Result<u64, WriteError> {
+        if list.hasher(self.group(group).await?.definition()).is_none() {
+            return Ok(0);
+        }
+        let erased = Purge { client: self, list, erased_us: ALL_ERASURES, keys: &[] }.group(group).await;
+        let is_mirror = erased.is_elsewhere();
+        erased.error.filter(|_| !is_mirror).map_or(Ok(erased.rows), Err)
+    }
+
     /// The erasure stands either way, so a failed check lists every node.
     async fn unconfirmed(&self) -> BTreeMap<NodeId, String> {
         let all = |error: AdminError| self.map().nodes.iter().map(|node| (node.id, error.to_string())).collect();
@@ -227,7 +241,7 @@ impl<T: Transport> Purge<'_, T> {
             (group.entity.key_types(), self.list.scope.positions(&group.entity).unwrap_or_default());
         let known: Vec<usize> = (0..types.len()).map_while(|at| positions.iter().position(|of| *of == at)).collect();
         let (scan, partition_by) = (|| vec![PurgeRows::Scan(0)], usize::from(group.entity.partition_by));
-        if known.len() < partition_by {
+        if known.len() < partition_by || self.erased_us == ALL_ERASURES {
             return set.partitions.iter().map(|partition| (partition.id, scan())).collect();
         }
         let mut prefixes = BTreeMap::<_, Vec<Vec<u8>>>::new();

@@ -109,6 +109,7 @@ mod recovery;
 mod redefinition;
 mod repartitions;
 pub mod retry;
+mod revocations;
 pub mod routes;
 pub mod rows;
 mod sample;

@@ -46,6 +46,14 @@ impl<D: Disk, T: Transport> Node<D, T> {
             AddedKind::PlanExtended => self.plan(request!(PlanExtended), limit).await,
             AddedKind::BackupExtended => self.backup_command(request!(BackupExtended), attempt).await,
             AddedKind::FederateExtended => self.federate(request!(FederateExtended), attempt).await,
+            AddedKind::ListRevocations => self.list_revocations(request!(ListRevocations), limit).await,
+            AddedKind::MergeRevocations => self.merge_revocations(request!(MergeRevocations), attempt).await,
+            AddedKind::ListBackupDestinations => {
+                self.backup_destinations(request!(ListBackupDestinations), limit).await
+            }
+            AddedKind::AddBackupDestination => {
+                self.add_backup_destination(request!(AddBackupDestination), attempt).await
+            }
             _ => Err(ErrorBody::new(ErrorCode::BadRequest, format!("there is no handler for {kind:?} requests"))),
         }
     }

@@ -5,13 +5,15 @@
 use std::fmt;
 
 use crate::Wire;
-use crate::backup::BackupCommand;
+use crate::backup::{BackupCommand, BackupDestinations};
 use crate::change::{ChangeAnswer, ChangeRequest};
+use crate::erasure::ErasureScope;
 use crate::extension::Extended;
 use crate::federation::{FederationCommand, FederationOutcome};
 use crate::message::Empty;
 use crate::operations::{Kind, Repeat, Right};
-use crate::versions::EXTENSIONS_VERSION;
+use crate::revocation::{Effect, Revocations, Rule};
+use crate::versions::{EXTENSIONS_VERSION, GENERATIONS_VERSION};
 
 /// The counterpart of [`Operation`](crate::operations::Operation) for this table.
 pub trait AddedOperation {
@@ -74,6 +76,14 @@ added_operations! {
     BackupExtended = 122, Extended<BackupCommand> => Empty, Operate, Freely, EXTENSIONS_VERSION;
     /// [`Kind::Federate`] with extensions.
     FederateExtended = 123, Extended<FederationCommand> => FederationOutcome, Define, Freely, EXTENSIONS_VERSION;
+    /// A page of the revocation list, for one project or all, after a rule. The last page is empty.
+    ListRevocations = 135, (Option<String>, Option<Rule>) => Option<Revocations>, Find, Freely, GENERATIONS_VERSION;
+    /// Merges records into the revocation list.
+    MergeRevocations = 136, (Revocations, Effect) => Empty, Operate, Freely, GENERATIONS_VERSION;
+    /// The backup destinations and the start of the last backup, for an operator or one who may erase in a scope.
+    ListBackupDestinations = 137, Option<ErasureScope> => (BackupDestinations, Option<i64>), Find, Freely, GENERATIONS_VERSION;
+    /// Records the destination of a backup of the whole cluster.
+    AddBackupDestination = 138, String => Empty, Operate, Freely, GENERATIONS_VERSION;
 }
 
 /// A kind from either table. There will be no third, so this type is exhaustive.

@@ -113,3 +113,12 @@ pub struct RestoreRows {
     pub rows: StoredRows,
 }
 crate::wire_struct!(RestoreRows { partition, group, rows });
+
+/// Where a cluster has been backed up to, so that erasures can be recorded there.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BackupDestinations {
+    /// Absolute paths or URLs, most recently used first.
+    pub locations: Vec<String>,
+}
+crate::wire_struct!(BackupDestinations { locations: list });

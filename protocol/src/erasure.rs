@@ -16,6 +16,8 @@ pub const CHANGE_KEYS_MAX: usize = 8_192;
 pub const PURGE_KEYS_MAX: usize = 256;
 /// The sequence number of an erasure's deletes, so that they win every tie.
 pub const ERASURE_SEQUENCE: u64 = u64::MAX;
+/// As [`PurgeRequest::erased_us`], it selects every key of the list, and keeps what was written after its erasure.
+pub const ALL_ERASURES: i64 = i64::MIN;
 
 /// The random key of a list's hash function. It also identifies the list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -57,6 +57,7 @@ pub mod read;
 pub mod recovery;
 pub mod repartition;
 pub mod requirements;
+pub mod revocation;
 pub mod row_block;
 pub mod sample;
 pub mod scan;

@@ -41,6 +41,9 @@ pub struct JoinCommand {
     /// Take the place of a lost member with this name, or accept a new home cluster.
     #[arg(long)]
     replace: bool,
+    /// What to do with one cluster's erasures if several entities have their key columns.
+    #[arg(long, value_name = "ACTION")]
+    ambiguous_erasures: Option<Ambiguous>,
     /// Show the plan, and change nothing.
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
@@ -49,6 +52,12 @@ pub struct JoinCommand {
     yes: bool,
     #[command(flatten)]
     options: Options,
+}
+
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum Ambiguous {
+    Merge,
+    Skip,
 }
 
 impl JoinCommand {
@@ -67,17 +76,23 @@ impl JoinCommand {
             false => self.advertise.clone(),
         };
         let member = connect.client().await?;
-        let mut join = Join::plan(
-            JoiningCluster::read(home.clone(), &home_name, texts(&self.home))
-                .await
-                .context("reading the home cluster")?,
-            JoiningCluster::read(member.clone(), &self.name, texts(&seeds)).await.context("reading this cluster")?,
-        )
-        .await?;
+        let at_home = JoiningCluster::read(home.clone(), &home_name, texts(&self.home)).await;
+        let mut at_home = at_home.context("reading the home cluster")?;
+        let mut joining =
+            JoiningCluster::read(member.clone(), &self.name, texts(&seeds)).await.context("reading this cluster")?;
+        let mut merge = at_home.merge_with(&mut joining).await?;
+        let mut join = Join::plan(at_home, joining).await?;
+        match self.ambiguous_erasures {
+            Some(Ambiguous::Merge) => {}
+            Some(Ambiguous::Skip) => merge.skip_ambiguous(),
+            None => join.plan.conflicts.extend(merge.ambiguities().map(|why| {
+                format!("{why}; pass --ambiguous-erasures merge if they identify the same people, or skip if not")
+            })),
+        }
         if let Some(replaced) = join.replaces().filter(|_| !self.replace) {
             join.plan.conflicts.push(format!("this would replace {replaced}; pass --replace if that is intended"));
         }
-        self.show(&join, &home_name)?;
+        self.show(&join, &merge.describe(), &home_name)?;
         ensure!(join.plan.conflicts.is_empty(), "nothing was changed; resolve the conflicts first");
         if self.dry_run {
             return Ok(0);
@@ -85,6 +100,7 @@ impl JoinCommand {
         if !self.yes {
             super::ask_for(&self.name)?;
         }
+        merge.apply().await?.iter().for_each(|failure| note(&format!("warning: {failure}")));
         join.apply().await?;
         let mut wait = stoa::operator::Wait::new(SYNC_LIMIT, |_| {});
         let version = home.federation().await?.version;
@@ -100,7 +116,7 @@ impl JoinCommand {
         }
     }
 
-    fn show(&self, join: &Join, home: &str) -> anyhow::Result<()> {
+    fn show(&self, join: &Join, merged: &Vec<String>, home: &str) -> anyhow::Result<()> {
         let (plan, name) = (&join.plan, &self.name);
         let [imports, changes] = [&plan.imports, &plan.changes].map(|steps: &Vec<Step>| texts(steps));
         let mut lines = vec![format!(
@@ -108,6 +124,7 @@ impl JoinCommand {
         )];
         let open = texts(&join.open_projects());
         for (title, items) in [
+            ("Revocations and erasures".to_owned(), merged),
             (format!("In cluster {home}"), &imports),
             (format!("In cluster {name}"), &changes),
             (format!("Projects without `access`, which every client of {home} can then use"), &open),
@@ -117,7 +134,7 @@ impl JoinCommand {
         }
         let json = serde_json::json!({
             "cluster": name, "home": home, "imports": imports, "changes": changes, "open_projects": open,
-            "conflicts": plan.conflicts,
+            "revocations_and_erasures": merged, "conflicts": plan.conflicts,
         });
         self.options.print(&json, &lines.join("\n"))
     }

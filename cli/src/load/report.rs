@@ -129,7 +129,9 @@ fn remarks(report: &LoadReport) -> Vec<String> {
             report.began_us.map_or(String::new(), |began_us| format!(", which began on {}", time_text(began_us)));
         said.push(format!("{} rows were written by an earlier run of this load{when}", report.rows_before));
     } else if fates.unchanged > 0 {
-        said.push("older: these keys already have rows with newer event times".to_owned());
+        said.push(
+            "older: these keys already have rows with newer event times, or were erased by `stoa forget`".to_owned(),
+        );
     }
     if let Some(until_us) = fates.deleted_until_us {
         let until = time_text(until_us);

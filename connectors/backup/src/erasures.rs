@@ -1,17 +1,53 @@
-//! The erasure lists in a backup.
+//! The erasure lists in a backup, and those that `stoa forget` records at a backup or history destination.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use stoa_env::{Entropy, OsEntropy};
+use stoa_protocol::ClusterId;
 use stoa_protocol::backup::CatalogEntry;
 use stoa_protocol::catalog::Definition;
-use stoa_protocol::erasure::{ErasureChange, ListId};
+use stoa_protocol::erasure::{Erasure, ErasureChange, ListId};
+use stoa_protocol::history::HistoryStatus;
 use stoa_protocol::tagged::Tag;
 
-use crate::manifest::SavedCatalog;
-use crate::{Error, Manifest, Repository};
+use crate::{Error, Repository};
 
-/// The field of [`SavedCatalog::fields`].
+/// A field of a backup's catalog.
 pub(crate) const ERASURES: Tag<SavedErasures> = Tag::new(2);
+/// Another one, which tells a restore where else erasures are recorded.
+pub(crate) const HISTORY_DESTINATIONS: Tag<HistoryDestinations> = Tag::new(29);
+
+/// The directory of recorded lists. Delta Lake ignores names that start with an underscore.
+const RECORDED: &str = "_erasures";
+/// Attempts to read it while other commands replace its files.
+const READS_MAX: usize = 8;
+
+#[derive(Debug, Default)]
+pub(crate) struct HistoryDestinations {
+    pub locations: Vec<String>,
+}
+stoa_protocol::wire_struct!(HistoryDestinations { locations: list });
+
+impl HistoryDestinations {
+    pub fn of(histories: &[HistoryStatus]) -> Option<Self> {
+        let locations = history_destinations(histories);
+        (!locations.is_empty()).then(|| Self { locations: Vec::from_iter(locations) })
+    }
+}
+
+/// The destinations of the history tables that archivers have reported.
+pub fn history_destinations(histories: &[HistoryStatus]) -> BTreeSet<String> {
+    histories.iter().filter_map(|of| of.report.location.rsplitn(3, '/').nth(2)).map(str::to_owned).collect()
+}
+
+#[derive(Default)]
+pub(crate) struct Recorded {
+    pub lists: Vec<ErasureChange>,
+    /// The files that could not be read.
+    pub damage: Vec<Error>,
+    /// The names of the others.
+    files: Vec<String>,
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct SavedErasures {
@@ -29,26 +65,56 @@ pub(crate) fn covers(list: &ListId, groups: &[CatalogEntry], catalog: &[CatalogE
     groups.iter().any(|entry| matches!(&entry.definition, Definition::Group(group) if entities.contains(&group.entity)))
 }
 
-impl Repository {
-    /// The lists of a backup and of the newest one, so that restoring an old backup does not undo later erasures.
-    pub(crate) async fn erasures(
-        &self,
-        manifest: &Manifest,
-        saved: &SavedCatalog,
-    ) -> Result<Vec<ErasureChange>, Error> {
-        let lists_of = |saved: &SavedCatalog| saved.fields.value(ERASURES).ok().flatten().unwrap_or_default().lists;
-        let mut lists = lists_of(saved);
-        let Some(&newest) = self.contents().await?.complete.last().filter(|newest| **newest > manifest.number) else {
-            return Ok(lists);
-        };
-        match async { self.catalog(&self.manifest(newest).await?).await }.await {
-            Ok(catalog) => lists.extend(lists_of(&catalog)),
-            Err(error @ (Error::Damaged { .. } | Error::Unreadable { .. })) => self.progress.warn(&format!(
-                "{error}; if keys were erased after backup {}, run `stoa forget` for them again",
-                manifest.number
-            )),
-            Err(error) => return Err(error),
+/// Combines the copies of each list.
+pub(crate) fn merge(copies: impl IntoIterator<Item = ErasureChange>) -> Vec<ErasureChange> {
+    let mut lists = BTreeMap::new();
+    for ErasureChange { list, erased, .. } in copies {
+        let (_, records) = lists.entry(list.salt).or_insert((list, BTreeMap::new()));
+        for (hash, erasure) in erased {
+            records.entry(hash).and_modify(|known: &mut Erasure| *known = known.merge(erasure)).or_insert(erasure);
         }
-        Ok(lists)
+    }
+    let change = |(list, records)| ErasureChange { list, erased: Vec::from_iter(records), lifted: Vec::new() };
+    lists.into_values().map(change).collect()
+}
+
+impl Repository {
+    /// Adds to the lists that are recorded here for a cluster. Concurrent calls lose nothing: each writes a new file,
+    /// and then deletes only the files that it has merged into that.
+    ///
+    /// # Errors
+    /// The storage fails.
+    pub async fn record_erasures(&self, cluster: ClusterId, lists: &[ErasureChange]) -> Result<(), Error> {
+        let known = self.recorded_erasures(Some(cluster)).await?;
+        let name = format!("{RECORDED}/{cluster}/{:016x}", OsEntropy.next_u64());
+        self.write(&name, SavedErasures { lists: merge([&known.lists[..], lists].concat()) }).await?;
+        self.check(&name).await?;
+        for file in &known.files {
+            // A bucket may forbid deletes, and a file that stays does no harm.
+            _ = self.storage.delete(file).await;
+        }
+        Ok(())
+    }
+
+    /// The recorded lists of one cluster, or of all.
+    pub(crate) async fn recorded_erasures(&self, cluster: Option<ClusterId>) -> Result<Recorded, Error> {
+        let dir = cluster.map_or(RECORDED.to_owned(), |cluster| format!("{RECORDED}/{cluster}"));
+        for _ in 0..READS_MAX {
+            let (objects, mut recorded) = (self.storage.list(&dir).await?, Recorded::default());
+            for object in &objects {
+                match self.read::<SavedErasures>(&object.name).await {
+                    Ok(saved) => {
+                        recorded.lists = merge(recorded.lists.into_iter().chain(saved.lists));
+                        recorded.files.push(object.name.clone());
+                    }
+                    Err(error @ (Error::Damaged { .. } | Error::Unreadable { .. })) => recorded.damage.push(error),
+                    Err(error) => return Err(error),
+                }
+            }
+            if self.storage.list(&dir).await? == objects {
+                return Ok(recorded);
+            }
+        }
+        Err(Error::Refused(format!("the erasure lists in {} keep changing; try again", self.storage)))
     }
 }

@@ -18,11 +18,14 @@ mod verify;
 
 pub use backup::{BackupOptions, back_up};
 pub use envelope::Key;
+pub use erasures::history_destinations;
 pub use error::Error;
 pub use manifest::{Manifest, Totals};
 pub use progress::{Phase, Progress, Silent};
 pub use repository::{Listed, Repository};
-pub use restore::{Action, OnExisting, Replay, RestoreOptions, RestoreReport, Selection, SourceOutcome, restore};
+pub use restore::{
+    AccessReport, Action, OnExisting, Replay, RestoreOptions, RestoreReport, Selection, SourceOutcome, restore,
+};
 pub use retention::{Pruned, Retention};
 
 /// Files or key ranges that are processed at a time. Each holds a few buffers of one data file's size.

@@ -8,6 +8,7 @@ use stoa_protocol::change_position::ChangePosition;
 use stoa_protocol::codec::{DecodeError, Reader, get_list, put_list};
 use stoa_protocol::extension::ExtensionMap;
 use stoa_protocol::requirements::{backup_format, version_of};
+use stoa_protocol::revocation::Revocations;
 use stoa_protocol::scan::HashRange;
 use stoa_protocol::tagged::{Tag, TaggedFields};
 use stoa_protocol::training::TrainingRecords;
@@ -192,6 +193,9 @@ pub(crate) fn catalog_name(backup: u64) -> String {
 pub(crate) const TRAINING: Tag<TrainingRecords> = Tag::new(1);
 /// The extensions of the entries in [`SavedCatalog::fields`].
 pub(crate) const EXTENSIONS: Tag<ExtensionMap> = Tag::new(3);
+/// The revocation list in [`SavedCatalog::fields`]. It is present, even if empty, when the backup has API keys and the
+/// cluster would have recorded their revocation.
+pub(crate) const REVOCATIONS: Tag<Revocations> = Tag::new(28);
 
 /// The catalog at the end of a backup.
 #[derive(Debug)]
@@ -230,6 +234,8 @@ impl Wire for SavedCatalog {
         let sources = if input.left() == 0 { Vec::new() } else { get_list(input, "sources")? };
         let fields = TaggedFields::get(input)?;
         fields.value(TRAINING)?;
+        fields.value(REVOCATIONS)?;
+        fields.value(crate::erasures::HISTORY_DESTINATIONS)?;
         fields.value(EXTENSIONS)?;
         fields.value(crate::erasures::ERASURES)?;
         Ok(Self { entries, sources, fields })

@@ -50,6 +50,11 @@ impl Repository {
         Self { storage, key, progress }
     }
 
+    /// Its absolute path or URL.
+    pub fn location(&self) -> String {
+        self.storage.absolute()
+    }
+
     /// The complete backups, oldest first.
     ///
     /// # Errors

@@ -1,6 +1,6 @@
 //! The steps of an erasure, and of lifting one.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use futures_util::future::{BoxFuture, join};
 use stoa_client::{CONFIRM_LIMIT, Client};
@@ -9,6 +9,7 @@ use stoa_protocol::KeyValue;
 use stoa_protocol::erasure::{ErasurePlan, ErasurePlanRequest};
 
 use crate::clusters::{Erased, check_confirmed, in_members};
+use crate::destinations::Recorded;
 use crate::{ErasureError, HistoryJob, HistoryResult, Receipt, history, remaining};
 
 /// What to erase, and where to look for copies.
@@ -25,7 +26,7 @@ pub struct Request {
     pub exclude_history: Vec<String>,
     /// History destinations, in addition to those that archivers have reported.
     pub history: Vec<String>,
-    /// Backup destinations to list in the receipt.
+    /// Backup destinations to record the erasure in, and to list in the receipt.
     pub backups: Vec<String>,
     /// The file with the encryption key of those backups.
     pub backup_key_file: Option<PathBuf>,
@@ -135,6 +136,12 @@ impl<T: Transport> Erasure<T> {
                 erase_history(job).await.into_iter().for_each(|result| receipt.add_history(result));
             }
             remaining::list(request, &erased, &mut receipt).await;
+            let mut recorded = Recorded::default();
+            for of in &erased {
+                recorded.add(&of.client, request, &of.plan.scope, &receipt.searched).await;
+            }
+            (receipt.recorded_in, receipt.warnings) = (Vec::from_iter(recorded.destinations), recorded.warnings);
+            receipt.problems.extend(recorded.problems);
             Ok(receipt)
         })
     }
@@ -146,22 +153,29 @@ impl<T: Transport> Erasure<T> {
             let Self { client, request, plan } = self;
             let lift = |client: Client<T>| async move {
                 let count = client.lift_erasure(&request.entity, &plan.scope, keys).await?;
-                Ok((count, client.unconfirmed_nodes(CONFIRM_LIMIT).await?))
+                let histories = stoa_backup::history_destinations(&client.histories(history::DEADLINE).await?);
+                // Lifting needs no access to history, so a directory may be on another machine.
+                let histories = histories.into_iter().filter(|of| stoa_storage::is_url(of) || Path::new(of).is_dir());
+                let (histories, mut recorded) = (Vec::from_iter(histories), Recorded::default());
+                recorded.add(&client, request, &plan.scope, &histories).await;
+                let unrecorded = [recorded.problems, recorded.warnings].concat();
+                Ok((count, client.unconfirmed_nodes(CONFIRM_LIMIT).await?, unrecorded))
             };
             let (mut clusters, problems) = in_members(client, &client.federation().await?, plan, lift).await;
             clusters.push(lift(client.clone()).await?);
             let mut scopes = client.erasure_scopes().await?;
             scopes.retain(|scope| scope.columns == plan.scope.columns && !scope.excluded.contains(&request.entity));
 
-            let behind = clusters.iter().flat_map(|(_, nodes)| nodes);
+            let behind = clusters.iter().flat_map(|(_, nodes, _)| nodes);
             let behind = behind
                 .map(|(node, reason)| format!("node {node} drops rows of these keys until it catches up ({reason})"));
             let kept = request.exclude.iter().filter(|name| scopes.iter().any(|scope| !scope.excluded.contains(name)));
             let kept = kept
                 .map(|name| format!("erasures that also apply to {name} were not lifted; that needs --include {name}"));
             // Each cluster has a record of the same erasure.
-            let count = clusters.iter().map(|(count, _)| *count).fold(0, u64::max);
-            Ok(Lifted { count, warnings: behind.chain(kept).collect(), problems })
+            let count = clusters.iter().map(|(count, ..)| *count).fold(0, u64::max);
+            let unrecorded = clusters.iter().flat_map(|(.., unrecorded)| unrecorded.clone());
+            Ok(Lifted { count, warnings: behind.chain(kept).chain(unrecorded).collect(), problems })
         })
     }
 }

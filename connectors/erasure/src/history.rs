@@ -16,7 +16,7 @@ use crate::clusters::Erased;
 use crate::{Request, TableRows};
 
 /// It covers an election.
-const DEADLINE: Duration = Duration::from_secs(30);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
 /// An archiver reports every 10 s. It is not waited for once it has missed a report.
 const REPORT_AGE_US_MAX: i64 = 20_000_000;
 
@@ -88,7 +88,6 @@ impl HistoryJob {
     ) -> Option<Self> {
         // An archiver reports a table before it reads rows, so one that has not reported yet will see the erasure.
         let archived = || histories.iter().filter(|history| !history.report.location.is_empty());
-        let destinations = archived().filter_map(|of| of.report.location.rsplitn(3, '/').nth(2));
         if archived().next().is_none() && request.history.is_empty() {
             return None;
         }
@@ -110,7 +109,7 @@ impl HistoryJob {
             clusters: clusters.iter().map(|of| of.client.map().cluster.to_string()).collect(),
             flush: affected().filter(is_running).map(|history| history.group.to_string()).collect(),
             tables: affected().map(|history| history.report.location.clone()).collect(),
-            known_destinations: destinations.map(str::to_owned).collect(),
+            known_destinations: stoa_backup::history_destinations(histories),
             destinations: request.history.clone(),
         })
     }

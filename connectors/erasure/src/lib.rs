@@ -5,6 +5,7 @@
 
 mod clusters;
 mod copies;
+mod destinations;
 mod erasure;
 mod error;
 mod history;

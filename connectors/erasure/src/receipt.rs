@@ -28,6 +28,10 @@ pub struct Receipt {
     pub groups: Vec<GroupRows>,
     /// The history tables.
     pub history: Vec<TableRows>,
+    /// The backup and history destinations where a restore will find the erasure, even if the cluster is lost.
+    pub recorded_in: Vec<String>,
+    /// Why it could not be recorded at other backup destinations of the cluster.
+    pub warnings: Vec<String>,
     /// What may still hold the keys or values.
     pub remaining: Vec<Remaining>,
     /// What failed or was out of reach. The erasure is complete if this is empty.
@@ -103,6 +107,8 @@ impl Receipt {
             key_hashes: forgotten.keys.iter().map(|(hash, _)| hash.to_string()).collect(),
             groups,
             history: Vec::new(),
+            recorded_in: Vec::new(),
+            warnings: Vec::new(),
             remaining: Vec::new(),
             searched: Vec::new(),
             saved_sets: Vec::new(),
@@ -135,6 +141,11 @@ impl fmt::Display for Receipt {
         let tables = self.history.iter().map(|of| format!("{}: {}", of.table, count(of.rows, "row")));
         if !self.history.is_empty() {
             section(f, "\nHistory:", tables.collect())?;
+        }
+        for (title, lines) in [("\nRecorded for restores in:", &self.recorded_in), ("\nWarnings:", &self.warnings)] {
+            if !lines.is_empty() {
+                section(f, title, lines.clone())?;
+            }
         }
         f.write_str("\n\nWhat may still hold the keys or values:")?;
         for remaining in &self.remaining {

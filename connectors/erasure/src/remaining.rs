@@ -121,7 +121,7 @@ async fn backups(request: &Request, plan: &ErasurePlan, problems: &mut Vec<Strin
     items
 }
 
-fn open_backups(request: &Request, destination: &str) -> anyhow::Result<Repository> {
+pub(crate) fn open_backups(request: &Request, destination: &str) -> anyhow::Result<Repository> {
     let read = |path: &PathBuf| std::fs::read(path).with_context(|| format!("reading {}", path.display()));
     let secret = request.backup_key_file.as_ref().map(read).transpose()?;
     let key = secret.as_deref().map(Key::derive).transpose()?;

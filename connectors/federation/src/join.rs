@@ -15,8 +15,8 @@ use stoa_env::{Entropy, OsEntropy};
 use stoa_protocol::federation::{CLUSTERS_MAX, ClusterInfo, FederationCommand, Membership};
 use stoa_protocol::scan::HashRange;
 
-use crate::Client;
 use crate::sync::{Share, commands};
+use crate::{Client, Merge};
 
 /// One of the two clusters, as an operator sees it.
 pub struct JoiningCluster {
@@ -37,6 +37,15 @@ impl JoiningCluster {
         let info = ClusterInfo { name: name.to_owned(), id: client.map().cluster, seeds, contact };
         info.check()?;
         Ok(Self { client, info, share })
+    }
+
+    /// Plans the exchange of revocations and erasures between this home cluster and a member. [`Join::plan`] then
+    /// assumes it, so apply it before the join.
+    ///
+    /// # Errors
+    /// If a cluster cannot be read.
+    pub async fn merge_with(&mut self, member: &mut Self) -> anyhow::Result<Merge> {
+        Merge::plan([self, member].map(|of| (of.info.name.as_str(), &of.client, &mut of.share.catalog))).await
     }
 
     /// The projects that another catalog has too, and whose rows are here.

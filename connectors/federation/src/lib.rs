@@ -6,8 +6,10 @@
 //! - `mirror/`: rows are copied from other clusters.
 //! - `promotion.rs`: a mirror becomes the primary.
 //! - `join.rs`: a cluster becomes a member.
+//! - `merge.rs`: the revocations and erasures that a join exchanges.
 
 mod join;
+mod merge;
 mod mirror;
 mod promotion;
 mod sync;
@@ -22,6 +24,7 @@ use stoa_env::{Clock, RealClock, RealTransport};
 use tokio::sync::watch;
 
 pub use self::join::{Join, JoiningCluster};
+pub use self::merge::Merge;
 
 type Client = stoa_client::Client<RealTransport>;
 

@@ -7,6 +7,8 @@ use stoa_catalog::{Catalog, Change};
 use stoa_client::AdminError;
 use stoa_protocol::extension::Extended;
 use stoa_protocol::federation::{FederationCommand, MemberReport, ProgressRequest, Step, Steps, SyncRequest};
+use stoa_protocol::revocation::Effect;
+use stoa_protocol::versions::GENERATIONS_VERSION;
 use stoa_protocol::{MapVersion, Reader, Wire};
 
 use crate::{Agent, Client, PAUSE, now_us};
@@ -131,6 +133,7 @@ impl Agent {
             if reconciled != Some((self.state().catalog.clone(), share.catalog.clone())) {
                 let local;
                 (local, failures) = self.reconcile(&share).await?;
+                self.copy_revocations(&share).await?;
                 (reconciled, is_confirmed) = (Some((local, share.catalog.clone())), false);
             }
             if !is_confirmed {
@@ -174,6 +177,16 @@ impl Agent {
         }
         // Something else keeps changing the catalog, so it is compared again after the next response.
         Ok((Catalog::default(), failures))
+    }
+
+    /// Keeps the home cluster's records, to give them back if it is ever restored from an older backup.
+    async fn copy_revocations(&self, share: &Share) -> anyhow::Result<()> {
+        let state = self.state();
+        if state.cluster_version >= GENERATIONS_VERSION {
+            let records = Vec::from_iter(share.catalog.revocations_since(&state.catalog).cloned());
+            self.control.merge_revocations(&records, Effect::Record).await?;
+        }
+        Ok(())
     }
 
     /// If the combined result is rejected, the steps are sent one by one. Returns their failures.

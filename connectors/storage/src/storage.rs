@@ -61,6 +61,14 @@ impl Storage {
         Self { location: "memory".into(), backend: Backend::Bucket(Bucket::in_memory(), String::new()) }
     }
 
+    /// The location in a form that does not depend on the working directory.
+    pub fn absolute(&self) -> String {
+        match &self.backend {
+            Backend::Directory(path) => path.components().as_path().display().to_string(),
+            Backend::Bucket(..) => self.location.trim_end_matches('/').to_owned(),
+        }
+    }
+
     /// Writes an object atomically and durably, replacing any object with that name.
     pub async fn put(&self, name: &str, bytes: Bytes) -> Result<(), StorageError> {
         match self.resolve(name)? {

@@ -15,6 +15,7 @@ use stoa_protocol::extension::Extensions;
 use stoa_protocol::message::{GroupRequest, ViewAnswer, ViewRequest};
 use stoa_protocol::on_demand::OnDemand;
 use stoa_protocol::quota::Quota;
+use stoa_protocol::revocation::{Revocation, Rule};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, ViewId};
 
 use crate::histories::KnownHistory;
@@ -72,6 +73,8 @@ pub struct Catalog {
     pub(crate) locations: OrdMap<String, Arc<stoa_protocol::federation::Location>>,
     /// The extensions of the definitions that have any.
     pub(crate) extensions: OrdMap<Subject, Arc<(Subject, Extensions)>>,
+    /// The revocation list.
+    pub(crate) revocations: OrdMap<Rule, Arc<Revocation>>,
     /// The numbers of groups and views by their names.
     group_ids: OrdMap<FullName, FeatureGroupId>,
     view_ids: OrdMap<FullName, ViewId>,

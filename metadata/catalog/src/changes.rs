@@ -8,6 +8,7 @@ use stoa_protocol::about::{About, Subject};
 use stoa_protocol::access::ApiKey;
 use stoa_protocol::catalog::{Entity, GrantDefinition, ProjectDefinition};
 use stoa_protocol::extension::Extensions;
+use stoa_protocol::revocation::{Revocation, Rule};
 use stoa_protocol::{FeatureGroupId, ViewId};
 
 use crate::catalog::{Catalog, KnownGroup, KnownView};
@@ -31,6 +32,8 @@ pub enum Item {
     About(Arc<About>),
     /// A key.
     Key(Arc<ApiKey>),
+    /// A record of the revocation list.
+    Revocation(Arc<Revocation>),
     /// A source.
     Source(Arc<KnownSource>),
     /// The history setting of a feature group.
@@ -45,6 +48,7 @@ pub enum Item {
 stoa_protocol::wire_enum!(Item {
     1 => Project(x), 2 => Entity(x), 3 => Group(x), 4 => View(x), 5 => Grant(x), 6 => About(x), 7 => Key(x),
     8 => Source(x), 9 => History(x), 10 => Location(x), 11 => Federation(x), 12 => Extensions(x),
+    28 => Revocation(x),
 });
 
 /// What names an item.
@@ -64,6 +68,8 @@ pub enum ItemId {
     About(Subject),
     /// A key, by its prefix.
     Key(String),
+    /// A record of the revocation list. Only a member's share loses any.
+    Revocation(Rule),
     /// A source, by `project/name`.
     Source(String),
     /// The history setting of a feature group.
@@ -76,6 +82,7 @@ pub enum ItemId {
 stoa_protocol::wire_enum!(ItemId {
     1 => Project(x), 2 => Entity(x), 3 => Group(x), 4 => View(x), 5 => Grant(x), 6 => About(x), 7 => Key(x),
     8 => Source(x), 9 => History(x), 10 => Location(x), 12 => Extensions(x),
+    28 => Revocation(x),
 });
 
 /// One difference.
@@ -100,6 +107,7 @@ impl Catalog {
             .chain(gone(&before.abouts, &self.abouts, |subject| ItemId::About(subject.clone())))
             .chain(gone(&before.extensions, &self.extensions, |subject| ItemId::Extensions(subject.clone())))
             .chain(gone(&before.keys, &self.keys, |prefix| ItemId::Key(prefix.clone())))
+            .chain(gone(&before.revocations, &self.revocations, |rule| ItemId::Revocation(rule.clone())))
             .chain(gone(&before.projects, &self.projects, |name| ItemId::Project(name.clone())))
             .chain(gone(&before.entities, &self.entities, |name| ItemId::Entity(name.clone())));
         let there = there(&before.projects, &self.projects, Item::Project)
@@ -112,6 +120,7 @@ impl Catalog {
             .chain(
                 (before.federation != self.federation).then(|| Change::Put(Item::Federation(self.federation.clone()))),
             )
+            .chain(there(&before.revocations, &self.revocations, Item::Revocation))
             .chain(there(&before.abouts, &self.abouts, Item::About))
             .chain(there(&before.extensions, &self.extensions, Item::Extensions))
             .chain(there(&before.keys, &self.keys, Item::Key));
@@ -131,6 +140,8 @@ impl Catalog {
             Change::Put(Item::View(view)) => self.put_view(view),
             Change::Put(Item::Grant(grant)) => self.put_grant(grant),
             Change::Put(Item::About(about)) => self.put_about(about),
+            Change::Put(Item::Revocation(record)) => self.put_revocation(record),
+            Change::Remove(ItemId::Revocation(rule)) => _ = self.revocations.remove(&rule),
             Change::Put(Item::Source(source)) => self.put_source(source),
             Change::Remove(ItemId::Source(name)) => self.forget_source(&name),
             Change::Put(Item::History(history)) => self.put_history(history),

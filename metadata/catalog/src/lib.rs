@@ -12,7 +12,7 @@
 //! - `pools.rs`: on which nodes the rows of a project lie.
 //! - `sources.rs`: Kafka sources; `source_progress.rs`: their checkpoints.
 //! - `extensions.rs`: options that are stored beside their definitions.
-//! - `erasures.rs`: the hashes of erased keys.
+//! - `erasures.rs`: the hashes of erased keys; `revocations.rs`: the access that was taken away.
 //! - `histories.rs`: the feature groups that are archived; `records.rs`: their status, training sets and exports.
 //! - [`federation`]: other clusters, and which rows this one holds.
 //! - `search.rs`, `lineage.rs`: what people ask.
@@ -35,6 +35,7 @@ mod on_demand;
 mod pools;
 mod records;
 mod recovery;
+mod revocations;
 pub mod rights;
 mod search;
 #[cfg(test)]

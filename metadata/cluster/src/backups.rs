@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use stoa_protocol::about::{DefinitionId, Subject};
-use stoa_protocol::backup::{BackupCommand, RestoreCatalog};
+use stoa_protocol::backup::{BackupCommand, BackupDestinations, RestoreCatalog};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::extension::ExtensionMap;
 use stoa_protocol::tagged::Tag;
@@ -12,6 +12,11 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 use crate::{RootState, refuse};
 
 pub(crate) const BACKUPS: Tag<Backups> = Tag::new(3);
+pub(crate) const DESTINATIONS: Tag<BackupDestinations> = Tag::new(28);
+
+/// Limits on the destinations kept, which are part of every metadata update.
+const DESTINATIONS_MAX: usize = 8;
+const DESTINATION_BYTES_MAX: usize = 1_024;
 
 /// Restored feature groups get IDs at least this far above their old ones. A cluster that replaces a lost one may have
 /// its name, and must reject the old cluster's stream positions, including those of groups newer than the backup.
@@ -35,6 +40,23 @@ impl RootState {
         let mut backups: Backups = self.fields.value(BACKUPS).ok().flatten().unwrap_or_default();
         backups.restoring.retain(|(group, _)| self.catalog.group(*group).is_some());
         backups
+    }
+
+    /// Where the whole cluster has been backed up to.
+    pub fn backup_destinations(&self) -> BackupDestinations {
+        self.fields.value(DESTINATIONS).ok().flatten().unwrap_or_default()
+    }
+
+    pub(crate) fn add_backup_destination(&mut self, location: &str) -> Result<(), ErrorBody> {
+        if location.len() > DESTINATION_BYTES_MAX {
+            return refuse(ErrorCode::TooLarge, format!("a destination can have up to {DESTINATION_BYTES_MAX} bytes"));
+        }
+        let mut known = self.backup_destinations();
+        known.locations.retain(|other| other != location);
+        known.locations.insert(0, location.to_owned());
+        known.locations.truncate(DESTINATIONS_MAX);
+        self.fields.set(DESTINATIONS, Some(&known));
+        Ok(())
     }
 
     pub(crate) fn apply_backup(&mut self, command: &BackupCommand, extensions: &ExtensionMap) -> Result<(), ErrorBody> {

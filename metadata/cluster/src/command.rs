@@ -18,10 +18,12 @@ use stoa_protocol::message::{AbortMove, MoveReport, ReplaceNode, ReplaceReplica}
 use stoa_protocol::placement::LifecycleRequest;
 use stoa_protocol::repartition::RepartitionReport;
 use stoa_protocol::requirements::{version_of, version_of_id};
+use stoa_protocol::revocation::{Effect, Revocations};
 use stoa_protocol::source_status::SourceControl;
 use stoa_protocol::versions::{
     BACKUP_VERSION, CATALOG_VERSION, DROP_VERSION, EXTENSIONS_VERSION, FEDERATION_VERSION, FIRST_VERSION,
-    HISTORY_VERSION, MOVES_VERSION, PLACEMENT_VERSION, REPARTITION_VERSION, SOURCES_VERSION, WRITES_VERSION,
+    GENERATIONS_VERSION, HISTORY_VERSION, MOVES_VERSION, PLACEMENT_VERSION, REPARTITION_VERSION, SOURCES_VERSION,
+    WRITES_VERSION,
 };
 
 use super::extended::BaseCommand;
@@ -88,6 +90,10 @@ pub enum RootCommand {
     Record(Record),
     /// Adds to an erasure list.
     Erase(ErasureChange),
+    /// Merges records into the revocation list.
+    Revoke((Revocations, Effect)),
+    /// Records the destination of a backup.
+    AddBackupDestination(String),
     /// Records where the history of feature groups that are created next will start.
     MarkLogs(AppliedIndexes),
     /// Changes the federation.
@@ -109,6 +115,7 @@ stoa_protocol::wire_enum!(RootCommand {
     40 => MarkLogs(x),
     44 => Federate(x),
     45 => Extended(x),
+    54 => Revoke(x), 55 => AddBackupDestination(x),
 });
 
 impl RootCommand {
@@ -116,7 +123,13 @@ impl RootCommand {
     pub(crate) fn changes_definitions(&self) -> bool {
         matches!(
             self,
-            Self::Define(_) | Self::Change(_) | Self::Drop(_) | Self::Backup(_) | Self::Recover(_) | Self::Federate(_)
+            Self::Define(_)
+                | Self::Change(_)
+                | Self::Drop(_)
+                | Self::Backup(_)
+                | Self::Recover(_)
+                | Self::Federate(_)
+                | Self::Revoke(_)
         )
     }
 
@@ -182,6 +195,7 @@ impl RootCommand {
             Self::Backup(_) => BACKUP_VERSION,
             Self::Recover(_) => BACKUP_VERSION,
             Self::Erase(_) => HISTORY_VERSION,
+            Self::Revoke(_) | Self::AddBackupDestination(_) => GENERATIONS_VERSION,
             Self::Drop(_) => DROP_VERSION,
             Self::Register(_) => WRITES_VERSION,
             Self::Repartition(_) | Self::ReportRepartition(_) => REPARTITION_VERSION,

@@ -14,7 +14,7 @@ use stoa_protocol::map::{NodeInfo, PartitionInfo, PartitionSet, ReplicaInfo, SHA
 use stoa_protocol::message::{ApplyAnswer, MoveInfo};
 use stoa_protocol::repartition::Repartition;
 use stoa_protocol::tagged::TaggedFields;
-use stoa_protocol::versions::{CATALOG_VERSION, FIRST_VERSION, MOVES_VERSION, PLACEMENT_VERSION};
+use stoa_protocol::versions::{CATALOG_VERSION, FIRST_VERSION, GENERATIONS_VERSION, MOVES_VERSION, PLACEMENT_VERSION};
 use stoa_protocol::{
     ClusterId, ClusterMap, ErrorBody, ErrorCode, FeatureGroupId, MapVersion, NodeId, PartitionId, PartitionSetId,
     ROOT_PARTITION, ReplicaId,
@@ -48,6 +48,8 @@ const HAS_ERASURES: u16 = 1 << 8;
 const HAS_FEDERATION: u16 = 1 << 9;
 /// Set in the format number if the extensions of definitions follow the catalog and the federation.
 const HAS_EXTENSIONS: u16 = 1 << 10;
+/// Set in the format number if the revocation list directly follows the definitions and API keys.
+const HAS_REVOCATIONS: u16 = 1 << 12;
 /// Zones that a cluster has at the most: three hold voters, the others may hold learners later.
 pub const ZONES_MAX: usize = 16;
 /// Nodes that a refusal names.
@@ -110,7 +112,9 @@ impl RootState {
             .federation()
             .map(|_| self.catalog.clone().federation_pieces().chain([self.mirroring.to_bytes()]));
         let extensions = self.catalog.has_extensions().then(|| self.catalog.clone().extension_pieces());
-        let catalog = self.catalog.pieces(with_abouts).chain(sources.into_iter().flatten());
+        let revocations = self.catalog.has_revocations().then(|| self.catalog.clone().revocation_pieces());
+        let catalog = self.catalog.pieces(with_abouts).chain(revocations.into_iter().flatten());
+        let catalog = catalog.chain(sources.into_iter().flatten());
         let catalog = catalog.chain(histories.into_iter().flatten()).chain(federation.into_iter().flatten());
         let catalog = catalog.chain(extensions.into_iter().flatten());
         let erasures = (!self.erasures.is_empty()).then(|| self.erasures.pieces()).into_iter().flatten();
@@ -137,7 +141,9 @@ impl RootState {
         let format = self.format();
         let federation = self.catalog.federation().map_or(0, |_| HAS_FEDERATION);
         let extensions = if self.catalog.has_extensions() { HAS_EXTENSIONS } else { 0 };
-        (format | federation | extensions | if self.erasures.is_empty() { 0 } else { HAS_ERASURES }).put(out);
+        let revocations = if self.catalog.has_revocations() { HAS_REVOCATIONS } else { 0 };
+        (format | federation | revocations | extensions | if self.erasures.is_empty() { 0 } else { HAS_ERASURES })
+            .put(out);
         self.map.put(out);
         self.cluster_version.put(out);
         put_list(&self.versions, out);
@@ -176,12 +182,16 @@ impl Wire for RootState {
         let (format, has_extensions) = (format & !HAS_EXTENSIONS, format & HAS_EXTENSIONS != 0);
         let (format, has_federation) = (format & !HAS_FEDERATION, format & HAS_FEDERATION != 0);
         let (format, has_erasures) = (format & !HAS_ERASURES, format & HAS_ERASURES != 0);
+        let (format, has_revocations) = (format & !HAS_REVOCATIONS, format & HAS_REVOCATIONS != 0);
         if !(FORMAT_WITHOUT_MOVES..=FORMAT).contains(&format) {
             return Err(DecodeError::invalid("the cluster metadata format", format, format_args!("up to {FORMAT}")));
         }
         let (map, cluster_version, versions) = (Wire::get(input)?, Wire::get(input)?, get_list(input, "versions")?);
         let erasures = if has_erasures { Erasures::read(input)? } else { Erasures::default() };
         let mut catalog = Catalog::read(input, format > FORMAT_WITHOUT_ABOUTS)?;
+        if has_revocations {
+            catalog.read_revocations(input)?;
+        }
         let mut progress = SourceProgress::default();
         if format > FORMAT_WITHOUT_SOURCES {
             catalog.read_sources(input)?;
@@ -238,6 +248,7 @@ impl Wire for RootState {
         state.fields.value(OUTCOMES)?;
         state.fields.value(crate::recovery::RECOVERIES)?;
         state.fields.value(BACKUPS)?;
+        state.fields.value(crate::backups::DESTINATIONS)?;
         state.fields.value(crate::history_starts::LOG_MARKS)?;
         Ok(state)
     }
@@ -276,6 +287,12 @@ impl RootState {
         let before =
             (command.changes_definitions() || matches!(command, RootCommand::Keys(_))).then(|| self.catalog.clone());
         let response = self.dispatch(command, extensions)?;
+        if let Some(before) = &before
+            && self.cluster_version >= GENERATIONS_VERSION
+            && !matches!(command, RootCommand::Revoke(_))
+        {
+            self.catalog.record_revocations(before);
+        }
         before.map_or(Ok(()), |before| self.settle_federation(command, &before))?;
         if command.changes_definitions() {
             self.update_history_consumers()?;
@@ -304,6 +321,10 @@ impl RootState {
                 Ok(ErasureChanged { version, changed }.to_bytes())
             }
             RootCommand::Federate(command) => self.federate(command, extensions),
+            RootCommand::Revoke((page, effect)) => {
+                self.catalog.merge_revocations(&page.records, *effect).map(|()| Vec::new())
+            }
+            RootCommand::AddBackupDestination(location) => self.add_backup_destination(location).map(|()| Vec::new()),
             RootCommand::Record(record) => self.record(record),
             RootCommand::ControlSource(control) => self.control_source(control),
             RootCommand::MarkLogs(applied) => {

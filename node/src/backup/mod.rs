@@ -1,6 +1,8 @@
 //! Backup and restore requests. Rows are read by a [scan](crate::changes).
 
 mod catalog;
+mod destinations;
+mod revocations;
 mod rows;
 
 use std::collections::BTreeMap;

@@ -81,6 +81,18 @@ impl<'a> Filter<'a> {
     }
 }
 
+/// Whether a row that was written after its erasure still has values or aggregated events from before.
+pub(super) fn has_erased_values(group: &FeatureGroup, mut row: StoredRow<'_>, cutoff_us: i64) -> bool {
+    if let Ok(Some(layout)) = Layout::new(&group.features) {
+        let state = row.values.last().cloned();
+        clear_erased_state(&mut row, &layout, cutoff_us);
+        if row.values.pop() != state {
+            return true;
+        }
+    }
+    row.values.iter().any(|value| value.cell != Cell::Unset && value.event.is_some_and(|(us, _)| us <= cutoff_us))
+}
+
 /// Aggregates cannot give up single events, so all go. A state that began after the erasure stays.
 fn clear_erased_state(row: &mut StoredRow<'_>, layout: &Layout, cutoff_us: i64) {
     let Some(StoredValue { cell: Cell::Value(bytes), .. }) = row.values.last_mut() else { return };

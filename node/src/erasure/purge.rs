@@ -6,13 +6,17 @@ use std::time::Duration;
 
 use stoa_catalog::{ErasureList, Who};
 use stoa_env::{BootTime, Disk, Transport};
-use stoa_protocol::erasure::{ERASURE_SEQUENCE, KeyHash, KeyHasher, PURGE_KEYS_MAX, PurgeRequest, PurgeRows, Purged};
+use stoa_protocol::erasure::{
+    ALL_ERASURES, ERASURE_SEQUENCE, KeyHash, KeyHasher, PURGE_KEYS_MAX, PurgeRequest, PurgeRows, Purged,
+};
 use stoa_protocol::key::KeyBlock;
 use stoa_protocol::message::Kind;
-use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, RowBatchBuilder};
+use stoa_protocol::stored_rows::{RowLayout, StoredRow};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, RowBatchBuilder};
 use stoa_raft::PartitionMachine;
 use stoa_store::{Command, Fate};
 
+use super::filter::has_erased_values;
 use crate::changes::known_group;
 use crate::{Hosted, Node};
 
@@ -99,7 +103,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
             let examiner = examiner.clone();
             let read = move |machine: &PartitionMachine| {
                 let mut page = Vec::new();
-                let visit = |key: &[u8], event_us, is_row| page.extend(examiner.examine(key, event_us, is_row));
+                let schema = machine.partition().group(group).filter(|_| examiner.erased_us == ALL_ERASURES);
+                let visit = |key: &[u8], event_us, row: Option<(&[u8], &RowLayout)>| match schema {
+                    Some(schema) => page.extend(row.and_then(|row| examiner.examine_row(schema, key, event_us, row))),
+                    None => page.extend(examiner.examine(key, event_us, row.is_some())),
+                };
                 machine.partition().scan_keys(group, from, visit).map(|next| (page, next))
             };
             let scanned = hosted.replica.ask_machine(read).await?;
@@ -155,6 +163,22 @@ fn look_up<D: Disk>(
 }
 
 impl Examiner {
+    /// For erasures that arrived late. A delete at the time of the erasure leaves the newer values of a row.
+    fn examine_row(
+        &self,
+        group: &FeatureGroup,
+        key: &[u8],
+        event_us: i64,
+        (row, layout): (&[u8], &RowLayout),
+    ) -> Option<Found> {
+        let hash = self.hasher.hash(key);
+        let erasure = self.list.get(hash)?;
+        let (until_us, cutoff_us) = (erasure.until_us, erasure.cutoff_us(group.event_time.is_some()));
+        let is_erased = event_us <= cutoff_us
+            || StoredRow::decode(row, layout).ok().is_none_or(|row| has_erased_values(group, row, cutoff_us));
+        is_erased.then(|| Found { key: key.to_vec(), hash, until_us, event_us: event_us.min(cutoff_us), is_row: true })
+    }
+
     fn examine(&self, key: &[u8], event_us: i64, is_row: bool) -> Option<Found> {
         let hash = self.hasher.hash(key);
         let erasure = self.list.get(hash)?;

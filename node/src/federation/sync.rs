@@ -5,7 +5,7 @@ use std::time::Duration;
 use stoa_catalog::{Catalog, Who};
 use stoa_env::{Disk, Transport};
 use stoa_protocol::federation::{FederationCommand, MemberReport, SyncPage, SyncRequest};
-use stoa_protocol::versions::EXTENSIONS_VERSION;
+use stoa_protocol::versions::{EXTENSIONS_VERSION, GENERATIONS_VERSION};
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 use stoa_raft::root::RootCommand;
 
@@ -87,6 +87,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
                     Some(name) if omits_extensions => catalog.share(name).without_extensions(),
                     Some(name) => catalog.share(name),
                     None => catalog.clone(),
+                };
+                let share = |catalog| match client_version < Some(GENERATIONS_VERSION) {
+                    true => share(catalog).without_revocations(),
+                    false => share(catalog),
                 };
                 fill(&mut page, &share(&before), &share(&after.catalog), skip);
             }

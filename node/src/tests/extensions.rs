@@ -13,6 +13,7 @@ use stoa_protocol::federation::FederationCommand;
 use stoa_protocol::frame::FrameHeader;
 use stoa_protocol::message::{Caller, Kind, encode_request};
 use stoa_protocol::operations::{CLIENT_VERSION, Encoded};
+use stoa_protocol::revocation::{Effect, Revocations, Rule};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::versions::EXTENSIONS_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, MapVersion, Wire};
@@ -167,6 +168,10 @@ async fn every_added_operation_checks_the_callers_permissions() {
             AddedKind::ChangeExtended | AddedKind::PlanExtended => change.to_bytes(),
             AddedKind::BackupExtended => Extended::from(BackupCommand::Completed(0)).to_bytes(),
             AddedKind::FederateExtended => Extended::from(FederationCommand::Leave).to_bytes(),
+            AddedKind::ListRevocations => (Some("shop".to_owned()), None::<Rule>).to_bytes(),
+            AddedKind::MergeRevocations => (Revocations::default(), Effect::Apply).to_bytes(),
+            AddedKind::ListBackupDestinations => None::<stoa_protocol::erasure::ErasureScope>.to_bytes(),
+            AddedKind::AddBackupDestination => "/backups".to_owned().to_bytes(),
             _ => panic!("add a request for {kind:?}"),
         };
         let header = FrameHeader {

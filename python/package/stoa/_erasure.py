@@ -45,6 +45,8 @@ def forget(
         found["history"],
         {one["kind"]: one["items"] for one in found["remaining"]},
         found["problems"],
+        found["recorded_in"],
+        found["warnings"],
     )
     if done.problems:
         error = IncompleteErasure("the erasure is incomplete:\n  " + "\n  ".join(done.problems))

@@ -74,7 +74,7 @@ class WriteReport:
 
     def __repr__(self) -> str:
         others = {
-            "unchanged or older": self.rows_unchanged,
+            "unchanged, older or erased": self.rows_unchanged,
             "superseded by a delete": self.rows_deleted,
             "expired": self.rows_expired,
             "rejected": self.rows_bad,
@@ -104,3 +104,7 @@ class Receipt:
     remaining: dict[str, list[dict[str, Any]]]
     """What may still hold the keys or values, by kind."""
     problems: list[str]
+    recorded_in: list[str] = field(default_factory=list)
+    """The backup and history destinations where a restore will find the erasure, even if the cluster is lost."""
+    warnings: list[str] = field(default_factory=list)
+    """Why it could not be recorded at other backup destinations of the cluster."""

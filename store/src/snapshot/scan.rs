@@ -67,7 +67,7 @@ impl Partition {
         Ok(Some(Scanned { rows: StoredRows::new(layout, out.into()).expect("each row has its length"), bookmark }))
     }
 
-    /// Visits a page of keys from an index hash on, each with its newest event time and whether it is a row and not a
+    /// Visits a page of keys from an index hash on, each with its newest event time and its row, unless that is a
     /// tombstone. Returns the hash to continue from, which unlike a bookmark reveals no key.
     ///
     /// # Errors
@@ -76,7 +76,7 @@ impl Partition {
         &self,
         group: FeatureGroupId,
         first_hash: u64,
-        mut visit: impl FnMut(&[u8], i64, bool),
+        mut visit: impl FnMut(&[u8], i64, Option<(&[u8], &RowLayout)>),
     ) -> Result<Option<u64>, RestoreError> {
         let Some(writer) = self.groups.get(&group) else { return Ok(None) };
         // It must reach past the page, or the end of the page would look like that of the partition.
@@ -85,6 +85,7 @@ impl Partition {
         rows.skip_to(first_hash)?;
 
         let mut encoder = ChunkWriter::new(group, Layout::Ranges, 0);
+        let layout = RowLayout::new(&writer.group.definition, writer.whole.known);
         let (mut examined, mut bytes, mut last, mut next) = (0, 0, None, None);
         while next.is_none() && rows.step(u64::MAX, &mut encoder)?.is_some() {
             encoder.take_row(|key, row| {
@@ -95,7 +96,7 @@ impl Partition {
                 }
                 (examined, bytes, last) = (examined + 1, bytes + row.len(), hash);
                 let header = RowHeader::parse(row).expect("it was encoded above");
-                visit(key, header.event.0, header.deleted_us.is_none());
+                visit(key, header.event.0, header.deleted_us.is_none().then_some((row, &layout)));
             });
         }
         Ok(next)

@@ -23,9 +23,10 @@ use tokio::sync::Mutex;
 
 use self::claim::Claim;
 use self::group::Copier;
-use crate::erasures::{ERASURES, SavedErasures, covers};
+use crate::erasures::{ERASURES, HISTORY_DESTINATIONS, HistoryDestinations, SavedErasures, covers};
 use crate::manifest::{
-    DataFile, EXTENSIONS, GroupData, Manifest, SavedCatalog, TRAINING, UsedFile, catalog_name, group_hash, number_of,
+    DataFile, EXTENSIONS, GroupData, Manifest, REVOCATIONS, SavedCatalog, TRAINING, UsedFile, catalog_name, group_hash,
+    number_of,
 };
 use crate::repository::Contents;
 use crate::sources::{DEADLINE, statuses};
@@ -97,6 +98,11 @@ pub async fn back_up<T: Transport>(
         never = claim.keep_alive() => match never {},
     };
     claim.publish(&manifest).await?;
+    if options.project.is_none()
+        && let Err(error) = client.add_backup_destination(repository.location()).await
+    {
+        repository.progress.warn(&format!("`stoa forget` will need --backups to find this destination: {error}"));
+    }
     if options.project.is_none()
         && let Err(error) = client.backup_command(&BackupCommand::Completed(manifest.started_us)).await
     {
@@ -206,12 +212,14 @@ impl<T: Transport> Run<'_, T> {
         let (started_us, started) = (catalog.now_us, RealClock.boot());
         // Checkpoints come first, so that the scans hold every record before them.
         let before = statuses(self.client, &catalog).await?;
+        // A restore takes the entries to reflect these records, so the catalog is exported again after them.
+        let revocations = self.client.revocations(self.options.project.as_deref()).await?;
         let mut copied = BTreeMap::new();
         // The catalog is saved last, so that its schemas are at least as new as every row.
         for round in 0.. {
             check_restored(&catalog)?;
             let missing: Vec<_> = groups_of(&catalog).filter(|(id, _)| !copied.contains_key(id)).collect();
-            if missing.is_empty() {
+            if missing.is_empty() && round > 0 {
                 break;
             }
             if round == ROUNDS_MAX {
@@ -237,6 +245,12 @@ impl<T: Transport> Run<'_, T> {
         let is_wanted = |list: &_| self.options.project.is_none() || covers(list, &saved.entries, &saved.entries);
         let erasures = SavedErasures { lists: self.client.export_erasures(is_wanted).await? };
         saved.fields.set(ERASURES, Some(&erasures).filter(|erasures| !erasures.lists.is_empty()));
+        let has_keys = saved.entries.iter().any(|entry| !entry.keys.is_empty());
+        saved.fields.set(REVOCATIONS, revocations.as_ref().filter(|list| has_keys || !list.records.is_empty()));
+        let has_history = saved.entries.iter().any(|entry| matches!(entry.definition.id(), DefinitionId::History(_)));
+        let mut histories = if has_history { self.client.histories(DEADLINE).await? } else { Vec::new() };
+        histories.retain(|of| self.options.project.as_ref().is_none_or(|project| *project == of.group.project));
+        saved.fields.set(HISTORY_DESTINATIONS, HistoryDestinations::of(&histories).as_ref());
         let catalog_bytes = repository.write_as(saved.format(), &catalog_name(number), saved).await?;
         Ok(Manifest {
             number,

@@ -1,5 +1,7 @@
 //! Restores a backup: plans, verifies every file it needs, and only then writes definitions and rows.
 
+mod access;
+mod erasures;
 mod plan;
 mod sources;
 mod training;
@@ -19,11 +21,13 @@ use stoa_protocol::placement::NodeState;
 use stoa_protocol::versions::BACKUP_VERSION;
 use stoa_protocol::{FeatureGroupId, Wire};
 
+use self::access::AccessPlan;
+pub use self::access::AccessReport;
+use self::erasures::ErasurePlan;
 pub use self::plan::Action;
 use self::plan::{Plan, Target};
 pub use self::sources::{Replay, SourceOutcome};
 use self::sources::{Sources, has_version, placeholder};
-use crate::erasures::covers;
 use crate::error::first_few;
 use crate::manifest::GroupData;
 use crate::sources::{DEADLINE, statuses};
@@ -67,6 +71,10 @@ pub struct RestoreOptions {
     pub on_existing: OnExisting,
     /// Put new projects into the shared pool.
     pub ignore_pools: bool,
+    /// Make API keys, roles, grants and personal marks equal to the backup's, even where they were revoked since.
+    pub restore_access: bool,
+    /// More history destinations whose recorded erasures apply.
+    pub history: Vec<String>,
     /// Plan and verify, but write nothing.
     pub dry_run: bool,
 }
@@ -78,6 +86,10 @@ pub struct RestoreReport {
     pub actions: Vec<(DefinitionId, Action)>,
     /// The sources of the restored feature groups.
     pub sources: Vec<SourceOutcome>,
+    /// The changes to access.
+    pub access: AccessReport,
+    /// Why erasures or revocations may be missing.
+    pub warnings: Vec<String>,
     /// The rows read from the backup.
     pub rows: u64,
     /// The tombstones read from the backup.
@@ -100,10 +112,13 @@ pub async fn restore<T: Transport>(
         (Selection::All, Some(name)) => RestoreOptions { selection: Selection::Project(name), ..options.clone() },
         _ => options.clone(),
     };
-    let saved = repository.catalog(manifest).await?;
+    let (mut saved, newest) = (repository.catalog(manifest).await?, repository.newest_after(manifest).await?);
     let Extended { base: catalog, extensions, .. } = client.export_catalog_extended(None).await?;
     let target = Target { catalog, extensions, pools: pools(client).await? };
-    let plan = plan::plan(manifest, &saved.entries, &saved.extensions(), &target, options)?;
+    let catalogs = (&mut saved, newest.as_ref().map(|(_, catalog)| catalog));
+    let mut access = AccessPlan::prepare(client, catalogs, &target.catalog.entries, options).await?;
+    let mut plan = plan::plan(manifest, &saved.entries, &saved.extensions(), &target, options)?;
+    let access_report = access.narrow(&mut plan.steps)?;
     let entries = |wanted: &[Action]| -> Vec<CatalogEntry> {
         plan.steps.iter().filter(|(_, action)| wanted.contains(action)).map(|(entry, _)| entry.clone()).collect()
     };
@@ -129,23 +144,13 @@ pub async fn restore<T: Transport>(
     let training = training::select(&saved, &plan.steps, &target.catalog, &options.selection);
     training::check_version(client, &plan.steps, &training).await?;
     check_version(client, &plan).await?;
-    let mut erasures = repository.erasures(manifest, &saved).await?;
-    erasures.retain(|of| matches!(options.selection, Selection::All) || covers(&of.list, &filled, &saved.entries));
-    if !erasures.is_empty() {
-        let (known, existing) = (client.erasure_scopes().await?, &target.catalog.entries);
-        let others =
-            existing.iter().filter(|entry| !filled.iter().any(|of| of.definition.id() == entry.definition.id()));
-        for entry in others {
-            let mut new = erasures.iter().filter(|of| !known.contains(&of.list.scope));
-            if new.any(|of| covers(&of.list, std::slice::from_ref(entry), existing)) {
-                let name = entry.definition.id();
-                repository.progress.warn(&format!("the backup's erased keys will also be blocked in the {name}"));
-            }
-        }
-    }
+    let mut erasures = ErasurePlan::read(client, repository, (manifest, &saved, &newest), options).await?;
+    erasures.narrow(client, repository, [&filled, &saved.entries, &target.catalog.entries], &options.selection).await?;
     let report = RestoreReport {
         actions: plan.steps.iter().map(|(entry, action)| (entry.definition.id(), action.clone())).collect(),
         sources: sources.outcomes(),
+        access: access_report,
+        warnings: erasures.warnings.clone(),
         rows: groups.iter().map(|group| group.data.rows).sum(),
         tombstones: groups.iter().map(|group| group.data.tombstones).sum(),
     };
@@ -154,9 +159,8 @@ pub async fn restore<T: Transport>(
     }
 
     // First, so that no erased row is restored, and a cluster that is too old for them stays unchanged.
-    for list in &erasures {
-        client.change_erasures(list).await?;
-    }
+    erasures.apply(client).await?;
+    access.begin(client).await?;
     let write = async {
         sources.pause_existing(client).await?;
         for request in catalog_requests(manifest, &plan) {
@@ -170,6 +174,7 @@ pub async fn restore<T: Transport>(
         }
         client.restore_training_records(&training, DEADLINE).await?;
         sources.release(client).await?;
+        access.finish(client).await?;
         // All at once, so that an interrupted restore has no finished feature group that would count as a conflict.
         client.backup_command(&BackupCommand::FinishRestore(FinishRestore { groups: finished })).await?;
         Ok(())

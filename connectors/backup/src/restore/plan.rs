@@ -187,7 +187,7 @@ fn subject(id: DefinitionId) -> Option<Subject> {
 }
 
 impl Selection {
-    fn includes(&self, id: &DefinitionId) -> bool {
+    pub(super) fn includes(&self, id: &DefinitionId) -> bool {
         match (self, &id.clone().document()) {
             (Self::All, _) => true,
             (Self::Project(name), DefinitionId::Of(subject)) => subject.project() == Some(name),

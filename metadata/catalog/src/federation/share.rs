@@ -48,6 +48,7 @@ impl Catalog {
             }
         }
         share.extensions = self.extensions.clone().into_iter().filter(|(subject, _)| share.has(subject)).collect();
+        self.share_revocations(member, &mut share);
         share.federation = Some(Arc::new(Federation {
             id: federation.id,
             name: member.to_owned(),
@@ -132,7 +133,7 @@ impl Catalog {
         Definitions { all }
     }
 
-    fn has(&self, subject: &Subject) -> bool {
+    pub(crate) fn has(&self, subject: &Subject) -> bool {
         match subject {
             Subject::Project(name) => self.project(name).is_some(),
             Subject::Entity(name) => self.entity(name).is_some(),

@@ -9,6 +9,7 @@ use stoa_protocol::backup::{BackupCommand, CatalogEntry, ExportRequest, RestoreC
 use stoa_protocol::change::{ChangeRequest, DefinitionsRequest, Seen};
 use stoa_protocol::drops::{DropRequest, GrantDrop};
 use stoa_protocol::extension::Extended;
+use stoa_protocol::revocation::{Effect, Revocations, Rule};
 use stoa_protocol::facts::FactsRequest;
 use stoa_protocol::fate::FatesRequest;
 use stoa_protocol::key::{KeyBlock, KeyType, encode_key};
@@ -130,6 +131,10 @@ fn added(kind: AddedKind, body: &[u8]) {
         }
         AddedKind::BackupExtended => drop(canonical::<Extended<BackupCommand>>(body)),
         AddedKind::FederateExtended => drop(canonical::<Extended<stoa_protocol::federation::FederationCommand>>(body)),
+        AddedKind::ListRevocations => drop(canonical::<(Option<String>, Option<Rule>)>(body)),
+        AddedKind::MergeRevocations => drop(canonical::<(Revocations, Effect)>(body)),
+        AddedKind::ListBackupDestinations => drop(canonical::<Option<stoa_protocol::erasure::ErasureScope>>(body)),
+        AddedKind::AddBackupDestination => drop(canonical::<String>(body)),
         _ => panic!("{kind:?} is not fuzzed"),
     }
 }

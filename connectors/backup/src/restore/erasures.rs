@@ -1,0 +1,137 @@
+//! Gathers the erasures that apply to a restore, including those made after the backup.
+
+use stoa_client::Client;
+use stoa_env::Transport;
+use stoa_protocol::about::Subject;
+use stoa_protocol::backup::CatalogEntry;
+use stoa_protocol::erasure::ErasureChange;
+use stoa_protocol::text::timestamp;
+use stoa_storage::Storage;
+
+use super::{RestoreOptions, Selection};
+use crate::erasures::{ERASURES, HISTORY_DESTINATIONS, covers, merge};
+use crate::manifest::SavedCatalog;
+use crate::{Error, Manifest, Repository};
+
+/// The newest readable backup, if that is not the chosen one.
+pub(super) type Newest = Option<(Manifest, SavedCatalog)>;
+
+pub(super) struct ErasurePlan {
+    lists: Vec<ErasureChange>,
+    /// The existing feature groups that the restore fills.
+    existing: Vec<String>,
+    /// Whether the cluster is the one that was backed up, and has not been rebuilt since.
+    is_original: bool,
+    /// Why erasures or revocations may be missing.
+    pub warnings: Vec<String>,
+}
+
+impl Repository {
+    pub(super) async fn newest_after(&self, manifest: &Manifest) -> Result<Newest, Error> {
+        for number in self.contents().await?.complete.into_iter().rev().take_while(|of| *of > manifest.number) {
+            let read = async {
+                let manifest = self.manifest(number).await?;
+                self.catalog(&manifest).await.map(|catalog| (manifest, catalog))
+            };
+            match read.await {
+                Err(error @ (Error::Damaged { .. } | Error::Unreadable { .. })) => {
+                    self.progress.warn(&format!("{error}; its erasures and revocations are not applied"));
+                }
+                read => return read.map(Some),
+            }
+        }
+        Ok(None)
+    }
+}
+
+impl ErasurePlan {
+    /// Reads the lists of both backups, and those recorded at the backup and history destinations.
+    pub async fn read<T: Transport>(
+        client: &Client<T>,
+        repository: &Repository,
+        (manifest, saved, newest): (&Manifest, &SavedCatalog, &Newest),
+        options: &RestoreOptions,
+    ) -> Result<Self, Error> {
+        let last_backup_us = client.backup_destinations(None).await?.1;
+        let is_original = client.map().cluster == manifest.cluster && last_backup_us >= Some(manifest.started_us);
+        let recorded = repository.recorded_erasures(None).await?;
+        let (mut lists, mut damage, mut warnings) = (recorded.lists, recorded.damage, Vec::new());
+        let mut histories = std::collections::BTreeMap::new();
+        for catalog in newest.iter().map(|(_, catalog)| catalog).chain([saved]) {
+            lists.extend(catalog.fields.value(ERASURES).ok().flatten().unwrap_or_default().lists);
+            let known = catalog.fields.value(HISTORY_DESTINATIONS).ok().flatten().unwrap_or_default();
+            // Unrelated clusters can share a history destination.
+            histories.extend(known.locations.into_iter().map(|location| (location, Some(manifest.cluster))));
+        }
+        histories.extend(options.history.iter().map(|location| (location.clone(), None)));
+        for (location, cluster) in histories {
+            let read = async {
+                let history = Repository::new(Storage::open(&location)?, None, repository.progress.clone());
+                history.recorded_erasures(cluster).await
+            };
+            match read.await {
+                Ok(found) if cluster.is_none() && found.lists.is_empty() && found.damage.is_empty() => {
+                    warnings.push(format!("no erasures are recorded in {location}"));
+                }
+                Ok(found) => {
+                    lists.extend(found.lists);
+                    damage.extend(found.damage);
+                }
+                Err(error) if cluster.is_some() => damage.push(error),
+                Err(error) => return Err(error),
+            }
+        }
+        warnings.extend(damage.iter().map(|error| format!("{error}; the erasures recorded there are not applied")));
+        if !is_original {
+            let last = newest.as_ref().map_or(manifest, |(newest, _)| newest);
+            warnings.push(format!(
+                "erasures and revocations after {} (backup {}) may be unknown to this cluster. Revoke that access \
+                 again, and repeat the erasures whose receipts do not list this backup destination or its history \
+                 destination under recorded_in",
+                timestamp(last.started_us),
+                last.number
+            ));
+        }
+        warnings.iter().for_each(|warning| repository.progress.warn(warning));
+        Ok(Self { lists: merge(lists), existing: Vec::new(), is_original, warnings })
+    }
+
+    /// Keeps the lists that cover what is restored, and warns of other feature groups that they will cover.
+    pub async fn narrow<T: Transport>(
+        &mut self,
+        client: &Client<T>,
+        repository: &Repository,
+        [filled, saved, live]: [&[CatalogEntry]; 3],
+        selection: &Selection,
+    ) -> Result<(), Error> {
+        self.lists.retain(|of| matches!(selection, Selection::All) || covers(&of.list, filled, saved));
+        if self.lists.is_empty() {
+            return Ok(());
+        }
+        let known = client.erasure_scopes().await?;
+        for entry in live {
+            let Some(Subject::Group(name)) = entry.definition.subject() else { continue };
+            let mut new = self.lists.iter().filter(|of| !known.contains(&of.list.scope));
+            if filled.iter().any(|of| of.definition.id() == entry.definition.id()) {
+                self.existing.push(name.to_string());
+            } else if new.any(|of| covers(&of.list, std::slice::from_ref(entry), live)) {
+                repository.progress.warn(&format!("the backup's erased keys will also be blocked in the group {name}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Merges the lists into the cluster's, and deletes the erased rows that a merge or rollback would keep.
+    pub async fn apply<T: Transport>(&self, client: &Client<T>) -> Result<(), Error> {
+        for change in &self.lists {
+            if client.change_erasures(change).await? == 0 && self.is_original {
+                continue;
+            }
+            for group in &self.existing {
+                let purged = client.purge_erased(&change.list, group).await;
+                purged.map_err(|source| Error::Group { group: group.clone(), source })?;
+            }
+        }
+        Ok(())
+    }
+}
