@@ -18,7 +18,7 @@ pub(crate) const ERASURES: Tag<SavedErasures> = Tag::new(2);
 pub(crate) const HISTORY_DESTINATIONS: Tag<HistoryDestinations> = Tag::new(29);
 
 /// The directory of recorded lists. Delta Lake ignores names that start with an underscore.
-const RECORDED: &str = "_erasures";
+pub const ERASURES_DIRECTORY: &str = "_erasures";
 /// Attempts to read it while other commands replace its files.
 const READS_MAX: usize = 8;
 
@@ -86,7 +86,7 @@ impl Repository {
     /// The storage fails.
     pub async fn record_erasures(&self, cluster: ClusterId, lists: &[ErasureChange]) -> Result<(), Error> {
         let known = self.recorded_erasures(Some(cluster)).await?;
-        let name = format!("{RECORDED}/{cluster}/{:016x}", OsEntropy.next_u64());
+        let name = format!("{ERASURES_DIRECTORY}/{cluster}/{:016x}", OsEntropy.next_u64());
         self.write(&name, SavedErasures { lists: merge([&known.lists[..], lists].concat()) }).await?;
         self.check(&name).await?;
         for file in &known.files {
@@ -98,7 +98,7 @@ impl Repository {
 
     /// The recorded lists of one cluster, or of all.
     pub(crate) async fn recorded_erasures(&self, cluster: Option<ClusterId>) -> Result<Recorded, Error> {
-        let dir = cluster.map_or(RECORDED.to_owned(), |cluster| format!("{RECORDED}/{cluster}"));
+        let dir = cluster.map_or(ERASURES_DIRECTORY.to_owned(), |cluster| format!("{ERASURES_DIRECTORY}/{cluster}"));
         for _ in 0..READS_MAX {
             let (objects, mut recorded) = (self.storage.list(&dir).await?, Recorded::default());
             for object in &objects {

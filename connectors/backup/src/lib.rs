@@ -18,7 +18,7 @@ mod verify;
 
 pub use backup::{BackupOptions, back_up};
 pub use envelope::Key;
-pub use erasures::history_destinations;
+pub use erasures::{ERASURES_DIRECTORY, history_destinations};
 pub use error::Error;
 pub use manifest::{Manifest, Totals};
 pub use progress::{Phase, Progress, Silent};

@@ -1,11 +1,14 @@
 //! Records the erasure lists at backup and history destinations, where a restore finds them if the cluster is lost.
 
 use std::collections::BTreeSet;
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use stoa_backup::{Repository, Silent};
+use stoa_backup::{ERASURES_DIRECTORY, Repository, Silent};
 use stoa_client::Client;
 use stoa_env::Transport;
 use stoa_protocol::erasure::ErasureScope;
@@ -57,7 +60,9 @@ impl Recorded {
         for place in histories {
             let record = async {
                 let history = Repository::new(Storage::open(place)?, None, Arc::new(Silent));
-                anyhow::Ok(history.record_erasures(cluster, &lists).await?)
+                history.record_erasures(cluster, &lists).await?;
+                inherit_permissions(&Path::new(&history.location()).join(ERASURES_DIRECTORY));
+                anyhow::Ok(())
             };
             match record.await {
                 Ok(()) => _ = self.destinations.insert(place.clone()),
@@ -93,5 +98,17 @@ impl Recorded {
             }
         }
         Ok(())
+    }
+}
+
+/// [`Storage`] creates private files, but several users can share a history directory. Each adjusts its own files.
+fn inherit_permissions(path: &Path) {
+    let (Some(Ok(parent)), Ok(own)) = (path.parent().map(Path::metadata), path.symlink_metadata()) else { return };
+    let mode = parent.permissions().mode();
+    if own.is_file() {
+        _ = std::fs::set_permissions(path, Permissions::from_mode(mode & 0o644));
+    } else if own.is_dir() {
+        _ = std::fs::set_permissions(path, Permissions::from_mode(mode));
+        path.read_dir().into_iter().flatten().flatten().for_each(|entry| inherit_permissions(&entry.path()));
     }
 }

@@ -144,7 +144,12 @@ def test_erasures_recorded_beside_history_apply_to_a_copy_of_the_backups(testbed
     assert cluster.archive().code == 0
     cluster.must("backup", backups)
     offsite = shutil.copytree(backups, testbed.dir / "offsite")
+    Path(testbed.history).chmod(0o770)
     assert cluster.forget(1).code == 0
+    assert [path.stat().st_mode & 0o777 for path in sorted(Path(testbed.history, "_erasures").rglob("*"))] == [
+        0o770,
+        0o640,
+    ]
     moved = shutil.copytree(testbed.history, testbed.dir / "moved")
     for options in [], ["--history", moved]:
         cluster.lose()
