@@ -315,7 +315,8 @@ def test_python_erases_without_the_cli_and_gets_the_receipt_of_the_command(clust
         assert child.exitcode == 0
     saved = json.loads((here / "receipt.json").read_text())
     for receipt in (printed, saved):
-        assert " ".join(receipt) == "cluster entity erased_at key_hashes groups history remaining problems"
+        fields = "cluster entity erased_at key_hashes groups history recorded_in warnings remaining problems"
+        assert " ".join(receipt) == fields
         assert receipt["groups"] == [{"group": group.name, "rows": 1}]
         assert [one["group"] for one in receipt["history"]] == [group.name]
     archived = all_rows(Table(Storage(history / "p/calls_v1")))["caller"].to_pylist()
