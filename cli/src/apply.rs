@@ -30,16 +30,17 @@ impl ApplyCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
         let definitions = self.files.load()?;
         let client = self.connect.client().await?;
-        let Applied { defined, unchanged, deleted, version, warnings, .. } =
+        let Applied { defined, unchanged, deleted, losses, version, warnings, .. } =
             stoa_definitions::apply(&client, definitions, self.files.deletes()).await?;
         warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
+        losses.iter().for_each(|(name, loss)| note(&format!("{name}: {loss}")));
         // Also without changes, so that repeating the command checks again.
         let (unconfirmed, clusters) = (confirm(&client).await, confirm_clusters(&client).await);
         if self.json {
             let version = version.0;
             let json = serde_json::json!({
                 "defined": defined, "unchanged": unchanged, "deleted": deleted, "version": version,
-                "unconfirmed_nodes": unconfirmed, "unconfirmed_clusters": clusters,
+                "unconfirmed_nodes": unconfirmed, "unconfirmed_clusters": clusters, "losses": losses,
             });
             say(&json.to_string())?;
             return Ok(0);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::Args;
 use stoa_client::{Group, Rows, WriteRow, WriterOptions};
-use stoa_env::{Clock, Entropy, OsEntropy, QuicTransport, RealClock};
+use stoa_env::{Entropy, OsEntropy, QuicTransport};
 use stoa_protocol::fate::KeyFate;
 use stoa_protocol::text::timestamp;
 use stoa_protocol::{KeyType, KeyValue};
@@ -59,10 +59,10 @@ struct Row {
 impl DeleteCommand {
     /// Runs the command; exit status 1 if a row stays.
     pub async fn run(self) -> anyhow::Result<u8> {
-        let event_time = match &self.at {
-            None => RealClock.wall().0,
+        let at_us = match &self.at {
+            None => None,
             Some(text) => match parse_key(KeyType::Timestamp, text).context("--at")? {
-                KeyValue::Timestamp(us) => us,
+                KeyValue::Timestamp(us) => Some(us),
                 other => unreachable!("a Timestamp was parsed as {other:?}"),
             },
         };
@@ -75,6 +75,10 @@ impl DeleteCommand {
         );
         let columns = &group.definition().entity.keys;
         let rows = parse_keys(&format!("group {}", self.group), columns, &self.keys)?;
+        let event_time = match at_us {
+            Some(us) => us,
+            None => group.delete_time_us().await,
+        };
         let rows = delete(&group, in_order(&group, &rows), event_time).await?;
         match self.json {
             true => say(&json(&group, &rows, event_time).to_string())?,

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use stoa_client::drops::Droppable;
+use stoa_definitions::Loss;
 
 use super::confirm::{confirm, confirm_clusters};
-use super::{Connect, say};
+use super::{Connect, note, say};
 
 /// How long the catalog may take to answer.
 const DROP_DEADLINE: Duration = Duration::from_secs(10);
@@ -41,6 +42,9 @@ enum What {
     Group {
         /// Feature group, as PROJECT/NAME@VERSION.
         name: String,
+        /// Show how many rows would be deleted, and drop nothing.
+        #[arg(long)]
+        dry_run: bool,
         #[command(flatten)]
         connect: Connect,
     },
@@ -48,6 +52,9 @@ enum What {
     Source {
         /// Source, as PROJECT/NAME.
         name: String,
+        /// Show how many checkpoints would be deleted, and drop nothing.
+        #[arg(long)]
+        dry_run: bool,
         #[command(flatten)]
         connect: Connect,
     },
@@ -73,10 +80,11 @@ enum What {
 impl DropCommand {
     /// Runs the command.
     pub async fn run(self) -> anyhow::Result<u8> {
+        let dry_run = matches!(self.what, What::Group { dry_run: true, .. } | What::Source { dry_run: true, .. });
         let (connect, what, told) = match self.what {
             What::View { name, connect } => (connect, Droppable::View(name.clone()), format!("view {name}")),
-            What::Group { name, connect } => (connect, Droppable::Group(name.clone()), format!("group {name}")),
-            What::Source { name, connect } => (connect, Droppable::Source(name.clone()), format!("source {name}")),
+            What::Group { name, connect, .. } => (connect, Droppable::Group(name.clone()), format!("group {name}")),
+            What::Source { name, connect, .. } => (connect, Droppable::Source(name.clone()), format!("source {name}")),
             What::TrainingSet { name, connect } => {
                 crate::locate::client_for(&connect, &name).await?.drop_training_set(&name, DROP_DEADLINE).await?;
                 return say(&format!("training set {name}: dropped")).map(|()| 0);
@@ -87,7 +95,13 @@ impl DropCommand {
             }
         };
         let client = connect.client().await?;
+        let loss = Loss::of_drop(&client, &what).await;
+        if let Some(loss) = loss.as_ref().filter(|_| dry_run) {
+            say(&format!("{told}: the drop {loss}; dry run, nothing was dropped"))?;
+            return Ok(loss.count().is_none().into());
+        }
         let answer = client.drop(&what, DROP_DEADLINE).await?;
+        loss.iter().for_each(|loss| note(&format!("{told}: the drop {loss}")));
         confirm(&client).await;
         confirm_clusters(&client).await;
         match answer.dropped {

@@ -7,7 +7,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Read and write rows", &["get", "load", "dump", "delete", "ingest", "source"]),
     ("Build training sets", &["archive", "history", "training-set", "compare"]),
     ("Manage access and personal data", &["key", "certificate", "audit", "forget"]),
-    ("Operate a cluster", &["status", "node", "capacity", "placement", "partition", "replica", "federation"]),
+    ("Operate a cluster", &["status", "node", "capacity", "placement", "partition", "replica", "clock", "federation"]),
     ("Back up and recover", &["backup", "restore", "recover"]),
     ("Other", &["completions", "help"]),
 ];

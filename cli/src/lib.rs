@@ -5,6 +5,7 @@ mod audit;
 mod backup;
 mod capacity;
 mod certificate;
+mod clock;
 mod completions;
 mod confirm;
 mod delete;
@@ -168,6 +169,9 @@ enum Command {
     /// List, split and merge partitions.
     #[command(subcommand)]
     Partition(partition::PartitionCommand),
+    /// Accept the nodes' clocks after they have jumped.
+    #[command(subcommand)]
+    Clock(clock::ClockCommand),
     /// Join clusters under one catalog, show their state, and move projects between them.
     #[command(subcommand)]
     Federation(federation::FederationCommand),
@@ -218,6 +222,7 @@ impl Cli {
             Command::Capacity(options) => finish(Box::pin(capacity::run(options))).map_err(options::hint_upgrade),
             Command::Recover(command) => finish(Box::pin(command.run())).map_err(options::hint_upgrade),
             Command::Replica(command) => finish(Box::pin(command.run())),
+            Command::Clock(command) => finish(Box::pin(command.run())),
             Command::Partition(command) => finish(Box::pin(command.run())),
             Command::Federation(command) => finish(Box::pin(command.run())),
             Command::Completions(command) => command.run(),

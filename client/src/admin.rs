@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use stoa_env::{Peer, Transport};
 use stoa_protocol::access::{AuditAnswer, AuditRequest, OpenAnswer};
+use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::limits::DEADLINE_US_MAX;
 use stoa_protocol::listing::{CatalogItem, ListAnswer, ListRequest};
@@ -217,7 +218,7 @@ impl<T: Transport> Client<T> {
         &self,
         what: &'static str,
         to: Peer,
-        kind: Kind,
+        kind: impl Into<AnyKind>,
         request: &R,
         deadline: Duration,
     ) -> Result<A, AdminError> {

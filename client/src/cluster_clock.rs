@@ -7,10 +7,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use stoa_env::{BootTime, Transport};
-use stoa_protocol::{MapVersion, PartitionId};
+use stoa_protocol::added_operations::{AddedKind, AnyKind};
+use stoa_protocol::{MapVersion, NodeId, PartitionId};
 use tokio::sync::Mutex;
 
-use crate::client::Client;
+use crate::client::{Client, OPEN_DEADLINE};
+use crate::error::AdminError;
+use crate::writer::Group;
 
 /// Clocks drift by well under a millisecond in this time.
 const SYNC_EVERY: Duration = Duration::from_secs(10);
@@ -33,7 +36,7 @@ pub(crate) struct ClusterClock {
 }
 
 impl<T: Transport> Client<T> {
-    /// The latest time on the nodes' clocks, in microseconds since 1970. Use it as the event time of rows that have
+    /// Cluster time, in microseconds since 1970. Use it as the event time of rows that have
     /// none, so that the later of two writes wins even if they come from machines with different clocks.
     ///
     /// The nodes are normally asked every ten seconds, and the error is below one round trip. Until a node has
@@ -59,6 +62,16 @@ impl<T: Transport> Client<T> {
         let (Ok(last) | Err(last)) =
             clock.last_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(after(last)));
         after(last)
+    }
+
+    /// Makes a node take cluster time from the nodes' clocks after they have jumped, and returns the new time. Call it
+    /// for every node.
+    ///
+    /// # Errors
+    /// Rejected unless the caller is an operator, and most clocks agree and are within a minute of `expected_us`.
+    pub async fn accept_clocks(&self, node: NodeId, expected_us: Option<i64>) -> Result<i64, AdminError> {
+        let kind = AnyKind::Added(AddedKind::AcceptClocks);
+        self.ask("clock change", self.peer(node)?, kind, &expected_us, OPEN_DEADLINE).await
     }
 
     /// The newest catalog version that any response has mentioned. It increases whenever a definition changes.
@@ -96,6 +109,18 @@ impl<T: Transport> Client<T> {
 
     fn local_offset_us(&self) -> i64 {
         self.inner.shared.clock.wall().0 - micros(self.inner.shared.now())
+    }
+}
+
+impl<T: Transport> Group<T> {
+    /// The event time for a delete that should supersede everything written so far: cluster time, or the local time if
+    /// that is later and writers supply the event times.
+    pub async fn delete_time_us(&self) -> i64 {
+        let cluster_us = self.client().cluster_time_us().await;
+        match self.definition().event_time {
+            Some(_) => cluster_us.max(self.client().inner.shared.clock.wall().0),
+            None => cluster_us,
+        }
     }
 }
 

@@ -111,6 +111,7 @@ mod repartitions;
 pub mod retry;
 mod revocations;
 pub mod routes;
+mod row_count;
 pub mod rows;
 mod sample;
 pub mod scan;

@@ -185,7 +185,7 @@ impl<T: Transport> Client<T> {
     pub(crate) async fn ask_leader<R: Wire, A: Wire + Send>(
         &self,
         partition: PartitionId,
-        kind: Kind,
+        kind: impl Into<AnyKind>,
         request: &R,
         deadline: Duration,
         again: Again,

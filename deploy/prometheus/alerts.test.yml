@@ -285,6 +285,22 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'stoa_node_fault{job="stoa", instance="ill", cause="clock_skew"}', values: 1x30}
+      - {series: 'stoa_node_fault{job="stoa", instance="well", cause="clock_skew"}', values: 0x30}
+    alert_rule_test:
+      - {alertname: StoaClockSkew, eval_time: 0m, exp_alerts: []}
+      - {alertname: StoaNodeFault, eval_time: 5m, exp_alerts: []}
+      - alertname: StoaClockSkew
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa, instance: ill, cause: clock_skew}
+            exp_annotations:
+              summary: The clock of ill disagrees with the cluster.
+              description: Check `stoa status`, and correct the clock before restarting any node.
+              runbook: docs/operations/runbook.md#stoaclockskew
+
+  - interval: 1m
+    input_series:
       - {series: 'stoa_certificate_expiry_timestamp_seconds{job="stoa", instance="ill"}', values: 1123200x30}
       - {series: 'stoa_certificate_expiry_timestamp_seconds{job="stoa", instance="well"}', values: 1296000x30}
     alert_rule_test:

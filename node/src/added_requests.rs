@@ -8,7 +8,7 @@ use stoa_protocol::added_operations::{self, AddedKind, AddedOperation, AnyKind};
 use stoa_protocol::message::decode_request;
 use stoa_protocol::operations::{REQUEST_ID, Right};
 use stoa_protocol::tagged::Tagged;
-use stoa_protocol::{ErrorBody, ErrorCode};
+use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 
 use crate::Node;
 use crate::metadata::propose::Attempt;
@@ -54,6 +54,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
             AddedKind::AddBackupDestination => {
                 self.add_backup_destination(request!(AddBackupDestination), attempt).await
             }
+            AddedKind::CountRows => Ok(self.count_rows(request!(CountRows), limit).await?.to_bytes()),
+            AddedKind::AcceptClocks => self.accept_clocks(request!(AcceptClocks)).await,
             _ => Err(ErrorBody::new(ErrorCode::BadRequest, format!("there is no handler for {kind:?} requests"))),
         }
     }

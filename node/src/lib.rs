@@ -18,6 +18,7 @@ mod replicas;
 pub mod requests;
 mod startup;
 mod telemetry;
+mod time;
 mod write;
 
 #[cfg(test)]
@@ -75,11 +76,10 @@ use startup::{preflight, strangers, witness};
 pub use stoa_cluster::capacity::{CapacityPolicy, ScheduledMinimum};
 pub use stoa_cluster::planner::Policy as PlannerPolicy;
 pub use telemetry::metrics;
-use write::clocks::Clocks;
+use write::pace;
 pub use write::room::ProcessMemory;
 use write::room::Room;
 pub use write::writes;
-use write::{clocks, pace};
 
 /// The highest cluster version that this program speaks.
 pub const CLUSTER_VERSION: u32 = stoa_protocol::versions::SPOKEN_VERSIONS.1;
@@ -372,7 +372,7 @@ pub struct Node<D: Disk, T: Transport> {
     lost: Option<String>,
     pub(crate) neighbours: Neighbours,
     pub(crate) witness: Witness,
-    pub(crate) clocks: Clocks,
+    pub(crate) time: Mutex<time::sync::Time>,
     pub(crate) room: Room,
     pace: pace::Pace,
     /// The copy of the root state on disk.
@@ -485,7 +485,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             gauges: NodeGauges::new(&bounds),
             neighbours: Neighbours::default(),
             witness,
-            clocks: Clocks::new(&bounds),
+            time: Mutex::default(),
             room: Room::default(),
             pace: pace::Pace::default(),
             written_state: tokio::sync::Mutex::new(state_file::Written::of(cached_version)),
@@ -525,7 +525,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         node.spawn_vital("watch followers", pace::watch_followers(Arc::downgrade(&node)));
         node.spawn_vital("send pulses", pulses::send(Arc::downgrade(&node)));
         node.spawn_vital("place leaders", leaders::place(Arc::downgrade(&node)));
-        node.spawn_vital("ask for clocks", clocks::ask(Arc::downgrade(&node)));
+        node.spawn_vital("ask for clocks", time::sync::run(Arc::downgrade(&node)));
+        node.spawn_vital("advance TTL grace periods", metadata::ttl_grace::advance(Arc::downgrade(&node)));
         node.spawn_vital("sweep", sweeps::sweep(Arc::downgrade(&node)));
         node.spawn_vital("cut logs", cuts::cut_logs(Arc::downgrade(&node)));
         node.spawn_vital("tidy up", upkeep::tidy_up(Arc::downgrade(&node)));

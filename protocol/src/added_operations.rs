@@ -13,6 +13,7 @@ use crate::federation::{FederationCommand, FederationOutcome};
 use crate::message::Empty;
 use crate::operations::{Kind, Repeat, Right};
 use crate::revocation::{Effect, Revocations, Rule};
+use crate::row_count::{CountPage, CountRequest};
 use crate::versions::{EXTENSIONS_VERSION, GENERATIONS_VERSION};
 
 /// The counterpart of [`Operation`](crate::operations::Operation) for this table.
@@ -84,6 +85,10 @@ added_operations! {
     ListBackupDestinations = 137, Option<ErasureScope> => (BackupDestinations, Option<i64>), Find, Freely, GENERATIONS_VERSION;
     /// Records the destination of a backup of the whole cluster.
     AddBackupDestination = 138, String => Empty, Operate, Freely, GENERATIONS_VERSION;
+    /// Counts the rows that a drop or a shorter TTL would remove.
+    CountRows = 150, CountRequest => CountPage, Define, Freely, GENERATIONS_VERSION;
+    /// Sets a node's cluster time to the wall clocks, if they match the given time. Returns the new time.
+    AcceptClocks = 151, Option<i64> => i64, Operate, Freely, GENERATIONS_VERSION;
 }
 
 /// A kind from either table. There will be no third, so this type is exhaustive.

@@ -59,6 +59,7 @@ pub mod repartition;
 pub mod requirements;
 pub mod revocation;
 pub mod row_block;
+pub mod row_count;
 pub mod sample;
 pub mod scan;
 pub mod search;

@@ -41,8 +41,8 @@ enum Source {
     Path(PathBuf),
 }
 
-/// The fields of `Applied`.
-type Summary = (usize, usize, usize, u64, Vec<String>);
+/// The fields of `Applied`, with the losses as JSON.
+type Summary = (usize, usize, usize, u64, Vec<String>, String);
 
 #[pymethods]
 impl Catalog {
@@ -60,11 +60,12 @@ impl Catalog {
 
     fn apply(&self, py: Python<'_>, request: Request) -> PyResult<(Summary, Vec<String>)> {
         let (Connection { client, engine }, (wanted, delete)) = (self.0.get(), request.load(py, self.0.get())?);
-        let Applied { defined, unchanged, deleted, version, mut warnings, .. } =
+        let Applied { defined, unchanged, deleted, losses, version, mut warnings, .. } =
             engine.wait(py, Box::pin(stoa_definitions::apply(client, wanted, delete)))?.map_err(of_chain)?;
         let clusters = self.confirm(py)?;
         warnings.extend(clusters.iter().map(ToString::to_string));
-        Ok(((defined, unchanged, deleted, version.0, clusters.into_iter().map(|of| of.cluster).collect()), warnings))
+        let clusters = clusters.into_iter().map(|of| of.cluster).collect();
+        Ok(((defined, unchanged, deleted, version.0, clusters, serde_json::json!(losses).to_string()), warnings))
     }
 
     fn drop(&self, py: Python<'_>, kind: &str, name: String) -> PyResult<Vec<String>> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 use stoa_client::{OnLostAnswer, WriteRow, WriterOptions};
-use stoa_env::{Clock, RealClock, RealTransport};
+use stoa_env::RealTransport;
 use stoa_protocol::MapVersion;
 
 use crate::definition::GroupDefinition;
@@ -96,12 +96,9 @@ impl Group {
             && self.group.client().map().cluster == other.group.client().map().cluster
     }
 
-    /// The time for a delete: by the cluster's clock if that also gives the rows their event times.
+    /// The time for a delete.
     fn now_us(&self, py: Python<'_>) -> PyResult<i64> {
-        match self.group.definition().event_time {
-            Some(_) => Ok(RealClock.wall().0),
-            None => self.engine.wait(py, self.group.client().cluster_time_us()),
-        }
+        self.engine.wait(py, self.group.delete_time_us())
     }
 
     fn write(

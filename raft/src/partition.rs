@@ -1,5 +1,6 @@
 //! A partition of the store as a [`Machine`], and the view of it that readers on other threads hold.
 
+use std::cmp::Ordering;
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, RwLock};
@@ -44,6 +45,7 @@ fn version_of(command: &Command) -> u32 {
         Command::Restore { .. } => BACKUP_VERSION,
         Command::Transfer { .. } => REPARTITION_VERSION,
         Command::Define(group) if group.has_aggregates() => stoa_protocol::versions::AGGREGATES_VERSION,
+        Command::GuardedSweep { .. } | Command::Rewind { .. } => stoa_protocol::versions::GENERATIONS_VERSION,
         Command::Stamp { .. } | Command::Sweep(_) => EXPIRY_VERSION,
         Command::Define(_) | Command::Write { .. } => VALUE_TIMES_VERSION,
         Command::DefineByRow(group) if group.has_units() => FILE_COLUMNS_VERSION,
@@ -101,9 +103,19 @@ impl PartitionView {
     }
 
     /// The partition's time as this replica knows it: the newest stamp in its log, and what has passed since by its own
-    /// clock; microseconds since 1970-01-01T00:00:00Z, `i64::MIN` before the first. It never goes back.
+    /// clock; microseconds since 1970-01-01T00:00:00Z, `i64::MIN` before the first. Only a rewind sets it back.
     pub fn time_us(&self, now: BootTime) -> i64 {
         self.time.tell(now)
+    }
+
+    /// Whether a timestamp is far ahead of the time that this replica has seen pass, as after a long downtime.
+    pub fn would_leap(&self, stamp_us: i64, now: BootTime) -> bool {
+        self.time.would_leap(stamp_us, now)
+    }
+
+    /// Microseconds since this replica applied such a timestamp, or `i64::MAX`.
+    pub fn since_leap_us(&self, now: BootTime) -> i64 {
+        self.time.since_leap_us(now)
     }
 
     /// The logical digests at one place of the log.
@@ -143,6 +155,15 @@ impl PartitionMachine {
         &self.partition
     }
 
+    fn publish_time(&self, before_us: i64) {
+        let time_us = self.partition.time_us();
+        match time_us.cmp(&before_us) {
+            Ordering::Greater => self.view.time.note(time_us, self.clock.boot()),
+            Ordering::Less => self.view.time.rewind(time_us, self.clock.boot()),
+            Ordering::Equal => {}
+        }
+    }
+
     fn publish_definitions(&self) {
         let definitions = Arc::new(self.partition.groups().cloned().collect::<Vec<_>>());
         // Nobody reads a group that was dropped.
@@ -170,9 +191,7 @@ impl Machine for PartitionMachine {
         let before = self.partition.time_us();
         let outcome = self.partition.apply(index, &command);
         self.view.verdicts.note(index, &outcome);
-        if self.partition.time_us() != before {
-            self.view.time.note(self.partition.time_us(), self.clock.boot());
-        }
+        self.publish_time(before);
         match outcome {
             Outcome::Noop => Ok(Bytes::new()),
             Outcome::Defined => {
@@ -214,10 +233,8 @@ impl Machine for PartitionMachine {
         let restored = Partition::restore(self.options.clone(), sources);
         let (partition, reader) = restored.map_err(|error| damage(&files, &error))?;
         self.files = files;
-        self.partition = partition;
-        if self.partition.time_us() != i64::MIN {
-            self.view.time.note(self.partition.time_us(), self.clock.boot());
-        }
+        let before = std::mem::replace(&mut self.partition, partition).time_us();
+        self.publish_time(before);
         if self.partition.groups().any(|group| group.ttl.is_some()) {
             self.view.time.set_expires(true);
         }

@@ -4,7 +4,7 @@
 //! with the replica's own boot clock, from the moment at which it applied the newer one. So no replica asks a calendar, a
 //! partition that nobody writes to still grows older, and a replica that lags is behind by as much as its rows are.
 //!
-//! It never goes back. A stamp that says less than what the clock has come to may have been on its way for long, or the clock
+//! Only a rewind of the log's time sets it back. A stamp that says less than what the clock has come to may have been on its way for long, or the clock
 //! may run fast: the clock is believed, less what it may have gained since the stamp before ([`DRIFT_PPM_MAX`]).
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -13,6 +13,9 @@ use stoa_env::BootTime;
 
 /// How much faster a clock may run than true time, in millionths: the drift that nodes count with unless told otherwise.
 const DRIFT_PPM_MAX: i64 = 10_000;
+
+/// A timestamp that advances the time by more than this follows a long downtime, or comes from wrong clocks.
+const LEAP_US_MIN: i64 = 600_000_000;
 
 /// No stamp has been applied.
 const UNKNOWN: i64 = i64::MIN;
@@ -28,12 +31,23 @@ pub(crate) struct PartitionTime {
     noted: AtomicI64,
     /// The latest time that was told.
     told: AtomicI64,
+    /// The boot time of the last leap.
+    leapt: AtomicI64,
+    /// Whether the time was ever set back.
+    rewound: AtomicBool,
 }
 
 impl Default for PartitionTime {
     fn default() -> Self {
-        let [ahead, told] = [UNKNOWN; 2].map(AtomicI64::new);
-        Self { expires: AtomicBool::new(false), ahead, noted: AtomicI64::new(0), told }
+        let [ahead, told, leapt] = [UNKNOWN; 3].map(AtomicI64::new);
+        Self {
+            expires: AtomicBool::new(false),
+            ahead,
+            noted: AtomicI64::new(0),
+            told,
+            leapt,
+            rewound: AtomicBool::new(false),
+        }
     }
 }
 
@@ -42,11 +56,36 @@ impl PartitionTime {
     pub fn note(&self, stamp_us: i64, now: BootTime) {
         let (now_us, ahead) = (micros(now), self.ahead.load(Ordering::Relaxed));
         let passed = now_us.saturating_sub(self.noted.load(Ordering::Relaxed));
+        if self.would_leap(stamp_us, now) {
+            self.leapt.store(now_us, Ordering::Relaxed);
+        }
         // Rounded up: stamps may come in quick succession.
         let gained = passed.saturating_mul(DRIFT_PPM_MAX).saturating_add(999_999) / 1_000_000;
         let held = if ahead == UNKNOWN { UNKNOWN } else { ahead.saturating_sub(gained) };
         self.ahead.store(stamp_us.saturating_sub(now_us).max(held), Ordering::Relaxed);
         self.noted.store(now_us, Ordering::Relaxed);
+        if self.rewound.load(Ordering::Relaxed) {
+            // A read that raced with the rewind may have put the old time back.
+            self.told.fetch_min(stamp_us.max(ahead.saturating_add(now_us)), Ordering::Relaxed);
+        }
+    }
+
+    /// Notes that the log's time was set back to `stamp_us`.
+    pub fn rewind(&self, stamp_us: i64, now: BootTime) {
+        self.rewound.store(true, Ordering::Relaxed);
+        self.ahead.store(stamp_us.saturating_sub(micros(now)), Ordering::Relaxed);
+        self.note(stamp_us, now);
+    }
+
+    /// Whether a timestamp is far ahead of the time that this replica has seen pass.
+    pub fn would_leap(&self, stamp_us: i64, now: BootTime) -> bool {
+        let ahead = self.ahead.load(Ordering::Relaxed);
+        ahead != UNKNOWN && stamp_us.saturating_sub(micros(now)).saturating_sub(ahead) > LEAP_US_MIN
+    }
+
+    /// Microseconds since such a timestamp was applied, or `i64::MAX`.
+    pub fn since_leap_us(&self, now: BootTime) -> i64 {
+        micros(now).saturating_sub(self.leapt.load(Ordering::Relaxed))
     }
 
     /// Notes whether any group has a time to live.

@@ -1,7 +1,8 @@
 // Small forms for the usual changes of groups, views and features.
 
-import { exported, ownedProjects } from "./api.js";
+import { ask, exported, ownedProjects } from "./api.js";
 import { h } from "./dom.js";
+import { count } from "./format.js";
 import { action, area, field, form, NAME } from "./forms.js";
 import { configureHistory } from "./history.js";
 import { later } from "./loading.js";
@@ -105,11 +106,19 @@ function grant(described, feature) {
   return form(fields, "Review", ({ to }) => review(written({ kind: "grant", project, group, features: [...chosen], to })));
 }
 
+/** @param {string} group */
+async function storedRows(group) {
+  /** @type {Facts | null} */
+  const facts = await ask(`groups/${group}/facts`).catch(() => null);
+  if (facts?.rows == null) return "an unknown number of rows";
+  return `${facts.complete ? "its" : "at least"} ${count(facts.rows, "row")}`;
+}
+
 /** @param {Which} which */
 async function drop({ kind, name }) {
   const warning =
     kind === "group"
-      ? "This deletes the feature group and all its rows. It cannot be undone."
+      ? `This deletes the feature group and ${await storedRows(name)}. It cannot be undone.`
       : "This deletes the view. The rows of its feature groups are kept.";
   return removal({
     name,

@@ -14,6 +14,7 @@ pub const WALL_BASE_US: i64 = 1_767_225_600_000_000;
 /// A machine's clock. It outlives the processes that run there.
 #[derive(Debug)]
 pub struct SimClock {
+    start: Instant,
     boot_offset_ns: u64,
     /// Rate and calendar as the machine was set up with.
     own: (i64, i64),
@@ -51,7 +52,7 @@ impl SimClock {
     /// A clock that starts now.
     pub fn new(start: Instant, rate_ppm: i64, boot_offset_ns: u64, wall_offset_us: i64) -> Self {
         let state = State { since: start, counted_ns: 0, rate_ppm, stopped: false, wall_offset_us };
-        Self { boot_offset_ns, own: (rate_ppm, wall_offset_us), state: Mutex::new(state) }
+        Self { start, boot_offset_ns, own: (rate_ppm, wall_offset_us), state: Mutex::new(state) }
     }
 
     /// Its deviation from true time, in millionths.
@@ -85,12 +86,14 @@ impl SimClock {
         state.stopped = false;
     }
 
-    /// Rate and calendar are what they were at first, and the clocks run.
+    /// Rate and calendar are what they were at first, and the clocks run. As with NTP, the calendar loses its accumulated
+    /// error.
     pub fn heal(&self) {
         let mut state = self.lock();
         state.settle();
         state.stopped = false;
         (state.rate_ppm, state.wall_offset_us) = self.own;
+        state.wall_offset_us += ((self.start.elapsed().as_nanos() as i128 - state.counted_ns) / 1_000) as i64;
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

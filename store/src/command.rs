@@ -20,6 +20,8 @@ const KIND_TRANSFER: u8 = 5;
 const KIND_RESTORE: u8 = 6;
 const KIND_REMAINDER: u8 = 7;
 const KIND_REPLACE: u8 = 8;
+const KIND_GUARDED_SWEEP: u8 = 40;
+const KIND_REWIND: u8 = 41;
 const FLAG_STEP: u8 = 1;
 const FLAG_VALUES: u8 = 2;
 const WRITE_HEADER_BYTES: usize = 40;
@@ -35,6 +37,8 @@ const WRITE_HEADER_BYTES: usize = 40;
 ///     write:  i64 stamp, u128 session, u64 sequence (both 0 without a step), then at 40 the row batch
 ///     stamp:  i64 stamp
 ///     sweep:  i64 stamp, u64 feature group, u64 first hash, u64 last hash, u32 rows at the most
+///     guarded sweep (kind 40):  as a sweep, then u32 schema version (cluster version 15)
+///     rewind (kind 41):  i64 stamp (cluster version 15)
 ///     transfer:  i64 stamp, u8 which, then what that has
 ///     restore:   i64 stamp, u64 feature group, stored rows (cluster version 10)
 ///     replace:   as a restore (version 13)
@@ -87,6 +91,18 @@ pub enum Command {
     },
     /// Removes rows and tombstones that have had their time.
     Sweep(Sweep),
+    /// A sweep that removes nothing if the schema, and with it perhaps the TTL, has changed since it was proposed.
+    GuardedSweep {
+        /// The sweep.
+        sweep: Sweep,
+        /// The schema version that the leader saw.
+        schema_version: u32,
+    },
+    /// Sets the partition's time back, along with all later times in its rows and tombstones.
+    Rewind {
+        /// The new time, in microseconds since 1970.
+        stamp_us: i64,
+    },
     /// A step of a split or merge.
     Transfer {
         /// The time of the source when its leader sent it, microseconds since 1970-01-01T00:00:00Z.
@@ -172,6 +188,14 @@ impl Command {
                 put_head(KIND_STAMP, 0, &mut out);
                 stamp_us.put(&mut out);
             }
+            Self::Rewind { stamp_us } => {
+                put_head(KIND_REWIND, 0, &mut out);
+                stamp_us.put(&mut out);
+            }
+            Self::GuardedSweep { sweep, schema_version } => {
+                put_head(KIND_GUARDED_SWEEP, 0, &mut out);
+                (*sweep, *schema_version).put(&mut out);
+            }
             Self::Sweep(sweep) => {
                 put_head(KIND_SWEEP, 0, &mut out);
                 sweep.put(&mut out);
@@ -244,13 +268,21 @@ impl Command {
                 let stamp_us = i64::get(&mut input)?;
                 input.finish().map(|()| Self::Stamp { stamp_us })
             }
-            KIND_SWEEP => {
+            KIND_REWIND => {
+                let stamp_us = i64::get(&mut input)?;
+                input.finish().map(|()| Self::Rewind { stamp_us })
+            }
+            KIND_SWEEP | KIND_GUARDED_SWEEP => {
                 let sweep = Sweep::get(&mut input)?;
                 if !(1..=SWEEP_ROWS_MAX).contains(&sweep.rows_max) {
                     let allowed = format!("1 to {SWEEP_ROWS_MAX}");
                     return Err(DecodeError::invalid("the row count of a sweep", sweep.rows_max, allowed));
                 }
-                input.finish().map(|()| Self::Sweep(sweep))
+                let command = match kind {
+                    KIND_SWEEP => Self::Sweep(sweep),
+                    _ => Self::GuardedSweep { sweep, schema_version: u32::get(&mut input)? },
+                };
+                input.finish().map(|()| command)
             }
             KIND_TRANSFER => {
                 let (stamp_us, transfer) = Wire::get(&mut input)?;
@@ -263,7 +295,7 @@ impl Command {
                     _ => Self::Replace { stamp_us, group, rows },
                 })
             }
-            other => Err(DecodeError::invalid("a command's kind", other, "0 to 8")),
+            other => Err(DecodeError::invalid("a command's kind", other, "0 to 8, 40 or 41")),
         }
     }
 }
@@ -292,6 +324,11 @@ mod tests {
             Command::Write { stamp_us: 9, step, batch: batch.clone() },
             Command::Write { stamp_us: 9, step, batch }.by_row(),
             Command::Stamp { stamp_us: 10 },
+            Command::Rewind { stamp_us: 10 },
+            Command::GuardedSweep {
+                sweep: Sweep { stamp_us: 11, group: id, first_hash: 0, last_hash: 9, rows_max: 7 },
+                schema_version: 2,
+            },
             Command::Transfer { stamp_us: 10, transfer: Transfer::Seal(4) },
             Command::Sweep(Sweep { stamp_us: 11, group: id, first_hash: 1 << 63, last_hash: u64::MAX, rows_max: 7 }),
         ]

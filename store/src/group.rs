@@ -111,22 +111,34 @@ impl Group {
     /// Those of these rows that a sweep at a time may remove: rows that have been expired for the late horizon, and
     /// tombstones past it.
     pub fn removable<'a>(&'a self, rows: &'a [u32], time_us: i64) -> impl Iterator<Item = u32> + 'a {
-        let heads = &self.lanes[0];
         let before = self.definition.removable_before(time_us);
-        let is_removable = move |row: u32| {
+        self.filter_by_time(rows, move |event_us, deleted_us| match deleted_us {
+            None => event_us < before,
+            Some(deleted_us) => self.definition.forgets_delete(deleted_us, time_us) || planted!(SweepEarly),
+        })
+    }
+
+    /// Filters rows by their event time and, for a tombstone, the partition time of the delete.
+    pub fn filter_by_time<'a>(
+        &'a self,
+        rows: &'a [u32],
+        wanted: impl Fn(i64, Option<i64>) -> bool + 'a,
+    ) -> impl Iterator<Item = u32> + 'a {
+        let heads = &self.lanes[0];
+        let is_wanted = move |row: u32| {
             let head = heads.slot(row);
-            if head.word(FLAGS_AT / 8) as u8 & FLAG_TOMBSTONE == 0 {
-                return (head.word(EVENT_TIME_AT / 8) as i64) < before;
-            }
-            let mut stamp = [0; 8];
-            head.copy(self.plan.stamp_at, &mut stamp);
-            self.definition.forgets_delete(i64::from_le_bytes(stamp), time_us) || planted!(SweepEarly)
+            let deleted_us = (head.word(FLAGS_AT / 8) as u8 & FLAG_TOMBSTONE != 0).then(|| {
+                let mut stamp = [0; 8];
+                head.copy(self.plan.stamp_at, &mut stamp);
+                i64::from_le_bytes(stamp)
+            });
+            wanted(head.word(EVENT_TIME_AT / 8) as i64, deleted_us)
         };
         rows.iter().enumerate().filter_map(move |(at, &row)| {
             if let Some(&far) = rows.get(at + SWEEP_AHEAD) {
                 heads.slot(far).prefetch(FLAGS_AT / 8, FLAGS_AT / 8);
             }
-            is_removable(row).then_some(row)
+            is_wanted(row).then_some(row)
         })
     }
 

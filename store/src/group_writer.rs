@@ -252,6 +252,17 @@ impl GroupWriter {
         rows.len() as u32
     }
 
+    /// The rows and tombstones in memory that have a time after this one.
+    pub fn rows_after(&self, time_us: i64) -> Vec<u32> {
+        let is_later = |event_us, deleted_us| event_us > time_us || deleted_us > Some(time_us);
+        let mut found = Vec::new();
+        for place in self.index.places_between(0, u64::MAX) {
+            let rows: Vec<u32> = self.group.index.rows(place).collect();
+            found.extend(self.group.filter_by_time(&rows, is_later));
+        }
+        found
+    }
+
     /// What a sweep removes: hash, key and row, by hash and key.
     fn removable(&self, space: &Space, sweep: &Sweep) -> Vec<(u64, Vec<u8>, u32)> {
         let (group, arena) = (&self.group, space.arena.shared());

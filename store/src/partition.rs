@@ -1,6 +1,7 @@
 //! One partition: the single writer that turns commands into columns.
 
 mod restore;
+mod rewind;
 mod transfer;
 
 use std::collections::BTreeMap;
@@ -102,7 +103,15 @@ impl Partition {
                 self.raise_time(*stamp_us);
                 Outcome::Noop
             }
-            Command::Sweep(sweep) => {
+            Command::Rewind { stamp_us } => {
+                self.rewind(index, *stamp_us).map_or_else(Outcome::Refused, |()| Outcome::Noop)
+            }
+            Command::GuardedSweep { sweep, schema_version }
+                if self.group(sweep.group).is_some_and(|group| group.schema_version != *schema_version) =>
+            {
+                Outcome::Swept(0)
+            }
+            Command::Sweep(sweep) | Command::GuardedSweep { sweep, .. } => {
                 self.raise_time(sweep.stamp_us);
                 let writer = self.groups.get_mut(&sweep.group).filter(|_| self.transfers.leaving.is_none());
                 let removed = writer.map_or(0, |writer| writer.sweep(&mut self.space, sweep, index));
@@ -250,7 +259,10 @@ impl Partition {
                 self.thaw_to(group.id, u64::MAX)
             }
             Command::Define(_) | Command::DefineByRow(_) => Ok(()),
-            Command::Sweep(sweep) => self.thaw_to(sweep.group, sweep.last_hash),
+            Command::Rewind { .. } => {
+                Vec::from_iter(self.groups.keys().copied()).into_iter().try_for_each(|id| self.thaw_to(id, u64::MAX))
+            }
+            Command::Sweep(sweep) | Command::GuardedSweep { sweep, .. } => self.thaw_to(sweep.group, sweep.last_hash),
             Command::Write { batch, .. }
             | Command::WriteByRow { batch, .. }
             | Command::WriteRemainder { batch: Some(batch), .. } => match self.groups.get_mut(&batch.group()) {
@@ -329,7 +341,7 @@ impl Partition {
         state_digest(self.sessions.digest(), self.definitions, self.time_us).wrapping_add(transfers)
     }
 
-    /// Time never goes back, whatever the clock of the next leader says.
+    /// Only a rewind sets time back, whatever the clock of the next leader says.
     fn raise_time(&mut self, stamp_us: i64) {
         self.time_us = self.time_us.max(stamp_us);
     }

@@ -1,5 +1,6 @@
 //! Reads, on any thread, beside the writer.
 
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,6 +11,7 @@ use stoa_protocol::key::{KeyBlock, KeyRange};
 use stoa_protocol::message::DigestAnswer;
 use stoa_protocol::read::{Projection, SectionHead, SectionResult};
 use stoa_protocol::row_block::{AnswerWriter, SectionRows, parse_answer};
+use stoa_protocol::row_count::CountPage;
 use stoa_protocol::types::Width;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex, RowBatch, RowOp};
 
@@ -115,7 +117,22 @@ impl PartitionReader {
     ) -> Option<SweepLook> {
         let guard = self.shared.epochs.pin(self.home);
         let group = self.shared.groups.load(&guard).get(&group)?;
-        Some(sweep::look(group, &guard, first_hash, rows_max, time_us))
+        Some(sweep::look(group, &guard, first_hash, rows_max, |rows| group.removable(rows, time_us).count()))
+    }
+
+    /// Counts the rows in memory with these event times, among about `rows_max` from a hash on.
+    pub fn count_rows(
+        &self,
+        group: FeatureGroupId,
+        events_us: RangeInclusive<i64>,
+        first_hash: u64,
+        rows_max: usize,
+    ) -> CountPage {
+        let guard = self.shared.epochs.pin(self.home);
+        let Some(group) = self.shared.groups.load(&guard).get(&group) else { return (0, None) };
+        let wanted = |event_us, deleted_us: Option<i64>| deleted_us.is_none() && events_us.contains(&event_us);
+        let look = sweep::look(group, &guard, first_hash, rows_max, |rows| group.filter_by_time(rows, wanted).count());
+        (look.removable as u64, look.last_hash.checked_add(1))
     }
 
     /// Whether the partition has learnt a group.

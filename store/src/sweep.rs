@@ -42,7 +42,14 @@ pub struct SweepLook {
 }
 
 /// Looks at rows in memory from `first_hash` on, segment by segment, until `rows_max` or more have been seen.
-pub(crate) fn look(group: &Group, guard: &Guard<'_>, first_hash: u64, rows_max: usize, time_us: i64) -> SweepLook {
+/// `count` returns how many rows of a segment would be removed.
+pub(crate) fn look(
+    group: &Group,
+    guard: &Guard<'_>,
+    first_hash: u64,
+    rows_max: usize,
+    count: impl Fn(&[u32]) -> usize,
+) -> SweepLook {
     let index = group.index.view(guard);
     let (mut examined, mut removable) = (0, 0);
     let mut rows = Vec::new();
@@ -51,7 +58,7 @@ pub(crate) fn look(group: &Group, guard: &Guard<'_>, first_hash: u64, rows_max: 
         let (segment, last_hash) = index.segment_with_end(from);
         rows.clear();
         rows.extend(segment.rows());
-        removable += group.removable(&rows, time_us).count();
+        removable += count(&rows);
         examined += rows.len();
         match last_hash.checked_add(1) {
             Some(next) if examined < rows_max => from = next,

@@ -96,6 +96,8 @@ pub enum RootCommand {
     AddBackupDestination(String),
     /// Records where the history of feature groups that are created next will start.
     MarkLogs(AppliedIndexes),
+    /// Starts and ends the grace periods of shortened TTLs, as of this cluster time.
+    AdvanceGraces(i64),
     /// Changes the federation.
     Federate(Arc<FederationCommand>),
     /// Another command, with extensions for its definitions.
@@ -116,6 +118,7 @@ stoa_protocol::wire_enum!(RootCommand {
     44 => Federate(x),
     45 => Extended(x),
     54 => Revoke(x), 55 => AddBackupDestination(x),
+    66 => AdvanceGraces(x),
 });
 
 impl RootCommand {
@@ -196,6 +199,7 @@ impl RootCommand {
             Self::Recover(_) => BACKUP_VERSION,
             Self::Erase(_) => HISTORY_VERSION,
             Self::Revoke(_) | Self::AddBackupDestination(_) => GENERATIONS_VERSION,
+            Self::AdvanceGraces(_) => GENERATIONS_VERSION,
             Self::Drop(_) => DROP_VERSION,
             Self::Register(_) => WRITES_VERSION,
             Self::Repartition(_) | Self::ReportRepartition(_) => REPARTITION_VERSION,

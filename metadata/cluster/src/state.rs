@@ -247,6 +247,7 @@ impl Wire for RootState {
         state.fields.value(PLACEMENT)?;
         state.fields.value(OUTCOMES)?;
         state.fields.value(crate::recovery::RECOVERIES)?;
+        state.fields.value(crate::ttl_grace::TTL_GRACES)?;
         state.fields.value(BACKUPS)?;
         state.fields.value(crate::backups::DESTINATIONS)?;
         state.fields.value(crate::history_starts::LOG_MARKS)?;
@@ -293,6 +294,7 @@ impl RootState {
         {
             self.catalog.record_revocations(before);
         }
+        before.iter().for_each(|before| self.start_graces(before));
         before.map_or(Ok(()), |before| self.settle_federation(command, &before))?;
         if command.changes_definitions() {
             self.update_history_consumers()?;
@@ -329,6 +331,10 @@ impl RootState {
             RootCommand::ControlSource(control) => self.control_source(control),
             RootCommand::MarkLogs(applied) => {
                 self.mark_logs(applied);
+                Ok(Vec::new())
+            }
+            RootCommand::AdvanceGraces(now_us) => {
+                self.advance_graces(*now_us);
                 Ok(Vec::new())
             }
             RootCommand::Lifecycle(request) => self.lifecycle(*request),

@@ -1,5 +1,6 @@
 //! Plans and applies definitions.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use stoa_client::Client;
@@ -9,7 +10,7 @@ use stoa_protocol::catalog::Definition;
 use stoa_protocol::extension::Extended;
 use stoa_protocol::versions::CATALOG_VERSION;
 
-use crate::{Changes, Delete};
+use crate::{Changes, Delete, Loss};
 
 /// It covers an election on a busy machine.
 const APPLY_DEADLINE: Duration = Duration::from_secs(30);
@@ -34,6 +35,8 @@ pub struct Applied {
     pub unchanged: usize,
     /// The number deleted.
     pub deleted: usize,
+    /// The rows and checkpoints deleted, by the name of their definition.
+    pub losses: BTreeMap<String, Loss>,
     /// The resulting catalog version.
     pub version: MapVersion,
     /// Messages for the user.
@@ -64,7 +67,14 @@ pub async fn apply(
     if delete == Delete::Nothing && wanted.extensions.is_empty() && !supports_changes(client).await {
         let answer = client.apply(wanted.base, APPLY_DEADLINE).await?;
         let (defined, unchanged) = (answer.created as usize, answer.unchanged as usize);
-        return Ok(Applied { defined, unchanged, deleted: 0, version: answer.version, warnings: Vec::new() });
+        return Ok(Applied {
+            defined,
+            unchanged,
+            deleted: 0,
+            losses: BTreeMap::new(),
+            version: answer.version,
+            warnings: Vec::new(),
+        });
     }
     let changes = Changes::find_extended(client, wanted, delete).await?;
     let [created, changed, deleted, unchanged] = changes.counts();
@@ -73,6 +83,7 @@ pub async fn apply(
             defined: 0,
             unchanged,
             deleted: 0,
+            losses: BTreeMap::new(),
             version: client.catalog_version(),
             warnings: Vec::new(),
         });
@@ -80,7 +91,7 @@ pub async fn apply(
     let request = changes.request_extended();
     let version = client.change_extended(&request, APPLY_DEADLINE).await?.version;
     let warnings = erasure_warnings(client, &request.base.definitions).await;
-    Ok(Applied { defined: created + changed, unchanged, deleted, version, warnings })
+    Ok(Applied { defined: created + changed, unchanged, deleted, losses: changes.losses(), version, warnings })
 }
 
 /// Whether the cluster version allows change requests. It may not during an upgrade, or just after bootstrap.

@@ -12,6 +12,8 @@ use stoa_protocol::change::{ChangeRequest, Seen};
 use stoa_protocol::extension::{Extended, Extensions, replacements};
 use stoa_protocol::history::{HistoryDefinition, HistorySetting};
 
+use crate::Loss;
+
 /// What goes of what no file has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Delete {
@@ -28,6 +30,7 @@ pub enum Delete {
 struct Pair {
     before: Document,
     after: Document,
+    loss: Option<Loss>,
 }
 
 /// The definitions that are written as one YAML document.
@@ -49,6 +52,9 @@ pub struct Change {
     /// The definition before the change, as YAML.
     before: Option<String>,
     after: Option<String>,
+    /// Present if the change deletes rows or Kafka checkpoints.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    loss: Option<Loss>,
 }
 
 /// What is to be done to a catalog.
@@ -126,9 +132,16 @@ impl Changes {
                 pair.after.extensions.keep_unknown(&pair.before.extensions);
             }
         }
-        let found = Self { pairs, wanted };
+        let mut found = Self { pairs, wanted };
         if delete == Delete::Some {
             found.need_groups()?;
+        }
+        for Pair { before, after, loss } in found.pairs.values_mut() {
+            if let Some(before) = &before.definition
+                && after.definition.as_ref() != Some(before)
+            {
+                *loss = Box::pin(Loss::of_change(client, before, after.definition.as_ref())).await;
+            }
         }
         Ok(found)
     }
@@ -169,7 +182,7 @@ impl Changes {
             self.wanted.iter().any(|wanted| matches!(wanted, Definition::About(about) if about.subject == *subject))
         };
         let (mut seen, mut silent) = (Vec::new(), Vec::new());
-        for (id, Pair { before, after }) in changing() {
+        for (id, Pair { before, after, .. }) in changing() {
             let mut note = |id, known: Option<Definition>| {
                 seen.push(Seen { id, fingerprint: known.as_ref().map_or(0, Definition::fingerprint) });
             };
@@ -210,7 +223,7 @@ impl Changes {
     pub fn request_extended(&self) -> Extended<ChangeRequest> {
         let mut request = self.request();
         let extensions = replacements(&request.definitions, |subject| {
-            let Pair { before, after } = &self.pairs[&DefinitionId::Of(subject.clone())];
+            let Pair { before, after, .. } = &self.pairs[&DefinitionId::Of(subject.clone())];
             [Some(&before.extensions), Some(&after.extensions)]
         });
         for seen in &mut request.seen {
@@ -231,6 +244,7 @@ impl Changes {
                 _ => ('~', differences(&document(&pair.before), &document(&pair.after))),
             };
             out += &format!("{sign} {id}\n{lines}");
+            out.extend(pair.loss.iter().map(|loss| format!("    ! {loss}\n")));
             out.extend(
                 pair.after
                     .definition
@@ -256,8 +270,14 @@ impl Changes {
             name: id.to_string(),
             before: text(&pair.before),
             after: text(&pair.after),
+            loss: pair.loss.clone(),
         })
         .collect()
+    }
+
+    /// The rows and checkpoints that the changes delete, by the name of their definition.
+    pub fn losses(&self) -> BTreeMap<String, Loss> {
+        self.pairs.iter().filter_map(|(id, pair)| pair.loss.clone().map(|loss| (id.to_string(), loss))).collect()
     }
 
     /// The documents that the catalog has of all that was compared.

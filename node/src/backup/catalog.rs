@@ -38,7 +38,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             next: None,
             restoring: if skip == 0 { state.backups().restoring } else { Vec::new() },
             is_administrator: who.is_administrator(),
-            now_us: self.env.context.clock.wall().0,
+            now_us: self.cluster_time_us(),
         };
         let (mut extensions, mut bytes) = (ExtensionMap::new(), 0);
         for (examined, definition) in (0..).zip(state.catalog.definitions_from(skip as usize)) {
@@ -67,7 +67,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let (what, details) = match &mut command.base {
             BackupCommand::Completed(started_us) => {
                 // A time in the future would silence the alert until then.
-                *started_us = self.env.context.clock.wall().0.min(*started_us);
+                *started_us = self.cluster_time_us().min(*started_us);
                 ("backup complete", json!({"started_us": started_us}))
             }
             BackupCommand::RestoreCatalog(restore) => {

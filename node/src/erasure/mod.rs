@@ -41,7 +41,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             ));
         }
         // A cutoff far in the future would block its key until then. The leaders' clocks may be ahead of this one.
-        let latest_us = self.env.context.clock.wall().0.saturating_add(2 * EVENT_FUTURE_US_MAX);
+        let latest_us = self.cluster_time_us().saturating_add(2 * EVENT_FUTURE_US_MAX);
         let newest_us = erased.iter().map(|(_, erasure)| erasure.until_us.max(erasure.erased_us)).max();
         if let Some(us) = newest_us.filter(|us| *us > latest_us) {
             let message = format!("the erasure is dated {}; check the clocks", text::timestamp(us));

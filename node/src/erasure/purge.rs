@@ -58,6 +58,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let hasher = list.id().hasher(group).ok_or_else(|| {
             ErrorBody::new(ErrorCode::BadRequest, format!("the erasure list does not cover {}", group.full_name()))
         })?;
+        self.check_time(&hosted)?;
         self.audit_bulk(&who, "erase rows", &group.project).await?;
         self.settle_writes(&hosted, end).await?;
 

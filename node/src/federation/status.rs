@@ -36,7 +36,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let Some(federation) = catalog.federation() else {
             return FederationStatus { version, contact, ..Default::default() };
         };
-        let (now_us, is_operator) = (self.env.context.clock.wall().0, catalog.may_operate(who).is_ok());
+        let (now_us, is_operator) = (self.cluster_time_us(), catalog.may_operate(who).is_ok());
         let member = |name: &String, revision, age_us, problems: &Vec<String>| {
             let problems =
                 if is_operator || problems.is_empty() { problems.clone() } else { vec![HIDDEN_PROBLEM.into()] };

@@ -89,12 +89,15 @@ pub(crate) async fn run<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
         let reaches_all = findings.unreachable.is_empty();
         *lock(&node.health.findings) = findings;
         let mut faults = node.faults();
-        let healthy = faults.is_empty();
+        // A node with a wrong clock still serves, so it can stand in for a peer.
+        let healthy = faults.iter().all(|fault| fault.is_clock_skew());
         lock(&node.health.findings).healthy = healthy;
 
-        faults.retain(|fault| matches!(fault.cause, Cause::Removed | Cause::Lagging | Cause::MetadataStale));
+        faults.retain(|fault| {
+            fault.is_clock_skew() || matches!(fault.cause, Cause::Removed | Cause::Lagging | Cause::MetadataStale)
+        });
         for fault in faults.iter().filter(|fault| !logged.contains(&fault.cause)) {
-            tracing::warn!(cause = fault.cause.name(), "this node is unhealthy: {fault}");
+            tracing::warn!(cause = fault.name(), "this node is unhealthy: {fault}");
         }
         logged = faults.iter().map(|fault| fault.cause).collect();
 

@@ -42,6 +42,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             faults.extend(fault.map(|fault| Fault::new(fault.cause, format!("its metadata replica {fault}"))));
         }
         faults.extend(self.metadata_fault());
+        faults.extend(self.clock_fault());
         faults.sort_by_key(|fault| fault.cause);
         faults
     }

@@ -57,12 +57,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
     pub(crate) async fn local_histories(&self) -> Option<Vec<HistoryStatus>> {
         let root = self.root_replica().filter(|root| root.leads())?;
         let recorded = root.ask_machine(Recorded::of).await.ok()?;
-        Some(recorded.histories(&Who::Node, self.env.context.clock.wall().0))
+        Some(recorded.histories(&Who::Node, self.cluster_time_us()))
     }
 
     pub(crate) async fn histories(&self, who: &Who, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
         let recorded = self.read_metadata(limit, Recorded::of).await?;
-        let histories = recorded.histories(who, self.env.context.clock.wall().0);
+        let histories = recorded.histories(who, self.cluster_time_us());
         Ok(HistoriesAnswer { version: recorded.version, histories }.to_bytes())
     }
 
@@ -99,7 +99,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     /// Does not use [`RootCommand::Once`], which would raise the version. Every record can be applied twice.
     pub(crate) async fn propose_record(&self, change: RecordChange, attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
-        let record = Record { now_us: self.env.context.clock.wall().0, request: attempt.id, change };
+        let record = Record { now_us: self.cluster_time_us(), request: attempt.id, change };
         self.change_catalog(RootCommand::Record(record), Attempt { id: None, ..attempt }).await
     }
 }

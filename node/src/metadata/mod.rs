@@ -12,4 +12,5 @@ mod sources;
 pub(crate) mod state_file;
 pub(crate) mod tell;
 mod training;
+pub(crate) mod ttl_grace;
 pub(crate) mod versions;

@@ -38,7 +38,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     pub async fn local_sources(&self) -> Option<SourcesAnswer> {
         let root = self.root_replica().filter(|root| root.leads())?;
         let Sources { version, catalog, progress } = root.ask_machine(Sources::of).await.ok()?;
-        let now_us = self.env.context.clock.wall().0;
+        let now_us = self.cluster_time_us();
         let local = catalog.sources().filter(|source| catalog.is_primary(&source.definition.project));
         let sources = local.map(|source| progress.status(source, now_us)).collect();
         Some(SourcesAnswer { version, now_us, sources, next: None })
@@ -59,7 +59,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             Some(name) => vec![local_source(&catalog, &who, name)?],
             None => catalog.sources().filter(is_wanted).collect(),
         };
-        let now_us = self.env.context.clock.wall().0;
+        let now_us = self.cluster_time_us();
         let (mut page, mut bytes) = (SourcesAnswer { version, now_us, sources: Vec::new(), next: None }, 0);
         for source in wanted {
             if bytes >= PAGE_BYTES {
@@ -80,7 +80,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
         let Sources { version, catalog, progress } = self.read_metadata(limit, Sources::of).await?;
-        let now_us = self.env.context.clock.wall().0;
+        let now_us = self.cluster_time_us();
         truncate(&mut report.worker, WORKER_NAME_BYTES_MAX);
         report.sources.retain(|report| {
             catalog.source_with_epoch(report.epoch).is_some_and(|source| catalog.may_write(&who, source.group).is_ok())

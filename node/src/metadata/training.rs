@@ -78,7 +78,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         let recorded = self.read_metadata(attempt.limit, Recorded::of).await?;
-        let (what, details) = admit(&recorded, &who, &mut change, self.env.context.clock.wall().0)?;
+        let (what, details) = admit(&recorded, &who, &mut change, self.cluster_time_us())?;
         let number = self.audit(&who, what, details).await?;
         let done = self.propose_record(RecordChange::Training(change), attempt).await;
         self.audit_outcome(&who, number, &done).await;

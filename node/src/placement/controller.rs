@@ -99,7 +99,7 @@ impl Controller {
             actions.clear();
             status.waiting = vec![format!("automatic placement needs cluster version {PLACEMENT_VERSION}")];
         }
-        status.capacity = self.advisor.advise(&survey, &options.capacity, elapsed, node.env.context.clock.wall().0);
+        status.capacity = self.advisor.advise(&survey, &options.capacity, elapsed, node.cluster_time_us());
         node.note_summary(ClusterSummary { healthy: survey.assess().is_healthy(), planner: status });
         if !actions.is_empty() {
             node.propose_to_root(RootCommand::Plan(Actions { actions: actions.clone() }), NODE_CALL_LIMIT).await?;

@@ -98,7 +98,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         Survivor {
             rows: reader.rows(),
             written_us: Some(reader.time_us()).filter(|time| *time != i64::MIN),
-            complete_until_us: age.map(|age| self.env.context.clock.wall().0 - age.as_micros() as i64),
+            complete_until_us: age.map(|age| self.cluster_time_us() - age.as_micros() as i64),
             opened: reader.opened().is_some(),
             ..self.log_of(&hosted.replica)
         }

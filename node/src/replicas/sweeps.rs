@@ -25,17 +25,19 @@ use std::time::Duration;
 use stoa_env::{BootTime, Disk, Transport};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::limits::SWEEP_ROWS_MAX;
-use stoa_protocol::versions::EXPIRY_VERSION;
+use stoa_protocol::versions::{EXPIRY_VERSION, GENERATIONS_VERSION};
 use stoa_protocol::{ErrorBody, FeatureGroup, FeatureGroupId, MapVersion, PartitionId};
 use stoa_raft::partition_entry;
 use stoa_raft::root::state::RootState;
 use stoa_store::{Command, Sweep};
 
-use crate::write::clocks::{CLOCKS_PAUSE, Stamp};
 use crate::{Hosted, LOOP_PAUSE, NODE_CALL_LIMIT, Node};
 
-/// How far the log's time of a partition that is asked for may be behind: as far as stamps may be ahead of it anyway.
-const STAMP_BEHIND_US_MAX: i64 = crate::write::clocks::STAMP_AHEAD_US_MAX;
+/// How far the log's time of a partition that is asked for may be behind.
+const STAMP_BEHIND_US_MAX: i64 = 1_000_000;
+
+/// How long sweeps pause after partition time has leapt, so that clocks that were wrong at startup can be corrected.
+const LEAP_PAUSE_US_MAX: i64 = 3_600_000_000;
 
 /// Rows that are looked at in one step, some milliseconds' work.
 const LOOK_ROWS: usize = SWEEP_ROWS_MAX as usize;
@@ -123,12 +125,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     /// Looks at the next rows of a partition, and has removed what has had its time.
     async fn sweep_on(&self, hosted: &Hosted<D>, pass: &mut Pass) -> Result<(), ErrorBody> {
-        let stamp = self.stamp(hosted);
-        if !stamp.is_bounded {
+        let Some(now_us) = self.cluster_clock().map(|clock| clock.time_us(self.now())) else {
             pass.due = self.now().plus(PASS_EVERY_MIN);
             pass.at = None;
             return Ok(());
-        }
+        };
         let reader = hosted.view.reader();
         let definitions = hosted.view.definitions();
         let state = self.state();
@@ -163,19 +164,23 @@ impl<D: Disk, T: Transport> Node<D, T> {
         };
         let first_hash = if group.id == from { first_hash } else { 0 };
         let after = Some((FeatureGroupId(group.id.0.saturating_add(1)), 0));
-        let Some(look) = reader.look_for_sweep(group.id, first_hash, LOOK_ROWS, stamp.us) else {
+        if hosted.view.would_leap(now_us, self.now()) {
+            // This starts the pause on every replica.
+            hosted.replica.propose(Command::Stamp { stamp_us: now_us }.encode(), NODE_CALL_LIMIT).await?;
+        }
+        let look = |stamp_us| Some((stamp_us, reader.look_for_sweep(group.id, first_hash, LOOK_ROWS, stamp_us)?));
+        let Some((stamp_us, look)) = self.sweep_time(hosted, group, now_us).and_then(look) else {
             pass.at = after;
             return Ok(());
         };
         if look.removable > 0 {
-            let sweep = Sweep {
-                stamp_us: stamp.us,
-                group: group.id,
-                first_hash,
-                last_hash: look.last_hash,
-                rows_max: SWEEP_ROWS_MAX,
+            let sweep =
+                Sweep { stamp_us, group: group.id, first_hash, last_hash: look.last_hash, rows_max: SWEEP_ROWS_MAX };
+            let command = match state.cluster_version >= GENERATIONS_VERSION {
+                true => Command::GuardedSweep { sweep, schema_version: group.schema_version },
+                false => Command::Sweep(sweep),
             };
-            let reply = hosted.replica.propose(Command::Sweep(sweep).encode(), NODE_CALL_LIMIT).await?;
+            let reply = hosted.replica.propose(command.encode(), NODE_CALL_LIMIT).await?;
             let removed = reply.outcome.transpose()?.and_then(|bytes| u32::from_bytes(&bytes).ok()).unwrap_or(0);
             pass.removed += u64::from(removed);
             if removed == SWEEP_ROWS_MAX {
@@ -188,6 +193,23 @@ impl<D: Disk, T: Transport> Node<D, T> {
         Ok(())
     }
 
+    /// The time as of which a feature group's rows may be removed, or `None` if they must all stay for now.
+    fn sweep_time(&self, hosted: &Hosted<D>, group: &FeatureGroup, now_us: i64) -> Option<i64> {
+        if group.has_ended() {
+            return Some(now_us);
+        }
+        let state = self.state();
+        // The partition may have a shorter TTL before this node has its grace period.
+        state.catalog.group(group.id).filter(|known| known.group.schema_version == group.schema_version)?;
+        // A longer pause would save nothing: by then, the rows from before the leap are due by any clock.
+        if hosted.view.since_leap_us(self.now()) < LEAP_PAUSE_US_MAX.min(retention_us(group)) {
+            return None;
+        }
+        // If the clocks have jumped back, they may be right.
+        let earliest_us = now_us.saturating_add(self.cluster_clock()?.ignored_jump_us().min(0));
+        Some(earliest_us.saturating_sub(state.ttl_graces().extension_us(group)))
+    }
+
     /// Ends the life of a group's rows.
     async fn end(&self, hosted: &Hosted<D>, group: &FeatureGroup) -> Result<(), ErrorBody> {
         let entry = partition_entry(Command::Define(group.ended()), self.state().cluster_version);
@@ -197,20 +219,14 @@ impl<D: Disk, T: Transport> Node<D, T> {
         Ok(())
     }
 
-    /// Whether a replica that has just begun knows the time of its partition: as near as its leader keeps the log to its own
-    /// calendar, or to what others allow of that. A leader that has heard nobody yet, or whose log is slow, gives its
+    /// Whether a replica that has just begun knows the time of its partition: as near as its leader keeps the log to
+    /// cluster time. A leader that has heard nobody yet, or whose log is slow, gives its
     /// replicas an index and no stamp; they ask again then.
     pub(crate) fn knows_time(&self, hosted: &Hosted<D>) -> bool {
         if !hosted.view.expires() {
             return true;
         }
-        let bounded = |stamp: Stamp| stamp.is_bounded.then_some(stamp.us);
-        let own_us = self.env.context.clock.wall().0;
-        let told = match hosted.replica.leader() {
-            Some(leader) if leader != self.info.id => self.clocks.of_leader(leader, own_us, self.now()),
-            _ => None,
-        };
-        let expected = told.or_else(|| bounded(self.stamp(hosted)));
+        let expected = self.cluster_clock().map(|clock| clock.time_us(self.now()));
         let known_us = hosted.view.time_us(self.now());
         expected.is_some_and(|us| us.saturating_sub(known_us) <= STAMP_BEHIND_US_MAX)
     }
@@ -220,16 +236,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// what is read then goes by the time that is known.
     pub(crate) async fn stamp_if_due(&self, hosted: &Hosted<D>, limit: Duration) {
         let end = self.now().plus(limit);
-        let stamp = loop {
-            if !hosted.view.expires() || !hosted.replica.leads() {
-                return;
-            }
-            let stamp = self.stamp(hosted);
-            if stamp.is_bounded || self.now() >= end {
-                break stamp;
-            }
-            stoa_env::sleep(CLOCKS_PAUSE).await;
-        };
+        if !hosted.view.expires() || !hosted.replica.leads() {
+            return;
+        }
+        _ = self.wait_for_time(limit).await;
+        let stamp = self.stamp(hosted);
         let behind_us = stamp.us.saturating_sub(hosted.view.reader().time_us());
         if behind_us <= STAMP_BEHIND_US_MAX {
             return;
@@ -249,10 +260,14 @@ fn dropped<'d>(state: &'d RootState, definitions: &'d [FeatureGroup]) -> impl It
 /// The time from the end of one pass to the beginning of the next: a part of the shortest time that a row or a tombstone
 /// stays.
 fn pass_every<'g>(groups: impl Iterator<Item = &'g FeatureGroup>) -> Duration {
-    let stays = |group: &FeatureGroup| group.late_horizon_us.saturating_add(group.ttl.map_or(0, |ttl| ttl.after_us));
-    let shortest = groups.map(stays).min().unwrap_or(i64::MAX);
+    let shortest = groups.map(retention_us).min().unwrap_or(i64::MAX);
     let share = Duration::from_micros((shortest / PASS_SHARE).unsigned_abs());
     share.clamp(PASS_EVERY_MIN, PASS_EVERY_MAX)
+}
+
+/// How long after its event a row is removed.
+fn retention_us(group: &FeatureGroup) -> i64 {
+    group.late_horizon_us.saturating_add(group.ttl.map_or(0, |ttl| ttl.after_us))
 }
 
 #[cfg(test)]

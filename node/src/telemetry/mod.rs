@@ -5,6 +5,7 @@ mod federation;
 mod histories;
 pub(crate) mod memory;
 pub mod metrics;
+mod row_count;
 mod sample;
 mod sources;
 pub(crate) mod traced;

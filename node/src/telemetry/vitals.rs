@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use prometheus::proto::MetricFamily;
 use prometheus::{Gauge, GaugeVec, Opts, Registry};
 use stoa_env::{Disk, Transport};
-use stoa_protocol::health::{Cause, ClusterSummary};
+use stoa_protocol::health::{Cause, ClusterSummary, Fault};
 
 use crate::Node;
 use crate::telemetry::metrics::{NAMED_MAX, OTHER, register};
@@ -118,8 +118,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
         // Only an observer of several nodes can tell the others.
         let local =
             Cause::ALL.iter().filter(|cause| !matches!(cause, Cause::Unreachable | Cause::Network | Cause::Other));
-        let present = local.map(|cause| (cause.name(), faults.iter().any(|fault| fault.cause == *cause).into()));
+        let names = local.map(|cause| cause.name()).chain([Fault::CLOCK_SKEW]);
+        let present = names.map(|name| (name, faults.iter().any(|fault| fault.name() == name).into()));
         gauges.by("cause", "stoa_node_fault", "1 while this node is unhealthy for this cause, otherwise 0.", present);
+        let help = "How far this node's clock is ahead of cluster time. Negative if it is behind.";
+        register(&gauges.0, prometheus::Gauge::new("stoa_clock_skew_seconds", help))
+            .set(self.clock_skew_us() as f64 / 1e6);
         gauges.one(
             "stoa_peers_unreachable",
             "Number of nodes that this node shares a partition with and cannot reach.",
@@ -135,7 +139,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     fn of_backups(&self, gauges: &Gauges) {
-        let (backups, now_us) = (self.state().backups(), self.env.context.clock.wall().0);
+        let (backups, now_us) = (self.state().backups(), self.cluster_time_us());
         let help = "Time since the last complete backup of the whole cluster began. +Inf if there has been none.";
         let age = backups.last_us.map_or(f64::INFINITY, |us| now_us.saturating_sub(us).max(0) as f64 / 1e6);
         register(&gauges.0, prometheus::Gauge::new("stoa_backup_age_seconds", help)).set(age);

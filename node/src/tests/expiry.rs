@@ -145,7 +145,7 @@ async fn a_replica_that_starts_again_comes_to_know_the_time_of_a_leader_whose_ca
     for _ in 0..1_000 {
         let_lead(&cluster, partition, &wrong).await;
         let leader = hosted.replica.leader().filter(|leader| *leader == wrong.info().id);
-        let is_told = leader.is_some_and(|leader| node.clocks.of_leader(leader, now_us(), node.now()).is_some());
+        let is_told = leader.is_some() && node.cluster_clock().is_some();
         if is_told && hosted.view.expires() && node.knows_time(&hosted) {
             return;
         }

@@ -164,6 +164,18 @@ async fn writers_run_and_control_a_source_readers_see_it_and_others_do_not() {
     assert_eq!(code(writer.apply(changed, LIMIT).await), ErrorCode::Forbidden);
 }
 
+#[tokio::test]
+async fn plans_count_the_checkpoints_that_they_delete() {
+    let (_cluster, client, epoch) = started().await;
+    send(&client, progress(epoch, Start, &[5, 6])).await;
+    let (reformatted, moved) = (SOURCE.replace("avro", "json"), SOURCE.replace("topic: rows", "topic: other"));
+    for (text, deletes) in [(reformatted.as_str(), false), (moved.as_str(), true), (CATALOG, true)] {
+        let wanted = stoa_definitions::parse_extended("", text).unwrap();
+        let plan = stoa_definitions::plan(&client, wanted, stoa_definitions::Delete::Some).await.unwrap();
+        assert_eq!(plan.changes.text().contains("! deletes 2 Kafka checkpoints"), deletes, "{text}");
+    }
+}
+
 /// A request without tagged fields, as released clients send it.
 pub(super) async fn untagged<A: Wire>(
     cluster: &Cluster,

@@ -15,7 +15,7 @@ use stoa_protocol::message::{
     NewestSessionAnswer, SessionAnswer, SessionRequest, SessionStep, WriteAnswer, WriteRequest,
 };
 use stoa_protocol::repartition::{NewestSessionsRequest, Repartition};
-use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureType, MapVersion, PartitionId, RowBatch};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureType, MapVersion, PartitionId, RowBatch, RowOp};
 use stoa_raft::root::RootState;
 use stoa_raft::{PartitionMachine, partition_entry};
 use stoa_store::Command;
@@ -95,7 +95,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let limit = end.since(self.now());
         // The leader's stamp: everything that depends on time is decided here, once, for all replicas.
         let stamp = self.first_stamp(&hosted, limit).await;
-        batch.check(group, stamp.events_until_us).map_err(with_time_zone_hint)?;
+        batch.check(group, stamp.events_until_us).map_err(|error| self.with_time_hint(error))?;
+        if group.event_time.is_none() || (0..batch.rows()).any(|row| batch.op(row) == RowOp::Delete) {
+            self.check_time(&hosted)?;
+        }
         check_json(&batch, group)?;
         // A restored row cannot be merged with one that has counted other events.
         if group.has_aggregates() && self.state().backups().restoring.iter().any(|(id, _)| *id == group.id) {
@@ -258,7 +261,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
             ));
         }
         let hosted = self.hosted_leader(request.partition)?;
-        let time_us = self.first_stamp(&hosted, limit).await.us;
+        let time_us = self.wait_for_time(limit / 2).await?;
+        self.check_time(&hosted)?;
         let index = hosted.replica.barrier(limit).await?;
         hosted.replica.wait_applied(index, limit).await?;
         let session = hosted
@@ -287,6 +291,15 @@ impl<D: Disk, T: Transport> Node<D, T> {
             });
         }
         Ok(hosted)
+    }
+
+    /// The usual cause of an event in the future is a local time east of Greenwich that was taken for UTC.
+    fn with_time_hint(&self, mut error: ErrorBody) -> ErrorBody {
+        if error.code == ErrorCode::EventInFuture {
+            error.message.push_str(". Check the time zone: times without an offset are read as UTC");
+            error.message.extend(self.clock_fault().map(|fault| format!(". Node {}: {fault}", self.info.id)));
+        }
+        error
     }
 
     /// Every key must lie in the partition's range: a caller with an old map is told so.
@@ -335,14 +348,6 @@ pub(crate) fn check_json_defaults(definitions: &[Definition]) -> Result<(), Erro
         }
     }
     Ok(())
-}
-
-/// The usual cause of an event in the future is a local time east of Greenwich that was taken for UTC.
-fn with_time_zone_hint(mut error: ErrorBody) -> ErrorBody {
-    if error.code == ErrorCode::EventInFuture {
-        error.message.push_str(". Check the time zone: times without an offset are read as UTC");
-    }
-    error
 }
 
 /// Values of Json features must be JSON: the store keeps them as text and never looks again.

@@ -11,7 +11,7 @@ from ._answer import Answer, Status
 from ._client import Client, connect
 from ._group import Group
 from ._local import LocalClient, local
-from ._reports import Applied, BadRow, Change, Plan, Receipt, WriteReport
+from ._reports import Applied, BadRow, Change, Loss, Plan, Receipt, WriteReport
 from ._streams import ChangeBatch, Changes, Gap, Scan
 from ._view import View
 from .definitions import (
@@ -70,6 +70,7 @@ __all__ = [
     "IncompleteErasure",
     "InvalidInput",
     "LocalClient",
+    "Loss",
     "NotFound",
     "OnDemandFeature",
     "Overloaded",

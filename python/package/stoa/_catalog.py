@@ -12,7 +12,7 @@ from typing import Any
 
 from . import _native
 from ._link import Link
-from ._reports import Applied, Change, Plan
+from ._reports import Applied, Change, Loss, Plan
 from .definitions import Definition, to_yaml
 from .errors import InvalidInput
 
@@ -23,14 +23,18 @@ _Nested = Iterable[Definitions | Iterable[Definitions]]
 def plan(link: Link, definitions: _Nested, *, delete: bool) -> Plan:
     changes, messages = _native.Catalog(link.connection()).plan(_request(link, definitions, delete=delete))
     _warn(messages)
-    return Plan(Change(one["action"], one["name"], one["before"], one["after"]) for one in json.loads(changes))
+    return Plan(
+        Change(one["action"], one["name"], one["before"], one["after"], Loss(**one["loss"]) if "loss" in one else None)
+        for one in json.loads(changes)
+    )
 
 
 def apply(link: Link, definitions: _Nested, *, delete: bool) -> Applied:
     summary, messages = _native.Catalog(link.connection()).apply(_request(link, definitions, delete=delete))
     _warn(messages)
-    defined, unchanged, deleted, version, unconfirmed = summary
-    return Applied(defined, unchanged, deleted, version, tuple(unconfirmed))
+    defined, unchanged, deleted, version, unconfirmed, lost = summary
+    losses = {name: Loss(**loss) for name, loss in json.loads(lost).items()}
+    return Applied(defined, unchanged, deleted, version, tuple(unconfirmed), losses)
 
 
 def drop(link: Link, kind: str, name: str) -> None:

@@ -8,6 +8,15 @@ _BAD_ROWS_SHOWN = 20
 
 
 @dataclass(frozen=True)
+class Loss:
+    """The rows or Kafka checkpoints that a change deletes. `count` is `None` if they could not be counted."""
+
+    kind: Literal["rows", "expired_rows", "checkpoints"]
+    count: int | None
+    message: str
+
+
+@dataclass(frozen=True)
 class Applied:
     """The result of `apply`: definition counts and the resulting catalog version."""
 
@@ -17,6 +26,8 @@ class Applied:
     version: int
     unconfirmed_clusters: tuple[str, ...] = field(default=(), repr=False)
     """The members of a federation that may still have the previous definitions."""
+    losses: dict[str, Loss] = field(default_factory=dict, repr=False, compare=False)
+    """What was deleted, by the name of its definition."""
 
 
 @dataclass(frozen=True)
@@ -27,10 +38,12 @@ class Change:
     name: str
     before: str | None
     after: str | None
+    loss: Loss | None = None
 
     def __str__(self) -> str:
         lines = difflib.unified_diff((self.before or "").splitlines(), (self.after or "").splitlines())
-        return "\n  ".join([f"{self.action} {self.name}", *(line for line in list(lines)[2:] if line[0] != "@")])
+        title = f"{self.action} {self.name}" + (f": {self.loss.message}" if self.loss else "")
+        return "\n  ".join([title, *(line for line in list(lines)[2:] if line[0] != "@")])
 
 
 class Plan(list[Change]):

@@ -185,6 +185,12 @@ pub(crate) async fn converge(world: &mut World, healed: Instant) -> Result<(), S
 async fn unconverged(world: &mut World) -> Option<(&'static str, String)> {
     let client = world.placement.as_ref()?.client.clone();
     let health = world.pass_while(client.health(HEALTH_LIMIT)).await;
+    // If most machines were suspended, the correction of their clocks is a jump, and the operator follows the remedy.
+    for node in health.iter().flat_map(|health| &health.nodes) {
+        if node.faults.iter().any(|fault| fault.detail.contains("`stoa clock accept`")) {
+            _ = world.pass_while(client.accept_clocks(node.info.id, None)).await;
+        }
+    }
     let Placement { state, admin, .. } = world.placement.as_ref()?;
     let removed = world.machines.iter().filter(|machine| admin.removals.is_removed(NodeId(machine.id())));
     let still_in = removed.filter(|machine| !machine.is_lost()).find_map(|machine| takes_part(world, machine));

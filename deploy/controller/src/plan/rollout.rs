@@ -137,9 +137,9 @@ fn blocker(world: &World, set: &Set, pod: &Pod) -> Option<String> {
         .or_else(|| world.stop_blocker(set, pod.ordinal))
 }
 
-/// Full memory is not the template's fault.
+/// Full memory and a wrong clock are not the template's fault.
 fn own_fault<'a>(world: &'a World, set: &Set, pod: &Pod) -> Option<&'a Fault> {
-    world.node(set, pod.ordinal)?.faults.iter().find(|fault| fault.cause != Cause::MemoryFull)
+    world.node(set, pod.ordinal)?.faults.iter().find(|fault| fault.cause != Cause::MemoryFull && !fault.is_clock_skew())
 }
 
 /// `can-stop` would let a faulty release spread through the rest of its zone.

@@ -23,13 +23,22 @@ groups:
 
       # Restarts and rebuilds cause the two excluded faults. StoaClusterUnhealthy fires if they last.
       - alert: StoaNodeFault
-        expr: stoa_node_fault{cause!~"catching_up|shutting_down"} == 1
+        expr: stoa_node_fault{cause!~"catching_up|clock_skew|shutting_down"} == 1
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is unhealthy ({{ $labels.cause }})."
           description: Check `stoa node list` for details, and look up the cause in the runbook.
           runbook: docs/operations/runbook.md#stoanodefault
+
+      - alert: StoaClockSkew
+        expr: stoa_node_fault{cause="clock_skew"} == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} disagrees with the cluster."
+          description: Check `stoa status`, and correct the clock before restarting any node.
+          runbook: docs/operations/runbook.md#stoaclockskew
 
       # A removed node that is still running reports 0, so all nodes must agree.
       - alert: StoaClusterUnhealthy

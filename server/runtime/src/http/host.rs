@@ -35,6 +35,7 @@ pub(super) trait Host: Send + Sync {
     fn at_once(&self, request: &Bytes) -> Option<Bytes>;
     fn answer(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Bytes>;
     fn lack(&self) -> Option<String>;
+    fn wait_for_time(&self, limit: Duration) -> BoxFuture<'_, Result<i64, ErrorBody>>;
     fn metrics(&self) -> BoxFuture<'_, Vec<MetricFamily>>;
     fn spans(&self) -> Option<&SpanSink>;
 }
@@ -67,6 +68,10 @@ impl<T: Transport> Host for Node<RealDisk, T> {
 
     fn answer(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Bytes> {
         Box::pin(async move { self.handle_frame(&PeerIdentity::Node(Node::info(&self).id.0), request).await })
+    }
+
+    fn wait_for_time(&self, limit: Duration) -> BoxFuture<'_, Result<i64, ErrorBody>> {
+        Box::pin(Node::wait_for_time(self, limit))
     }
 
     fn lack(&self) -> Option<String> {

@@ -54,7 +54,7 @@ pub fn run(data: &[u8]) {
 
 /// Seeds differ here, and a range of hashes means other rows under another seed: a sweep goes through all of a group.
 fn whole(command: &mut Command) {
-    if let Command::Sweep(sweep) = command {
+    if let Command::Sweep(sweep) | Command::GuardedSweep { sweep, .. } = command {
         (sweep.first_hash, sweep.last_hash, sweep.rows_max) = (0, u64::MAX, SWEEP_ROWS_MAX);
     }
 }
@@ -115,14 +115,14 @@ impl Pair {
         let outcome = self.one.apply(index, command);
         assert_eq!(self.other.apply(index, command), outcome, "equal commands have equal outcomes");
         match (&outcome, command) {
-            (Outcome::Noop, Command::Noop | Command::Stamp { .. }) | (Outcome::Defined, _) => {}
+            (Outcome::Noop, Command::Noop | Command::Stamp { .. } | Command::Rewind { .. }) | (Outcome::Defined, _) => {}
             (Outcome::Wrote(answer), Command::Write { batch, .. } | Command::WriteByRow { batch, .. }) => {
                 check_answer(answer, batch, index);
             }
             (Outcome::Wrote(answer), Command::WriteRemainder { batch, .. }) => {
                 batch.iter().for_each(|batch| check_answer(answer, batch, index));
             }
-            (Outcome::Swept(removed), Command::Sweep(sweep)) => assert!(*removed <= sweep.rows_max),
+            (Outcome::Swept(removed), Command::Sweep(sweep) | Command::GuardedSweep { sweep, .. }) => assert!(*removed <= sweep.rows_max),
             (Outcome::Transferred(_), Command::Transfer { .. } | Command::Restore { .. } | Command::Replace { .. }) => {
             }
             (Outcome::Refused(error), _) => assert!(!error.message.is_empty()),

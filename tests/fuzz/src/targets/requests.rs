@@ -135,6 +135,8 @@ fn added(kind: AddedKind, body: &[u8]) {
         AddedKind::MergeRevocations => drop(canonical::<(Revocations, Effect)>(body)),
         AddedKind::ListBackupDestinations => drop(canonical::<Option<stoa_protocol::erasure::ErasureScope>>(body)),
         AddedKind::AddBackupDestination => drop(canonical::<String>(body)),
+        AddedKind::CountRows => drop(canonical::<stoa_protocol::row_count::CountRequest>(body)),
+        AddedKind::AcceptClocks => drop(canonical::<Option<i64>>(body)),
         _ => panic!("{kind:?} is not fuzzed"),
     }
 }

@@ -214,6 +214,10 @@ fn finding(of: &Node, fault: Option<&Fault>) -> Option<Finding> {
                  `stoa node drain {node}` to rebuild its replicas on another node in its zone."
             ),
         ),
+        (_, Some(fault)) if fault.is_clock_skew() => (
+            format!("Node {node} in zone {zone}: {fault}."),
+            "Check its time service. Do not restart all nodes while their clocks are wrong.".into(),
+        ),
         (_, Some(fault)) => (format!("Node {node} in zone {zone}: {fault}."), remedy(fault.cause).into()),
         _ if full >= MEMORY_HIGH => (
             format!(

@@ -7,7 +7,6 @@ use axum::Json;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use stoa_client::{WriteRow, WriterOptions};
-use stoa_env::{Clock, RealClock};
 use stoa_protocol::limits::{BATCH_ROWS_MAX, EVENT_FUTURE_US_MAX};
 use stoa_protocol::position::PartitionPosition;
 use stoa_protocol::{ErrorCode, Feature, FeatureGroup, FeatureType, KeyColumn, Position, Value};
@@ -84,7 +83,7 @@ pub(super) async fn write_rows(asker: Asker, At(named): At<Named>, sent: Sent) -
             .map_err(|_| Problem::malformed(format!("row {at} is not an object")))
     };
     let first = if asked.rows.is_empty() { Row::new() } else { parse(0)? };
-    let (features, now_us) = (features_of(&group, &first)?, RealClock.wall().0);
+    let (features, now_us) = (features_of(&group, &first)?, cluster_time_us(&asker).await?);
     let mut rows = Vec::with_capacity(asked.rows.len());
     for at in 0..asked.rows.len() {
         let row = parse(at)?;
@@ -112,11 +111,16 @@ pub(super) async fn write_rows(asker: Asker, At(named): At<Named>, sent: Sent) -
 pub(super) async fn delete_rows(asker: Asker, At(named): At<Named>, sent: Sent) -> Answer<Written> {
     let (group, asked): (_, DeleteRequest) = (asker.group(&named).await?, sent.json()?);
     let keys = given::rows(&group.full_name(), &group.entity.keys, asked.keys.as_ref(), asked.rows.as_deref())?;
-    let event_time = asked.at.map_or(Ok(RealClock.wall().0), |at| event_time(&group, 0, "at", at))?;
+    let now_us = cluster_time_us(&asker).await?;
+    let event_time = asked.at.map_or(Ok(now_us), |at| event_time(&group, 0, "at", at, now_us))?;
     let key = |row| (0..keys.columns().len()).map(|column| keys.value(row, column).clone()).collect();
     let rows: Vec<_> =
         (0..keys.len()).map(|row| WriteRow { key: key(row), event_time, sequence: 0, values: None }).collect();
     send(&asker, &group, &[], &rows).await
+}
+
+async fn cluster_time_us(asker: &Asker) -> Result<i64, Problem> {
+    Ok(asker.inside().host().wait_for_time(asker.call.left(DEADLINE_DEFAULT)? / 2).await?)
 }
 
 /// The features that a row names.
@@ -155,15 +159,18 @@ fn row_of(
         features.iter().map(|(name, feature)| given::value(at, name, (feature.ty, feature.unit), needed(name)?));
     Ok(WriteRow {
         key: group.entity.keys.iter().map(key).collect::<Result<_, Problem>>()?,
-        event_time: group.event_time.as_ref().map_or(Ok(now_us), |name| event_time(group, at, name, needed(name)?))?,
+        event_time: group
+            .event_time
+            .as_ref()
+            .map_or(Ok(now_us), |name| event_time(group, at, name, needed(name)?, now_us))?,
         sequence: 0,
         values: Some(values.collect::<Result<_, _>>()?),
     })
 }
 
-fn event_time(group: &FeatureGroup, row: usize, name: &str, json: &RawValue) -> Result<i64, Problem> {
+fn event_time(group: &FeatureGroup, row: usize, name: &str, json: &RawValue, now_us: i64) -> Result<i64, Problem> {
     match given::value(row, name, (FeatureType::Timestamp, group.event_time_unit), json)? {
-        Value::Timestamp(us) if us <= RealClock.wall().0 + EVENT_FUTURE_US_MAX => Ok(us),
+        Value::Timestamp(us) if us <= now_us + EVENT_FUTURE_US_MAX => Ok(us),
         Value::Timestamp(_) => Err(Problem::new(
             ErrorCode::EventInFuture,
             format!("row {row}, {name}: {json} is in the future; a time without an offset is UTC"),

@@ -1,0 +1,37 @@
+//! `stoa clock`: makes cluster time follow clocks that have jumped.
+
+use clap::Subcommand;
+use stoa_env::{Clock, RealClock};
+use stoa_protocol::text::timestamp;
+
+use crate::{Connect, note, say};
+
+#[derive(Debug, Subcommand)]
+pub enum ClockCommand {
+    /// Set cluster time to the nodes' clocks, which must be within a minute of this machine's. Moving forward expires
+    /// rows. Moving back sets event times in the future to the present.
+    Accept {
+        /// Do not compare the nodes' clocks with this machine's.
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        connect: Connect,
+    },
+}
+
+impl ClockCommand {
+    pub async fn run(self) -> anyhow::Result<u8> {
+        let Self::Accept { force, connect } = self;
+        let (client, mut status) = (connect.client().await?, 0);
+        for node in &client.map().nodes {
+            match client.accept_clocks(node.id, (!force).then(|| RealClock.wall().0)).await {
+                Ok(time_us) => say(&format!("node {}: cluster time is {}", node.id, timestamp(time_us)))?,
+                Err(error) => {
+                    note(&format!("error: node {}: {error}", node.id));
+                    status = 1;
+                }
+            }
+        }
+        Ok(status)
+    }
+}

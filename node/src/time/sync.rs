@@ -1,0 +1,171 @@
+//! Samples the clocks of other nodes to keep this node's [`ClusterClock`].
+
+use std::collections::BTreeSet;
+use std::sync::Weak;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all};
+use stoa_env::{BootTime, Channel, Disk, Transport};
+use stoa_protocol::codec::Wire;
+use stoa_protocol::message::{Caller, ClockAnswer, Empty, Kind, encode_request};
+use stoa_protocol::tagged::{Tag, Tagged};
+use stoa_protocol::versions::GENERATIONS_VERSION;
+use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
+
+use super::cluster_clock::{ClusterClock, Offset, Samples};
+use crate::health::lock;
+use crate::{LOOP_PAUSE, Node};
+
+/// In a `Clock` response: the node's cluster time, once it has settled.
+const CLUSTER_TIME: Tag<i64> = Tag::new(40);
+
+const SYNC_EVERY: Duration = Duration::from_secs(1);
+/// An idle node may wait this long, to share packets with its heartbeats.
+const IDLE_SYNC_EVERY_MAX: Duration = Duration::from_millis(1_667);
+/// Bounds the messages in a large cluster.
+const PEERS_MAX: usize = 8;
+/// Also bounds the error of a sample.
+const SAMPLE_LIMIT: Duration = Duration::from_millis(500);
+/// How often a request checks whether the first sample has arrived.
+const POLL_EVERY: Duration = Duration::from_millis(10);
+
+/// A peer's wall clock and cluster time.
+type PeerSample = (Offset, Option<Offset>);
+
+/// What a node knows about time.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Time {
+    /// `None` until a peer has responded.
+    pub clock: Option<ClusterClock>,
+    /// The newest timestamp in the node's logs at the last round.
+    pub logged_us: Option<i64>,
+    /// Until then, an operator has confirmed that the clocks are right even if the logs are ahead.
+    pub accepted_until: BootTime,
+}
+
+pub(crate) async fn run<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+    while let Some(node) = node.upgrade() {
+        let samples = node.sample_clocks().await;
+        let answered = !samples.peer_walls.is_empty();
+        if answered {
+            node.update_time(&samples);
+            node.rewind_if_accepted().await;
+        }
+        let lull = (answered && node.lull_max() <= IDLE_SYNC_EVERY_MAX).then(|| node.lull(SYNC_EVERY));
+        drop(node);
+        match lull {
+            Some(lull) => lull.await,
+            None => stoa_env::sleep(if answered { SYNC_EVERY } else { LOOP_PAUSE }).await,
+        }
+    }
+}
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    /// Cluster time in microseconds since 1970.
+    ///
+    /// # Errors
+    /// If no peer has responded since the node started, and none does within `limit`.
+    pub async fn wait_for_time(&self, limit: Duration) -> Result<i64, ErrorBody> {
+        let end = self.now().plus(limit);
+        while self.cluster_clock().is_none() {
+            if self.now() >= end {
+                let message = format!("node {} has not compared its clock with another node's yet", self.info.id);
+                return Err(ErrorBody::new(ErrorCode::NotReady, message));
+            }
+            stoa_env::sleep(POLL_EVERY).await;
+        }
+        Ok(self.cluster_time_us())
+    }
+
+    /// Cluster time, or the wall clock until a peer has responded.
+    pub(crate) fn cluster_time_us(&self) -> i64 {
+        self.cluster_clock().map_or_else(|| self.env.context.clock.wall().0, |clock| clock.time_us(self.now()))
+    }
+
+    pub(crate) fn settled_time_us(&self) -> Option<i64> {
+        self.cluster_clock()?.settled_us(self.now())
+    }
+
+    pub(crate) fn cluster_clock(&self) -> Option<ClusterClock> {
+        lock(&self.time).clock
+    }
+
+    pub(crate) fn tell_clock(&self) -> Tagged<ClockAnswer> {
+        let mut answer = Tagged::from(ClockAnswer { wall_us: self.env.context.clock.wall().0 });
+        // Older releases reject trailing bytes.
+        if self.state().cluster_version >= GENERATIONS_VERSION {
+            answer.fields.set(CLUSTER_TIME, self.settled_time_us().as_ref());
+        }
+        answer
+    }
+
+    /// Boxed, because a request handler that calls other nodes would otherwise have a recursive type.
+    fn sample_peers(&self) -> BoxFuture<'_, Vec<Option<PeerSample>>> {
+        Box::pin(join_all(self.clock_peers().into_iter().map(|peer| self.sample_clock(peer))))
+    }
+
+    pub(super) async fn sample_clocks(&self) -> Samples {
+        let peers = self.sample_peers().await;
+        let (before, wall_us) = (self.now(), self.env.context.clock.wall().0);
+        Samples {
+            own_wall: Offset::between(wall_us, [before, self.now()]),
+            peer_walls: peers.iter().flatten().map(|(wall, _)| *wall).collect(),
+            peer_times: peers.iter().flatten().filter_map(|(_, time)| *time).collect(),
+        }
+    }
+
+    async fn sample_clock(&self, peer: NodeId) -> Option<PeerSample> {
+        let (body, sent) = (encode_request(&Caller::default(), &Empty), self.now());
+        let answer = self.env.peers.call(peer, Channel::Liveness, Kind::Clock, &body, SAMPLE_LIMIT).await.ok()?;
+        let (answer, received) = (Tagged::<ClockAnswer>::from_bytes(&answer).ok()?, self.now());
+        let offset = |time_us| Offset::between(time_us, [sent, received]);
+        let sample = (offset(answer.message.wall_us), answer.fields.value(CLUSTER_TIME).ok()?.map(offset));
+        // A suspend stops the timeout, but not the boot clock.
+        (received.since(sent) <= SAMPLE_LIMIT).then_some(sample)
+    }
+
+    fn update_time(&self, samples: &Samples) {
+        let (logged_us, now) = (self.all_hosted().iter().filter_map(|hosted| hosted.logged_us()).max(), self.now());
+        let mut time = lock(&self.time);
+        let floor_us = logged_us.filter(|_| now >= time.accepted_until).unwrap_or(i64::MIN);
+        (time.clock, time.logged_us) = (Some(ClusterClock::next(time.clock, samples, floor_us, now)), logged_us);
+    }
+
+    /// Nodes that this one shares partitions with, or else the metadata nodes.
+    fn clock_peers(&self) -> BTreeSet<NodeId> {
+        let (state, mut peers, mut leaders) = (self.state(), BTreeSet::new(), BTreeSet::new());
+        for partition in state.map.sets.iter().flat_map(|set| &set.partitions) {
+            if partition.replicas.iter().any(|replica| replica.node == self.info.id) {
+                peers.extend(partition.replicas.iter().map(|replica| replica.node));
+            }
+        }
+        if peers.is_empty() {
+            peers.extend(state.map.root.iter().map(|replica| replica.node));
+        }
+        peers.remove(&self.info.id);
+        if peers.len() > PEERS_MAX {
+            leaders.extend(self.all_hosted().iter().filter_map(|hosted| hosted.replica.leader()));
+        }
+        leaders_first(peers, &leaders)
+    }
+}
+
+/// Leaders are known to be running.
+fn leaders_first(peers: BTreeSet<NodeId>, leaders: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    let (leading, others): (Vec<_>, Vec<_>) = peers.into_iter().partition(|node| leaders.contains(node));
+    leading.into_iter().chain(others).take(PEERS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leaders_are_asked_first_where_not_all_are_asked() {
+        let nodes = |nodes: &[u64]| nodes.iter().map(|node| NodeId(*node)).collect::<BTreeSet<_>>();
+        assert_eq!(leaders_first(nodes(&[2, 3]), &nodes(&[1, 3])), nodes(&[2, 3]));
+        let many: Vec<u64> = (2..=20).collect();
+        assert_eq!(leaders_first(nodes(&many), &nodes(&[19, 20, 1])), nodes(&[2, 3, 4, 5, 6, 7, 19, 20]));
+        assert_eq!(leaders_first(nodes(&many), &nodes(&many)).len(), PEERS_MAX);
+    }
+}
