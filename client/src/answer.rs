@@ -9,6 +9,7 @@ use stoa_protocol::expression::OutputColumn;
 use stoa_protocol::position::PartitionPosition;
 use stoa_protocol::read::{Reach, RowStatus, SectionHead, SectionResult};
 use stoa_protocol::row_block::{AnswerWriter, BlockLayout, SectionRows, number, parse_answer};
+use stoa_protocol::timeline::TimelineId;
 use stoa_protocol::widen::{widen, widens};
 use stoa_protocol::{ErrorBody, FeatureType, LogIndex, PartitionId, Position, Value, text};
 
@@ -51,6 +52,7 @@ pub struct ViewAnswer {
     stats: ReadStats,
     /// Of each mixed section, ascending by partition, once somebody asks for the age of a row.
     reaches: OnceLock<Vec<Vec<Reach>>>,
+    pub(crate) timeline: TimelineId,
     pub(crate) failure: Option<ErrorBody>,
     pub(crate) computed: Option<Box<Computed>>,
 }
@@ -73,7 +75,18 @@ impl ViewAnswer {
         assert_eq!(sections.len(), split.sections.len());
         split.settle(&mut sections);
         let widened = widen_all(&plan, &split, &mut sections);
-        Self { plan, split, sections, widened, rows, stats, reaches: OnceLock::new(), failure: None, computed: None }
+        Self {
+            plan,
+            split,
+            sections,
+            widened,
+            rows,
+            stats,
+            reaches: OnceLock::new(),
+            timeline: TimelineId::NONE,
+            failure: None,
+            computed: None,
+        }
     }
 
     /// Number of rows, those asked for.
@@ -263,7 +276,8 @@ impl ViewAnswer {
             let set = self.plan.entities[self.plan.groups[asked.group].entity].set;
             let own = (!asked.is_mixed).then_some((asked.partition, answer.head.applied));
             for (partition, applied) in answer.reaches().map(|reach| (reach.partition(), reach.applied())).chain(own) {
-                let index = places.entry((set, partition, answer.head.incarnation)).or_insert(applied);
+                let index =
+                    places.entry((set, partition, self.timeline.label(answer.head.incarnation))).or_insert(applied);
                 *index = fold(*index, applied);
             }
         }

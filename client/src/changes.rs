@@ -3,6 +3,8 @@
 //! One request at a time goes to each node, for all partitions that are read there, and none while changes wait to be taken: a stream
 //! holds one answer a node at the most. Where partitions have split or merged, the old logs are read to their seals before the new ones.
 
+mod timeline;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -56,6 +58,9 @@ pub enum Change {
         batch: LoggedBatch,
     },
     /// These entries were compacted, or they restored rows from a backup. Their changes are not delivered.
+    ///
+    /// After a rebuild or rollback of the cluster, every partition has a gap from index 1: changes that were delivered
+    /// earlier may be undone, and [`Changes::definition`] may be a different one.
     Gap {
         /// Whose log.
         partition: PartitionId,
@@ -98,6 +103,10 @@ impl From<ScanError> for ChangesError {
 pub struct Changes<T: Transport> {
     client: Client<T>,
     definition: FeatureGroup,
+    /// `definition` is no newer than this version of the catalog.
+    defined_at: MapVersion,
+    was_redefined: bool,
+    restart: Option<timeline::Restart>,
     /// Of what was handed to the caller.
     position: ChangePosition,
     /// For each of its ranges.
@@ -127,18 +136,24 @@ impl<T: Transport> Client<T> {
     /// [`ChangesError`]. That a right is missing may be told only by the first [`Changes::next`].
     pub async fn changes(&self, group: &str, after: After) -> Result<Changes<T>, ChangesError> {
         let definition = self.definition_of(group).await?;
+        let (defined_at, timeline) = (self.catalog_version(), self.inner.shared.timelines.current());
         self.wait_for_sets(std::slice::from_ref(&definition)).await;
         self.inner.shared.wait_for_heard_map(CALL_LIMIT).await;
         let map = self.map();
         let set = map.set(definition.set).ok_or(ChangesError::Unavailable(Vec::new()))?;
         let mut start = ChangePosition::start(map.cluster, definition.id, set);
+        start.incarnation = timeline.label(start.incarnation);
+        let is_lost = match &after {
+            After::Position(given) => Box::pin(self.has_lost(given, &start)).await?,
+            _ => false,
+        };
         let is_known = after != After::Now;
         let snapshot = match after {
             After::Snapshot => Some(Box::new((Box::pin(self.scan(group)).await?, Vec::new()))),
             _ => None,
         };
         let position = match after {
-            After::Position(given) if given.check_fits(&start).is_ok() => given,
+            After::Position(given) if is_lost || given.check_fits(&start).is_ok() => given,
             After::Position(given)
                 if set.is_as_made() && given.ranges.iter().all(|of| map.partition(of.partition).is_some()) =>
             {
@@ -161,6 +176,9 @@ impl<T: Transport> Client<T> {
         let mut changes = Changes {
             client: self.clone(),
             definition,
+            defined_at,
+            was_redefined: false,
+            restart: None,
             position,
             sources,
             arrived,
@@ -188,10 +206,22 @@ impl<T: Transport> Changes<T> {
         }
         let (began, mut is_over) = (self.now(), false);
         loop {
+            if let Some(gap) = self.next_gap() {
+                return Ok(Some(gap));
+            }
+            if !self.is_in_current_timeline() {
+                if !Box::pin(self.enter_timeline()).await? {
+                    stoa_env::sleep(MAP_PAUSE).await;
+                    if self.now().since(began) >= wait {
+                        return Err(ChangesError::Unavailable(timeline::partitions(&self.position)));
+                    }
+                }
+                continue;
+            }
             if let Some(change) = self.take().await? {
                 return Ok(Some(change));
             }
-            if self.pass_repartitions().await? {
+            if !self.is_in_current_timeline() || self.pass_repartitions().await? {
                 continue;
             }
             if is_over {
@@ -212,13 +242,16 @@ impl<T: Transport> Changes<T> {
     async fn next_of_snapshot(&mut self) -> Result<Option<Change>, ChangesError> {
         let Some((scan, changes)) = self.snapshot.as_deref_mut() else { return Ok(None) };
         while changes.is_empty() {
-            let Some(page) = scan.next().await? else {
-                self.position = scan.position().clone();
-                self.sources = self.position.ranges.iter().map(|range| ChangeSource::new(Some(range.index))).collect();
+            // A scan that a rollback has ended leaves a lost position, for which the stream reports gaps.
+            let page = scan.next().await.or_else(|error| if scan.is_lost() { Ok(None) } else { Err(error) })?;
+            let Some(page) = page else {
+                let position = scan.position().clone();
+                self.continue_at(position);
                 self.snapshot = None;
                 return Ok(None);
             };
             self.definition.clone_from(scan.definition());
+            self.defined_at = self.client.catalog_version();
             for rows in page.rows.to_batches(&self.definition, page.time_us)? {
                 let batch = LoggedBatch { index: LogIndex(0), stamp_us: page.time_us, rows };
                 changes.push(Change::Batch { partition: page.partition, batch });
@@ -268,6 +301,15 @@ impl<T: Transport> Changes<T> {
             if self.now() >= end {
                 return Err(ChangesError::Unavailable(unknown));
             }
+            if !self.is_in_current_timeline() {
+                let shared = &self.client.inner.shared;
+                if shared.has_lost(self.defined_at) {
+                    return Err(ChangesError::Unavailable(unknown));
+                }
+                self.position.incarnation = shared.timelines.current().label(self.position.incarnation);
+                self.hang_up();
+                self.sources.fill_with(ChangeSource::default);
+            }
             self.fetch(end.since(self.now())).await?;
             self.arrived.drain(..).for_each(|(at, index, _)| self.position.ranges[at].index = index);
         }
@@ -278,12 +320,15 @@ impl<T: Transport> Changes<T> {
             if matches!(change, Some(Change::Batch { batch, .. }) if batch.rows.schema_version() > self.definition.schema_version)
             {
                 let newer = self.client.definition_of(&self.definition.full_name()).await?;
+                if !self.is_in_current_timeline() {
+                    break;
+                }
                 if newer.id != self.definition.id {
                     return Err(
                         DecodeError::invalid("the position's feature group", "one that was dropped", newer.id).into()
                     );
                 }
-                self.definition = newer;
+                (self.definition, self.defined_at) = (newer, self.client.catalog_version());
             }
             self.position.ranges[*at].index = *index;
             if let Some((_, _, Some(change))) = self.arrived.pop_front() {
@@ -407,7 +452,7 @@ impl<T: Transport> Changes<T> {
         let wait_ms = if self.hurry_to.as_ref().is_some_and(is_behind) { HURRIED_WAIT_MS } else { CHANGES_WAIT_MS_MAX };
         let request = ChangesRequest {
             group: self.position.group,
-            incarnation: self.position.incarnation,
+            incarnation: self.position.set_incarnation(),
             // That a stall is over is news by itself.
             wait_ms: if ranges.iter().any(|at| self.sources[*at].is_stalled) { 0 } else { wait_ms },
             after: ranges.iter().map(|at| (self.position.ranges[*at].partition, self.sources[*at].after)).collect(),
@@ -424,6 +469,8 @@ impl<T: Transport> Changes<T> {
         self.asked.remove(&node);
         ranges.iter().for_each(|at| self.sources[*at].is_asked = false);
         match answer {
+            // Its indexes may mean other entries.
+            _ if !self.is_in_current_timeline() => {}
             Ok(answer) => ranges.into_iter().zip(answer.partitions).for_each(|(at, told)| self.note(node, at, told)),
             // It waits for its turn, and does not use up the quota of the next node as well.
             Err(CallError::Refused { error, .. }) if error.code == ErrorCode::QuotaExceeded => {

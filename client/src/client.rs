@@ -176,10 +176,10 @@ impl<T: Transport> Client<T> {
     pub fn view_of(&self, definition: &ViewDefinition) -> Result<View<T>, ReadError> {
         let plan =
             ViewPlan::new(definition).map_err(|what| ReadError::View { view: definition.view.full_name(), what })?;
-        Ok(View::new(self.inner.clone(), definition.view.id, plan))
+        Ok(View::new(self.for_handle().inner, definition.view.id, plan))
     }
 
-    /// The same of a group.
+    /// The same of a group. Its writers do not follow its name.
     pub fn group_of(&self, definition: FeatureGroup) -> Group<T> {
         Group::new(self.clone(), definition)
     }
@@ -198,7 +198,7 @@ impl<T: Transport> Client<T> {
                 _ => WriteError::NotTaken { waited: OPEN_DEADLINE, attempts: 0, last: error.into() },
             })?;
         self.wait_for_sets(std::slice::from_ref(&definition)).await;
-        Ok(Group::new(self.clone(), definition))
+        Ok(Group::new(self.clone(), definition).following())
     }
 
     /// Groups may lie in a pool that is newer than this client's map. The answer that brought them has told of the newer one, which is

@@ -10,6 +10,7 @@ use std::time::Duration;
 use stoa_env::{BootTime, Transport};
 use stoa_protocol::limits::{BATCH_BYTES_MAX, BATCH_ROWS_MAX};
 use stoa_protocol::message::WriteAnswer;
+use stoa_protocol::timeline::TimelineId;
 use stoa_protocol::{FeatureGroupId, PartitionId, RowBatch, RowOp};
 use tokio::sync::{Semaphore, oneshot};
 
@@ -36,6 +37,8 @@ pub(crate) struct Queues(Mutex<BTreeMap<Kind, Weak<Queue>>>);
 /// What batches must have in common to be combined.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Kind {
+    /// After a rollback, a schema version can mean other features.
+    timeline: TimelineId,
     partition: PartitionId,
     group: FeatureGroupId,
     schema_version: u32,
@@ -66,11 +69,12 @@ impl<T: Transport> Client<T> {
         batch: &RowBatch,
         options: WriteOptions,
     ) -> Outcome {
-        if batch.rows() > SMALL_ROWS_MAX || batch.bytes().len() > SMALL_BYTES_MAX {
+        let shared = &*self.inner.shared;
+        let timeline = shared.timelines.current();
+        if batch.rows() > SMALL_ROWS_MAX || batch.bytes().len() > SMALL_BYTES_MAX || shared.is_outdated() {
             return self.write(partition, batch, &options).await;
         }
-        let shared = &*self.inner.shared;
-        let queue = shared.queues.of(Kind::of(partition, batch, &options));
+        let queue = shared.queues.of(Kind::of(timeline, partition, batch, &options));
         if let Ok(_turn) = queue.turn.try_acquire() {
             return self.write(partition, batch, &options).await;
         }
@@ -132,8 +136,9 @@ fn part_of(answer: &WriteAnswer, first: u32, rows: u32) -> WriteAnswer {
 }
 
 impl Kind {
-    fn of(partition: PartitionId, batch: &RowBatch, options: &WriteOptions) -> Self {
+    fn of(timeline: TimelineId, partition: PartitionId, batch: &RowBatch, options: &WriteOptions) -> Self {
         Self {
+            timeline,
             partition,
             group: batch.group(),
             schema_version: batch.schema_version(),

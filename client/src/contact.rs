@@ -91,7 +91,8 @@ pub(crate) async fn ask_for_map<T: Transport>(
         remaining: None,
     };
     let body = encode_request(caller, &Empty);
-    let (header, body) = exchange(transport, Peer { addr, node: None }, ask, body[..].into(), limit).await?;
+    let (header, body) =
+        exchange(transport, Peer { addr, node: None }, ask, body[..].into(), limit, &mut Default::default()).await?;
     check_map(addr, header.cluster, &body)
 }
 
@@ -120,7 +121,7 @@ pub(crate) async fn keep_contact<T: Transport>(shared: &Shared<T>, seeds: &[Addr
         for seed in seeds {
             for addr in seed.look_up().await.unwrap_or_default() {
                 match ask_for_map(&shared.transport, addr, &caller, &*shared.entropy, SEED_LIMIT).await {
-                    Ok(map) => shared.take_map(map),
+                    Ok(map) => shared.take_first_map(Peer { addr, node: None }, map).await,
                     Err(error) => tracing::debug!(%addr, %error, "could not fetch the partition map from seed"),
                 }
             }

@@ -106,7 +106,7 @@ impl<T: Transport> Client<T> {
 }
 
 impl<T: Transport> Group<T> {
-    /// Opens the feature group that has this name now. Writes to a dropped feature group fail with
+    /// Opens the feature group that has this name now. Writes that cannot follow the name fail with
     /// [`ErrorCode::NotFound`](stoa_protocol::ErrorCode::NotFound); reopen it then, and create new writers.
     ///
     /// # Errors

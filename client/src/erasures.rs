@@ -50,7 +50,7 @@ impl ErasureFilter {
     /// # Errors
     /// [`AdminError`]. The filter is then unchanged.
     pub async fn refresh<T: Transport>(&mut self, client: &Client<T>) -> Result<(), AdminError> {
-        if client.catalog_version() > self.version {
+        if !client.inner.shared.reflects(self.version, client.catalog_version()) {
             let heard = client.catalog_version();
             let lists = or_none(client.fetch_heard(Kind::ErasureLists, &Empty).await, heard)?;
             *self = client.filter_of(&self.group, lists).await?;
@@ -138,7 +138,7 @@ impl<T: Transport> Client<T> {
     async fn download(&self, list: &ListSummary, as_of: MapVersion) -> Result<Arc<Records>, AdminError> {
         let mut downloaded = self.inner.shared.erasures.0.lock().await;
         let known = downloaded.entry(list.id.salt).or_default();
-        if known.as_of.epoch() != as_of.epoch() {
+        if known.as_of.epoch() != as_of.epoch() || self.inner.shared.has_lost(known.as_of) {
             *known = Arc::default();
         }
         if known.revision >= list.revision {

@@ -10,6 +10,7 @@ use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::frame::{FRAME_HEADER_BYTES, FrameHeader, FramedBody, decode_frame, seal_frame};
 use stoa_protocol::limits::{DEADLINE_US_MAX, FRAME_BYTES_MAX};
 use stoa_protocol::message::{ANSWER, KIND_ERROR, Kind};
+use stoa_protocol::timeline::TimelineId;
 use stoa_protocol::traffic::TraceHead;
 use stoa_protocol::{ClusterId, ErrorBody, ErrorCode, MapVersion, Wire};
 
@@ -28,18 +29,33 @@ pub(crate) struct Ask {
 }
 
 /// Sends a request and checks that what comes back is its answer. The header is that of the answer.
+/// `timeline` is set to that of the response, even if that is an error.
 pub(crate) async fn exchange<T: Transport>(
     transport: &T,
     to: Peer,
     ask: Ask,
     body: FramedBody,
     limit: Duration,
+    timeline: &mut TimelineId,
 ) -> Result<(FrameHeader, Bytes), CallError> {
     if let Some(span) = Span::begin(SpanKind::Client, || format!("stoa/{:?}", ask.kind)) {
-        return Box::pin(send_traced(transport, to, ask, body.into_body(), limit, span)).await;
+        return Box::pin(send_traced(transport, to, ask, body.into_body(), limit, span, timeline)).await;
     }
     let request = seal(ask, ask.kind, body, limit)?;
-    open(to, ask, &transport.call(to, Channel::Client, request, limit).await?)
+    open(to, ask, &transport.call(to, Channel::Client, request, limit).await?, timeline)
+}
+
+/// Like [`exchange`], but without a span, and in a frame of this kind.
+pub(crate) async fn exchange_untraced<T: Transport>(
+    transport: &T,
+    to: Peer,
+    ask: Ask,
+    (kind, body): (AnyKind, &[u8]),
+    limit: Duration,
+    timeline: &mut TimelineId,
+) -> Result<(FrameHeader, Bytes), CallError> {
+    let request = seal(ask, kind, body.into(), limit)?;
+    open(to, ask, &transport.call(to, Channel::Client, request, limit).await?, timeline)
 }
 
 async fn send_traced<T: Transport>(
@@ -49,20 +65,18 @@ async fn send_traced<T: Transport>(
     body: Vec<u8>,
     limit: Duration,
     mut span: Box<Span>,
+    timeline: &mut TimelineId,
 ) -> Result<(FrameHeader, Bytes), CallError> {
     span.attributes.push(("server.address", to.addr.to_string()));
     let head = TraceHead { trace: span.trace.id, span: span.id, kind: ask.kind.number() };
-    let send = |kind, body: &[u8]| {
-        let request = seal(ask, kind, body.into(), limit);
-        async move { open(to, ask, &transport.call(to, Channel::Client, request?, limit).await?) }
-    };
-    let mut outcome = send(Kind::Traced.into(), &[&head.to_bytes()[..], &body].concat()).await;
+    let traced = [&head.to_bytes()[..], &body].concat();
+    let mut outcome = exchange_untraced(transport, to, ask, (Kind::Traced.into(), &traced), limit, timeline).await;
     // Nothing came of it, and the head may be the cause: an earlier node does not know it.
     let is_unfit = |error: &CallError| {
         matches!(error, CallError::TooLarge { .. }) || error.to_body().code == ErrorCode::BadRequest
     };
     if outcome.as_ref().is_err_and(is_unfit) {
-        outcome = send(ask.kind, &body).await;
+        outcome = exchange_untraced(transport, to, ask, (ask.kind, &body), limit, timeline).await;
     }
     span.error = outcome.as_ref().err().map(|error| format!("{:?}", error.to_body().code));
     outcome
@@ -85,9 +99,10 @@ fn seal(ask: Ask, kind: AnyKind, body: FramedBody, limit: Duration) -> Result<By
     Ok(seal_frame(&header, body))
 }
 
-fn open(to: Peer, ask: Ask, answer: &Bytes) -> Result<(FrameHeader, Bytes), CallError> {
+fn open(to: Peer, ask: Ask, answer: &Bytes, timeline: &mut TimelineId) -> Result<(FrameHeader, Bytes), CallError> {
     let (header, body) = decode_frame(answer).map_err(|error| CallError::Frame { from: to.addr, error })?;
     check(to, ask, &header)?;
+    *timeline = TimelineId::of_response(&header);
     if header.kind != KIND_ERROR {
         return Ok((header, body));
     }
@@ -162,7 +177,17 @@ mod tests {
         let most = FRAME_BYTES_MAX - FRAME_HEADER_BYTES;
         for bytes in [3, most, most + 1] {
             let (body, trace) = (vec![7; bytes], Trace { id: 1, parent: 1, sink: Arc::new(|_| {}) });
-            match trace.over(exchange(&EarlierNode, to, ask, body[..].into(), Duration::from_secs(1))).await {
+            match trace
+                .over(exchange(
+                    &EarlierNode,
+                    to,
+                    ask,
+                    body[..].into(),
+                    Duration::from_secs(1),
+                    &mut TimelineId::default(),
+                ))
+                .await
+            {
                 Ok((_, answer)) => assert!(answer == body),
                 Err(error) => assert!(bytes > most && matches!(error, CallError::TooLarge { .. }), "{error}"),
             }

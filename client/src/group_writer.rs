@@ -4,13 +4,16 @@
 //! partitions go side by side ([`Pipeline`](crate::pipeline::Pipeline)).
 
 mod rounds;
+mod successor;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use stoa_env::{Transport, planted};
 use stoa_protocol::key::{key_prefix, partition_hash};
 use stoa_protocol::message::{SessionStep, WriteAnswer};
+use stoa_protocol::timeline::TimelineId;
 use stoa_protocol::value::ValueError;
 use stoa_protocol::{ClusterMap, ErrorCode, KeyType, KeyValue, PartitionId, RowBatch, RowBatchBuilder, Value};
 
@@ -74,7 +77,11 @@ pub struct GroupWriter<T: Transport> {
     features: Vec<u16>,
     types: Vec<KeyType>,
     options: WriterOptions,
-    places: SessionPlaces,
+    places: Arc<SessionPlaces>,
+    /// The writer of the feature group that has taken over the name.
+    successor: Mutex<Option<Arc<Self>>>,
+    /// The timeline in which it was created.
+    timeline: TimelineId,
 }
 
 struct Job {
@@ -114,7 +121,9 @@ impl<T: Transport> Group<T> {
             group: self.clone(),
             features: places,
             options,
-            places: SessionPlaces::new(self.client.bounds_registry()),
+            places: Arc::new(SessionPlaces::new(self.client.bounds_registry())),
+            successor: Mutex::default(),
+            timeline: self.client.inner.shared.timelines.current(),
         })
     }
 }
@@ -123,9 +132,16 @@ impl<T: Transport> GroupWriter<T> {
     /// Writes rows. The results are per batch, in the order in which they became known; every row is in one of them. If
     /// a batch fails, the later ones of its partition are not sent.
     ///
+    /// If a group from [`Client::group`](crate::Client::group) is gone, the rows go to the one that has its name now,
+    /// provided that the keys and the written features have the same names and types.
+    ///
     /// # Errors
     /// [`WriteError::Rows`] if a row does not fit; nothing was sent then.
     pub async fn write_rows(&self, rows: &[WriteRow]) -> Result<Vec<BatchResult>, WriteError> {
+        if self.group.follows_name { self.write_by_name(rows).await } else { self.write_here(rows).await }
+    }
+
+    async fn write_here(&self, rows: &[WriteRow]) -> Result<Vec<BatchResult>, WriteError> {
         let map = self.group.client.map();
         let jobs = self.lay_out(rows, &map)?;
         let results = self.write_jobs(jobs).await;
@@ -199,9 +215,24 @@ impl<T: Transport> GroupWriter<T> {
     async fn write(&self, job: Job) -> (Job, Result<WriteAnswer, WriteError>) {
         let (settled, result) = match self.options.session {
             None => (None, self.write_plain(job.partition, &job.batch).await),
-            Some(session) => self.write_step(job.partition, session, &job.batch).await,
+            Some(session) => match self.write_step(job.partition, session, &job.batch).await {
+                // The batch was not applied, and the writer now asks the partition where the session stands.
+                (settled, Err(error)) if self.was_rolled_back(settled.as_ref(), &error) => {
+                    let (earlier, result) = Box::pin(self.write_step(job.partition, session, &job.batch)).await;
+                    (settled.or(earlier), result)
+                }
+                outcome => outcome,
+            },
         };
         (Job { settled, ..job }, result)
+    }
+
+    /// Whether a batch was not applied because the partition lacks earlier ones, which a rollback can explain.
+    fn was_rolled_back(&self, settled: Option<&Result<WriteAnswer, WriteError>>, error: &WriteError) -> bool {
+        let cause = settled.and_then(|settled| settled.as_ref().err()).unwrap_or(error);
+        has_code(cause, ErrorCode::SessionGap)
+            && !error.may_have_happened()
+            && self.timeline != self.group.client.inner.shared.timelines.current()
     }
 
     async fn write_plain(&self, partition: PartitionId, batch: &RowBatch) -> Result<WriteAnswer, WriteError> {

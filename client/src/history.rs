@@ -91,6 +91,7 @@ impl<T: Transport> Client<T> {
         position: Option<ChangePosition>,
         first_order: i64,
     ) -> Result<HistoryReader<T>, HistoryError> {
+        self.hear_of_newest().await;
         let checked_at = self.catalog_version();
         let definition = self.definition_of(group).await.map_err(ChangesError::from)?;
         if let Some(position) = &position {
@@ -152,10 +153,16 @@ impl<T: Transport> HistoryReader<T> {
     /// [`HistoryError`]. If the cluster fails after some rows were read, they are returned instead.
     pub async fn read(&mut self, timeout: Duration, bytes_max: usize) -> Result<(Vec<Chunk>, Vec<Gap>), HistoryError> {
         let end = self.now().plus(timeout);
+        // The indexes of a barrier from another timeline may never be reached.
+        let timeline = self.client.inner.shared.timelines.current();
+        if self.barrier.as_ref().is_some_and(|barrier| barrier.timeline() != timeline) {
+            self.set_barrier().await?;
+        }
         let collected = match self.in_baseline() {
             true => self.collect_baseline(end, bytes_max).await,
             false => self.collect_changes(end, bytes_max).await,
         };
+        self.check_definition()?;
         self.convert_received().await?;
         let is_empty = self.chunks.next_order() == self.next_order() && self.gaps.is_empty();
         match collected {
@@ -224,8 +231,17 @@ impl<T: Transport> HistoryReader<T> {
     }
 
     fn is_past_barrier(&self, position: &ChangePosition) -> bool {
-        let is_past = |barrier| position.has_reached(barrier);
+        let is_past =
+            |barrier: &ChangePosition| position.timeline() == barrier.timeline() && position.has_reached(barrier);
         self.barrier.as_ref().is_some_and(is_past)
+    }
+
+    /// After a rollback of the catalog, the same schema version can have other features.
+    fn check_definition(&self) -> Result<(), DecodeError> {
+        match self.client.inner.shared.has_lost(self.checked_at) || self.changes.was_redefined() {
+            true => Err(DecodeError::invalid("the reader's definition", "rolled back", "a new reader")),
+            false => Ok(()),
+        }
     }
 
     async fn convert_received(&mut self) -> Result<(), HistoryError> {
@@ -294,7 +310,9 @@ impl<T: Transport> HistoryReader<T> {
     /// Keeps the old definition while the catalog is unavailable.
     async fn refresh_definition(&mut self) -> Result<(), HistoryError> {
         let (name, version) = (self.definition.full_name(), self.client.catalog_version());
-        match self.client.definition_of(&name).await {
+        let found = self.client.definition_of(&name).await;
+        self.check_definition()?;
+        match found {
             Ok(found) if found.id != self.definition.id => return Err(recreated(&name)),
             Ok(found) if found.schema_version >= self.definition.schema_version => {
                 (self.definition, self.checked_at) = (found, version);

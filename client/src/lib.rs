@@ -120,6 +120,7 @@ mod shared;
 mod sources;
 pub mod split;
 mod stream_writer;
+mod timeline;
 mod turns;
 pub mod view;
 pub mod writer;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::select_ok;
-use stoa_env::{Address, Bounds, Transport};
+use stoa_env::{Address, Bounds, Peer, Transport};
 use stoa_protocol::federation::ClusterInfo;
 use stoa_protocol::message::{Caller, Kind};
 use stoa_protocol::{ClusterId, ClusterMap, ErrorBody, ErrorClass, ErrorCode, MapVersion};
@@ -161,7 +161,9 @@ impl<T: Transport> Client<T> {
             self.hear_of_newest().await;
         }
         let (clusters, version) = (&self.inner.shared.clusters, self.inner.shared.newest_heard());
-        if let Some((_, found)) = clusters.lock().answers.get(project).filter(|(known, _)| *known >= version) {
+        if let Some((_, found)) =
+            clusters.lock().answers.get(project).filter(|(known, _)| self.inner.shared.reflects(*known, version))
+        {
             return Ok(found.clone());
         }
         let found: Option<ClusterInfo> = match self.fetch_heard(Kind::Locate, &project.to_owned()).await {
@@ -211,9 +213,9 @@ impl<T: Transport> Client<T> {
         }
         let seeds = cluster.seeds.iter().chain(&cluster.contact.addresses).filter_map(|seed| seed.parse().ok());
         let seeds: Vec<Address> = seeds.collect();
-        let map = self.probe(&transport, &seeds, cluster).await?;
+        let (seed, map) = self.probe(&transport, &seeds, cluster).await?;
         if let Some(known) = self.connected(cluster.id) {
-            known.take_map(map);
+            known.inner.shared.take_first_map(seed, map).await;
             return Ok(known);
         }
         let (clock, entropy, owner) = (shared.clock.clone(), shared.entropy.clone(), shared.clusters.owner.clone());
@@ -223,27 +225,32 @@ impl<T: Transport> Client<T> {
         Ok(self.through(&other, Some(self.inner.clone())))
     }
 
-    /// The map of the first seed that responds.
-    async fn probe(&self, transport: &T, seeds: &[Address], cluster: &ClusterInfo) -> Result<ClusterMap, CallError> {
+    /// The first seed that responds, and its map.
+    async fn probe(
+        &self,
+        transport: &T,
+        seeds: &[Address],
+        cluster: &ClusterInfo,
+    ) -> Result<(Peer, ClusterMap), CallError> {
         let shared = &self.inner.shared;
         let caller = &shared.clusters.owner.borrow().clone();
         let no_address = || nobody_asked(format!("no address of cluster {} could be resolved", cluster.name));
         let ask = |addr| async move {
             let map = ask_for_map(transport, addr, caller, &*shared.entropy, CONNECT_LIMIT).await?;
             match map.cluster == cluster.id {
-                true => Ok(map),
+                true => Ok((Peer { addr, node: None }, map)),
                 false => Err(CallError::WrongCluster { from: addr, wanted: cluster.id, found: map.cluster }),
             }
         };
         let resolve_and_ask = |seed: Address| async move {
             let found = stoa_env::timeout(CONNECT_LIMIT, seed.look_up()).await.ok().and_then(Result::ok);
             let found = found.filter(|found| !found.is_empty()).ok_or_else(no_address)?;
-            select_ok(found.into_iter().map(ask).map(Box::pin)).await.map(|(map, _)| map)
+            select_ok(found.into_iter().map(ask).map(Box::pin)).await.map(|(first, _)| first)
         };
         if seeds.is_empty() {
             return Err(no_address());
         }
-        select_ok(seeds.iter().cloned().map(resolve_and_ask).map(Box::pin)).await.map(|(map, _)| map)
+        select_ok(seeds.iter().cloned().map(resolve_and_ask).map(Box::pin)).await.map(|(first, _)| first)
     }
 }
 

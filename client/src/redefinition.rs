@@ -118,9 +118,12 @@ impl<T: Transport> Redefinition<T> {
         let may_be_redefined = match &result {
             Ok(_) => {
                 view.binding == Binding::Detached
-                    && known.as_ref().is_some_and(|known| known.version < view.inner.shared.newest_heard())
+                    && known.as_ref().is_some_and(|known| known.version != view.inner.shared.newest_heard())
             }
-            Err(error) => matches!(error.code(), Some(ErrorCode::NotFound | ErrorCode::WrongCluster)),
+            Err(error) => {
+                matches!(error.code(), Some(ErrorCode::NotFound | ErrorCode::WrongCluster))
+                    || view.inner.shared.is_outdated()
+            }
         };
         if !may_be_redefined {
             return result;
@@ -150,7 +153,9 @@ impl<T: Transport> Redefinition<T> {
                 Err(ReadError::Rejected { view: name.clone(), error: ErrorBody::new(ErrorCode::NotFound, message) })
             }
             Some(Ok(found))
-                if (found.view.id, found.view.binding) == (used.id, used.binding) && found.is_in_cluster_of(used) =>
+                if (found.view.id, found.view.binding) == (used.id, used.binding)
+                    && found.is_in_cluster_of(used)
+                    && !used.inner.shared.is_outdated() =>
             {
                 result
             }
@@ -169,7 +174,10 @@ impl<T: Transport> Redefinition<T> {
         let version = used.inner.shared.newest_heard();
         let guard = self.looking_up.clone().lock_owned().await;
         let known = self.latest();
-        if let Some(known) = known.as_ref().filter(|known| known.version >= version || !known.is_in_cluster_of(used)) {
+        if let Some(known) = known
+            .as_ref()
+            .filter(|known| used.inner.shared.reflects(known.version, version) || !known.is_in_cluster_of(used))
+        {
             return Some(Ok(known.clone()));
         }
         let (this, current) = (self.clone(), known.as_ref().map_or(used, |known| &known.view).clone());

@@ -10,7 +10,10 @@ use stoa_env::Transport;
 use stoa_protocol::change_position::{ChangePosition, RangePosition};
 use stoa_protocol::message::Kind;
 use stoa_protocol::scan::{HashRange, ScanCursor, ScanPage, ScanRequest};
-use stoa_protocol::{DecodeError, ErrorClass, ErrorCode, FeatureGroup, MapVersion, NodeId, PartitionId, Wire};
+use stoa_protocol::timeline::Verdict;
+use stoa_protocol::{
+    DecodeError, ErrorBody, ErrorClass, ErrorCode, FeatureGroup, MapVersion, NodeId, PartitionId, Wire,
+};
 
 use crate::client::{Client, OPEN_DEADLINE};
 use crate::error::{AdminError, CallError, WriteError};
@@ -67,6 +70,8 @@ impl ScanError {
 pub struct Scan<T: Transport> {
     client: Client<T>,
     definition: FeatureGroup,
+    /// `definition` is no newer than this version of the catalog.
+    defined_at: MapVersion,
     cursor: ScanCursor,
     for_backup: bool,
     /// Nodes that have failed for the current partition. They are asked last.
@@ -85,7 +90,8 @@ impl<T: Transport> Client<T> {
         Ok(Scan::new(self, definition, position, HashRange::ALL))
     }
 
-    /// Continues a scan from a saved [`Scan::cursor`]. Cursors do not expire.
+    /// Continues a scan from a saved [`Scan::cursor`]. Cursors do not expire, but after a rollback of the
+    /// cluster to before the scan, [`Scan::next`] fails with `Conflict`.
     ///
     /// # Errors
     /// [`ScanError`].
@@ -94,7 +100,14 @@ impl<T: Transport> Client<T> {
         if (cursor.position.cluster, cursor.position.group) != (self.map().cluster, definition.id) {
             return Err(DecodeError::invalid("the cursor's feature group", "a different one", group).into());
         }
-        Ok(Scan { client: self.clone(), definition, cursor, for_backup: false, failed: Vec::new() })
+        Ok(Scan {
+            client: self.clone(),
+            definition,
+            defined_at: self.catalog_version(),
+            cursor,
+            for_backup: false,
+            failed: Vec::new(),
+        })
     }
 
     /// Scans a range of keys with the permissions of a backup. `position` can be that of any group in the same
@@ -114,12 +127,15 @@ impl<T: Transport> Client<T> {
         self.wait_for_sets(std::slice::from_ref(group)).await;
         loop {
             shared.wait_for_heard_map(OPEN_DEADLINE).await;
-            let map = self.map();
+            let (timeline, map) = (shared.timelines.current(), self.map());
             let set = map.set(group.set).ok_or_else(|| ScanError::Unavailable(PartitionId(0), outdated_map()))?;
             let start = ChangePosition::start(map.cluster, group.id, set);
             let ranges = stream::iter(start.ranges).map(|range| self.commit_index(range));
             match ranges.buffered(LEADERS_AT_ONCE).try_collect().await {
-                Ok(ranges) => return Ok(ChangePosition { ranges, ..start }),
+                Ok(_) if timeline != shared.timelines.current() => {}
+                Ok(ranges) => {
+                    return Ok(ChangePosition { ranges, incarnation: timeline.label(start.incarnation), ..start });
+                }
                 Err(ScanError::Unavailable(..)) if shared.now() < end => stoa_env::sleep(RETRY_PAUSE).await,
                 Err(error) => return Err(error),
             }
@@ -146,7 +162,14 @@ fn outdated_map() -> Box<CallError> {
 impl<T: Transport> Scan<T> {
     fn new(client: &Client<T>, definition: FeatureGroup, position: ChangePosition, hashes: HashRange) -> Self {
         let cursor = ScanCursor { position, remaining: Some(hashes), bookmarks: Vec::new() };
-        Self { client: client.clone(), definition, cursor, for_backup: false, failed: Vec::new() }
+        Self {
+            client: client.clone(),
+            definition,
+            defined_at: client.catalog_version(),
+            cursor,
+            for_backup: false,
+            failed: Vec::new(),
+        }
     }
 
     /// The next page of about 256 KiB, or `None` at the end. Dropping the future loses nothing.
@@ -198,8 +221,29 @@ impl<T: Transport> Scan<T> {
         &self.definition
     }
 
+    /// Whether a rebuild or rollback has erased the position at which the scan began.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.client.inner.shared.timelines.all().judge_position(self.position()) == Verdict::Lost
+    }
+
+    async fn check_timeline(&self) -> Result<(), ScanError> {
+        let shared = &self.client.inner.shared;
+        match shared.judge(|known| known.judge_position(self.position())).await {
+            Verdict::Kept if !shared.has_lost(self.defined_at) => Ok(()),
+            Verdict::Pending => {
+                Err(ScanError::Unavailable(PartitionId(0), nobody_asked("the cluster is starting".into()).into()))
+            }
+            _ => {
+                let message = "the cluster was rebuilt or rolled back after the scan began; start it again";
+                let (from, error) = (([0, 0, 0, 0], 0).into(), ErrorBody::new(ErrorCode::Conflict, message));
+                Err(ScanError::Rejected(CallError::Refused { from, error }.into()))
+            }
+        }
+    }
+
     /// Asks each replica of the first remaining partition, until one returns a page.
     async fn fetch(&mut self, remaining: HashRange) -> Result<ScanPage, ScanError> {
+        Box::pin(self.check_timeline()).await?;
         let (routes, position) = (self.client.inner.shared.routes(), &self.cursor.position);
         let start = position.ranges[..position.ranges.partition_point(|of| of.first_hash <= remaining.first)].last();
         let start = *start.ok_or_else(|| DecodeError::invalid("the cursor's partition list", "incomplete", "all"))?;
@@ -213,7 +257,7 @@ impl<T: Transport> Scan<T> {
         };
         let request = ScanRequest {
             group: self.definition.id,
-            incarnation: position.incarnation,
+            incarnation: position.set_incarnation(),
             partition,
             at_least: (partition == start.partition).then_some(start.index),
             hashes: remaining,
@@ -225,7 +269,9 @@ impl<T: Transport> Scan<T> {
         replicas.sort_by_key(|node| (ejected.contains(node), self.failed.contains(node)));
         let mut last = outdated_map();
         for node in replicas {
-            match self.ask(node, &request).await {
+            let response = self.ask(node, &request).await;
+            Box::pin(self.check_timeline()).await?;
+            match response {
                 Ok(page) => return self.accept(hashes, page).await,
                 Err(error) if error.class() == ErrorClass::Reject => return Err(ScanError::Rejected(error.into())),
                 Err(error) => *last = error,
@@ -261,7 +307,7 @@ impl<T: Transport> Scan<T> {
             if newer.id != self.definition.id {
                 return Err(DecodeError::invalid("the scan's feature group", "one that was dropped", newer.id).into());
             }
-            self.definition = newer;
+            (self.definition, self.defined_at) = (newer, self.client.catalog_version());
         }
         if page.bookmark.is_none() {
             self.failed.clear();

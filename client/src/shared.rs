@@ -11,7 +11,7 @@ use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::frame::FramedBody;
 use stoa_protocol::ids::ROOT_PARTITION;
 use stoa_protocol::limits::{NODES_MAX, SET_PARTITIONS_MAX};
-use stoa_protocol::message::Caller;
+use stoa_protocol::message::{Caller, Kind};
 use stoa_protocol::{ClusterId, ClusterMap, MapVersion, NodeId, PartitionId, Wire};
 use tokio::sync::{Notify, watch};
 
@@ -26,6 +26,7 @@ use crate::patience::Patience;
 use crate::peers::{PeerFailure, Peers};
 use crate::retry::CALL_ATTEMPTS_MAX;
 use crate::routes::Routes;
+use crate::timeline::{Basis, KnownTimelines, is_leap};
 
 /// Reads of one client that are under way. A connection carries 256 at a time, and others wait for it: at a millisecond
 /// each, 12,800 have their turn within the default deadline of 50 ms, and what is beyond would only be late. More are
@@ -42,7 +43,8 @@ const MAP_PATIENCE: Duration = Duration::from_millis(20);
 
 pub(crate) struct Shared<T> {
     pub(crate) caller: watch::Sender<Caller>,
-    pub(crate) queues: Queues,
+    pub(crate) queues: Arc<Queues>,
+    pub(crate) basis: Basis,
     common: Arc<Common<T>>,
 }
 
@@ -61,6 +63,7 @@ pub(crate) struct Common<T> {
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) cluster: ClusterId,
     pub(crate) clusters: Clusters<T>,
+    pub(crate) timelines: KnownTimelines,
     pub(crate) zone: String,
     salt: u64,
     routes: watch::Sender<Arc<Routes>>,
@@ -139,6 +142,7 @@ impl<T: Transport> Shared<T> {
             clusters: Clusters::new(caller.clone()),
             routes: watch::Sender::new(Arc::new(Routes::new(map, zone, salt))),
             next_request: AtomicU64::new(entropy.next_u64()),
+            timelines: KnownTimelines::default(),
             zone: zone.to_owned(),
             nodes: Mutex::default(),
             leaders: Mutex::default(),
@@ -156,11 +160,15 @@ impl<T: Transport> Shared<T> {
             entropy,
             salt,
         };
-        Self { caller, queues: Queues::default(), common: Arc::new(common) }
+        Self { caller, queues: Arc::default(), basis: Basis::default(), common: Arc::new(common) }
     }
 
     pub(crate) fn on_behalf(&self, caller: watch::Sender<Caller>) -> Self {
-        Self { caller, queues: Queues::default(), common: self.common.clone() }
+        Self { caller, queues: Arc::default(), basis: Basis::default(), common: self.common.clone() }
+    }
+
+    pub(crate) fn based_on(&self, basis: Basis) -> Self {
+        Self { caller: self.caller.clone(), queues: self.queues.clone(), basis, common: self.common.clone() }
     }
 
     pub(crate) fn now(&self) -> BootTime {
@@ -260,14 +268,29 @@ impl<T: Transport> Shared<T> {
         // The newest version this client has heard of: a node that is behind it waits, rather than deny what was defined.
         let heard = MapVersion(map_version.0.max(self.map_heard.load(Ordering::Relaxed)));
         let ask = Ask { kind, request_id, cluster: self.cluster, map_version: heard, remaining };
-        let result = exchange(&self.transport, to, ask, body, limit).await;
+        // An outdated read is sent all the same, because its response shows when to look the name up again.
+        if kind != Kind::Read {
+            self.check_basis(to, kind)?;
+        }
+        let mut timeline = self.timelines.current();
+        let result = exchange(&self.transport, to, ask, body, limit, &mut timeline).await;
         let seen = match &result {
             Ok((header, _)) => header.map_version,
             Err(CallError::Refused { error, .. }) => error.map_version,
             Err(_) => MapVersion(0),
         };
-        if seen > map_version {
+        if (timeline != self.timelines.current() || is_leap(heard, seen))
+            && let Err(error) = Box::pin(self.meet_timeline(to, timeline, seen, limit)).await
+        {
+            // Nodes check writes themselves. Other responses may not fit what the client has cached.
+            if result.is_ok() && kind != Kind::Write && kind != Kind::Ping {
+                return Err(CallError::Unfit { from: to.addr, what: format!("its timeline is unknown: {error}") });
+            }
+        } else if seen > map_version {
             self.hear_of_map(seen);
+        }
+        if kind == Kind::Read {
+            self.check_basis(to, kind)?;
         }
         result.map(|(header, body)| (header.map_version, body))
     }
@@ -351,6 +374,16 @@ impl<T: Transport> Shared<T> {
                 (*partition == ROOT_PARTITION || !new.of(*partition).is_empty()) && map.node(*node).is_some()
             });
         }
+    }
+
+    /// Takes the map of a cluster that was rebuilt or rolled back, whatever its version.
+    pub(crate) fn replace_map(&self, map: ClusterMap) {
+        self.map_heard.store(0, Ordering::Relaxed);
+        self.map_wanted.store(0, Ordering::Relaxed);
+        self.root_silent.store(0, Ordering::Relaxed);
+        self.nodes().peers.retain(|node| map.node(node).is_some());
+        self.leaders().clear();
+        self.routes.send_replace(Arc::new(Routes::new(map, &self.zone, self.salt)));
     }
 
     /// The last known leader of each partition. Bounded by the partitions of the map.

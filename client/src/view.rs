@@ -252,9 +252,12 @@ impl<T: Transport> View<T> {
     ) -> Result<ViewAnswer, ReadError> {
         let shared = &*self.inner.shared;
         let _counted = shared.gauges.reads.take(1).ok_or(ReadError::Overloaded { under_way: READS_MAX })?;
-        let mut routes = shared.routes();
+        let (mut routes, stamp) = (shared.routes(), shared.timelines.stamp());
         if let Some(position) = &options.at_least {
             check_position(position, routes.map())?;
+            if position.parts().iter().any(|part| part.timeline() != shared.timelines.current()) {
+                Box::pin(shared.check_kept(position, options.deadline / 2)).await?;
+            }
             if routes.is_behind(position) {
                 routes = Box::pin(shared.wait_for_map(options.deadline, |routes| !routes.is_behind(position))).await;
             }
@@ -293,8 +296,12 @@ impl<T: Transport> View<T> {
         let (sections, mut stats) =
             finished.map_err(|error| ReadError::Rejected { view: self.plan.name.clone(), error })?;
         stats.elapsed = now.since(started);
+        if let Some(position) = options.at_least.as_ref().filter(|_| stamp != shared.timelines.stamp()) {
+            shared.check_known(position)?;
+        }
         let mut answer = ViewAnswer::new(self.plan.clone(), split, sections, rows.len(), stats);
         answer.failure = failure;
+        answer.timeline = shared.timelines.since(stamp);
         if self.on_demand.is_some() || rows.inputs.is_some() {
             return self.compute(rows, answer);
         }
@@ -503,10 +510,10 @@ fn first<V>(outcome: &Result<V, CallError>, took: Duration) -> Option<First> {
 fn check_position(position: &Position, map: &ClusterMap) -> Result<(), ReadError> {
     for part in position.parts() {
         let Some(set) = map.set(part.set) else { continue };
-        if set.incarnation != part.incarnation && set.partitions.iter().any(|p| p.id == part.partition) {
+        if set.incarnation != part.set_incarnation() && set.partitions.iter().any(|p| p.id == part.partition) {
             return Err(ReadError::PositionLost {
                 partition: part.partition,
-                given: part.incarnation,
+                given: part.set_incarnation(),
                 current: set.incarnation,
             });
         }

@@ -97,17 +97,23 @@ pub(crate) fn decode_into<A: Wire>(answer: &mut Option<A>) -> impl FnMut(&[u8]) 
 pub struct Group<T: Transport> {
     pub(crate) client: Client<T>,
     definition: Arc<FeatureGroup>,
+    /// Whether its writers look the name up again when the ID is gone.
+    pub(crate) follows_name: bool,
 }
 
 impl<T: Transport> Clone for Group<T> {
     fn clone(&self) -> Self {
-        Self { client: self.client.clone(), definition: self.definition.clone() }
+        Self { client: self.client.clone(), definition: self.definition.clone(), follows_name: self.follows_name }
     }
 }
 
 impl<T: Transport> Group<T> {
     pub(crate) fn new(client: Client<T>, definition: FeatureGroup) -> Self {
-        Self { client, definition: Arc::new(definition) }
+        Self { client: client.for_handle(), definition: Arc::new(definition), follows_name: false }
+    }
+
+    pub(crate) fn following(self) -> Self {
+        Self { follows_name: true, ..self }
     }
 
     /// The client that it was opened with.
@@ -140,7 +146,10 @@ impl<T: Transport> Client<T> {
             OnLostAnswer::Resend => Again::Freely,
             OnLostAnswer::Report => Again::Never,
         };
-        self.ask_leader(partition, Kind::Write, &request, options.deadline, again).await
+        let timelines = &self.inner.shared.timelines;
+        let stamp = timelines.stamp();
+        let answer: WriteAnswer = self.ask_leader(partition, Kind::Write, &request, options.deadline, again).await?;
+        Ok(WriteAnswer { incarnation: timelines.since(stamp).label(answer.incarnation), ..answer })
     }
 
     /// How far a writer session has come in a partition.

@@ -381,6 +381,7 @@ pub struct Node<D: Disk, T: Transport> {
     fetch: follow::Fetch,
     health: health::Health,
     recovery: recovery::Recovery,
+    timeline: recovery::timeline::NodeTimeline,
     bulk_audit: backup::BulkAudit,
     federated: federation::Federated,
     pub(crate) unwritten: Unwritten,
@@ -469,6 +470,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             failures: Mutex::new({ damage.groups }.into_iter().map(|(id, why)| (id, Failure::of_log(why))).collect()),
             refused: Mutex::default(),
             lost: damage.unknown,
+            timeline: recovery::timeline::NodeTimeline::new(&cached, &recovered.groups),
             recovered: Mutex::new(recovered.groups),
             options,
             info,
@@ -540,6 +542,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             node.spawn_vital("build replicas anew", rebuild::rebuild(Arc::downgrade(&node), after));
         }
         node.spawn_vital("raise the version", versions::raise(Arc::downgrade(&node)));
+        node.spawn_vital("confirm the timeline", recovery::timeline::run(Arc::downgrade(&node)));
         node.spawn_vital("join", bootstrap::join(Arc::downgrade(&node)));
         node.spawn_vital("write down who did what", audit::write(Arc::downgrade(&node)));
         node.spawn_vital("write the root state down", state_file::keep(Arc::downgrade(&node)));

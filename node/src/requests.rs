@@ -196,7 +196,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             request_id,
             cluster: self.options.cluster,
             map_version: self.map_version(),
-            remaining_us: 0,
+            remaining_us: self.confirmed_timeline().bits(),
         };
         seal_frame(&header, body)
     }
@@ -241,6 +241,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
             self.wait_version(header.map_version, (limit / 4 * 3).min(BEHIND_LIMIT)).await?;
         }
         let _place = counted.then(|| self.requests.take(body.len())).transpose()?;
+        if self.check_timeline(kind, header.map_version).is_err() {
+            Box::pin(self.await_timeline(kind, header.map_version, limit)).await?;
+        }
         let kind = match kind {
             AnyKind::Base(kind) => kind,
             AnyKind::Added(kind) => return Ok(Box::pin(self.answer_added(from, kind, &body, limit)).await?[..].into()),
@@ -352,10 +355,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 Box::pin(self.grant_rebuild(&asker)).await.map(|()| Vec::new())
             }
             NodeKind::Inspect => Ok(self.answer_inspect(NodeId(from), asked!(Inspect)).await.to_bytes()),
-            NodeKind::Epoch => {
-                let Empty = asked!(Epoch);
-                Ok(self.has_checked_epoch().to_bytes())
-            }
+            NodeKind::Epoch => self.answer_epoch(&decode_control::<of::Epoch>(&body)?.1.fields),
             NodeKind::Hello => self.hello(&asked!(Hello)).map(|answer| answer.to_bytes()),
         }
     }
@@ -461,7 +461,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             ControlKind::Ping => Ok(Vec::new()),
             ControlKind::Map => {
                 let (_, Empty) = asked!(Map);
-                self.formed_map(&state).map(Wire::to_bytes)
+                self.answer_map(&state, &decode_control::<of::Map>(&body)?.1.fields)
             }
             ControlKind::View => {
                 let (who, request) = asked!(View);

@@ -18,7 +18,8 @@ pub struct ChangePosition {
     pub cluster: ClusterId,
     /// The group.
     pub group: FeatureGroupId,
-    /// That of the group's partition set: indices of another one mean other entries.
+    /// That of the group's partition set: indices of another one mean other entries. The upper bits hold the
+    /// [timeline](Self::timeline).
     pub incarnation: u32,
     /// Ascending, the first from hash 0.
     pub ranges: Vec<RangePosition>,
@@ -97,8 +98,9 @@ impl ChangePosition {
 
     /// Checks that it is a place in the same logs as another one.
     pub fn check_fits(&self, other: &Self) -> Result<(), DecodeError> {
-        let whose =
-            |of: &Self| format!("feature group {} of cluster {}, incarnation {}", of.group, of.cluster, of.incarnation);
+        let whose = |of: &Self| {
+            format!("feature group {} of cluster {}, incarnation {}", of.group, of.cluster, of.set_incarnation())
+        };
         if whose(self) != whose(other) {
             return Err(DecodeError::invalid("the position's source", whose(self), whose(other)));
         }

@@ -39,7 +39,7 @@ pub struct FrameHeader {
     pub cluster: ClusterId,
     /// The version of the map that the sender has.
     pub map_version: MapVersion,
-    /// How long the sender will still wait, in microseconds; 0 in answers.
+    /// How long the sender will still wait, in microseconds. In a response, the node's [timeline](crate::timeline).
     pub remaining_us: u64,
 }
 

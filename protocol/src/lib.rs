@@ -69,6 +69,7 @@ pub mod storage;
 pub mod stored_rows;
 pub mod tagged;
 pub mod text;
+pub mod timeline;
 pub mod traffic;
 pub mod training;
 pub mod types;

@@ -137,7 +137,8 @@ crate::wire_enum!(RowOutcome { 0 => Applied, 1 => Older });
 pub struct WriteAnswer {
     /// Its place in the partition's log.
     pub index: LogIndex,
-    /// The incarnation of the partition set that `index` belongs to.
+    /// The incarnation of the partition set that `index` belongs to. The client adds the
+    /// [timeline](crate::timeline::TimelineId::label).
     pub incarnation: u32,
     /// Rows written or deleted.
     pub applied: u32,

@@ -2,16 +2,20 @@
 
 use crate::codec::{DecodeError, Reader, Wire, get_list, put_list};
 use crate::ids::{LogIndex, PartitionId, PartitionSetId};
+use crate::timeline::TimelineId;
 
 /// Version of the token's bytes.
 const POSITION_VERSION: u8 = 1;
+/// An encoded part with this set gives the timeline of the parts after it. Older releases ignore unknown sets.
+const TIMELINE_MARKER: PartitionSetId = PartitionSetId(u64::MAX);
 
 /// The place of one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PartitionPosition {
     /// The partition set.
     pub set: PartitionSetId,
-    /// Raised by restore and unsafe recovery: positions of different incarnations cannot be compared.
+    /// Raised by restore and unsafe recovery: positions of different incarnations cannot be compared. The upper bits
+    /// hold the [timeline](Self::timeline).
     pub incarnation: u32,
     /// The partition.
     pub partition: PartitionId,
@@ -55,15 +59,28 @@ impl Position {
 impl Wire for Position {
     fn put(&self, out: &mut Vec<u8>) {
         POSITION_VERSION.put(out);
-        put_list(&self.parts, out);
+        let (mut encoded, mut timeline) = (Vec::with_capacity(self.parts.len() + 1), TimelineId::NONE);
+        for part in &self.parts {
+            if std::mem::replace(&mut timeline, part.timeline()) != timeline {
+                let (incarnation, partition, index) = (timeline.label(0), PartitionId(0), LogIndex(0));
+                encoded.push(PartitionPosition { set: TIMELINE_MARKER, incarnation, partition, index });
+            }
+            encoded.push(PartitionPosition { incarnation: part.set_incarnation(), ..*part });
+        }
+        put_list(&encoded, out);
     }
     fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let version = u8::get(input)?;
         if version != POSITION_VERSION {
             return Err(DecodeError::invalid("a position's version", version, POSITION_VERSION));
         }
-        let mut position = Self::new();
-        get_list(input, "positions")?.into_iter().for_each(|part| position.raise(part));
+        let (mut position, mut timeline) = (Self::new(), TimelineId::NONE);
+        for part in get_list::<PartitionPosition>(input, "positions")? {
+            match part.set {
+                TIMELINE_MARKER => timeline = part.timeline(),
+                _ => position.raise(PartitionPosition { incarnation: timeline.label(part.incarnation), ..part }),
+            }
+        }
         Ok(position)
     }
 }
@@ -86,5 +103,12 @@ mod tests {
         assert_eq!(position.index_of(PartitionId(9)), LogIndex(0));
         assert_eq!(Position::from_bytes(&position.to_bytes()).unwrap(), position);
         assert!(Position::from_bytes(&[9, 0, 0, 0, 0]).is_err());
+
+        position.raise(PartitionPosition { incarnation: TimelineId::from_bits(77).label(0), ..part(2, 8) });
+        let bytes = position.to_bytes();
+        assert_eq!(Position::from_bytes(&bytes).unwrap(), position);
+        let mut as_released: Vec<PartitionPosition> = get_list(&mut Reader::new(&bytes[1..]), "parts").unwrap();
+        as_released.retain(|part| part.set == PartitionSetId(1));
+        assert_eq!(as_released, [part(2, 5), part(3, 7), part(2, 8)]);
     }
 }

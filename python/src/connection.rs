@@ -99,6 +99,8 @@ impl Connection {
     fn group(&self, py: Python<'_>, name: &str) -> PyResult<Group> {
         let opened_at = self.client.catalog_version();
         let group = self.engine.wait(py, self.client.group(name))?.map_err(of_write)?;
+        // The Python handle follows the name itself, and converts its input again.
+        let group = self.client.group_of(group.definition().clone());
         Ok(Group { group: group.into(), engine: self.engine.clone().into(), opened_at })
     }
 

@@ -88,11 +88,12 @@ impl Group {
 
     /// False once any response shows that the catalog has changed since the group was opened.
     fn is_current(&self) -> bool {
-        self.group.client().catalog_version() <= self.opened_at
+        self.group.client().catalog_version() == self.opened_at
     }
 
     fn has_definition_of(&self, other: &Self) -> bool {
         self.group.definition() == other.group.definition()
+            && self.group.client().is_outdated() == other.group.client().is_outdated()
             && self.group.client().map().cluster == other.group.client().map().cluster
     }
 

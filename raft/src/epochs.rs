@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use stoa_protocol::timeline::TimelineId;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 
 /// Both only rise.
@@ -10,6 +11,7 @@ pub struct Epochs {
     own: AtomicU64,
     seen: AtomicU64,
     seen_at: AtomicU64,
+    peer_timeline: AtomicU64,
 }
 
 impl Epochs {
@@ -30,6 +32,18 @@ impl Epochs {
             self.seen_at.store(node.0, Ordering::Release);
             self.seen.fetch_max(epoch, Ordering::AcqRel);
         }
+    }
+
+    /// Records the timeline in another node's response.
+    pub fn observe_timeline(&self, timeline: TimelineId) {
+        if timeline != TimelineId::NONE && timeline != self.peer_timeline() {
+            self.peer_timeline.store(timeline.bits(), Ordering::Release);
+        }
+    }
+
+    /// The timeline that another node has confirmed most recently.
+    pub fn peer_timeline(&self) -> TimelineId {
+        TimelineId::from_bits(self.peer_timeline.load(Ordering::Acquire))
     }
 
     /// A node that knows of a recovery which this node's metadata lacks.

@@ -13,6 +13,7 @@ use stoa_protocol::codec::Wire;
 use stoa_protocol::frame::{FRAME_HEADER_BYTES, FrameHeader, FramedBody, decode_frame, encode_frame, seal_frame};
 use stoa_protocol::limits::{DEADLINE_US_MAX, FRAME_BYTES_MAX};
 use stoa_protocol::message::{ANSWER, KIND_ERROR, Kind};
+use stoa_protocol::timeline::TimelineId;
 use stoa_protocol::{ClusterId, ErrorBody, ErrorCode, MapVersion, NodeId};
 use tokio::sync::watch;
 
@@ -228,6 +229,7 @@ impl<T: Transport> Peers<T> {
         if header.map_version.epoch() < self.epochs.own() && !kind.crosses_epochs() {
             return Err(Epochs::outdated(format_args!("node {node}")).into());
         }
+        self.epochs.observe_timeline(TimelineId::of_response(&header));
         if header.kind == KIND_ERROR {
             return Err(ErrorBody::from_bytes(&body).map_err(|e| bad(e.to_string()))?.into());
         }

@@ -128,7 +128,8 @@ async fn reads_that_are_refused_together_each_get_their_own_error_with_a_time_to
     for read in [7, 8, 1 << 40].map(|request_id| FrameHeader { request_id, ..read }) {
         world.machines[0].node().unwrap().refuse(&encode_frame(&read, b"keys"), &mut refusal);
         let (header, body) = decode_frame(&refusal.clone().into()).unwrap();
-        assert_eq!(header, FrameHeader { kind: KIND_ERROR, remaining_us: 0, ..read });
+        let timeline = world.machines[0].node().unwrap().state().timelines().current();
+        assert_eq!(header, FrameHeader { kind: KIND_ERROR, remaining_us: timeline.bits(), ..read });
         let error = ErrorBody::from_bytes(&body).unwrap();
         assert_eq!((error.code, error.retry_after_ms), (ErrorCode::Overloaded, 50));
     }

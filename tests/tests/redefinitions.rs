@@ -63,6 +63,8 @@ async fn handles_of_a_dropped_group_fail_at_once_and_recover_when_it_is_defined_
         write(&owner, GROUP, 1).await?;
         let (view, idle) = (service.view(VIEW).await?, service.view(VIEW).await?);
         let (group, writer) = (service.group(GROUP).await?, writer(&service).await?);
+        let by_id =
+            service.group_of(group.definition().clone()).writer(&["units", "note"], WriterOptions::default())?;
         let (mut scan, mut changes) = (service.scan(GROUP).await?, service.changes(GROUP, After::Start).await?);
         assert_eq!(units(&view, linearizable()).await, Ok(Some(1)));
 
@@ -71,6 +73,7 @@ async fn handles_of_a_dropped_group_fail_at_once_and_recover_when_it_is_defined_
         for options in [ReadOptions::default(), linearizable()] {
             assert_eq!(units(&view, options).await, Err(NOT_FOUND), "round {round}");
         }
+        assert_eq!(writer.write_rows(&rows([1], 3)).await?.remove(0).result.unwrap_err().code(), NOT_FOUND);
         ensure!(is_refused(group.reopen().await, "NotFound"));
 
         define(&owner).await?;
@@ -78,10 +81,12 @@ async fn handles_of_a_dropped_group_fail_at_once_and_recover_when_it_is_defined_
         let concurrent = tokio::join!(units(&idle, linearizable()), units(&idle, linearizable()));
         assert_eq!(concurrent, (Ok(Some(2)), Ok(Some(2))));
         assert_eq!(units(&view, linearizable()).await, Ok(Some(2)));
-        let delete = [WriteRow { values: None, ..rows([1], 3).remove(0) }];
+        let delete = [WriteRow { values: None, ..rows([1], 4).remove(0) }];
         for rows in [&rows([1], 3)[..], &delete] {
-            assert_eq!(writer.write_rows(rows).await?.remove(0).result.unwrap_err().code(), NOT_FOUND);
+            assert_eq!(by_id.write_rows(rows).await?.remove(0).result.unwrap_err().code(), NOT_FOUND);
         }
+        position(&service, &writer.write_rows(&rows([1], 3)).await?)?;
+        assert_eq!(units(&view, linearizable()).await, Ok(Some(3)), "a writer follows the name");
         assert_eq!(group.fates(&[key(group.definition(), 1)?], LIMIT).await.unwrap_err().code(), NOT_FOUND);
         assert_eq!(scan.next().await.err().and_then(|error| error.code()), NOT_FOUND);
         let Err(ChangesError::Rejected(refusal)) = changes.next(LIMIT).await else { panic!("the stream goes on") };

@@ -114,7 +114,7 @@ impl<T: Transport> GroupWriter<T> {
 }
 
 /// Like [`still_unknown`], but without a session not even a rejection settles an earlier attempt.
-fn unknown(error: WriteError) -> WriteError {
+pub(super) fn unknown(error: WriteError) -> WriteError {
     match error {
         WriteError::Rejected(last) => WriteError::OutcomeUnknown { waited: Duration::ZERO, last },
         other => still_unknown(other),

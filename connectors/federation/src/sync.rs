@@ -126,9 +126,12 @@ impl Agent {
             let synced_us = now_us();
             // Compared with the state before the request, because a newer agent may have got further since.
             if let Some((ours, theirs)) = before.catalog.federation().zip(share.catalog.federation())
-                && (ours.id == theirs.id && share.revision < ours.revision && !ours.has_diverged)
+                && (ours.id == theirs.id && !ours.has_diverged)
+                && (share.revision < ours.revision || home.has_skipped(ours.revision))
             {
-                self.control.federate(&FederationCommand::Diverge(share.revision)).await?;
+                // A home that was rolled back skips ahead, but what it has is older.
+                let revision = share.revision.min(MapVersion(ours.revision.0 - 1));
+                self.control.federate(&FederationCommand::Diverge(revision)).await?;
             }
             if reconciled != Some((self.state().catalog.clone(), share.catalog.clone())) {
                 let local;

@@ -52,6 +52,15 @@ impl Cluster {
         Ok(Self { client: self.runtime.block_on(self.client.for_project(name))?, ..self })
     }
 
+    /// Makes all calls fail once every node has restarted, which may have rolled back rows and checkpoints.
+    pub fn enter_timeline(&mut self) {
+        self.client = self.client.in_current_timeline();
+    }
+
+    pub fn has_left_timeline(&self) -> bool {
+        self.client.is_outdated()
+    }
+
     pub fn id(&self) -> ClusterId {
         self.client.map().cluster
     }

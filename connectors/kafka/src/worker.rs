@@ -49,6 +49,7 @@ pub fn run(
     });
     tracing::info!("worker {name} started");
     let mut worker = Worker { cluster, kafka: Arc::new(kafka), only, name, version: None, running: BTreeMap::new() };
+    worker.cluster.enter_timeline();
     let mut last_error = None;
     loop {
         worker.forget_failed_runs();
@@ -121,6 +122,12 @@ impl Worker<'_> {
     }
 
     fn tick(&mut self) -> anyhow::Result<()> {
+        if self.cluster.has_left_timeline() {
+            tracing::info!("the cluster has started a new timeline; continuing from its stored checkpoints");
+            self.running.clear();
+            self.version = None;
+            self.cluster.enter_timeline();
+        }
         let snapshot =
             |(name, running): (&String, &Running)| (name.clone(), running.run.clone(), running.run.progress().clone());
         let snapshots = Vec::from_iter(self.running.iter().map(snapshot));

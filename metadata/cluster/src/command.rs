@@ -78,6 +78,10 @@ pub enum RootCommand {
     Once(Once),
     /// Continues without nodes whose loss has cost a quorum.
     Recover(crate::recovery::Recover),
+    /// Starts a timeline.
+    BeginTimeline(crate::timelines::BeginTimeline),
+    /// Records where logs ended before the current timeline.
+    RecordLogEnds(crate::timelines::LogEnds),
     /// Records a backup, or restores definitions.
     Backup(BackupCommand),
     /// Records the progress of an ingestion worker, without raising the version.
@@ -110,7 +114,7 @@ stoa_protocol::wire_enum!(RootCommand {
     16 => ReportRepartition(x),
     17 => Lifecycle(x), 18 => Plan(x), 19 => Once(x),
     20 => Backup(x),
-    24 => Recover(x),
+    24 => Recover(x), 50 => BeginTimeline(x), 51 => RecordLogEnds(x),
     25 => ReportSources(x), 26 => StopSource(x), 27 => ControlSource(x),
     30 => Record(x),
     36 => Erase(x),
@@ -197,6 +201,7 @@ impl RootCommand {
             Self::Once(once) => once.command.version().max(PLACEMENT_VERSION),
             Self::Backup(_) => BACKUP_VERSION,
             Self::Recover(_) => BACKUP_VERSION,
+            Self::BeginTimeline(_) | Self::RecordLogEnds(_) => stoa_protocol::versions::GENERATIONS_VERSION,
             Self::Erase(_) => HISTORY_VERSION,
             Self::Revoke(_) | Self::AddBackupDestination(_) => GENERATIONS_VERSION,
             Self::AdvanceGraces(_) => GENERATIONS_VERSION,

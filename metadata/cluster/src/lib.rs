@@ -24,6 +24,7 @@ pub mod recovery;
 pub mod repartitions;
 pub mod sources;
 pub mod state;
+pub mod timelines;
 pub mod ttl_grace;
 
 use stoa_protocol::{ErrorBody, ErrorCode};

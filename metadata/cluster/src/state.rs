@@ -248,6 +248,7 @@ impl Wire for RootState {
         state.fields.value(OUTCOMES)?;
         state.fields.value(crate::recovery::RECOVERIES)?;
         state.fields.value(crate::ttl_grace::TTL_GRACES)?;
+        state.fields.value(stoa_protocol::timeline::TIMELINES)?;
         state.fields.value(BACKUPS)?;
         state.fields.value(crate::backups::DESTINATIONS)?;
         state.fields.value(crate::history_starts::LOG_MARKS)?;
@@ -310,6 +311,8 @@ impl RootState {
         match command {
             RootCommand::Extended(_) => unreachable!("envelopes cannot be nested"),
             RootCommand::Once(once) => self.apply_once(once),
+            RootCommand::BeginTimeline(begin) => self.begin_timeline(begin).map(|()| Vec::new()),
+            RootCommand::RecordLogEnds(ends) => self.record_log_ends(ends).map(|()| Vec::new()),
             RootCommand::Recover(command) => self.recover(command).map(|()| Vec::new()),
             RootCommand::Backup(command) => self.apply_backup(command, extensions).map(|()| Vec::new()),
             RootCommand::ReportSources(report) => Ok(self.record_progress(report)),

@@ -129,6 +129,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
             return Err(ErrorBody::new(ErrorCode::Forbidden, format!("consumer {name} belongs to {}", follower.owner)));
         }
         position.check_leads_to(&start, &state.repartitions)?;
+        if !self.keeps_position(&position) {
+            // Its indexes may now be those of entries that the consumer has not seen.
+            return Ok(Vec::new());
+        }
         self.followers.released().insert(follower.id, Arc::new(position));
         self.followers.stalled_since().remove(&follower.id);
         Ok(Vec::new())

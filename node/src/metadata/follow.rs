@@ -76,6 +76,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             if newer {
                 self.env.peers.epochs().enter(state.map.version.epoch());
                 self.told.history().note(&state);
+                self.timeline.note(&state);
                 *known = state;
             }
             // A concurrent call may have set the addresses of an older version while this one was being saved.

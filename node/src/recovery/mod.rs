@@ -4,11 +4,13 @@
 //! - `coordinator.rs`: plans a recovery and commits it to the metadata.
 //! - `restart.rs`: replicas act on it.
 //! - `fence.rs`: keeps the lost nodes out.
+//! - `timeline.rs`: detects rebuilds and volume rollbacks.
 
 mod coordinator;
 mod fence;
 mod inventory;
 pub(crate) mod restart;
+pub(crate) mod timeline;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

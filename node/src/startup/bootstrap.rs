@@ -48,6 +48,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             let asked = command.clone();
             root.ask_machine(move |machine: &RootMachine| machine.state().check_version(&asked)).await??;
         }
+        Box::pin(self.ensure_timeline(limit)).await?;
         let command = command.to_bytes();
         // A committed command that cannot be read halts every replica: what goes beyond a limit of its form stops here.
         RootCommand::from_bytes(&command)?;

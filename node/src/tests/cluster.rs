@@ -279,7 +279,8 @@ impl Cluster {
                     .flat_map(|set| &set.partitions)
                     .filter(|p| p.replicas.iter().any(|replica| replica.node == node.info().id));
                 let told = state.spoken_by(node.info().id) == Some(node.options.versions);
-                told && state.version_ahead().is_none() && !state.map.sets.is_empty() && { placed }
+                let has_timeline = !node.needs_timeline() && state.timelines().pending().next().is_none();
+                told && has_timeline && state.version_ahead().is_none() && !state.map.sets.is_empty() && { placed }
                     .all(|p| node.hosted(p.id).is_some_and(|hosted| hosted.replica.is_caught_up()))
             })
         })

@@ -25,4 +25,5 @@ mod root;
 mod schemas;
 mod sources;
 mod tagged;
+mod timelines;
 mod versions;

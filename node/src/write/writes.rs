@@ -89,6 +89,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if group.has_ended() {
             return Err(dropped(group.id));
         }
+        // After a rollback, a later event of a stream would make aggregates skip the replay of the lost ones.
+        if request.step.is_none() && group.has_aggregates() {
+            self.check_same_timeline(heard)?;
+        }
         // By now this node knows whose the group is.
         self.state().catalog.may_write(who, batch.group())?;
         let _charged = self.gate.charge(&self.state().catalog, who, project, batch.rows(), batch.bytes().len())?;

@@ -73,6 +73,8 @@ impl<'a> Stream<'a> {
         if let Some(saved) = saved.filter(|saved| (saved.incarnation, &saved.features) == (incarnation, &job.features))
             && saved.ttl == job.group.ttl
             && saved.position.check_leads_to(&now, &source.repartitions().await?).is_ok()
+            // Changes after the checkpoint may have been written here, and then rolled back in the source.
+            && [now.timeline(), Default::default()].contains(&saved.position.timeline())
             && now.has_reached(&saved.position)
         {
             checkpoint = MirrorCheckpoint { epoch, ..saved };

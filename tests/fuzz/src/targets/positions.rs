@@ -8,6 +8,9 @@ use crate::round_trip::stable;
 
 /// A position.
 pub fn run(data: &[u8]) {
+    if let Some(timelines) = stable::<stoa_protocol::timeline::Timelines>(data) {
+        timelines.pending().for_each(|partition| _ = timelines.start_of(partition));
+    }
     let Some(position) = stable::<Position>(data) else { return };
     let place = |part: &PartitionPosition| (part.set, part.incarnation, part.partition);
     assert!(position.parts().windows(2).all(|pair| place(&pair[0]) < place(&pair[1])), "sorted, each once");
