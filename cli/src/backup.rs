@@ -45,6 +45,9 @@ pub struct BackupCommand {
     /// Complete the backup even if it has less than a tenth of the previous one's rows.
     #[arg(long)]
     allow_shrink: bool,
+    /// With --project, read the mirror or fenced copy in the cluster of --seeds, which may lack writes.
+    #[arg(long, requires = "project")]
+    mirror: bool,
     /// Read at most this many MiB of rows per second from the cluster.
     #[arg(long, value_name = "MIB", value_parser = value_parser!(u32).range(1..))]
     max_rate: Option<u32>,
@@ -112,11 +115,13 @@ impl BackupCommand {
         let options = BackupOptions {
             project: take_project(&mut self.connect),
             full: self.full,
+            mirror: self.mirror,
             allow_shrink: self.allow_shrink,
             bytes_per_s: self.max_rate.map(|mib| u64::from(mib) << 20),
         };
         let (client, elsewhere) = match &options.project {
-            Some(project) => (crate::locate::client_for(&self.connect, project).await?, BTreeMap::new()),
+            Some(_) if self.mirror => (self.connect.client().await?, BTreeMap::new()),
+            Some(project) => (crate::locate::primary_for(&self.connect, project).await?, BTreeMap::new()),
             None => {
                 let client = self.connect.client().await?;
                 let elsewhere = projects_elsewhere(&client.federation().await?);

@@ -9,13 +9,15 @@ use anyhow::{Context, bail};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
+use stoa_client::Scan;
 use stoa_client::arrow::ArrowBatch;
-use stoa_env::{Clock, RealClock};
+use stoa_env::{Clock, QuicTransport, RealClock};
+use stoa_protocol::scan::HashRange;
 use stoa_protocol::{Wire, text};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::file::{Destination, DumpFile};
-use crate::{Connect, say};
+use crate::{Connect, note, say};
 
 const EXAMPLES: &str = "Example:
   stoa dump shop/product_activity@1 product_activity.parquet";
@@ -32,6 +34,9 @@ pub(crate) struct DumpCommand {
     /// Replace the file if it exists.
     #[arg(long)]
     overwrite: bool,
+    /// Read the mirror or fenced copy in the cluster of --seeds, which may lack writes. Needs the owner role.
+    #[arg(long)]
+    mirror: bool,
     /// Print the report as JSON, including the change stream position at the start of the dump.
     #[arg(long)]
     json: bool,
@@ -61,7 +66,10 @@ impl DumpCommand {
         let (start, writing) = (RealClock.boot(), || format!("cannot write {}", self.file.display()));
         let destination = if self.overwrite { Destination::Replace } else { Destination::New };
         destination.check(&self.file).with_context(writing)?;
-        let mut scan = crate::locate::client_for(&self.connect, &self.group).await?.scan(&self.group).await?;
+        let mut scan = match self.mirror {
+            true => self.scan_mirror().await?,
+            false => crate::locate::primary_for(&self.connect, &self.group).await?.scan(&self.group).await?,
+        };
         let mut file = DumpFile::create(&self.file, ArrowBatch::empty(scan.definition())).with_context(writing)?;
         let mut rows = 0;
         while let Some(page) = scan.next().await? {
@@ -80,5 +88,17 @@ impl DumpCommand {
         let position = text::binary(&scan.position().to_bytes());
         let report = json!({"group": group, "file": file, "rows": rows, "bytes": bytes, "seconds": seconds, "position": position});
         Ok(report.to_string())
+    }
+
+    /// The scan has only the features that were copied.
+    async fn scan_mirror(&self) -> anyhow::Result<Scan<QuicTransport>> {
+        let client = self.connect.client().await?;
+        let mut group = client.group(&self.group).await?.definition().clone();
+        let copies = client.project_copy(&group.project).await?.groups;
+        let copy = copies.iter().find(|copy| copy.name.to_string() == group.full_name() && !copy.features.is_empty());
+        let copy = copy.with_context(|| format!("this cluster has no complete mirror of {}", self.group))?;
+        note(&format!("warning: {copy}"));
+        (0..).zip(&mut group.features).for_each(|(at, feature)| feature.dropped |= !copy.features.contains(at));
+        Ok(client.scan_for_backup(&group, &client.committed_position(&group).await?, HashRange::ALL))
     }
 }

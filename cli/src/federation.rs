@@ -1,5 +1,7 @@
 //! `stoa federation`: several clusters under one catalog.
 
+mod discard;
+mod force;
 mod join;
 mod leave;
 mod promote;
@@ -25,6 +27,8 @@ pub enum FederationCommand {
     Leave(leave::LeaveCommand),
     /// Move a project to a cluster that mirrors it.
     Promote(promote::PromoteCommand),
+    /// Give up the rows that this cluster kept when it lost a project to a forced promotion.
+    Discard(discard::DiscardCommand),
     /// Reject a caller in this cluster, even while the home cluster is down.
     Deny(Principal),
     /// Undo `deny`.
@@ -46,6 +50,7 @@ impl FederationCommand {
             Self::Status(command) => command.run().await,
             Self::Leave(command) => command.run().await,
             Self::Promote(command) => command.run().await,
+            Self::Discard(command) => command.run().await,
             Self::Deny(principal) => principal.change(Change::Deny).await,
             Self::Allow(principal) => principal.change(Change::Allow).await,
         }

@@ -12,6 +12,12 @@ pub(crate) async fn client_for(connect: &Connect, name: &str) -> anyhow::Result<
     route(&connect.client().await?, name).await
 }
 
+/// The same for a command that can read a mirror instead.
+pub(crate) async fn primary_for(connect: &Connect, name: &str) -> anyhow::Result<Client> {
+    let found = route(&connect.client().await?, name).await;
+    found.map_err(|error| anyhow::anyhow!("{error:#}. To read a mirror in the cluster of --seeds, pass --mirror"))
+}
+
 /// The same from a connected client. An error names the cluster.
 pub(crate) async fn route(client: &Client, name: &str) -> anyhow::Result<Client> {
     let error = match client.for_project(name).await {

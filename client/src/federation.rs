@@ -5,8 +5,10 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use stoa_env::Transport;
 use stoa_protocol::about::DefinitionId;
+use stoa_protocol::added_operations::{DescribeCopy, Failover};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::change_position::{ChangePosition, RangePosition};
+use stoa_protocol::failover::{FailoverCommand, ProjectCopy};
 use stoa_protocol::federation::{
     FederationCommand, FederationOutcome, FenceRequest, MirrorCheckpoint, ProgressRequest, SyncPage, SyncRequest,
 };
@@ -44,6 +46,24 @@ impl<T: Transport> Client<T> {
         let outcome = outcome.map_err(upgrade_needed)?;
         self.hear_of_newest().await;
         Ok(outcome)
+    }
+
+    /// Changes the locations of projects in this cluster after the loss of another.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected unless the caller is an operator.
+    pub async fn failover(&self, command: &FailoverCommand) -> Result<(), AdminError> {
+        self.ask_added::<Failover>("failover command", command, DEADLINE).await?;
+        self.hear_of_newest().await;
+        Ok(())
+    }
+
+    /// A project's location, and the state of its mirrors in this cluster.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected unless the project exists, and the caller is an operator or owns it.
+    pub async fn project_copy(&self, project: &str) -> Result<ProjectCopy, AdminError> {
+        self.ask_added::<DescribeCopy>("mirror status request", &project.to_owned(), DEADLINE).await
     }
 
     /// The locations of those projects that were assigned to a cluster. It works with nodes of any version.

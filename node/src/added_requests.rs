@@ -32,7 +32,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                     return Ok(response);
                 }
                 let who = self.gate.who(from, &caller, &state.catalog)?;
-                if matches!(who, Who::Cluster(_)) {
+                if matches!(who, Who::Cluster(_)) && !matches!(kind, AddedKind::Failover | AddedKind::DescribeCopy) {
                     return Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} may not send {kind:?} requests")));
                 }
                 if AnyKind::Added(kind).right() == Right::Operate {
@@ -54,6 +54,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
             AddedKind::AddBackupDestination => {
                 self.add_backup_destination(request!(AddBackupDestination), attempt).await
             }
+            AddedKind::Failover => self.failover(request!(Failover), attempt).await,
+            AddedKind::DescribeCopy => self.describe_copy(request!(DescribeCopy), limit).await,
             AddedKind::CountRows => Ok(self.count_rows(request!(CountRows), limit).await?.to_bytes()),
             AddedKind::AcceptClocks => self.accept_clocks(request!(AcceptClocks)).await,
             _ => Err(ErrorBody::new(ErrorCode::BadRequest, format!("there is no handler for {kind:?} requests"))),

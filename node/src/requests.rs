@@ -555,6 +555,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             ControlKind::Apply => {
                 let (who, request) = asked!(Apply);
                 catalog.may_change(&who, &request.definitions, &[])?;
+                self.check_removed_mirrors(&request.definitions, limit).await?;
                 let changes = differences(catalog, &request.definitions, &ExtensionMap::new(), &[]);
                 let Some(changes) = changes else {
                     return self.define(request, attempt).await.map(|body| body[..].into());

@@ -9,6 +9,7 @@ use crate::backup::{BackupCommand, BackupDestinations};
 use crate::change::{ChangeAnswer, ChangeRequest};
 use crate::erasure::ErasureScope;
 use crate::extension::Extended;
+use crate::failover::{FailoverCommand, ProjectCopy};
 use crate::federation::{FederationCommand, FederationOutcome};
 use crate::message::Empty;
 use crate::operations::{Kind, Repeat, Right};
@@ -85,6 +86,10 @@ added_operations! {
     ListBackupDestinations = 137, Option<ErasureScope> => (BackupDestinations, Option<i64>), Find, Freely, GENERATIONS_VERSION;
     /// Records the destination of a backup of the whole cluster.
     AddBackupDestination = 138, String => Empty, Operate, Freely, GENERATIONS_VERSION;
+    /// Changes the locations of projects after the loss of a cluster.
+    Failover = 140, FailoverCommand => Empty, Define, Freely, GENERATIONS_VERSION;
+    /// Returns a project's location, and the state of its mirrors in this cluster.
+    DescribeCopy = 141, String => ProjectCopy, Find, Freely, GENERATIONS_VERSION;
     /// Counts the rows that a drop or a shorter TTL would remove.
     CountRows = 150, CountRequest => CountPage, Define, Freely, GENERATIONS_VERSION;
     /// Sets a node's cluster time to the wall clocks, if they match the given time. Returns the new time.

@@ -28,6 +28,7 @@ pub mod evolution;
 pub mod expression;
 pub mod extension;
 pub mod facts;
+pub mod failover;
 pub mod fate;
 pub mod feature;
 pub mod federation;

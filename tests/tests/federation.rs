@@ -5,6 +5,7 @@ use std::fmt::Debug;
 use anyhow::{Context, ensure};
 use stoa::local_cluster::LocalCluster;
 use stoa_env::{Clock, Credentials, JoinSet, RealClock};
+use stoa_protocol::failover::{FailoverCommand, Takeover};
 use stoa_protocol::federation::{FeatureSet, FederationCommand, SyncRequest};
 use stoa_protocol::message::Caller;
 use stoa_protocol::stored_rows::StoredRows;
@@ -118,6 +119,9 @@ async fn members_are_isolated(
     fails(at_people.scan("secret/item_stock@1").await, "cluster ranking may not")?;
     fails(write(&at_people, "crm", &BOTH, &rows(READ_ITEMS, 9)).await, "cluster ranking may not")?;
     fails(stored(&acting(FeatureSet::ALL.fingerprint(), ""), "crm/item_stock@1").await, "same grants")?;
+    let takeover = FailoverCommand::TakeOver(Takeover::new("crm", "ranking", 1 << 50));
+    fails(at_home.failover(&takeover).await, "cluster ranking may not")?;
+    fails(at_home.training_records(Some("ads"), LIMIT).await, "cluster ranking may not")?;
     fails(at_home.export_catalog(None).await, "cluster ranking may not")?;
     fails(at_home.federate(&FederationCommand::RemoveCluster("people".into())).await, "cluster ranking may not")?;
 

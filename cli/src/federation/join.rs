@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use clap::Args;
 use stoa_env::Address;
-use stoa_federation::{Join, JoiningCluster};
+use stoa_federation::{Join, JoiningCluster, Loss};
 use stoa_protocol::federation::Step;
 
 use crate::options::Options;
@@ -44,6 +44,9 @@ pub struct JoinCommand {
     /// What to do with one cluster's erasures if several entities have their key columns.
     #[arg(long, value_name = "ACTION")]
     ambiguous_erasures: Option<Ambiguous>,
+    /// Join even if that overwrites or deletes mirrored rows that no other cluster has.
+    #[arg(long)]
+    discard_rows: bool,
     /// Show the plan, and change nothing.
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
@@ -65,7 +68,10 @@ impl JoinCommand {
         let connect = &self.options.connect;
         let home = Connect { seeds: self.home.clone(), certs: Some(self.home_certs.clone()), ..connect.clone() };
         let home = home.client().await.context("connecting to the home cluster (--home, --home-certs)")?;
-        let known = Some(home.federation().await?.name).filter(|name| !name.is_empty());
+        let status = home.federation().await?;
+        // A home without members can be renamed: an older backup does not record its name.
+        let known = Some(status.name)
+            .filter(|name| !name.is_empty() && (status.clusters.len() > 1 || self.home_name.is_none()));
         let home_name = known.or(self.home_name.clone()).unwrap_or_else(|| "home".to_owned());
         ensure!(
             self.home_name.as_ref().is_none_or(|name| *name == home_name),
@@ -92,6 +98,8 @@ impl JoinCommand {
         if let Some(replaced) = join.replaces().filter(|_| !self.replace) {
             join.plan.conflicts.push(format!("this would replace {replaced}; pass --replace if that is intended"));
         }
+        let objections = std::mem::take(&mut join.losses.objections).into_iter().filter(|_| !self.discard_rows);
+        join.plan.conflicts.extend(objections.map(|why| format!("{why}. To give up such rows, pass --discard-rows")));
         self.show(&join, &merge.describe(), &home_name)?;
         ensure!(join.plan.conflicts.is_empty(), "nothing was changed; resolve the conflicts first");
         if self.dry_run {
@@ -118,7 +126,11 @@ impl JoinCommand {
 
     fn show(&self, join: &Join, merged: &Vec<String>, home: &str) -> anyhow::Result<()> {
         let (plan, name) = (&join.plan, &self.name);
-        let [imports, changes] = [&plan.imports, &plan.changes].map(|steps: &Vec<Step>| texts(steps));
+        let [at_home, here] = join.relocations().map(|all| Vec::from_iter(all.iter().cloned().map(Step::Locate)));
+        let [imports, changes] =
+            [[&at_home[..], &plan.imports], [&here, &plan.changes]].map(|steps| texts(&steps.concat()));
+        let (deleted, deletions): (Vec<_>, Vec<_>) = join.losses.deletions.iter().map(describe).unzip();
+        let warnings = Vec::from_iter(join.losses.warnings.iter().cloned());
         let mut lines = vec![format!(
             "Cluster {name} will take its definitions and API keys from cluster {home}, and accept that cluster's client certificates."
         )];
@@ -128,6 +140,8 @@ impl JoinCommand {
             (format!("In cluster {home}"), &imports),
             (format!("In cluster {name}"), &changes),
             (format!("Projects without `access`, which every client of {home} can then use"), &open),
+            ("Deleted or overwritten".to_owned(), &deleted),
+            ("Warnings".to_owned(), &warnings),
             ("Conflicts".to_owned(), &plan.conflicts),
         ] {
             lines.extend((!items.is_empty()).then(|| format!("\n{title}:\n  {}", items.join("\n  "))));
@@ -135,9 +149,18 @@ impl JoinCommand {
         let json = serde_json::json!({
             "cluster": name, "home": home, "imports": imports, "changes": changes, "open_projects": open,
             "revocations_and_erasures": merged, "conflicts": plan.conflicts,
+            "deletions": deletions, "warnings": warnings,
         });
         self.options.print(&json, &lines.join("\n"))
     }
+}
+
+fn describe(Loss { cluster, name, rows, checkpoints, reason }: &Loss) -> (String, serde_json::Value) {
+    let count = if *rows > 0 { format!("{rows} rows") } else { format!("{checkpoints} checkpoints") };
+    (
+        format!("{count} of {name} in cluster {cluster} ({reason})"),
+        serde_json::json!({"cluster": cluster, "name": name, "rows": rows, "checkpoints": checkpoints, "reason": reason}),
+    )
 }
 
 fn texts(items: &[impl ToString]) -> Vec<String> {

@@ -22,6 +22,9 @@ pub struct LeaveCommand {
     /// Change only the cluster of --seeds. A member then drops its mirrors and the views that read them.
     #[arg(long)]
     force: bool,
+    /// With --force, also drop mirrors of whole projects, which may be their last copy.
+    #[arg(long, requires = "force")]
+    discard_rows: bool,
     /// Leave without asking. Otherwise nothing changes unless you confirm it in a terminal.
     #[arg(long)]
     yes: bool,
@@ -46,14 +49,14 @@ impl LeaveCommand {
         for denied in status.denied.iter().filter(|denied| !status.is_home() && !denied.starts_with("key:")) {
             note(&format!("warning: {denied} will no longer be denied; remove it from `access` afterwards"));
         }
+        if self.force && !status.is_home() {
+            self.review_mirrors(&client, &status).await?;
+        }
         if !self.yes {
             note(&format!(
                 "Cluster {name} keeps these projects, and cluster {home} forgets them: {}",
                 projects.join(", ")
             ));
-            for mirror in status.mirrors.iter().filter(|_| self.force && !status.is_home()) {
-                note(&format!("It drops its mirror of {} and the views that read it.", mirror.group));
-            }
             super::ask_for(name)?;
         }
         match (self.force, status.is_home()) {
@@ -63,6 +66,26 @@ impl LeaveCommand {
         }
         let json = serde_json::json!({"cluster": name, "projects": projects});
         self.options.print(&json, &format!("cluster {name} has left the federation")).map(|()| 0)
+    }
+
+    async fn review_mirrors(&self, client: &Client<QuicTransport>, status: &FederationStatus) -> anyhow::Result<()> {
+        let name = &status.name;
+        for mirror in &status.mirrors {
+            let (group, project) = (mirror.group.to_string(), &mirror.group.project);
+            let facts = client.group_facts(client.group(&group).await?.definition()).await?;
+            let (rows, bound) = (facts.rows.rows, if facts.partitions_missing.is_empty() { "" } else { "at least " });
+            note(&format!(
+                "Cluster {name} will drop its mirror of {group} ({bound}{rows} rows) and the views that read it."
+            ));
+            let mut locations = status.projects.iter().map(|location| &location.definition);
+            let is_whole = locations.any(|of| of.project == *project && of.mirrors.contains(name));
+            ensure!(
+                !is_whole || self.discard_rows,
+                "nothing was changed: this may be the last copy of project {project}. Keep it with `stoa federation \
+                 promote {project} --to {name} --force`, or pass --discard-rows"
+            );
+        }
+        Ok(())
     }
 }
 

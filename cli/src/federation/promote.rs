@@ -2,15 +2,17 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use clap::Args;
 use stoa::operator::Wait;
 use stoa_client::Client;
 use stoa_env::{Clock, QuicTransport, RealClock};
+use stoa_federation::{hand_over_histories, supports_failover};
 use stoa_protocol::about::DefinitionId;
 use stoa_protocol::federation::{FederationCommand, Location};
 use stoa_protocol::federation_status::{MirrorState, MirrorStatus};
 
+use super::force::ForceOptions;
 use crate::confirm::confirm;
 use crate::note;
 use crate::options::Options;
@@ -23,7 +25,9 @@ const MORE: &str = "Example:
   stoa federation promote shop --to ranking
 
 First add the cluster to the project's `mirrors`. Writes pause during the move, and reads go on. The old cluster becomes \
-a mirror. If the command is interrupted, the move completes or is cancelled within a minute.";
+a mirror. If the command is interrupted, the move completes or is cancelled within a minute.
+
+If the old cluster is lost, use --force. If the home cluster is lost, run that in the mirror's cluster.";
 
 #[derive(Debug, Args)]
 #[command(after_help = MORE)]
@@ -40,9 +44,11 @@ pub struct PromoteCommand {
     /// Cancel the move if it has paused writes for this many seconds.
     #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=60))]
     max_pause: u64,
-    /// Move a project that has history. Its history and training set records stay with the old cluster.
+    /// Start new history tables in the new cluster instead of continuing the old ones.
     #[arg(long)]
     restart_history: bool,
+    #[command(flatten)]
+    forced: ForceOptions,
     #[command(flatten)]
     options: Options,
 }
@@ -50,25 +56,35 @@ pub struct PromoteCommand {
 impl PromoteCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
         let (home, project, to) = (self.options.connect.client().await?, &self.name, &self.to);
+        if self.forced.force {
+            let (copy, losses) = self.forced.promote(&home, project, to).await?;
+            return self.report(&copy.location, Duration::ZERO, &losses);
+        }
         let mut location = self.location(&home).await?;
         let (old, mut paused) = (location.definition.cluster.clone(), Duration::ZERO);
         if old != *to {
             ensure!(location.definition.mirrors.contains(to), "first add {to} to `mirrors` of project {project}");
-            self.wait_for_mirrors(&home, &old).await?;
+            let target = self.wait_for_mirrors(&home, &old).await?;
+            self.continue_history([&home, &target]).await?;
             let started = RealClock.boot();
             location = self.promote(&home).await?;
             paused = RealClock.boot().since(started);
         }
         confirm(&home).await;
-        let mirrors = location.definition.mirrors;
+        self.report(&location, paused, &[])
+    }
+
+    fn report(&self, location: &Location, paused: Duration, losses: &[String]) -> anyhow::Result<u8> {
+        let (project, to, mirrors) = (&self.name, &self.to, &location.definition.mirrors);
+        let took = if self.forced.force { String::new() } else { format!("; the move took {} ms", paused.as_millis()) };
         let text = format!(
-            "project {project} is in cluster {to}; the move took {} ms\nSet `cluster: {to}` and `mirrors: [{}]` in its \
+            "project {project} is in cluster {to}{took}\nSet `cluster: {to}` and `mirrors: [{}]` in its \
              definition. Remove a mirror once nothing reads from it.",
-            paused.as_millis(),
             mirrors.join(", ")
         );
-        let json =
-            serde_json::json!({"project": project, "cluster": to, "mirrors": mirrors, "move_ms": paused.as_millis()});
+        let json = serde_json::json!({
+            "project": project, "cluster": to, "mirrors": mirrors, "move_ms": paused.as_millis(), "losses": losses,
+        });
         self.options.print(&json, &text).map(|()| 0)
     }
 
@@ -79,15 +95,21 @@ impl PromoteCommand {
         found.with_context(|| format!("there is no project {} with `mirrors`", self.name))
     }
 
-    async fn wait_for_mirrors(&self, home: &Client<QuicTransport>, old: &str) -> anyhow::Result<()> {
+    async fn continue_history(&self, [home, target]: [&Client<QuicTransport>; 2]) -> anyhow::Result<()> {
         let entries = home.export_catalog(Some(&self.name)).await?.entries;
         let history = entries.iter().map(|entry| entry.definition.id()).find(DefinitionId::is_history);
-        if let Some(history) = history.filter(|_| !self.restart_history) {
-            bail!(
-                "the {history} does not move with the project; pass --restart-history to start a new one, \
-                 and from then on name the old destination in `stoa forget --history`"
-            );
-        }
+        let Some(history) = history.filter(|_| !self.restart_history) else { return Ok(()) };
+        let old = crate::locate::route(home, &self.name).await?;
+        ensure!(
+            supports_failover(&old).await && supports_failover(target).await,
+            "the {history} moves only between clusters of version 15; pass --restart-history to start a new one, and \
+             from then on name the old destination in `stoa forget --history`"
+        );
+        hand_over_histories(&self.name, [&old, target]).await
+    }
+
+    /// Returns a client of the target.
+    async fn wait_for_mirrors(&self, home: &Client<QuicTransport>, old: &str) -> anyhow::Result<Client<QuicTransport>> {
         let cluster = home.federation().await?.clusters.into_iter().find(|cluster| cluster.name == self.to);
         let target = home.for_cluster(&cluster.context("the cluster has not joined")?).await;
         let target = target.with_context(|| format!("cannot reach cluster {}", self.to))?;
@@ -104,9 +126,9 @@ impl PromoteCommand {
                 .map(|name| format!("cluster {name} is not up to date; see `stoa federation status`"));
             let mirrors = target.federation().await?.mirrors;
             let Some(why) = behind.or_else(|| mirrors.iter().find_map(|mirror| self.why_not_ready(mirror))) else {
-                return Ok(());
+                return Ok(target);
             };
-            ensure!(wait.again(why.clone()).await, "nothing was changed: {why}");
+            ensure!(wait.again(why.clone()).await, "nothing was changed: {why}. If cluster {old} is lost, use --force");
         }
     }
 

@@ -8,6 +8,7 @@ mod backup;
 mod envelope;
 mod erasures;
 mod error;
+mod federation;
 mod manifest;
 mod progress;
 mod repository;

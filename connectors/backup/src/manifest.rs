@@ -236,6 +236,7 @@ impl Wire for SavedCatalog {
         fields.value(TRAINING)?;
         fields.value(REVOCATIONS)?;
         fields.value(crate::erasures::HISTORY_DESTINATIONS)?;
+        fields.value(crate::federation::LOCATIONS)?;
         fields.value(EXTENSIONS)?;
         fields.value(crate::erasures::ERASURES)?;
         Ok(Self { entries, sources, fields })

@@ -153,6 +153,9 @@ async fn training_sets(
     for of in clusters {
         sets.extend(of.client.training_sets(None, DEADLINE).await?);
     }
+    // After a move, both clusters have the record.
+    let mut listed = BTreeSet::new();
+    sets.retain(|set| listed.insert((set.name.clone(), set.location.clone())));
     let unrecorded = directories
         .iter()
         .filter(|path| !sets.iter().any(|set| set.location == **path))

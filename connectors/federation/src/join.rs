@@ -4,17 +4,25 @@
 //! 2. The home cluster imports the member's definitions and API keys.
 //! 3. The home cluster lists the member. Only then does it accept the member's requests, so the member never sees a
 //!    share that lacks its own definitions.
+//!
+//! Before that, clusters that have been federated before learn from each other which projects have moved.
+
+mod losses;
 
 use std::collections::BTreeSet;
 
 use anyhow::{Context, ensure};
 use stoa_catalog::Catalog;
-use stoa_catalog::federation::{JoinPlan, JoinSide};
+use stoa_catalog::federation::{JoinPlan, JoinSide, Relocations};
 use stoa_env::transport::share_authority;
 use stoa_env::{Entropy, OsEntropy};
-use stoa_protocol::federation::{CLUSTERS_MAX, ClusterInfo, FederationCommand, Membership};
+use stoa_protocol::failover::{Assignment, FailoverCommand};
+use stoa_protocol::federation::{CLUSTERS_MAX, ClusterInfo, FederationCommand, Location, Membership};
 use stoa_protocol::scan::HashRange;
+use stoa_protocol::versions::GENERATIONS_VERSION;
 
+pub use self::losses::{Loss, Losses};
+use crate::promotion::DEADLINE;
 use crate::sync::{Share, commands};
 use crate::{Client, Merge};
 
@@ -23,6 +31,8 @@ pub struct JoiningCluster {
     client: Client,
     info: ClusterInfo,
     share: Share,
+    /// The locations that it learns from the other cluster.
+    assignment: Option<Assignment>,
 }
 
 impl JoiningCluster {
@@ -36,7 +46,35 @@ impl JoiningCluster {
         let contact = client.federation().await?.contact;
         let info = ClusterInfo { name: name.to_owned(), id: client.map().cluster, seeds, contact };
         info.check()?;
-        Ok(Self { client, info, share })
+        Ok(Self { client, info, share, assignment: None })
+    }
+
+    /// Plans to assign locations. A cluster that was restored under another name also gets its own.
+    async fn learn(&mut self, locations: Vec<Location>) {
+        let is_misnamed = self.share.catalog.federation().is_some_and(|federation| federation.name != self.info.name);
+        if (is_misnamed || !locations.is_empty()) && supports_failover(&self.client).await {
+            self.assignment = Some(Assignment::new(OsEntropy.next_u128(), self.info.clone(), locations));
+        }
+    }
+
+    /// Its catalog with those locations.
+    fn relocated(&self) -> anyhow::Result<Catalog> {
+        let mut catalog = self.share.catalog.clone();
+        self.assignment.iter().try_for_each(|assignment| catalog.assign(assignment))?;
+        Ok(catalog)
+    }
+
+    fn locations(&self) -> &[Location] {
+        self.assignment.as_ref().map_or(&[], |assignment| &assignment.locations)
+    }
+
+    /// The projects of which it stops being the primary.
+    fn ceded(&self) -> impl Iterator<Item = &String> {
+        let elsewhere = self.locations().iter().map(|of| &of.definition).filter(|of| of.cluster != self.info.name);
+        let catalog = &self.share.catalog;
+        elsewhere
+            .map(|of| &of.project)
+            .filter(|project| catalog.project(project).is_some() && catalog.is_primary(project))
     }
 
     /// Plans the exchange of revocations and erasures between this home cluster and a member. [`Join::plan`] then
@@ -63,12 +101,25 @@ impl JoiningCluster {
     }
 }
 
+/// Whether a node confirms that its cluster has the version for forced promotions and for moving records.
+pub async fn supports_failover(client: &Client) -> bool {
+    for node in &client.map().nodes {
+        if client.status(node.id, DEADLINE / 5).await.is_ok_and(|status| status.cluster_version >= GENERATIONS_VERSION)
+        {
+            return true;
+        }
+    }
+    false
+}
+
 /// A join that has been planned.
 pub struct Join {
     home: JoiningCluster,
     member: JoiningCluster,
     /// What it will do.
     pub plan: JoinPlan,
+    /// What it will delete.
+    pub losses: Losses,
 }
 
 impl Join {
@@ -76,14 +127,32 @@ impl Join {
     ///
     /// # Errors
     /// If a cluster cannot be read.
-    pub async fn plan(home: JoiningCluster, member: JoiningCluster) -> anyhow::Result<Self> {
+    pub async fn plan(mut home: JoiningCluster, mut member: JoiningCluster) -> anyhow::Result<Self> {
         let (at_home, at_member) = (&home.share.catalog, &member.share.catalog);
+        let relocations = Relocations::new(
+            JoinSide { name: &home.info.name, catalog: at_home, with_rows: &home.with_rows(at_member).await? },
+            JoinSide { name: &member.info.name, catalog: at_member, with_rows: &member.with_rows(at_home).await? },
+        );
+        home.learn(relocations.home).await;
+        member.learn(relocations.member).await;
+        let mut join = Self::plan_definitions(home, member).await?;
+        join.losses = Box::pin(join.find_losses()).await?;
+        Ok(join)
+    }
+
+    /// The locations that the home cluster and the member learn from each other.
+    pub fn relocations(&self) -> [&[Location]; 2] {
+        [self.home.locations(), self.member.locations()]
+    }
+
+    async fn plan_definitions(home: JoiningCluster, member: JoiningCluster) -> anyhow::Result<Self> {
+        let (at_home, at_member) = (&home.relocated()?, &member.relocated()?);
         let (home_rows, member_rows) = (home.with_rows(at_member).await?, member.with_rows(at_home).await?);
         let plan = JoinPlan::new(
             JoinSide { name: &home.info.name, catalog: at_home, with_rows: &home_rows },
             JoinSide { name: &member.info.name, catalog: at_member, with_rows: &member_rows },
         );
-        let mut join = Self { home, member, plan };
+        let mut join = Self { home, member, plan, losses: Losses::default() };
         join.plan.conflicts.extend(join.check_clusters().err().map(|error| error.to_string()));
         Ok(join)
     }
@@ -102,6 +171,10 @@ impl Join {
             (Some(home), Some(_)) if home.cluster(name).is_some_and(|known| known.id != self.member.info.id) => {
                 Some(format!("another cluster that is called {name}"))
             }
+            (_, None) => {
+                let ceded = self.home.ceded().chain(self.member.ceded()).next();
+                ceded.map(|project| format!("one of the two projects called {project}"))
+            }
             _ => None,
         }
     }
@@ -116,8 +189,14 @@ impl Join {
     /// # Errors
     /// If it has conflicts, or a cluster has changed or fails.
     pub async fn apply(self) -> anyhow::Result<()> {
-        let Self { home, member, plan } = self;
-        ensure!(plan.conflicts.is_empty(), "the join has conflicts");
+        ensure!(self.plan.conflicts.is_empty() && self.losses.objections.is_empty(), "the join has conflicts");
+        for side in [&self.home, &self.member] {
+            if let Some(assignment) = &side.assignment {
+                side.client.failover(&FailoverCommand::Assign(assignment.clone())).await?;
+            }
+        }
+        Box::pin(self.discard_redundant()).await?;
+        let Self { home, member, plan, .. } = self;
         home.client.federate(&FederationCommand::Create((OsEntropy.next_u128(), home.info.clone()))).await?;
         let home = JoiningCluster::read(home.client, &home.info.name, home.info.seeds).await?;
         let federation = home.share.catalog.federation().context("the home cluster has no federation")?.id;
@@ -129,7 +208,7 @@ impl Join {
         let finish = async {
             // Either catalog may have changed while the operator read the plan.
             let member = JoiningCluster::read(member.client, &member.info.name, member.info.seeds).await?;
-            let Self { home, member, plan: current } = Self::plan(home, member).await?;
+            let Self { home, member, plan: current, .. } = Self::plan_definitions(home, member).await?;
             ensure!(current.conflicts.is_empty() && current.imports == plan.imports, "the plan has changed");
             for steps in commands(current.imports, [&member.share.catalog, &home.share.catalog], federation, revision) {
                 home.client.federate_extended(&steps.map(FederationCommand::Import)).await?;

@@ -7,11 +7,15 @@
 //! - `promotion.rs`: a mirror becomes the primary.
 //! - `join.rs`: a cluster becomes a member.
 //! - `merge.rs`: the revocations and erasures that a join exchanges.
+//! - `failover.rs`: a member and its home learn of forced promotions.
 
+mod compare;
+mod failover;
 mod join;
 mod merge;
 mod mirror;
 mod promotion;
+mod records;
 mod sync;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,8 +27,10 @@ pub use stoa_cluster::federation::AgentReport;
 use stoa_env::{Clock, RealClock, RealTransport};
 use tokio::sync::watch;
 
-pub use self::join::{Join, JoiningCluster};
+pub use self::compare::{Comparison, compare};
+pub use self::join::{Join, JoiningCluster, Loss, Losses, supports_failover};
 pub use self::merge::Merge;
+pub use self::records::hand_over_histories;
 
 type Client = stoa_client::Client<RealTransport>;
 

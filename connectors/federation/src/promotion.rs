@@ -2,7 +2,7 @@
 //!
 //! 1. The home cluster records the promotion. The primary stops accepting writes when it receives that.
 //! 2. Each mirror fences its source's partitions, and follows the change stream up to the fence.
-//! 3. The Kafka checkpoints and erasure lists are copied.
+//! 3. The Kafka checkpoints, erasure lists and training records are copied.
 //! 4. The home cluster makes this cluster the primary, unless it has cancelled the promotion meanwhile.
 
 use std::collections::BTreeMap;
@@ -16,12 +16,13 @@ use stoa_protocol::backup::{BackupCommand, RestoreSource};
 use stoa_protocol::erasure::ListId;
 use stoa_protocol::federation::{FederationCommand, Promotion};
 
+use crate::records::copy_training_records;
 use crate::{Agent, Client, PAUSE};
 
 /// A promotion blocks writes, so the home cluster cancels one that takes longer than this.
 const PROMOTION_LIMIT: Duration = Duration::from_secs(60);
 const POLL_PAUSE: Duration = Duration::from_millis(20);
-const DEADLINE: Duration = Duration::from_secs(10);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(10);
 
 impl Agent {
     pub(crate) async fn finish_promotions(&self) {
@@ -98,6 +99,7 @@ impl Agent {
             };
             self.control.backup_command(&BackupCommand::RestoreSource(saved)).await?;
         }
+        copy_training_records(project, [&old, &self.control]).await?;
         let applies = |list: &ListId| catalog.groups_of_project(project).any(|group| list.hasher(group).is_some());
         for erasures in old.export_erasures(applies).await? {
             self.control.change_erasures(&erasures).await?;

@@ -133,6 +133,7 @@ impl Agent {
                 let revision = share.revision.min(MapVersion(ours.revision.0 - 1));
                 self.control.federate(&FederationCommand::Diverge(revision)).await?;
             }
+            self.exchange_terms(&home, &self.current_catalog().await?, &share.catalog).await?;
             if reconciled != Some((self.state().catalog.clone(), share.catalog.clone())) {
                 let local;
                 (local, failures) = self.reconcile(&share).await?;

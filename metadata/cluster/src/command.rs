@@ -12,6 +12,7 @@ use stoa_protocol::codec::{DecodeError, Reader, Wire, get_list, put_list};
 use stoa_protocol::drops::DropRequest;
 use stoa_protocol::erasure::ErasureChange;
 use stoa_protocol::extension::{Extended, Extensions};
+use stoa_protocol::failover::FailoverCommand;
 use stoa_protocol::federation::{FederationCommand, Step};
 use stoa_protocol::map::{NodeInfo, ReplicaInfo};
 use stoa_protocol::message::{AbortMove, MoveReport, ReplaceNode, ReplaceReplica};
@@ -106,6 +107,8 @@ pub enum RootCommand {
     Federate(Arc<FederationCommand>),
     /// Another command, with extensions for its definitions.
     Extended(Extended<BaseCommand>),
+    /// Changes the locations of projects after the loss of a cluster.
+    Failover(Arc<FailoverCommand>),
 }
 stoa_protocol::wire_enum!(RootCommand {
     1 => Form(x), 2 => Join(x), 3 => CreateSet(x), 4 => Define(x), 5 => RaiseVersion(x),
@@ -122,6 +125,7 @@ stoa_protocol::wire_enum!(RootCommand {
     44 => Federate(x),
     45 => Extended(x),
     54 => Revoke(x), 55 => AddBackupDestination(x),
+    58 => Failover(x),
     66 => AdvanceGraces(x),
 });
 
@@ -137,6 +141,7 @@ impl RootCommand {
                 | Self::Recover(_)
                 | Self::Federate(_)
                 | Self::Revoke(_)
+                | Self::Failover(_)
         )
     }
 
@@ -202,6 +207,7 @@ impl RootCommand {
             Self::Backup(_) => BACKUP_VERSION,
             Self::Recover(_) => BACKUP_VERSION,
             Self::BeginTimeline(_) | Self::RecordLogEnds(_) => stoa_protocol::versions::GENERATIONS_VERSION,
+            Self::Failover(_) => GENERATIONS_VERSION,
             Self::Erase(_) => HISTORY_VERSION,
             Self::Revoke(_) | Self::AddBackupDestination(_) => GENERATIONS_VERSION,
             Self::AdvanceGraces(_) => GENERATIONS_VERSION,

@@ -2,6 +2,7 @@
 
 use stoa_protocol::history::HistoryReport;
 use stoa_protocol::training::TrainingChange;
+use stoa_protocol::versions::GENERATIONS_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, Wire};
 
 use crate::{RootState, refuse};
@@ -37,7 +38,11 @@ impl RootState {
     pub fn record(&mut self, Record { now_us, request, change }: &Record) -> Result<Vec<u8>, ErrorBody> {
         match change {
             RecordChange::Report((group, report)) => {
-                self.need_history(*group)?;
+                // Before a move, the mirror is told where the table is. No archiver runs there yet.
+                let is_handover = self.cluster_version >= GENERATIONS_VERSION && report.archiver.is_empty();
+                if !is_handover || self.catalog.history(*group).is_none() {
+                    self.need_history(*group)?;
+                }
                 self.records.report(*group, report, *now_us);
             }
             RecordChange::Flush(group) => {

@@ -330,6 +330,10 @@ impl RootState {
                 self.catalog.merge_revocations(&page.records, *effect).map(|()| Vec::new())
             }
             RootCommand::AddBackupDestination(location) => self.add_backup_destination(location).map(|()| Vec::new()),
+            RootCommand::Failover(command) => {
+                let (catalog, mut around) = self.catalog_and_around();
+                catalog.failover(command, &mut around).map(|()| Vec::new())
+            }
             RootCommand::Record(record) => self.record(record),
             RootCommand::ControlSource(control) => self.control_source(control),
             RootCommand::MarkLogs(applied) => {

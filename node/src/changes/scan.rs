@@ -16,7 +16,7 @@ use stoa_store::{Scanned, scan_order};
 
 use super::known_group;
 use crate::Node;
-use crate::federation::streamed;
+use crate::federation::{backed_up, streamed};
 
 impl<D: Disk, T: Transport> Node<D, T> {
     /// An index that covers every acknowledged write to the partition's keys.
@@ -35,7 +35,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if request.for_backup {
             state.catalog.may_back_up(&who, Some(&group.project))?;
             self.audit_bulk(&who, "backup", &group.project).await?;
-            state.catalog.check_primary(&group.project)?;
+            group = backed_up(&state.catalog, known_group(&state, request.group)?)?;
         } else {
             group = streamed(&state, (&caller, &who), request.group)?;
         }

@@ -1,5 +1,6 @@
 //! Requests about the federation, and what the nodes of other clusters may ask.
 
+mod failover;
 mod rows;
 mod status;
 mod sync;
@@ -20,6 +21,7 @@ use stoa_protocol::operations::ControlKind;
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 use stoa_raft::root::RootCommand;
 
+pub(crate) use self::failover::backed_up;
 pub(crate) use self::rows::{mirror_epoch, streamed};
 use crate::Node;
 use crate::metadata::propose::Attempt;
@@ -43,7 +45,8 @@ pub(crate) fn check_kind(who: &Who, kind: ControlKind) -> Result<(), ErrorBody> 
     let for_sync = matches!(kind, K::Map | K::Version | K::Sync);
     let for_mirrors = matches!(kind, K::Group | K::CommitIndex | K::Repartitions | K::Register | K::Release);
     let for_moves = matches!(kind, K::Fence | K::Sources | K::ErasureLists | K::ErasurePage | K::Federate);
-    match !matches!(who, Who::Cluster(_)) || for_sync || for_mirrors || for_moves {
+    let for_records = matches!(kind, K::TrainingSets | K::TrainingExports);
+    match !matches!(who, Who::Cluster(_)) || for_sync || for_mirrors || for_moves || for_records {
         true => Ok(()),
         false => Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} may not send {kind:?} requests"))),
     }

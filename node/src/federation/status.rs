@@ -52,7 +52,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
             vec![member(&federation.name, agent.revision.max(federation.revision), age_us, &agent.problems)]
         };
         let projects = catalog.locations().filter(|of| catalog.uses_project(who, &of.definition.project));
-        let mirrors = catalog.mirrored().map(|(group, _)| mirror_status(state, &agent, group, now_us));
+        let copies = catalog.mirrored().map(|(group, _)| group).chain(catalog.fenced_groups());
+        let mirrors = copies.map(|group| mirror_status(state, &agent, group, now_us));
         FederationStatus {
             name: federation.name.clone(),
             home: federation.home.clone(),
@@ -71,6 +72,7 @@ fn mirror_status(state: &RootState, agent: &AgentReport, group: &FeatureGroup, n
     let (catalog, report) = (&state.catalog, agent.mirrors.get(&group.id));
     let saved_us = state.mirroring.checkpoint(group.id).and_then(|checkpoint| checkpoint.complete_us);
     let (scan_from, problem) = report.map_or((Some(0), None), |report| (report.scan_from, report.problem.clone()));
+    let problem = catalog.check_unfenced(group).err().map(|error| error.message).or(problem);
     let is_readable = catalog.federation().is_some_and(|federation| {
         federation.mirror(group.id).is_some_and(|of| of.readable == catalog.features_at(&federation.name, group))
     });
@@ -78,7 +80,7 @@ fn mirror_status(state: &RootState, agent: &AgentReport, group: &FeatureGroup, n
         group: FullName { project: group.project.clone(), name: group.name.clone(), version: group.version },
         source: catalog.primary(&group.project).to_owned(),
         state: match scan_from {
-            _ if !catalog.wants_mirror(group) => MirrorState::Unused,
+            _ if !catalog.wants_mirror(group) && !catalog.is_fenced(group.id) => MirrorState::Unused,
             _ if problem.is_some() => MirrorState::Stalled,
             None if is_readable => MirrorState::Streaming,
             _ => MirrorState::Copying,

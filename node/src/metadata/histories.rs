@@ -72,7 +72,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         let recorded = self.read_metadata(attempt.limit, Recorded::of).await?;
-        recorded.catalog.may_archive(&who, recorded.group(group)?.id)?;
+        let catalog = &recorded.catalog;
+        // An operator who moves a project tells its mirror where the table is.
+        if catalog.is_primary(&recorded.group(group)?.project) || catalog.may_operate(&who).is_err() {
+            catalog.may_archive(&who, group)?;
+        }
         if !report.location.is_empty() {
             check_location("the location of a history", &report.location)?;
         }

@@ -97,6 +97,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     ) -> Result<Vec<u8>, ErrorBody> {
         let state = self.state();
         check_change(&state.catalog, &who, &request)?;
+        self.check_removed_mirrors(&request.base.definitions, attempt.limit).await?;
         let changes = differences(&state.catalog, &request.base.definitions, &request.extensions, &request.base.gone);
         let command = RootCommand::Change(request.base).with(request.extensions);
         let Some(changes) = changes else { return self.change_catalog(command, attempt).await };

@@ -42,6 +42,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 let wanted = records.training_sets(after).filter(|set| view.as_ref().is_none_or(|of| set.view == *of));
                 page(wanted.filter(is_visible).map(without_profile))
             }
+            TrainingSetsRequest::Backup((Some(project), after)) if catalog.is_moving_to(&who, &project) => {
+                page(records.training_sets(after).filter(|set| set.view.project == project).cloned())
+            }
             TrainingSetsRequest::Backup((project, after)) => {
                 catalog.may_back_up(&who, project.as_deref())?;
                 // A project's view may read personal features of another project, which its owner cannot back up.
@@ -65,6 +68,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let Recorded { catalog, records, .. } = self.read_metadata(limit, Recorded::of).await?;
         // The access rules of a dropped project are gone, so only operators see its exports.
         let is_visible = |export: &&TrainingExport| match catalog.project(&export.view.project) {
+            Some(project) if catalog.is_moving_to(&who, &project.name) => true,
             Some(project) => catalog.sees(&who, &Subject::Project(project.name.clone())),
             None => catalog.may_operate(&who).is_ok(),
         };
@@ -96,6 +100,7 @@ fn admit(
     Ok(match change {
         TrainingChange::Save(set) => {
             readable_view(catalog, who, &set.view)?;
+            catalog.check_accepts_writes(&set.view.project)?;
             set.check()?;
             (set.created_us, set.created_by) = (now_us, who.to_string());
             ("training set", json!({"saved": set.name, "view": set.view.to_string(), "location": set.location}))

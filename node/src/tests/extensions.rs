@@ -172,6 +172,8 @@ async fn every_added_operation_checks_the_callers_permissions() {
             AddedKind::MergeRevocations => (Revocations::default(), Effect::Apply).to_bytes(),
             AddedKind::ListBackupDestinations => None::<stoa_protocol::erasure::ErasureScope>.to_bytes(),
             AddedKind::AddBackupDestination => "/backups".to_owned().to_bytes(),
+            AddedKind::Failover => stoa_protocol::failover::FailoverCommand::Discard("shop".into()).to_bytes(),
+            AddedKind::DescribeCopy => "shop".to_owned().to_bytes(),
             AddedKind::CountRows => {
                 let group = leader.state().catalog.groups().next().unwrap().group.id;
                 stoa_protocol::row_count::CountRequest::new(stoa_protocol::PartitionId(1), group, None).to_bytes()

@@ -24,6 +24,7 @@ use tokio::sync::Mutex;
 use self::claim::Claim;
 use self::group::Copier;
 use crate::erasures::{ERASURES, HISTORY_DESTINATIONS, HistoryDestinations, SavedErasures, covers};
+use crate::federation::{LOCATIONS, check_rows, has_copy, locations};
 use crate::manifest::{
     DataFile, EXTENSIONS, GroupData, Manifest, REVOCATIONS, SavedCatalog, TRAINING, UsedFile, catalog_name, group_hash,
     number_of,
@@ -40,6 +41,8 @@ const ROUNDS_MAX: usize = 16;
 pub struct BackupOptions {
     /// Only this project, instead of the whole cluster.
     pub project: Option<String>,
+    /// Read this cluster's mirror or fenced copy of that project, if it is not the primary.
+    pub mirror: bool,
     /// Write every row again, and share no file with earlier backups.
     pub full: bool,
     /// The most bytes per second to read from the cluster.
@@ -59,13 +62,7 @@ pub async fn back_up<T: Transport>(
 ) -> Result<Manifest, Error> {
     let catalog = client.export_catalog_extended(options.project.as_deref()).await?;
     let federation = client.federation().await?;
-    if let Some((project, cluster)) =
-        options.project.as_ref().and_then(|name| Some((name, federation.elsewhere(name)?)))
-    {
-        return Err(Error::Refused(format!(
-            "the rows of project {project} are in cluster {cluster}; back it up there"
-        )));
-    }
+    let mirrored_us = check_rows(client, repository, &federation, options).await?;
     let before = repository.contents().await?;
     let last_rows = check_destination(repository, &before, client.map().cluster, options).await?;
     check_restored(&catalog.base)?;
@@ -81,7 +78,8 @@ pub async fn back_up<T: Transport>(
             federation,
             positions: Mutex::default(),
         };
-        let manifest = run.copy_all(repository, claim.number, catalog).await?;
+        let mut manifest = run.copy_all(repository, claim.number, catalog).await?;
+        manifest.started_us = manifest.started_us.min(mirrored_us.unwrap_or(i64::MAX));
         // A replacement cluster that has not been restored yet would otherwise push out the good backups.
         let rows = manifest.totals().rows;
         if rows.saturating_mul(10) < last_rows && !options.allow_shrink {
@@ -196,7 +194,7 @@ struct Run<'a, T: Transport> {
     options: &'a BackupOptions,
     copier: Copier<'a, T>,
     earlier: Earlier,
-    /// As of the start. The scan of a project that moves away meanwhile fails.
+    /// As of the start. The backup fails if a project moves meanwhile.
     federation: FederationStatus,
     /// For each partition set, a position after every write acknowledged before the current round.
     positions: Mutex<BTreeMap<PartitionSetId, ChangePosition>>,
@@ -235,11 +233,12 @@ impl<T: Transport> Run<'_, T> {
             Extended { base: catalog, extensions, .. } =
                 self.client.export_catalog_extended(self.options.project.as_deref()).await?;
         }
-        let (groups, masks): (_, Vec<u64>) = groups_of(&catalog).filter_map(|(id, _)| copied.remove(&id)).unzip();
+        let (groups, masks): (Vec<_>, Vec<u64>) = groups_of(&catalog).filter_map(|(id, _)| copied.remove(&id)).unzip();
         let after = statuses(self.client, &catalog).await?;
         let sources = sources::saved(repository, &catalog, [&before, &after], started_us);
         let mut saved = SavedCatalog { entries: catalog.entries, sources, fields: TaggedFields::default() };
         saved.fields.set(EXTENSIONS, Some(&extensions).filter(|all| !all.is_empty()));
+        saved.fields.set(LOCATIONS, locations(self.client, &self.federation, &groups, self.options).await?.as_ref());
         let training = self.client.training_records(self.options.project.as_deref(), DEADLINE).await?;
         saved.fields.set(TRAINING, (training != TrainingRecords::default()).then_some(&training));
         let is_wanted = |list: &_| self.options.project.is_none() || covers(list, &saved.entries, &saved.entries);
@@ -273,7 +272,9 @@ impl<T: Transport> Run<'_, T> {
             if group.id != id {
                 return Ok(None);
             }
-            if self.federation.elsewhere(&group.project).is_some() {
+            if self.federation.elsewhere(&group.project).is_some()
+                && !(self.options.mirror && has_copy(self.client, &group.project, &name).await?)
+            {
                 return Ok(Some((GroupData::definition_only(self.client.map().cluster, group), 0)));
             }
             let position = match self.positions.lock().await.entry(group.set) {

@@ -2,6 +2,7 @@
 
 mod access;
 mod erasures;
+mod federation;
 mod plan;
 mod sources;
 mod training;
@@ -115,6 +116,8 @@ pub async fn restore<T: Transport>(
     let (mut saved, newest) = (repository.catalog(manifest).await?, repository.newest_after(manifest).await?);
     let Extended { base: catalog, extensions, .. } = client.export_catalog_extended(None).await?;
     let target = Target { catalog, extensions, pools: pools(client).await? };
+    let federation = client.federation().await?;
+    federation::keep_home_definitions(&mut saved, manifest, &target, &federation, |id| options.selection.includes(id))?;
     let catalogs = (&mut saved, newest.as_ref().map(|(_, catalog)| catalog));
     let mut access = AccessPlan::prepare(client, catalogs, &target.catalog.entries, options).await?;
     let mut plan = plan::plan(manifest, &saved.entries, &saved.extensions(), &target, options)?;
@@ -124,7 +127,6 @@ pub async fn restore<T: Transport>(
     };
     let filled = entries(&[Action::Create, Action::Replace, Action::Merge, Action::Resume]);
     let groups = repository.groups(manifest, &filled)?;
-    let federation = client.federation().await?;
     for GroupData { name, .. } in groups.iter().map(|group| group.data).filter(|data| !data.is_definition_only()) {
         if let Some(cluster) = name.split('/').next().and_then(|project| federation.elsewhere(project)) {
             return Err(Error::Refused(format!(
@@ -161,7 +163,15 @@ pub async fn restore<T: Transport>(
     // First, so that no erased row is restored, and a cluster that is too old for them stays unchanged.
     erasures.apply(client).await?;
     access.begin(client).await?;
+    let locations = federation::Locations::plan(
+        client,
+        (manifest, &saved),
+        (&target, &federation),
+        &plan.steps,
+        &options.selection,
+    );
     let write = async {
+        locations.restore(client, repository).await?;
         sources.pause_existing(client).await?;
         for request in catalog_requests(manifest, &plan) {
             client.backup_command_extended(&request.map(BackupCommand::RestoreCatalog)).await?;

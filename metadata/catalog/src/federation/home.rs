@@ -7,6 +7,7 @@ use stoa_protocol::federation::{
 };
 use stoa_protocol::{ErrorBody, ErrorCode, MapVersion};
 
+use super::failover::next_term;
 use super::{Federation, ask_home, standalone};
 use crate::{Around, Catalog, bad, named, refuse};
 
@@ -37,7 +38,7 @@ impl Catalog {
                 );
                 return refuse(ErrorCode::Conflict, message);
             }
-            term = around.issue_id();
+            term = next_term(term, around.issue_id());
         }
         self.put_location(Location { definition: wanted.clone(), term, promotion: None });
         Ok(true)
@@ -112,6 +113,9 @@ impl Catalog {
             let message = format!("cluster {name} shares rows with other clusters; first remove: {shared}");
             return refuse(ErrorCode::Conflict, message);
         }
+        self.fenced_groups()
+            .filter(|of| self.primary(&of.project) == name)
+            .try_for_each(|of| self.check_unfenced(of))?;
         self.remove_projects(|catalog, project| catalog.primary(project) == name);
         let federation = self.federation_mut()?;
         federation.clusters.retain(|cluster| cluster.name != name);
@@ -145,14 +149,14 @@ impl Catalog {
     /// The old primary becomes a mirror, so that its readers keep getting new values.
     pub(super) fn finish_promotion(&mut self, project: &str, id: u64) -> Result<(), ErrorBody> {
         self.need_home()?;
-        let Location { mut definition, promotion, .. } = self.location(project);
+        let Location { mut definition, promotion, term } = self.location(project);
         let Some(Promotion { to, .. }) = promotion.filter(|promotion| promotion.id == id) else {
             return refuse(ErrorCode::Conflict, format!("the promotion of project {project} has ended"));
         };
         definition.mirrors.retain(|mirror| *mirror != to);
         definition.mirrors.push(std::mem::replace(&mut definition.cluster, to));
         definition.mirrors.sort();
-        self.put_location(Location { definition, term: id, promotion: None });
+        self.put_location(Location { definition, term: next_term(term, id), promotion: None });
         Ok(())
     }
 

@@ -46,7 +46,7 @@ impl JoinPlan {
             let claimed = locate(member).filter(|_| was_member);
             let claimed = claimed.unwrap_or_else(|| LocationDefinition::new(project, member.name));
             let at_home = locate(home).unwrap_or_else(|| LocationDefinition::new(project, home.name));
-            // A home that was restored from a backup has the definitions of its members' projects, but no locations.
+            // A home that an older release restored has the definitions of its members' projects, but no locations.
             let is_restored = was_member && !is_listed && locate(home).is_none() && !home.with_rows.contains(project);
             let is_new = home.catalog.project(project).is_none();
             let location = if is_new || is_restored { &claimed } else { &at_home };
@@ -54,9 +54,11 @@ impl JoinPlan {
                 imported.insert(project);
             }
             // A member that was restored from a backup has the definitions of its mirrors, but not their rows.
-            let is_only_a_copy = is_listed
-                && location.cluster != member.name
-                && if was_member { claimed.cluster != member.name } else { !member.with_rows.contains(project) };
+            let is_only_a_copy = location.cluster != member.name
+                && match member.catalog.is_primary(project) {
+                    true => is_listed && !was_member && !member.with_rows.contains(project),
+                    false => is_listed || !was_member,
+                };
             if claimed.cluster != location.cluster && !is_only_a_copy {
                 let (one, other) = (&location.cluster, &claimed.cluster);
                 plan.conflicts.push(format!("project {project} exists in both cluster {one} and cluster {other}"));
@@ -84,7 +86,9 @@ impl JoinPlan {
                 None if id != document && home.definition(&document).is_none() => {}
                 None => {
                     let mut definitions = member.document(definition);
-                    if let DefinitionId::Of(Subject::Project(name)) = &id {
+                    if let DefinitionId::Of(Subject::Project(name)) = &id
+                        && !home.locations.contains_key(name)
+                    {
                         let location = self.locations.iter().find(|location| location.project == *name);
                         definitions.all.extend(location.cloned().map(Definition::Location));
                     }
@@ -116,6 +120,11 @@ impl JoinPlan {
         let mut changes = federated(member).steps_to(&federated(home).share(member.name));
         changes.retain(|step| match step {
             Step::Advance => false,
+            Step::Remove(DefinitionId::Of(Subject::Group(name)))
+                if member.catalog.fenced_groups().any(|group| super::name_of(group) == *name) =>
+            {
+                false
+            }
             Step::Remove(id) => !is_imported(id),
             Step::RemoveKey(prefix) => member.catalog.key(prefix).is_none_or(|key| !imported.contains(&key.project)),
             Step::Put(Definitions { all }) => {

@@ -47,6 +47,7 @@ impl Catalog {
     }
 
     pub(super) fn leave(&mut self) -> Result<(), ErrorBody> {
+        self.fenced_groups().try_for_each(|group| self.check_unfenced(group))?;
         // A standalone cluster has no deny list, so the keys on it are revoked.
         let denied = self.need_member()?.denied.clone();
         let is_kept = |key: &ApiKey| !denied.contains(&format!("key:{}/{}", key.project, key.name));
@@ -184,7 +185,10 @@ impl Catalog {
                 return refuse(ErrorCode::Conflict, message);
             }
             DefinitionId::Of(Subject::Group(name)) => {
-                self.group_called(name).iter().for_each(|group| self.remove_group_and_dependents(group));
+                if let Some(group) = self.group_called(name) {
+                    self.check_unfenced(&group)?;
+                    self.remove_group_and_dependents(&group);
+                }
             }
             DefinitionId::Of(Subject::View(name)) => {
                 let known = self.view_named(&name.project, &name.name, name.version).map(|known| known.view.id);
@@ -217,7 +221,7 @@ impl Catalog {
     fn delete(&mut self, deletion: &Deletion) -> Result<(), ErrorBody> {
         let is_new = deletion.revision > self.need_member()?.revision;
         if let Some(group) = self.group_called(&deletion.group).filter(|_| is_new)
-            && !(deletion.is_copy && self.check_writable(&group, None).is_ok())
+            && !(deletion.is_copy && (self.check_writable(&group, None).is_ok() || self.is_fenced(group.id)))
         {
             self.remove_group_and_dependents(&group);
         }

@@ -5,12 +5,16 @@
 //! - `member.rs`: joining, leaving and applying those steps.
 //! - `settle.rs`: what follows from any change of definitions.
 //! - `join_plan.rs`: what joining would import, and its conflicts.
+//! - `relocations.rs`: the moves that joining clusters learn from each other.
+//! - `failover.rs`: forced promotions and fenced copies.
 
+mod failover;
 mod home;
 mod join_plan;
 mod member;
 #[cfg(test)]
 mod on_demand_tests;
+mod relocations;
 mod settle;
 mod share;
 #[cfg(test)]
@@ -29,6 +33,7 @@ use stoa_protocol::federation::{
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, MapVersion};
 
 pub use self::join_plan::{JoinPlan, JoinSide};
+pub use self::relocations::Relocations;
 use crate::{ADMINISTRATOR, Around, Catalog, Who, bad, refuse};
 
 /// The retry delay while a project is being moved or a mirror is being filled.
@@ -175,13 +180,14 @@ impl Catalog {
     pub fn mirrored(&self) -> impl Iterator<Item = (&FeatureGroup, FeatureSet)> {
         self.federation().into_iter().flat_map(move |federation| {
             let foreign = self.groups().map(|known| &known.group).filter(|group| !self.is_primary(&group.project));
+            let foreign = foreign.filter(|group| !self.is_fenced(group.id));
             foreign.map(|group| (group, self.features_at(&federation.name, group))).filter(|(_, of)| !of.is_empty())
         })
     }
 
     /// Whether a mirror should run. A grant alone must not fill another team's cluster, so it waits for a view.
     pub fn wants_mirror(&self, group: &FeatureGroup) -> bool {
-        self.federation().is_some_and(|federation| {
+        self.federation().filter(|_| !self.is_fenced(group.id)).is_some_and(|federation| {
             let is_here = |project: &str| self.hosts(&federation.name, project);
             federation.mirror(group.id).is_some()
                 || is_here(&group.project)
@@ -246,9 +252,17 @@ impl Catalog {
         if let Some(epoch) = epoch {
             return self.check_epoch(group.id, epoch);
         }
-        self.check_primary(&group.project)?;
-        self.promotion(&group.project).map_or(Ok(()), |promotion| {
-            not_yet(format!("project {} is being moved to cluster {}", group.project, promotion.to))
+        self.check_accepts_writes(&group.project)
+    }
+
+    /// Checks that this cluster is a project's primary, and is not handing it over.
+    ///
+    /// # Errors
+    /// As [`Self::check_primary`]; [`ErrorCode::NotReady`] during a move.
+    pub fn check_accepts_writes(&self, project: &str) -> Result<(), ErrorBody> {
+        self.check_primary(project)?;
+        self.promotion(project).map_or(Ok(()), |promotion| {
+            not_yet(format!("project {project} is being moved to cluster {}", promotion.to))
         })
     }
 
@@ -325,7 +339,7 @@ impl Catalog {
     }
 
     /// A project's location, assigned or not.
-    pub(crate) fn location(&self, project: &str) -> Location {
+    pub fn location(&self, project: &str) -> Location {
         let at_home = || LocationDefinition::new(project, self.primary(project)).into();
         self.locations.get(project).map_or_else(at_home, |known| Location::clone(known))
     }

@@ -64,7 +64,9 @@ impl Catalog {
             let is_new_fence = is_fenced && self.promotion(&project) != before.promotion(&project);
             for group in before.groups_of_project(&project).map(|group| group.id) {
                 match (before.is_primary(&project), self.is_primary(&project)) {
-                    (true, false) if was_fenced => mirrors.push(Mirror { group, epoch: 0, readable: FeatureSet::ALL }),
+                    (true, false) if was_fenced && !self.is_fenced(group) => {
+                        mirrors.push(Mirror { group, epoch: 0, readable: FeatureSet::ALL })
+                    }
                     // The mirrored rows are not in the change stream.
                     (false, true) => {
                         self.histories
@@ -84,7 +86,7 @@ impl Catalog {
             let known = self.group(mirror.group).filter(|known| !self.is_primary(&known.group.project));
             let Some(KnownGroup { definition, group }) = known else { continue };
             let allowed = self.features_at(&federation.name, group);
-            if !allowed.is_empty() {
+            if !allowed.is_empty() || mirror.is_fenced() {
                 kept.push(Mirror { readable: mirror.readable.intersection(&allowed), ..mirror });
                 continue;
             }
@@ -102,7 +104,7 @@ impl Catalog {
     }
 
     /// A new schema version goes through every partition's log. It stops even a leader that has missed this change.
-    fn fence(&mut self, project: &str) {
+    pub(super) fn fence(&mut self, project: &str) {
         for group in self.clone().groups_of_project(project) {
             self.groups.get_mut(&group.id).into_iter().for_each(|known| Arc::make_mut(known).group.schema_version += 1);
         }

@@ -1,3 +1,5 @@
+mod failover;
+
 use std::collections::BTreeSet;
 
 use stoa_protocol::about::{About, AboutFeature, DefinitionId, Subject};

@@ -11,7 +11,7 @@ use stoa_env::Transport;
 use stoa_protocol::federation::ClusterInfo;
 use stoa_protocol::federation_status::{DISCONNECTED_AFTER_US, FederationStatus, MemberStatus, MirrorStatus};
 use stoa_protocol::search::{FOUND_MAX, FoundKind, SearchRequest};
-use stoa_protocol::{ErrorBody, ErrorCode};
+use stoa_protocol::{ClusterId, ErrorBody, ErrorCode};
 use utoipa::ToSchema;
 
 use super::rejection;
@@ -118,6 +118,9 @@ impl Federation {
         let home = replies.first().and_then(|(_, reply)| reply.as_ref().ok()?.status.as_ref()).unwrap_or(&own);
         let clusters =
             own.clusters.iter().zip(&replies).map(|(info, (_, reply))| FederatedCluster::new(info, reply, home));
+        let primaries = own.projects.iter().map(|location| &location.definition.cluster);
+        let awaited = BTreeSet::from_iter(primaries.filter(|name| own.clusters.iter().all(|of| of.name != **name)));
+        let clusters = clusters.chain(awaited.into_iter().map(|name| FederatedCluster::awaited(name, home)));
         Ok(Self { cluster: Some(own.name.clone()).filter(|name| !name.is_empty()), clusters: clusters.collect() })
     }
 }
@@ -147,6 +150,14 @@ impl FederatedCluster {
         matches!(self.health, "unhealthy" | "unreachable")
             || self.catalog.as_ref().is_some_and(|copy| !copy.connected || !copy.problems.is_empty())
             || self.mirrors.iter().any(|mirror| mirror.problem.is_some())
+    }
+
+    /// A cluster that a restored catalog names, before the join.
+    fn awaited(name: &str, known: &FederationStatus) -> Self {
+        let info =
+            ClusterInfo { name: name.to_owned(), id: ClusterId(0), seeds: Vec::new(), contact: Default::default() };
+        let problem = "not joined since the restore; in each member, run `stoa federation join` with --replace";
+        Self::new(&info, &Err(ErrorBody::new(ErrorCode::NotReady, problem)), known)
     }
 
     /// `known` stands in for a cluster that has not reported.

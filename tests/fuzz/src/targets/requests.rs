@@ -9,7 +9,6 @@ use stoa_protocol::backup::{BackupCommand, CatalogEntry, ExportRequest, RestoreC
 use stoa_protocol::change::{ChangeRequest, DefinitionsRequest, Seen};
 use stoa_protocol::drops::{DropRequest, GrantDrop};
 use stoa_protocol::extension::Extended;
-use stoa_protocol::revocation::{Effect, Revocations, Rule};
 use stoa_protocol::facts::FactsRequest;
 use stoa_protocol::fate::FatesRequest;
 use stoa_protocol::key::{KeyBlock, KeyType, encode_key};
@@ -18,6 +17,7 @@ use stoa_protocol::listing::{ItemKind, ListRequest};
 use stoa_protocol::map::NodeInfo;
 use stoa_protocol::message::*;
 use stoa_protocol::read::{ConfirmBy, OnStale, Projection, ReadBody, ReadLevel, ReadRequest, ReadSection};
+use stoa_protocol::revocation::{Effect, Revocations, Rule};
 use stoa_protocol::scan::{HashRange, ScanRequest};
 use stoa_protocol::search::{LineageRequest, SearchRequest};
 use stoa_protocol::{
@@ -135,6 +135,10 @@ fn added(kind: AddedKind, body: &[u8]) {
         AddedKind::MergeRevocations => drop(canonical::<(Revocations, Effect)>(body)),
         AddedKind::ListBackupDestinations => drop(canonical::<Option<stoa_protocol::erasure::ErasureScope>>(body)),
         AddedKind::AddBackupDestination => drop(canonical::<String>(body)),
+        AddedKind::Failover => drop(canonical::<stoa_protocol::failover::FailoverCommand>(body)),
+        AddedKind::DescribeCopy => {
+            drop((canonical::<String>(body), canonical::<stoa_protocol::failover::ProjectCopy>(body)))
+        }
         AddedKind::CountRows => drop(canonical::<stoa_protocol::row_count::CountRequest>(body)),
         AddedKind::AcceptClocks => drop(canonical::<Option<i64>>(body)),
         _ => panic!("{kind:?} is not fuzzed"),

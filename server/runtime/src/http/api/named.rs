@@ -105,8 +105,10 @@ impl Asker {
 
     /// A mirror of the project comes first, so that reads do not depend on another cluster.
     async fn open_anywhere(&self, named: &Named) -> Result<Open, Problem> {
-        let (local, state) = (open(&self.client, &self.view(named).await?)?, self.inside().state());
-        let is_here = state.catalog.federation().is_none_or(|of| state.catalog.hosts(&of.name, &named.project));
+        let found = self.view(named).await?;
+        let (local, state) = (open(&self.client, &found)?, self.inside().state());
+        let is_here = state.catalog.federation().is_none_or(|of| state.catalog.hosts(&of.name, &named.project))
+            && found.0.groups.iter().all(|group| state.catalog.check_readable(group.id, &[]).is_ok());
         let Some(member) = self.member_for(&named.project).filter(|_| !is_here) else { return Ok(local) };
         let name = &local.view.plan().name;
         let view = self.in_cluster(&member, |client| async move { Ok(client.view(name).await?) }).await?;

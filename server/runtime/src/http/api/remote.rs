@@ -26,8 +26,9 @@ impl Asker {
     /// them from a mirror or rejects them.
     pub(super) fn member_for(&self, project: &str) -> Option<String> {
         let catalog = &self.inside().state().catalog;
-        catalog.federation().filter(|federation| federation.is_home() && !catalog.is_primary(project))?;
-        let member = catalog.primary(project);
+        let federation =
+            catalog.federation().filter(|federation| federation.is_home() && !catalog.is_primary(project))?;
+        let member = &federation.cluster(catalog.primary(project))?.name;
         catalog.may_present(&self.who, member).then(|| member.to_owned())
     }
 

@@ -1,0 +1,53 @@
+//! `stoa federation discard`.
+
+use anyhow::ensure;
+use clap::Args;
+use stoa_federation::compare;
+use stoa_protocol::failover::FailoverCommand;
+
+use crate::note;
+use crate::options::Options;
+
+const MORE: &str = "Run this in the cluster that has the fenced copy. To keep its rows, first run `stoa backup DEST \
+--project PROJECT --mirror` there.";
+
+#[derive(Debug, Args)]
+#[command(after_help = MORE)]
+pub struct DiscardCommand {
+    /// The project.
+    #[arg(value_name = "PROJECT")]
+    name: String,
+    /// Discard without asking. Otherwise nothing changes unless you confirm it in a terminal.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    options: Options,
+}
+
+impl DiscardCommand {
+    pub async fn run(self) -> anyhow::Result<u8> {
+        let (client, project) = (self.options.connect.client().await?, &self.name);
+        let (copy, cluster) = (client.project_copy(project).await?, client.federation().await?.name);
+        let fenced = Vec::from_iter(copy.groups.iter().filter(|of| of.is_fenced).map(|of| of.name.to_string()));
+        ensure!(!fenced.is_empty(), "this cluster has no fenced copy of project {project}");
+        // A member's own certificates are not valid in the primary.
+        let primary = client.for_project(project).await.ok().filter(|of| of.map().cluster != client.map().cluster);
+        let (owner, mut groups) = (&copy.location.definition.cluster, Vec::new());
+        for name in fenced {
+            let found = compare(&name, &client, primary.as_ref()).await?;
+            let unique = primary.as_ref().map(|_| found.unique);
+            let detail = unique.map_or_else(
+                || format!("cannot reach cluster {owner} to compare them"),
+                |count| format!("{count} of them are missing or older in cluster {owner}"),
+            );
+            note(&format!("Cluster {cluster} will discard {} rows of {name}; {detail}.", found.rows));
+            groups.push(serde_json::json!({"group": name, "rows": found.rows, "unique_rows": unique}));
+        }
+        if !self.yes {
+            super::ask_for(&cluster)?;
+        }
+        client.failover(&FailoverCommand::Discard(project.clone())).await?;
+        let json = serde_json::json!({"project": project, "cluster": cluster, "groups": groups});
+        self.options.print(&json, &format!("cluster {cluster} has discarded its copy of project {project}")).map(|()| 0)
+    }
+}

@@ -1,0 +1,114 @@
+//! `stoa federation promote --force`.
+//!
+//! The target becomes the primary first, and its home is told afterwards. The target's agent also tells it, so an
+//! interrupted command needs no repair.
+
+use anyhow::{Context, ensure};
+use clap::Args;
+use stoa_client::Client;
+use stoa_env::QuicTransport;
+use stoa_protocol::catalog::Definition;
+use stoa_protocol::failover::{FailoverCommand, ProjectCopy, Takeover};
+
+use crate::confirm::confirm;
+use crate::note;
+
+#[derive(Debug, Args)]
+pub(super) struct ForceOptions {
+    /// Promote without the old cluster, giving up the writes that were not mirrored. Shows what may be lost first.
+    #[arg(long)]
+    pub force: bool,
+    /// With --force, also accept feature groups that were never copied completely.
+    #[arg(long, requires = "force")]
+    accept_incomplete: bool,
+    /// With --force, do not ask. Otherwise nothing changes unless you confirm it in a terminal.
+    #[arg(long)]
+    yes: bool,
+}
+
+impl ForceOptions {
+    /// Returns the project's state in the target afterwards, and what may have been lost.
+    pub async fn promote(
+        &self,
+        client: &Client<QuicTransport>,
+        project: &str,
+        to: &str,
+    ) -> anyhow::Result<(ProjectCopy, Vec<String>)> {
+        let status = client.federation().await?;
+        ensure!(status.is_home() || status.name == to, "run this command in the home cluster, or in cluster {to}");
+        let cluster = status.clusters.iter().find(|cluster| cluster.name == to);
+        let target = client.for_cluster(cluster.with_context(|| format!("there is no cluster {to}"))?).await;
+        let target = target.with_context(|| format!("cannot reach cluster {to}"))?;
+        let (copy, known) = (target.project_copy(project).await?, client.project_copy(project).await?.location);
+        let location = &copy.location;
+        // Only home and the project's mirrors have all of its definitions.
+        ensure!(
+            to == status.home || location.definition.clusters().any(|name| name == to),
+            "cluster {to} is not in `mirrors` of project {project}"
+        );
+        let (mut term, mut losses) = (location.term, Vec::new());
+        if location.definition.cluster != to || location.promotion.is_some() || known.term > term {
+            losses = self.review(client, &target, &copy, to).await?;
+            // The time orders promotions in clusters that cannot reach each other. An ordinary move adds one.
+            term = u64::try_from(target.cluster_time_us().await)?.max(term.max(known.term).saturating_add(2));
+        }
+        let command = FailoverCommand::TakeOver(Takeover::new(project, to, term));
+        for cluster in [&target].into_iter().chain((status.name != to).then_some(client)) {
+            cluster.failover(&command).await?;
+            confirm(cluster).await;
+        }
+        let copy = client.project_copy(project).await?;
+        let primary = &copy.location.definition.cluster;
+        ensure!(primary == to, "project {project} was moved to cluster {primary} meanwhile");
+        Ok((copy, losses))
+    }
+
+    /// Shows what may be lost, and asks for confirmation.
+    async fn review(
+        &self,
+        client: &Client<QuicTransport>,
+        target: &Client<QuicTransport>,
+        copy: &ProjectCopy,
+        to: &str,
+    ) -> anyhow::Result<Vec<String>> {
+        let (project, old) = (&copy.location.definition.project, &copy.location.definition.cluster);
+        let mut losses = Vec::from_iter(copy.groups.iter().map(ToString::to_string));
+        let partial = copy.groups.iter().filter(|group| !group.features.all && !group.features.is_empty());
+        losses.extend(partial.map(|group| format!("the mirror of {} has only the granted features", group.name)));
+        let mut is_complete = copy.groups.iter().all(|group| group.features.all);
+        let there = target.export_catalog(Some(project)).await?.entries;
+        for entry in client.export_catalog(Some(project)).await?.entries.iter().filter(|_| old != to) {
+            let id = entry.definition.id();
+            match entry.definition {
+                Definition::Group(_) if there.iter().all(|known| known.definition.id() != id) => {
+                    is_complete = false;
+                    losses.push(format!("{id} has not been copied, and starts empty"));
+                }
+                Definition::Source(_) => {
+                    losses.push(format!("{id} loses its checkpoints, and stops until you rewind it"))
+                }
+                Definition::History(_) => losses.push(format!(
+                    "the {id} may start a new table until you adopt the old one, and the records of its training sets \
+                     stay in cluster {old} and its backups"
+                )),
+                _ => {}
+            }
+        }
+        for other in copy.location.definition.mirrors.iter().filter(|name| *name != to) {
+            losses.push(format!("the mirror in cluster {other} will follow cluster {to}, even where it is newer"));
+        }
+        if old != to {
+            losses.push(format!("if cluster {old} is running, it accepts writes until it learns of this promotion"));
+        }
+        note(&format!("Cluster {to} will take over project {project}. What may be lost:\n  {}", losses.join("\n  ")));
+        ensure!(
+            is_complete || self.accept_incomplete,
+            "nothing was changed: cluster {to} has no complete copy. To continue anyway, and restore a backup into it \
+             afterwards, run `stoa federation promote {project} --to {to} --force --accept-incomplete`"
+        );
+        if !self.yes {
+            super::ask_for(to)?;
+        }
+        Ok(losses)
+    }
+}

@@ -1,0 +1,131 @@
+//! Requests that follow the loss of a cluster, and the checks that protect a last copy.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use serde_json::json;
+use stoa_catalog::{Catalog, Who};
+use stoa_env::{Disk, Transport};
+use stoa_protocol::about::FullName;
+use stoa_protocol::catalog::Definition;
+use stoa_protocol::failover::{FailoverCommand, GroupCopy, ProjectCopy, Takeover};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, Wire};
+use stoa_raft::root::RootCommand;
+
+use crate::Node;
+use crate::health::lock;
+use crate::metadata::propose::Attempt;
+
+/// The highest term that a member can report. It leaves room for an operator to take the project back.
+const REPORTED_TERM_MAX: u64 = 1 << 62;
+/// A member polls its home once a second. After this long without a request it may be lost.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
+const SILENCE_RETRY_MS: u32 = 200;
+
+/// A feature group as a backup may scan it. In a mirror, features without a grant count as dropped.
+pub(crate) fn backed_up<'c>(catalog: &Catalog, group: &'c FeatureGroup) -> Result<Cow<'c, FeatureGroup>, ErrorBody> {
+    let mut group = Cow::Borrowed(group);
+    let Some(federation) = catalog.federation().filter(|federation| federation.mirror(group.id).is_some()) else {
+        return catalog.check_primary(&group.project).map(|()| group);
+    };
+    let allowed = catalog.features_at(&federation.name, &group);
+    if !allowed.all && !catalog.is_fenced(group.id) {
+        (0..).zip(&mut group.to_mut().features).for_each(|(at, feature)| feature.dropped |= !allowed.contains(at));
+    }
+    Ok(group)
+}
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    pub(crate) async fn failover(
+        &self,
+        (who, command): (Who, FailoverCommand),
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let catalog = self.read_metadata(attempt.limit, |machine| machine.state().catalog.clone()).await?;
+        if !matches!(&command, FailoverCommand::TakeOver(takeover) if may_report(&catalog, &who, takeover)) {
+            catalog.may_operate(&who)?;
+        }
+        let details = match &command {
+            FailoverCommand::TakeOver(of) => json!({"promoted": of.project, "to": of.cluster, "forced": true}),
+            FailoverCommand::Assign(assignment) => {
+                let locations = assignment.locations.iter().take(super::AUDITED_STEPS_MAX).map(|of| &of.definition);
+                let first = Vec::from_iter(locations.map(|of| format!("{} to {}", of.project, of.cluster)));
+                json!({"assigned": {"count": assignment.locations.len(), "first": first}})
+            }
+            FailoverCommand::Discard(project) => json!({"discarded": project}),
+            _ => return Err(ErrorBody::new(ErrorCode::BadRequest, "unknown failover command")),
+        };
+        let number = self.audit(&who, "federation", details).await?;
+        let done = self.change_catalog(RootCommand::Failover(command.into()), attempt).await;
+        self.audit_outcome(&who, number, &done).await;
+        done
+    }
+
+    pub(crate) async fn describe_copy(
+        &self,
+        (who, project): (Who, String),
+        limit: Duration,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let state = self.read_metadata(limit, |machine| machine.state().clone()).await?;
+        let catalog = &state.catalog;
+        let is_member = matches!(who, Who::Cluster(_)) && catalog.federation().is_some_and(|of| of.is_home());
+        if !is_member {
+            catalog.may_back_up(&who, Some(&project))?;
+        }
+        if catalog.project(&project).is_none() {
+            return Err(ErrorBody::new(ErrorCode::NotFound, format!("there is no project {project} in this cluster")));
+        }
+        let agent = lock(&self.federated.agent).clone();
+        let describe = |group: &FeatureGroup| {
+            let name = FullName { project: project.clone(), name: group.name.clone(), version: group.version };
+            if catalog.is_fenced(group.id) {
+                return GroupCopy::fenced(name);
+            }
+            let features = catalog.federation().and_then(|of| of.mirror(group.id)).map(|of| of.readable.clone());
+            let saved_us = state.mirroring.checkpoint(group.id).and_then(|checkpoint| checkpoint.complete_us);
+            let complete_us = agent.mirrors.get(&group.id).and_then(|report| report.complete_us).or(saved_us);
+            GroupCopy::mirror(name, features.unwrap_or_default(), complete_us)
+        };
+        let groups = catalog.groups_of_project(&project).filter(|_| !is_member && !catalog.is_primary(&project));
+        Ok(ProjectCopy::new(catalog.location(&project), groups.map(describe).collect()).to_bytes())
+    }
+
+    /// Refuses to remove a mirror while its primary is silent, because the mirror may be the last copy.
+    pub(crate) async fn check_removed_mirrors(&self, wanted: &[Definition], limit: Duration) -> Result<(), ErrorBody> {
+        let state = self.state();
+        let catalog = &state.catalog;
+        for definition in wanted.iter().filter(|_| catalog.federation().is_some_and(|of| of.is_home())) {
+            let Definition::Location(wanted) = definition else { continue };
+            let (project, known) = (&wanted.project, catalog.location(&wanted.project).definition);
+            let Some(removed) = known.mirrors.iter().find(|name| !wanted.clusters().any(|kept| kept == *name)) else {
+                continue;
+            };
+            if catalog.is_primary(project) || catalog.groups_of_project(project).next().is_none() {
+                continue;
+            }
+            // Members report only to the leader.
+            self.newest_version(limit).await?;
+            let heard = lock(&self.federated.members).get(&known.cluster).map(|(at, _)| *at);
+            if heard.is_none_or(|at| self.now().since(at) > SILENCE_MAX) {
+                let message = format!(
+                    "cluster {} is unreachable, so the mirror of project {project} in cluster {removed} may be its last \
+                     copy. If the cluster is lost, first run `stoa federation promote {project} --to {removed} --force`",
+                    known.cluster
+                );
+                return Err(ErrorBody {
+                    retry_after_ms: SILENCE_RETRY_MS,
+                    ..ErrorBody::new(ErrorCode::NotReady, message)
+                });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A member may tell its home that it has taken over a project, but only one of which it may hold all rows.
+fn may_report(catalog: &Catalog, who: &Who, takeover: &Takeover) -> bool {
+    matches!(who, Who::Cluster(name) if *name == takeover.cluster)
+        && catalog.federation().is_some_and(|federation| federation.is_home())
+        && catalog.hosts(&takeover.cluster, &takeover.project)
+        && takeover.term <= REPORTED_TERM_MAX
+}

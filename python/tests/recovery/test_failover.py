@@ -1,0 +1,182 @@
+"""A federation loses a cluster: forced promotions, fenced copies, and joins after a restore."""
+
+import re
+
+import pyarrow.parquet as pq
+import pytest
+
+from .cluster import Cluster, Result
+from .documents import CUSTOMER, WIDE, ago, grant, group, project, table, view
+from .testbed import Testbed
+from .waiting import until
+
+Federation = tuple[Cluster, Cluster]
+SCORES = "shop/scores"
+
+
+def follow(cluster: Cluster, refusal: Result, *options: str) -> str:
+    """Runs the first command that a refusal suggests."""
+    remedy = re.search(r"`stoa ((?:federation (?:promote|discard)|dump) [^`]+)`", refusal.output)
+    assert refusal.code == 1 and remedy, refusal
+    return cluster.must(*remedy[1].split(), *options)
+
+
+def wait_for_fence(cluster: Cluster) -> Result:
+    return until(lambda: cluster.run("federation", "status"), lambda result: "fenced copy" in result.output)
+
+
+def replace(testbed: Testbed, lost: Cluster) -> Cluster:
+    lost.lose()
+    new = testbed.cluster(lost.name)
+    new.must("restore", testbed.backups)
+    return new
+
+
+def test_a_returning_owner_is_fenced_and_its_last_writes_can_be_merged(federation: Federation, backups: str) -> None:
+    home, member = federation
+    home.apply(project("shop", cluster="ranking", mirrors=["home"]), CUSTOMER, *table(SCORES))
+    member.write(SCORES, {1: 1}, 60)
+    dump = "dump", f"{SCORES}@1", "mirror.parquet", "--mirror", "--overwrite"
+    until(lambda: "wrote 1 rows" in home.run(*dump).output)
+    home.kill()
+    member.write(SCORES, {2: 2}, 60)
+    member.kill()
+    home.up()
+
+    assert "may lack" in home.must(*dump)
+    assert pq.read_table(home.dir / "mirror.parquet")["n"].to_pylist() == [1]
+    assert "1 rows" in home.must("backup", "mirror", "--project", "shop", "--mirror")
+    promote = "federation", "promote", "shop", "--to", "home", "--force"
+    plan = home.run(*promote)
+    assert plan.code == 1 and f"the mirror of {SCORES}@1 may lack" in plan.output
+    assert home.try_write(SCORES, {3: 3}).status == 421
+    home.must(*promote, "--yes")
+    home.write(SCORES, {3: 3})
+
+    member.launch()
+    status = wait_for_fence(home)
+    until(lambda: str(member.read(SCORES, [1])).startswith("421"))
+    assert member.try_write(SCORES, {4: 4}).status == 421
+    member.must("backup", backups, "--project", "shop", "--mirror")
+    home.must("restore", backups, "--merge")
+    assert "discard 2 rows" in follow(member, status, "--yes")
+    member.reads(SCORES, {1: 1, 2: 2, 3: 3, 4: "not_found"})
+    home.until_ok("federation", "status")
+
+
+def test_a_restored_home_learns_of_moves_and_keeps_the_newest_rows(testbed: Testbed, federation: Federation) -> None:
+    home, member = federation
+    mirrored = [project(name, cluster="home", mirrors=["ranking"]) for name in ("shop", "ads")]
+    tables = *table(SCORES), *table("ads/own"), *table("crm/people")
+    home.apply(*mirrored, project("crm", cluster="ranking"), CUSTOMER, *tables)
+    for cluster, name in (home, SCORES), (home, "ads/own"), (member, "crm/people"):
+        cluster.write(name, {1: 1}, 60)
+    home.must("backup", testbed.backups)
+    home.must("federation", "promote", "shop", "--to", "ranking")
+    home.write("ads/own", {1: 10, 2: 20})
+    member.reads("ads/own", {1: 10, 2: 20})
+
+    home = replace(testbed, home)
+    until(lambda: str(home.read("crm/people", [1])).startswith("421"))
+    assert home.try_write("crm/people", {2: 2}).status == 421
+    assert "not joined" in home.run("federation", "status").output
+    # Its backup is older than the move.
+    home.write(SCORES, {5: 5})
+    refusal = member.join(home, "--replace")
+    assert "2 rows of ads/own@1 in cluster ranking" in refusal.output
+    follow(member, refusal, "--yes")
+    joined = member.join(home, "--replace")
+    assert joined.code == 0 and "1 rows of ads/own@1 in cluster home" in joined.output, joined
+
+    home.reads("ads/own", {1: 10, 2: 20})
+    home.reads("crm/people", {1: 1})
+    home.reads(SCORES, {1: 1, 5: "not_found"})
+    assert "1 of them are missing" in follow(home, wait_for_fence(home), "--yes")
+    home.until_ok("federation", "status")
+
+
+@pytest.mark.full
+def test_a_restored_member_overwrites_no_newer_mirror(testbed: Testbed, federation: Federation) -> None:
+    home, member = federation
+    home.apply(project("shop", cluster="home", mirrors=["ranking"]), CUSTOMER, *table(SCORES))
+    shared = group("crm/people", WIDE), grant("crm/people", "ads"), view("ads/copy", "crm/people.n")
+    home.apply(project("crm", cluster="ranking"), project("ads"), *shared)
+    home.write(SCORES, {1: 1}, 60)
+    member.must("backup", testbed.backups)
+    home.must("federation", "promote", "shop", "--to", "ranking")
+    member.write("crm/people", {7: {"n": 7, "text": "not granted"}})
+    home.reads("ads/copy", {7: 7})
+
+    member = replace(testbed, member)
+    assert "promote shop --to home --force" in member.join(home, "--replace").output
+    until(lambda: "no contact" in home.run("federation", "status").output)
+    follow(home, home.try_apply(project("shop", cluster="ranking", mirrors=[])), "--yes")
+    follow(home, member.join(home, "--replace"))
+    dumped = pq.read_table(home.dir / "mirror.parquet")
+    assert dumped["n"].to_pylist() == [7] and "text" not in dumped.column_names
+    member.must("load", "crm/people@1", home.dir / "mirror.parquet")
+    assert member.join(home, "--replace", "--discard-rows").code == 0
+    home.must("federation", "promote", "shop", "--to", "ranking")
+    member.write(SCORES, {2: 2})
+    home.reads(SCORES, {1: 1, 2: 2})
+    home.reads("ads/copy", {7: 7})
+
+
+@pytest.mark.full
+def test_a_member_takes_over_without_home_and_loses_the_project_while_away(federation: Federation) -> None:
+    home, member = federation
+    source = {"kind": "source", "project": "shop", "name": "feed", "group": "scores@1", "topic": "t", "format": "json"}
+    home.apply(project("shop", cluster="home", mirrors=["ranking"]), CUSTOMER, *table(SCORES), source)
+    home.write(SCORES, {1: 1})
+    member.reads(SCORES, {1: 1})
+    home.kill()
+    assert "loses its checkpoints" in follow(member, member.run("federation", "leave", "--force", "--yes"), "--yes")
+    assert "forced promotion" in member.run("source", "status", "--json").output
+    member.write(SCORES, {2: 2})
+    home.launch()
+    wait_for_fence(home)
+    home.reads(SCORES, {1: 1, 2: 2})
+    assert home.try_write(SCORES, {3: 3}).status == 421
+
+    member.kill()
+    home.must("federation", "promote", "shop", "--to", "home", "--force", "--yes")
+    home.apply(project("shop", cluster="home", mirrors=[]))
+    member.launch()
+    assert "discard 2 rows" in follow(member, wait_for_fence(member), "--yes")
+    home.until_ok("federation", "status")
+    home.reads(SCORES, {1: 1, 2: "not_found"})
+
+
+@pytest.mark.full
+def test_training_sets_and_the_history_status_follow_moves(federation: Federation) -> None:
+    home, member = federation
+    home.apply(project("shop", cluster="home", mirrors=["ranking"]), CUSTOMER, *table(SCORES, history=True))
+    home.write(SCORES, {1: 1}, 60)
+    assert home.archive().code == 0
+    for name in "kept", "dropped":
+        assert home.train(SCORES, [(1, ago(30))], name=name) == [1]
+    home.must("federation", "promote", "shop", "--to", "ranking")
+    member.write(SCORES, {2: 2})
+    assert home.history in member.run("history", "status", "--json").output
+    assert "shop/kept" in member.must("list", "--kind", "training-set", "--json")
+
+    home.must("drop", "training-set", "shop/dropped")
+    home.must("federation", "promote", "shop", "--to", "home")
+    listed = home.must("list", "--kind", "training-set", "--json")
+    assert "shop/kept" in listed and "shop/dropped" not in listed
+
+
+def test_a_restore_in_a_member_keeps_the_definitions_of_home(federation: Federation, backups: str) -> None:
+    home, member = federation
+    home.apply(project("shop", cluster="ranking"), CUSTOMER, *table(SCORES))
+    member.write(SCORES, {1: 1}, 60)
+    member.must("backup", backups)
+    home.apply(group(SCORES, WIDE), view("shop/wide", f"{SCORES}.n", f"{SCORES}.text"))
+    member.write(SCORES, {1: {"n": 2, "text": "new"}})
+    member.reads("shop/wide", {1: [2, "new"]})
+
+    member.must("restore", backups, "--overwrite")
+    home.apply(view("shop/restored", f"{SCORES}.n"))
+    member.reads("shop/restored", {1: 1})
+    member.reads("shop/wide", {1: [1, "null"]})
+    home.until_ok("federation", "status")
