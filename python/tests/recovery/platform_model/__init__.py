@@ -1,0 +1,1 @@
+"""A seeded test of two real clusters against an in-memory model. See "Platform model" in docs/internals/testing.md."""

@@ -1,0 +1,80 @@
+"""Converts between the model and definitions. Each feature has its own view, and the project `ads` receives grants."""
+
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+import yaml
+
+from .. import documents
+from ..documents import Document
+from .model import HOME, MEMBER, PERSONAL, PROJECTS, STREAMED, Group, Model, other, project_of
+
+ACCESS = {"owners": ["admin"]}
+TOPIC = "orders"
+
+
+def view_of(group: str, feature: str) -> str:
+    return f"{group}_{feature}"
+
+
+def granted_view(group: str) -> str:
+    return f"ads/{group.replace('/', '_')}"
+
+
+def definitions(model: Model) -> Iterator[Document]:
+    yield documents.CUSTOMER
+    yield documents.project("ads", access=ACCESS, cluster=MEMBER)
+    for project, owner in model.owner.items():
+        mirrors = [other(owner)] if project in model.mirrored else []
+        yield documents.project(project, access=ACCESS, cluster=owner, mirrors=mirrors)
+    for name, group in model.groups.items():
+        yield from group_definitions(model, name, group)
+        if name in model.granted:
+            yield documents.grant(name, "ads")
+            yield documents.view(granted_view(name), f"{name}.n")
+
+
+def standalone_definitions(model: Model, groups: Iterable[tuple[str, Group]]) -> Iterator[Document]:
+    """For a cluster that has not joined yet."""
+    by_name = dict(groups)
+    yield documents.CUSTOMER
+    for project in sorted(set(map(project_of, by_name))):
+        yield documents.project(project, access=ACCESS)
+    for name, group in by_name.items():
+        yield from group_definitions(model, name, group)
+
+
+def group_definitions(model: Model, name: str, group: Group) -> Iterator[Document]:
+    features = [
+        {"name": feature, "type": "Int64"}
+        | ({"dropped": True} if feature in group.dropped else {"personal": feature == PERSONAL})
+        for feature in group.features
+    ]
+    yield documents.group(name, features, ttl=group.ttl, history=model.has_history(name))
+    for feature in group.live:
+        yield documents.view(view_of(name, feature), f"{name}.{feature}")
+    if name == STREAMED and "kafka" in model.themes:
+        source = {"name": TOPIC, "topic": TOPIC, "format": "json", "group": f"{name}@1"}
+        yield {"kind": "source", "project": project_of(name)} | source
+
+
+class Exported(NamedTuple):
+    groups: dict[str, Group]
+    owner: dict[str, str]
+    mirrored: set[str]
+    granted: set[str]
+
+
+def parse(export: str) -> Exported:
+    found = Exported({}, {}, set(), set())
+    for document in filter(None, yaml.safe_load_all(export)):
+        match document:
+            case {"kind": "project", "name": name} if name in PROJECTS:
+                found.owner[name] = document.get("cluster", HOME)
+                found.mirrored.update([name] if document.get("mirrors") else [])
+            case {"kind": "feature_group", "project": project, "name": name, "features": features, "ttl": ttl}:
+                dropped = frozenset(feature["name"] for feature in features if feature.get("dropped"))
+                found.groups[f"{project}/{name}"] = Group(tuple(feature["name"] for feature in features), dropped, ttl)
+            case {"kind": "grant", "project": project, "group": group}:
+                found.granted.add(f"{project}/{group.removesuffix('@1')}")
+    return found

@@ -1,0 +1,186 @@
+"""Compares the platform with the model. A wrong value fails at once; errors and lag must end within the patience."""
+
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from datetime import datetime
+from functools import partial
+from typing import NamedTuple
+
+import stoa
+
+from .. import documents
+from ..waiting import poll
+from . import remedies
+from .catalog import Exported, granted_view, view_of
+from .model import KEYS, PERSONAL, STREAMED, Column, Group, now, origin, other, project_of
+from .violation import Invariant, Violation
+from .world import World
+
+
+class Reader(NamedTuple):
+    name: str
+    group: str
+    feature: str
+    read: Callable[[], Column | str]
+    invariant: Invariant = Invariant.SERVED
+    may_lag: bool = True
+
+
+def check(world: World) -> None:
+    """Runs after every action."""
+    remedies.heal(world)
+    check_reads(world)
+    check_access(world)
+
+
+def readers(world: World) -> Iterator[Reader]:
+    model = world.model
+    for name, group in model.groups.items():
+        owner, remote = world.owner(name), world.clusters[other(model.owner_of(name))]
+        for feature in group.live:
+            view = view_of(name, feature)
+            yield Reader(f"HTTP in {owner.name}", name, feature, partial(world.read_http, owner, view), may_lag=False)
+            yield Reader("the open client", name, feature, partial(world.read_native, view))
+            read = partial(world.read_http, remote, view)
+            if project_of(name) in model.mirrored:
+                yield Reader(f"the mirror in {remote.name}", name, feature, read, Invariant.COPIES)
+            elif remote is world.home:
+                yield Reader("forwarding", name, feature, read)
+        if name in model.granted:
+            read = partial(world.read_http, world.member, granted_view(name))
+            yield Reader("the grantee", name, "n", read, Invariant.COPIES)
+
+
+def check_reads(world: World) -> None:
+    _converge(world, lambda: [problem for reader in readers(world) if (problem := _compare(world, reader))])
+    world.confirmed = {(r.group, r.feature): world.model.column(r.group, r.feature) for r in readers(world)}
+
+
+def check_origins(world: World) -> None:
+    """What must hold even in the middle of a recovery: no value of another group, feature or key."""
+    # In parallel, because many reads wait for their deadline then.
+    with ThreadPoolExecutor(16) as pool:
+        list(pool.map(_read, readers(world)))
+
+
+def check_access(world: World) -> None:
+    _converge(world, lambda: list(_access_problems(world)))
+
+
+def check_grants(world: World, exported: Exported) -> None:
+    if returned := exported.granted - world.model.granted:
+        raise Violation(Invariant.FORWARD, f"the revoked grants of {sorted(returned)} are back")
+
+
+def check_history(world: World, name: str) -> None:
+    """A training set equals the model now and, unless a gap was reported, at the time of every event."""
+    model, group = world.model, world.model.groups[name]
+    view = f"{name}_training"
+    world.home.apply(documents.view(view, *(f"{name}.{feature}" for feature in group.live)))
+    times = [now(), *sorted({event.at for event in group.events})]
+    table = poll(lambda: _train(world, name, view, times), lambda result: isinstance(result, dict), world.patience)
+    if isinstance(table, str):
+        raise Violation(Invariant.HEALTH, f"no training set for {name}: {table}")
+    world.client.drop("view", f"{view}@1")
+    states = [group, *(group.with_events({*group.events, event}) for event in model.lost[name])]
+    for index, at in enumerate(times[:1] if name in model.gaps else times):
+        for feature in group.live:
+            got = table[feature][index * len(KEYS) :][: len(KEYS)]
+            allowed = [model.column(name, feature, state, at) for state in states]
+            if any(all(got[key] != column[key] for column in allowed) for key in KEYS):
+                detail = f"a training set has {name}.{feature} = {got} at {at if index else 'present'}"
+                raise _mismatch(world, Invariant.COPIES, detail, got, allowed[0])
+
+
+def adopt_definition(exported: Exported, name: str, *candidates: Group | None) -> Group:
+    """Returns the group's definition, which must be that of a candidate."""
+    found, known = exported.groups.get(name), [group for group in candidates if group]
+    if not found or found.features not in [g.features for g in known] or found.ttl not in [g.ttl for g in known]:
+        raise Violation(Invariant.SERVED, f"{name} is defined as {found}")
+    return replace(found, created=known[0].created)
+
+
+def adopt_rows(world: World, name: str, outcomes: list[Group | None], invariant: Invariant) -> None:
+    """Where several outcomes are right, the model takes the one that happened. A mixture of them is wrong."""
+    model, group = world.model, world.model.groups[name]
+    candidates = [group.with_events(outcome.events if outcome else []) for outcome in outcomes]
+
+    def problems() -> list[Violation]:
+        got = [world.read_http(world.owner(name), view_of(name, feature)) for feature in group.live]
+        expected = [[model.column(name, feature, candidate) for feature in group.live] for candidate in candidates]
+        if got not in expected:
+            values = [value for column in got if isinstance(column, list) for value in column]
+            return [_mismatch(world, invariant, f"{name}{group.live} = {got}", values, f"one of {expected}")]
+        model.groups[name] = candidates[expected.index(got)]
+        return []
+
+    _converge(world, problems)
+
+
+def _converge(world: World, problems: Callable[[], list[Violation]]) -> None:
+    def attend() -> list[Violation]:
+        if found := problems():
+            remedies.heal(world)
+        return found
+
+    if left := poll(attend, lambda found: not found, world.patience):
+        raise Violation(left[0].invariant, f"{left[0].detail} (for {world.patience} s, with a healthy status)")
+
+
+def _read(reader: Reader) -> Column | str:
+    got = reader.read()
+    for key, value in enumerate([] if isinstance(got, str) else got):
+        if value is not None and origin(value) != (asked := (reader.group, reader.feature, key)):
+            raise Violation(Invariant.SERVED, f"{reader.name} returned the value of {origin(value)} for {asked}")
+    return got
+
+
+def _compare(world: World, reader: Reader) -> Violation | None:
+    got, expected = _read(reader), world.model.column(reader.group, reader.feature)
+    if got == expected:
+        return None
+    detail = f"{reader.name} returned {reader.group}.{reader.feature} = {got}"
+    if isinstance(got, str):
+        return Violation(Invariant.HEALTH, detail)
+    problem = _mismatch(world, reader.invariant, detail, got, expected)
+    before = world.confirmed.get((reader.group, reader.feature))
+    if before is None or (reader.group == STREAMED and world.kafka):
+        return problem
+    if reader.may_lag and all(got[key] in (before[key], expected[key]) for key in KEYS):
+        return problem
+    raise problem
+
+
+def _mismatch(world: World, invariant: Invariant, detail: str, got: Column, expected: object) -> Violation:
+    if any(value in world.written and world.model.is_erased(world.written[value]) for value in got):
+        invariant = Invariant.FORWARD
+    return Violation(invariant, f"{detail}, expected {expected}")
+
+
+def _access_problems(world: World) -> Iterator[Violation]:
+    for name, group in world.model.groups.items():
+        _, reader = world.reader_keys[project_of(name)]
+        if isinstance(got := world.read_http(world.owner(name), view_of(name, "n"), reader), str):
+            yield Violation(Invariant.HEALTH, f"a valid API key cannot read {name}: {got}")
+        for cluster in world.clusters.values():
+            if PERSONAL in group.live and isinstance(world.read_http(cluster, view_of(name, PERSONAL), reader), list):
+                raise Violation(Invariant.FORWARD, f"a plain reader got {name}.{PERSONAL} in {cluster.name}")
+            for project, key, secret in world.revoked_keys:
+                if project == project_of(name) and isinstance(
+                    world.read_http(cluster, view_of(name, "n"), secret), list
+                ):
+                    yield Violation(Invariant.FORWARD, f"the revoked key {project}/{key} works in {cluster.name}")
+
+
+def _train(world: World, name: str, view: str, times: list[datetime]) -> dict[str, Column] | str:
+    times[0] = now()
+    labels = [{"customer_id": key, "t": at} for at in times for key in KEYS]
+    try:
+        return world.client.view(f"{view}@1").training_set(labels, time="t", progress=False).to_arrow().to_pydict()
+    except stoa.StoaError as error:
+        for remedy in remedies.printed(str(error)):
+            if remedy.command.startswith("history gaps"):
+                world.model.gaps.add(name)
+                remedies.follow(world, remedy)
+        return repr(error)

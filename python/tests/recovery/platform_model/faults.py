@@ -1,0 +1,198 @@
+"""Crashes, wrong clocks and disasters, each with the steps of the disaster recovery page."""
+
+import re
+import time
+from collections.abc import Collection
+from dataclasses import replace
+from functools import partial
+
+from ..cluster import Cluster, stop
+from ..waiting import poll
+from . import catalog, checks, remedies, usage
+from .model import (
+    CLUSTERS,
+    GROUPS,
+    HOME,
+    KEYS,
+    LONG_TTL,
+    MEMBER,
+    PROJECTS,
+    Event,
+    Group,
+    Snapshot,
+    now,
+    other,
+    project_of,
+)
+from .registry import action
+from .violation import Invariant, Violation
+from .world import World
+
+NODES = 1, 2, 3
+# Certificates are valid from an hour before they were issued.
+JUMPS = {"all_ahead": (30 * 86400, NODES), "one_ahead": (30 * 86400, (1,)), "one_behind": (-1800, (1,))}
+# Long enough for nodes to exchange their times and for leaders to log them.
+JUMP_SECONDS = 3
+REVOCATION_WARNING = re.compile(r"may be unknown to this cluster|[Rr]evoke .*again")
+
+
+@action(CLUSTERS, NODES, ("process", "disk"), theme="crashes")
+def kill_node(world: World, name: str, node: int, loss: str) -> None:
+    cluster = world.clusters[name]
+    (cluster.lose if loss == "disk" else cluster.kill)(node)
+    for group in _groups_in(world, name):
+        usage.write(world, group, "even")
+    cluster.launch()
+
+
+@action(CLUSTERS, theme="crashes")
+def kill_cluster(world: World, name: str) -> None:
+    """The other cluster keeps accepting writes."""
+    world.clusters[name].kill()
+    for group in sorted(world.model.groups.keys() - _groups_in(world, name)):
+        usage.write(world, group, "low")
+    world.clusters[name].launch()
+
+
+@action(CLUSTERS, theme="crashes", when=lambda model, _: model.themes & {"history", "kafka"})
+def kill_workers(world: World, name: str) -> None:
+    for worker in [worker for worker in world.workers if worker[0] == name]:
+        stop(world.workers.pop(worker))
+    world.start_workers()
+
+
+@action(CLUSTERS, list(JUMPS), theme="clocks")
+def jump_clock(world: World, name: str, jump: str) -> None:
+    """A write during the jump may fail. If it is acknowledged, it must last."""
+    cluster, (seconds, nodes), failed = world.clusters[name], JUMPS[jump], {}
+    cluster.shift(seconds, *nodes)
+    time.sleep(JUMP_SECONDS)
+    for group in _groups_in(world, name):
+        events = world.model.new_events(group, KEYS[:2], ["n"], now())
+        if world.post(cluster, group, events, node=1).status == 200:
+            world.model.add(group, events)
+        else:
+            failed[group] = events
+    cluster.shift(0)
+    for group, events in failed.items():
+        world.write(group, events)
+    world.confirmed.clear()
+
+
+@action(PROJECTS, theme="moves", when=lambda model, project: project in model.mirrored)
+def force_promote(world: World, project: str) -> None:
+    """The mirror has caught up, so nothing is lost. Nor is a write that the old owner accepts before it is fenced."""
+    model, groups = world.model, [group for group in world.model.groups if project_of(group) == project]
+    old, new = world.owner(project), world.clusters[other(model.owner[project])]
+    old.kill()
+    world.must(new, "federation", "promote", project, "--to", new.name, "--force", "--yes")
+    model.move(project, new.name)
+    for group in groups:
+        usage.write(world, group, "low")
+    old.launch()
+    for group in groups:
+        events, statuses = model.new_events(group, KEYS[-1:], ["n"], now()), []
+        if not poll(partial(_is_fenced, world, old, group, events, statuses), seconds=world.patience):
+            raise Violation(Invariant.SERVED, f"the old owner of {group} is not fenced: {statuses}")
+        if 200 in statuses:
+            copy = old.dir / f"fenced-{model.serial}"
+            world.must(old, "backup", copy, "--project", project, "--mirror")
+            world.must(new, "restore", copy, "--group", f"{group}@1", "--merge")
+            model.add(group, events)
+    remedies.heal(world)
+    world.apply()
+
+
+def _is_fenced(world: World, cluster: Cluster, group: str, events: list[Event], statuses: list[int]) -> bool:
+    statuses.append(world.post(cluster, group, events).status)
+    return statuses[-1] == 421
+
+
+@action(CLUSTERS, theme="volumes", weight=0.5)
+def save_volumes(world: World, name: str) -> None:
+    cluster = world.clusters[name]
+    cluster.kill()
+    cluster.copy_volumes("node", "saved")
+    cluster.launch()
+    world.model.volumes[name] = world.model.snapshot()
+
+
+@action(CLUSTERS, theme="volumes", weight=1.5, when=lambda model, name: name in model.volumes)
+def revert_volumes(world: World, name: str) -> None:
+    """Nobody tells Stoa. The operator only follows what the status prints."""
+    cluster = world.clusters[name]
+    cluster.kill()
+    cluster.copy_volumes("saved", "node")
+    cluster.launch()
+    _recover(world, name, world.model.volumes[name])
+
+
+@action(CLUSTERS, ("restore", "reapply"), theme="rebuilds")
+def rebuild(world: World, name: str, method: str) -> None:
+    """All disks are lost, and the nodes start empty with their old configuration."""
+    model, cluster = world.model, world.clusters[name]
+    saved = model.backups[name][-1]
+    cluster.lose()
+    cluster.up()
+    model.volumes.pop(name, None)
+    if method == "reapply":
+        # Not in the order of their creation, so each group gets the ID of another.
+        cluster.apply(*catalog.standalone_definitions(model, reversed(saved.groups_in(name))))
+    world.must(cluster, "restore", world.backups(cluster), *(["--merge"] if method == "reapply" else []))
+    checks.check_origins(world)
+    if name == HOME:
+        _update_definitions_of_member(world, saved)
+    if not remedies.follow(world, remedies.Remedy(f"federation join {MEMBER} --replace")):
+        raise Violation(Invariant.HEALTH, f"the clusters cannot be joined again: {world.transcript[-1]}")
+    last_copies = [
+        group
+        for group in _groups_in(world, name)
+        if project_of(group) in model.mirrored and model.has_newer_rows(group, saved.groups.get(group, Group()))
+    ]
+    _recover(world, name, saved, last_copies)
+
+
+def _update_definitions_of_member(world: World, saved: Snapshot) -> None:
+    """The manual's step for definitions that have changed since home's backup."""
+    for name in _groups_in(world, MEMBER):
+        current, old = world.model.groups[name], saved.groups.get(name)
+        if old and old.definition != current.definition:
+            for feature in sorted(set(old.live) - set(current.live)):
+                world.run(world.home, "drop", "view", f"{catalog.view_of(name, feature)}@1")
+            path = world.home.definitions(*catalog.group_definitions(world.model, name, current))
+            world.run(world.home, "apply", path)
+
+
+def _groups_in(world: World, cluster: str) -> list[str]:
+    return [group for group in world.model.groups if world.model.owner_of(group) == cluster]
+
+
+def _recover(world: World, cluster: str, saved: Snapshot, intact: Collection[str] = ()) -> None:
+    """Heals the platform, and checks that it has lost no more than the cluster's changes since the snapshot."""
+    model, before = world.model, world.model.snapshot()
+    outcomes = {name: model.outcomes(name, cluster, saved) for name in GROUPS}
+    outcomes |= {name: [model.groups[name]] for name in intact}
+    world.confirmed.clear()
+    remedies.heal(world)
+    found = world.export()
+    for project in PROJECTS:
+        if model.owner[project] == cluster:
+            model.move(project, found.owner[project])
+    for name in GROUPS:
+        if name in found.groups:
+            definition = checks.adopt_definition(found, name, before.groups.get(name), saved.groups.get(name))
+            # A short TTL would hide the rows that tell the outcomes apart.
+            model.groups[name] = replace(definition, ttl=LONG_TTL)
+    if cluster == HOME and REVOCATION_WARNING.search("\n".join(world.transcript)):
+        for project, key, _ in world.revoked_keys:
+            world.run(world.home, "key", "delete", key, "--project", project)
+    else:
+        checks.check_grants(world, found)
+    world.apply()
+    if cluster == HOME:
+        # Keys that were created after the snapshot may be gone, and a merge adds none to an existing project.
+        world.issue_keys()
+    for name in model.groups:
+        checks.adopt_rows(world, name, outcomes[name], Invariant.SERVED)
+        if name in before.groups:
+            model.lost[name] |= before.groups[name].events - model.groups[name].events

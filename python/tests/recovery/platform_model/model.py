@@ -1,0 +1,171 @@
+"""What the platform should hold. It imports nothing from Stoa, and knows no IDs, logs or partitions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field, replace
+from datetime import datetime, timedelta, timezone
+
+HOME, MEMBER = CLUSTERS = "home", "ranking"
+PROJECTS = "crm", "shop"
+GROUPS = "crm/scores", "crm/people", "shop/orders", "shop/carts"
+FEATURES = "n", "visits", "salary"
+PERSONAL = "salary"
+KEYS = range(6)
+STREAMED = "shop/orders"
+TTLS = {"30d": timedelta(days=30), "2h": timedelta(hours=2)}
+LONG_TTL, SHORT_TTL = TTLS
+# Within the long TTL, and beyond the short one plus the late horizon, when rows are removed.
+LATE = timedelta(days=10)
+
+Column = list[int | None]
+
+
+def now() -> datetime:
+    return datetime.now(timezone.utc)
+
+
+def project_of(group: str) -> str:
+    return group.split("/")[0]
+
+
+def other(cluster: str) -> str:
+    return MEMBER if cluster == HOME else HOME
+
+
+def encode(serial: int, group: str, feature: str, key: int) -> int:
+    """In decimal: the serial number of the write, then one digit each for the group, the feature and the key."""
+    return serial * 1000 + GROUPS.index(group) * 100 + FEATURES.index(feature) * 10 + key
+
+
+def origin(value: int) -> tuple[str, str, int]:
+    return GROUPS[value // 100 % 10], FEATURES[value // 10 % 10], value % 10
+
+
+@dataclass(frozen=True)
+class Event:
+    """A write of one value. Without a feature, it deletes the row."""
+
+    at: datetime
+    key: int
+    feature: str | None = None
+    value: int | None = None
+
+
+@dataclass(frozen=True)
+class Group:
+    features: tuple[str, ...] = ("n",)
+    dropped: frozenset[str] = frozenset()
+    ttl: str = LONG_TTL
+    events: frozenset[Event] = frozenset()
+    created: datetime = field(default_factory=now)
+
+    @property
+    def live(self) -> list[str]:
+        return [feature for feature in self.features if feature not in self.dropped]
+
+    @property
+    def definition(self) -> object:
+        return self.features, self.dropped, self.ttl
+
+    def with_events(self, events: Iterable[Event]) -> Group:
+        return replace(self, events=frozenset(event for event in events if event.feature in (None, *self.live)))
+
+
+@dataclass(frozen=True)
+class Snapshot:
+    """The state when a backup was taken or volumes were saved."""
+
+    groups: dict[str, Group]
+    owner: dict[str, str]
+
+    def groups_in(self, cluster: str) -> list[tuple[str, Group]]:
+        return [(name, group) for name, group in self.groups.items() if self.owner[project_of(name)] == cluster]
+
+
+class Model:
+    def __init__(self, themes: Iterable[str]) -> None:
+        self.themes = set(themes)
+        self.groups = {name: Group() for name in GROUPS}
+        self.previous: dict[str, Group] = {}
+        self.owner = {"crm": HOME, "shop": MEMBER}
+        self.mirrored = set(PROJECTS if "mirrors" in self.themes else ())
+        self.granted: set[str] = set()
+        self.erased: dict[int, datetime] = {}
+        self.topic: set[Event] = set()
+        self.backups: dict[str, list[Snapshot]] = {cluster: [] for cluster in CLUSTERS}
+        self.volumes: dict[str, Snapshot] = {}
+        # Acknowledged events that a disaster took from the online store. History may still have them.
+        self.lost: dict[str, set[Event]] = {name: set() for name in GROUPS}
+        # Groups whose history reported a gap. Only their current values can be predicted.
+        self.gaps: set[str] = set()
+        self.serial = 0
+
+    def owner_of(self, group: str) -> str:
+        return self.owner[project_of(group)]
+
+    def has_history(self, group: str) -> bool:
+        return "history" in self.themes and group in ("crm/scores", "shop/carts")
+
+    def snapshot(self) -> Snapshot:
+        if STREAMED in self.groups:
+            self.add(STREAMED, self.topic)
+        return Snapshot(dict(self.groups), dict(self.owner))
+
+    def move(self, project: str, cluster: str) -> None:
+        self.owner[project] = cluster
+        self.previous = {name: group for name, group in self.previous.items() if project_of(name) != project}
+
+    def backed_up(self, group: str, age: int) -> Group | None:
+        """The group in a backup of its cluster. The newest backup has age 0."""
+        cluster = self.owner_of(group)
+        for backup in self.backups[cluster][::-1][age : age + 1]:
+            if backup.owner[project_of(group)] == cluster:
+                return backup.groups.get(group)
+        return None
+
+    def change(self, group: str, **fields: object) -> None:
+        self.groups[group] = replace(self.groups[group], **fields)
+
+    def add(self, group: str, events: Iterable[Event]) -> None:
+        self.groups[group] = self.groups[group].with_events({*self.groups[group].events, *events})
+
+    def new_events(self, group: str, keys: Iterable[int], features: list[str], at: datetime) -> list[Event]:
+        self.serial += 1
+        return [Event(at, key, name, encode(self.serial, group, name, key)) for key in keys for name in features]
+
+    def is_erased(self, event: Event) -> bool:
+        return event.key in self.erased and event.at <= self.erased[event.key]
+
+    def column(self, name: str, feature: str, group: Group | None = None, at: datetime | None = None) -> Column:
+        """Each key's value: the newest event wins, unless it is erased or expired."""
+        group, at = group or self.groups[name], at or now()
+        # A source replays whatever a restore or a disaster removed.
+        events = group.events | self.topic if name == STREAMED else group.events
+        values: Column = [None for _ in KEYS]
+        for event in sorted(events, key=lambda event: event.at):
+            if event.feature in (feature, None) and at - TTLS[group.ttl] < event.at <= at and not self.is_erased(event):
+                values[event.key] = event.value
+        return values
+
+    def has_newer_rows(self, name: str, than: Group) -> bool:
+        group = self.groups[name]
+        return any(
+            all(old.at < event.at for old in than.events if old.key == event.key)
+            for event in group.events
+            if event.feature in group.live and self.column(name, event.feature)[event.key] == event.value
+        )
+
+    def outcomes(self, name: str, cluster: str, snapshot: Snapshot) -> list[Group | None]:
+        """The states that a group may have after a cluster goes back to a snapshot. None means undefined."""
+        project, current, saved = project_of(name), self.groups.get(name), snapshot.groups.get(name)
+        if not current:
+            return [None, saved, saved.with_events([])] if saved else [None]
+        if self.owner[project] != cluster:
+            return [current]
+        mirror = [current] if project in self.mirrored else []
+        if saved and snapshot.owner[project] == cluster:
+            # If it was dropped and created again since, the drop may be undone or repeated.
+            return [saved, *mirror] if saved.created == current.created else [saved, *mirror, None]
+        # The snapshot lacks this group's rows, so a mirror is the last copy and must survive.
+        return mirror or [saved, current.with_events([]), None]

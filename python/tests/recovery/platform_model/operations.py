@@ -1,0 +1,158 @@
+"""Actions of operators on a healthy platform: backups, restores, mirrors and moves."""
+
+import shutil
+import subprocess
+from contextlib import suppress
+
+from .. import documents
+from ..cluster import stop
+from ..waiting import poll
+from . import checks
+from .catalog import view_of
+from .model import CLUSTERS, GROUPS, PROJECTS, Group, Model, other, project_of
+from .registry import action
+from .usage import exists
+from .violation import Invariant, Violation
+from .world import Refused, World
+
+AGES = 0, 1
+
+
+def can_restore(model: Model, group: str, age: int = 0) -> bool:
+    return exists(model, group) and model.backed_up(group, age) is not None
+
+
+@action(CLUSTERS, weight=1.5)
+def backup(world: World, name: str) -> None:
+    cluster = world.clusters[name]
+    world.must(cluster, "backup", world.backups(cluster), "--allow-shrink")
+    world.model.backups[name].append(world.model.snapshot())
+
+
+@action(GROUPS, AGES, theme="restore", weight=3, when=can_restore)
+def restore(world: World, group: str, age: int) -> None:
+    _replace(world, {group: world.model.backed_up(group, age)}, *_source(world, group, age), "--overwrite")
+
+
+def _groups(project: str) -> list[str]:
+    return [group for group in GROUPS if project_of(group) == project]
+
+
+@action(PROJECTS, theme="restore", when=lambda model, project: all(can_restore(model, g) for g in _groups(project)))
+def restore_project(world: World, project: str) -> None:
+    saved = {group: world.model.backed_up(group, 0) for group in _groups(project)}
+    _replace(world, saved, "restore", world.backups(world.owner(project)), "--project", project, "--overwrite")
+
+
+@action(GROUPS, theme="restore", weight=2, when=lambda model, group: group in model.previous)
+def rollback(world: World, group: str) -> None:
+    _replace(world, {group: world.model.previous[group]}, "rollback", f"{group}@1", "--yes")
+
+
+@action(GROUPS, AGES, theme="restore", when=can_restore)
+def merge(world: World, group: str, age: int) -> None:
+    saved, current = world.model.backed_up(group, age), world.model.groups[group]
+    extended = current.features[: len(saved.features)] == saved.features and saved.dropped <= current.dropped
+    (world.must if extended else world.attempt)(world.owner(group), *_source(world, group, age), "--merge")
+    world.model.add(group, saved.events)
+    checks.check_grants(world, world.export())
+
+
+@action(GROUPS, AGES, theme="restore", when=can_restore)
+def restore_as(world: World, group: str, age: int) -> None:
+    saved, copy, cluster = world.model.backed_up(group, age), f"{group}_copy", world.owner(group)
+    # Only the home cluster can add definitions.
+    (world.must if cluster is world.home else world.attempt)(cluster, *_source(world, group, age), "--as", f"{copy}@1")
+    world.home.apply(documents.view(copy))
+    got = poll(lambda: world.read_http(cluster, copy), lambda got: isinstance(got, list), world.patience)
+    if got != (expected := world.model.column(copy, "n", saved)):
+        raise Violation(Invariant.SERVED, f"{copy}.n = {got}, expected {expected}")
+    world.apply()
+
+
+def _can_interrupt(model: Model, group: str, _: int) -> bool:
+    saved, current = model.backed_up(group, 0), model.groups.get(group)
+    return bool(saved and current and saved.definition == current.definition)
+
+
+@action(GROUPS, (50, 100, 200, 400, 800), theme="restore", when=_can_interrupt)
+def interrupt_restore(world: World, group: str, after_ms: int) -> None:
+    """All rows are the old ones or the backup's, and repeating the command finishes it."""
+    process = world.owner(group).spawn("restore", *_source(world, group, 0), "--overwrite")
+    with suppress(subprocess.TimeoutExpired):
+        process.wait(after_ms / 1000)
+    stop(process)
+    checks.adopt_rows(world, group, [world.model.groups[group], world.model.backed_up(group, 0)], Invariant.REFUSAL)
+    restore(world, group, 0)
+    # It depends on the timing whether there were one or two switches.
+    del world.model.previous[group]
+
+
+@action(
+    GROUPS, ("damaged_backup", "no_overwrite", "drop_in_use", "change_type"), when=lambda m, g, _: can_restore(m, g)
+)
+def mistake(world: World, group: str, kind: str) -> None:
+    """Commands that must be refused."""
+    cluster = world.owner(group)
+    if kind == "damaged_backup":
+        damaged = shutil.copytree(world.backups(cluster), cluster.dir / "damaged", dirs_exist_ok=True)
+        has_rows = any(world.model.column("", "n", world.model.backed_up(group, 0)))
+        for file in damaged.glob("data/*/*.rows" if has_rows else "data/*/catalog"):
+            file.write_bytes(file.read_bytes()[:-1])
+        world.attempt(cluster, "restore", damaged, "--group", f"{group}@1", "--overwrite")
+    elif kind == "no_overwrite":
+        world.attempt(cluster, *_source(world, group, 0))
+    elif kind == "drop_in_use":
+        world.attempt(world.home, "drop", "group", f"{group}@1")
+    else:
+        path = world.home.definitions(documents.group(group, [{"name": "n", "type": "String"}]))
+        world.attempt(world.home, "apply", "--delete", path)
+    raise Violation(Invariant.REFUSAL, f"not refused: {world.transcript[-1]}")
+
+
+@action(PROJECTS, theme="mirrors", weight=3, when=lambda model, project: project not in model.mirrored)
+def mirror(world: World, project: str) -> None:
+    world.model.mirrored.add(project)
+    world.apply()
+
+
+@action(PROJECTS, theme="mirrors", weight=0.5, when=lambda model, project: project in model.mirrored)
+def unmirror(world: World, project: str) -> None:
+    world.model.mirrored.remove(project)
+    world.apply()
+
+
+@action(PROJECTS, theme="moves", weight=2, when=lambda model, project: project in model.mirrored)
+def promote(world: World, project: str) -> None:
+    target = other(world.model.owner[project])
+    world.must(world.home, "federation", "promote", project, "--to", target)
+    world.model.move(project, target)
+
+
+def _source(world: World, group: str, age: int) -> list[object]:
+    cluster = world.owner(group)
+    number = len(world.model.backups[cluster.name]) - age
+    return ["restore", world.backups(cluster), "--backup", number, "--group", f"{group}@1"]
+
+
+def _replace(world: World, replacements: dict[str, Group], *command: object) -> None:
+    """Runs a command that replaces groups. First drops the views of features that they will no longer have."""
+    model, cluster = world.model, world.owner(next(iter(replacements)))
+    redefines = any(new.definition != model.groups[name].definition for name, new in replacements.items())
+    for name, new in replacements.items():
+        for feature in model.groups[name].live:
+            if feature not in new.live:
+                world.must(world.home, "drop", "view", f"{view_of(name, feature)}@1")
+    try:
+        # Only the home cluster can change definitions.
+        (world.attempt if redefines and cluster is world.member else world.must)(cluster, *command)
+    except Refused:
+        world.apply()
+        raise
+    found = world.export()
+    for name, new in replacements.items():
+        model.previous[name] = model.groups[name]
+        model.groups[name] = checks.adopt_definition(found, name, model.groups[name], new).with_events(new.events)
+    checks.check_grants(world, found)
+    if redefines:
+        world.apply()

@@ -1,0 +1,86 @@
+"""An operator who reads the status commands, and runs the commands that they print."""
+
+import re
+import shlex
+import time
+from typing import NamedTuple
+
+from ..cluster import Cluster
+from ..waiting import poll
+from .model import HOME, MEMBER, other
+from .violation import Invariant, Violation
+from .world import World
+
+# A remedy may be refused with another remedy, but not endlessly.
+DEPTH_MAX = 3
+# A remedy for a passing condition would hide whether Stoa recovers by itself.
+HESITATION_SECONDS = 1
+
+
+class Remedy(NamedTuple):
+    command: str
+    cluster: str = HOME
+
+
+def complaint(world: World) -> str:
+    """Empty if both clusters, their catalogs and their mirrors are healthy."""
+    code, output = world.home.run("federation", "status")
+    return output if code else ""
+
+
+def heal(world: World) -> None:
+    followed: set[Remedy] = set()
+    first_seen: dict[Remedy, float] = {}
+
+    def attend() -> str:
+        text = complaint(world)
+        for remedy in printed(text):
+            age = time.monotonic() - first_seen.setdefault(remedy, time.monotonic())
+            if age > HESITATION_SECONDS and remedy not in followed:
+                followed.add(remedy)
+                follow(world, remedy)
+                break
+        return text
+
+    if text := poll(attend, lambda text: not text, world.patience):
+        raise Violation(Invariant.HEALTH, f"still unhealthy after the remedies {sorted(followed)}:\n{text}")
+
+
+def printed(text: str, cluster: str = HOME) -> list[Remedy]:
+    """The commands in backticks. A line of the status begins with the cluster that it is about."""
+    return [
+        Remedy(command, MEMBER if line.startswith(f"cluster {MEMBER}:") else cluster)
+        for line in text.splitlines()
+        for command in re.findall(r"`stoa ([^`]+)`", line)
+    ]
+
+
+def follow(world: World, remedy: Remedy, depth: int = 1) -> bool:
+    """Runs a command. If it is refused with remedies, follows them and runs it again."""
+    cluster, arguments = _complete(world, remedy)
+    code, output = world.run(cluster, *arguments)
+    if code and depth < DEPTH_MAX:
+        further = dict.fromkeys(found for found in printed(output, cluster.name) if found.command != remedy.command)
+        if [found for found in further if follow(world, found, depth + 1)]:
+            code, output = world.run(cluster, *arguments)
+    if code and "--discard-rows" in output and world.model.granted:
+        # The mirror of a grant cannot be promoted.
+        code, output = world.run(cluster, *arguments, "--discard-rows")
+    return code == 0
+
+
+def _complete(world: World, remedy: Remedy) -> tuple[Cluster, list[object]]:
+    """Adds only what Stoa cannot know or must not assume: addresses, paths and the confirmation."""
+    cluster, words = world.clusters[remedy.cluster], [word for word in shlex.split(remedy.command) if word != "--yes"]
+    match words:
+        case ["federation", "join", *rest]:
+            flags = [word for word in rest if word.startswith("--") and not re.match("--(home|seeds|certs)", word)]
+            home = "--home", world.home.seeds, "--home-certs", world.home.certs
+            return world.member, ["federation", "join", MEMBER, *flags, "--yes", *home]
+        case ["federation", "promote", _, "--to", target, "--force", *_]:
+            return world.clusters[target], [*words, "--yes"]
+        case ["federation", "discard", *_]:
+            return cluster, [*words, "--yes"]
+        case ["dump", group, *_]:
+            cluster = world.clusters[other(world.model.owner_of(group))]
+    return cluster, shlex.split(remedy.command)

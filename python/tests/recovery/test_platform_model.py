@@ -1,0 +1,104 @@
+"""Seeds of the platform model, and an injected bug for each of its invariants."""
+
+import pytest
+
+from .platform_model import usage
+from .platform_model.model import KEYS, encode, now
+from .platform_model.registry import ACTIONS, Action, parse
+from .platform_model.runner import Run, Runner, coverage, themes_of
+from .platform_model.violation import Invariant, Violation
+
+GROUP = "crm/scores"
+REGRESSIONS = {
+    "mirror_after_features_were_reordered": (
+        "mirrors restore schema",
+        f"add_features:{GROUP}:visits+salary restore:{GROUP}:0 add_features:{GROUP}:salary+visits",
+    ),
+    "open_client_after_a_rebuild": ("rebuilds", "rebuild:home:reapply churn_catalog"),
+    "history_after_reverted_volumes": (
+        "history volumes",
+        f"write:{GROUP}:all write:{GROUP}:all train:{GROUP} revert_volumes:home write:{GROUP}:all",
+    ),
+}
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("seed", [0])
+def test_seed(seed):
+    run = Runner().generate(seed, 12, themes_of(seed))
+    if run.failure:
+        raise AssertionError(f"python -m recovery.platform_model {run}") from run.failure
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(("themes", "actions"), REGRESSIONS.values(), ids=REGRESSIONS)
+def test_regression(themes, actions):
+    run = Runner().replay(themes.split(), parse(actions))
+    if run.failure:
+        raise run.failure
+    assert run.steps == parse(actions) and not run.refused
+
+
+def acknowledge_and_lose_a_write(world):
+    world.model.add(GROUP, world.model.new_events(GROUP, KEYS, ["n"], now()))
+
+
+def add_a_row_to_history(world):
+    usage.train(world, GROUP)
+    row = {"customer_id": 5, "at": now(), "n": encode(999, GROUP, "n", 5)}
+    world.client.group(f"{GROUP}@1").history.backfill([row])
+
+
+def skip_an_erasure(world):
+    world.model.erased[0] = now()
+
+
+def skip_a_revocation(world):
+    world.revoked_keys.append(("crm", *world.reader_keys["crm"]))
+    world.patience = 10
+
+
+def delete_before_refusing(world):
+    world.group(f"{GROUP}@1").delete([0])
+    world.attempt(world.home, "drop", "group", f"{GROUP}@1")
+
+
+def stay_unhealthy(world):
+    world.member.kill(3)
+    world.patience = 0
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("bug", "themes", "invariant"),
+    [
+        (acknowledge_and_lose_a_write, [], Invariant.SERVED),
+        (add_a_row_to_history, ["history"], Invariant.COPIES),
+        (skip_an_erasure, [], Invariant.FORWARD),
+        (skip_a_revocation, [], Invariant.FORWARD),
+        (delete_before_refusing, [], Invariant.REFUSAL),
+        (stay_unhealthy, [], Invariant.HEALTH),
+    ],
+)
+def test_an_injected_bug_violates_its_invariant(monkeypatch, bug, themes, invariant):
+    monkeypatch.setitem(ACTIONS, "bug", Action(bug, (), None, 1, lambda _: True))
+    run = Runner().replay(themes, parse("bug"))
+    assert (run.steps, run.symptom) == (parse("bug"), invariant), run.failure
+
+
+def test_shrinking_keeps_only_the_steps_that_cause_the_same_violation():
+    cause = parse("backup:home forget:3")
+
+    class Scripted(Runner):
+        def replay(self, themes, steps):
+            invariant = Invariant.FORWARD if set(cause) <= set(steps) else Invariant.HEALTH
+            return Run(themes, steps, failure=Violation(invariant, ""))
+
+    steps = parse("forget:0 backup:home mirror:crm forget:1 forget:2 forget:3 backup:ranking")
+    shrunk = Scripted().shrink(Scripted().replay(["erasure"], steps))
+    assert str(shrunk) == "--themes 'erasure' --replay 'backup:home forget:3'"
+
+
+def test_a_refused_action_does_not_count_as_covered():
+    run = Run([], parse(f"backup:home restore:{GROUP}:0 forget:1"), refused={1})
+    assert coverage([run]).splitlines()[-1].startswith("1 of ")
