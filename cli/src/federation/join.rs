@@ -115,7 +115,9 @@ impl JoinCommand {
         loop {
             let own = member.federation().await?.members.pop().unwrap_or_default();
             let problems = own.problems.join("; ");
-            if own.revision >= version && own.age_us.is_some() {
+            // The member's own revision may still be that of its previous home.
+            let is_confirmed = home.federation().await?.member(&self.name).is_some_and(|of| of.revision >= version);
+            if is_confirmed && own.revision >= version && own.age_us.is_some() {
                 own.problems.iter().for_each(|problem| note(&format!("warning: {problem}")));
                 note(&format!("cluster {} has joined {home_name}", self.name));
                 return Ok(0);

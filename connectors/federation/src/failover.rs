@@ -3,7 +3,7 @@
 use stoa_catalog::Catalog;
 use stoa_client::AdminError;
 use stoa_protocol::failover::{FailoverCommand, Takeover};
-use stoa_protocol::federation::Location;
+use stoa_protocol::federation::{Location, Step};
 use stoa_protocol::versions::GENERATIONS_VERSION;
 
 use crate::{Agent, Client};
@@ -48,6 +48,28 @@ impl Agent {
         }
         Ok(())
     }
+}
+
+/// Removes the steps that would make this member a primary although it has no record of the move, as after a rollback of
+/// its volumes. Newer mirrors would follow its old rows. Returns a problem for each.
+pub(crate) fn withhold_forgotten_moves(local: &Catalog, steps: &mut Vec<Step>) -> Vec<String> {
+    let (name, mut problems) = (local.federation().map_or("", |federation| &federation.name), Vec::new());
+    steps.retain(|step| {
+        let Step::Locate(Location { definition, .. }) = step else { return true };
+        let (project, best) = (&definition.project, definition.mirrors.first().unwrap_or(&definition.cluster));
+        let is_forgotten = definition.cluster == name
+            && !local.is_primary(project)
+            && local.promotion(project).is_none_or(|promotion| promotion.to != name)
+            && local.groups_of_project(project).next().is_some();
+        problems.extend(is_forgotten.then(|| {
+            format!(
+                "project {project} was moved to cluster {name}, whose rows are from before the move. Choose the copy to \
+                 keep at home: `stoa federation promote {project} --to {best} --force`"
+            )
+        }));
+        !is_forgotten
+    });
+    problems
 }
 
 fn take_over(Location { definition, term, .. }: &Location) -> FailoverCommand {

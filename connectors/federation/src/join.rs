@@ -11,20 +11,26 @@ mod losses;
 
 use std::collections::BTreeSet;
 
-use anyhow::{Context, ensure};
-use stoa_catalog::Catalog;
+use anyhow::{Context, bail, ensure};
 use stoa_catalog::federation::{JoinPlan, JoinSide, Relocations};
+use stoa_catalog::{Around, Catalog};
 use stoa_env::transport::share_authority;
 use stoa_env::{Entropy, OsEntropy};
+use stoa_protocol::MapVersion;
+use stoa_protocol::extension::ExtensionMap;
 use stoa_protocol::failover::{Assignment, FailoverCommand};
-use stoa_protocol::federation::{CLUSTERS_MAX, ClusterInfo, FederationCommand, Location, Membership};
+use stoa_protocol::federation::{CLUSTERS_MAX, ClusterInfo, FederationCommand, Location, Membership, Steps};
+use stoa_protocol::map::SHARED_POOL;
 use stoa_protocol::scan::HashRange;
-use stoa_protocol::versions::GENERATIONS_VERSION;
+use stoa_protocol::versions::{GENERATIONS_VERSION, SPOKEN_VERSIONS};
 
 pub use self::losses::{Loss, Losses};
 use crate::promotion::DEADLINE;
 use crate::sync::{Share, commands};
 use crate::{Client, Merge};
+
+/// The first ID of a rehearsal. It is above all that a cluster issues.
+const REHEARSAL_ID: u64 = 1 << 52;
 
 /// One of the two clusters, as an operator sees it.
 pub struct JoiningCluster {
@@ -62,6 +68,14 @@ impl JoiningCluster {
         let mut catalog = self.share.catalog.clone();
         self.assignment.iter().try_for_each(|assignment| catalog.assign(assignment))?;
         Ok(catalog)
+    }
+
+    /// The highest revision that this member may keep. One that home has lost would be refused again, so it goes back as
+    /// far as it can without repeating a deletion.
+    fn resumes_at(&self, home: &Self) -> MapVersion {
+        let lost = self.share.catalog.federation().filter(|of| of.has_diverged || home.client.has_skipped(of.revision));
+        let Some((ours, theirs)) = lost.zip(home.share.catalog.federation()) else { return home.share.revision };
+        theirs.deletions.iter().map(|of| of.revision).filter(|of| *of <= ours.revision).max().unwrap_or_default()
     }
 
     fn locations(&self) -> &[Location] {
@@ -154,6 +168,9 @@ impl Join {
         );
         let mut join = Self { home, member, plan, losses: Losses::default() };
         join.plan.conflicts.extend(join.check_clusters().err().map(|error| error.to_string()));
+        if join.plan.conflicts.is_empty() {
+            join.plan.conflicts.extend(join.rehearse_imports(at_home.clone()).err().map(|error| error.to_string()));
+        }
         Ok(join)
     }
 
@@ -201,8 +218,13 @@ impl Join {
         let home = JoiningCluster::read(home.client, &home.info.name, home.info.seeds).await?;
         let federation = home.share.catalog.federation().context("the home cluster has no federation")?.id;
         let (revision, locations) = (home.share.revision, plan.locations);
-        let membership =
-            Membership { federation, home: home.info.clone(), member: member.info.clone(), revision, locations };
+        let membership = Membership {
+            federation,
+            home: home.info.clone(),
+            member: member.info.clone(),
+            revision: member.resumes_at(&home),
+            locations,
+        };
         member.client.federate(&FederationCommand::Join(membership)).await?;
 
         let finish = async {
@@ -219,6 +241,23 @@ impl Join {
             Ok(())
         };
         finish.await.context("the join is incomplete; repeat the command, or run `stoa federation leave` in the member")
+    }
+
+    /// An import can need something that a restored home lacks, such as the grant for a view.
+    fn rehearse_imports(&self, mut catalog: Catalog) -> anyhow::Result<()> {
+        let (map, home, none) = (self.home.client.map(), &self.home.info, ExtensionMap::new());
+        let shared = map.sets.first().map(|set| (SHARED_POOL, set.id));
+        let sets = map.sets.iter().map(|set| (set.name.as_str(), set.id)).chain(shared).collect();
+        let mut next_id = REHEARSAL_ID;
+        let mut around = Around { cluster_version: SPOKEN_VERSIONS.1, sets, next_id: &mut next_id };
+        catalog.federate(&FederationCommand::Create((0, home.clone())), &none, &mut around)?;
+        for step in &self.plan.imports {
+            let steps = Steps { federation: 0, revision: MapVersion(0), steps: vec![step.clone()] };
+            if let Err(error) = catalog.federate(&FederationCommand::Import(steps), &none, &mut around) {
+                bail!("cannot {step}: {}. First apply what it needs in cluster {}", error.message, home.name);
+            }
+        }
+        Ok(())
     }
 
     fn check_clusters(&self) -> anyhow::Result<()> {

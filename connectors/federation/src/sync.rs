@@ -11,6 +11,7 @@ use stoa_protocol::revocation::Effect;
 use stoa_protocol::versions::GENERATIONS_VERSION;
 use stoa_protocol::{MapVersion, Reader, Wire};
 
+use crate::failover::withhold_forgotten_moves;
 use crate::{Agent, Client, PAUSE, now_us};
 
 /// The steps of one command take some milliseconds to apply.
@@ -171,7 +172,11 @@ impl Agent {
         local.check_revision(theirs.id, share.revision)?;
         for _ in 0..ROUNDS_MAX {
             failures.clear();
-            for steps in commands(local.steps_to(&share.catalog), [&share.catalog, &local], theirs.id, share.revision) {
+            let mut steps = local.steps_to(&share.catalog);
+            if self.state().cluster_version >= GENERATIONS_VERSION {
+                failures.extend(withhold_forgotten_moves(&local, &mut steps));
+            }
+            for steps in commands(steps, [&share.catalog, &local], theirs.id, share.revision) {
                 failures.extend(self.propose(steps).await?);
             }
             let before = std::mem::replace(&mut local, self.current_catalog().await?);

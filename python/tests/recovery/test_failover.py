@@ -68,11 +68,13 @@ def test_a_restored_home_learns_of_moves_and_keeps_the_newest_rows(testbed: Test
     home, member = federation
     mirrored = [project(name, cluster="home", mirrors=["ranking"]) for name in ("shop", "ads")]
     tables = *table(SCORES), *table("ads/own"), *table("crm/people")
-    home.apply(*mirrored, project("crm", cluster="ranking"), CUSTOMER, *tables)
+    home.apply(*mirrored, project("crm", cluster="ranking"), project("web"), CUSTOMER, *tables, group("web/visits"))
     for cluster, name in (home, SCORES), (home, "ads/own"), (member, "crm/people"):
         cluster.write(name, {1: 1}, 60)
     home.must("backup", testbed.backups)
     home.must("federation", "promote", "shop", "--to", "ranking")
+    home.apply(grant("web/visits", "crm"), view("crm/visits", "web/visits.n"))
+    member.reads("crm/visits", {1: "not_found"})
     home.write("ads/own", {1: 10, 2: 20})
     member.reads("ads/own", {1: 10, 2: 20})
 
@@ -84,6 +86,8 @@ def test_a_restored_home_learns_of_moves_and_keeps_the_newest_rows(testbed: Test
     home.write(SCORES, {5: 5})
     refusal = member.join(home, "--replace")
     assert "2 rows of ads/own@1 in cluster ranking" in refusal.output
+    assert "cannot define view crm/visits@1" in refusal.output
+    home.apply(grant("web/visits", "crm"))
     follow(member, refusal, "--yes")
     joined = member.join(home, "--replace")
     assert joined.code == 0 and "1 rows of ads/own@1 in cluster home" in joined.output, joined
@@ -145,6 +149,42 @@ def test_a_member_takes_over_without_home_and_loses_the_project_while_away(feder
     assert "discard 2 rows" in follow(member, wait_for_fence(member), "--yes")
     home.until_ok("federation", "status")
     home.reads(SCORES, {1: 1, 2: "not_found"})
+
+
+@pytest.mark.full
+def test_a_reverted_home_is_fenced_and_accepted_again_by_a_join(federation: Federation) -> None:
+    home, member = federation
+    home.apply(project("shop", cluster="home", mirrors=["ranking"]), CUSTOMER, *table(SCORES, ttl="1h"))
+    home.save_volumes()
+    home.apply(group(SCORES, ttl="1d"))
+    home.must("federation", "promote", "shop", "--to", "ranking")
+    member.write(SCORES, {1: 1})
+    member.write(SCORES, {2: 2}, 7200)
+    home.revert_volumes()
+    follow(home, wait_for_fence(home), "--yes")
+    until(lambda: "went back" in member.run("federation", "status").output)
+    joined = member.join(home)
+    assert joined.code == 0 and f"1 rows of {SCORES}@1 in cluster ranking (the TTL" in joined.output, joined
+    home.reads(SCORES, {1: 1})
+    home.until_ok("federation", "status")
+
+
+@pytest.mark.full
+def test_a_member_that_was_reverted_to_before_a_move_does_not_take_the_project(federation: Federation) -> None:
+    home, member = federation
+    home.apply(project("shop", cluster="home", mirrors=["ranking"]), CUSTOMER, *table(SCORES))
+    member.reads(SCORES, {1: "not_found"})
+    member.save_volumes()
+    home.must("federation", "promote", "shop", "--to", "ranking")
+    member.write(SCORES, {1: 1})
+    home.reads(SCORES, {1: 1})
+    member.revert_volumes()
+    status = until(lambda: home.run("federation", "status"), lambda result: "before the move" in result.output)
+    assert member.try_write(SCORES, {2: 2}).status == 421
+    assert "missing or older" in member.join(home).output
+    follow(home, status, "--yes")
+    member.reads(SCORES, {1: 1})
+    home.until_ok("federation", "status")
 
 
 @pytest.mark.full

@@ -199,14 +199,16 @@ impl Join {
         let is_own =
             |group: &&FeatureGroup| share.catalog.is_primary(&group.project) || share.catalog.is_fenced(group.id);
         for group in share.catalog.groups().map(|known| &known.group).filter(is_own) {
-            let reason = match ttls.get(&(&group.project, &group.name, group.version)) {
-                _ if self.is_dropped(group) => "dropped at home",
-                Some(ttl) if group.ttl.is_none_or(|own| ttl.after_us < own.after_us) => {
-                    "at most; the TTL is shorter at home"
-                }
-                _ => continue,
-            };
-            losses.add(&info.name, group, compare(&group.full_name(), client, None).await?.rows, reason.to_owned());
+            let (name, ttl) = (group.full_name(), ttls.get(&(&group.project, &group.name, group.version)));
+            if self.is_dropped(group) {
+                losses.add(&info.name, group, compare(&name, client, None).await?.rows, "dropped at home".to_owned());
+            } else if let Some(ttl) = ttl.filter(|ttl| group.ttl.is_none_or(|own| ttl.after_us < own.after_us)) {
+                let (rows, bound) = match client.group(&name).await?.count_rows(Some(ttl.after_us)).await {
+                    Ok(rows) => (rows, ""),
+                    Err(_) => (compare(&name, client, None).await?.rows, "at most; "),
+                };
+                losses.add(&info.name, group, rows, format!("{bound}the TTL is shorter at home"));
+            }
         }
         Ok(())
     }
@@ -255,6 +257,7 @@ impl Join {
             // A replacement can have the ID of the lost cluster, but not that of its federation.
             Some(side) => {
                 known != Some(side.info.id)
+                    || !side.share.catalog.is_primary(project)
                     || side.share.catalog.federation().map(|of| of.id) != federation.map(|of| of.id)
             }
             None => self
