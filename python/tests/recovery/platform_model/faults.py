@@ -6,6 +6,7 @@ from collections.abc import Collection
 from dataclasses import replace
 from functools import partial
 
+from .. import documents
 from ..cluster import Cluster, stop
 from ..waiting import poll
 from . import catalog, checks, remedies, usage
@@ -161,6 +162,9 @@ def _update_definitions_of_member(world: World, saved: Snapshot) -> None:
                 world.run(world.home, "drop", "view", f"{catalog.view_of(name, feature)}@1")
             path = world.home.definitions(*catalog.group_definitions(world.model, name, current))
             world.run(world.home, "apply", path)
+    for name in sorted(world.model.granted):
+        missing = [] if name in saved.groups else catalog.group_definitions(world.model, name, world.model.groups[name])
+        world.run(world.home, "apply", world.home.definitions(*missing, documents.grant(name, "ads")))
 
 
 def _groups_in(world: World, cluster: str) -> list[str]:
