@@ -22,8 +22,7 @@ REGRESSIONS = {
 }
 
 
-@pytest.mark.full
-@pytest.mark.parametrize("seed", [0])
+@pytest.mark.parametrize("seed", [30, 47])
 def test_seed(seed):
     run = Runner().generate(seed, 12, themes_of(seed))
     if run.failure:

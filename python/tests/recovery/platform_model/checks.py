@@ -83,14 +83,12 @@ def check_history(world: World, name: str) -> None:
     if isinstance(table, str):
         raise Violation(Invariant.HEALTH, f"no training set for {name}: {table}")
     world.client.drop("view", f"{view}@1")
-    states = [group, *(group.with_events({*group.events, event}) for event in model.lost[name])]
     for index, at in enumerate(times[:1] if name in model.gaps else times):
         for feature in group.live:
             got = table[feature][index * len(KEYS) :][: len(KEYS)]
-            allowed = [model.column(name, feature, state, at) for state in states]
-            if any(all(got[key] != column[key] for column in allowed) for key in KEYS):
+            if got != (expected := model.column(name, feature, at=at)):
                 detail = f"a training set has {name}.{feature} = {got} at {at if index else 'present'}"
-                raise _mismatch(world, Invariant.COPIES, detail, got, allowed[0])
+                raise _mismatch(world, Invariant.COPIES, detail, got, expected)
 
 
 def adopt_definition(exported: Exported, name: str, *candidates: Group | None) -> Group:

@@ -198,5 +198,3 @@ def _recover(world: World, cluster: str, saved: Snapshot, intact: Collection[str
         world.issue_keys()
     for name in model.groups:
         checks.adopt_rows(world, name, outcomes[name], Invariant.SERVED)
-        if name in before.groups:
-            model.lost[name] |= before.groups[name].events - model.groups[name].events

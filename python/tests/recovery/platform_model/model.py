@@ -95,8 +95,6 @@ class Model:
         self.topic: set[Event] = set()
         self.backups: dict[str, list[Snapshot]] = {cluster: [] for cluster in CLUSTERS}
         self.volumes: dict[str, Snapshot] = {}
-        # Acknowledged events that a disaster took from the online store. History may still have them.
-        self.lost: dict[str, set[Event]] = {name: set() for name in GROUPS}
         # Groups whose history reported a gap. Only their current values can be predicted.
         self.gaps: set[str] = set()
         self.serial = 0
