@@ -69,8 +69,8 @@ impl Principal {
     }
 }
 
-/// Fails unless the user types a cluster's name in a terminal.
-fn ask_for(name: &str) -> anyhow::Result<()> {
+/// Fails unless the user types a name in a terminal.
+pub(crate) fn ask_for(name: &str) -> anyhow::Result<()> {
     let mut line = String::new();
     if std::io::stdin().is_terminal() && std::io::stdout().is_terminal() {
         say(&format!("Type \"{name}\" to continue:"))?;

@@ -43,6 +43,7 @@ mod recover;
 mod reference;
 mod replica;
 mod restore;
+mod rollback;
 mod search;
 mod source;
 mod statistics;
@@ -128,6 +129,8 @@ enum Command {
     Backup(backup::BackupCommand),
     /// Restore everything, one project or one feature group from a backup.
     Restore(restore::RestoreCommand),
+    /// Undo the last restore of a feature group.
+    Rollback(rollback::RollbackCommand),
     /// Read a feature view.
     Get(get::GetCommand),
     /// Delete rows of a feature group by their keys.
@@ -209,6 +212,7 @@ impl Cli {
             Command::Compare(command) => command.run(),
             Command::Dump(command) => finish(Box::pin(command.run())),
             Command::Backup(command) => finish(Box::pin(command.run())),
+            Command::Rollback(command) => finish(Box::pin(command.run())),
             Command::Restore(command) => finish(Box::pin(command.run())),
             Command::Get(command) => finish(Box::pin(command.run())),
             Command::Delete(command) => finish(Box::pin(command.run())),

@@ -3,7 +3,8 @@
 use anyhow::bail;
 use clap::Args;
 use serde_json::json;
-use stoa_backup::{Action, Error, OnExisting, Replay, RestoreOptions, Selection, SourceOutcome, restore};
+use stoa_backup::{Action, Error, GroupOutcome, OnExisting, Replay, RestoreOptions, Selection, SourceOutcome, restore};
+use stoa_erasure::count;
 use stoa_protocol::about::FullName;
 use stoa_protocol::text::timestamp;
 
@@ -15,6 +16,7 @@ const MORE: &str = "Examples:
   stoa restore /mnt/backups/stoa
   stoa restore s3://backups/stoa --key-file backup.key --project shop --dry-run
   stoa restore s3://backups/stoa --backup 12 --group shop/prices@1 --overwrite
+  stoa restore s3://backups/stoa --group shop/prices@1 --as prices_before
 
 Every file is verified before anything is written. If a restore is interrupted, run the same command again.";
 
@@ -29,9 +31,19 @@ pub struct RestoreCommand {
     /// Restore only this feature group, as PROJECT/NAME@VERSION.
     #[arg(long, conflicts_with = "project")]
     group: Option<String>,
-    /// Replace existing definitions. A replaced feature group loses all its current rows.
+    /// Restore that feature group under another name in its project, without its grants, sources and history.
+    #[arg(long = "as", value_name = "NAME[@VERSION]", requires = "group", conflicts_with = "restore_access")]
+    rename: Option<String>,
+    /// Leave out a project or a feature group (PROJECT/NAME@VERSION), and the views that read it. Can be repeated.
+    #[arg(long, value_name = "NAME", value_delimiter = ',', conflicts_with = "group")]
+    exclude: Vec<String>,
+    /// Replace existing definitions and rows. If both fit, the current rows serve until the new ones are complete, and
+    /// `stoa rollback` brings them back.
     #[arg(long)]
     overwrite: bool,
+    /// Delete the current rows first, without a memory check. They are unavailable until the restore finishes.
+    #[arg(long, requires = "overwrite")]
+    in_place: bool,
     /// Keep existing definitions and rows, and add the backup's rows. For each value, the newer event wins.
     #[arg(long, conflicts_with = "overwrite")]
     merge: bool,
@@ -66,8 +78,19 @@ impl RestoreCommand {
             (_, true) => OnExisting::Merge,
             _ => OnExisting::Refuse,
         };
+        let rename = match (&self.rename, &selection) {
+            (Some(name), Selection::Group(old)) => Some(new_name(name, old)?),
+            _ => None,
+        };
+        let exclude = self.exclude.iter().map(|name| match name.contains('/') {
+            true => FullName::parse("the excluded feature group", name).map(Selection::Group),
+            false => Ok(Selection::Project(name.clone())),
+        });
         let options = RestoreOptions {
             selection,
+            exclude: exclude.collect::<Result<_, _>>()?,
+            rename,
+            in_place: self.in_place,
             on_existing,
             ignore_pools: self.ignore_pools,
             restore_access: self.restore_access,
@@ -84,6 +107,9 @@ impl RestoreCommand {
         let client = self.connect.client().await?;
         let report = restore(&client, &repository, &manifest, &options).await.map_err(explain)?;
         drop(repository);
+        if !self.dry_run {
+            crate::rollback::confirm_switch(&client).await;
+        }
 
         if self.access.json {
             let entry = |(id, action): &(_, Action)| {
@@ -95,6 +121,7 @@ impl RestoreCommand {
                 "started": timestamp(manifest.started_us),
                 "dry_run": self.dry_run,
                 "definitions": report.actions.iter().map(entry).collect::<Vec<_>>(),
+                "groups": report.groups.iter().map(group_json).collect::<Vec<_>>(),
                 "sources": report.sources.iter().map(source_json).collect::<Vec<_>>(),
                 "access_changes": report.access.changes,
                 "access_changes_skipped": report.access.skipped,
@@ -117,7 +144,16 @@ impl RestoreCommand {
             }
         }
         let done = if self.dry_run { "Would restore" } else { "Restored" };
-        say(&format!("{done} {} rows from backup {} of {}.", report.rows, manifest.number, time(manifest.started_us)))?;
+        let effective =
+            |group: &GroupOutcome| group.counts.map_or(group.rows, |counts| counts.written + counts.unchanged);
+        let rows = match report.groups.iter().map(effective).sum::<u64>() {
+            rows if rows == report.rows => rows.to_string(),
+            rows => format!("{rows} of {}", report.rows),
+        };
+        say(&format!("{done} {rows} rows from backup {} of {}.", manifest.number, time(manifest.started_us)))?;
+        for line in report.groups.iter().filter_map(describe_group) {
+            say(&line)?;
+        }
         for source in &report.sources {
             say(&describe_source(source))?;
         }
@@ -125,16 +161,61 @@ impl RestoreCommand {
     }
 }
 
-fn source_json(SourceOutcome { name, replay, paused }: &SourceOutcome) -> serde_json::Value {
+/// The project and version default to those of the old name.
+fn new_name(name: &str, old: &FullName) -> anyhow::Result<FullName> {
+    let name = if name.contains('/') { name.to_owned() } else { format!("{}/{name}", old.project) };
+    let name = if name.contains('@') { name } else { format!("{name}@{}", old.version) };
+    Ok(FullName::parse("the new name", &name)?)
+}
+
+fn group_json(group: &GroupOutcome) -> serde_json::Value {
+    let counts = group.counts.map(|of| {
+        json!({
+            "written": of.written, "unchanged": of.unchanged, "superseded": of.superseded, "expired": of.expired,
+            "erased": of.erased,
+        })
+    });
+    json!({
+        "name": group.name.to_string(), "rows": group.rows, "counts": counts, "staged": group.is_staged,
+        "replaced_rows": group.replaced.map(|(rows, _)| rows),
+        "replaced_rows_exact": group.replaced.map(|(_, is_exact)| is_exact),
+        "discarded_previous_rows": group.discarded,
+    })
+}
+
+/// What is deleted, and which rows had no effect. `None` if there is neither.
+fn describe_group(group: &GroupOutcome) -> Option<String> {
+    let (name, counts) = (&group.name, group.counts.unwrap_or_default());
+    let replaced = group.replaced.map(|(rows, is_exact)| {
+        let rows = format!("{}{}", if is_exact { "" } else { "at least " }, count(rows, "current row"));
+        match group.is_staged {
+            true => format!("replaces {rows}, which `stoa rollback {name}` brings back"),
+            false => format!("deletes {rows} permanently"),
+        }
+    });
+    let discarded = group.discarded.map(|rows| format!("deletes the previous generation of {}", count(rows, "row")));
+    let skipped = [
+        (counts.unchanged, "already there"),
+        (counts.superseded, "superseded by newer writes or deletes"),
+        (counts.expired, "expired"),
+        (counts.erased, "erased"),
+    ];
+    let skipped =
+        skipped.iter().filter(|(rows, _)| *rows > 0).map(|(rows, why)| format!("{} {why}", count(*rows, "row")));
+    let parts = Vec::from_iter(replaced.into_iter().chain(discarded).chain(skipped));
+    (!parts.is_empty()).then(|| format!("{name}: {}.", parts.join("; ")))
+}
+
+fn source_json(SourceOutcome { name, replay, paused, replaced_checkpoints }: &SourceOutcome) -> serde_json::Value {
     let from = match replay {
         Replay::Checkpoints => Some("checkpoints".to_owned()),
         Replay::Start(start) => Some(start.to_string()),
         Replay::Unchanged => None,
     };
-    json!({"name": name, "replay_from": from, "paused": paused})
+    json!({"name": name, "replay_from": from, "paused": paused, "replaced_checkpoints": replaced_checkpoints})
 }
 
-fn describe_source(SourceOutcome { name, replay, paused }: &SourceOutcome) -> String {
+fn describe_source(SourceOutcome { name, replay, paused, replaced_checkpoints }: &SourceOutcome) -> String {
     let replay = match replay {
         Replay::Checkpoints => "replays from the backup's checkpoints".to_owned(),
         Replay::Start(start) => format!("replays from {start}, because the backup has no checkpoints for it"),
@@ -142,7 +223,11 @@ fn describe_source(SourceOutcome { name, replay, paused }: &SourceOutcome) -> St
     };
     let pause =
         if *paused { format!(" It is paused; continue with `stoa source resume {name}`.") } else { String::new() };
-    format!("Source {name} {replay}.{pause}")
+    let replaced = match *replaced_checkpoints as u64 {
+        0 => String::new(),
+        number => format!(" This replaces {}.", count(number, "checkpoint")),
+    };
+    format!("Source {name} {replay}.{pause}{replaced}")
 }
 
 fn verb(action: &Action) -> &'static str {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
-use futures_util::future::{join, join_all, join4};
+use futures_util::future::{join_all, join3, join4};
 use stoa_client::AdminError;
 use stoa_protocol::NodeId;
 use stoa_protocol::access::OpenAnswer;
@@ -17,7 +17,7 @@ use stoa_protocol::message::RoomAnswer;
 use stoa_protocol::placement::NodeState;
 use stoa_protocol::versions::PLACEMENT_VERSION;
 
-use super::{Connect, capacity, history, memory, note, placement, quotas, say};
+use super::{Connect, capacity, history, memory, note, placement, quotas, rollback, say};
 use stoa::operator::{NodeFault, Wait, mib};
 use stoa::survey::{Overview, by_partition, lacks};
 
@@ -84,20 +84,30 @@ impl StatusCommand {
         // Nodes of earlier releases reject these two requests.
         let (rooms, open) = (successes(rooms), successes(open));
         // Histories do not affect the health of the cluster, and are unknown while the metadata group has no leader.
-        let (histories, federation) =
-            join(client.histories(STATUS_DEADLINE), tokio::time::timeout(STATUS_DEADLINE, client.federation())).await;
-        let histories = histories.unwrap_or_default();
+        let (histories, generations, federation) = join3(
+            client.histories(STATUS_DEADLINE),
+            client.all_generations(STATUS_DEADLINE),
+            tokio::time::timeout(STATUS_DEADLINE, client.federation()),
+        )
+        .await;
+        let (histories, generations) = (histories.unwrap_or_default(), generations.unwrap_or_default());
         let (federation, line) = federation.ok().and_then(|of| crate::federation::status::summary(&of.ok()?)).unzip();
         if self.json {
             let mut json = json(&overview, &rooms, &memory, &open);
             json["histories"] = histories.iter().map(history::status::json).collect();
+            json["generations"] = generations.iter().map(rollback::status::json).collect();
             json["federation"] = federation.into();
             say(&json.to_string())?;
         } else {
             let usage = if self.memory { format!("\n{}", memory::text(&memory, &rooms)) } else { String::new() };
             let (tables, quotas) = (text(&overview, &rooms), quotas::text(open.values()));
-            let warnings: String =
-                histories.iter().flat_map(history::status::warnings).chain(line).map(|line| line + "\n").collect();
+            let warnings: String = histories
+                .iter()
+                .flat_map(history::status::warnings)
+                .chain(generations.iter().flat_map(rollback::status::lines))
+                .chain(line)
+                .map(|line| line + "\n")
+                .collect();
             say(&format!("{tables}{quotas}{}{usage}\n{warnings}{}", rights(&overview, &open), summary(&overview)))?;
         }
         let in_service = |node| overview.node(node).is_none_or(|node| node.is_in_service());

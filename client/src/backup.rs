@@ -11,11 +11,15 @@ use stoa_protocol::backup::{BackupCommand, BackupDestinations, CatalogExport, Ex
 use stoa_protocol::codec::put_bytes;
 use stoa_protocol::erasure::ErasureScope;
 use stoa_protocol::extension::Extended;
+use stoa_protocol::generation::{RESTORE_COUNTS, RestoreCounts};
 use stoa_protocol::limits::BATCH_BYTES_MAX;
 use stoa_protocol::map::PartitionSet;
 use stoa_protocol::message::{Empty, Kind};
+use stoa_protocol::operations::CLIENT_VERSION;
 use stoa_protocol::scan::key_hasher;
 use stoa_protocol::stored_rows::{RowHeader, StoredRow, StoredRows};
+use stoa_protocol::tagged::Tagged;
+use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_protocol::{DecodeError, ErrorClass, FeatureGroup};
 
 use crate::admin::failed;
@@ -116,6 +120,18 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`WriteError`]: rejected unless the caller is an operator. Some rows may have been written.
     pub async fn restore_rows(&self, group: &FeatureGroup, rows: &StoredRows) -> Result<(), WriteError> {
+        self.restore_rows_counted(group, rows).await.map(drop)
+    }
+
+    /// The same, with what became of the rows. Leaders of earlier releases count nothing.
+    ///
+    /// # Errors
+    /// As for [`Self::restore_rows`].
+    pub async fn restore_rows_counted(
+        &self,
+        group: &FeatureGroup,
+        rows: &StoredRows,
+    ) -> Result<RestoreCounts, WriteError> {
         self.send_rows(group, rows, (Kind::Restore, Again::Freely)).await
     }
 
@@ -125,7 +141,7 @@ impl<T: Transport> Client<T> {
     /// [`WriteError`]: rejected unless the caller is the mirror's writer. Some rows may have been written.
     pub async fn replace_rows(&self, group: &FeatureGroup, rows: &StoredRows) -> Result<(), WriteError> {
         if rows.iter().all(|row| row.len() <= BATCH_BYTES_MAX) {
-            return self.send_rows(group, rows, (Kind::Replace, Again::Never)).await;
+            return self.send_rows(group, rows, (Kind::Replace, Again::Never)).await.map(drop);
         }
         // A row that exceeds a log entry is replaced by its first part, and then merged with the others.
         let mut firsts = Vec::new();
@@ -143,7 +159,7 @@ impl<T: Transport> Client<T> {
         group: &FeatureGroup,
         rows: &StoredRows,
         (kind, again): (Kind, Again),
-    ) -> Result<(), WriteError> {
+    ) -> Result<RestoreCounts, WriteError> {
         let shared = &self.inner.shared;
         let route = |rows: &StoredRows| {
             let routes = shared.routes();
@@ -153,9 +169,16 @@ impl<T: Transport> Client<T> {
             })?;
             requests(group, set, rows).map_err(WriteError::Name)
         };
-        let send = |request: RestoreRows| async move {
-            (self.ask_leader(request.partition, kind, &request, DEADLINE, again).await, request)
+        let send = |(request, is_counted): (RestoreRows, bool)| async move {
+            let mut request = Tagged::from(request);
+            request.fields.set(CLIENT_VERSION, is_counted.then_some(&SPOKEN_VERSIONS.1));
+            let partition = request.message.partition;
+            (
+                self.ask_leader::<_, Tagged<Empty>>(partition, kind, &request, DEADLINE, again).await,
+                (request.message, is_counted),
+            )
         };
+        let mut counts = RestoreCounts::default();
         let (mut queue, mut sent, mut progress) = (route(rows)?, FuturesUnordered::new(), shared.now());
         loop {
             while sent.len() < REQUESTS_AT_ONCE
@@ -164,8 +187,11 @@ impl<T: Transport> Client<T> {
                 sent.push(send(request));
             }
             match sent.next().await {
-                None => return Ok(()),
-                Some((Ok(Empty), _)) => progress = shared.now(),
+                None => return Ok(counts),
+                Some((Ok(response), _)) => {
+                    counts += response.fields.value(RESTORE_COUNTS)?.unwrap_or_default();
+                    progress = shared.now();
+                }
                 Some((Err(error), _))
                     if error.class() == ErrorClass::Reject
                         || (again == Again::Never && error.may_have_happened())
@@ -173,17 +199,23 @@ impl<T: Transport> Client<T> {
                 {
                     return Err(error);
                 }
-                Some((Err(_), request)) => {
+                Some((Err(_), (request, is_counted))) => {
                     stoa_env::sleep(RETRY_PAUSE).await;
-                    queue.extend(route(&request.rows)?);
+                    queue.extend(
+                        route(&request.rows)?.into_iter().map(|(request, is_first)| (request, is_first && is_counted)),
+                    );
                 }
             }
         }
     }
 }
 
-/// Divides rows by partition and size.
-fn requests(group: &FeatureGroup, set: &PartitionSet, rows: &StoredRows) -> Result<Vec<RestoreRows>, DecodeError> {
+/// Divides rows by partition and size. The flag is false for the later parts of a row, which must not be counted.
+fn requests(
+    group: &FeatureGroup,
+    set: &PartitionSet,
+    rows: &StoredRows,
+) -> Result<Vec<(RestoreRows, bool)>, DecodeError> {
     let (hash_of, layout) = (key_hasher(&group.entity), rows.layout());
     let (mut open, mut full) = (BTreeMap::<_, (Vec<u8>, usize)>::new(), Vec::new());
     for row in rows.iter() {
@@ -191,24 +223,24 @@ fn requests(group: &FeatureGroup, set: &PartitionSet, rows: &StoredRows) -> Resu
         let partition = owner.ok_or_else(|| DecodeError::invalid("the partition map", "incomplete", "every key"))?.id;
         // Partial updates can grow a row beyond the size of a log entry.
         if row.len() > BATCH_BYTES_MAX {
-            for part in StoredRow::decode(row, layout)?.split(BATCH_BYTES_MAX / 2) {
+            for (at, part) in StoredRow::decode(row, layout)?.split(BATCH_BYTES_MAX / 2).into_iter().enumerate() {
                 let mut bytes = Vec::new();
                 part.encode(layout, &mut bytes);
-                full.push((partition, bytes));
+                full.push((partition, bytes, at == 0));
             }
             continue;
         }
         let (bytes, count) = open.entry(partition).or_default();
         if *count == REQUEST_ROWS || (*count > 0 && bytes.len() + 4 + row.len() > REQUEST_BYTES) {
-            full.push((partition, std::mem::replace(bytes, Vec::with_capacity(bytes.len()))));
+            full.push((partition, std::mem::replace(bytes, Vec::with_capacity(bytes.len())), true));
             *count = 0;
         }
         put_bytes(row, bytes);
         *count += 1;
     }
-    full.extend(open.into_iter().map(|(partition, (bytes, _))| (partition, bytes)));
-    let request = |(partition, bytes): (_, Vec<u8>)| {
-        Ok(RestoreRows { partition, group: group.id, rows: StoredRows::new(layout.clone(), bytes.into())? })
+    full.extend(open.into_iter().map(|(partition, (bytes, _))| (partition, bytes, true)));
+    let request = |(partition, bytes, is_first): (_, Vec<u8>, _)| {
+        Ok((RestoreRows { partition, group: group.id, rows: StoredRows::new(layout.clone(), bytes.into())? }, is_first))
     };
     full.into_iter().map(request).collect()
 }

@@ -23,6 +23,7 @@
 //! | `repartitions.rs` | splits and merges |
 //! | `definitions.rs` | definitions as files have them, search, lineage |
 //! | `changes.rs`, `change_source.rs`, `followers.rs` | the change stream; which replica tells it; for whom logs are held |
+//! | `generations.rs` | staging, switching and rolling back the rows of a feature group |
 //! | `federation.rs`, `locate.rs` | the administration of a federation; finding the cluster of a project |
 //! | `sample.rs` | random samples of values, for statistics |
 //! | `scan.rs`, `arrow.rs` | scans; scanned and changed rows in Arrow's layout |
@@ -87,6 +88,7 @@ mod federation;
 mod followers;
 mod forget;
 mod gather;
+mod generations;
 mod group_rows;
 pub mod group_writer;
 pub mod history;
@@ -138,6 +140,7 @@ pub use error::{AdminError, CallError, ConnectError, ReadError, RowsError, Write
 pub use facts::Facts;
 pub use forget::{ErasedGroup, Forgotten};
 pub use gather::Gathered;
+pub use generations::FencedGeneration;
 pub use group_writer::{BatchResult, GroupWriter, WriteRow, WriterOptions};
 pub use history::{HistoryError, HistoryReader};
 pub use multi_get::{Hedging, ReadStats};

@@ -353,6 +353,7 @@ async fn search_leader<T: Transport>(
             AnyKind::Added(AddedKind::BackupExtended | AddedKind::FederateExtended) => crate::backup::ATTEMPT_LIMIT,
             AnyKind::Base(Kind::Federate | Kind::Sync | Kind::Fence) => crate::backup::ATTEMPT_LIMIT,
             AnyKind::Added(AddedKind::Failover) => crate::backup::ATTEMPT_LIMIT,
+            AnyKind::Added(AddedKind::ChangeGeneration | AddedKind::FenceGeneration) => crate::backup::ATTEMPT_LIMIT,
             _ => NODE_LIMIT,
         };
         // Half of the time is left for a successor, should this one be cut off from its followers.

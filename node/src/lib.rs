@@ -9,6 +9,7 @@ mod backup;
 mod changes;
 mod erasure;
 mod federation;
+mod generations;
 mod health;
 mod metadata;
 mod placement;
@@ -383,6 +384,7 @@ pub struct Node<D: Disk, T: Transport> {
     recovery: recovery::Recovery,
     timeline: recovery::timeline::NodeTimeline,
     bulk_audit: backup::BulkAudit,
+    holds: generations::Holds,
     federated: federation::Federated,
     pub(crate) unwritten: Unwritten,
     pub(crate) searched: Searched,
@@ -496,6 +498,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             health: health::Health::default(),
             recovery: recovery::Recovery::default(),
             bulk_audit: backup::BulkAudit::default(),
+            holds: generations::Holds::default(),
             federated: federation::Federated::default(),
             unwritten,
             searched: Searched::default(),
@@ -531,6 +534,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         node.spawn_vital("advance TTL grace periods", metadata::ttl_grace::advance(Arc::downgrade(&node)));
         node.spawn_vital("sweep", sweeps::sweep(Arc::downgrade(&node)));
         node.spawn_vital("cut logs", cuts::cut_logs(Arc::downgrade(&node)));
+        node.spawn_vital("discard generations", generations::cleanup::run(Arc::downgrade(&node)));
         node.spawn_vital("tidy up", upkeep::tidy_up(Arc::downgrade(&node)));
         node.spawn_vital("look around", strangers::look_around(Arc::downgrade(&node)));
         node.spawn_vital("drive moves", moves::drive_moves(Arc::downgrade(&node)));

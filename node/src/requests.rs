@@ -12,6 +12,7 @@ use stoa_protocol::added_operations::{AddedKind, AnyKind};
 use stoa_protocol::codec::{Reader, Wire};
 use stoa_protocol::extension::{Extended, ExtensionMap};
 use stoa_protocol::frame::{FRAME_HEADER_BYTES, FrameError, FrameHeader, FramedBody, decode_frame, seal_frame};
+use stoa_protocol::generation::RESTORE_COUNTS;
 use stoa_protocol::limits::FRAME_BYTES_MAX;
 use stoa_protocol::map::NodeInfo;
 use stoa_protocol::message::{ANSWER, Caller, Empty, KIND_ERROR, Kind, NewestSessionRequest, decode_request};
@@ -224,6 +225,14 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let is_for_caller = matches!(kind.right(), Right::Find | Right::Read | Right::Write | Right::Define);
         let counted = (is_for_caller || matches!(from, PeerIdentity::Client(_))) && kind != Kind::Ping;
         let is_of_catalog = kind == Kind::Map || kind.right() == Right::Find;
+        // A generation that is hidden here may have become current.
+        if (kind == Kind::Scan || kind == Kind::Changes)
+            && self.map_version() < header.map_version
+            && self.state().catalog.has_hidden()
+        {
+            let _place = self.requests.take_behind()?;
+            self.wait_version(header.map_version, (limit / 2).min(BEHIND_LIMIT)).await?;
+        }
         if (is_of_catalog || kind == Kind::Health) && self.map_version() < header.map_version {
             // Those that bring definitions are few, and people wait for them.
             let may_be_large =
@@ -413,6 +422,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let (answer, answered) = self.read(&read.request, limit).await;
         admitted.count(&self.metrics, &read.request, answered, self.now());
         admitted.answered(answer.len());
+        if state.catalog.has_hidden() && matches!(read.request.level, ReadLevel::Linearizable { .. }) {
+            Box::pin(self.await_switches(&read.request, limit)).await?;
+        }
         if self.map_version() != state.map.version {
             // It may have waited for long, and a right that it began with may be gone.
             self.gate.may_read(from, &read, &self.state())?;
@@ -468,8 +480,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 encode_view(catalog.open_view(&who, &request)?, catalog, client_version!(View))
             }
             ControlKind::Group => {
-                let (who, request) = asked!(Group);
-                catalog.open_group(&who, &request).map(|group| group.to_bytes())
+                crate::generations::open_group(&state, asked!(Group, for)).map(|group| group.to_bytes())
             }
             ControlKind::List => {
                 let (who, request) = asked!(List);
@@ -616,7 +627,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 let asked = asked!(Restore, for);
                 // The restore may just have added to the erasure lists.
                 self.wait_version(header.map_version, (limit / 2).min(BEHIND_LIMIT)).await?;
-                Box::pin(self.restore_rows(asked, kind, limit)).await.map(|()| Vec::new())
+                let counts = Box::pin(self.restore_rows(asked, kind, limit)).await?;
+                let mut response = Tagged::from(Empty);
+                response.fields.set(RESTORE_COUNTS, client_version!(Restore).map(|_| &counts));
+                Ok(response.to_bytes())
             }
             ControlKind::Erase => Box::pin(self.erase(asked!(Erase), attempt)).await,
             ControlKind::ErasureLists => Ok(crate::erasure::lists(&state, &asked!(ErasureLists).0).to_bytes()),
@@ -638,9 +652,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 let (who, Empty) = asked!(Memory);
                 let mut memory = self.memory();
                 for group in &mut memory.groups {
-                    let known = catalog.group(group.group).map(|known| &known.group);
+                    let known = catalog.stored_group(group.group).map(|known| &known.group);
                     if known.is_some_and(|known| catalog.sight(&who, known) == Sight::Nothing) {
                         group.name = format!("group {}", group.group);
+                    } else if catalog.hidden(group.group).is_some() {
+                        group.name += if catalog.is_retired(group.group) { " (previous)" } else { " (staged)" };
                     }
                 }
                 Ok(memory.to_bytes())

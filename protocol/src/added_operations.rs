@@ -4,18 +4,20 @@
 
 use std::fmt;
 
-use crate::Wire;
+use crate::about::FullName;
 use crate::backup::{BackupCommand, BackupDestinations};
 use crate::change::{ChangeAnswer, ChangeRequest};
 use crate::erasure::ErasureScope;
 use crate::extension::Extended;
 use crate::failover::{FailoverCommand, ProjectCopy};
 use crate::federation::{FederationCommand, FederationOutcome};
+use crate::generation::{Fenced, GenerationCommand, GenerationList, Hold};
 use crate::message::Empty;
 use crate::operations::{Kind, Repeat, Right};
 use crate::revocation::{Effect, Revocations, Rule};
 use crate::row_count::{CountPage, CountRequest};
 use crate::versions::{EXTENSIONS_VERSION, GENERATIONS_VERSION};
+use crate::{FeatureGroupId, PartitionId, Wire};
 
 /// The counterpart of [`Operation`](crate::operations::Operation) for this table.
 pub trait AddedOperation {
@@ -78,6 +80,14 @@ added_operations! {
     BackupExtended = 122, Extended<BackupCommand> => Empty, Operate, Freely, EXTENSIONS_VERSION;
     /// [`Kind::Federate`] with extensions.
     FederateExtended = 123, Extended<FederationCommand> => FederationOutcome, Define, Freely, EXTENSIONS_VERSION;
+    /// The generations of a feature group. Without a name, a summary of those with a hidden or unfinished one.
+    ListGenerations = 124, Option<FullName> => GenerationList, Find, Freely, GENERATIONS_VERSION;
+    /// Stages, switches or discards generations.
+    ChangeGeneration = 125, GenerationCommand => Empty, Define, Freely, GENERATIONS_VERSION;
+    /// Takes, renews or releases a lease at the metadata leader.
+    HoldGroups = 126, Hold => Empty, Define, Freely, GENERATIONS_VERSION;
+    /// Makes a partition's leader log a generation's schema, and wait for earlier writes.
+    FenceGeneration = 127, (PartitionId, FeatureGroupId) => Fenced, Find, Freely, GENERATIONS_VERSION;
     /// A page of the revocation list, for one project or all, after a rule. The last page is empty.
     ListRevocations = 135, (Option<String>, Option<Rule>) => Option<Revocations>, Find, Freely, GENERATIONS_VERSION;
     /// Merges records into the revocation list.

@@ -26,6 +26,7 @@
 mod builder;
 mod repack;
 mod retain;
+mod retarget;
 mod select;
 
 use std::ops::Range;
@@ -43,6 +44,7 @@ use crate::types::{FeatureType, Width};
 use crate::value::{check_value, takes_any_bytes};
 
 pub use self::builder::{BatchSize, RowBatchBuilder};
+pub use self::retarget::Retarget;
 
 const BATCH_MAGIC: u32 = u32::from_le_bytes(*b"SRB1");
 const BATCH_FORMAT: u16 = 1;

@@ -37,6 +37,7 @@ pub mod field_path;
 pub mod fixed_map;
 mod float16;
 pub mod frame;
+pub mod generation;
 mod grown;
 pub mod health;
 pub mod history;

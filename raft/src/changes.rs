@@ -64,8 +64,15 @@ impl<D: Disk> Replica<D> {
         scan.scanned_bytes += SCANNED_BYTES_MIN;
         let (EntryPayload::Normal(command), false) = (entry.payload, is_void) else { return Ok(None) };
         scan.scanned_bytes += command.bytes.len();
-        match Command::decode(&command.bytes).map_err(|_| PartitionChanges::Unavailable)? {
+        let decoded = match Command::decode(&command.bytes).map_err(|_| PartitionChanges::Unavailable)? {
+            Command::WriteCopied { stamp_us, step, copy, .. } if copy.0.group == group.id => {
+                Command::Write { stamp_us, step, batch: copy.1 }
+            }
+            other => other,
+        };
+        match decoded {
             Command::Write { stamp_us, batch, .. }
+            | Command::WriteCopied { stamp_us, batch, .. }
             | Command::WriteByRow { stamp_us, batch, .. }
             | Command::WriteRemainder { stamp_us, batch: Some(batch), .. }
                 if batch.group() == group.id =>

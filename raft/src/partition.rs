@@ -40,6 +40,7 @@ pub struct PartitionMachine {
 /// The cluster version from which on a command may be proposed: an earlier program cannot read it.
 fn version_of(command: &Command) -> u32 {
     match command {
+        Command::WriteCopied { .. } => stoa_protocol::versions::GENERATIONS_VERSION,
         Command::WriteRemainder { .. } => stoa_protocol::versions::HISTORY_VERSION,
         Command::Replace { .. } => stoa_protocol::versions::FEDERATION_VERSION,
         Command::Restore { .. } => BACKUP_VERSION,
@@ -200,6 +201,7 @@ impl Machine for PartitionMachine {
             }
             Outcome::Swept(removed) => Ok(removed.to_bytes().into()),
             Outcome::Transferred(index) => Ok(index.to_bytes().into()),
+            Outcome::Restored(counts) => Ok(counts.to_bytes().into()),
             Outcome::Wrote(answer) => Ok(WriteAnswer::to_bytes(&answer).into()),
             Outcome::Refused(error) => Err(error.into()),
             Outcome::Damaged(error) => Err(ApplyError::Damaged(damage(&self.files, &error).to_string())),

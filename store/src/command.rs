@@ -1,6 +1,7 @@
 //! What a partition's log says: the commands that make its state.
 
 use bytes::Bytes;
+use stoa_protocol::batch::Retarget;
 use stoa_protocol::limits::SWEEP_ROWS_MAX;
 use stoa_protocol::message::SessionStep;
 use stoa_protocol::stored_rows::StoredRows;
@@ -20,6 +21,7 @@ const KIND_TRANSFER: u8 = 5;
 const KIND_RESTORE: u8 = 6;
 const KIND_REMAINDER: u8 = 7;
 const KIND_REPLACE: u8 = 8;
+const KIND_COPIED: u8 = 20;
 const KIND_GUARDED_SWEEP: u8 = 40;
 const KIND_REWIND: u8 = 41;
 const FLAG_STEP: u8 = 1;
@@ -30,7 +32,8 @@ const WRITE_HEADER_BYTES: usize = 40;
 ///
 /// ```text
 ///  0  u8   version, 1
-///  1  u8   kind: 0 noop, 1 define, 2 write, 3 stamp, 4 sweep, 5 transfer, 6 restore, 7 write remainder, 8 replace
+///  1  u8   kind: 0 noop, 1 define, 2 write, 3 stamp, 4 sweep, 5 transfer, 6 restore, 7 write remainder, 8 replace,
+///          20 copied write
 ///  2  u8   flags: 1 the write has a step of a writer session; 2 of a define or a write, that each value has its own time
 ///  3  5 zeros
 ///  8  define: the feature group
@@ -43,6 +46,7 @@ const WRITE_HEADER_BYTES: usize = 40;
 ///     restore:   i64 stamp, u64 feature group, stored rows (cluster version 10)
 ///     replace:   as a restore (version 13)
 ///     write remainder:  as a write, but at 40 u64 hash of the original batch, then the remaining rows, if any (version 12)
+///     copied write:     as a write remainder, with the conversion and zeros to a multiple of 8 before the rows (version 15)
 /// ```
 ///
 /// Stamp and sweep belong to cluster version 3, as do definitions with a time to live; flag 2 belongs to version 5, transfers to 8. An entry is
@@ -83,6 +87,19 @@ pub enum Command {
         content: u64,
         /// The remaining rows.
         batch: Option<RowBatch>,
+    },
+    /// A write that also goes to the staged generation of its feature group.
+    WriteCopied {
+        /// As of [`Command::Write`].
+        stamp_us: i64,
+        /// As of [`Command::Write`].
+        step: Option<SessionStep>,
+        /// As of [`Command::WriteRemainder`].
+        content: u64,
+        /// The rows for the current generation.
+        batch: RowBatch,
+        /// The conversion for the staged one, and its result, which is not stored.
+        copy: Box<(Retarget, RowBatch)>,
     },
     /// Raises the partition's time, and changes nothing else.
     Stamp {
@@ -140,15 +157,25 @@ impl Command {
         }
     }
 
-    /// Writes only the rows of a batch at the positions `kept`.
-    pub fn remainder(stamp_us: i64, step: Option<SessionStep>, batch: &RowBatch, kept: &[u32]) -> Self {
-        Self::WriteRemainder { stamp_us, step, content: content_hash(batch), batch: batch.select(kept) }
+    /// Writes `batch` and `copy` in place of the batch that a client has `sent`.
+    pub fn rewritten(
+        stamp_us: i64,
+        step: Option<SessionStep>,
+        sent: &RowBatch,
+        batch: Option<RowBatch>,
+        copy: Option<(Retarget, RowBatch)>,
+    ) -> Self {
+        let content = content_hash(sent);
+        match (batch, copy) {
+            (Some(batch), Some(copy)) => Self::WriteCopied { stamp_us, step, content, batch, copy: copy.into() },
+            (batch, _) => Self::WriteRemainder { stamp_us, step, content, batch },
+        }
     }
 
     /// The batch that it writes.
     pub fn batch(&self) -> Option<&RowBatch> {
         match self {
-            Self::Write { batch, .. } | Self::WriteByRow { batch, .. } => Some(batch),
+            Self::Write { batch, .. } | Self::WriteByRow { batch, .. } | Self::WriteCopied { batch, .. } => Some(batch),
             Self::WriteRemainder { batch, .. } => batch.as_ref(),
             _ => None,
         }
@@ -183,6 +210,13 @@ impl Command {
                 put_head(KIND_REMAINDER, if step.is_some() { FLAG_STEP } else { 0 }, &mut out);
                 ((*stamp_us, step.unwrap_or(SessionStep { session: 0, sequence: 0 })), *content).put(&mut out);
                 batch.iter().for_each(|batch| out.extend_from_slice(batch.bytes()));
+            }
+            Self::WriteCopied { stamp_us, step, content, batch, copy } => {
+                put_head(KIND_COPIED, if step.is_some() { FLAG_STEP } else { 0 }, &mut out);
+                ((*stamp_us, step.unwrap_or(SessionStep { session: 0, sequence: 0 })), *content).put(&mut out);
+                copy.0.put(&mut out);
+                out.resize(out.len().next_multiple_of(8), 0);
+                out.extend_from_slice(batch.bytes());
             }
             Self::Stamp { stamp_us } => {
                 put_head(KIND_STAMP, 0, &mut out);
@@ -227,7 +261,7 @@ impl Command {
         let known = match kind {
             KIND_WRITE => FLAG_STEP | FLAG_VALUES,
             KIND_DEFINE => FLAG_VALUES,
-            KIND_REMAINDER => FLAG_STEP,
+            KIND_REMAINDER | KIND_COPIED => FLAG_STEP,
             _ => 0,
         };
         if flags & !known != 0 {
@@ -245,7 +279,7 @@ impl Command {
                 group.check()?;
                 input.finish().map(|()| Self::Define(group))
             }
-            KIND_WRITE | KIND_REMAINDER => {
+            KIND_WRITE | KIND_REMAINDER | KIND_COPIED => {
                 let stamp_us = i64::get(&mut input)?;
                 let step = SessionStep::get(&mut input)?;
                 let nothing = SessionStep { session: 0, sequence: 0 };
@@ -261,6 +295,13 @@ impl Command {
                     });
                 }
                 let content = u64::get(&mut input)?;
+                if kind == KIND_COPIED {
+                    let retarget = Retarget::get(&mut input)?;
+                    input.align(8)?;
+                    let batch = RowBatch::parse(bytes.slice(input.position()..))?;
+                    let copy = retarget.apply(&batch).map(|rows| Box::new((retarget, rows)))?;
+                    return Ok(Self::WriteCopied { stamp_us, step, content, batch, copy });
+                }
                 let batch = (input.left() > 0).then(|| RowBatch::parse(bytes.slice(input.position()..))).transpose()?;
                 Ok(Self::WriteRemainder { stamp_us, step, content, batch })
             }
@@ -295,7 +336,7 @@ impl Command {
                     _ => Self::Replace { stamp_us, group, rows },
                 })
             }
-            other => Err(DecodeError::invalid("a command's kind", other, "0 to 8, 40 or 41")),
+            other => Err(DecodeError::invalid("a command's kind", other, "one that this release knows")),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! What became of a command.
 
+use stoa_protocol::generation::RestoreCounts;
 use stoa_protocol::message::WriteAnswer;
 use stoa_protocol::{ErrorBody, LogIndex};
 
@@ -16,8 +17,10 @@ pub enum Outcome {
     Wrote(WriteAnswer),
     /// So many rows and tombstones were removed.
     Swept(u32),
-    /// A [command of a split or merge](crate::Transfer), or a restore, was carried out, with this answer.
+    /// A [command of a split or merge](crate::Transfer) was carried out, with this answer.
     Transferred(LogIndex),
+    /// Rows were restored. Replaced rows are not counted.
+    Restored(RestoreCounts),
     /// The command changed nothing but the partition's time. The reason follows from the log alone, so it may be
     /// answered.
     Refused(ErrorBody),

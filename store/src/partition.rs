@@ -99,6 +99,15 @@ impl Partition {
                 self.raise_time(*stamp_us);
                 self.write_step(index, (*step, *content), batch.as_ref(), Rule::ByValue)
             }
+            Command::WriteCopied { stamp_us, step, content, batch, copy } => {
+                self.raise_time(*stamp_us);
+                let outcome = self.write_step(index, (*step, *content), Some(batch), Rule::ByValue);
+                if matches!(&outcome, Outcome::Wrote(answer) if !answer.repeated) {
+                    // The leader has logged the staged schema, and checked the copy against it.
+                    self.write(index, None, &copy.1, Rule::ByValue);
+                }
+                outcome
+            }
             Command::Stamp { stamp_us } => {
                 self.raise_time(*stamp_us);
                 Outcome::Noop
@@ -121,8 +130,7 @@ impl Partition {
                 self.raise_time(*stamp_us);
                 let existing =
                     if matches!(command, Command::Replace { .. }) { Existing::Replace } else { Existing::Merge };
-                self.restore_rows(index, *group, rows, existing)
-                    .map_or_else(Outcome::Refused, |()| Outcome::Transferred(index))
+                self.restore_rows(index, *group, rows, existing).map_or_else(Outcome::Refused, Outcome::Restored)
             }
             Command::Transfer { stamp_us, transfer } => {
                 self.raise_time(*stamp_us);
@@ -265,11 +273,13 @@ impl Partition {
             Command::Sweep(sweep) | Command::GuardedSweep { sweep, .. } => self.thaw_to(sweep.group, sweep.last_hash),
             Command::Write { batch, .. }
             | Command::WriteByRow { batch, .. }
-            | Command::WriteRemainder { batch: Some(batch), .. } => match self.groups.get_mut(&batch.group()) {
-                Some(writer) => writer.thaw_batch(&mut self.space, batch),
-                None => Ok(()),
-            },
+            | Command::WriteRemainder { batch: Some(batch), .. } => self.thaw_batch(batch),
+            Command::WriteCopied { batch, copy, .. } => self.thaw_batch(batch).and_then(|()| self.thaw_batch(&copy.1)),
         }
+    }
+
+    fn thaw_batch(&mut self, batch: &RowBatch) -> Result<(), RestoreError> {
+        self.groups.get_mut(&batch.group()).map_or(Ok(()), |writer| writer.thaw_batch(&mut self.space, batch))
     }
 
     /// The digest, as kept by every change.

@@ -175,7 +175,7 @@ async fn interrupted_backups_and_restores_are_finished_by_running_them_again() -
     ensure!(Command::new("mkfifo").arg(&file).status().await?.success());
     let _feeder = Command::new("cp").args([&saved, &file]).kill_on_drop(true).spawn()?;
     let old = scene.client.group(GROUP).await?.definition().id;
-    let mut restore = scene.command("restore --overwrite").spawn()?;
+    let mut restore = scene.command("restore --overwrite --in-place").spawn()?;
     until("a replaced group", async || {
         ensure!(scene.client.group(GROUP).await?.definition().id != old);
         Ok(())

@@ -178,7 +178,7 @@ async fn sources_stay_paused_until_an_interrupted_restore_is_finished() -> anyho
     // The verification reads the file once. The restore then blocks on the second read.
     let (pipe, moved) = scene.block_rows().await?;
     let _feeder = Command::new("cp").args([&moved, &pipe]).kill_on_drop(true).spawn()?;
-    let mut restore = command(&scene.cluster, "a", &["restore", "dest", "--overwrite"]).spawn()?;
+    let mut restore = command(&scene.cluster, "a", &["restore", "dest", "--overwrite", "--in-place"]).spawn()?;
     until("paused sources", async || {
         for name in ["dropped", "stock"] {
             let source = status(&scene.client, name).await?;

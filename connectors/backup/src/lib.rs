@@ -10,6 +10,7 @@ mod erasures;
 mod error;
 mod federation;
 mod manifest;
+mod pins;
 mod progress;
 mod repository;
 mod restore;
@@ -25,7 +26,8 @@ pub use manifest::{Manifest, Totals};
 pub use progress::{Phase, Progress, Silent};
 pub use repository::{Listed, Repository};
 pub use restore::{
-    AccessReport, Action, OnExisting, Replay, RestoreOptions, RestoreReport, Selection, SourceOutcome, restore,
+    AccessReport, Action, GroupOutcome, OnExisting, Replay, RestoreOptions, RestoreReport, Selection, SourceOutcome,
+    restore,
 };
 pub use retention::{Pruned, Retention};
 

@@ -44,6 +44,7 @@ impl Repository {
         unneeded.retain(|name, _| number_of(name) <= Some(newest));
         let since_us = retention.within.map(|age| RealClock.wall().0.saturating_sub(age.as_micros() as i64));
 
+        let pins = self.pins().await?;
         let (mut pruned, mut kept, mut needed) = (Pruned::default(), 0, BTreeSet::new());
         let mut newest_first = pin!(self.manifests(complete.iter().rev().copied().collect()));
         while let Some(Listed { number, manifest }) = newest_first.try_next().await? {
@@ -53,7 +54,9 @@ impl Repository {
             let is_kept = (retention.last, since_us) == (None, None)
                 || kept < retention.last.unwrap_or(1).max(1)
                 || since_us.is_some_and(is_recent);
-            if !is_kept {
+            if !is_kept && pins.contains(&number) {
+                self.progress.warn(&format!("keeping backup {number}, because a restore of it has not finished"));
+            } else if !is_kept {
                 pruned.backups.insert(0, number);
                 continue;
             }

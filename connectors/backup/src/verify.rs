@@ -1,7 +1,11 @@
 //! Reads the rows of a backup, and checks that all of them can be restored.
 
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
 use futures_util::{StreamExt, TryStreamExt, stream};
 use stoa_protocol::Feature;
+use stoa_protocol::about::FullName;
 use stoa_protocol::backup::CatalogEntry;
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::codec::put_bytes;
@@ -16,7 +20,12 @@ pub(crate) type Part = (UsedFile, Option<Vec<u8>>);
 /// A feature group's rows in a backup, and its schema.
 pub(crate) struct SavedGroup<'a> {
     pub data: &'a GroupData,
+    /// Its name differs from that of `data` if it is restored under another one.
+    pub entry: &'a CatalogEntry,
+    pub name: FullName,
     pub features: &'a [Feature],
+    /// The uncompressed size of its rows, once they have been verified.
+    pub bytes: AtomicU64,
 }
 
 impl Repository {
@@ -48,7 +57,11 @@ impl Repository {
             let Definition::Group(group) = &entry.definition else { return None };
             let data = entry.group.and_then(|id| by_id.get(&id));
             let foreign = || self.damaged(&catalog_name(manifest.number), "it belongs to another backup");
-            Some(data.map(|data| SavedGroup { data, features: &group.features }).ok_or_else(foreign))
+            let name = FullName { project: group.project.clone(), name: group.name.clone(), version: group.version };
+            Some(
+                data.map(|data| SavedGroup { data, entry, name, features: &group.features, bytes: 0.into() })
+                    .ok_or_else(foreign),
+            )
         };
         entries.iter().filter_map(saved).collect()
     }
@@ -60,11 +73,12 @@ impl Repository {
     ) -> Result<Vec<Error>, Error> {
         self.progress.start(Phase::Verifying, Some(groups.iter().map(|group| group.data.files.len() as u64).sum()));
         let masks = stream::iter(groups).map(async |group| self.parts(manifest, group.data).await.map(drop));
-        let files = groups.iter().flat_map(|group| group.data.files.iter().map(move |used| (group.features, used)));
-        let files = stream::iter(files).map(async |(features, UsedFile { file, .. })| {
+        let files = groups.iter().flat_map(|group| group.data.files.iter().map(move |used| (group, used)));
+        let files = stream::iter(files).map(async |(group, UsedFile { file, live, .. })| {
             self.progress.advance(1);
             let rows = self.read_rows(file).await?;
-            let checked = rows.layout().check_evolves_to(features);
+            group.bytes.fetch_add(rows.bytes().len() as u64 * u64::from(*live) / u64::from(file.rows.max(1)), Relaxed);
+            let checked = rows.layout().check_evolves_to(group.features);
             let checked = checked.and(compute(move || rows.check(|_| true)).await);
             checked.map_err(|error| self.damaged(&file.name(), error))
         });

@@ -10,7 +10,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, ViewId};
 
 use crate::lineage::subject_of;
 use crate::views::resolve;
-use crate::{ADMINISTRATOR, Around, Catalog, KnownView, Who, bad, refuse};
+use crate::{ADMINISTRATOR, Around, Catalog, KnownGroup, KnownView, Who, bad, refuse};
 
 impl Catalog {
     /// Checks the permission to back up one project, or everything.
@@ -57,6 +57,16 @@ impl Catalog {
     /// # Errors
     /// The entry is invalid, refers to something missing, or would break a view. Discard the catalog after an error.
     pub fn restore(&mut self, entry: &CatalogEntry, around: &mut Around<'_>) -> Result<(), ErrorBody> {
+        self.restore_as(entry, None, around)
+    }
+
+    /// The same, with an existing generation in place of an empty feature group.
+    pub(crate) fn restore_as(
+        &mut self,
+        entry: &CatalogEntry,
+        generation: Option<KnownGroup>,
+        around: &mut Around<'_>,
+    ) -> Result<(), ErrorBody> {
         let mut readers = Vec::new();
         match &entry.definition {
             // Not `define`: earlier releases accepted longer descriptions.
@@ -64,7 +74,7 @@ impl Catalog {
                 stoa_protocol::codec::check_name("the name of a project", &project.name)?;
                 self.put_project(project.clone());
             }
-            Definition::Group(group) => readers = self.replace_group(group, around)?,
+            Definition::Group(group) => readers = self.replace_group(group, generation, around)?,
             Definition::View(view) => self.replace_view(view, None, around)?,
             Definition::OnDemandView(of) => self.replace_view(&of.view, Some(&of.on_demand), around)?,
             other => _ = self.define(std::slice::from_ref(other), around)?,
@@ -91,10 +101,18 @@ impl Catalog {
     }
 
     /// Returns the views that read the replaced group.
-    fn replace_group(&mut self, group: &GroupDefinition, around: &mut Around<'_>) -> Result<Vec<KnownView>, ErrorBody> {
+    fn replace_group(
+        &mut self,
+        group: &GroupDefinition,
+        generation: Option<KnownGroup>,
+        around: &mut Around<'_>,
+    ) -> Result<Vec<KnownView>, ErrorBody> {
         let existing = self.group_named(&group.project, &group.name, group.version).map(|known| known.group.id);
         let old = existing.and_then(|id| self.forget_group(id));
-        self.define(&[Definition::Group(group.clone())], around)?;
+        match generation {
+            Some(known) => self.put_group(known),
+            None => _ = self.define(&[Definition::Group(group.clone())], around)?,
+        }
         let Some(old) = old else { return Ok(Vec::new()) };
 
         // History stays on, but does not count as from the creation: the restored rows are not in the change stream.

@@ -67,6 +67,10 @@ pub struct Catalog {
     pub(crate) source_epochs: OrdMap<u64, String>,
     /// The feature groups that have history.
     pub(crate) histories: OrdMap<FeatureGroupId, Arc<KnownHistory>>,
+    /// By the ID of the current generation.
+    pub(crate) generations: OrdMap<FeatureGroupId, Arc<crate::KnownGenerations>>,
+    /// That ID for each staged or previous generation.
+    pub(crate) current_ids: OrdMap<FeatureGroupId, FeatureGroupId>,
     /// Absent in a standalone cluster.
     pub(crate) federation: Option<Arc<crate::federation::Federation>>,
     /// The projects that were assigned to a cluster.
@@ -226,7 +230,7 @@ impl Catalog {
         }
         // Whoever has a role in the view's project was granted what it reads of others.
         let groups = self.groups_of(&known.view).map(|group| self.seen_by(who, group).unwrap_or_else(|| group.clone()));
-        Ok(ViewAnswer { view: known.view.clone(), groups: groups.collect() })
+        Ok(ViewAnswer { view: known.view.clone(), groups: groups.map(|group| self.unfenced(group)).collect() })
     }
 
     /// The groups that a view reads, each once.

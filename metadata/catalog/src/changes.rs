@@ -38,6 +38,8 @@ pub enum Item {
     Source(Arc<KnownSource>),
     /// The history setting of a feature group.
     History(Arc<KnownHistory>),
+    /// The generations of a feature group.
+    Generations(Arc<crate::KnownGenerations>),
     /// The location of a project.
     Location(Arc<stoa_protocol::federation::Location>),
     /// The state of the federation.
@@ -48,6 +50,7 @@ pub enum Item {
 stoa_protocol::wire_enum!(Item {
     1 => Project(x), 2 => Entity(x), 3 => Group(x), 4 => View(x), 5 => Grant(x), 6 => About(x), 7 => Key(x),
     8 => Source(x), 9 => History(x), 10 => Location(x), 11 => Federation(x), 12 => Extensions(x),
+    20 => Generations(x),
     28 => Revocation(x),
 });
 
@@ -74,6 +77,8 @@ pub enum ItemId {
     Source(String),
     /// The history setting of a feature group.
     History(FeatureGroupId),
+    /// The generations of a feature group, by the current one.
+    Generations(FeatureGroupId),
     /// The location of a project.
     Location(String),
     /// The extensions of a definition.
@@ -82,6 +87,7 @@ pub enum ItemId {
 stoa_protocol::wire_enum!(ItemId {
     1 => Project(x), 2 => Entity(x), 3 => Group(x), 4 => View(x), 5 => Grant(x), 6 => About(x), 7 => Key(x),
     8 => Source(x), 9 => History(x), 10 => Location(x), 12 => Extensions(x),
+    20 => Generations(x),
     28 => Revocation(x),
 });
 
@@ -102,6 +108,7 @@ impl Catalog {
         let gone = gone(&before.groups, &self.groups, |id| ItemId::Group(*id))
             .chain(gone(&before.views, &self.views, |id| ItemId::View(*id)))
             .chain(gone(&before.sources, &self.sources, |name| ItemId::Source(name.clone())))
+            .chain(gone(&before.generations, &self.generations, |id| ItemId::Generations(*id)))
             .chain(gone(&before.histories, &self.histories, |group| ItemId::History(*group)))
             .chain(gone(&before.locations, &self.locations, |project| ItemId::Location(project.clone())))
             .chain(gone(&before.abouts, &self.abouts, |subject| ItemId::About(subject.clone())))
@@ -115,6 +122,7 @@ impl Catalog {
             .chain(there(&before.groups, &self.groups, Item::Group))
             .chain(there(&before.views, &self.views, Item::View))
             .chain(there(&before.sources, &self.sources, Item::Source))
+            .chain(there(&before.generations, &self.generations, Item::Generations))
             .chain(there(&before.histories, &self.histories, Item::History))
             .chain(there(&before.locations, &self.locations, Item::Location))
             .chain(
@@ -144,6 +152,8 @@ impl Catalog {
             Change::Remove(ItemId::Revocation(rule)) => _ = self.revocations.remove(&rule),
             Change::Put(Item::Source(source)) => self.put_source(source),
             Change::Remove(ItemId::Source(name)) => self.forget_source(&name),
+            Change::Put(Item::Generations(known)) => self.put_generations(known),
+            Change::Remove(ItemId::Generations(id)) => _ = self.forget_generations(id),
             Change::Put(Item::History(history)) => self.put_history(history),
             Change::Remove(ItemId::History(group)) => _ = self.histories.remove(&group),
             Change::Put(Item::Location(location)) => self.put_location(location),

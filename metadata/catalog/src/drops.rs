@@ -35,7 +35,7 @@ impl Catalog {
 
     /// Whether a group was in the catalog and is no more. Of one that is yet to come, to this copy of it, nothing is known.
     pub fn was_dropped(&self, group: FeatureGroupId, next_id: u64) -> bool {
-        group.0 < next_id && self.group(group).is_none()
+        group.0 < next_id && self.stored_group(group).is_none()
     }
 
     pub(crate) fn drop_view(&mut self, id: ViewId) -> Result<bool, ErrorBody> {

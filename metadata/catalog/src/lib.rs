@@ -12,6 +12,7 @@
 //! - `pools.rs`: on which nodes the rows of a project lie.
 //! - `sources.rs`: Kafka sources; `source_progress.rs`: their checkpoints.
 //! - `extensions.rs`: options that are stored beside their definitions.
+//! - `generations.rs`: the staged and previous generations of feature groups.
 //! - `erasures.rs`: the hashes of erased keys; `revocations.rs`: the access that was taken away.
 //! - `histories.rs`: the feature groups that are archived; `records.rs`: their status, training sets and exports.
 //! - [`federation`]: other clusters, and which rows this one holds.
@@ -28,6 +29,7 @@ mod drops;
 mod erasures;
 mod extensions;
 pub mod federation;
+mod generations;
 mod histories;
 mod keys;
 mod lineage;
@@ -50,6 +52,7 @@ pub use change::Changed;
 pub use changes::{Change, Item, ItemId};
 pub use define::{CATALOG_ITEMS_MAX, CATALOG_ITEMS_MAX_BEFORE_6};
 pub use erasures::{ErasureList, Erasures};
+pub use generations::{Hidden, KnownGenerations};
 pub use histories::KnownHistory;
 pub use pools::pools_named;
 pub use records::Records;

@@ -73,6 +73,13 @@ impl Records {
         (progress.report, progress.reported_us) = (report, Some(now_us));
     }
 
+    /// Hands the status of a history to the next generation of its feature group.
+    pub fn move_history(&mut self, from: FeatureGroupId, to: FeatureGroupId) {
+        if let Some(progress) = self.histories.remove(&from) {
+            self.histories.insert(to, progress);
+        }
+    }
+
     /// Issues a flush ticket. Tickets follow the clock, so that a report from before the status was discarded (by a
     /// recovery, or by turning history off and on) cannot complete a later flush.
     pub fn request_flush(&mut self, group: FeatureGroupId, now_us: i64) -> u64 {

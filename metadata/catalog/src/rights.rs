@@ -250,7 +250,7 @@ impl Catalog {
     /// # Errors
     /// [`ErrorCode::Forbidden`], with whom to ask.
     pub fn may_read(&self, who: &Who, id: FeatureGroupId, features: &[u16]) -> Result<(), ErrorBody> {
-        let Some(group) = self.group(id).map(|known| &known.group) else { return self.unknown(who, id) };
+        let Some(group) = self.stored_group(id).map(|known| &known.group) else { return self.unknown(who, id) };
         self.may_read_granted(who, group, features)?;
         let withheld = self.withheld(who, group);
         match features.iter().find(|at| withheld.contains(at)) {
@@ -293,8 +293,11 @@ impl Catalog {
     fn withheld(&self, who: &Who, group: &FeatureGroup) -> BTreeSet<u16> {
         let has_right = self.role(who, &group.project) == Some(Role::Owner)
             || self.access(&group.project).is_none_or(|access| who.reads_personal(&group.project, access));
-        let about = if has_right { None } else { self.about(&subject_of(group)) };
-        about.map(|about| about.personal_features(group)).unwrap_or_default()
+        if has_right {
+            return BTreeSet::new();
+        }
+        let abouts = [self.about(&subject_of(group)), self.hidden(group.id).and_then(|hidden| hidden.about.as_ref())];
+        abouts.into_iter().flatten().flat_map(|about| about.personal_features(group)).collect()
     }
 
     /// Whether somebody is told who reads something of a project, by a view of project `by` or by none. Its owners are; but everybody owns
@@ -334,7 +337,7 @@ impl Catalog {
     /// # Errors
     /// [`ErrorCode::Forbidden`], with whom to ask.
     pub fn may_write(&self, who: &Who, id: FeatureGroupId) -> Result<(), ErrorBody> {
-        let Some(group) = self.group(id).map(|known| &known.group) else { return self.unknown(who, id) };
+        let Some(group) = self.stored_group(id).map(|known| &known.group) else { return self.unknown(who, id) };
         match self.role(who, &group.project) >= Some(Role::Writer) {
             true => Ok(()),
             false => self.forbid(who, &format!("write to feature group {}", group.full_name()), &group.project),

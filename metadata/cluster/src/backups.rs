@@ -59,6 +59,12 @@ impl RootState {
         Ok(())
     }
 
+    /// Whether a feature group lacks rows because it is being restored in place.
+    pub fn is_restoring(&self, group: FeatureGroupId) -> bool {
+        let backups = self.fields.value(BACKUPS).ok().flatten();
+        backups.is_some_and(|backups| backups.restoring.iter().any(|(id, _)| *id == group))
+    }
+
     pub(crate) fn apply_backup(&mut self, command: &BackupCommand, extensions: &ExtensionMap) -> Result<(), ErrorBody> {
         let mut backups = self.backups();
         match command {
@@ -68,6 +74,7 @@ impl RootState {
             BackupCommand::FinishRestore(finish) => {
                 let finished = BTreeSet::from_iter(&finish.groups);
                 backups.restoring.retain(|(group, _)| !finished.contains(group));
+                finish.groups.iter().for_each(|group| self.catalog.finish_generation(*group));
             }
         }
         self.fields.set(BACKUPS, Some(&backups));

@@ -14,6 +14,7 @@ use stoa_protocol::erasure::ErasureChange;
 use stoa_protocol::extension::{Extended, Extensions};
 use stoa_protocol::failover::FailoverCommand;
 use stoa_protocol::federation::{FederationCommand, Step};
+use stoa_protocol::generation::GenerationCommand;
 use stoa_protocol::map::{NodeInfo, ReplicaInfo};
 use stoa_protocol::message::{AbortMove, MoveReport, ReplaceNode, ReplaceReplica};
 use stoa_protocol::placement::LifecycleRequest;
@@ -85,6 +86,8 @@ pub enum RootCommand {
     RecordLogEnds(crate::timelines::LogEnds),
     /// Records a backup, or restores definitions.
     Backup(BackupCommand),
+    /// Changes generations, at the time at which the leader received the request.
+    Generation((GenerationCommand, i64)),
     /// Records the progress of an ingestion worker, without raising the version.
     ReportSources(StampedReport),
     /// Stops the source with this epoch, for this reason.
@@ -124,6 +127,7 @@ stoa_protocol::wire_enum!(RootCommand {
     40 => MarkLogs(x),
     44 => Federate(x),
     45 => Extended(x),
+    46 => Generation(x),
     54 => Revoke(x), 55 => AddBackupDestination(x),
     58 => Failover(x),
     66 => AdvanceGraces(x),
@@ -142,6 +146,7 @@ impl RootCommand {
                 | Self::Federate(_)
                 | Self::Revoke(_)
                 | Self::Failover(_)
+                | Self::Generation(_)
         )
     }
 
@@ -205,6 +210,10 @@ impl RootCommand {
             Self::Lifecycle(_) | Self::Plan(_) => PLACEMENT_VERSION,
             Self::Once(once) => once.command.version().max(PLACEMENT_VERSION),
             Self::Backup(_) => BACKUP_VERSION,
+            Self::Generation((GenerationCommand::Switch(activation), _)) => {
+                activation.extensions.values().map(Extensions::version).fold(GENERATIONS_VERSION, u32::max)
+            }
+            Self::Generation(_) => GENERATIONS_VERSION,
             Self::Recover(_) => BACKUP_VERSION,
             Self::BeginTimeline(_) | Self::RecordLogEnds(_) => stoa_protocol::versions::GENERATIONS_VERSION,
             Self::Failover(_) => GENERATIONS_VERSION,

@@ -11,6 +11,7 @@ pub mod difference;
 pub mod extended;
 pub mod federation;
 pub mod followers;
+mod generations;
 pub mod health;
 pub mod history_starts;
 pub mod lifecycle;

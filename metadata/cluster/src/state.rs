@@ -48,6 +48,8 @@ const HAS_ERASURES: u16 = 1 << 8;
 const HAS_FEDERATION: u16 = 1 << 9;
 /// Set in the format number if the extensions of definitions follow the catalog and the federation.
 const HAS_EXTENSIONS: u16 = 1 << 10;
+/// Set in the format number if the generations of feature groups follow the extensions.
+const HAS_GENERATIONS: u16 = 1 << 11;
 /// Set in the format number if the revocation list directly follows the definitions and API keys.
 const HAS_REVOCATIONS: u16 = 1 << 12;
 /// Zones that a cluster has at the most: three hold voters, the others may hold learners later.
@@ -112,11 +114,12 @@ impl RootState {
             .federation()
             .map(|_| self.catalog.clone().federation_pieces().chain([self.mirroring.to_bytes()]));
         let extensions = self.catalog.has_extensions().then(|| self.catalog.clone().extension_pieces());
+        let generations = self.catalog.all_generations().next().map(|_| self.catalog.clone().generation_pieces());
         let revocations = self.catalog.has_revocations().then(|| self.catalog.clone().revocation_pieces());
         let catalog = self.catalog.pieces(with_abouts).chain(revocations.into_iter().flatten());
         let catalog = catalog.chain(sources.into_iter().flatten());
         let catalog = catalog.chain(histories.into_iter().flatten()).chain(federation.into_iter().flatten());
-        let catalog = catalog.chain(extensions.into_iter().flatten());
+        let catalog = catalog.chain(extensions.into_iter().flatten()).chain(generations.into_iter().flatten());
         let erasures = (!self.erasures.is_empty()).then(|| self.erasures.pieces()).into_iter().flatten();
         std::iter::once(head).chain(erasures).chain(catalog).chain(std::iter::once(tail))
     }
@@ -141,9 +144,15 @@ impl RootState {
         let format = self.format();
         let federation = self.catalog.federation().map_or(0, |_| HAS_FEDERATION);
         let extensions = if self.catalog.has_extensions() { HAS_EXTENSIONS } else { 0 };
+        let generations = self.catalog.all_generations().next().map_or(0, |_| HAS_GENERATIONS);
         let revocations = if self.catalog.has_revocations() { HAS_REVOCATIONS } else { 0 };
-        (format | federation | revocations | extensions | if self.erasures.is_empty() { 0 } else { HAS_ERASURES })
-            .put(out);
+        (format
+            | federation
+            | revocations
+            | extensions
+            | generations
+            | if self.erasures.is_empty() { 0 } else { HAS_ERASURES })
+        .put(out);
         self.map.put(out);
         self.cluster_version.put(out);
         put_list(&self.versions, out);
@@ -179,6 +188,7 @@ impl Wire for RootState {
 
     fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let format = u16::get(input)?;
+        let (format, has_generations) = (format & !HAS_GENERATIONS, format & HAS_GENERATIONS != 0);
         let (format, has_extensions) = (format & !HAS_EXTENSIONS, format & HAS_EXTENSIONS != 0);
         let (format, has_federation) = (format & !HAS_FEDERATION, format & HAS_FEDERATION != 0);
         let (format, has_erasures) = (format & !HAS_ERASURES, format & HAS_ERASURES != 0);
@@ -209,6 +219,9 @@ impl Wire for RootState {
         }
         if has_extensions {
             catalog.read_extensions(input)?;
+        }
+        if has_generations {
+            catalog.read_generations(input)?;
         }
         let mut state = Self {
             map,
@@ -296,7 +309,10 @@ impl RootState {
             self.catalog.record_revocations(before);
         }
         before.iter().for_each(|before| self.start_graces(before));
-        before.map_or(Ok(()), |before| self.settle_federation(command, &before))?;
+        if let Some(before) = before {
+            self.settle_federation(command, &before)?;
+            self.catalog.prune_generations(&before);
+        }
         if command.changes_definitions() {
             self.update_history_consumers()?;
             self.start_histories(first_id);
@@ -313,7 +329,12 @@ impl RootState {
             RootCommand::Once(once) => self.apply_once(once),
             RootCommand::BeginTimeline(begin) => self.begin_timeline(begin).map(|()| Vec::new()),
             RootCommand::RecordLogEnds(ends) => self.record_log_ends(ends).map(|()| Vec::new()),
-            RootCommand::Recover(command) => self.recover(command).map(|()| Vec::new()),
+            RootCommand::Recover(command) => {
+                self.recover(command)?;
+                self.discard_staged();
+                Ok(Vec::new())
+            }
+            RootCommand::Generation((command, now_us)) => self.change_generation(command, *now_us).map(|()| Vec::new()),
             RootCommand::Backup(command) => self.apply_backup(command, extensions).map(|()| Vec::new()),
             RootCommand::ReportSources(report) => Ok(self.record_progress(report)),
             RootCommand::StopSource((epoch, reason)) => {

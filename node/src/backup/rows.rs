@@ -6,19 +6,21 @@ use stoa_catalog::Who;
 use stoa_env::{Disk, Transport};
 use stoa_protocol::aggregate::Layout;
 use stoa_protocol::backup::RestoreRows;
+use stoa_protocol::generation::RestoreCounts;
 use stoa_protocol::key::check_key;
 use stoa_protocol::limits::BATCH_ROWS_MAX;
 use stoa_protocol::operations::ControlKind;
 use stoa_protocol::scan::{HashRange, key_hasher};
 use stoa_protocol::stored_rows::{RowHeader, StoredRows};
 use stoa_protocol::versions::BACKUP_VERSION;
-use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, text};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, Wire, text};
 use stoa_store::Command;
 
 use crate::Node;
 use crate::changes::known_group;
 use crate::erasure::filter::Filter;
 use crate::federation::mirror_epoch;
+use crate::generations::replaced;
 use crate::replicas::upkeep::teach;
 
 impl<D: Disk, T: Transport> Node<D, T> {
@@ -27,7 +29,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         (project, who, request): (String, Who, RestoreRows),
         kind: ControlKind,
         limit: Duration,
-    ) -> Result<(), ErrorBody> {
+    ) -> Result<RestoreCounts, ErrorBody> {
         let RestoreRows { partition, group, rows } = request;
         let (hosted, state, end) = (self.hosted_leader(partition)?, self.state(), self.now().plus(limit));
         let group = known_group(&state, group)?;
@@ -66,19 +68,38 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         let _filtered = hosted.filtered_writes.read().await;
         self.state().catalog.check_writable(group, epoch)?;
+        if self.state().catalog.successor(group.id).is_some() {
+            let name = group.full_name();
+            let message = format!(
+                "another restore of {name} has not finished; run it again, or cancel it with `stoa rollback {name} --discard staged`"
+            );
+            let is_retired = self.state().catalog.is_retired(group.id);
+            return Err(if is_retired { replaced(group) } else { ErrorBody::new(ErrorCode::Conflict, message) });
+        }
+        let sent = count_rows(&rows);
         let rows = match Filter::of(&self.state().erasures, group) {
             Some(filter) if kind == ControlKind::Replace => filter.retain_or_delete(&rows)?,
             Some(filter) => filter.retain(&rows)?,
             None => rows,
         };
+        let kept = count_rows(&rows);
         let (stamp_us, rows, group) = (stamp.us, rows.convert(group)?, group.id);
         let entry = match kind {
             ControlKind::Replace => Command::Replace { stamp_us, group, rows }.encode(),
             _ => Command::Restore { stamp_us, group, rows }.encode(),
         };
         let outcome = hosted.replica.propose(entry, end.since(self.now())).await?.outcome;
-        outcome.ok_or_else(|| ErrorBody::new(ErrorCode::OutcomeUnknown, "the entry carried no command"))?.map(drop)
+        let outcome =
+            outcome.ok_or_else(|| ErrorBody::new(ErrorCode::OutcomeUnknown, "the entry carried no command"))?;
+        let mut counts = RestoreCounts::from_bytes(&outcome?)?;
+        counts.erased = sent - kept;
+        Ok(counts)
     }
+}
+
+/// Without tombstones.
+fn count_rows(rows: &StoredRows) -> u64 {
+    rows.iter().flat_map(RowHeader::parse).filter(|row| row.deleted_us.is_none()).count() as u64
 }
 
 fn check(rows: &StoredRows, group: &FeatureGroup, hashes: HashRange, event_time_max: i64) -> Result<(), ErrorBody> {

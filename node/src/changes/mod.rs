@@ -150,9 +150,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 }
 
-/// A group of this node's catalog.
+/// A current, staged or previous generation in this node's catalog.
 pub(crate) fn known_group(state: &RootState, id: FeatureGroupId) -> Result<&FeatureGroup, ErrorBody> {
-    state.catalog.group(id).map(|known| &known.group).ok_or_else(|| match state.was_dropped(id) {
+    state.catalog.stored_group(id).map(|known| &known.group).ok_or_else(|| match state.was_dropped(id) {
         true => dropped(id),
         false => ErrorBody::new(ErrorCode::SchemaNotReady, format!("feature group {id} is not known to this node yet")),
     })

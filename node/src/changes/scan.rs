@@ -17,6 +17,7 @@ use stoa_store::{Scanned, scan_order};
 use super::known_group;
 use crate::Node;
 use crate::federation::{backed_up, streamed};
+use crate::generations::{check_complete, check_scan};
 
 impl<D: Disk, T: Transport> Node<D, T> {
     /// An index that covers every acknowledged write to the partition's keys.
@@ -36,6 +37,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             state.catalog.may_back_up(&who, Some(&group.project))?;
             self.audit_bulk(&who, "backup", &group.project).await?;
             group = backed_up(&state.catalog, known_group(&state, request.group)?)?;
+            check_scan(&state, &caller, &group)?;
         } else {
             group = streamed(&state, (&caller, &who), request.group)?;
         }
@@ -43,6 +45,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             self.audit_bulk(&who, "mirror", &group.project).await?;
         }
         let group = &*group;
+        check_complete(&state, group.id)?;
         let is_exempt = request.for_backup && state.catalog.may_operate(&who).is_ok();
         let page = self.scan(&state, group, request).await?;
         if !is_exempt {

@@ -63,17 +63,45 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.settle_writes(&hosted, end).await?;
 
         let examiner = Arc::new(Examiner { list, hasher, erased_us });
-        let (found, next) = match rows {
-            PurgeRows::Keys(keys) => (look_up(&hosted, group.id, &keys, &examiner)?, None),
-            PurgeRows::Scan(first) => self.find(&hosted, group.id, first, examiner).await?,
-        };
-        let mut later = BTreeMap::new();
-        for row in found.iter().filter(|row| row.event_us > row.until_us) {
-            later.entry(row.hash).and_modify(|us| *us = row.event_us.max(*us)).or_insert(row.event_us);
+        let (mut later, mut deleted, mut next) = (BTreeMap::new(), 0, None);
+        // All generations order their keys alike, so the others are scanned as far as the named one.
+        for id in Vec::from_iter([group].into_iter().chain(state.catalog.other_generations(group.id)).map(|of| of.id)) {
+            let mut from = None;
+            loop {
+                let (found, rest) = match &rows {
+                    PurgeRows::Keys(keys) => (look_up(&hosted, id, keys, &examiner)?, None),
+                    PurgeRows::Scan(first) => self.find(&hosted, id, from.unwrap_or(*first), examiner.clone()).await?,
+                };
+                for row in found.iter().filter(|row| row.event_us > row.until_us) {
+                    later.entry(row.hash).and_modify(|us| *us = row.event_us.max(*us)).or_insert(row.event_us);
+                }
+                self.delete_found(&hosted, id, &found, end).await?;
+                if id == group.id {
+                    // Tombstones of this erasure are from an attempt whose response was lost.
+                    deleted = found.iter().filter(|row| row.is_row || row.event_us == erased_us).count() as u64;
+                    next = rest;
+                }
+                from = rest.filter(|rest| next.is_none_or(|next| *rest < next));
+                if from.is_none() {
+                    break;
+                }
+            }
         }
-        let Some(known) = hosted.view.definition(group.id) else { return Ok(Purged::default()) };
-        // Tombstones of this erasure are from an attempt whose response was lost.
-        let deleted = found.iter().filter(|row| row.is_row || row.event_us == erased_us).count() as u64;
+        // Deletes after a fence do not reach the next primary.
+        if state.catalog.is_primary(&group.project) {
+            self.state().catalog.check_writable(group, None)?;
+        }
+        Ok(Purged { deleted, later: later.into_iter().collect(), next })
+    }
+
+    async fn delete_found(
+        &self,
+        hosted: &Hosted<D>,
+        group: FeatureGroupId,
+        found: &[Found],
+        end: BootTime,
+    ) -> Result<(), ErrorBody> {
+        let Some(known) = hosted.view.definition(group) else { return Ok(()) };
         let (mut builder, mut batches) = (RowBatchBuilder::new(&known, &[]), Vec::new());
         for row in found.iter().filter(|row| row.is_row) {
             if builder.is_full(row.key.len()) {
@@ -82,13 +110,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
             builder.delete(&row.key, row.until_us.max(row.event_us), ERASURE_SEQUENCE);
         }
         for batch in batches.into_iter().chain(builder.finish()) {
-            self.commit(&hosted, Command::Write { stamp_us: self.stamp(&hosted).us, step: None, batch }, end).await?;
+            self.commit(hosted, Command::Write { stamp_us: self.stamp(hosted).us, step: None, batch }, end).await?;
         }
-        // Deletes after a fence do not reach the next primary.
-        if state.catalog.is_primary(&group.project) {
-            self.state().catalog.check_writable(group, None)?;
-        }
-        Ok(Purged { deleted, later: later.into_iter().collect(), next })
+        Ok(())
     }
 
     /// Scans from an index position on, one page between two commands. Also returns where to continue.
@@ -135,7 +159,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         hosted.check_whole()
     }
 
-    async fn commit(&self, hosted: &Hosted<D>, command: Command, end: BootTime) -> Result<(), ErrorBody> {
+    pub(crate) async fn commit(&self, hosted: &Hosted<D>, command: Command, end: BootTime) -> Result<(), ErrorBody> {
         let outcome = hosted.replica.propose(command.encode(), end.since(self.now())).await?.outcome;
         outcome.transpose().map(drop)
     }

@@ -11,7 +11,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex
 use stoa_raft::root::RootState;
 
 use crate::changes::{followed, known_group};
-use crate::replicas::upkeep::teach;
+use crate::generations::{check_scan, logged_schema};
 use crate::{Hosted, Node};
 
 /// The writer of a mirror is a node that sends its epoch in place of a project.
@@ -26,6 +26,7 @@ pub(crate) fn streamed<'s>(
     id: FeatureGroupId,
 ) -> Result<Cow<'s, FeatureGroup>, ErrorBody> {
     let (catalog, group) = (&state.catalog, known_group(state, id)?);
+    check_scan(state, caller, group)?;
     let allowed = match who {
         Who::Cluster(name) if catalog.may_mirror(who, group) => catalog.features_at(name, group),
         _ => return followed(state, who, id).map(Cow::Borrowed),
@@ -34,7 +35,7 @@ pub(crate) fn streamed<'s>(
     if allowed.fingerprint() != caller.project {
         return Err(ErrorBody::new(ErrorCode::Conflict, "the two clusters do not have the same grants yet"));
     }
-    if state.backups().restoring.iter().any(|(restoring, _)| *restoring == id) {
+    if state.is_restoring(id) {
         return Err(ErrorBody::new(ErrorCode::Conflict, format!("{} is being restored", group.full_name())));
     }
     let mut group = Cow::Borrowed(group);
@@ -54,16 +55,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         epoch: Option<u64>,
         end: BootTime,
     ) -> Result<u32, ErrorBody> {
-        let logged = logged_schema(hosted, id);
-        let is_current = |state: &RootState| known_group(state, id).ok().is_none_or(|of| of.schema_version >= logged);
-        if !is_current(&self.state()) {
-            let mut states = self.subscribe();
-            _ = stoa_env::timeout(end.since(self.now()) / 2, states.wait_for(|state| is_current(state))).await;
-        }
-        let state = self.state();
-        if !is_current(&state) {
-            return Err(ErrorBody::new(ErrorCode::SchemaNotReady, "this node's catalog is behind"));
-        }
+        let state = self.catalog_for(hosted, id, end).await?;
         let group = known_group(&state, id)?;
         state.catalog.check_writable(group, epoch).map(|()| group.schema_version)
     }
@@ -99,17 +91,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if !state.map.set(group.set).is_some_and(|set| set.partitions.iter().any(|of| of.id == request.partition)) {
             return Err(ErrorBody::new(ErrorCode::Conflict, "the partition was split or merged"));
         }
-        if logged_schema(&hosted, group.id) < group.schema_version {
-            teach(&hosted, group, state.cluster_version, limit).await?;
-        }
+        self.log_schema(&hosted, group, end).await?;
         self.settle_writes(&hosted, end).await?;
-        match logged_schema(&hosted, group.id) >= group.schema_version {
-            true => Ok(hosted.view.reader().applied()),
-            false => Err(ErrorBody::new(ErrorCode::SchemaNotReady, "the partition has not logged the fence")),
-        }
+        Ok(hosted.view.reader().applied())
     }
-}
-
-fn logged_schema<D: Disk>(hosted: &Hosted<D>, id: FeatureGroupId) -> u32 {
-    hosted.view.definitions().iter().find(|group| group.id == id).map_or(0, |group| group.schema_version)
 }

@@ -50,6 +50,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         Attempt { limit, id }: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         let end = self.now().plus(limit);
+        self.check_holds(&command)?;
         self.await_first_timeline(limit).await;
         self.wait_raised(&command, end.since(self.now())).await;
         Box::pin(self.mark_logs_before(&command, end.since(self.now()))).await?;

@@ -89,7 +89,7 @@ impl<'g, D: Disk> Shelves<'g, '_, D> {
     /// The place of a group, which gets a shelf if it has none.
     fn open(&mut self, id: FeatureGroupId) -> Option<usize> {
         let Err(at) = self.place(id) else { return self.place(id).ok() };
-        let group = &self.state.catalog.group(id)?.group;
+        let group = &self.state.catalog.group(id).filter(|_| !self.state.is_restoring(id))?.group;
         let set = self.state.map.set(group.set)?;
         let (key_types, numbers) = (group.entity.key_types(), vec![ABSENT; set.partitions.len()]);
         let (shelf, partitions) = (Shelf::new(id), Vec::new());
@@ -234,6 +234,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 number: served.number,
                 time_us: self.time_of(&served.hosted, now),
             });
+        }
+        let id = stocked.group.id;
+        if shelves.state.catalog.generations(id).is_some() && !new.iter().all(|one| one.reader.has_group(id)) {
+            return None;
         }
         stocked.shelf.add(shelves.stay, &new).map(|()| numbers)
     }

@@ -187,7 +187,14 @@ impl<D: Disk, T: Transport> Node<D, T> {
         answering.finish(form, |error| error.map_version = self.map_version())
     }
 
-    fn read_ready(&self, answering: &mut Answering<'_>, ready: Vec<Ready>) {
+    fn read_ready(&self, answering: &mut Answering<'_>, mut ready: Vec<Ready>) {
+        let (request, state) = (answering.request, self.state());
+        for (number, projection) in (0..).zip(&request.projections) {
+            if let Err(error) = crate::generations::check_complete(&state, projection.group) {
+                let incomplete = ready.extract_if(.., |ready| request.sections[ready.at].projection == number);
+                incomplete.for_each(|ready| answering.fail(ready.at, error.clone()));
+            }
+        }
         let mut sampler = KeySampler::new(self.now());
         for section in ready.iter().map(|ready| &answering.request.sections[ready.at]) {
             let sampled = sampler.advance(section.keys as usize).filter_map(|_| self.hosted(section.partition));

@@ -11,6 +11,7 @@ use stoa_raft::{Machine, PartitionMachine, PartitionView, partition_entry};
 use stoa_store::{Command, PartitionReader, SectionSource, StoreOptions, read_sections};
 
 use crate::Node;
+use crate::generations::lacks_fill;
 use crate::read::reads::{Answering, Ready};
 
 /// Groups that it knows before it begins anew: each takes some KiB.
@@ -61,7 +62,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 .map(|ready| (ready, ready.reader.applied()))
                 .filter(|(ready, applied)| {
                     let wanted = section(ready).at_least.max(ready.confirmed.unwrap_or_default());
-                    !ready.reader.has_group(group.id) && *applied >= wanted
+                    !ready.reader.has_group(group.id)
+                        && *applied >= wanted
+                        && !lacks_fill(&state, group.id, section(ready).partition, *applied)
                 })
                 .collect();
             if absent.is_empty() {

@@ -123,7 +123,7 @@ fn outdated_groups(state: &RootState, partition: PartitionId, known: &[FeatureGr
         return all.filter(|group| !is_known(known, group)).cloned().collect();
     }
     let newer = |known: &FeatureGroup| {
-        let newest = state.catalog.group(known.id).map(|newest| &newest.group)?;
+        let newest = state.catalog.stored_group(known.id).map(|newest| &newest.group)?;
         (newest.schema_version > known.schema_version).then(|| newest.clone())
     };
     known.iter().filter_map(newer).collect()

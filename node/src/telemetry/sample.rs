@@ -44,6 +44,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         let who = self.gate.who(from, &caller, &state.catalog)?;
         let group = known_group(state, request.group)?;
+        crate::generations::check_scan(state, &caller, group)?;
         let readable = state.catalog.readable(&who, group.id);
         let live = group.live_features().map(|(at, _)| at);
         let features: Vec<u16> = live.filter(|at| readable.contains(at) && request.features.contains(at)).collect();

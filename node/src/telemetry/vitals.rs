@@ -144,7 +144,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let age = backups.last_us.map_or(f64::INFINITY, |us| now_us.saturating_sub(us).max(0) as f64 / 1e6);
         register(&gauges.0, prometheus::Gauge::new("stoa_backup_age_seconds", help)).set(age);
         let help = "Number of feature groups whose restore has started and not finished.";
-        gauges.one("stoa_restore_pending_groups", help, backups.restoring.len() as u64);
+        let state = self.state();
+        let staged = state.catalog.all_generations().filter(|of| of.is_restoring()).map(|of| of.current.id);
+        let pending = std::collections::BTreeSet::from_iter(staged.chain(backups.restoring.iter().map(|(id, _)| *id)));
+        gauges.one("stoa_restore_pending_groups", help, pending.len() as u64);
     }
 
     /// Every node exports the metadata leader's summary, so that series do not move at a failover.

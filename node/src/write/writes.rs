@@ -15,6 +15,7 @@ use stoa_protocol::message::{
     NewestSessionAnswer, SessionAnswer, SessionRequest, SessionStep, WriteAnswer, WriteRequest,
 };
 use stoa_protocol::repartition::{NewestSessionsRequest, Repartition};
+use stoa_protocol::versions::GENERATIONS_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureType, MapVersion, PartitionId, RowBatch, RowOp};
 use stoa_raft::root::RootState;
 use stoa_raft::{PartitionMachine, partition_entry};
@@ -22,6 +23,7 @@ use stoa_store::Command;
 
 use crate::erasure::filter::Filter;
 use crate::federation::mirror_epoch;
+use crate::generations::{PendingWrite, logged_schema};
 use crate::metadata::dropped::{dropped, refuse_dropped};
 use crate::replicas::upkeep::{lesson, teach};
 use crate::requests::BEHIND_LIMIT;
@@ -69,10 +71,15 @@ impl<D: Disk, T: Transport> Node<D, T> {
             hosted.replica.wait_for_leader(ELECTION_WAIT_MAX.max(of_many).min(limit / 2)).await;
         }
         let hosted = self.hosted_leader(request.partition)?;
-        let batch = RowBatch::parse(request.batch.into())?;
+        let mut batch = RowBatch::parse(request.batch.into())?;
         let epoch = mirror_epoch(who, project);
         if epoch.is_some() {
             Box::pin(self.wait_version(heard, limit / 2)).await?;
+        }
+        let mut sent = None;
+        if self.state().catalog.hidden(batch.group()).is_some() {
+            let redirected = Box::pin(self.redirect(&batch, who, heard, end)).await?;
+            sent = redirected.map(|redirected| Box::new(std::mem::replace(&mut batch, redirected)));
         }
         refuse_dropped(&self.state(), batch.group())?;
         if self.state().catalog.may_write(who, batch.group()).is_ok() {
@@ -105,7 +112,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         check_json(&batch, group)?;
         // A restored row cannot be merged with one that has counted other events.
-        if group.has_aggregates() && self.state().backups().restoring.iter().any(|(id, _)| *id == group.id) {
+        if group.has_aggregates() && self.state().is_restoring(group.id) {
             let message = format!("{} accepts no events until its restore has finished", group.full_name());
             return Err(ErrorBody::new(ErrorCode::NotReady, message));
         }
@@ -125,18 +132,40 @@ impl<D: Disk, T: Transport> Node<D, T> {
             None => None,
         };
         let divided = Filter::of(&self.state().erasures, group).and_then(|filter| filter.divide(&batch));
-        let command = match &divided {
-            None => Command::Write { stamp_us: stamp.us, step: request.step, batch },
-            Some(divided) => Command::remainder(stamp.us, request.step, &batch, &divided.kept),
+        let state = self.state();
+        let mut command = match divided.as_ref().map(|divided| batch.select(&divided.kept)) {
+            None if sent.is_none() => Command::Write { stamp_us: stamp.us, step: request.step, batch },
+            kept => {
+                let kept = kept.unwrap_or_else(|| Some(batch.clone()));
+                let sent = sent.get_or_insert_with(|| batch.into());
+                Command::rewritten(stamp.us, request.step, sent, kept, None)
+            }
         };
-        let entry = partition_entry(command, self.state().cluster_version);
+        let schema_version = state.catalog.stored_group(group.id).map_or(u32::MAX, |of| of.group.schema_version);
+        let mut pending = None;
+        if let Some(kept) = command.batch().filter(|_| state.cluster_version >= GENERATIONS_VERSION) {
+            let pending = pending.insert(PendingWrite { rows: kept.bytes().clone(), copied_to: None });
+            if (schema_version < group.schema_version || state.catalog.other_generations(group.id).next().is_some())
+                && let Some(copy) = Box::pin(self.prepare_copy(&hosted, kept, end)).await?
+            {
+                pending.copied_to = Some(copy.0.group);
+                let sent = sent.as_deref().unwrap_or(kept);
+                command = Command::rewritten(stamp.us, request.step, sent, Some(kept.clone()), Some(copy));
+            }
+        }
+        let entry = partition_entry(command, state.cluster_version);
         match hosted.replica.propose_behind(lesson, entry, limit).await?.outcome {
             Some(Ok(bytes)) => {
                 if let Some(checked) = checked {
                     Box::pin(self.confirm_write(&hosted, checked, epoch, end)).await?;
                 }
-                self.metrics.written(rows, self.now().since(came));
                 let answer = WriteAnswer::from_bytes(&bytes)?;
+                if let Some(write) =
+                    pending.filter(|_| !answer.repeated && logged_schema(&hosted, group.id) > schema_version)
+                {
+                    Box::pin(self.complete_copy(&hosted, write, end)).await?;
+                }
+                self.metrics.written(rows, self.now().since(came));
                 Ok(match divided {
                     None => answer,
                     Some(divided) => divided.complete(answer),
@@ -185,7 +214,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             return None;
         }
         let (state, reader) = (self.state(), hosted.view.reader());
-        let group = &state.catalog.group(batch.group())?.group;
+        let group = &state.catalog.stored_group(batch.group())?.group;
         let is_plain = group.schema_version >= batch.schema_version()
             && reader.sealed().is_none()
             && reader.has_room_for_new(group, batch)
@@ -204,7 +233,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     ) -> Result<FeatureGroup, ErrorBody> {
         let in_catalog = || {
             let state = self.state();
-            let group = state.catalog.group(batch.group()).map(|known| &known.group);
+            let group = state.catalog.stored_group(batch.group()).map(|known| &known.group);
             group.filter(|group| group.schema_version >= batch.schema_version()).cloned()
         };
         if in_catalog().is_none() {
@@ -231,7 +260,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// A partition keeps what it has learnt, so it learns from writers alone, and no group of another pool.
-    fn may_teach(&self, who: &Who, group: &FeatureGroup, partition: PartitionId) -> Result<(), ErrorBody> {
+    pub(crate) fn may_teach(&self, who: &Who, group: &FeatureGroup, partition: PartitionId) -> Result<(), ErrorBody> {
         let state = self.state();
         state.catalog.may_write(who, group.id)?;
         let is_in_set = state.map.set(group.set).is_some_and(|set| set.partitions.iter().any(|of| of.id == partition));

@@ -3,6 +3,8 @@
 //! Tiles are cumulative: each covers its own hop and all later ones. A write therefore updates every tile up to its
 //! own, and a read needs only the oldest tile that has not expired.
 
+mod combine;
+
 use std::ops::Range;
 
 use xxhash_rust::xxh3::xxh3_64;

@@ -30,6 +30,29 @@ fn add(state: &mut State<'_>, group: &FeatureGroup, events: impl IntoIterator<It
 }
 
 #[test]
+fn combining_two_states_equals_adding_all_their_events_to_one() {
+    use Function::{Count, Distinct, Last, Max, Mean, Min, Sum};
+    let events = [(7, -3), (1, 5), (31, 5), (8, 2), (50, 9), (-20, 4), (31, -8), (16, 2)];
+    for ty in [T::Int32, T::Float64] {
+        let functions = [Count, Sum, Mean, Min, Max, Last(3), Distinct(4)];
+        let group = group(ty, &functions[..if ty == T::Int32 { 7 } else { 6 }]);
+        let layout = layout(&group);
+        let state_of = |subset: u8| {
+            let mut state = State::new(&layout);
+            for (_, (at, n)) in events.into_iter().enumerate().filter(|(bit, _)| subset >> bit & 1 == 1) {
+                add(&mut state, &group, [(at, if ty == T::Int32 { Value::Int(n) } else { Value::Float64(n as f64) })]);
+            }
+            state
+        };
+        for subset in 0..=u8::MAX {
+            let mut combined = state_of(subset);
+            combined.combine(&state_of(!subset), 0);
+            assert_eq!(combined.bytes(), state_of(u8::MAX).bytes(), "{ty} {subset:08b}");
+        }
+    }
+}
+
+#[test]
 fn the_stored_format_does_not_change() {
     let group = group(T::Int32, &[Function::Mean, Function::Max, Function::Last(1), Function::Distinct(2)]);
     let layout = layout(&group);

@@ -116,8 +116,17 @@ impl RowBatchBuilder {
 
     /// An empty batch for rows of another one.
     pub(super) fn like(batch: &RowBatch) -> Self {
-        let columns = batch.columns().iter().map(|column| BuilderColumn::new(column.feature, column.ty, None));
-        Self::of_columns(batch.group(), batch.schema_version(), columns.collect())
+        let columns = batch.columns().iter().map(|column| (column.feature, column.ty));
+        Self::of_types(batch.group(), batch.schema_version(), columns)
+    }
+
+    /// An empty batch for encoded values. The features must ascend.
+    pub(super) fn of_types(
+        group: FeatureGroupId,
+        schema_version: u32,
+        columns: impl Iterator<Item = (u16, FeatureType)>,
+    ) -> Self {
+        Self::of_columns(group, schema_version, columns.map(|(at, ty)| BuilderColumn::new(at, ty, None)).collect())
     }
 
     /// Adds a row of the batch that this one is [like](Self::like).

@@ -1,8 +1,10 @@
 //! Applies rows from a backup or from the source of a mirror. A new key gets the row unchanged.
 
 use bytes::Bytes;
+use stoa_protocol::aggregate::{self, State};
 use stoa_protocol::codec::put_bytes;
-use stoa_protocol::stored_rows::{RowHeader, RowLayout, StoredRow, StoredRows};
+use stoa_protocol::generation::RestoreCounts;
+use stoa_protocol::stored_rows::{Cell, RowHeader, RowLayout, StoredRow, StoredRows};
 use stoa_protocol::{DecodeError, ErrorBody, ErrorCode, FeatureGroupId, LogIndex, PartitionId};
 
 use super::Partition;
@@ -33,12 +35,13 @@ impl Partition {
         group: FeatureGroupId,
         rows: &StoredRows,
         existing: Existing,
-    ) -> Result<(), ErrorBody> {
+    ) -> Result<RestoreCounts, ErrorBody> {
         self.transfers.refusal().map_or(Ok(()), Err)?;
         let Some(writer) = self.groups.get(&group).filter(|of| rows.layout().matches(&of.group.definition)) else {
             let message = format!("the schema of feature group {group} changed while rows were being restored");
             return Err(ErrorBody::new(ErrorCode::SchemaNotReady, message));
         };
+        let mut counts = RestoreCounts::default();
         let import = Import {
             // Only splits and merges have rounds.
             round: Round { source: PartitionId(0), as_of: index },
@@ -46,25 +49,34 @@ impl Partition {
             schema_version: writer.group.definition.schema_version,
             known: rows.layout().known(),
             rows: match existing {
-                Existing::Merge => self.merged(writer, rows)?,
+                Existing::Merge => self.merged(writer, rows, &mut counts)?,
                 Existing::Replace => rows.bytes().clone(),
             },
         };
         self.import(index, &import)?;
         self.groups.get_mut(&group).expect("it was found above").latest.written_us = Some(self.time_us);
-        Ok(())
+        Ok(counts)
     }
 
     /// The new state of each key that changes.
-    fn merged(&self, writer: &GroupWriter, rows: &StoredRows) -> Result<Bytes, DecodeError> {
+    fn merged(
+        &self,
+        writer: &GroupWriter,
+        rows: &StoredRows,
+        counts: &mut RestoreCounts,
+    ) -> Result<Bytes, DecodeError> {
         let (group, arena) = (&writer.group, self.space.arena.shared());
         let layout = RowLayout::new(&group.definition, writer.whole.known);
         let is_forgotten =
             |deleted_us: Option<i64>| deleted_us.is_some_and(|us| group.definition.forgets_delete(us, self.time_us));
         let mut encoder = ChunkWriter::new(group.definition.id, Layout::Ranges, 0);
         let (mut version, mut out) = (RowBuffer::default(), Vec::with_capacity(rows.bytes().len()));
+        let aggregates = aggregate::Layout::new(&group.definition.features)?;
+        let expired_before = group.definition.expired_before(self.time_us);
         for row in rows.iter() {
-            let RowHeader { key, deleted_us, .. } = RowHeader::parse(row)?;
+            let RowHeader { key, event: (event_us, _), deleted_us, .. } = RowHeader::parse(row)?;
+            let is_live = u64::from(deleted_us.is_none() && event_us >= expired_before);
+            counts.expired += u64::from(deleted_us.is_none()) - is_live;
             if is_forgotten(deleted_us) {
                 continue;
             }
@@ -73,18 +85,51 @@ impl Partition {
             found.iter().for_each(|found| group.load(found.row, &mut version));
             if found.is_none() || is_forgotten(version.tombstone(&group.plan)) {
                 put_bytes(row, &mut out);
+                counts.written += is_live;
                 continue;
             }
             encoder.put((hash, key), &group.plan, &version, |value, out| arena.read(value, out));
             let merge = |_: &[u8], existing: &[u8]| -> Result<(), DecodeError> {
-                if existing != row || layout.known() != rows.layout().known() {
-                    let restored = StoredRow::decode(row, rows.layout())?;
-                    StoredRow::decode(existing, &layout)?.merge(restored).encode(rows.layout(), &mut out);
+                if existing == row && layout.known() == rows.layout().known() {
+                    counts.unchanged += is_live;
+                    return Ok(());
                 }
+                let (existing, restored) =
+                    (StoredRow::decode(existing, &layout)?, StoredRow::decode(row, rows.layout())?);
+                let state =
+                    aggregates.as_ref().and_then(|of| self.combined(of, group.definition.id, [&existing, &restored]));
+                let (is_same, mut merged) = (existing == restored, existing.clone().merge(restored));
+                if let Some((state, value)) = state.zip(merged.values.last_mut()) {
+                    value.cell = Cell::Value(state.into());
+                }
+                *match merged == existing {
+                    true if is_same => &mut counts.unchanged,
+                    true => &mut counts.superseded,
+                    false => &mut counts.written,
+                } += is_live;
+                merged.encode(rows.layout(), &mut out);
                 Ok(())
             };
             encoder.take_row(merge).transpose()?;
         }
         Ok(out.into())
+    }
+
+    /// The aggregates of both rows, if the existing one has only events that were copied during this restore.
+    fn combined(
+        &self,
+        layout: &aggregate::Layout,
+        group: FeatureGroupId,
+        rows: [&StoredRow<'_>; 2],
+    ) -> Option<Vec<u8>> {
+        let [existing, mut restored] = rows.map(|row| {
+            let mut state = State::new(layout);
+            state.load(row.last_value().len(), |to| to.copy_from_slice(row.last_value()));
+            state
+        });
+        existing.awaits_restore(group).then(|| {
+            restored.combine(&existing, self.time_us);
+            restored.bytes().to_vec()
+        })
     }
 }

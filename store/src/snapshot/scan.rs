@@ -144,10 +144,10 @@ mod tests {
         let (mut partition, batch) = partition_and_batch(3);
         let step = |sequence| Some(SessionStep { session: 9, sequence });
         let commands = [
-            (Command::remainder(0, step(1), &batch, &[]), (0, false)),
+            (Command::rewritten(0, step(1), &batch, batch.select(&[]), None), (0, false)),
             (Command::Write { stamp_us: 0, step: step(1), batch: batch.clone() }, (0, true)),
-            (Command::remainder(0, step(2), &batch, &[0, 2]), (2, false)),
-            (Command::remainder(0, step(2), &batch, &[0]), (0, true)),
+            (Command::rewritten(0, step(2), &batch, batch.select(&[0, 2]), None), (2, false)),
+            (Command::rewritten(0, step(2), &batch, batch.select(&[0]), None), (0, true)),
         ];
         for (index, (command, expected)) in (2..).zip(commands) {
             let outcome = partition.apply(LogIndex(index), &Command::decode(&command.encode()).unwrap());

@@ -15,12 +15,31 @@ use crate::manifest::{REVOCATIONS, SavedCatalog};
 type Records = BTreeMap<Rule, Revocation>;
 
 /// What a restore does about access.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct AccessReport {
     /// Each change to the cluster's access, other than that of a created definition as it last was.
     pub changes: Vec<String>,
     /// The changes that the backup calls for, and that need [`RestoreOptions::restore_access`].
     pub skipped: Vec<String>,
+}
+
+/// The outcome of an [`AccessPlan`].
+pub(super) struct AccessChanges {
+    pub report: AccessReport,
+    new: Vec<Revocation>,
+    requested: Vec<Revocation>,
+}
+
+impl AccessChanges {
+    /// Gives the cluster the backups' records, so that they also apply to later restores and joins.
+    pub async fn begin<T: Transport>(&self, client: &Client<T>) -> Result<(), Error> {
+        Ok(client.merge_revocations(&self.new, Effect::Record).await?)
+    }
+
+    /// Makes the requested changes that restoring the entries has not made, because that only adds.
+    pub async fn finish<T: Transport>(&self, client: &Client<T>) -> Result<(), Error> {
+        Ok(client.merge_revocations(&self.requested, Effect::Apply).await?)
+    }
 }
 
 pub(super) struct AccessPlan<'a> {
@@ -90,7 +109,7 @@ impl<'a> AccessPlan<'a> {
     }
 
     /// Limits the plan to the steps of the restore.
-    pub fn narrow(&mut self, steps: &mut [(CatalogEntry, Action)]) -> Result<AccessReport, Error> {
+    pub fn narrow(mut self, steps: &mut [(CatalogEntry, Action)]) -> Result<AccessChanges, Error> {
         let subjects = BTreeSet::from_iter(steps.iter().filter_map(|(entry, _)| entry.definition.subject()));
         self.new.retain(|of| matches!(self.options.selection, Selection::All) || subjects.contains(&of.rule.subject));
         let has_grantee = |record: &Revocation| {
@@ -126,17 +145,7 @@ impl<'a> AccessPlan<'a> {
                 about.access = None;
             }
         }
-        self.check_views(steps).map(|()| report)
-    }
-
-    /// Gives the cluster the backups' records, so that they also apply to later restores and joins.
-    pub async fn begin<T: Transport>(&self, client: &Client<T>) -> Result<(), Error> {
-        Ok(client.merge_revocations(&self.new, Effect::Record).await?)
-    }
-
-    /// Makes the requested changes that restoring the entries has not made, because that only adds.
-    pub async fn finish<T: Transport>(&self, client: &Client<T>) -> Result<(), Error> {
-        Ok(client.merge_revocations(&self.requested, Effect::Apply).await?)
+        self.check_views(steps).map(|()| AccessChanges { report, new: self.new, requested: self.requested })
     }
 
     fn is_requested(&self, subject: &Subject, entry: &CatalogEntry) -> bool {

@@ -1,42 +1,46 @@
 //! Restores a backup: plans, verifies every file it needs, and only then writes definitions and rows.
 
 mod access;
+mod catalog;
 mod erasures;
 mod federation;
+mod memory;
 mod plan;
+mod rows;
+mod selection;
 mod sources;
 mod training;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures_util::{StreamExt, TryStreamExt, stream};
 use stoa_catalog::version_of;
 use stoa_client::Client;
 use stoa_env::Transport;
+use stoa_protocol::FeatureGroupId;
 use stoa_protocol::about::{DefinitionId, FullName};
-use stoa_protocol::backup::{BackupCommand, CatalogEntry, FinishRestore, RestoreCatalog};
+use stoa_protocol::backup::{BackupCommand, CatalogEntry, FinishRestore};
 use stoa_protocol::catalog::Definition;
-use stoa_protocol::extension::{Extended, ExtensionMap};
+use stoa_protocol::extension::Extended;
+use stoa_protocol::federation_status::FederationStatus;
+use stoa_protocol::generation::{ABANDONED_AFTER_US, Generations};
 use stoa_protocol::placement::NodeState;
-use stoa_protocol::versions::BACKUP_VERSION;
-use stoa_protocol::{FeatureGroupId, Wire};
+use stoa_protocol::versions::{BACKUP_VERSION, GENERATIONS_VERSION};
 
-use self::access::AccessPlan;
 pub use self::access::AccessReport;
+use self::access::{AccessChanges, AccessPlan};
 use self::erasures::ErasurePlan;
 pub use self::plan::Action;
 use self::plan::{Plan, Target};
+pub use self::rows::GroupOutcome;
+use self::rows::Rows;
 pub use self::sources::{Replay, SourceOutcome};
-use self::sources::{Sources, has_version, placeholder};
+use self::sources::{Sources, has_version};
 use crate::error::first_few;
-use crate::manifest::GroupData;
-use crate::sources::{DEADLINE, statuses};
-use crate::verify::SavedGroup;
-use crate::{Error, JOBS, Manifest, Phase, Repository};
+use crate::manifest::{GroupData, SavedCatalog};
+use crate::sources::{DEADLINE, Statuses, statuses};
+use crate::{Error, Manifest, Phase, Repository};
 
-/// The size of one catalog request, unless a single definition is larger.
-const REQUEST_BYTES: usize = 256 << 10;
 const HEALTH_DEADLINE: Duration = Duration::from_secs(20);
 
 /// What to restore.
@@ -57,7 +61,7 @@ pub enum OnExisting {
     /// Restore nothing, unless they equal the backup's and have no rows of their own.
     #[default]
     Refuse,
-    /// Replace them. Feature groups lose their current rows.
+    /// Replace them. Feature groups switch to a new generation.
     Overwrite,
     /// Keep them. For each value, the newer event wins.
     Merge,
@@ -68,6 +72,12 @@ pub enum OnExisting {
 pub struct RestoreOptions {
     /// What to restore.
     pub selection: Selection,
+    /// Projects and feature groups to leave out.
+    pub exclude: Vec<Selection>,
+    /// Another name for the selected feature group.
+    pub rename: Option<FullName>,
+    /// Delete replaced rows first, without a memory check.
+    pub in_place: bool,
     /// What to do with existing definitions.
     pub on_existing: OnExisting,
     /// Put new projects into the shared pool.
@@ -85,6 +95,8 @@ pub struct RestoreOptions {
 pub struct RestoreReport {
     /// Each selected definition.
     pub actions: Vec<(DefinitionId, Action)>,
+    /// The feature groups that get rows.
+    pub groups: Vec<GroupOutcome>,
     /// The sources of the restored feature groups.
     pub sources: Vec<SourceOutcome>,
     /// The changes to access.
@@ -113,19 +125,119 @@ pub async fn restore<T: Transport>(
         (Selection::All, Some(name)) => RestoreOptions { selection: Selection::Project(name), ..options.clone() },
         _ => options.clone(),
     };
-    let (mut saved, newest) = (repository.catalog(manifest).await?, repository.newest_after(manifest).await?);
-    let Extended { base: catalog, extensions, .. } = client.export_catalog_extended(None).await?;
-    let target = Target { catalog, extensions, pools: pools(client).await? };
-    let federation = client.federation().await?;
-    federation::keep_home_definitions(&mut saved, manifest, &target, &federation, |id| options.selection.includes(id))?;
-    let catalogs = (&mut saved, newest.as_ref().map(|(_, catalog)| catalog));
-    let mut access = AccessPlan::prepare(client, catalogs, &target.catalog.entries, options).await?;
-    let mut plan = plan::plan(manifest, &saved.entries, &saved.extensions(), &target, options)?;
-    let access_report = access.narrow(&mut plan.steps)?;
-    let entries = |wanted: &[Action]| -> Vec<CatalogEntry> {
-        plan.steps.iter().filter(|(_, action)| wanted.contains(action)).map(|(entry, _)| entry.clone()).collect()
-    };
-    let filled = entries(&[Action::Create, Action::Replace, Action::Merge, Action::Resume]);
+    let restore = Box::pin(run(client, repository, manifest, options));
+    if options.dry_run {
+        return restore.await;
+    }
+    let key = xxhash_rust::xxh3::xxh3_64(format!("{} {}", client.map().cluster, options.selection).as_bytes());
+    repository.pinned(manifest.number, key, restore).await
+}
+
+/// A plan, and the state that it is based on.
+struct Prepared {
+    saved: SavedCatalog,
+    options: RestoreOptions,
+    target: Target,
+    federation: FederationStatus,
+    access: AccessChanges,
+    /// `None` if the cluster is too old to have any.
+    generations: Option<Vec<Generations>>,
+    /// The generations that an interrupted attempt has filled and switched to.
+    switched: BTreeSet<FeatureGroupId>,
+    statuses: Statuses,
+    excluded: Vec<DefinitionId>,
+    plan: Plan,
+}
+
+impl Prepared {
+    /// Prints and changes nothing.
+    async fn new<T: Transport>(
+        client: &Client<T>,
+        repository: &Repository,
+        (manifest, newest): (&Manifest, Option<&SavedCatalog>),
+        options: &RestoreOptions,
+    ) -> Result<Self, Error> {
+        let mut saved = repository.catalog(manifest).await?;
+        let Extended { base: catalog, extensions, .. } = client.export_catalog_extended(None).await?;
+        let mut target = Target { catalog, extensions, pools: pools(client).await? };
+        let generations = match has_version(client, GENERATIONS_VERSION).await {
+            true => Some(client.all_generations(DEADLINE).await?),
+            false => None,
+        };
+        // Switching a second time would discard the rows from before the restore.
+        let is_switched = |of: &&Generations| {
+            of.is_unfinished
+                && of.current.fill.is_some_and(|fill| fill.input == manifest.id)
+                && of.switched_us() > Some(target.catalog.now_us - ABANDONED_AFTER_US)
+                && !target.catalog.restoring.contains(&(of.current.id, manifest.id))
+        };
+        let switched = BTreeSet::from_iter(generations.iter().flatten().filter(is_switched).map(|of| of.current.id));
+        target.catalog.restoring.extend(switched.iter().map(|id| (*id, manifest.id)));
+
+        let excluded = selection::exclude(&mut saved, options)?;
+        let federation = client.federation().await?;
+        if options.rename.is_some() && federation.name != federation.home {
+            let why = format!("--as would define a feature group, which only cluster {} can do", federation.home);
+            return Err(Error::Refused(format!("nothing was restored: {why}")));
+        }
+        federation::keep_home_definitions(&mut saved, manifest, &target, &federation, |id| {
+            options.selection.includes(id)
+        })?;
+        let access = AccessPlan::prepare(client, (&mut saved, newest), &target.catalog.entries, options).await?;
+        let options =
+            RestoreOptions { selection: selection::rename(&mut saved, &target.catalog, options)?, ..options.clone() };
+        let mut plan = plan::plan(manifest, &saved.entries, &saved.extensions(), &target, &options)?;
+        let access = access.narrow(&mut plan.steps)?;
+        let statuses = statuses(client, &target.catalog).await?;
+        Ok(Self { saved, options, target, federation, access, generations, switched, statuses, excluded, plan })
+    }
+
+    /// The definitions that are written, and the feature groups that get rows.
+    fn written(&self) -> impl Iterator<Item = &(CatalogEntry, Action)> {
+        self.plan.steps.iter().filter(|(_, action)| !matches!(action, Action::Keep | Action::Skip(_)))
+    }
+
+    fn groups(&self) -> impl Iterator<Item = (&Definition, &Action)> {
+        self.written().filter(|(entry, _)| entry.group.is_some()).map(|(entry, action)| (&entry.definition, action))
+    }
+
+    fn sources<'a>(&'a self, manifest: &'a Manifest) -> Sources<'a> {
+        Sources::plan(manifest, &self.saved, &self.plan.steps, &self.statuses)
+    }
+
+    fn report(
+        &self,
+        manifest: &Manifest,
+        groups: Vec<GroupOutcome>,
+        tombstones: u64,
+        erasures: &ErasurePlan,
+    ) -> RestoreReport {
+        let planned = self.plan.steps.iter().map(|(entry, action)| (entry.definition.id(), action.clone()));
+        let excluded = self.excluded.iter().map(|id| (id.clone(), Action::Skip("excluded".into())));
+        let (rows, sources) = (groups.iter().map(|group| group.rows).sum(), self.sources(manifest).outcomes());
+        RestoreReport {
+            actions: planned.chain(excluded).collect(),
+            groups,
+            sources,
+            access: self.access.report.clone(),
+            warnings: erasures.warnings.clone(),
+            rows,
+            tombstones,
+        }
+    }
+}
+
+async fn run<T: Transport>(
+    client: &Client<T>,
+    repository: &Repository,
+    manifest: &Manifest,
+    given: &RestoreOptions,
+) -> Result<RestoreReport, Error> {
+    let newest = repository.newest_after(manifest).await?;
+    let prepare = || Prepared::new(client, repository, (manifest, newest.as_ref().map(|of| &of.1)), given);
+    let prepared = prepare().await?;
+    let Prepared { saved, options, target, federation, access, plan, .. } = &prepared;
+    let filled = Vec::from_iter(prepared.written().map(|(entry, _)| entry.clone()));
     let groups = repository.groups(manifest, &filled)?;
     for GroupData { name, .. } in groups.iter().map(|group| group.data).filter(|data| !data.is_definition_only()) {
         if let Some(cluster) = name.split('/').next().and_then(|project| federation.elsewhere(project)) {
@@ -140,22 +252,15 @@ pub async fn restore<T: Transport>(
         return Err(Error::Refused(format!("nothing was restored:\n  {}", first_few(&damage, "\n  "))));
     }
     plan.skipped_grants.iter().for_each(|grant| repository.progress.warn(&format!("skipping the {grant}")));
-    let current = statuses(client, &target.catalog).await?;
-    let sources = Sources::plan(manifest, &saved, &plan.steps, &current);
-    sources.check_version(client).await?;
-    let training = training::select(&saved, &plan.steps, &target.catalog, &options.selection);
+    prepared.sources(manifest).check_version(client).await?;
+    let training = training::select(saved, &plan.steps, &target.catalog, &options.selection);
     training::check_version(client, &plan.steps, &training).await?;
-    check_version(client, &plan).await?;
-    let mut erasures = ErasurePlan::read(client, repository, (manifest, &saved, &newest), options).await?;
+    check_version(client, plan).await?;
+    let mut erasures = ErasurePlan::read(client, repository, (manifest, saved, &newest), options).await?;
     erasures.narrow(client, repository, [&filled, &saved.entries, &target.catalog.entries], &options.selection).await?;
-    let report = RestoreReport {
-        actions: plan.steps.iter().map(|(entry, action)| (entry.definition.id(), action.clone())).collect(),
-        sources: sources.outcomes(),
-        access: access_report,
-        warnings: erasures.warnings.clone(),
-        rows: groups.iter().map(|group| group.data.rows).sum(),
-        tombstones: groups.iter().map(|group| group.data.tombstones).sum(),
-    };
+    let mut rows = Rows::plan(client, repository, manifest, &prepared, &groups).await?;
+    let report =
+        prepared.report(manifest, rows.outcomes(), groups.iter().map(|group| group.data.tombstones).sum(), &erasures);
     if options.dry_run {
         return Ok(report);
     }
@@ -163,34 +268,42 @@ pub async fn restore<T: Transport>(
     // First, so that no erased row is restored, and a cluster that is too old for them stays unchanged.
     erasures.apply(client).await?;
     access.begin(client).await?;
-    let locations = federation::Locations::plan(
-        client,
-        (manifest, &saved),
-        (&target, &federation),
-        &plan.steps,
-        &options.selection,
-    );
-    let write = async {
+    let locations =
+        federation::Locations::plan(client, (manifest, saved), (target, federation), &plan.steps, &options.selection);
+    let write = Box::pin(async {
+        repository.progress.start(Phase::Restoring, Some(report.rows + report.tombstones));
+        let switches = rows.stage().await?;
+        // Staging can take hours. The plan must not undo the changes to access and sources of that time.
+        let latest = match switches.is_empty() {
+            true => &prepared,
+            false => &prepare().await?,
+        };
+        if !latest.groups().eq(prepared.groups()) {
+            return Err(Error::Refused(
+                "nothing was restored: feature groups changed meanwhile; run the command again".into(),
+            ));
+        }
+        let sources = latest.sources(manifest);
         locations.restore(client, repository).await?;
         sources.pause_existing(client).await?;
-        for request in catalog_requests(manifest, &plan) {
-            client.backup_command_extended(&request.map(BackupCommand::RestoreCatalog)).await?;
-        }
+        catalog::write(client, manifest, &latest.plan, &switches).await?;
         sources.hold(client).await?;
-        repository.progress.start(Phase::Restoring, Some(report.rows + report.tombstones));
-        let mut finished = Vec::new();
-        for group in &groups {
-            finished.push(restore_rows(client, repository, manifest, group).await?);
-        }
+        let finished = rows.finish().await?;
         client.restore_training_records(&training, DEADLINE).await?;
         sources.release(client).await?;
-        access.finish(client).await?;
+        latest.access.finish(client).await?;
         // All at once, so that an interrupted restore has no finished feature group that would count as a conflict.
         client.backup_command(&BackupCommand::FinishRestore(FinishRestore { groups: finished })).await?;
-        Ok(())
+        Ok(latest.report(manifest, rows.outcomes(), report.tombstones, &erasures))
+    });
+    let written = match prepared.generations {
+        Some(_) => client.holding(groups.iter().map(|group| group.name.clone()).collect(), write).await?,
+        None => write.await,
     };
-    write.await.map_err(|cause| Error::Incomplete { backup: manifest.number, cause: Box::new(cause) })?;
-    Ok(report)
+    written.map_err(|cause| match cause {
+        Error::Refused(_) => cause,
+        cause => Error::Incomplete { backup: manifest.number, cause: Box::new(cause) },
+    })
 }
 
 /// Refuses, before anything is written, definitions that the cluster cannot store yet.
@@ -220,63 +333,15 @@ async fn pools<T: Transport>(client: &Client<T>) -> Result<BTreeSet<String>, Err
     Ok(zones.into_iter().filter(|(_, zones)| zones.len() >= 3).map(|(pool, _)| pool).collect())
 }
 
-/// Only what the plan replaces may be overwritten: the cluster refuses a definition that has appeared since.
-fn catalog_requests(manifest: &Manifest, plan: &Plan) -> Vec<Extended<RestoreCatalog>> {
-    let (mut requests, mut bytes) = (Vec::<Extended<RestoreCatalog>>::new(), 0);
-    for (entry, action) in plan.steps.iter().filter(|(_, action)| matches!(action, Action::Create | Action::Replace)) {
-        let mut entry = entry.clone();
-        if let Definition::Source(source) = &mut entry.definition {
-            source.start = placeholder(manifest);
-        }
-        let own = entry.definition.subject().and_then(|subject| plan.extensions.get_key_value(&subject));
-        let extensions = ExtensionMap::from_iter(own.map(|(subject, of)| (subject.clone(), of.clone())));
-        let (overwrite, size) = (*action == Action::Replace, entry.to_bytes().len() + extensions.to_bytes().len());
-        bytes += size;
-        match requests.last_mut() {
-            Some(last) if last.base.overwrite == overwrite && bytes <= REQUEST_BYTES => {
-                last.base.entries.push(entry);
-                last.extensions.extend(extensions);
-            }
-            _ => {
-                let request = RestoreCatalog { backup: manifest.id, overwrite, entries: vec![entry] };
-                requests.push(Extended::new(request, extensions));
-                bytes = size;
-            }
-        }
-    }
-    requests
-}
-
-async fn restore_rows<T: Transport>(
-    client: &Client<T>,
-    repository: &Repository,
-    manifest: &Manifest,
-    saved: &SavedGroup<'_>,
-) -> Result<FeatureGroupId, Error> {
-    let failed = |source| Error::Group { group: saved.data.name.clone(), source };
-    let group = client.group(&saved.data.name).await.map_err(failed)?;
-    let mut parts = repository.parts(manifest, saved.data).await?;
-    // Consecutive files belong to one partition. A random order spreads the load.
-    parts.sort_by_key(|(used, _)| used.file.random);
-    let writes = stream::iter(&parts).map(async |part| {
-        let rows = repository.live_rows(part).await?;
-        client.restore_rows(group.definition(), &rows).await.map_err(failed)?;
-        repository.progress.advance(rows.count() as u64);
-        Ok::<_, Error>(())
-    });
-    writes.buffer_unordered(JOBS).try_collect::<()>().await?;
-    Ok(group.definition().id)
-}
-
 #[cfg(test)]
 mod tests {
+    use stoa_protocol::Wire;
     use stoa_protocol::catalog::ViewDefinition;
     use stoa_protocol::on_demand::OnDemand;
     use stoa_protocol::tagged::TaggedFields;
 
     use super::*;
     use crate::envelope::{open, seal};
-    use crate::manifest::SavedCatalog;
 
     #[test]
     fn on_demand_features_need_a_newer_cluster_and_backup_format() {

@@ -23,7 +23,7 @@ use crate::{Error, Manifest};
 pub enum Action {
     /// It is missing in the cluster.
     Create,
-    /// It is overwritten. A feature group loses its current rows.
+    /// It is overwritten. A feature group gets a new generation.
     Replace,
     /// The feature group stays, and the backup's rows are merged into it.
     Merge,
@@ -212,7 +212,12 @@ fn resolve(
         }
         _ if !options.selection.includes(&saved.definition.id()) => Ok(Action::Keep),
         (ours, theirs, OnExisting::Merge) if ours.has_aggregates() || theirs.has_aggregates() => {
-            Err("has aggregates, which cannot be merged; use --overwrite or leave it out".into())
+            let why = "has aggregates, which cannot be merged; replace its rows with --group and --overwrite";
+            if matches!(options.selection, Selection::Group(_)) {
+                Err(why.into())
+            } else {
+                Ok(Action::Skip(format!("it {why}")))
+            }
         }
         (Definition::Group(ours), Definition::Group(theirs), OnExisting::Merge) => {
             let shared = &theirs.features[..theirs.features.len().min(ours.features.len())];

@@ -10,6 +10,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use stoa_client::Client;
 use stoa_env::Transport;
 use stoa_protocol::about::{DefinitionId, Subject};
@@ -46,6 +48,8 @@ pub struct SourceOutcome {
     pub replay: Replay,
     /// Whether it is left paused.
     pub paused: bool,
+    /// How many of its current checkpoints are replaced.
+    pub replaced_checkpoints: usize,
 }
 
 /// The sources of the feature groups that a restore writes.
@@ -107,7 +111,15 @@ impl<'a> Sources<'a> {
                 Some(_) => Replay::Checkpoints,
             };
             let position = position.map(|position| RestoreSource { paused, ..position });
-            Some(Step { current, entry, is_held, outcome: SourceOutcome { name, replay, paused }, position })
+            let replaced_checkpoints =
+                current.filter(|_| position.is_some()).map_or(0, |source| source.partitions.len());
+            Some(Step {
+                current,
+                entry,
+                is_held,
+                outcome: SourceOutcome { name, replay, paused, replaced_checkpoints },
+                position,
+            })
         };
         Self { manifest, steps: definitions.into_iter().filter_map(step).collect() }
     }
@@ -198,10 +210,7 @@ fn earlier(saved: &RestoreSource, current: &SourceStatus) -> Option<RestoreSourc
 
 /// Whether a node confirms that the cluster has reached this version.
 pub(super) async fn has_version<T: Transport>(client: &Client<T>, version: u32) -> bool {
-    for node in &client.map().nodes {
-        if client.status(node.id, STATUS_DEADLINE).await.is_ok_and(|status| status.cluster_version >= version) {
-            return true;
-        }
-    }
-    false
+    let statuses =
+        FuturesUnordered::from_iter(client.map().nodes.iter().map(|node| client.status(node.id, STATUS_DEADLINE)));
+    statuses.any(|status| std::future::ready(status.is_ok_and(|status| status.cluster_version >= version))).await
 }

@@ -72,7 +72,7 @@ struct Audited {
 impl Audited {
     fn of(catalog: &Catalog, view: Option<&FeatureView>, groups: &BTreeSet<FeatureGroupId>) -> Option<Self> {
         let share = |group: &FeatureGroup| catalog.access(&group.project).map_or(0, |access| access.audit_reads);
-        let groups = groups.iter().filter_map(|id| catalog.group(*id)).map(|known| &known.group);
+        let groups = groups.iter().filter_map(|id| catalog.stored_group(*id)).map(|known| &known.group);
         let wanted = groups.filter(|group| share(group) > 0);
         let every = u64::from(1_000_000 / wanted.clone().map(share).max()?).max(1);
         let names: Vec<String> = wanted.map(FeatureGroup::full_name).collect();
@@ -193,6 +193,7 @@ impl Gate {
         let who = &proven.who;
         let (named, view) = read.caller.behalf();
         asked.iter().try_for_each(|asked| refuse_dropped(state, asked.group))?;
+        asked.iter().try_for_each(|asked| crate::generations::check_read(state, asked))?;
         refuse_dropped_view(state, &read.caller)?;
         // Any other view that was dropped, or is newer than this catalog, is as none: the features decide.
         let view = view.and_then(|id| catalog.view(id)).map(|known| &known.view);
@@ -200,7 +201,7 @@ impl Gate {
         asked.iter().try_for_each(|asked| catalog.may_read(who, asked.group, &asked.features))?;
         asked.iter().try_for_each(|asked| catalog.check_readable(asked.group, &asked.features))?;
         let quota = view.map_or_else(|| catalog.quota_of(who, named), |view| catalog.quota_by_view(who, named, view));
-        let groups = asked.iter().map(|asked| asked.group).filter(|id| catalog.group(*id).is_some()).collect();
+        let groups = asked.iter().map(|asked| asked.group).filter(|id| catalog.stored_group(*id).is_some()).collect();
         let audited = Audited::of(catalog, view, &groups);
         let of_record = audited.as_ref().map_or(0, |audited| audited.record.to_string().len());
         let reader =

@@ -8,7 +8,7 @@ use axum::extract::{FromRequestParts, MatchedPath};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, header};
 use stoa_catalog::Who;
-use stoa_client::Client;
+use stoa_client::{Client, ReadError, ReadOptions, Rows, View, ViewAnswer};
 use stoa_env::{BootTime, Clock, RealClock};
 use stoa_protocol::access::{KEY_MARK, TOKEN_MARK};
 use stoa_protocol::message::Caller;
@@ -101,7 +101,43 @@ impl Asker {
     pub fn inside(&self) -> &Inside {
         self.door.inside.get().expect("the node has said who asks")
     }
+
+    /// Reads a view. If a node knows that it was replaced, waits until this node does too.
+    pub async fn get(&self, view: &View<Way>, rows: &Rows, options: &ReadOptions) -> Result<ViewAnswer, Problem> {
+        let result = view.get(rows, options).await;
+        if let Err(ReadError::Rejected { error, .. }) = &result
+            && error.code == ErrorCode::NotFound
+        {
+            Box::pin(self.inside().wait_until(|state| state.map.version >= error.map_version)).await;
+        }
+        Ok(result?)
+    }
+
+    /// Closes the open views if the catalog has changed, and returns whether it has.
+    pub fn refresh(&mut self) -> bool {
+        let version = self.inside().state().map.version;
+        let has_changed = version != self.version;
+        if has_changed {
+            let (who, client) = (self.who.clone(), self.client.clone());
+            self.visitor = Arc::new(Visitor { who, client, views: OpenViews::default(), version });
+        }
+        has_changed
+    }
 }
+
+/// Awaits a read, and repeats it if it failed while the catalog changed: a feature group may have switched generations.
+macro_rules! across_switches {
+    ($asker:expr, $read:expr) => {{
+        let mut retries = 0..2;
+        loop {
+            let result = $read.await;
+            if result.is_ok() || retries.next().is_none() || !$asker.refresh() {
+                break result;
+            }
+        }
+    }};
+}
+pub(super) use across_switches;
 
 impl std::ops::Deref for Asker {
     type Target = Visitor;

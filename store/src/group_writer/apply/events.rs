@@ -4,6 +4,7 @@
 
 use stoa_planted::planted;
 use stoa_protocol::aggregate::{EventBatch, Layout, Origin, State};
+use stoa_protocol::generation::COPY_SCHEMA;
 use stoa_protocol::message::RowOutcome;
 use stoa_protocol::{LogIndex, RowOp};
 
@@ -68,6 +69,13 @@ impl GroupWriter {
         let found = found.filter(|_| tombstone.is_none());
         let stored = found.and_then(|_| self.old.reference(plan, place)).unwrap_or_default();
         state.load(stored.len(), |to| arena.copy(stored, to));
+        if found.is_none()
+            && tombstone.is_none()
+            && batch.schema_version() == COPY_SCHEMA
+            && group.definition.is_filling()
+        {
+            state.await_restore(group.definition.id);
+        }
 
         let mut newest = None;
         for &row in run {

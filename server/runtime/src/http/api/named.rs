@@ -22,7 +22,7 @@ use crate::http::visitors::Asker;
 /// Views that are kept open for one caller; beyond, all are opened anew.
 const OPEN_MAX: usize = 64;
 
-#[derive(Deserialize, IntoParams, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Deserialize, IntoParams, PartialEq, Eq, PartialOrd, Ord)]
 #[into_params(parameter_in = Path)]
 pub struct Named {
     /// The project name.
@@ -78,21 +78,21 @@ impl Asker {
         look().map_err(|_| Problem::new(ErrorCode::NotReady, "the view has not propagated to this node yet"))
     }
 
-    pub async fn open_view(&self, named: Named) -> Result<Arc<Open>, Problem> {
-        if let Some(open) = lock(&self.views.0).get(&named) {
+    pub async fn open_view(&self, named: &Named) -> Result<Arc<Open>, Problem> {
+        if let Some(open) = lock(&self.views.0).get(named) {
             return Ok(open.clone());
         }
-        let open = Arc::new(Box::pin(self.open_anywhere(&named)).await?);
+        let open = Arc::new(Box::pin(self.open_anywhere(named)).await?);
         let mut all = lock(&self.views.0);
         if all.len() >= OPEN_MAX {
             all.clear();
         }
-        Ok(all.entry(named).or_insert(open).clone())
+        Ok(all.entry(named.clone()).or_insert(open).clone())
     }
 
     /// For callers that look the view's feature groups up in this cluster's catalog.
     pub async fn open_local_view(&self, named: Named) -> Result<Arc<Open>, Problem> {
-        let open = self.open_view(named).await?;
+        let open = self.open_view(&named).await?;
         if open.is_forwarded {
             self.inside()
                 .state()
@@ -130,7 +130,7 @@ impl Asker {
         let is_here = |catalog: &Catalog| catalog.check_readable(group.id, &Vec::from_iter(readable.clone())).is_ok();
         let (client, group) = match self.member_for(&named.project) {
             Some(_) if !is_here(&self.inside().state().catalog) => Box::pin(self.locate_group(named)).await?,
-            _ => (self.client.clone(), group),
+            _ => (self.client.clone(), self.inside().state().catalog.unfenced(group)),
         };
         // Who may read none asks for all, and is told whom to ask.
         let wanted = group.live_features().filter(|(at, _)| readable.is_empty() || readable.contains(at));

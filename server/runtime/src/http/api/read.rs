@@ -20,7 +20,7 @@ use super::json::{Layout, ReadAnswer};
 use super::named::{Named, Open};
 use crate::http::input::{At, Sent, With, accepts, unseal};
 use crate::http::problem::Problem;
-use crate::http::visitors::Asker;
+use crate::http::visitors::{Asker, across_switches};
 
 /// Of those who name none, and are people more often than not.
 pub const DEADLINE_DEFAULT: Duration = Duration::from_secs(1);
@@ -61,6 +61,7 @@ pub struct ReadRequest {
 }
 
 /// The form of the answer, by `Accept`.
+#[derive(Clone, Copy)]
 pub enum Wanted {
     Json,
     Arrow,
@@ -81,13 +82,12 @@ impl<S: Sync> FromRequestParts<S> for Wanted {
 #[utoipa::path(post, path = "/v1/views/{project}/{name}/read", tag = "rows", params(Named), request_body = ReadRequest,
     responses((status = 200, description = "The values", content((ReadAnswer = "application/json"), ("application/vnd.apache.arrow.stream")))))]
 pub(super) async fn read_view(
-    asker: Asker,
+    mut asker: Asker,
     At(named): At<Named>,
     wanted: Wanted,
     sent: Sent,
 ) -> Result<Response, Problem> {
-    let open = asker.open_view(named).await?;
-    read(&asker, &open, sent.json()?, wanted).await
+    across_switches!(asker, async { read(&asker, &*asker.open_view(&named).await?, sent.json()?, wanted).await })
 }
 
 /// Read one row of a view
@@ -98,20 +98,24 @@ pub(super) async fn read_view(
     params(Named, ("keys" = BTreeMap<String, String>, Query, style = Form, explode, description = "A value for each key column.")),
     responses((status = 200, description = "The values", body = ReadAnswer)))]
 pub(super) async fn read_row(
-    asker: Asker,
+    mut asker: Asker,
     At(named): At<Named>,
     With(given): With<Vec<(String, String)>>,
 ) -> Result<Response, Problem> {
+    across_switches!(asker, row(&asker, &named, &given))
+}
+
+async fn row(asker: &Asker, named: &Named, given: &[(String, String)]) -> Result<Response, Problem> {
     let (open, mut keys) = (asker.open_view(named).await?, Keys::new());
     for (column, value) in given {
-        if keys.insert(column.clone(), value.into()).is_some() {
+        if keys.insert(column.clone(), value.as_str().into()).is_some() {
             return Err(Problem::unfit(format!("{column} is specified twice; to read multiple rows, POST to …/read")));
         }
     }
     let inputs = open.view.inputs().iter().filter_map(|input| keys.remove_entry(&input.name));
     let inputs =
         Some(inputs.map(|(name, text)| (name, to_raw_value(&text).expect("a string is valid JSON"))).collect());
-    read(&asker, &open, ReadRequest { keys: Some(keys), inputs, ..Default::default() }, Wanted::Json).await
+    read(asker, &open, ReadRequest { keys: Some(keys), inputs, ..Default::default() }, Wanted::Json).await
 }
 
 /// Read rows of a feature group
@@ -120,13 +124,12 @@ pub(super) async fn read_row(
 #[utoipa::path(post, path = "/v1/groups/{project}/{name}/read", tag = "rows", params(Named), request_body = ReadRequest,
     responses((status = 200, description = "The values", content((ReadAnswer = "application/json"), ("application/vnd.apache.arrow.stream")))))]
 pub(super) async fn read_group(
-    asker: Asker,
+    mut asker: Asker,
     At(named): At<Named>,
     wanted: Wanted,
     sent: Sent,
 ) -> Result<Response, Problem> {
-    let open = asker.open_group(&named).await?;
-    read(&asker, &open, sent.json()?, wanted).await
+    across_switches!(asker, async { read(&asker, &asker.open_group(&named).await?, sent.json()?, wanted).await })
 }
 
 async fn read(asker: &Asker, open: &Open, asked: ReadRequest, wanted: Wanted) -> Result<Response, Problem> {
@@ -145,7 +148,8 @@ async fn read(asker: &Asker, open: &Open, asked: ReadRequest, wanted: Wanted) ->
         },
     };
     let (deadline, at_least) = (asker.call.left(DEADLINE_DEFAULT)?, unseal("at_least", asked.at_least.as_deref())?);
-    let answer = open.view.get(&rows, &ReadOptions { deadline, at_least, level, ..ReadOptions::default() }).await?;
+    let answer =
+        asker.get(&open.view, &rows, &ReadOptions { deadline, at_least, level, ..ReadOptions::default() }).await?;
     check_refusal(&answer, plan.groups.len())?;
     let variable = answer.columns().filter(|column| column.ty().width() == stoa_protocol::Width::Variable);
     let bytes =

@@ -30,9 +30,9 @@ use stoa_protocol::{ErrorCode, FeatureType};
 
 use super::api::named::Open;
 use super::api::read::{DEADLINE_DEFAULT, VALUES_MAX, check_size};
-use super::input::Sent;
+use super::input::{At, Sent};
 use super::problem::Problem;
-use super::visitors::Asker;
+use super::visitors::{Asker, across_switches};
 use super::{Door, health};
 use refusal::{Reason, Refusal};
 
@@ -43,10 +43,21 @@ pub(super) fn routes() -> Router<Arc<Door>> {
     Router::new()
         .route("/0.1.0/ping", get(async || ()))
         .route("/0.1.0/health", get(health))
-        .route("/0.1.0/feature_store", post(vectors::one))
-        .route("/0.1.0/batch_feature_store", post(vectors::many))
-        .route("/0.1.0/{database}/{table}/pk-read", post(tables::one))
-        .route("/0.1.0/batch", post(tables::many))
+        .route(
+            "/0.1.0/feature_store",
+            post(async |mut asked: Asked| across_switches!(asked.asker, vectors::one(&asked))),
+        )
+        .route(
+            "/0.1.0/batch_feature_store",
+            post(async |mut asked: Asked| across_switches!(asked.asker, vectors::many(&asked))),
+        )
+        .route(
+            "/0.1.0/{database}/{table}/pk-read",
+            post(async |At((database, table)): At<(String, String)>, mut asked: Asked| {
+                across_switches!(asked.asker, tables::one(&database, &table, &asked))
+            }),
+        )
+        .route("/0.1.0/batch", post(async |mut asked: Asked| across_switches!(asked.asker, tables::many(&asked))))
 }
 
 async fn health(State(door): State<Arc<Door>>, body: Body) -> (StatusCode, &'static str) {
@@ -90,7 +101,7 @@ impl Asked {
     /// All or nothing: these clients would take the nulls of a partition that does not answer for rows that do not exist.
     async fn read(&self, open: &Open, rows: &Rows) -> Result<ViewAnswer, Refusal> {
         let options = ReadOptions { deadline: self.asker.call.left(DEADLINE_DEFAULT)?, ..ReadOptions::default() };
-        let answer = open.view.get(rows, &options).await.map_err(Problem::from)?;
+        let answer = self.asker.get(&open.view, rows, &options).await?;
         match answer.failure() {
             _ if answer.is_complete() => Ok(answer),
             Some(error) => Err(Problem::from(error.clone()).into()),

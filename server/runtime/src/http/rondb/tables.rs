@@ -16,7 +16,6 @@ use super::values::{self, Stored};
 use super::{Asked, check_values, is_found, no_rows, respond};
 use crate::http::api::named::{Named, Open};
 use crate::http::api::read::check_size;
-use crate::http::input::At;
 use crate::http::problem::Problem;
 use crate::http::visitors::Asker;
 
@@ -25,9 +24,9 @@ const OPERATION_ID_BYTES_MAX: usize = 256;
 /// Of one batch: each holds a copy of its definition.
 const TABLES_MAX: usize = 128;
 
-pub(super) async fn one(At((database, table)): At<(String, String)>, asked: Asked) -> Result<Response, Refusal> {
+pub(super) async fn one(database: &str, table: &str, asked: &Asked) -> Result<Response, Refusal> {
     let read: KeyRead = asked.json()?;
-    let mut table = Table::open(&asked.asker, &database, &table).await?;
+    let mut table = Table::open(&asked.asker, database, table).await?;
     let wanted = table.add(&read)?;
     let answer = asked.read(&table.open, &table.rows).await?;
     let (status, body) = wanted.of(&answer);
@@ -35,7 +34,7 @@ pub(super) async fn one(At((database, table)): At<(String, String)>, asked: Aske
 }
 
 /// Each table is read once, and all at the same time.
-pub(super) async fn many(asked: Asked) -> Result<Response, Refusal> {
+pub(super) async fn many(asked: &Asked) -> Result<Response, Refusal> {
     let Batch { operations } = asked.json()?;
     if operations.is_empty() {
         return Err(Refusal::Form("Error:Field validation: operations is empty".into()));

@@ -25,9 +25,9 @@ use crate::http::problem::Problem;
 /// Values that the caller puts in place of stored ones. They go back with their very digits.
 type Passed = BTreeMap<String, Box<RawValue>>;
 
-pub(super) async fn one(asked: Asked) -> Result<Response, Refusal> {
+pub(super) async fn one(asked: &Asked) -> Result<Response, Refusal> {
     let request: Request<Keys, Passed> = asked.json()?;
-    let (name, open) = request.open(&asked).await?;
+    let (name, open) = request.open(asked).await?;
     let state = asked.asker.inside().state();
     let layout = Layout::new(&state.catalog, name, open.view.plan())?;
     let mut rows = no_rows(layout.plan);
@@ -38,10 +38,10 @@ pub(super) async fn one(asked: Asked) -> Result<Response, Refusal> {
     respond(StatusCode::OK, &request.answer(&layout, &vector, vector.status(), &vector.reads))
 }
 
-pub(super) async fn many(asked: Asked) -> Result<Response, Refusal> {
+pub(super) async fn many(asked: &Asked) -> Result<Response, Refusal> {
     let request: Request<Vec<Option<Keys>>, Vec<Option<Passed>>> = asked.json()?;
     let (count, passed) = (request.entries.len(), request.passed_features.as_deref().unwrap_or_default());
-    let (name, open) = request.open(&asked).await?;
+    let (name, open) = request.open(asked).await?;
     if count == 0 {
         return Err(Reason::NoKey.of("entries is empty"));
     }

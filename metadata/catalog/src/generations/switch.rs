@@ -1,0 +1,195 @@
+//! Stages, seals, activates and discards generations. After an error, the catalog must be discarded.
+
+use stoa_protocol::backup::{CatalogEntry, RestoreSource};
+use stoa_protocol::catalog::Definition;
+use stoa_protocol::extension::{ExtensionMap, Extensions};
+use stoa_protocol::generation::{Activation, COPY_SCHEMA, Cause, FILLING_HORIZON_US, Fill, Generation};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId};
+
+use super::Hidden;
+use crate::lineage::subject_of;
+use crate::{Around, Catalog, KnownGroup, bad, refuse};
+
+impl Catalog {
+    /// Adds a staged generation, unless there is one for the same input and definition.
+    ///
+    /// # Errors
+    /// If the feature group is missing, has another entity or accepts no writes here, or the definition is invalid.
+    pub fn stage(&mut self, entry: &CatalogEntry, fill: Fill, around: &mut Around<'_>) -> Result<(), ErrorBody> {
+        let Definition::Group(definition) = &entry.definition else { return bad("only feature groups can be staged") };
+        let current = self.find_group(&definition.project, &definition.name, definition.version)?.clone();
+        self.check_cause(&current, fill.cause)?;
+        if definition.entity != current.entity.name {
+            return refuse(ErrorCode::Conflict, format!("{} has another entity", current.full_name()));
+        }
+        if let Some(staged) = self.generations(current.id).and_then(|of| of.staged.as_ref())
+            && staged.fill.is_some_and(|known| (known.cause, known.input) == (fill.cause, fill.input))
+            && self.stored_group(staged.id).is_some_and(|known| known.definition == *definition)
+        {
+            return Ok(());
+        }
+        let mut scratch = self.clone();
+        scratch.forget_group(current.id);
+        scratch.define_group(definition, None, around)?;
+        let group = FeatureGroup {
+            set: current.set,
+            schema_version: COPY_SCHEMA + 1,
+            late_horizon_us: FILLING_HORIZON_US,
+            ..scratch.find_group(&definition.project, &definition.name, definition.version)?.clone()
+        };
+        let first_fence = self.unfenced(current.clone()).schema_version;
+        self.put_group(self.fenced(current.id));
+        self.update_generations(&current, |generations| {
+            generations.fences = Some((first_fence, current.schema_version + 1));
+            generations.summary.staged = Some(Generation::new(group.id, Some(fill)));
+            let (known, about) = (KnownGroup { definition: definition.clone(), group }, entry.about.clone());
+            generations.hidden.push(Hidden { known, about, extensions: Extensions::default(), sources: Vec::new() });
+        });
+        Ok(())
+    }
+
+    /// Gives a staged generation the schema that readers will use. A replica that has logged it has all the rows.
+    ///
+    /// # Errors
+    /// If the generation was discarded.
+    pub fn seal(&mut self, id: FeatureGroupId) -> Result<(), ErrorBody> {
+        let KnownGroup { definition, group } = self.staged(id)?.1.known;
+        self.update_generations(&group, |generations| {
+            for group in generations.hidden.iter_mut().map(|of| &mut of.known.group).filter(|of| of.id == id) {
+                (group.schema_version, group.late_horizon_us) = (COPY_SCHEMA + 2, definition.late_horizon_us);
+            }
+        });
+        Ok(())
+    }
+
+    /// Makes sealed generations current. `sources` gives the checkpoints to keep with a retired generation.
+    ///
+    /// # Errors
+    /// If one was discarded or is not sealed, or a view or source does not fit its schema.
+    pub fn switch(
+        &mut self,
+        activation: &Activation,
+        (now_us, sources): (i64, &SourcesOf<'_>),
+        around: &mut Around<'_>,
+    ) -> Result<(), ErrorBody> {
+        for (id, start) in &activation.generations {
+            if start.is_none() {
+                self.seal(*id)?;
+            }
+            let (mut next, hidden) = self.staged(*id)?;
+            if hidden.known.group.is_filling() {
+                return bad(format!("generation {id} has not been sealed"));
+            }
+            next.start.clone_from(start);
+            let (fill, mut entry) = (next.fill.unwrap_or_default(), entry_of(&hidden));
+            if let Some(given) = activation.entries.iter().find(|given| given.definition == entry.definition) {
+                (entry.about, entry.grants) = (given.about.clone(), given.grants.clone());
+            }
+            let retired = self.activate(next, fill, &entry, (now_us, sources), around)?;
+            self.extend(&entry.definition, &activation.extensions)?;
+            if start.is_none() || fill.cause == Cause::Mirror {
+                self.discard(retired);
+            }
+        }
+        Ok(())
+    }
+
+    /// Swaps the previous generation with the current one. Access rules, grants and `personal` marks stay.
+    ///
+    /// # Errors
+    /// If `id` is not a previous generation, one is staged, or a view or source does not fit its schema.
+    pub fn roll_back(
+        &mut self,
+        id: FeatureGroupId,
+        (now_us, sources): (i64, &SourcesOf<'_>),
+        around: &mut Around<'_>,
+    ) -> Result<(), ErrorBody> {
+        let found = self.generations(id).zip(self.hidden(id)).filter(|_| self.is_retired(id));
+        let Some((generations, hidden)) = found else { return gone(id, "previous") };
+        if generations.staged.is_some() {
+            let name = &generations.name;
+            let message = format!(
+                "a restore of {name} has not finished; run it again, or cancel it with `stoa rollback {name} --discard staged`"
+            );
+            return refuse(ErrorCode::Conflict, message);
+        }
+        let mut fill = Fill::new(Cause::Rollback, 0, generations.switched_us().unwrap_or(now_us));
+        fill.started_us = now_us;
+        let extensions = ExtensionMap::from([(subject_of(&hidden.known.group), hidden.extensions.clone())]);
+        let (next, entry) = (generations.previous.clone().expect("it is retired"), entry_of(hidden));
+        self.activate(next, fill, &entry, (now_us, sources), around)?;
+        self.extend(&entry.definition, &extensions).map(drop)
+    }
+
+    /// Deletes a staged or previous generation, if there is one with this ID.
+    pub fn discard(&mut self, id: FeatureGroupId) {
+        if let Some(group) = self.hidden(id).map(|hidden| hidden.known.group.clone()) {
+            self.update_generations(&group, |generations| {
+                generations.summary.staged.take_if(|staged| staged.id == id);
+                generations.summary.previous.take_if(|previous| previous.id == id);
+            });
+        }
+    }
+
+    /// Records that the restore which switched to this generation has finished.
+    pub fn finish_generation(&mut self, id: FeatureGroupId) {
+        if let Some(known) = self.group(id).filter(|_| self.generations(id).is_some()).cloned() {
+            self.update_generations(&known.group, |generations| generations.summary.is_unfinished = false);
+        }
+    }
+
+    /// Returns the ID of the retired generation.
+    fn activate(
+        &mut self,
+        next: Generation,
+        fill: Fill,
+        entry: &CatalogEntry,
+        (now_us, sources): (i64, &SourcesOf<'_>),
+        around: &mut Around<'_>,
+    ) -> Result<FeatureGroupId, ErrorBody> {
+        let known = self.fenced(self.current_ids[&next.id]);
+        let (old, subject) = (known.group.clone(), subject_of(&known.group));
+        self.check_cause(&old, fill.cause)?;
+        let (about, extensions) = (self.about(&subject).cloned(), self.extensions(&subject).cloned());
+        let retired = Hidden { known, about, extensions: extensions.unwrap_or_default(), sources: sources(old.id) };
+        self.restore_as(entry, self.stored_group(next.id).cloned(), around)?;
+        self.update_generations(&old, |generations| {
+            (generations.summary.staged, generations.fences) = (None, None);
+            generations.summary.switch(next, fill, now_us);
+            generations.hidden.push(retired);
+        });
+        Ok(old.id)
+    }
+
+    /// A current generation with its next schema version. That goes through every partition's log, where it stops a
+    /// leader whose catalog is behind.
+    fn fenced(&self, id: FeatureGroupId) -> KnownGroup {
+        let mut known = KnownGroup::clone(&self.groups[&id]);
+        known.group.schema_version += 1;
+        known
+    }
+
+    fn staged(&self, id: FeatureGroupId) -> Result<(Generation, Hidden), ErrorBody> {
+        let staged = self.generations(id).and_then(|of| of.staged.clone()).filter(|staged| staged.id == id);
+        staged.zip(self.hidden(id).cloned()).map_or_else(|| gone(id, "staged"), Ok)
+    }
+
+    fn check_cause(&self, group: &FeatureGroup, cause: Cause) -> Result<(), ErrorBody> {
+        match cause {
+            Cause::Mirror if self.is_primary(&group.project) => bad(format!("{} is not a mirror", group.full_name())),
+            Cause::Mirror => Ok(()),
+            _ => self.check_writable(group, None),
+        }
+    }
+}
+
+type SourcesOf<'a> = dyn Fn(FeatureGroupId) -> Vec<(String, RestoreSource)> + 'a;
+
+fn entry_of(hidden: &Hidden) -> CatalogEntry {
+    let definition = Definition::Group(hidden.known.definition.clone());
+    CatalogEntry { definition, group: None, about: hidden.about.clone(), grants: Vec::new(), keys: Vec::new() }
+}
+
+fn gone<T>(id: FeatureGroupId, role: &str) -> Result<T, ErrorBody> {
+    refuse(ErrorCode::NotFound, format!("generation {id} is no longer the {role} one; it may have been discarded"))
+}

@@ -1,0 +1,84 @@
+//! Applies [generation](stoa_protocol::generation) commands, and hands consumers and checkpoints over at a switch.
+
+use stoa_catalog::KnownSource;
+use stoa_protocol::backup::RestoreSource;
+use stoa_protocol::generation::GenerationCommand;
+use stoa_protocol::source::StartPosition;
+use stoa_protocol::{ErrorBody, FeatureGroupId};
+
+use crate::RootState;
+use crate::backups::BACKUPS;
+
+impl RootState {
+    pub(crate) fn change_generation(&mut self, command: &GenerationCommand, now_us: i64) -> Result<(), ErrorBody> {
+        let before = self.clone();
+        let sources = |group| before.catalog.sources_of(group).map(|of| before.saved_source(of, now_us)).collect();
+        let (catalog, mut around) = self.catalog_and_around();
+        match command {
+            GenerationCommand::Stage((entry, fill)) => {
+                let mut fill = *fill;
+                fill.started_us = now_us;
+                catalog.stage(entry, fill, &mut around)?;
+            }
+            GenerationCommand::Seal(id) => catalog.seal(*id)?,
+            GenerationCommand::Discard(id) => catalog.discard(*id),
+            GenerationCommand::Switch(activation) => {
+                catalog.switch(activation, (now_us, &sources), &mut around)?;
+                let mut backups = self.backups();
+                for (id, start) in &activation.generations {
+                    self.hand_over(&before, *id);
+                    let fill = self.catalog.generations(*id).and_then(|of| of.current.fill);
+                    backups.restoring.extend(fill.filter(|_| start.is_none()).map(|fill| (*id, fill.input)));
+                }
+                self.fields.set(BACKUPS, Some(&backups));
+            }
+            GenerationCommand::Rollback(id) => {
+                catalog.roll_back(*id, (now_us, &sources), &mut around)?;
+                self.hand_over(&before, *id);
+                let saved = before.catalog.hidden(*id).map_or(&[][..], |hidden| &hidden.sources);
+                for source in self.catalog.clone().sources_of(*id) {
+                    self.restore_source(&position_after_rollback(source, saved, now_us))?;
+                }
+            }
+            _ => unreachable!("the protocol crate is from the same release"),
+        }
+        Ok(())
+    }
+
+    /// After a recovery, a staged generation may lack rows that nothing would report.
+    pub(crate) fn discard_staged(&mut self) {
+        for staged in self.catalog.clone().all_generations().filter_map(|of| of.staged.as_ref()) {
+            self.catalog.discard(staged.id);
+        }
+    }
+
+    /// Generations share their logs, so consumers keep retaining them from where they are.
+    fn hand_over(&mut self, before: &Self, to: FeatureGroupId) {
+        let from = before.catalog.generations(to).expect("it was hidden").current.id;
+        self.followers.iter_mut().filter(|consumer| consumer.group == from).for_each(|consumer| consumer.group = to);
+        self.records.move_history(from, to);
+        // A rollback must not serve half of a restore as if it were complete.
+        if before.is_restoring(from) {
+            self.catalog.discard(from);
+        }
+    }
+
+    fn saved_source(&self, source: &KnownSource, taken_us: i64) -> (String, RestoreSource) {
+        let status = self.progress.status(source, taken_us);
+        let checkpoints = status.partitions.iter().map(|partition| partition.progress.checkpoint).collect();
+        let name = source.definition.full_name();
+        (status.definition.topic, RestoreSource { name, start: source.start, paused: false, taken_us, checkpoints })
+    }
+}
+
+fn position_after_rollback(source: &KnownSource, saved: &[(String, RestoreSource)], taken_us: i64) -> RestoreSource {
+    let name = source.definition.full_name();
+    let saved = saved.iter().find(|(topic, saved)| *topic == source.definition.topic && saved.name == name);
+    let (start, checkpoints) = saved.map_or((source.start, Vec::new()), |(_, of)| (of.start, of.checkpoints.clone()));
+    // `Latest` would skip the records since the switch.
+    let start = if start == StartPosition::Latest && checkpoints.is_empty() { StartPosition::Earliest } else { start };
+    RestoreSource { name, start, paused: source.paused, taken_us, checkpoints }
+}
+
+#[cfg(test)]
+mod tests;

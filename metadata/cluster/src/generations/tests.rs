@@ -1,0 +1,116 @@
+use stoa_catalog::Who;
+use stoa_protocol::about::{About, AboutFeature, Subject};
+use stoa_protocol::access::Access;
+use stoa_protocol::backup::CatalogEntry;
+use stoa_protocol::catalog::Definition;
+use stoa_protocol::change::ChangeRequest;
+use stoa_protocol::change_position::ChangePosition;
+use stoa_protocol::generation::GenerationCommand::{Discard, Rollback, Seal, Stage, Switch};
+use stoa_protocol::generation::{Activation, Cause, Fill};
+use stoa_protocol::versions::GENERATIONS_VERSION;
+use stoa_protocol::{ErrorCode, Feature, FeatureType, Wire};
+
+use super::*;
+use crate::sources::tests::{status, with_source};
+use crate::{RootCommand, difference};
+
+/// A cluster, and a backup of its feature group's definition.
+fn cluster() -> (RootState, CatalogEntry) {
+    let state = RootState { cluster_version: GENERATIONS_VERSION, ..with_source(StartPosition::Latest) };
+    let definition = state.catalog.group(current(&state)).unwrap().definition.clone();
+    let entry = state.catalog.export(Definition::Group(definition)).unwrap();
+    (state, entry)
+}
+
+fn current(state: &RootState) -> FeatureGroupId {
+    state.catalog.find_group("shop", "prices", 1).unwrap().id
+}
+
+/// Also checks that the result survives a snapshot and a diff.
+fn apply(state: &mut RootState, command: &RootCommand) -> Result<(), ErrorCode> {
+    let mut next = state.clone();
+    next.apply(&RootCommand::from_bytes(&command.to_bytes()).unwrap()).map_err(|error| error.code)?;
+    assert_eq!(RootState::from_bytes(&next.to_bytes()).unwrap(), next);
+    let diff: Vec<u8> = difference::pieces(state, &next).flatten().collect();
+    assert_eq!(difference::Patch::new(state, &diff).unwrap().step(), Ok(Some(next.versioned())));
+    *state = next;
+    Ok(())
+}
+
+fn change(state: &mut RootState, command: GenerationCommand) -> Result<(), ErrorCode> {
+    apply(state, &RootCommand::Generation((command, 100)))
+}
+
+fn stage(state: &mut RootState, entry: &CatalogEntry, backup: u64) -> FeatureGroupId {
+    change(state, Stage((entry.clone().into(), Fill::new(Cause::Restore, backup, 50)))).unwrap();
+    state.catalog.successor(current(state)).unwrap().id
+}
+
+fn restore(state: &mut RootState, entry: &CatalogEntry, in_place: bool) -> FeatureGroupId {
+    let (id, mut activation) = (stage(state, entry, 1), Activation::default());
+    let start = ChangePosition::start(state.map.cluster, id, &state.map.sets[0]);
+    activation.generations.push((id, (!in_place).then_some(start)));
+    if !in_place {
+        assert_eq!(change(state, Switch(activation.clone())), Err(ErrorCode::BadRequest), "it is not sealed");
+        change(state, Seal(id)).unwrap();
+    }
+    change(state, Switch(activation)).unwrap();
+    id
+}
+
+#[test]
+fn a_fill_resumes_only_with_the_same_input_and_leaves_the_live_generation_alone() {
+    let (mut state, entry) = cluster();
+    let (live, source) = (state.catalog.group(current(&state)).unwrap().group.clone(), status(&state));
+    let first = stage(&mut state, &entry, 1);
+    assert_eq!(stage(&mut state, &entry, 1), first);
+    let second = stage(&mut state, &entry, 2);
+    assert_eq!([first, second].map(|id| state.was_dropped(id)), [true, false]);
+    assert_eq!(change(&mut state, Seal(first)), Err(ErrorCode::NotFound));
+    assert_eq!(change(&mut state, Rollback(second)), Err(ErrorCode::NotFound));
+    change(&mut state, Discard(live.id)).unwrap();
+    assert_eq!(state.catalog.unfenced(state.catalog.group(live.id).unwrap().group.clone()), live);
+    assert_eq!(status(&state), source);
+
+    let gone = vec![Definition::Source(source.definition).id(), entry.definition.id()];
+    apply(&mut state, &RootCommand::Change(ChangeRequest { definitions: vec![], gone, seen: vec![] })).unwrap();
+    assert!(state.was_dropped(second) && !state.catalog.has_hidden());
+}
+
+#[test]
+fn a_rollback_brings_back_checkpoints_and_personal_marks_and_can_itself_be_rolled_back() {
+    let (mut state, entry) = cluster();
+    let (old, reader) = (current(&state), Who::Principal("reader".into()));
+    let mut wider = state.catalog.group(old).unwrap().definition.clone();
+    wider.features.push(Feature::new("salary", FeatureType::Int64));
+    let access = Some(Access { readers: vec!["reader".into()], ..Access::default() });
+    let features = vec![AboutFeature::personal("salary")];
+    let definitions = vec![
+        Definition::Group(wider),
+        Definition::About(About { features, ..About::nothing(entry.definition.subject().unwrap()) }),
+        Definition::About(About { access, ..About::nothing(Subject::Project("shop".into())) }),
+    ];
+    apply(&mut state, &RootCommand::Change(ChangeRequest { definitions, gone: vec![], seen: vec![] })).unwrap();
+    let readable = |state: &RootState| [0, 1].map(|at| state.catalog.may_read(&reader, old, &[at]).is_ok());
+
+    let new = restore(&mut state, &entry, false);
+    assert_eq!((current(&state), readable(&state)), (new, [true, false]));
+    assert!(status(&state).partitions.is_empty());
+    change(&mut state, Rollback(old)).unwrap();
+    assert_eq!((current(&state), readable(&state)), (old, [true, false]));
+    assert_eq!(status(&state).partitions[0].progress.checkpoint.next_offset, 17);
+    assert_eq!(change(&mut state, Rollback(old)), Err(ErrorCode::NotFound), "a repeat must not swap them again");
+    change(&mut state, Rollback(new)).unwrap();
+    assert_eq!((current(&state), status(&state).start), (new, StartPosition::Earliest));
+    stage(&mut state, &entry, 2);
+    assert_eq!(change(&mut state, Rollback(old)), Err(ErrorCode::Conflict));
+}
+
+#[test]
+fn a_partly_restored_generation_is_never_kept_for_a_rollback() {
+    let (mut state, entry) = cluster();
+    let (old, partial) = (current(&state), restore(&mut state, &entry, true));
+    assert!(state.was_dropped(old) && state.is_restoring(partial));
+    let whole = restore(&mut state, &entry, false);
+    assert!(state.was_dropped(partial) && !state.is_restoring(whole));
+}

@@ -1,0 +1,124 @@
+//! Discards hidden generations that are old or abandoned, or whose memory is needed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Weak;
+use std::time::Duration;
+
+use stoa_catalog::Who;
+use stoa_env::{BootTime, Disk, Transport};
+use stoa_protocol::FeatureGroupId;
+use stoa_protocol::generation::{ABANDONED_AFTER_US, Cause, EVICT_AT_PERCENT, GenerationCommand, PREVIOUS_KEPT_US};
+use stoa_protocol::message::{Empty, Kind, RoomAnswer};
+
+use crate::metadata::propose::Attempt;
+use crate::{NODE_CALL_LIMIT, Node};
+
+const RUN_EVERY: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Reason {
+    Expired,
+    Abandoned,
+    MemoryNeeded,
+    MemoryFull,
+}
+
+impl Reason {
+    /// How long it must apply without a break.
+    fn delay(self) -> Duration {
+        match self {
+            // By the boot clock, so that a jump of the wall clock deletes nothing.
+            Self::Expired => Duration::from_secs(3_600),
+            Self::Abandoned => Duration::from_micros(ABANDONED_AFTER_US.unsigned_abs()),
+            Self::MemoryNeeded => Duration::from_secs(5),
+            // Longer, so that all previous generations go before a staged one.
+            Self::MemoryFull => Duration::from_secs(20),
+        }
+    }
+}
+
+/// Since when each reason has applied to a generation.
+#[derive(Default)]
+struct Timers(BTreeMap<(FeatureGroupId, Reason), BootTime>);
+
+impl Timers {
+    /// Returns the first of the current candidates that is due.
+    fn next(&mut self, candidates: &[(FeatureGroupId, Reason)], now: BootTime) -> Option<(FeatureGroupId, Reason)> {
+        self.0 = candidates.iter().map(|key| (*key, self.0.get(key).copied().unwrap_or(now))).collect();
+        let due = *candidates.iter().find(|key| now.since(self.0[*key]) >= key.1.delay())?;
+        // Its memory may be enough.
+        self.0.retain(|(_, reason), _| *reason < Reason::MemoryNeeded);
+        Some(due)
+    }
+}
+
+pub(crate) async fn run<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+    let Some(mut states) = node.upgrade().map(|node| node.subscribe()) else { return };
+    let mut timers = Timers::default();
+    while states.wait_for(|state| state.catalog.has_hidden()).await.is_ok() {
+        let Some(node) = node.upgrade() else { return };
+        let candidates = if node.leads_metadata() { node.discardable().await } else { Vec::new() };
+        if let Some((id, reason)) = timers.next(&candidates, node.now()) {
+            let group = node.state().catalog.generations(id).map(|of| of.name.to_string());
+            let attempt = Attempt { limit: NODE_CALL_LIMIT, id: None };
+            if node.change_generation((Who::Node, GenerationCommand::Discard(id)), attempt).await.is_ok() {
+                tracing::warn!(group, generation = id.0, ?reason, "discarded a hidden generation");
+            }
+        }
+        drop(node);
+        stoa_env::sleep(RUN_EVERY).await;
+    }
+}
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    /// Oldest first.
+    async fn discardable(&self) -> Vec<(FeatureGroupId, Reason)> {
+        let (state, now_us) = (self.state(), self.env.context.clock.wall().0);
+        let nodes = Vec::from_iter(state.map.nodes.iter().map(|node| node.id));
+        let mut rooms = self.ask_others_within::<RoomAnswer>(&nodes, Kind::Room, &Empty, RUN_EVERY).await;
+        rooms.insert(self.info.id, Ok(self.room()));
+        let [tight, full] = [EVICT_AT_PERCENT, 100].map(|percent| {
+            let is_over =
+                |node| matches!(rooms.get(&node), Some(Ok(of)) if of.max > 0 && of.used >= of.max / 100 * percent);
+            let sets =
+                state.map.sets.iter().filter(|set| {
+                    set.partitions.iter().flat_map(|of| &of.replicas).any(|replica| is_over(replica.node))
+                });
+            BTreeSet::from_iter(sets.map(|set| set.id))
+        });
+        let (mut all, mut found) = (Vec::from_iter(state.catalog.all_generations()), Vec::new());
+        all.sort_by_key(|of| of.switched_us());
+        for of in all {
+            let Some(set) = state.catalog.group(of.current.id).map(|known| known.group.set) else { continue };
+            if let Some(previous) = &of.previous {
+                let is_old = of.switched_us() < Some(now_us.saturating_sub(PREVIOUS_KEPT_US));
+                found.extend(is_old.then_some((previous.id, Reason::Expired)));
+                found.extend(tight.contains(&set).then_some((previous.id, Reason::MemoryNeeded)));
+            }
+            if let Some(staged) = &of.staged {
+                let is_running = self.is_held(&of.name) || staged.fill.is_some_and(|fill| fill.cause == Cause::Mirror);
+                found.extend((!is_running).then_some((staged.id, Reason::Abandoned)));
+                found.extend(full.contains(&set).then_some((staged.id, Reason::MemoryFull)));
+            }
+        }
+        found
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reason_must_last_and_memory_is_freed_one_generation_at_a_time() {
+        let (mut timers, at) = (Timers::default(), |seconds| BootTime(0).plus(Duration::from_secs(seconds)));
+        let old = (FeatureGroupId(1), Reason::Expired);
+        for (seconds, candidates) in [(0, &[old][..]), (10, &[]), (3_000, &[old]), (6_000, &[old])] {
+            assert_eq!(timers.next(candidates, at(seconds)), None);
+        }
+        assert_eq!(timers.next(&[old], at(6_600)), Some(old));
+        let both = [2, 3].map(|id| (FeatureGroupId(id), Reason::MemoryNeeded));
+        assert_eq!([7_000, 7_005].map(|now| timers.next(&both, at(now))), [None, Some(both[0])]);
+        assert_eq!([7_006, 7_011].map(|now| timers.next(&both[1..], at(now))), [None, Some(both[1])]);
+    }
+}

@@ -1,0 +1,114 @@
+//! Requests about [generations](stoa_protocol::generation).
+
+mod access;
+pub(crate) mod cleanup;
+mod holds;
+mod writes;
+
+use std::time::Duration;
+
+use serde_json::json;
+use stoa_catalog::Who;
+use stoa_env::{Disk, Transport};
+use stoa_protocol::about::{FullName, Subject};
+use stoa_protocol::generation::{Fenced, GenerationCommand, GenerationList, Generations};
+use stoa_protocol::message::GroupRequest;
+use stoa_protocol::{ErrorBody, FeatureGroupId, PartitionId, Wire};
+use stoa_raft::root::RootCommand;
+
+pub(crate) use self::access::{check_complete, check_read, check_scan, lacks_fill, open_group, replaced};
+pub(crate) use self::holds::Holds;
+pub(crate) use self::writes::{PendingWrite, logged_schema};
+use crate::Node;
+use crate::changes::known_group;
+use crate::metadata::propose::Attempt;
+use crate::write::writes::check_json_defaults;
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    pub(crate) async fn list_generations(
+        &self,
+        (who, name): (Who, Option<FullName>),
+        limit: Duration,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let state = self.read_metadata(limit, |machine| machine.state().versioned()).await?;
+        let (catalog, mut list) = (&state.catalog, GenerationList::default());
+        list.version = state.map.version;
+        if let Some(full) = name {
+            let FullName { project, name, version } = full.clone();
+            let id = catalog.open_group(&who, &GroupRequest { project, name, version })?.id;
+            list.groups.push(catalog.generations(id).cloned().unwrap_or_else(|| Generations::new(full, id)));
+            return Ok(list.to_bytes());
+        }
+        let all =
+            catalog.all_generations().filter(|of| of.staged.is_some() || of.previous.is_some() || of.is_unfinished);
+        list.groups.extend(all.cloned());
+        // Feature groups that a restore has created, and is still filling.
+        for (id, _) in state.backups().restoring.into_iter().filter(|(id, _)| catalog.generations(*id).is_none()) {
+            let mut created = Generations::new(FullName::parse("", &known_group(&state, id)?.full_name())?, id);
+            created.is_unfinished = true;
+            list.groups.push(created);
+        }
+        list.groups.retain(|of| catalog.sees(&who, &Subject::Group(of.name.clone())));
+        for group in &mut list.groups {
+            group.previous.iter_mut().chain([&mut group.current]).for_each(|generation| generation.start = None);
+            group.switches = Vec::from_iter(group.switches.pop());
+        }
+        Ok(list.to_bytes())
+    }
+
+    pub(crate) async fn change_generation(
+        &self,
+        (who, command): (Who, GenerationCommand),
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        self.wait_version(self.newest_version(attempt.limit).await?.version, attempt.limit).await?;
+        let state = self.state();
+        match &command {
+            GenerationCommand::Rollback(id) | GenerationCommand::Discard(id) => {
+                state.catalog.may_define(&who, &known_group(&state, *id)?.project)?;
+            }
+            _ => state.catalog.may_operate(&who)?,
+        }
+        let name = |id: &FeatureGroupId| state.catalog.generations(*id).map(|of| of.name.to_string());
+        let (what, details) = match &command {
+            GenerationCommand::Stage((entry, fill)) => {
+                check_json_defaults(std::slice::from_ref(&entry.definition))?;
+                (
+                    "stage generation",
+                    json!({"definition": entry.definition.id().to_string(), "cause": fill.cause.name()}),
+                )
+            }
+            GenerationCommand::Switch(activation) => {
+                let groups = Vec::from_iter(activation.generations.iter().map(|(id, _)| name(id)));
+                ("switch generation", json!({"groups": groups}))
+            }
+            GenerationCommand::Seal(id) => ("seal generation", json!({"group": name(id)})),
+            GenerationCommand::Rollback(id) => ("rollback", json!({"group": name(id)})),
+            GenerationCommand::Discard(id) => ("discard generation", json!({"group": name(id), "id": id.0})),
+            _ => unreachable!("the protocol crate is from the same release"),
+        };
+        let number = self.audit(&who, what, details).await?;
+        let done =
+            self.change_catalog(RootCommand::Generation((command, self.env.context.clock.wall().0)), attempt).await;
+        self.audit_outcome(&who, number, &done).await;
+        done
+    }
+
+    pub(crate) async fn fence_generation(
+        &self,
+        (who, (partition, id)): (Who, (PartitionId, FeatureGroupId)),
+        limit: Duration,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let (hosted, state, end) = (self.hosted_leader(partition)?, self.state(), self.now().plus(limit));
+        let group = known_group(&state, id)?;
+        state.catalog.may_write(&who, id).or_else(|_| state.catalog.may_define(&who, &group.project))?;
+        self.may_teach(&Who::Node, group, partition)?;
+        hosted.check_whole()?;
+        self.log_schema(&hosted, group, end).await?;
+        self.settle_writes(&hosted, end).await?;
+        let (reader, mut fenced) = (hosted.view.reader(), Fenced::default());
+        let facts = reader.facts(id, 0);
+        (fenced.index, fenced.rows, fenced.written_us) = (reader.applied(), facts.rows, facts.written_us);
+        Ok(fenced.to_bytes())
+    }
+}

@@ -1,0 +1,167 @@
+//! Makes every acknowledged write reach the generation that is, or will be, current.
+//!
+//! - While a generation is staged, the entry of a write also holds a copy for it.
+//! - A write that names the previous generation is converted for the current one.
+//! - Staging and switching raise a schema version. A leader that finds a higher one in its log than in its catalog waits
+//!   for the catalog, and then writes any copy that it has missed.
+
+use std::sync::Arc;
+
+use stoa_catalog::Who;
+use stoa_env::{BootTime, Disk, Transport};
+use stoa_protocol::batch::Retarget;
+use stoa_protocol::generation::COPY_SCHEMA;
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, MapVersion, RowBatch};
+use stoa_raft::root::RootState;
+use stoa_store::Command;
+
+use super::replaced;
+use crate::changes::known_group;
+use crate::replicas::upkeep::teach;
+use crate::{Hosted, Node};
+
+/// A write that has been proposed.
+pub(crate) struct PendingWrite {
+    /// The batch in its entry.
+    pub rows: bytes::Bytes,
+    /// The generation that the entry has a copy for.
+    pub copied_to: Option<FeatureGroupId>,
+}
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    /// The batch for the current generation, if `batch` names the previous one.
+    pub(crate) async fn redirect(
+        &self,
+        batch: &RowBatch,
+        who: &Who,
+        heard: MapVersion,
+        end: BootTime,
+    ) -> Result<Option<RowBatch>, ErrorBody> {
+        // The writer may know of a switch to this generation.
+        self.wait_version(heard, end.since(self.now()) / 2).await?;
+        let (state, id) = (self.state(), batch.group());
+        let Some(current) = state.catalog.successor(id).filter(|_| state.catalog.is_retired(id)) else {
+            return Ok(None);
+        };
+        let previous = known_group(&state, id)?;
+        state.catalog.may_write(who, id)?;
+        batch.check(previous, i64::MAX)?;
+        let retarget = Retarget::new(batch, previous, current);
+        let is_possible = retarget.is_complete() && !has_origins(batch, previous);
+        retarget.apply(batch).ok().filter(|_| is_possible).map(Some).ok_or_else(|| replaced(previous))
+    }
+
+    /// The copy to log together with a batch, if a generation is staged.
+    pub(crate) async fn prepare_copy(
+        &self,
+        hosted: &Hosted<D>,
+        batch: &RowBatch,
+        end: BootTime,
+    ) -> Result<Option<(Retarget, RowBatch)>, ErrorBody> {
+        let state = self.catalog_for(hosted, batch.group(), end).await?;
+        if state.catalog.is_retired(batch.group()) {
+            let switched = ErrorBody::new(ErrorCode::NotReady, "the feature group has just switched generations");
+            return Err(ErrorBody { leader: Some(self.info.id), ..switched });
+        }
+        self.copy_for_successor(hosted, &state, batch, end).await
+    }
+
+    /// Called before a write is acknowledged if the partition's schema has changed since it was checked.
+    pub(crate) async fn complete_copy(
+        &self,
+        hosted: &Hosted<D>,
+        write: PendingWrite,
+        end: BootTime,
+    ) -> Result<(), ErrorBody> {
+        let completed: Result<(), ErrorBody> = async {
+            let batch = RowBatch::parse(write.rows)?;
+            let state = self.catalog_for(hosted, batch.group(), end).await?;
+            match self.copy_for_successor(hosted, &state, &batch, end).await? {
+                Some((_, batch)) if Some(batch.group()) != write.copied_to => {
+                    self.commit(hosted, Command::Write { stamp_us: self.stamp(hosted).us, step: None, batch }, end)
+                        .await
+                }
+                _ => Ok(()),
+            }
+        }
+        .await;
+        completed.map_err(|error| ErrorBody::new(ErrorCode::OutcomeUnknown, error.message))
+    }
+
+    /// This node's metadata, once its schema of a feature group is as new as the partition's.
+    pub(crate) async fn catalog_for(
+        &self,
+        hosted: &Hosted<D>,
+        id: FeatureGroupId,
+        end: BootTime,
+    ) -> Result<Arc<RootState>, ErrorBody> {
+        let logged = logged_schema(hosted, id);
+        let is_current =
+            |state: &Arc<RootState>| state.catalog.stored_group(id).is_none_or(|of| of.group.schema_version >= logged);
+        if !is_current(&self.state()) {
+            self.fetch_metadata(None);
+            let mut states = self.subscribe();
+            _ = stoa_env::timeout(end.since(self.now()) / 2, states.wait_for(is_current)).await;
+        }
+        let behind = || ErrorBody::new(ErrorCode::SchemaNotReady, "this node's catalog is behind");
+        Some(self.state()).filter(is_current).ok_or_else(behind)
+    }
+
+    /// Returns once the partition has this schema or a newer one.
+    pub(crate) async fn log_schema(
+        &self,
+        hosted: &Hosted<D>,
+        group: &FeatureGroup,
+        end: BootTime,
+    ) -> Result<(), ErrorBody> {
+        let is_logged = || logged_schema(hosted, group.id) >= group.schema_version;
+        if is_logged() {
+            return Ok(());
+        }
+        let taught = teach(hosted, group, self.state().cluster_version, end.since(self.now())).await;
+        let why = taught.map_or_else(|error| error.message, |()| "the partition has not logged the schema".to_owned());
+        if is_logged() { Ok(()) } else { Err(ErrorBody::new(ErrorCode::SchemaNotReady, why)) }
+    }
+
+    async fn copy_for_successor(
+        &self,
+        hosted: &Hosted<D>,
+        state: &RootState,
+        batch: &RowBatch,
+        end: BootTime,
+    ) -> Result<Option<(Retarget, RowBatch)>, ErrorBody> {
+        let (catalog, id) = (&state.catalog, batch.group());
+        // That of the previous generation too: linearizable reads must find its retirement before this write.
+        for other in Vec::from_iter(catalog.other_generations(id)) {
+            self.log_schema(hosted, other, end).await?;
+        }
+        let Some(to) = catalog.successor(id) else { return Ok(None) };
+        let from = known_group(state, id)?;
+        let unfit = |why: String| {
+            let message = format!("{} is being restored, and this write cannot be carried over: {why}", to.full_name());
+            ErrorBody::new(ErrorCode::Conflict, message)
+        };
+        if has_origins(batch, from) {
+            // Sources replay these events after the switch. A later offset would make their keys skip that replay.
+            let has_source = catalog.sources_of(id).chain(catalog.sources_of(to.id)).next().is_some();
+            return if has_source { Ok(None) } else { Err(unfit("its events have offsets".into())) };
+        }
+        let mut retarget = Retarget::new(batch, from, to);
+        if !catalog.is_retired(id) {
+            retarget.schema_version = COPY_SCHEMA;
+        }
+        let copy = retarget.apply(batch).map_err(|error| unfit(error.to_string()))?;
+        copy.check(to, i64::MAX).map_err(|error| unfit(error.message))?;
+        Ok(Some((retarget, copy)))
+    }
+}
+
+/// The schema version of a generation in a partition, or 0.
+pub(crate) fn logged_schema<D: Disk>(hosted: &Hosted<D>, id: FeatureGroupId) -> u32 {
+    let known = hosted.view.definitions();
+    known.binary_search_by_key(&id, |group| group.id).map_or(0, |at| known[at].schema_version)
+}
+
+fn has_origins(batch: &RowBatch, group: &FeatureGroup) -> bool {
+    group.has_aggregates() && batch.is_idempotent(group)
+}
