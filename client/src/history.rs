@@ -1,10 +1,12 @@
 //! Reads a feature group's change stream, and baselines of its stored rows, as rows of a history table.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use stoa_env::{BootTime, Transport};
 use stoa_protocol::change_position::ChangePosition;
+use stoa_protocol::generation::COPY_SCHEMA;
 use stoa_protocol::message::Kind;
 use stoa_protocol::{DecodeError, ErrorBody, ErrorCode, FeatureGroup, LogIndex, MapVersion, PartitionId, RowBatch};
 
@@ -75,6 +77,9 @@ pub struct HistoryReader<T: Transport> {
     /// The highest timestamp of each partition so far. The store's time does not go back when a leader's clock does.
     times_us: BTreeMap<PartitionId, i64>,
     stalled_since: Option<BootTime>,
+    /// Batches with other timestamps are skipped.
+    stamps_us: Range<i64>,
+    skips_copies: bool,
 }
 
 impl<T: Transport> Client<T> {
@@ -135,6 +140,8 @@ impl<T: Transport> Client<T> {
             barrier: None,
             times_us: BTreeMap::new(),
             stalled_since: None,
+            stamps_us: i64::MIN..i64::MAX,
+            skips_copies: false,
         })
     }
 
@@ -190,6 +197,16 @@ impl<T: Transport> HistoryReader<T> {
     /// The feature group, at least as new as every row returned. Reads also pick up changes that come without rows.
     pub fn definition(&self) -> &FeatureGroup {
         &self.definition
+    }
+
+    /// Skips changes that were logged at other times, as when a generation has been current more than once.
+    pub fn restrict_to(&mut self, stamps_us: Range<i64>) {
+        self.stamps_us = stamps_us;
+    }
+
+    /// Skips the copies of writes to the generation before. Call it only for a generation that was staged.
+    pub fn skip_copies(&mut self) {
+        self.skips_copies = true;
     }
 
     /// Makes reads return the stored rows and tombstones, with the time of the scan as their arrival time. Afterwards
@@ -266,7 +283,10 @@ impl<T: Transport> HistoryReader<T> {
                     let time_us = self.times_us.entry(partition).or_insert(i64::MIN);
                     *time_us = batch.stamp_us.max(*time_us);
                     bytes += batch.rows.bytes().len();
-                    self.received.push((batch.rows, *time_us));
+                    let is_copy = self.skips_copies && batch.rows.schema_version() == COPY_SCHEMA;
+                    if !is_copy && self.stamps_us.contains(&batch.stamp_us) {
+                        self.received.push((batch.rows, *time_us));
+                    }
                 }
                 Ok(Some(Change::Gap { partition, first, last })) => self.gaps.push(Gap { partition, first, last }),
                 Ok(None) => self.stalled_since = None,
@@ -340,7 +360,7 @@ fn gaps_after(position: &ChangePosition) -> Vec<Gap> {
 }
 
 fn recreated(name: &str) -> HistoryError {
-    let message = format!("feature group {name} was dropped, and its name now belongs to another one");
+    let message = format!("feature group {name} was dropped or restored, and its name now belongs to another one");
     HistoryError::Recreated(ErrorBody::new(ErrorCode::NotFound, message))
 }
 

@@ -7,7 +7,7 @@ use crate::backup::CatalogEntry;
 use crate::change_position::ChangePosition;
 use crate::extension::ExtensionMap;
 use crate::tagged::Tag;
-use crate::{FeatureGroup, FeatureGroupId, LogIndex, MapVersion};
+use crate::{ClusterId, FeatureGroup, FeatureGroupId, LogIndex, MapVersion};
 
 /// The schema version of the writes that were copied into a staged generation. All other writes to it have a higher one.
 pub const COPY_SCHEMA: u32 = 1;
@@ -70,13 +70,37 @@ pub struct Fill {
     pub data_as_of_us: i64,
     /// Writes from this time on are carried over. The cluster sets it.
     pub started_us: i64,
+    /// Set by [`GenerationCommand::Describe`].
+    pub origin: Option<Origin>,
 }
-crate::wire_struct!(Fill { cause, input, data_as_of_us, started_us });
+crate::wire_struct!(Fill { cause, input, data_as_of_us, started_us, origin });
 
 impl Fill {
     /// A fill that has not started.
     pub fn new(cause: Cause, input: u64, data_as_of_us: i64) -> Self {
-        Self { cause, input, data_as_of_us, started_us: 0 }
+        Self { cause, input, data_as_of_us, started_us: 0, origin: None }
+    }
+}
+
+/// The generation that the input of a [`Fill`] was taken from. History tells from it which writes a switch undoes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Origin {
+    /// Its cluster.
+    pub cluster: ClusterId,
+    /// Its ID.
+    pub group: FeatureGroupId,
+    /// The input has no writes from after this time.
+    pub finished_us: i64,
+    /// Every leader copied writes to the staged generation from this time on. The cluster sets it.
+    pub copied_us: i64,
+}
+crate::wire_struct!(Origin { cluster, group, finished_us, copied_us });
+
+impl Origin {
+    /// One that the cluster has not recorded.
+    pub fn new(cluster: ClusterId, group: FeatureGroupId, finished_us: i64) -> Self {
+        Self { cluster, group, finished_us, copied_us: 0 }
     }
 }
 
@@ -114,6 +138,13 @@ pub struct Switch {
     pub fill: Fill,
 }
 crate::wire_struct!(Switch { from, to, at_us, fill });
+
+impl Switch {
+    /// For a feature group that a restore has created. It retires nothing, and `from` equals `to`.
+    pub fn creation(id: FeatureGroupId, fill: Fill) -> Self {
+        Self { from: id, to: id, at_us: fill.started_us, fill }
+    }
+}
 
 /// The generations of a feature group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -186,8 +217,12 @@ pub enum GenerationCommand {
     Rollback(FeatureGroupId),
     /// Deletes a staged or previous generation.
     Discard(FeatureGroupId),
+    /// Records [`Fill::origin`] for a generation that has just been staged and fenced, or created by a restore.
+    Describe((FeatureGroupId, Fill)),
 }
-crate::wire_enum!(GenerationCommand { 1 => Stage(x), 2 => Seal(x), 3 => Switch(x), 4 => Rollback(x), 5 => Discard(x) });
+crate::wire_enum!(GenerationCommand {
+    1 => Stage(x), 2 => Seal(x), 3 => Switch(x), 4 => Rollback(x), 5 => Discard(x), 44 => Describe(x)
+});
 
 /// The contents of [`GenerationCommand::Switch`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -6,16 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pyo3::prelude::*;
-use stoa_client::{After, Client};
+use stoa_client::{AdminError, After, Client};
 use stoa_env::{Address, RealTransport};
 use stoa_protocol::about::{DefinitionId, FullName, Subject};
 use stoa_protocol::catalog::{Definition, KeyGiven, ViewFeature, ViewRole};
 use stoa_protocol::limits::VIEW_FEATURES_MAX;
 use stoa_protocol::message::ViewAnswer as ViewDefinition;
-use stoa_protocol::{FeatureGroup, FeatureGroupId, FeatureView, KeyColumn, ViewId, Wire};
+use stoa_protocol::{ErrorCode, FeatureGroup, FeatureGroupId, FeatureView, KeyColumn, ViewId, Wire};
 
 use crate::engine::{Engine, OfProcess};
 use crate::error::{invalid, of_admin, of_changes, of_connect, of_history, of_read, of_scan, of_write};
+use crate::generations::Generations;
 use crate::group::Group;
 use crate::history::HistoryReader;
 use crate::records::{Export, History, NewSet, RECORD_DEADLINE, Report, SavedSet, view_name};
@@ -150,6 +151,23 @@ impl Connection {
         Ok(HistoryReader { reader: reader.map_err(of_history)?.into(), engine: self.engine.clone().into() })
     }
 
+    fn generations(&self, py: Python<'_>, group: &str) -> PyResult<Generations> {
+        match self.engine.wait(py, self.client.generations(group))? {
+            Err(AdminError::Rejected { error, .. }) if error.to_body().code == ErrorCode::WrongVersion => {
+                Ok(Generations::default())
+            }
+            found => Ok(found.map_err(of_admin)?.into()),
+        }
+    }
+
+    fn for_generation(&self, id: u64) -> Self {
+        Self { client: self.client.for_generation(FeatureGroupId(id)).into(), engine: self.engine.clone().into() }
+    }
+
+    fn fence_generation(&self, py: Python<'_>, group: &str, id: u64) -> PyResult<()> {
+        self.engine.wait(py, self.client.fence_generation(group, FeatureGroupId(id)))?.map(drop).map_err(of_admin)
+    }
+
     /// By feature group ID, the largest fraction of any node's retention limit that its archiver has not acknowledged.
     fn history_backlog(&self, py: Python<'_>) -> PyResult<BTreeMap<u64, f64>> {
         let mut fractions = BTreeMap::new();
@@ -261,7 +279,7 @@ impl Connection {
     }
 }
 
-fn decode<T: Wire>(what: &str, bytes: &[u8]) -> PyResult<T> {
+pub fn decode<T: Wire>(what: &str, bytes: &[u8]) -> PyResult<T> {
     T::from_bytes(bytes).map_err(|error| invalid(format!("invalid {what}: {error}")))
 }
 

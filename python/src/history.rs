@@ -49,6 +49,13 @@ impl HistoryReader {
         GroupDefinition::of(self.reader.definition())
     }
 
+    fn restrict(&mut self, since_us: Option<i64>, until_us: Option<i64>, skip_copies: bool) {
+        self.reader.restrict_to(since_us.unwrap_or(i64::MIN)..until_us.unwrap_or(i64::MAX));
+        if skip_copies {
+            self.reader.skip_copies();
+        }
+    }
+
     fn start_baseline(&mut self, py: Python<'_>) -> PyResult<()> {
         self.engine.wait(py, self.reader.start_baseline())?.map_err(of_history)
     }

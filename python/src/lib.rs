@@ -14,6 +14,7 @@ mod erasure;
 mod error;
 mod feast;
 mod frame;
+mod generations;
 mod group;
 mod history;
 mod keys;
@@ -36,7 +37,7 @@ mod _native {
     use crate::streams::{Changes, Scan};
 
     #[pymodule_export]
-    use crate::{definition::decode_value, history::HistoryReader};
+    use crate::{definition::decode_value, generations::carry_position, history::HistoryReader};
 
     #[pymodule_export]
     use crate::backfill::{BackfillRows, convert_frame};

@@ -55,7 +55,7 @@ def write(group, rows):
 
 def archive_once(nodes, *arguments):
     done = nodes.run("archive", "--once", "--to", *arguments)
-    assert done.returncode == 0, done.stderr
+    assert done.returncode == 0 and "Traceback" not in done.stderr, done.stderr
 
 
 def test_a_local_cluster_archives_every_write_through_schema_changes(client):
@@ -154,7 +154,7 @@ def test_a_destination_changes_only_with_its_table_or_on_request(nodes):
     assert rows_at("first/p/moved_v1", "x") == [(1,)]
     shutil.rmtree("first/p/moved_v1")
     archive_once(nodes, "first")
-    assert rows_at("first/p/moved_v1.2", "x", "_source") == [(2, "stream"), (3, "stream"), (3, "baseline")]
+    assert rows_at("first/p/moved_v1.2", "x", "_source") == [(2, "stream"), (3, "stream")]
     assert [gap.cause for gap in group.history.gaps] == ["adopted"]
 
 

@@ -48,13 +48,13 @@ def test_values_agree_while_they_are_being_written(client, define):
 
 def test_a_write_that_arrives_after_the_time_of_the_comparison_is_no_difference(client, define, monkeypatch):
     group, view = define({"x": "Int32"}, event_time="at", history=True)
-    open_tables, numbers = _compare.open_tables, count()
+    current_tables, numbers = _compare.current_tables, count()
 
     def write_and_open(*arguments, **options):
         group.write({"id": [1], "at": [ago(hours=1)], "x": [next(numbers)]})
-        return open_tables(*arguments, **options)
+        return current_tables(*arguments, **options)
 
-    monkeypatch.setattr(_compare, "open_tables", write_and_open)
+    monkeypatch.setattr(_compare, "current_tables", write_and_open)
     comparison = view.compare()
     assert (comparison.differences, comparison.changing) == ([], 1)
 

@@ -211,7 +211,7 @@ def test_a_restore_brings_back_the_setting_and_the_records(admin, team):
     assert native(admin).training_profile(sets[5]["name"]) == sets[5]["profile"]
     native(admin).report_history(team.history()["group_id"], REPORT)
     command(admin, "restore", "saved", "--overwrite")
-    assert team.history()["location"] == ""
+    assert team.history()["location"] == REPORT["location"]
     assert native(admin).training_sets(team.plain.full_name) == before
 
 

@@ -1,5 +1,6 @@
 //! The staged and previous [generations](stoa_protocol::generation) of feature groups. They have rows but no name.
 
+mod archiving;
 mod switch;
 
 use std::sync::Arc;
@@ -21,8 +22,10 @@ pub struct KnownGenerations {
     hidden: Vec<Hidden>,
     /// Schema versions of the current generation that differ only in their number: the first, and the last.
     fences: Option<(u32, u32)>,
+    /// With history: generations whose changes an archiver may still need, oldest first.
+    discarded: Vec<FeatureGroup>,
 }
-stoa_protocol::wire_struct!(KnownGenerations { summary, hidden: list, fences });
+stoa_protocol::wire_struct!(KnownGenerations { summary, hidden: list, fences, discarded: list });
 
 /// A staged or previous generation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -139,9 +142,17 @@ impl Catalog {
         let current = *self.current_ids.get(&group.id).unwrap_or(&group.id);
         let mut known = self.forget_generations(current).map(Arc::unwrap_or_clone).unwrap_or_else(|| {
             let name = FullName { project: group.project.clone(), name: group.name.clone(), version: group.version };
-            KnownGenerations { summary: Generations::new(name, current), hidden: Vec::new(), fences: None }
+            KnownGenerations {
+                summary: Generations::new(name, current),
+                hidden: Vec::new(),
+                fences: None,
+                discarded: Vec::new(),
+            }
         });
         update(&mut known);
+        if self.history(known.summary.current.id).is_some() {
+            known.remember_discarded();
+        }
         let listed = known.summary.staged.iter().chain(&known.summary.previous);
         known.hidden.retain(|hidden| listed.clone().any(|generation| generation.id == hidden.known.group.id));
         self.put_generations(known.into());

@@ -20,6 +20,7 @@ impl RootState {
                 fill.started_us = now_us;
                 catalog.stage(entry, fill, &mut around)?;
             }
+            GenerationCommand::Describe((id, fill)) => catalog.describe_fill(*id, *fill, now_us),
             GenerationCommand::Seal(id) => catalog.seal(*id)?,
             GenerationCommand::Discard(id) => catalog.discard(*id),
             GenerationCommand::Switch(activation) => {

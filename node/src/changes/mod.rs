@@ -20,6 +20,7 @@ use stoa_raft::root::RootState;
 use stoa_raft::{Replica, Scan};
 
 use crate::federation::streamed;
+use crate::generations::discarded;
 use crate::metadata::dropped::dropped;
 use crate::{Hosted, Node};
 
@@ -45,14 +46,16 @@ impl<D: Disk, T: Transport> Node<D, T> {
             // At each look: a right may go while the request waits.
             let state = self.state();
             let who = self.gate.who(from, &caller, &state.catalog)?;
-            let group = &*streamed(&state, (&caller, &who), request.group)?;
+            let (old, current) = discarded(&state, (&caller, &who)).filter(|(old, _)| old.id == request.group).unzip();
+            let group = &*streamed(&state, (&caller, &who), current.unwrap_or(request.group))?;
+            let logged = old.as_ref().unwrap_or(group);
             if matches!(who, Who::Cluster(_)) {
                 self.audit_bulk(&who, "mirror", &group.project).await?;
             }
             check_partitions(&state, group, &request)?;
             let mut scan = Scan::default();
             let places = request.after.iter().zip(&asked);
-            let partitions = places.map(|(at, (_, asked))| self.changes_of(&state, group, *at, *asked, &mut scan));
+            let partitions = places.map(|(at, (_, asked))| self.changes_of(&state, logged, *at, *asked, &mut scan));
             let answer = ChangesAnswer { partitions: partitions.collect() };
             let is_news = !pass_over(&mut request, &answer) || request.after.iter().any(|of| is_at_end(&state, *of));
             if is_news || scan.is_spent() || self.now() >= end {

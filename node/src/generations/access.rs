@@ -37,6 +37,12 @@ pub(crate) fn check_scan(state: &RootState, caller: &Caller, group: &FeatureGrou
     }
 }
 
+/// A discarded generation that the caller names in place of a view, and the current one. Its changes are still in the logs.
+pub(crate) fn discarded(state: &RootState, (caller, who): (&Caller, &Who)) -> Option<(FeatureGroup, FeatureGroupId)> {
+    let found = state.catalog.discarded(FeatureGroupId(caller.behalf().1?.0));
+    found.filter(|(_, current)| !matches!(who, Who::Cluster(_)) && state.catalog.may_archive(who, *current).is_ok())
+}
+
 /// A row that a restore has not written yet must not look as if it did not exist.
 pub(crate) fn check_complete(state: &RootState, id: FeatureGroupId) -> Result<(), ErrorBody> {
     let Some(known) = state.is_restoring(id).then(|| state.catalog.group(id)).flatten() else { return Ok(()) };
@@ -58,6 +64,9 @@ pub(crate) fn open_group(
     let (current, caller) = (state.catalog.open_group(&who, &request)?, Caller { project, ..Caller::default() });
     let named = caller.behalf().1.map(|id| FeatureGroupId(id.0));
     let Some(id) = named.filter(|id| *id != current.id) else { return Ok(current) };
+    if let Some((group, _)) = discarded(state, (&caller, &who)).filter(|(_, of)| *of == current.id) {
+        return Ok(group);
+    }
     let found = state.catalog.other_generations(current.id).find(|group| group.id == id);
     found.and_then(|group| state.catalog.seen_by(&who, group)).ok_or_else(|| dropped(id))
 }

@@ -16,7 +16,7 @@ use stoa_protocol::message::GroupRequest;
 use stoa_protocol::{ErrorBody, FeatureGroupId, PartitionId, Wire};
 use stoa_raft::root::RootCommand;
 
-pub(crate) use self::access::{check_complete, check_read, check_scan, lacks_fill, open_group, replaced};
+pub(crate) use self::access::{check_complete, check_read, check_scan, discarded, lacks_fill, open_group, replaced};
 pub(crate) use self::holds::Holds;
 pub(crate) use self::writes::{PendingWrite, logged_schema};
 use crate::Node;
@@ -82,6 +82,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 let groups = Vec::from_iter(activation.generations.iter().map(|(id, _)| name(id)));
                 ("switch generation", json!({"groups": groups}))
             }
+            GenerationCommand::Describe((id, _)) => ("describe generation", json!({"group": name(id), "id": id.0})),
             GenerationCommand::Seal(id) => ("seal generation", json!({"group": name(id)})),
             GenerationCommand::Rollback(id) => ("rollback", json!({"group": name(id)})),
             GenerationCommand::Discard(id) => ("discard generation", json!({"group": name(id), "id": id.0})),

@@ -8,7 +8,7 @@ use stoa_env::Transport;
 use stoa_protocol::about::{DefinitionId, FullName};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::change_position::ChangePosition;
-use stoa_protocol::generation::{Cause, Fill, GenerationCommand, RestoreCounts};
+use stoa_protocol::generation::{Cause, Fill, GenerationCommand, Origin, RestoreCounts};
 use stoa_protocol::{ErrorCode, FeatureGroup, FeatureGroupId};
 
 use super::memory::{self, Fit};
@@ -53,6 +53,8 @@ struct Group<'a> {
     switches: bool,
     /// Whether its rows are in the cluster.
     is_filled: bool,
+    /// Whether the restore creates it, with history.
+    starts_history: bool,
     outcome: GroupOutcome,
 }
 
@@ -93,7 +95,10 @@ impl<'a, T: Transport> Rows<'a, T> {
             let switches = has_generations && live.as_ref().is_some_and(has_entity);
             let is_filled =
                 *action == Action::Resume && generations.is_some_and(|of| prepared.switched.contains(&of.current.id));
-            this.groups.push(Group { saved, live, switches, is_filled, outcome });
+            let starts_history = has_generations
+                && matches!(action, Action::Create | Action::Resume)
+                && actions.contains_key(&DefinitionId::History(saved.name.clone()));
+            this.groups.push(Group { saved, live, switches, is_filled, starts_history, outcome });
         }
         if !prepared.options.in_place && this.groups.iter().any(|group| group.live.is_some()) {
             let wanted =
@@ -121,7 +126,9 @@ impl<'a, T: Transport> Rows<'a, T> {
         for (at, group) in self.groups.iter().enumerate().filter(|(_, group)| group.live.is_some()) {
             switches.insert(group.saved.entry.definition.id(), None);
             if group.switches {
-                staged.push((at, self.client.stage(group.saved.entry, fill).await?));
+                let generation = self.client.stage(group.saved.entry, fill).await?;
+                self.describe(group.saved, generation.id).await?;
+                staged.push((at, generation));
             }
         }
         for (at, generation) in &staged {
@@ -142,6 +149,9 @@ impl<'a, T: Transport> Rows<'a, T> {
             let group = self.open(self.groups[at].saved).await?;
             ids.push(group.id);
             if !self.groups[at].is_filled && !self.groups[at].saved.data.is_definition_only() {
+                if self.groups[at].starts_history {
+                    self.describe(self.groups[at].saved, group.id).await?;
+                }
                 self.fill(at, &group).await?;
                 sets.insert(group.set, group);
             }
@@ -153,6 +163,14 @@ impl<'a, T: Transport> Rows<'a, T> {
             }
         }
         Ok(ids)
+    }
+
+    /// Tells the archiver which part of the history a generation's rows come from.
+    async fn describe(&self, saved: &SavedGroup<'_>, id: FeatureGroupId) -> Result<(), Error> {
+        let (manifest, position) = (self.manifest, &saved.data.position);
+        let mut fill = Fill::new(Cause::Restore, manifest.id, manifest.started_us);
+        fill.origin = Some(Origin::new(position.cluster, position.group, manifest.finished_us));
+        Ok(self.client.change_generation(&GenerationCommand::Describe((id, fill))).await?)
     }
 
     /// Frees the staged generations if they have run out of memory. Any other failure can be resumed.

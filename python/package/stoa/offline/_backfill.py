@@ -23,8 +23,8 @@ from .._write import WriteOptions, arguments_of, report_of, to_batch
 from ..errors import Forbidden, InvalidInput, StoaError
 from ._conversion import EndedWithFlags, convert_file
 from ._files import FileWriter
-from ._locate import open_tables, statuses_of
-from ._schema import GroupSpec, rows_of
+from ._locate import current_tables, statuses_of
+from ._schema import rows_of
 from ._state import Backfill, State, first_order_of
 from ._table import CommitConflict, Table
 
@@ -97,7 +97,7 @@ def _backfill(group: Group, source: Any, options: WriteOptions, meter: Meter, en
     convert = _converter(group, native, source, _with_load_time(group, native, options), ended)
     try:
         # A backfill needs the archiver only to create the table.
-        table = open_tables(link, [group.name], wait=not status["location"], meter=meter)[group.name]
+        table = current_tables(link, [group.name], wait=not status["location"], meter=meter)[group.name]
         for _ in range(_ATTEMPTS_MAX):
             erasures = table.state.erasures
             try:
@@ -137,7 +137,7 @@ class _CompletedBefore(Exception):
 class _Attempt:
     def __init__(self, table: Table, native: _native.Group, options: WriteOptions, meter: Meter) -> None:
         self._table, self._native, self._meter = table, native, meter
-        self._spec = GroupSpec(native.definition())
+        self._spec, self._switches = table.spec.with_definition(native.definition()), len(table.state.switches)
         self._name, self._dry_run = options.get("name"), bool(options.get("dry_run"))
         self._writer: FileWriter | None = None
         self._block = self._added = self._total = 0
@@ -198,7 +198,9 @@ class _Attempt:
             raise
 
     def _check(self, state: State) -> None:
-        if state.group["id"] != self._spec.id:
-            raise CommitConflict(f"{self._spec.name} was recreated during the backfill; run it again")
+        if len(state.switches) != self._switches or not (
+            self._spec.extends(state.spec) or state.spec.extends(self._spec)
+        ):
+            raise CommitConflict(f"{self._spec.name} was recreated or restored during the backfill; run it again")
         if any(done.name == self._name for done in state.backfills):
             raise _CompletedBefore

@@ -20,7 +20,7 @@ from ._duckdb import DuckDB
 from ._duckdb_job import join_labels
 from ._join import LabelTable, join
 from ._join_history import Pin
-from ._locate import open_tables
+from ._locate import current_tables
 from ._sample import sample_keys
 from ._schema import GroupSpec
 from ._table import Table
@@ -93,11 +93,11 @@ def compare(view: View, keys: int, progress: Progress) -> Comparison:
     """
     if not 1 <= keys <= KEYS_MAX:
         raise InvalidInput(f"keys is {keys}; expected 1 to {KEYS_MAX:,}")
-    link, definition = view._link, view._open().definition()
     view.get(_placeholders(view, 1), inputs=_sample_inputs(view), timeout=_TIMEOUT_S)
+    link, definition = view._link, view._open().definition()
     names = {group["id"]: group["name"] for group in definition["groups"]}
     with closing(Meter(progress)) as meter:
-        tables = open_tables(link, names.values(), meter=meter)
+        tables = current_tables(link, names.values(), meter=meter)
         specs = [GroupSpec(group).with_aggregates_of(tables[group["name"]].spec) for group in definition["groups"]]
         definition = {**definition, "groups": [spec.definition for spec in specs]}
         roles = dict.fromkeys((column["group"], tuple(column["keys"])) for column in definition["columns"])
@@ -108,7 +108,7 @@ def compare(view: View, keys: int, progress: Progress) -> Comparison:
         if computed:
             computed.read_again(now_us)
         after = [part.read() for part in parts]
-        pins = {name: Pin.of(table) for name, table in open_tables(link, names.values(), meter=meter).items()}
+        pins = {name: Pin.of(table) for name, table in current_tables(link, names.values(), meter=meter).items()}
         last = [part.read() for part in parts]
         if computed:
             computed.read_again(now_us)

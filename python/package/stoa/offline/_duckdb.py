@@ -82,7 +82,12 @@ class DuckDB:
 
     def scan(self, table: Table, files: Sequence[DataFile], columns: Sequence[str]) -> str:
         if table.storage.is_local:
-            return parquet_relation(table.storage.uri_of(file.path) for file in files)
+            paths: list[str | Path] = [table.storage.uri_of(file.path) for file in files]
+            if table.state.switches:
+                # The files may all be from generations that lacked a column.
+                paths.append(empty := self.directory / f"{self._name()}.parquet")
+                pq.write_table(table.spec.schema.empty_table(), empty)
+            return parquet_relation(paths)
         # DuckDB reads S3 only with an extension, which it would have to download.
         path, done, total = self.directory / f"{self._name()}.parquet", 0, sum(file.rows for file in files)
         schema = pa.schema(map(table.spec.schema.field, columns))

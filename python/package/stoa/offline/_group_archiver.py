@@ -9,7 +9,7 @@ from typing import Any
 from .._link import Link
 from ..errors import Conflict, StoaError, Unavailable
 from ._archiver import REPORT_EVERY_S, SILENT_S_MAX, Options, log
-from ._baseline import Baseline
+from ._baseline import Baseline, GapBaseline
 from ._maintenance import Maintenance
 from ._placement import table_for
 from ._run import Run
@@ -99,14 +99,17 @@ class GroupArchiver(threading.Thread):
 
     def _follow(self, run: Run) -> None:
         """Each barrier proves that the table is complete up to some time, and answers the flush request before it."""
-        ticket, interval = None, self._options.interval
+        ticket, is_catching_up, interval = None, False, self._options.interval
+        if not run.table.state.position:
+            # The cluster forgets where history began when it switches generations.
+            self._commit(run)
         while not (self.stopping.is_set() or self._stands_by()):
             requested = self.status["flush_requested"]
             is_due = bool(self.problem) or run.age_s >= interval * (1 if run.has_changes else _IDLE_INTERVALS)
             is_wanted = is_due or requested > self._flush_done or run.needs_baseline or self._options.once
             if self._is_repairing(run):
-                ticket = None
-            elif ticket is None and is_wanted and self._try_barrier(run):
+                ticket, is_catching_up = None, self._catch_up(run, has_barrier=is_catching_up)
+            elif ticket is None and (is_wanted or run.is_switching or run.is_redefined) and self._try_barrier(run):
                 ticket = requested
             run.read()
             is_overdue = run.has_changes and run.age_s > interval + _BARRIER_S
@@ -114,17 +117,20 @@ class GroupArchiver(threading.Thread):
                 if run.needs_baseline:
                     self._start_baseline(run)
                     return
+                if run.is_retired:
+                    run.follow_switch()
+                    return
                 self._finish_flush(run, ticket, commit=is_due or run.has_changes or self._options.once)
                 if self.is_complete:
                     return
                 ticket = None
-            elif run.bytes >= _COMMIT_BYTES or self.backlog >= _COMMIT_BACKLOG or is_overdue:
+            elif run.bytes >= _COMMIT_BYTES or (self.backlog >= _COMMIT_BACKLOG and not run.is_retired) or is_overdue:
                 self._commit(run)
             if time.monotonic() - self._reported >= REPORT_EVERY_S:
                 self._report()
                 # Nodes forget acknowledgements when they restart, and waiting loads take one as a sign of life.
                 run.acknowledge()
-            if not self._options.once:
+            if not (self._options.once or run.is_switching):
                 self._maintenance.start_if_due(run.table, self.status["retention_us"], run.now_us)
         if run.bytes and self._summary:
             self._commit(run)
@@ -165,12 +171,31 @@ class GroupArchiver(threading.Thread):
         self._summarize(run.table)
 
     def _start_baseline(self, run: Run) -> None:
-        first_order = run.commit(reserve=True)
+        is_for_switch = run.needs_switch_baseline
+        first_order = run.commit(reserve=not is_for_switch)
         if not self._baseline_failed:
             self.problem, self._failing_since = "", None
-        if run.needs_baseline:
-            self._baseline = Baseline(self._link, run.table.storage, run.table.state.gaps[-1], first_order)
+        if is_for_switch:
+            # Imported late, so that an archiver loads DuckDB only if it needs it.
+            from ._switch_baseline import SwitchBaseline
+
+            self._baseline = SwitchBaseline(self._link, run.table)
+        elif run.needs_baseline:
+            self._baseline = GapBaseline(self._link, run.table, first_order)
+        if self._baseline:
             self._baseline.start()
+
+    def _catch_up(self, run: Run, *, has_barrier: bool) -> bool:
+        """Takes a step towards the commit that a baseline waits for. Returns whether the run has a barrier for it."""
+        baseline = self._baseline
+        if not baseline or not baseline.wants_catch_up.is_set() or baseline.caught_up.is_set():
+            return False
+        if not has_barrier:
+            return self._try_barrier(run)
+        if run.passed_barrier():
+            self._commit(run)
+            baseline.caught_up.set()
+        return not baseline.caught_up.is_set()
 
     def _is_repairing(self, run: Run) -> bool:
         if self._baseline and not self._baseline.is_alive():

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from .._progress import Progress
 from ..errors import Forbidden
-from ._locate import open_tables, statuses_of
+from ._locate import open_tables, request_flush, statuses_of
 from ._state import HistoryGap, State
 from ._table import Table
 
@@ -60,7 +60,7 @@ class History:
         if table.state.open_gaps:
             table.update(accept)
             # So that the archiver reports it.
-            self._group._link.for_project(self._group.name).request_history_flush(table.spec.id)
+            request_flush(self._group._link, self._status())
 
     def backfill(self, source: Any, *, progress: Progress = True, **options: Unpack[WriteOptions]) -> BackfillReport:
         """Adds past rows to the history, and not to the online store. Takes what `Group.write` takes."""

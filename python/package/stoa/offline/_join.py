@@ -19,13 +19,14 @@ from ._join_aggregates import above_marks, aggregate, events_of
 from ._join_engine import NARROW_TYPES, Engine, same_keys
 from ._join_history import FeatureSet, Pin
 from ._join_served import replay
-from ._schema import ORIGIN, FeatureSpec, GroupSpec
+from ._schema import FeatureSpec, GroupSpec
+from ._segments import condition
 
 _ATTEMPTS_MAX = 5
 # Longer than the range of label times, and small enough to subtract from one.
 _DURATION_US_MAX = 1 << 61
 _INT64_MIN = f"CAST({-(1 << 63)} AS BIGINT)"
-_ROW_COLUMNS = ("_event_time", "_arrival_time", "_order", "_sequence", "_supplied", "_deleted")
+_ROW_COLUMNS = ("_event_time", "_sequence", "_supplied", "_deleted")
 _DETAILS = {"event_time": "_event", "arrival_time": "_arrival", "order": "_order", "source": "_source"}
 _DETAILS |= {"deleted": "_deleted"}
 
@@ -160,23 +161,28 @@ class _Source:
             self.row_age_us = self.value_age_us + self._horizon_us
         self.serves_last = spec.serve_last
 
-        ranges = pin.ranges(as_served)
+        periods = [one for one in pin.periods(as_served) if one.overlaps(labels.first_us, labels.last_us)]
+        ranges = list({(span.first, span.last) for period in periods for span in period.spans})
         self._files = self._prune([file for file in pin.table.files if history.overlaps(file, "_order", ranges)])
         if not self._files:
             return
         self._table, aggregates = pin.table, [one for at, one in spec.aggregates.items() if at in wanted]
         wanted = wanted.union(*(one.inputs for one in aggregates))
-        features = [feature.name for feature in pin.table.spec.features if feature.position in wanted]
+        stored = pin.table.spec
+        self._columns = {at: column for at in wanted if (column := stored.columns.get(spec.features[at].identity))}
+        features = [column.name for column in self._columns.values()]
         columns = [
             *spec.keys,
             *features,
             *_ROW_COLUMNS,
-            *(["_source", ORIGIN] if aggregates else ["_source"] * details),
+            *stored.span_columns,
+            *["_source"] * bool(aggregates or details),
         ]
         self._scan = engine.scan(pin.table, self._files, columns)
-        self._pinned = "TRUE"
-        if not all(history.is_within(file, "_order", ranges) for file in self._files):
-            self._pinned = " OR ".join(f"_order BETWEEN {first} AND {last}" for first, last in ranges)
+        takes_all = not pin.table.state.switches and all(
+            history.is_within(one, "_order", ranges) for one in self._files
+        )
+        self._periods = [(period, "TRUE" if takes_all else condition(engine, period.spans)) for period in periods]
         self._has_sequences = len(history.constants_of(self._files, "_sequence") or ()) != 1
         self._patterns, self._has_deletes = self._survey()
 
@@ -185,10 +191,13 @@ class _Source:
         if not self._files:
             return []
         engine, keys = self._engine, self._keys
-        sets = history.feature_sets(positions, self._patterns)
-        labels = self._labels_by(places)
+        sets = history.feature_sets(
+            {at: one.position for at, one in self._columns.items() if at in positions}, self._patterns
+        )
         size = self._labels.rows + sum(file.rows for file in self._files)
-        buckets = engine.buckets(labels, self._events(labels, sets), keys, size)
+        buckets = []
+        for labels, eligible in self._labels_by(places):
+            buckets += engine.buckets(labels, self._events(labels, eligible, sets), keys, size)
         by_bucket = [self._winners(*bucket, len(sets), 0.8 * share / len(buckets)) for bucket in buckets]
         chosen = []
         for one, parts in zip(sets, zip(*by_bucket, strict=True), strict=True):
@@ -201,11 +210,13 @@ class _Source:
     def aggregate(self, places: Sequence[int], positions: Sequence[int]) -> str:
         """See `_join_aggregates.aggregate`."""
         engine, spec, aggregates = self._engine, self._spec, [self._spec.aggregates[at] for at in positions]
-        rows = f"(SELECT * FROM {self._scan} h WHERE {self._pinned})"
-        events = events_of(engine, spec, self._table, rows, aggregates, self._as_served)
         # Eight aggregates take about as much memory as the rest of a row.
         size = (self._labels.rows + sum(file.rows for file in self._files)) * (2 + len(positions) // 8)
-        buckets = engine.buckets(self._labels_by(places), events, self._keys, size)
+        buckets = []
+        for labels, eligible in self._labels_by(places):
+            rows = f"(SELECT * FROM {self._scan} h WHERE {eligible})"
+            events = events_of(engine, spec, self._table, rows, aggregates, self._as_served)
+            buckets += engine.buckets(labels, events, self._keys, size)
         if self._as_served:
             buckets = [(labels, above_marks(self._keys, labels, events)) for labels, events in buckets]
         parts = [aggregate(engine, spec, aggregates, *bucket) for bucket in buckets]
@@ -213,9 +224,11 @@ class _Source:
         engine.drop(*parts)
         return relation
 
-    def _labels_by(self, places: Sequence[int]) -> str:
+    def _labels_by(self, places: Sequence[int]) -> list[tuple[str, str]]:
+        """For each period, its labels and the condition for its rows."""
         renamed = ", ".join(f"_key_{place} AS {key}" for place, key in zip(places, self._keys, strict=True))
-        return f"(SELECT _row, _time, {renamed} FROM {self._labels.relation} l)"
+        labels = f"(SELECT _row, _time, {renamed} FROM {self._labels.relation} l)"
+        return [(period.of_labels(labels), eligible) for period, eligible in self._periods]
 
     def _prune(self, files: list[DataFile]) -> list[DataFile]:
         if not self._labels.rows:
@@ -234,7 +247,7 @@ class _Source:
         found = self._engine.fetch(f"SELECT DISTINCT _supplied, _deleted FROM {self._scan} h")
         return [pattern for pattern, deleted in found if not deleted], any(deleted for _, deleted in found)
 
-    def _events(self, labels: str, sets: Sequence[FeatureSet]) -> str:
+    def _events(self, labels: str, eligible: str, sets: Sequence[FeatureSet]) -> str:
         """The rows of the labels' keys, without their values."""
         engine, keys = self._engine, ", ".join(self._keys)
         columns = [f"{engine.quote(name)} AS {key}" for name, key in zip(self._spec.keys, self._keys, strict=True)]
@@ -253,7 +266,7 @@ class _Source:
             patterns = engine.constant(pa.table({"_pattern": self._patterns, **includes}))
             source += f" LEFT JOIN {patterns} p ON _supplied = _pattern"
             columns += [f"_deleted OR _in_{at} AS {history.replaces(at)}" for at in range(1, len(sets))]
-        rows = f"SELECT {', '.join(columns)} FROM {source} WHERE {self._pinned}"
+        rows = f"SELECT {', '.join(columns)} FROM {source} WHERE {eligible}"
         wanted = f"SELECT {keys}, max(_time) AS _last FROM {labels} l GROUP BY {keys}"
         early = "" if self._as_served else "WHERE e._event <= w._last"
         return f"(SELECT e.* FROM ({rows}) e JOIN ({wanted}) w ON {same_keys(self._keys, 'e', 'w')} {early})"
@@ -285,8 +298,7 @@ class _Source:
             *["_source"] * self._details,
         ]
         for position in features.positions:
-            feature = self._spec.features[position]
-            columns.append(f"{engine.quote(feature.name)} AS _value_{position}")
+            columns.append(f"{engine.quote(self._columns[position].name)} AS _value_{position}")
         return f"(SELECT {', '.join(columns)} FROM {self._scan} h)"
 
 

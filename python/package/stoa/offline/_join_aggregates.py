@@ -39,7 +39,8 @@ def events_of(
     kept |= {"_event": event, "_arrival": arrival, "_clock": clock, "_order": "_order", "_origin": origin_of(table)}
     columns = [f"{value} AS {name}" for name, value in kept.items()]
     for position in sorted({position for one in aggregates for position in one.inputs}):
-        kind, value = spec.features[position].type, engine.quote(spec.features[position].name)
+        feature = spec.features[position]
+        kind, value = feature.type, engine.quote(table.spec.columns[feature.identity].name)
         if kind.startswith("Float"):
             value = _finite(f"CASE WHEN {value} = 0 THEN 0 ELSE {value} END")
         field = f"hex({value})" if kind == "String" else f"CAST({value} AS DOUBLE)" if "Decimal" in kind else value

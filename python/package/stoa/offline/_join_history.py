@@ -1,11 +1,11 @@
 """The part of a history table that a join reads."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from ._files import DataFile
 from ._schema import decode_supplied
-from ._state import BLOCK_ROWS, first_order_of
+from ._segments import Period, Segments, Span
 from ._table import Table
 
 _UNBOUNDED = (-(1 << 63), 1 << 63)
@@ -31,10 +31,10 @@ class Pin:
         gone = before - {file.path for file in self.table.files}
         return bool(gone and gone - {entry.path for entry in self.table.storage.list()})
 
-    def ranges(self, as_served: bool) -> list[tuple[int, int]]:
-        """The eligible values of `_order`, inclusive."""
-        blocks = [] if as_served else sorted(self.blocks)
-        return [*((first_order_of(block), first_order_of(block) + BLOCK_ROWS - 1) for block in blocks), (1, self.order)]
+    def periods(self, as_served: bool) -> list[Period]:
+        """The eligible rows, by label time."""
+        segments = Segments(self.table.state, self.order, self.blocks)
+        return segments.as_served() if as_served else segments.by_event_time()
 
 
 @dataclass(frozen=True)
@@ -44,6 +44,11 @@ class FeatureSet:
     positions: tuple[int, ...]
     is_in: tuple[bool, ...]
     """For each value of `_supplied`, whether it includes them."""
+
+
+def files_of_span(files: Iterable[DataFile], span: Span) -> list[DataFile]:
+    orders, times = [(span.first, span.last)], [(span.since_us or _UNBOUNDED[0], span.until_us or _UNBOUNDED[1])]
+    return [file for file in files if overlaps(file, "_order", orders) and overlaps(file, "_arrival_time", times)]
 
 
 def files_by_event_time(files: Iterable[DataFile], first_us: int | None, last_us: int) -> list[DataFile]:
@@ -74,12 +79,15 @@ def constants_of(files: Iterable[DataFile], column: str) -> set[object] | None:
     return {low for low, _ in bounds} if all(low == high for low, high in bounds) else None
 
 
-def feature_sets(positions: Iterable[int], patterns: Sequence[str]) -> list[FeatureSet]:
-    """The first set is that of every row, and may be empty. Features that no row supplies are in none."""
+def feature_sets(positions: Mapping[int, int], patterns: Sequence[str]) -> list[FeatureSet]:
+    """The first set is that of every row, and may be empty. Features that no row supplies are in none.
+
+    `positions` maps each feature's position in its definition to that in `_supplied`.
+    """
     supplied = [set(decode_supplied(pattern)) for pattern in patterns]
     sets: dict[tuple[bool, ...], list[int]] = {(True,) * len(patterns): []}
-    for position in sorted(set(positions)):
-        if any(is_in := tuple(position in features for features in supplied)):
+    for position in sorted(positions):
+        if any(is_in := tuple(positions[position] in features for features in supplied)):
             sets.setdefault(is_in, []).append(position)
     return [FeatureSet(tuple(members), is_in) for is_in, members in sets.items()]
 

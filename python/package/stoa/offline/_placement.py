@@ -2,66 +2,168 @@
 
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 from itertools import count
 from typing import Any
 
 from .._link import Link
-from ..errors import Conflict, NotFound
+from ..errors import Conflict, NotFound, StoaError
 from ._archiver import Options, log
+from ._generations import Generations
 from ._schema import GroupSpec
-from ._state import HistoryGap, State
+from ._state import LossyCause, State
 from ._storage import Storage
+from ._switch import after_loss, segment_of
 from ._table import CommitConflict, Table
 
 
 def table_for(link: Link, options: Options, status: Mapping[str, Any]) -> Table:
-    """Opens, creates or adopts the table. Tables of earlier feature groups with this name are left alone."""
-    connection, name = link.connection(), status["group"]
-    cluster, spec = connection.cluster_id(), GroupSpec(connection.group(name).definition())
-    if spec.id != status["group_id"]:
-        raise NotFound(f"{name} was recreated")
-    earlier, stem = None, name.replace("@", "_v")
-    # The tables before the reported one may have been deleted.
-    reported = re.search(rf"/{re.escape(stem)}\.(\d+)$", status["location"])
-    for number in count(int(reported[1]) if reported else 1):
-        storage = Storage(options.to).child(stem + (f".{number}" if number > 1 else ""))
+    """Opens, creates or takes over the table. Those of other feature groups with this name are left alone."""
+    return _Placement(link, options, status).table()
+
+
+class _Placement:
+    def __init__(self, link: Link, options: Options, status: Mapping[str, Any]) -> None:
+        self._connection, self._status, self._name = link.connection(), status, status["group"]
+        self._destination, self._adopts = Storage(options.to), self._name in options.adopt
+        self._generations = Generations(self._connection, self._name)
+        self._spec = GroupSpec(self._connection.group(self._name).definition())
+        if not self._spec.id == status["group_id"] == (self._generations.current or self._spec.id):
+            raise NotFound(f"{self._name} was replaced")
+
+    def table(self) -> Table:
+        tables, unused = self._tables()
+        for at, table in reversed(list(enumerate(tables))):
+            if self._leads_here(table.state):
+                return self._resume(table, tables[at - 1] if at else None)
+        for table in reversed(tables):
+            if self._fits(table) and (cause := self._proof(table)):
+                return self._take_over(table, cause)
+        if tables and self._adopts and unused.uri != self._status["location"]:
+            return self._take_over(tables[-1], "adopted")
+        remedy = f"stoa archive --to {self._destination} --adopt {self._name}"
+        if tables and self._is_reported(tables[-1]):
+            raise Conflict(
+                f"another cluster or feature group has continued {tables[-1].storage}; once its archiver has stopped, "
+                f"take the table back with `{remedy}`"
+            )
+        self._check_not_elsewhere(unused)
+        was_retired = any(one["from"] == self._spec.id != one["to"] for one in self._generations.switches)
+        switched_us = self._generations.switched_us if was_retired else 0
+        table = Table.create(unused, State(self._generations.cluster, self._spec.definition, switched_us=switched_us))
+        if not self._leads_here(table.state):
+            raise CommitConflict(f"another archiver created {unused}")
+        if tables:
+            log.warning("%s: starting a new table; to continue %s, run `%s`", self._name, tables[-1].storage, remedy)
+        return table
+
+    def _tables(self) -> tuple[list[Table], Storage]:
+        """Those with this name that were not merged into another, oldest first, and the place for a new one."""
+        tables: list[Table] = []
+        stem = self._name.replace("@", "_v")
+        reported = re.search(rf"/{re.escape(stem)}\.(\d+)$", self._status["location"])
+        for number in count(1):
+            storage = self._destination.child(stem + (f".{number}" if number > 1 else ""))
+            try:
+                table = Table(storage)
+            except StoaError as error:
+                # The tables before the reported one may have been deleted.
+                if reported and number < int(reported[1]):
+                    continue
+                if isinstance(error, NotFound):
+                    break
+                raise
+            if not any(table.id in earlier.state.merged for earlier in tables):
+                tables.append(table)
+        return tables, storage
+
+    def _leads_here(self, state: State) -> bool:
+        """Whether change streams connect the table with the current generation."""
+        if not (pending := self._generations.pending(state)):
+            return (state.cluster, state.group["id"]) == (self._generations.cluster, self._spec.id)
+        if state.position is None or any(one["cause"] == "mirror" for one in pending):
+            return False
         try:
-            table = Table(storage)
+            for switch in pending:
+                self._connection.for_generation(switch["from"]).group(self._name)
         except NotFound:
-            break
-        if (table.state.cluster, table.spec.id) == (cluster, spec.id):
-            if table.state.position is None and storage.uri != status["location"] and name not in options.adopt:
-                _check_not_elsewhere(storage, status)
-            if name in options.adopt and not any(gap.cause == "adopted" for gap in table.state.gaps):
-                log.warning("%s: --adopt has no effect, because it already has the table %s", name, storage)
+            return False
+        return True
+
+    def _resume(self, table: Table, earlier: Table | None) -> Table:
+        if table.state.position is None and table.storage.uri != self._status["location"]:
+            self._check_not_elsewhere(table.storage)
+        causes = [*(gap.cause for gap in table.state.gaps), *(switch.cause for switch in table.state.switches)]
+        if not (self._adopts and earlier) or "adopted" in causes:
             return table
-        earlier = table
-    if earlier and name in options.adopt:
-        return _adopt(earlier, cluster, spec, connection.now_us())
-    if name not in options.adopt:
-        _check_not_elsewhere(storage, status)
-    table = Table.create(storage, State(cluster, spec.definition))
-    if (table.state.cluster, table.spec.id) != (cluster, spec.id):
-        raise CommitConflict(f"another archiver created {storage}")
-    return table
+        if not self._fits(earlier):
+            log.warning("%s: --adopt has no effect, because %s has other keys or events", self._name, earlier.storage)
+            return table
+        # Imported late, so that an archiver loads DuckDB only if it needs it.
+        from ._merge import merge
 
+        merge(earlier, table, self._generations, self._connection.now_us())
+        log.info("%s: appended %s to %s", self._name, table.storage, earlier.storage)
+        return earlier
 
-def _check_not_elsewhere(storage: Storage, status: Mapping[str, Any]) -> None:
-    """A second table would lack everything that the first one has acknowledged."""
-    if location := status["location"]:
-        found = "which is missing; restore it" if location == storage.uri else f"so copy that table to {storage}"
-        raise Conflict(f"its history is at {location}, {found}, or start a new table with --adopt {status['group']}")
+    def _proof(self, table: Table) -> LossyCause | None:
+        """Why a table is this feature group's. A backup from another cluster proves nothing: it may be running."""
+        state, cluster, status = table.state, self._generations.cluster, self._status
+        ids = {self._spec.id, *(one["from"] for one in self._generations.switches)}
+        origins = filter(None, (one["origin"] for one in self._generations.switches))
+        sources = [*((cluster, one) for one in ids), *((one["cluster"], one["group"]) for one in origins)]
+        was_ours = any(segment_of(state, *source) is not None for source in sources)
+        if state.cluster == cluster:
+            return "recovered" if was_ours else None
+        # A promotion reports the location. If an archiver did, another cluster has taken the table over since.
+        if any(switch.from_cluster == cluster for switch in state.switches) and (
+            status["archiver"] or status["problem"] or self._reported_us() < state.switches[-1].at_us
+        ):
+            return None
+        return "moved" if self._is_reported(table) else None
 
+    def _is_reported(self, table: Table) -> bool:
+        """Whether it is the table that the cluster names, or a copy."""
+        location: str = self._status["location"]
+        if location.split("/")[-2:] != table.storage.uri.split("/")[-2:]:
+            return False
+        with suppress(StoaError):
+            return Table(Storage(location)).id == table.id
+        return True
 
-def _adopt(table: Table, cluster: str, spec: GroupSpec, now_us: int) -> Table:
-    old, new = ([(one.name, one.stored_type) for one in of.features] for of in (table.spec, spec))
-    if list(table.spec.keys.items()) != list(spec.keys.items()) or old != new[: len(old)]:
-        raise Conflict(
-            f"cannot adopt {table.storage}: the feature group needs the same keys, and must start with the same "
-            f"features ({', '.join(name for name, _ in old)})"
-        )
-    state = table.state
-    gap = HistoryGap("adopted", state.complete_us, now_us)
-    table.commit(replace(state, cluster=cluster, group=spec.definition, position=None, gaps=(*state.gaps, gap)))
-    return table
+    def _reported_us(self) -> int:
+        """The time of the last report. Fails unless the feature group is still archived in this cluster."""
+        now_us = self._connection.now_us()
+        for status in self._connection.histories():
+            if status["group_id"] == self._spec.id:
+                return now_us - int(status["report_age_us"] or 0)
+        raise NotFound(f"{self._name} was replaced or has moved")
+
+    def _fits(self, table: Table) -> bool:
+        ours, theirs = ((list(spec.keys.items()), bool(spec.aggregates)) for spec in (self._spec, table.spec))
+        return ours == theirs
+
+    def _take_over(self, table: Table, cause: LossyCause) -> Table:
+        if not self._fits(table):
+            raise Conflict(f"cannot adopt {table.storage}: both need the same keys, and both or neither aggregates")
+        old, generations, reported_us = table.state, self._generations, self._reported_us()
+        at_us = reported_us if cause == "moved" else self._connection.now_us()
+        new = after_loss(old, cause, at_us, self._spec, generations)
+        if old.cluster != generations.cluster:
+            # The stream of a former mirror repeats the old cluster's writes.
+            new = replace(new, skip_before_us=at_us if cause == "moved" else old.complete_us or 0)
+        elif segment_of(old, generations.cluster, self._spec.id) is not None:
+            # After a volume rollback, the stream starts with writes that the table has.
+            new = replace(new, skip_before_us=old.complete_us or 0)
+        start = generations.starts.get(self._spec.id)
+        position = start.hex() if start else None
+        table.commit(replace(new, position=position, anchor=None, switched_us=generations.switched_us))
+        log.warning("%s: continuing %s with a gap %s", self._name, table.storage, new.gaps[-1])
+        return table
+
+    def _check_not_elsewhere(self, storage: Storage) -> None:
+        """A second table would lack everything that the first one has acknowledged."""
+        if (location := self._status["location"]) and not self._adopts:
+            found = "which is missing; restore it" if location == storage.uri else f"so copy that table to {storage}"
+            raise Conflict(f"its history is at {location}, {found}, or start a new table with --adopt {self._name}")

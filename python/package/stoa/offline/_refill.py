@@ -5,6 +5,8 @@ import os
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import asdict, dataclass
+from functools import reduce
+from operator import or_
 from typing import Any
 
 import numpy as np
@@ -20,9 +22,10 @@ from .._progress import Meter, Progress
 from ..errors import InvalidInput, Unavailable, _from_message
 from ._duckdb import DuckDB
 from ._files import DataFile
-from ._locate import flush_if_live, open_tables
+from ._locate import current_tables, flush_if_live
 from ._refill_events import refill_events
 from ._schema import TIME, FeatureSpec, GroupSpec, decode_supplied
+from ._segments import Segments
 from ._storage import Storage
 from ._table import Table
 from ._winners import Missing, Winners
@@ -62,7 +65,7 @@ def refill(
     """`location` is a history table; the default is the feature group's own."""
     with closing(Meter(progress)) as meter:
         if location is None:
-            table = open_tables(group._link, [group.name], wait=wait, meter=meter)[group.name]
+            table = current_tables(group._link, [group.name], wait=wait, meter=meter)[group.name]
         else:
             table = Table(Storage(location))
             if wait and table.spec.aggregates:
@@ -92,12 +95,15 @@ class _Refill:
             reasons = "; ".join(f"{name}: {reason}" for name, reason in self._left_out.items())
             raise InvalidInput(f"no feature of {table.storage} fits {self._target.name} ({reasons})")
         self._rows = self._deletes = 0
+        stored = list(table.spec.columns.values())
+        self._columns = {position: stored[at].name for at, position in self._positions.items()}
+        self._eligible = reduce(or_, (span.expression() for span in Segments(table.state).recoverable()))
         self._notes = [f"the history has a gap {gap}" for gap in table.state.gaps if not gap.repaired]
 
     def run(self, connection: _native.Connection) -> RefillReport:
         if self._target.aggregates:
             written, notes = refill_events(
-                self._table, self._native, sorted(self._positions.values()), connection, self._meter
+                self._table, self._native, dict(sorted(self._columns.items())), connection, self._meter
             )
             return RefillReport(sum(file.rows for file in self._table.files), written, 0, 0, self._left_out, notes)
         now_us = connection.now_us()
@@ -116,11 +122,11 @@ class _Refill:
 
     def _read_history(self, winners: Winners) -> list[tuple[DataFile, int, int]]:
         """Returns each file with the range of its rows' positions."""
-        columns = [*self._target.keys, "_event_time", "_sequence", "_order", "_arrival_time", "_deleted", "_supplied"]
+        columns = [*self._target.keys, "_event_time", "_sequence", "_deleted", "_supplied"]
         ranges, total, positions = [], sum(file.rows for file in self._table.files), self._positions
         for file in self._table.files:
             start = winners.history_rows
-            for rows in self._table.read(file, columns):
+            for rows in self._read(file, columns):
                 texts = rows["_supplied"].combine_chunks().dictionary_encode()
                 supplied = map(decode_supplied, texts.dictionary.to_pylist())
                 winners.add_history(
@@ -129,6 +135,12 @@ class _Refill:
                 self._meter.show(("reading", winners.history_rows, max(total, winners.history_rows)))
             ranges.append((file, start, winners.history_rows))
         return ranges
+
+    def _read(self, file: DataFile, columns: list[str]) -> Iterator[pa.Table]:
+        """The rows of a file that were not undone or replaced."""
+        for rows in self._table.read(file, [*columns, *self._table.spec.span_columns]):
+            if kept := rows.filter(self._eligible) if self._table.state.switches else rows:
+                yield kept
 
     def _read_stored(self, stored: _native.StoredEvents, winners: Winners) -> None:
         done = 0
@@ -154,10 +166,10 @@ class _Refill:
     def _missing_rows(
         self, winners: Winners, ranges: list[tuple[DataFile, int, int]]
     ) -> Iterator[tuple[pa.Table, Missing]]:
-        features = [self._target.features[at].name for at in self._positions.values()]
+        features = self._columns.values()
         for file, start, end in ranges:
             if winners.count_missing(start, end):
-                for rows in self._table.read(file, [*self._target.keys, "_event_time", "_sequence", *features]):
+                for rows in self._read(file, [*self._target.keys, "_event_time", "_sequence", *features]):
                     for missing in winners.missing(start, start + len(rows)):
                         yield rows.take(pc.subtract(missing.positions, start)), missing
                     start += len(rows)
@@ -174,8 +186,8 @@ class _Refill:
             times = times - (is_tied & (sequences == 0))
             sequences = np.where(is_tied, np.minimum(sequences - np.uint64(1), _SEQUENCE_MAX), sequences)
         features = missing.features or [next(iter(self._positions.values()))]
-        names = [*self._target.keys, *(self._target.features[at].name for at in features)]
-        columns = {name: plain_array(rows[name]) for name in names} | {"_event_time": pa.array(times, TIME)}
+        columns = {name: plain_array(rows[name]) for name in self._target.keys} | {"_event_time": pa.array(times, TIME)}
+        columns |= {self._target.features[at].name: plain_array(rows[self._columns[at]]) for at in features}
         return writer.write(pa.record_batch(columns), missing.features, sequences, missing.is_delete)
 
 
@@ -187,7 +199,7 @@ def _check_keys(table: Table, target: GroupSpec) -> None:
 
 
 def _match_features(source: GroupSpec, target: GroupSpec) -> tuple[dict[int, int], dict[str, str]]:
-    """The target's position for each position in the source, and the features that have none."""
+    """The target's position for each position in `_supplied`, and the features that have none."""
     wanted = {feature.name: feature for feature in _writable(target) if not feature.dropped}
     positions, left_out = {}, {}
     for feature in _writable(source):
@@ -198,7 +210,7 @@ def _match_features(source: GroupSpec, target: GroupSpec) -> tuple[dict[int, int
         elif not _fits(feature.type, other.type):
             left_out[feature.name] = f"it is {feature.type} in the history and {other.type} in {target.name}"
         else:
-            positions[feature.position] = other.position
+            positions[source.columns[feature.identity].position] = other.position
     return positions, left_out | dict.fromkeys(wanted, "it is not in the history")
 
 

@@ -16,6 +16,8 @@ from ..errors import Conflict, InvalidInput, Unavailable, _from_message
 from ._duckdb import DuckDB
 from ._join_aggregates import IS_EVENT, origin_of
 from ._schema import ORIGIN, GroupSpec
+from ._segments import Segments
+from ._segments import condition as within
 from ._state import format_time
 from ._table import Table
 
@@ -24,9 +26,9 @@ _BATCH_ROWS = 65_536
 
 
 def refill_events(
-    table: Table, group: _native.Group, positions: list[int], connection: _native.Connection, meter: Meter
+    table: Table, group: _native.Group, positions: dict[int, str], connection: _native.Connection, meter: Meter
 ) -> tuple[int, list[str]]:
-    """`positions` are the group's features that the table has. Returns the number of events sent, and notes."""
+    """`positions` maps the group's features to the table's columns. Returns the number of events sent, and notes."""
     target = GroupSpec(group.definition())
     if (table.state.cluster, table.spec.id) == (connection.cluster_id(), target.id):
         # The feature group has counted all other events of its own history.
@@ -65,20 +67,22 @@ def _check_table(table: Table, target: GroupSpec, now_us: int) -> None:
 
 
 def _replay(
-    table: Table, group: _native.Group, positions: list[int], condition: str, meter: Meter
+    table: Table, group: _native.Group, positions: dict[int, str], condition: str, meter: Meter
 ) -> tuple[int, list[str]]:
     if not table.files:
         return 0, []
     target, done = GroupSpec(group.definition()), 0
-    names = [*target.keys, "_event_time", *(target.features[at].name for at in positions)]
+    names = {name: name for name in (*target.keys, "_event_time")}
+    names |= {column: target.features[at].name for at, column in positions.items()}
     with closing(DuckDB(_MEMORY_LIMIT)) as engine, closing(_native.EventWriter(group)) as writer:
-        scan = engine.scan(table, table.files, [*names, ORIGIN, "_sequence", "_order", "_deleted", "_source"])
+        scan = engine.scan(table, table.files, [*names, *table.spec.span_columns, "_sequence", "_deleted", "_source"])
+        condition += f" AND {within(engine, Segments(table.state).recoverable())}"
         [(total,)] = engine.fetch(f"SELECT count(*) FROM {scan} WHERE {condition}")
         query = f"""
             SELECT {", ".join(map(engine.quote, names))}, _sequence, unhex({origin_of(table)}) AS _origin
             FROM {scan} WHERE {condition} ORDER BY _origin, _order"""
         for rows in engine.read(query, _BATCH_ROWS) if total else ():
-            columns = {name: plain_array(rows[name]) for name in names} | {ORIGIN: plain_array(rows["_origin"])}
+            columns = {name: plain_array(rows[column]) for column, name in (names | {"_origin": ORIGIN}).items()}
             sequences = rows["_sequence"].to_numpy().view(np.uint64)
             if not writer.write(pa.record_batch(columns), [*positions, len(target.features) - 1], sequences, False):
                 break

@@ -4,15 +4,19 @@ import time
 from collections import defaultdict
 from contextlib import suppress
 from dataclasses import replace
+from typing import NoReturn
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from .._link import Link
 from ..errors import NotFound, Unavailable
 from ._archiver import log
 from ._files import COLUMN_BYTES
-from ._schema import GroupSpec, rows_of
-from ._state import BLOCK_ROWS, HistoryGap, State
+from ._generations import Generations
+from ._schema import rows_of
+from ._state import BLOCK_ROWS, HistoryGap, State, with_gap
+from ._switch import after_loss, follow_switch
 from ._table import CommitConflict, Table
 
 CONSUMER = "stoa_history"
@@ -32,10 +36,21 @@ class Run:
         self._link, self.table = link, table
         self._base = state = table.state
         position = None if state.position is None else bytes.fromhex(state.position)
-        self._reader = link.connection().history_reader(table.spec.name, position, state.order + 1)
-        self._spec = GroupSpec(self._reader.definition())
+        connection, name = link.connection(), table.spec.name
+        self._generations = generations = Generations(connection, name)
+        self._pending, self._checked_version = generations.pending(state), table.spec.schema_version
+        if self._pending and generations.current:
+            # From here on, no leader writes to a retired generation.
+            connection.fence_generation(name, generations.current)
+            connection = connection.for_generation(table.spec.id)
+        self._reader = connection.history_reader(name, position, state.order + 1)
+        self._spec = table.spec.with_definition(self._reader.definition())
         if self._spec.id != table.spec.id:
             raise NotFound(f"{self._spec.name} was recreated")
+        if not self._spec.extends(table.spec):
+            self._record_loss()
+        self._skip_before_us = state.skip_before_us
+        self._restrict()
         self._barrier_us = self._complete_us = state.complete_us
         self._clear()
         if position is None and not from_creation:
@@ -52,11 +67,31 @@ class Run:
 
     @property
     def has_changes(self) -> bool:
-        return bool(self._rows or self._gap) or not self._base.position or self._spec.definition != self._base.group
+        is_new = not self._base.position or self._base.skip_before_us is not None
+        return bool(self._rows or self._gap) or is_new or self._spec.definition != self._base.group
+
+    @property
+    def is_redefined(self) -> bool:
+        """A project's move starts with a new schema version, and leaves little time to commit."""
+        return self._spec.schema_version > self.table.spec.schema_version
+
+    @property
+    def is_retired(self) -> bool:
+        """Whether it reads a generation that has been replaced. Call `follow_switch` once it has passed a barrier."""
+        return bool(self._pending)
+
+    @property
+    def is_switching(self) -> bool:
+        return self.is_retired or self._base.skip_before_us is not None
 
     @property
     def needs_baseline(self) -> bool:
-        return self._gap is not None or any(not gap.repaired for gap in self._base.gaps)
+        has_gap = self._gap is not None or any(not gap.repaired for gap in self._base.gaps)
+        return self.needs_switch_baseline or (has_gap and not self.is_retired)
+
+    @property
+    def needs_switch_baseline(self) -> bool:
+        return self._base.awaits_baseline and self._generations.can_scan(self._spec.id, self._pending)
 
     def now_us(self) -> int:
         return self._link.connection().now_us()
@@ -64,17 +99,27 @@ class Run:
     def set_barrier(self) -> None:
         now_us = self.now_us()
         self._reader.set_barrier()
-        self._barrier_us = now_us
+        self._barrier_us = self._pending[0]["at_us"] if self._pending else now_us
 
     def passed_barrier(self) -> bool:
         if passed := self._reader.passed_barrier():
-            self._spec, self._complete_us = GroupSpec(self._reader.definition()), self._barrier_us
+            self._complete_us, self._skip_before_us = self._barrier_us, None
+            self._restrict()
         return passed
 
     def read(self) -> None:
+        before = self._reader.position().hex(), self._reader.next_order()
         chunks, gaps = self._reader.read(READ_S, READ_BYTES)
-        if chunks:
-            self._spec = GroupSpec(self._reader.definition())
+        is_starting, generations = self._skip_before_us is not None, self._generations
+        is_loss_known = is_starting and self._base.switches[-1].is_lossy
+        if before[1] > 1 and not is_loss_known and any(first == 1 or last == 0 for _, first, last in gaps):
+            # The cluster has lost writes that it had delivered. Those of this read belong to the next segment.
+            self._commit(*before, reserve=False)
+            self._record_loss()
+        if is_starting and generations.was_staged(self._spec.id) and not generations.starts.get(self._spec.id):
+            # Each entry of a fill is reported as a gap.
+            gaps = [(partition, first, last) for partition, first, last in gaps if first != last]
+        self._update_spec()
         for chunk in chunks:
             self._rows.append(rows := rows_of(self._spec, chunk, "stream"))
             self._row_bytes += rows.nbytes
@@ -88,7 +133,27 @@ class Run:
 
     def commit(self, reserve: bool = False) -> int:
         """Returns the next `_order`. `reserve` leaves a block from there for a baseline, and ends this run."""
-        position, next_order = self._reader.position().hex(), self._reader.next_order()
+        return self._commit(self._reader.position().hex(), self._reader.next_order(), reserve=reserve)
+
+    def follow_switch(self) -> None:
+        """Ends this run."""
+        self.commit()
+        follow_switch(self._link.connection(), self.table, self._generations)
+
+    def refresh(self) -> None:
+        self._check_generations()
+        self.table.refresh()
+        self._check(self.table.state)
+        self._base = self.table.state
+
+    def acknowledge(self) -> None:
+        # The next generation is read from the same logs.
+        if self._base.position and not self._pending:
+            with suppress(Unavailable):
+                self._link.connection().acknowledge(CONSUMER, bytes.fromhex(self._base.position))
+
+    def _commit(self, position: str, next_order: int, *, reserve: bool) -> int:
+        self._check_generations()
         with self.table.writer(self._spec, compression="snappy") as writer:
             for rows in self._rows:
                 writer.write(rows)
@@ -97,7 +162,9 @@ class Run:
 
         def change(state: State) -> State:
             self._check(state)
-            gaps = _with_gap(state.gaps, self._gap) if self._gap else state.gaps
+            gaps = with_gap(state.gaps, self._gap) if self._gap else state.gaps
+            anchor = (state.anchor or state.position) if self._pending else None
+            state = replace(self._with_switch_time(state), anchor=anchor, skip_before_us=self._skip_before_us)
             state = replace(state, position=position, order=order, complete_us=self._complete_us, gaps=gaps)
             return state.with_definition(self._spec.definition)
 
@@ -110,21 +177,42 @@ class Run:
         self.acknowledge()
         return next_order
 
-    def refresh(self) -> None:
-        self.table.refresh()
-        self._check(self.table.state)
-        self._base = self.table.state
-
-    def acknowledge(self) -> None:
-        if self._base.position:
-            with suppress(Unavailable):
-                self._link.connection().acknowledge(CONSUMER, bytes.fromhex(self._base.position))
-
     def _check(self, state: State) -> None:
         """Compaction, baselines, backfills and accepted gaps do not affect the rows that were read."""
         fields = ("cluster", "position", "order", "erasures")
         if any(getattr(state, name) != getattr(self._base, name) for name in fields):
             raise CommitConflict("another archiver or an erasure changed the table")
+
+    def _check_generations(self) -> None:
+        """A position after an unnoticed switch would skip the next generation's writes. Staging changes the schema."""
+        if len(self._generations.starts) > 1 or self._spec.schema_version != self._checked_version:
+            latest = Generations(self._link.connection(), self._spec.name)
+            if latest.switches != self._generations.switches:
+                raise CommitConflict("the feature group has switched generations")
+            self._generations, self._checked_version = latest, self._spec.schema_version
+
+    def _restrict(self) -> None:
+        generations, own = self._generations, self._spec.id
+        until_us = next((generations.boundary_us(one) for one in self._pending if one["to"] == own), None)
+        self._reader.restrict(self._skip_before_us, until_us, generations.was_staged(own))
+
+    def _update_spec(self) -> None:
+        definition = self._reader.definition()
+        if definition | {"keys": None} != self._spec.definition | {"keys": None}:
+            self._spec = self._spec.with_definition(definition)
+
+    def _record_loss(self) -> NoReturn:
+        log.warning("%s: the cluster has lost writes; recording a gap and appending a baseline", self._spec.name)
+        at_us = self._pending[0]["at_us"] if self._pending else self.now_us()
+        self.table.commit(after_loss(self._base, "recovered", at_us, self._spec, self._generations))
+        raise CommitConflict("the table has a new segment")
+
+    def _with_switch_time(self, state: State) -> State:
+        """A loss happened before it was noticed, and before the first write that followed it."""
+        if not (self._rows and state.awaits_baseline and state.switches[-1].is_lossy):
+            return state
+        at_us = min(state.switches[-1].at_us, *(pc.min(rows["_arrival_time"]).value for rows in self._rows))
+        return state.with_last_switch(at_us=max([at_us, *(one.at_us for one in state.switches[:-1])]))
 
     def _combine(self) -> None:
         alike = defaultdict(list)
@@ -137,11 +225,3 @@ class Run:
         self._rows, self._gap = [], None
         self._row_bytes = self._column_bytes = 0
         self._committed = time.monotonic()
-
-
-def _with_gap(gaps: tuple[HistoryGap, ...], gap: HistoryGap) -> tuple[HistoryGap, ...]:
-    """Losses until a baseline is complete count as one gap."""
-    if not gaps or gaps[-1].repaired:
-        return (*gaps, gap)
-    cause = gap.cause if gaps[-1].cause == "late_start" else gaps[-1].cause
-    return (*gaps[:-1], replace(gaps[-1], cause=cause, until_us=gap.until_us, accepted=False))

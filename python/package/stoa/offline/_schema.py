@@ -1,7 +1,7 @@
 """The columns of a history table."""
 
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import groupby
 from typing import Any, Literal
@@ -56,6 +56,11 @@ class FeatureSpec:
             return pa.float64()
         return pa.list_(pa.field("element", declared.value_type)) if declared.num_fields else declared
 
+    @cached_property
+    def identity(self) -> tuple[str, str]:
+        """Features of different generations share a column if this is equal."""
+        return self.name, str(self.stored_type) if self.type.startswith(("Int", "Float")) else self.type
+
     def default_value(self) -> pa.Array | None:
         """The default as an array of one value of the declared type."""
         if self.default is None:
@@ -78,9 +83,13 @@ class AggregateSpec:
 
 
 class GroupSpec:
-    """A feature group's definition, from `_native.Group.definition`. `definition` can be stored as JSON."""
+    """A feature group's definition, from `_native.Group.definition`. `definition` can be stored as JSON.
 
-    def __init__(self, definition: Mapping[str, Any]) -> None:
+    `earlier` has the features that its table has columns for, which can be those of other generations.
+    """
+
+    def __init__(self, definition: Mapping[str, Any], earlier: Sequence[Mapping[str, Any]] = ()) -> None:
+        self._earlier = earlier
         self.definition = {**definition, "keys": [list(key) for key in definition["keys"]]}
         self.id: int = definition["id"]
         self.name: str = definition["name"]
@@ -89,10 +98,7 @@ class GroupSpec:
         self.ttl_us: int | None = definition["ttl_us"]
         self.serve_last: bool = definition["serve_last"]
         self.late_horizon_us: int = definition["late_horizon_us"]
-        self.features = [
-            FeatureSpec(position, one["name"], one["type"], one["quantized"], one["dropped"], one["default"])
-            for position, one in enumerate(definition["features"])
-        ]
+        self.features = _features_of(definition["features"])
         self.aggregates = {one["position"]: AggregateSpec(**one) for one in definition.get("aggregates", ())}
         self.span_us: int = max((one.window_us + one.hop_us for one in self.aggregates.values()), default=0)
         """The greatest age at which an event counts in an aggregate."""
@@ -103,19 +109,60 @@ class GroupSpec:
             return self
         return GroupSpec(self.definition | {part: archived.definition[part] for part in ("features", "aggregates")})
 
+    def with_definition(self, definition: Mapping[str, Any]) -> "GroupSpec":
+        """Another definition for the same table."""
+        return GroupSpec(definition, self.stored_columns)
+
+    def extends(self, older: "GroupSpec") -> bool:
+        """Whether schema changes can have led from that definition to this one."""
+        ours, theirs = ([one.identity for one in spec.features] for spec in (self, older))
+        return self.id == older.id and self.schema_version >= older.schema_version and ours[: len(theirs)] == theirs
+
+    @cached_property
+    def columns(self) -> dict[tuple[str, str], FeatureSpec]:
+        """By a feature's identity: the name of its column, and its position in `_supplied`."""
+        columns: dict[tuple[str, str], FeatureSpec] = {}
+        names = set()
+        for one in (*_features_of(self._earlier), *self.features):
+            if one.identity not in columns:
+                name = f"_{len(columns)}_{one.name}" if one.name in names else one.name
+                columns[one.identity] = replace(one, position=len(columns), name=name)
+                names.add(name)
+        return columns
+
+    @property
+    def stored_columns(self) -> list[dict[str, Any]]:
+        """For `State.columns`."""
+        return [{"name": name, "type": one.type, "quantized": one.quantized} for (name, _), one in self.columns.items()]
+
+    @property
+    def span_columns(self) -> list[str]:
+        """The columns that decide whether a row is in a `Span`."""
+        return ["_order", "_arrival_time", *[ORIGIN] * (ORIGIN in self.schema.names)]
+
     @cached_property
     def schema(self) -> pa.Schema:
         """The columns of new files. Older files lack the features that were added since."""
         keys = [(name, type_of(kind)) for name, kind in self.keys.items()]
-        features = [(one.name, one.stored_type) for one in self.features]
+        features = [(one.name, one.stored_type) for one in self.columns.values()]
         return pa.schema([*keys, ("_event_time", TIME), *features, *_DETAILS])
+
+
+def _features_of(features: Iterable[Mapping[str, Any]]) -> list[FeatureSpec]:
+    return [
+        FeatureSpec(position, one["name"], one["type"], one["quantized"], one.get("dropped", False), one.get("default"))
+        for position, one in enumerate(features)
+    ]
 
 
 def rows_of(spec: GroupSpec, chunk: "tuple[list[int], _native.NamedBuffers]", source: Source) -> pa.Table:
     """The rows of a native chunk, for `FileWriter.write`. Only the supplied features have columns."""
     positions, buffers = chunk
     rows = pa.Table.from_batches([record_batch(buffers)])
-    rows = rows.append_column("_supplied", pc.if_else(rows["_deleted"], "", encode_supplied(positions)))
+    columns = {spec.features[at].name: spec.columns[spec.features[at].identity] for at in positions}
+    rows = rows.rename_columns([columns[name].name if name in columns else name for name in rows.column_names])
+    supplied = encode_supplied(column.position for column in columns.values())
+    rows = rows.append_column("_supplied", pc.if_else(rows["_deleted"], "", supplied))
     rows = rows.append_column("_source", pa.repeat(source, len(rows)))
     return rows.cast(pa.schema([spec.schema.field(name) for name in rows.column_names]))
 

@@ -1,13 +1,16 @@
 """What Stoa records with each commit to a history table."""
 
 import json
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta, timezone
-from typing import Any, Literal
+from typing import Any, Literal, get_args
 
 from ..errors import StoaError
+from ._schema import GroupSpec
 
-FORMAT = 1
+FORMAT = 2
+# A state that needs none of these is written in format 1, which earlier releases read.
+_FORMAT_2_FIELDS = ("switches", "columns", "switched_us", "anchor", "skip_before_us", "merged")
 
 BLOCK_ROWS = 1 << 40
 """A backfill or a baseline numbers its rows within one block of `_order`."""
@@ -17,19 +20,27 @@ _CAUSES = {
     "overflow": "changes were lost before they were archived",
     "late_start": "history was enabled when the feature group already had rows",
     "adopted": "the table was continued for another cluster or a recreated feature group",
+    "recovered": "the feature group was recovered after its cluster had lost or dropped it",
+    "moved": "the project moved to another cluster",
+    "unrecorded": "the feature group switched to values or events that could not all be archived",
 }
+
+LossyCause = Literal["adopted", "recovered", "moved"]
 
 
 @dataclass(frozen=True)
 class HistoryGap:
     """Writes that arrived between `since_us` (None: any time) and `until_us` may be missing."""
 
-    cause: Literal["overflow", "late_start", "adopted"]
+    cause: Literal["overflow", "late_start", "adopted", "recovered", "moved", "unrecorded"]
     since_us: int | None
     until_us: int
     repaired: bool = False
     """Whether a baseline of the current rows has been appended. Overwritten values are still missing."""
     accepted: bool = False
+
+    def overlaps(self, first_us: int, last_us: int) -> bool:
+        return (self.since_us is None or self.since_us <= last_us) and (first_us <= self.until_us or not self.repaired)
 
     def __str__(self) -> str:
         since = "" if self.since_us is None else f"from {format_time(self.since_us)} "
@@ -44,6 +55,40 @@ class Backfill:
     block: int
     name: str
     rows: int
+
+
+@dataclass(frozen=True)
+class Switch:
+    """The feature group's rows were replaced at `at_us`. It starts a segment; see `_segments`."""
+
+    cause: str
+    """That of the cluster's switch, such as `restore` or `rollback`, or a `LossyCause`."""
+    at_us: int
+    order: int
+    """The highest `_order` before it. The next block is for its baseline."""
+    blocks: int
+    """`State.blocks` before it."""
+    from_cluster: str
+    from_generation: int
+    parent: int | None = None
+    """The segment that the new rows came from."""
+    as_of_us: int | None = None
+    """They include its writes up to this time (None: all), and perhaps those up to `finished_us`."""
+    finished_us: int | None = None
+    copied_us: int | None = None
+    """They include the previous segment's writes from this time on, and perhaps those from `started_us`."""
+    started_us: int | None = None
+    has_events: bool = False
+    """Whether events with an offset were replayed instead of copied."""
+    inherits: bool = False
+    """Whether readers use the parent's rows. If not, the baseline has all rows, and other keys count as deleted."""
+    pending: Literal["all", "uncertain"] | None = None
+    """The keys whose baseline has yet to be appended."""
+
+    @property
+    def is_lossy(self) -> bool:
+        """Whether the writes that the new rows lack were lost, as opposed to undone or replaced."""
+        return self.cause in get_args(LossyCause)
 
 
 @dataclass(frozen=True)
@@ -67,6 +112,25 @@ class State:
     """Retention has removed values that were superseded before this time."""
     commits: tuple[int, ...] = ()
     """The numbers of the last commits, so that a writer can tell whether its own succeeded."""
+    switches: tuple[Switch, ...] = ()
+    columns: list[dict[str, Any]] = field(default_factory=list)
+    """After a switch: the features of all generations, in the order of their columns."""
+    switched_us: int = 0
+    """The time of the cluster's last switch that the table accounts for."""
+    anchor: str | None = None
+    """While retired generations are being archived: a position before the first of their switches."""
+    skip_before_us: int | None = None
+    """Until the stream has caught up after a switch: its earlier writes belong to another segment."""
+    merged: dict[str, str] = field(default_factory=dict)
+    """The IDs and directory names of the tables that were appended to this one."""
+
+    @property
+    def spec(self) -> GroupSpec:
+        return GroupSpec(self.group, self.columns)
+
+    @property
+    def awaits_baseline(self) -> bool:
+        return bool(self.switches and self.switches[-1].pending)
 
     @property
     def open_gaps(self) -> list[HistoryGap]:
@@ -74,10 +138,19 @@ class State:
 
     def with_definition(self, definition: dict[str, Any]) -> "State":
         """Another writer may have committed a newer one already."""
-        return self if definition["schema_version"] < self.group["schema_version"] else replace(self, group=definition)
+        if definition["schema_version"] < self.group["schema_version"]:
+            return self
+        columns = self.columns and self.spec.with_definition(definition).stored_columns
+        return replace(self, group=definition, columns=columns)
+
+    def with_last_switch(self, **changes: Any) -> "State":
+        return replace(self, switches=(*self.switches[:-1], replace(self.switches[-1], **changes)))
 
     def to_json(self) -> bytes:
-        return json.dumps({"format": FORMAT, **vars(self)}, default=vars).encode()
+        fields = {"format": FORMAT, **vars(self)}
+        if not any(fields[name] for name in _FORMAT_2_FIELDS):
+            fields = {name: value for name, value in fields.items() if name not in _FORMAT_2_FIELDS} | {"format": 1}
+        return json.dumps(fields, default=vars).encode()
 
     @staticmethod
     def from_json(data: bytes) -> "State":
@@ -86,7 +159,16 @@ class State:
             raise StoaError(f"the history has format {found}, and this release supports {FORMAT}; upgrade stoa")
         fields["gaps"] = tuple(HistoryGap(**gap) for gap in fields["gaps"])
         fields["backfills"] = tuple(Backfill(**backfill) for backfill in fields["backfills"])
+        fields["switches"] = tuple(Switch(**switch) for switch in fields.get("switches", ()))
         return State(**fields | {"commits": tuple(fields["commits"])})
+
+
+def with_gap(gaps: tuple[HistoryGap, ...], gap: HistoryGap) -> tuple[HistoryGap, ...]:
+    """Losses until a baseline is complete count as one gap."""
+    if not gaps or gaps[-1].repaired:
+        return (*gaps, gap)
+    cause = gap.cause if gaps[-1].cause == "late_start" else gaps[-1].cause
+    return (*gaps[:-1], replace(gaps[-1], cause=cause, until_us=gap.until_us, accepted=False))
 
 
 def first_order_of(block: int) -> int:

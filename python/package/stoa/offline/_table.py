@@ -51,7 +51,7 @@ class Table:
             try:
                 DeltaTable.create(
                     storage.uri,
-                    _delta_schema(GroupSpec(state.group)),
+                    _delta_schema(state.spec),
                     partition_by=MONTH,
                     name=state.group["name"],
                     configuration={
@@ -177,9 +177,9 @@ class Table:
         return True
 
     def _add_columns(self, state: State) -> None:
-        if len(state.group["features"]) > len(self.spec.features):
+        if len(state.columns or state.group["features"]) > len(self.spec.columns):
             known = {field.name for field in self.delta.schema().fields}
-            if added := [field for field in _delta_schema(GroupSpec(state.group)).fields if field.name not in known]:
+            if added := [field for field in _delta_schema(state.spec).fields if field.name not in known]:
                 self.delta.alter.add_columns(added)
                 self._sync_log(self.delta.version())
 
@@ -189,7 +189,7 @@ class Table:
             self.storage.sync(path)
 
     def _adopt(self, state: State) -> None:
-        self.state, self.spec = state, GroupSpec(state.group)
+        self.state, self.spec = state, state.spec
         self._files = None
 
 

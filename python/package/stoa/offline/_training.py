@@ -18,7 +18,7 @@ from ._duckdb_job import DuckDBJob
 from ._job import Job
 from ._join_history import Pin
 from ._labels import SavedLabels
-from ._locate import open_tables
+from ._locate import current_tables, reported_table, statuses_of
 from ._named import Recipe, SavedTrainingSet
 from ._state import format_time
 from ._storage import Storage
@@ -54,7 +54,7 @@ def build(link: Link, view: View, labels: Any, time: str, options: Options) -> A
             recipe = Recipe.read(saved)
             _check_same_request(saved, recipe, definition, time, options.as_served, job)
             return _rejoin(link, saved.name, recipe, definition, job)
-        tables = open_tables(link, _groups_of(definition), wait=options.wait, meter=meter)
+        tables = current_tables(link, _groups_of(definition), wait=options.wait, meter=meter)
         # Fetched after the tables, so that its types are wide enough for all their rows.
         definition = view._open().definition()
         if not options.accept_gaps:
@@ -131,7 +131,10 @@ def _rejoin(link: Link, name: str, recipe: Recipe, current: Mapping[str, Any], j
     """`current` is the definition of the view that the caller may read."""
     if not _sources_of(recipe.view) <= _sources_of(current):
         raise NotFound(f"{name} cannot be reproduced: {current['name']} was defined again with other features")
-    tables = open_tables(link, recipe.tables, wait=False)
+    tables = {group: reported_table(status) for group, status in statuses_of(link, list(recipe.tables)).items()}
+    for group, pinned in recipe.tables.items():
+        if directory := tables[group].state.merged.get(pinned.id):
+            tables[group] = Table(tables[group].storage.parent().child(directory))
     joined = job.join(recipe.view, recipe.pins(name, tables), recipe.as_served)
     recipe.verify(name, tables, joined.checksum, job.table.first_us)
     return _result(link, job, recipe.view, name)
@@ -190,9 +193,10 @@ def _groups_of(view: Mapping[str, Any]) -> list[str]:
     return [group["name"] for group in view["groups"] if group["id"] in used]
 
 
-def _sources_of(view: Mapping[str, Any]) -> set[tuple[str, int]]:
-    names = {group["id"]: group["name"] for group in view["groups"]}
-    return {(names[column["group"]], column["feature"]) for column in view["columns"]}
+def _sources_of(view: Mapping[str, Any]) -> set[tuple[str, str]]:
+    groups = {group["id"]: group for group in view["groups"]}
+    sources = [(groups[column["group"]], column["feature"]) for column in view["columns"]]
+    return {(group["name"], group["features"][at]["name"]) for group, at in sources}
 
 
 def _exists(target: str) -> bool:

@@ -1,0 +1,125 @@
+"""Starts a new segment of a history table. See `_segments`."""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from typing import Any
+
+import pyarrow as pa
+
+from .. import _native
+from ._archiver import log
+from ._generations import Generations
+from ._join_history import files_of_span
+from ._schema import GroupSpec
+from ._segments import Segments
+from ._state import BLOCK_ROWS, HistoryGap, LossyCause, State, Switch, with_gap
+from ._table import Table
+
+
+def follow_switch(connection: _native.Connection, table: Table, generations: Generations) -> None:
+    """Records the first pending switch. The table must have every write before it."""
+    state = table.state
+    found, *later = generations.pending(state)
+    if state.awaits_baseline:
+        gap = HistoryGap("unrecorded", state.switches[-1].at_us, found["at_us"], repaired=True)
+        state = replace(state, gaps=with_gap(state.gaps, gap)).with_last_switch(pending=None)
+    spec = GroupSpec(connection.for_generation(found["to"]).group(table.spec.name).definition())
+    switch, start = _new_switch(state, found["cause"], found["at_us"]), generations.starts.get(spec.id)
+    if is_rollback := found["cause"] == "rollback":
+        switch = replace(switch, parent=segment_of(state, state.cluster, spec.id))
+    else:
+        switch = replace(_with_backup(switch, state, found), started_us=found["started_us"])
+        switch = replace(switch, copied_us=found["origin"]["copied_us"] if found["origin"] else None)
+    if bool(spec.aggregates) != bool(table.spec.aggregates):
+        # Values are not events.
+        switch = _new_switch(state, found["cause"], found["at_us"])
+    is_exact = _is_exact(state, switch)
+    inherits = is_exact or bool(spec.aggregates and switch.parent is not None)
+    switch = replace(switch, inherits=inherits, has_events=bool(spec.aggregates))
+    anchor = state.anchor or state.position or ""
+    new = replace(
+        _entered(state, switch, state.cluster, spec),
+        position=_native.carry_position(bytes.fromhex(anchor), spec.id, start).hex(),
+        anchor=anchor if later else None,
+        switched_us=found["at_us"],
+        skip_before_us=generations.boundary_us(found) if is_rollback else 0,
+    )
+    is_uncertain = any(map(len, uncertain_keys(table, new)))
+    can_scan = generations.can_scan(spec.id, later)
+    # The stream omits dropped features, and its gaps are ignored while they may be those of a fill.
+    may_lack_values = not _live_features(spec) <= _live_features(table.spec) or (not start and not is_rollback)
+    if can_scan and (not is_exact or may_lack_values):
+        new = new.with_last_switch(pending="all")
+    elif can_scan and is_uncertain:
+        new = new.with_last_switch(pending="uncertain")
+    if (is_uncertain or not is_exact) and (spec.aggregates or not can_scan):
+        gap = HistoryGap("unrecorded", switch.at_us, later[0]["at_us"] if later else switch.at_us, repaired=True)
+        new = replace(new, gaps=with_gap(new.gaps, gap))
+    table.commit(new)
+    log.info("%s: continuing after a %s", spec.name, switch.cause)
+
+
+def after_loss(state: State, cause: LossyCause, at_us: int, spec: GroupSpec, generations: Generations) -> State:
+    """The state that continues with a generation which the table's change stream does not lead to."""
+    switch = _new_switch(state, cause, at_us)
+    known = segment_of(state, generations.cluster, spec.id) if cause == "recovered" else None
+    fill = next((one for one in reversed(generations.switches) if one["to"] == spec.id and one["origin"]), None)
+    if fill and known is None and cause != "moved":
+        switch = _with_backup(_new_switch(state, cause, min(at_us, fill["at_us"])), state, fill)
+    state = replace(state, gaps=with_gap(state.gaps, HistoryGap(cause, state.complete_us, at_us)))
+    if spec.aggregates and switch.parent is None:
+        # The baseline determines up to when.
+        switch = replace(switch, parent=len(state.switches) if known is None else known)
+    switch = replace(switch, inherits=bool(spec.aggregates) or _is_exact(state, switch), pending="all")
+    return replace(_entered(state, switch, generations.cluster, spec), skip_before_us=0)
+
+
+def segment_of(state: State, cluster: str, generation: int, at_us: int | None = None) -> int | None:
+    """The segment of a generation at a time, or its last one."""
+    owners = [*((one.from_cluster, one.from_generation) for one in state.switches), (state.cluster, state.group["id"])]
+    own = [at for at, owner in enumerate(owners) if owner == (cluster, generation)]
+    begun = [at for at in own if at == own[0] or at_us is None or state.switches[at - 1].at_us <= at_us]
+    return begun[-1] if begun else None
+
+
+def uncertain_keys(table: Table, state: State) -> Iterator[pa.Table]:
+    """The keys of `Segments.uncertain`, with repeats."""
+    keys = list(table.spec.keys)
+    for span in Segments(state).uncertain():
+        for file in files_of_span(table.files, span):
+            for rows in table.read(file, [*keys, *table.spec.span_columns]):
+                yield rows.filter(span.expression()).select(keys)
+
+
+def _new_switch(state: State, cause: str, at_us: int) -> Switch:
+    at_us = max([at_us, *(one.at_us for one in state.switches[-1:])])
+    return Switch(cause, at_us, state.order, state.blocks, state.cluster, state.group["id"])
+
+
+def _with_backup(switch: Switch, state: State, found: Mapping[str, Any]) -> Switch:
+    origin, as_of_us = found["origin"], found["as_of_us"]
+    if not origin or (parent := segment_of(state, origin["cluster"], origin["group"], as_of_us)) is None:
+        return switch
+    return replace(switch, parent=parent, as_of_us=as_of_us, finished_us=origin["finished_us"])
+
+
+def _is_exact(state: State, switch: Switch) -> bool:
+    """Whether the table still has the rows that the new generation began with."""
+    if switch.parent is None:
+        return False
+    end_us = [*state.switches, switch][switch.parent].at_us
+    first_us, last_us = switch.as_of_us or end_us, switch.finished_us or end_us
+    hides_parent = any(gap.overlaps(first_us, last_us) for gap in state.gaps)
+    lost = [gap for gap in state.gaps if gap.cause != "unrecorded"]
+    hides_copies = any(gap.overlaps(switch.started_us, switch.at_us) for gap in lost if switch.started_us)
+    return not (hides_parent or hides_copies) and (state.retained_from_us or first_us) <= first_us
+
+
+def _entered(state: State, switch: Switch, cluster: str, spec: GroupSpec) -> State:
+    columns = state.spec.with_definition(spec.definition).stored_columns
+    order, switches = state.order + BLOCK_ROWS, (*state.switches, switch)
+    return replace(state, cluster=cluster, group=spec.definition, columns=columns, order=order, switches=switches)
+
+
+def _live_features(spec: GroupSpec) -> set[str]:
+    return {feature.name for feature in spec.features if not feature.dropped}
