@@ -9,7 +9,8 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use stoa_env::Transport;
 use stoa_protocol::change_position::{ChangePosition, RangePosition};
 use stoa_protocol::message::Kind;
-use stoa_protocol::scan::{HashRange, ScanCursor, ScanPage, ScanRequest};
+use stoa_protocol::scan::{HashRange, KeyList, SCAN_KEYS, ScanCursor, ScanPage, ScanRequest, key_hasher};
+use stoa_protocol::tagged::{Tagged, TaggedFields};
 use stoa_protocol::timeline::Verdict;
 use stoa_protocol::{
     DecodeError, ErrorBody, ErrorClass, ErrorCode, FeatureGroup, MapVersion, NodeId, PartitionId, Wire,
@@ -74,6 +75,8 @@ pub struct Scan<T: Transport> {
     defined_at: MapVersion,
     cursor: ScanCursor,
     for_backup: bool,
+    /// They are sent with each request.
+    fields: TaggedFields,
     /// Nodes that have failed for the current partition. They are asked last.
     failed: Vec<NodeId>,
 }
@@ -106,6 +109,7 @@ impl<T: Transport> Client<T> {
             defined_at: self.catalog_version(),
             cursor,
             for_backup: false,
+            fields: TaggedFields::default(),
             failed: Vec::new(),
         })
     }
@@ -115,6 +119,18 @@ impl<T: Transport> Client<T> {
     pub fn scan_for_backup(&self, group: &FeatureGroup, position: &ChangePosition, hashes: HashRange) -> Scan<T> {
         let position = ChangePosition { group: group.id, ..position.clone() };
         Scan { for_backup: true, ..Scan::new(self, group.clone(), position, hashes) }
+    }
+
+    /// Scans the rows of up to [256](stoa_protocol::scan::SCAN_KEYS_MAX) canonical keys, at least as new as `position`.
+    /// It asks each partition between their lowest and highest hash, and needs cluster version 15.
+    pub fn scan_keys(&self, group: &FeatureGroup, position: &ChangePosition, keys: &[&[u8]]) -> Scan<T> {
+        let (mut list, hash_of) = (KeyList::default(), key_hasher(&group.entity));
+        list.keys.extend(keys.iter().map(|key| key.to_vec()));
+        let hashes = keys.iter().map(|key| hash_of(key));
+        let mut scan = Scan::new(self, group.clone(), position.clone(), HashRange::ALL);
+        scan.cursor.remaining = hashes.clone().min().zip(hashes.max()).map(|(first, last)| HashRange { first, last });
+        scan.fields.set(SCAN_KEYS, Some(&list));
+        scan
     }
 
     /// A change stream position after every write that was acknowledged before this call.
@@ -168,6 +184,7 @@ impl<T: Transport> Scan<T> {
             defined_at: client.catalog_version(),
             cursor,
             for_backup: false,
+            fields: TaggedFields::default(),
             failed: Vec::new(),
         }
     }
@@ -286,7 +303,7 @@ impl<T: Transport> Scan<T> {
         let shared = &self.client.inner.shared;
         let to = shared.routes().peer(node).ok_or_else(|| *outdated_map())?;
         loop {
-            let body = shared.body(request);
+            let body = shared.body(&Tagged { message: request.clone(), fields: self.fields.clone() });
             match call_watched(shared, (node, to), Kind::Scan.into(), &body, CALL_LIMIT, Again::Freely).await.0 {
                 // Waiting here keeps the scan from using up the quota on the other replicas too.
                 Err(CallError::Refused { error, .. }) if error.code == ErrorCode::QuotaExceeded => {

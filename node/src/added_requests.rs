@@ -32,7 +32,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
                     return Ok(response);
                 }
                 let who = self.gate.who(from, &caller, &state.catalog)?;
-                if matches!(who, Who::Cluster(_)) && !matches!(kind, AddedKind::Failover | AddedKind::DescribeCopy) {
+                if matches!(who, Who::Cluster(_))
+                    && !matches!(kind, AddedKind::Failover | AddedKind::DescribeCopy | AddedKind::ListGenerations)
+                {
                     return Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} may not send {kind:?} requests")));
                 }
                 if AnyKind::Added(kind).right() == Right::Operate {

@@ -5,7 +5,7 @@ use crate::access::ApiKey;
 use crate::catalog::Definition;
 use crate::change_position::ChangePosition;
 use crate::codec::{DecodeError, Wire, check_name};
-use crate::{ClusterId, FeatureGroupId, MapVersion, PartitionId};
+use crate::{ClusterId, FeatureGroup, FeatureGroupId, MapVersion, PartitionId};
 
 /// Clusters in a federation. A TLS handshake with a foreign certificate may try the CA of each.
 pub const CLUSTERS_MAX: usize = 64;
@@ -166,6 +166,12 @@ impl FeatureSet {
     /// A mirror sends this as its [project](crate::message::Caller::project), to say which features it expects.
     pub fn fingerprint(&self) -> String {
         format!("{:016x}", xxhash_rust::xxh3::xxh3_64(&self.to_bytes()))
+    }
+
+    /// The same, with a suffix if the feature group has aggregates. Mirrors of older releases omit it and are refused,
+    /// because they would count events twice.
+    pub fn fingerprint_for(&self, group: &FeatureGroup) -> String {
+        self.fingerprint() + if group.has_aggregates() { "-rows" } else { "" }
     }
 }
 

@@ -8,10 +8,16 @@ use crate::change_position::ChangePosition;
 use crate::codec::{get_list, put_list};
 use crate::key::{key_prefix, partition_hash};
 use crate::stored_rows::StoredRows;
+use crate::tagged::Tag;
 use crate::{DecodeError, Entity, FeatureGroupId, LogIndex, PartitionId, Reader, Wire};
 
 /// Bookmarks in one request. Each split or merge of the partition being read adds one.
 pub const BOOKMARKS_MAX: usize = 64;
+
+/// Keys in one [`KeyList`]. Looking them up takes less time than reading a page.
+pub const SCAN_KEYS_MAX: usize = 256;
+/// Limits a [`ScanRequest`] to some keys. Nodes before cluster version 15 reject it.
+pub const SCAN_KEYS: Tag<KeyList> = Tag::new(36);
 
 const CURSOR_VERSION: u8 = 1;
 
@@ -78,6 +84,15 @@ pub struct ScanRequest {
     pub for_backup: bool,
 }
 crate::wire_struct!(ScanRequest { group, incarnation, partition, at_least, hashes, bookmarks: list, for_backup });
+
+/// The value of [`SCAN_KEYS`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KeyList {
+    /// Canonical keys, in any order.
+    pub keys: Vec<Vec<u8>>,
+}
+crate::wire_struct!(KeyList { keys: list });
 
 /// Some rows of one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -9,6 +9,7 @@ pub mod chance;
 pub mod clock;
 pub mod disk;
 pub mod faults;
+pub mod federation;
 pub mod history;
 pub mod judges;
 pub mod links;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use stoa_env::task::spawn_unwatched;
 use stoa_env::{Bounds, Clock, PeerIdentity, Process};
 use stoa_node::{Node, NodeOptions, PlacementOptions, RootMember, World};
+use stoa_protocol::ClusterId;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -15,6 +16,7 @@ use tokio::time::Instant;
 use crate::chance::Chance;
 use crate::clock::SimClock;
 use crate::disk::{DiskWatch, SimDisk};
+use crate::federation::AgentHost;
 use crate::net::{Net, SimTransport};
 use crate::trace::Trace;
 
@@ -34,6 +36,8 @@ pub enum Crash {
 pub struct Machine {
     options: NodeOptions,
     placement: Option<PlacementOptions>,
+    /// The network of the federation's other cluster.
+    remote: Option<Net>,
     removed: bool,
     lost: bool,
     off: bool,
@@ -192,6 +196,7 @@ impl Machine {
         Self {
             options,
             placement: None,
+            remote: None,
             removed: false,
             lost: false,
             off: false,
@@ -255,6 +260,11 @@ impl Machine {
     /// From its next start, the node runs automatic placement with these options.
     pub fn set_placement(&mut self, options: Option<PlacementOptions>) {
         self.placement = options;
+    }
+
+    /// Before its first start: the node belongs to this cluster, and its federation agent can reach `remote`.
+    pub fn federate(&mut self, cluster: ClusterId, remote: &Net) {
+        (self.options.cluster, self.remote) = (cluster, Some(remote.clone()));
     }
 
     /// From its next start, the node finds the cluster through these nodes.
@@ -459,6 +469,7 @@ impl Machine {
             entropy: Arc::new(Chance::new(self.seed, &format!("node {id} life {life}"))),
             bounds: bounds.clone(),
         };
+        let agent = self.remote.as_ref().map(|remote| AgentHost::new(&self.options, &world, remote));
         let (options, net, trace) = (self.options.clone(), self.net.clone(), self.trace.clone());
         let (of_node, disk, placement) = (process.clone(), self.disk.clone(), self.placement.clone());
         process.spawn("node", async move {
@@ -469,6 +480,9 @@ impl Machine {
                     trace.note(format_args!("serves n{id}"));
                     if let Some(placement) = placement {
                         node.start_placement(placement);
+                    }
+                    if let Some(agent) = agent {
+                        of_node.spawn("federation", agent.run(node.clone()));
                     }
                     net.listen(addr, id, &zone, &of_node, node.clone());
                     set(&|started| started.node = Some(node.clone()));

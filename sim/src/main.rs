@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use commands::federation::federation;
 use commands::meta::meta;
 use commands::minimise::minimise;
 use commands::options::Overrides;
@@ -79,6 +80,18 @@ enum What {
         #[arg(long)]
         only: Option<String>,
     },
+    /// Runs two federated clusters with mirrors, moves, restores and rollbacks.
+    Federation {
+        /// Number of seeds.
+        #[arg(long, default_value_t = 20)]
+        seeds: u64,
+        /// The first seed.
+        #[arg(long, default_value_t = 1)]
+        from: u64,
+        /// Writes every event of the last seed to this file.
+        #[arg(long)]
+        trace: Option<PathBuf>,
+    },
     /// Builds a binary with injected bugs and verifies that the invariant checkers report them.
     Bugs(BugsOptions),
 }
@@ -96,6 +109,7 @@ fn main() -> ExitCode {
         }
         What::Minimise { seed, overrides } => minimise(seed, overrides),
         What::Scenarios { seeds, from, only } => play(from..from.saturating_add(seeds), only.as_deref()),
+        What::Federation { seeds, from, trace } => federation(from..from.saturating_add(seeds), trace.as_deref()),
         What::Bugs(options) => bugs(&options),
     };
     match result {

@@ -196,7 +196,7 @@ impl Net {
     /// The transport of a process.
     pub fn transport(&self, name: &str, zone: &str, identity: PeerIdentity) -> SimTransport {
         let end = End { name: name.to_owned(), zone: zone.to_owned(), identity: Arc::new(identity) };
-        SimTransport { net: self.clone(), end }
+        SimTransport { net: self.clone(), end, remote: None }
     }
 
     /// A machine of this node and zone has this address.
@@ -418,6 +418,15 @@ fn now() -> Instant {
 pub struct SimTransport {
     net: Net,
     end: End,
+    remote: Option<Arc<Self>>,
+}
+
+impl SimTransport {
+    /// The same, with a transport in the network of the federation's other cluster.
+    #[must_use]
+    pub fn with_remote(self, remote: Self) -> Self {
+        Self { remote: Some(remote.into()), ..self }
+    }
 }
 
 /// Forgets a call whose caller has given up.
@@ -433,6 +442,10 @@ impl Drop for Waiting<'_> {
 }
 
 impl Transport for SimTransport {
+    fn for_cluster(&self, _id: u128, _authorities: &[Vec<u8>]) -> Result<Self, String> {
+        self.remote.as_deref().cloned().ok_or_else(|| "there is no other cluster".to_owned())
+    }
+
     async fn call(&self, to: Peer, channel: Channel, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
         let (answer, answered) = oneshot::channel();
         let call = {

@@ -398,7 +398,7 @@ pub(crate) async fn connect(world: &mut World, number: usize) -> Result<SimClien
     connect_as(world, number, "app").await
 }
 
-async fn connect_as(world: &mut World, number: usize, principal: &str) -> Result<SimClient, String> {
+pub(crate) async fn connect_as(world: &mut World, number: usize, principal: &str) -> Result<SimClient, String> {
     let limit = now() + FORM_LIMIT;
     loop {
         match world.client_as(number, principal).await {

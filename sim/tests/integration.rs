@@ -4,6 +4,7 @@ mod bounds;
 mod cluster;
 mod expiry;
 mod fail_stop;
+mod federation;
 mod judges;
 mod moves;
 mod observer;

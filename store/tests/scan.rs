@@ -317,3 +317,22 @@ fn pages_have_each_row_once_while_rows_are_hydrated_written_and_swept() {
         assert_eq!(wrong.collect::<Vec<_>>(), [0; 0], "{hydrated_per_page}");
     }
 }
+
+#[test]
+fn a_lookup_returns_the_same_rows_as_a_scan_while_they_are_hydrated() {
+    let mut source = Replica::new(1, &group(None), 0);
+    source.apply(&source.write(0..1_000, (1, 1), Some(u8::MAX)));
+    source.restart();
+    source.apply(&source.write(0..50, (2, 1), None));
+    source.apply(&source.write(50..100, (2, 1), Some(1)));
+    let (group, keys) = (source.group().id, Vec::from_iter((0..1_200).step_by(7).map(key)));
+    for hydrated in [0, 300, usize::MAX] {
+        source.partition.thaw(hydrated).unwrap();
+        for after in [None, Some(&keys[3][..])] {
+            let scanned = source.partition.scan(group, after, |found| keys.iter().any(|key| key == found));
+            let found = source.partition.look_up(group, after, keys.iter().map(Vec::as_slice)).unwrap().unwrap();
+            assert_eq!(found.rows, scanned.unwrap().unwrap().rows);
+            assert!(after.is_some() || found.rows.count() == 143);
+        }
+    }
+}

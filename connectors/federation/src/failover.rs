@@ -2,16 +2,22 @@
 
 use stoa_catalog::Catalog;
 use stoa_client::AdminError;
+use stoa_env::Transport;
 use stoa_protocol::failover::{FailoverCommand, Takeover};
 use stoa_protocol::federation::{Location, Step};
 use stoa_protocol::versions::GENERATIONS_VERSION;
 
 use crate::{Agent, Client};
 
-impl Agent {
+impl<T: Transport> Agent<T> {
     /// Fences the projects that this member has lost, and reports those that it has taken over. This must precede the
     /// steps toward `share`, which could otherwise overwrite or delete rows that only this cluster has.
-    pub(crate) async fn exchange_terms(&self, home: &Client, local: &Catalog, share: &Catalog) -> anyhow::Result<()> {
+    pub(crate) async fn exchange_terms(
+        &self,
+        home: &Client<T>,
+        local: &Catalog,
+        share: &Catalog,
+    ) -> anyhow::Result<()> {
         let Some((ours, theirs)) = local.federation().zip(share.federation()) else { return Ok(()) };
         if (ours.id, &ours.name) != (theirs.id, &theirs.name) || self.state().cluster_version < GENERATIONS_VERSION {
             return Ok(());

@@ -24,7 +24,7 @@ use std::time::Duration;
 use anyhow::Context;
 use stoa_cluster::RootState;
 pub use stoa_cluster::federation::AgentReport;
-use stoa_env::{Clock, RealClock, RealTransport};
+use stoa_env::{Clock, Entropy, RealTransport, Transport};
 use tokio::sync::watch;
 
 pub use self::compare::{Comparison, compare};
@@ -32,36 +32,41 @@ pub use self::join::{Join, JoiningCluster, Loss, Losses, supports_failover};
 pub use self::merge::Merge;
 pub use self::records::hand_over_histories;
 
-type Client = stoa_client::Client<RealTransport>;
+type Client<T = RealTransport> = stoa_client::Client<T>;
 
 /// The pause after a failure, and between two checks of something that sends no notification.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// The agent of one cluster.
 #[derive(Clone)]
-pub struct Agent {
+pub struct Agent<T: Transport> {
     /// A client with the node's certificate, for metadata.
-    pub control: Client,
+    pub control: Client<T>,
     /// Another one for rows, so that a revocation never waits behind them.
-    pub data: Client,
+    pub data: Client<T>,
     /// The node's copy of the metadata.
     pub states: watch::Receiver<Arc<RootState>>,
     /// Where the node reads the agent's status.
     pub report: Arc<Mutex<AgentReport>>,
+    /// The node's clock.
+    pub clock: Arc<dyn Clock>,
+    /// For writer sessions.
+    pub entropy: Arc<dyn Entropy>,
 }
 
-impl Agent {
+impl<T: Transport> Agent<T> {
     /// Runs until it is dropped. Start it again if the cluster joins another federation.
     pub async fn run(self) {
         let is_home = self.state().catalog.federation().is_some_and(|federation| federation.is_home());
+        let replacements = watch::Sender::new(is_home.then(Default::default));
         let catalog = async {
             if is_home {
                 tokio::join!(self.publish_contact(), self.expire_promotions());
             } else {
-                self.synchronize().await;
+                self.synchronize(&replacements).await;
             }
         };
-        tokio::join!(catalog, self.run_mirrors(), self.finish_promotions());
+        tokio::join!(catalog, self.run_mirrors(replacements.subscribe()), self.finish_promotions());
     }
 
     fn state(&self) -> Arc<RootState> {
@@ -73,7 +78,12 @@ impl Agent {
     }
 
     /// Runs `work` with a client of another cluster. After a failure, the next one starts from the cluster's seeds.
-    async fn with_cluster<V, F>(&self, via: &Client, name: &str, work: impl FnOnce(Client) -> F) -> anyhow::Result<V>
+    async fn with_cluster<V, F>(
+        &self,
+        via: &Client<T>,
+        name: &str,
+        work: impl FnOnce(Client<T>) -> F,
+    ) -> anyhow::Result<V>
     where
         F: Future<Output = anyhow::Result<V>>,
     {
@@ -82,8 +92,8 @@ impl Agent {
         let client = via.for_cluster(&cluster).await.with_context(|| format!("cannot reach cluster {name}"))?;
         work(client).await.inspect_err(|_| via.forget_cluster(cluster.id))
     }
-}
 
-fn now_us() -> i64 {
-    RealClock.wall().0
+    fn now_us(&self) -> i64 {
+        self.clock.wall().0
+    }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use stoa_catalog::Catalog;
-use stoa_env::{BootTime, Clock, RealClock};
+use stoa_env::{BootTime, Transport};
 use stoa_protocol::MapVersion;
 use stoa_protocol::backup::{BackupCommand, RestoreSource};
 use stoa_protocol::erasure::ListId;
@@ -24,7 +24,7 @@ const PROMOTION_LIMIT: Duration = Duration::from_secs(60);
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 pub(crate) const DEADLINE: Duration = Duration::from_secs(10);
 
-impl Agent {
+impl<T: Transport> Agent<T> {
     pub(crate) async fn finish_promotions(&self) {
         let (mut states, mut finished) = (self.states.clone(), BTreeMap::new());
         while states.wait_for(|state| promotions(&state.catalog).next().is_some()).await.is_ok() {
@@ -50,7 +50,7 @@ impl Agent {
     pub(crate) async fn expire_promotions(&self) {
         let mut since = BTreeMap::<u64, BootTime>::new();
         loop {
-            let (state, now) = (self.state(), RealClock.boot());
+            let (state, now) = (self.state(), self.clock.boot());
             since.retain(|id, _| promotions(&state.catalog).any(|(_, promotion)| promotion.id == *id));
             for (project, Promotion { id, .. }) in promotions(&state.catalog) {
                 if now.since(*since.entry(*id).or_insert(now)) > PROMOTION_LIMIT {
@@ -87,7 +87,7 @@ impl Agent {
         self.with_cluster(&self.control, home, |home| async move { Ok(home.federate(&command).await.map(drop)?) }).await
     }
 
-    async fn copy_records(&self, old: Client, catalog: &Catalog, project: &str) -> anyhow::Result<()> {
+    async fn copy_records(&self, old: Client<T>, catalog: &Catalog, project: &str) -> anyhow::Result<()> {
         let listed = old.sources(None, DEADLINE).await?;
         for source in listed.sources.iter().filter(|source| source.definition.project == project) {
             let saved = RestoreSource {

@@ -1,6 +1,7 @@
 //! Copies a project's training sets, exports and history status to the target of its move.
 
 use stoa_client::AdminError;
+use stoa_env::Transport;
 use stoa_protocol::history::HistoryReport;
 
 use crate::Client;
@@ -21,7 +22,10 @@ pub async fn hand_over_histories(project: &str, [old, target]: [&Client; 2]) -> 
     Ok(())
 }
 
-pub(crate) async fn copy_training_records(project: &str, [old, target]: [&Client; 2]) -> Result<(), AdminError> {
+pub(crate) async fn copy_training_records<T: Transport>(
+    project: &str,
+    [old, target]: [&Client<T>; 2],
+) -> Result<(), AdminError> {
     let records = match old.training_records(Some(project), DEADLINE).await {
         // An older release does not give its records to other clusters.
         Err(AdminError::Rejected { .. }) => return Ok(()),

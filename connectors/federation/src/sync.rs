@@ -3,16 +3,19 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use stoa_catalog::federation::Replacements;
 use stoa_catalog::{Catalog, Change};
 use stoa_client::AdminError;
+use stoa_env::Transport;
 use stoa_protocol::extension::Extended;
 use stoa_protocol::federation::{FederationCommand, MemberReport, ProgressRequest, Step, Steps, SyncRequest};
 use stoa_protocol::revocation::Effect;
 use stoa_protocol::versions::GENERATIONS_VERSION;
 use stoa_protocol::{MapVersion, Reader, Wire};
+use tokio::sync::watch;
 
 use crate::failover::withhold_forgotten_moves;
-use crate::{Agent, Client, PAUSE, now_us};
+use crate::{Agent, Client, PAUSE};
 
 /// The steps of one command take some milliseconds to apply.
 const COMMAND_BYTES: usize = 256 << 10;
@@ -25,6 +28,9 @@ const CONFIRM_LIMIT: Duration = Duration::from_millis(500);
 /// The pause after a failure. Each attempt fetches the whole share.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
+/// Tells the mirrors which definitions to switch to. `None` until the first synchronization.
+type Replacing = watch::Sender<Option<Replacements>>;
+
 /// A copy of another cluster's catalog, or of a share of it.
 #[derive(Default)]
 pub(crate) struct Share {
@@ -34,7 +40,7 @@ pub(crate) struct Share {
 
 impl Share {
     /// Waits up to a second for a newer revision. Discard the share after an error.
-    pub async fn update(&mut self, from: &Client, report: Option<MemberReport>) -> anyhow::Result<()> {
+    pub async fn update<T: Transport>(&mut self, from: &Client<T>, report: Option<MemberReport>) -> anyhow::Result<()> {
         let mut page = from.sync_page(&SyncRequest { known: self.revision, page: None, report }).await?;
         let known = page.from;
         if known != self.revision {
@@ -80,13 +86,13 @@ pub(crate) fn commands(
     commands
 }
 
-impl Agent {
-    pub(crate) async fn synchronize(&self) {
+impl<T: Transport> Agent<T> {
+    pub(crate) async fn synchronize(&self, replacing: &Replacing) {
         let mut failures = 0_u64;
         loop {
             let home = self.state().catalog.federation().map(|federation| federation.home.clone()).unwrap_or_default();
             let synced_us = self.report().synced_us;
-            let Err(error) = self.with_cluster(&self.control, &home, |home| self.follow(home)).await;
+            let Err(error) = self.with_cluster(&self.control, &home, |home| self.follow(home, replacing)).await;
             self.report().problems = vec![format!("{error:#}")];
             failures = if self.report().synced_us == synced_us { failures + 1 } else { 1 };
             // One failure is normal during an election, and during a join until home trusts this cluster's CA.
@@ -113,7 +119,7 @@ impl Agent {
         }
     }
 
-    async fn follow(&self, home: Client) -> anyhow::Result<std::convert::Infallible> {
+    async fn follow(&self, home: Client<T>, replacing: &Replacing) -> anyhow::Result<std::convert::Infallible> {
         let (mut share, mut saved_us) = (Share::default(), 0);
         // The two catalogs as they were last reconciled, with the steps that failed.
         let (mut reconciled, mut failures) = (None, Vec::new());
@@ -124,7 +130,7 @@ impl Agent {
             share
                 .update(&home, Some(MemberReport { applied: share.revision, problems: report.problems, contact }))
                 .await?;
-            let synced_us = now_us();
+            let synced_us = self.now_us();
             // Compared with the state before the request, because a newer agent may have got further since.
             if let Some((ours, theirs)) = before.catalog.federation().zip(share.catalog.federation())
                 && (ours.id == theirs.id && !ours.has_diverged)
@@ -137,7 +143,7 @@ impl Agent {
             self.exchange_terms(&home, &self.current_catalog().await?, &share.catalog).await?;
             if reconciled != Some((self.state().catalog.clone(), share.catalog.clone())) {
                 let local;
-                (local, failures) = self.reconcile(&share).await?;
+                (local, failures) = self.reconcile(&share, replacing).await?;
                 self.copy_revocations(&share).await?;
                 (reconciled, is_confirmed) = (Some((local, share.catalog.clone())), false);
             }
@@ -164,7 +170,7 @@ impl Agent {
     }
 
     /// Applies steps until none is left or none succeeds. Returns the catalog that was compared last, and the failures.
-    async fn reconcile(&self, share: &Share) -> anyhow::Result<(Catalog, Vec<String>)> {
+    async fn reconcile(&self, share: &Share, replacing: &Replacing) -> anyhow::Result<(Catalog, Vec<String>)> {
         let theirs = share.catalog.federation().context("the home cluster is not part of a federation")?;
         let is_ours = theirs.cluster(&theirs.name).is_some_and(|cluster| cluster.id == self.state().map.cluster);
         ensure!(is_ours, "the home cluster takes this cluster for {}", theirs.name);
@@ -172,7 +178,9 @@ impl Agent {
         local.check_revision(theirs.id, share.revision)?;
         for _ in 0..ROUNDS_MAX {
             failures.clear();
-            let mut steps = local.steps_to(&share.catalog);
+            let outdated = self.outdated_mirrors(local.losing_marks(&share.catalog)).await?;
+            let (mut steps, replacements) = local.plan_sync(&share.catalog, &outdated, self.state().cluster_version);
+            replacing.send_replace(Some(replacements));
             if self.state().cluster_version >= GENERATIONS_VERSION {
                 failures.extend(withhold_forgotten_moves(&local, &mut steps));
             }

@@ -141,6 +141,18 @@ pub enum Bug {
     MetadataNeverMoves,
     /// A removed node can rejoin with its old data directory.
     RemovedNodeRejoins,
+    /// A mirror overwrites its readable rows with those of another generation.
+    MirrorMixesGenerations,
+    /// A mirror takes any schema for an extension of its own.
+    MirrorIgnoresSchema,
+    /// A mirror of aggregates applies events instead of copying rows.
+    MirrorReplaysEvents,
+    /// A mirror resumes at the present instead of its checkpoint.
+    MirrorSkipsBacklog,
+    /// A promotion does not wait for the old primary's last writes.
+    PromoteWithoutDrain,
+    /// Writes are not copied to a staged generation.
+    SkipStagedCopy,
 }
 
 /// Whether the named bug is on. Without the feature `planted` it is the constant `false`.

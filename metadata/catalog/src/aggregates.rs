@@ -33,15 +33,18 @@ impl Catalog {
         Ok(())
     }
 
-    /// A mirror copies rows and then replays changes that those may already include.
-    pub(crate) fn check_aggregates_unmirrored(&self) -> Result<(), ErrorBody> {
+    /// The rule before cluster version 15, whose mirrors replay events that their rows may already include.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Conflict`] if a feature group with aggregates has a mirror or a grant in another cluster.
+    pub fn check_aggregates_unmirrored(&self) -> Result<(), ErrorBody> {
         for group in self.groups().map(|known| &known.group).filter(|group| group.has_aggregates()) {
             let projects = self.grants_of(group).map(|grant| &grant.to).chain([&group.project]);
             for location in projects.map(|project| self.location(project).definition) {
                 if let Some(cluster) = location.clusters().find(|cluster| *cluster != self.primary(&group.project)) {
                     let name = group.full_name();
                     let message = format!(
-                        "{name} has aggregates, so cluster {cluster} cannot mirror it; ingest its events there too"
+                        "{name} has aggregates, so cluster {cluster} cannot mirror it before all nodes are upgraded"
                     );
                     return refuse(ErrorCode::Conflict, message);
                 }

@@ -10,7 +10,7 @@ use stoa_protocol::backup::RestoreSource;
 use stoa_protocol::codec::{DecodeError, Reader, get_list};
 use stoa_protocol::extension::Extensions;
 use stoa_protocol::generation::{Cause, Generations};
-use stoa_protocol::{FeatureGroup, FeatureGroupId};
+use stoa_protocol::{FeatureGroup, FeatureGroupId, MapVersion};
 
 use crate::catalog::pieces;
 use crate::{Catalog, KnownGroup};
@@ -24,8 +24,10 @@ pub struct KnownGenerations {
     fences: Option<(u32, u32)>,
     /// With history: generations whose changes an archiver may still need, oldest first.
     discarded: Vec<FeatureGroup>,
+    /// At a federation's home, the revision of the last switch to a schema that does not extend the one before.
+    pub(crate) replaced_at: Option<MapVersion>,
 }
-stoa_protocol::wire_struct!(KnownGenerations { summary, hidden: list, fences, discarded: list });
+stoa_protocol::wire_struct!(KnownGenerations { summary, hidden: list, fences, discarded: list, replaced_at });
 
 /// A staged or previous generation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -138,7 +140,7 @@ impl Catalog {
     }
 
     /// Changes the generations of a feature group. Hidden ones that the summary no longer lists are deleted.
-    fn update_generations(&mut self, group: &FeatureGroup, update: impl FnOnce(&mut KnownGenerations)) {
+    pub(crate) fn update_generations(&mut self, group: &FeatureGroup, update: impl FnOnce(&mut KnownGenerations)) {
         let current = *self.current_ids.get(&group.id).unwrap_or(&group.id);
         let mut known = self.forget_generations(current).map(Arc::unwrap_or_clone).unwrap_or_else(|| {
             let name = FullName { project: group.project.clone(), name: group.name.clone(), version: group.version };
@@ -147,6 +149,7 @@ impl Catalog {
                 hidden: Vec::new(),
                 fences: None,
                 discarded: Vec::new(),
+                replaced_at: None,
             }
         });
         update(&mut known);

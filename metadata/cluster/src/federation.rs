@@ -7,6 +7,7 @@ use stoa_catalog::{Catalog, Who};
 use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::extension::ExtensionMap;
 use stoa_protocol::federation::{Contact, FederationCommand, MirrorCheckpoint, ProgressRequest, Step, mirror_consumer};
+use stoa_protocol::versions::GENERATIONS_VERSION;
 use stoa_protocol::{ErrorBody, FeatureGroupId, MapVersion, Wire};
 
 use crate::{RootCommand, RootState};
@@ -94,6 +95,12 @@ impl RootState {
             RootCommand::Define(_) | RootCommand::Change(_) | RootCommand::Drop(_) | RootCommand::Keys(_)
         ) {
             catalog.check_edit(before, revision)?;
+            if around.cluster_version < GENERATIONS_VERSION && catalog != before {
+                catalog.check_aggregates_unmirrored()?;
+            }
+        }
+        if matches!(command, RootCommand::Generation(_)) {
+            catalog.record_replacements(before, revision);
         }
         catalog.settle(before, &mut around)?;
 

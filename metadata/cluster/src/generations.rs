@@ -2,7 +2,7 @@
 
 use stoa_catalog::KnownSource;
 use stoa_protocol::backup::RestoreSource;
-use stoa_protocol::generation::GenerationCommand;
+use stoa_protocol::generation::{Cause, GenerationCommand};
 use stoa_protocol::source::StartPosition;
 use stoa_protocol::{ErrorBody, FeatureGroupId};
 
@@ -29,7 +29,9 @@ impl RootState {
                 for (id, start) in &activation.generations {
                     self.hand_over(&before, *id);
                     let fill = self.catalog.generations(*id).and_then(|of| of.current.fill);
-                    backups.restoring.extend(fill.filter(|_| start.is_none()).map(|fill| (*id, fill.input)));
+                    // A mirror has its own record of what is readable.
+                    let in_place = fill.filter(|fill| start.is_none() && fill.cause != Cause::Mirror);
+                    backups.restoring.extend(in_place.map(|fill| (*id, fill.input)));
                 }
                 self.fields.set(BACKUPS, Some(&backups));
             }

@@ -7,8 +7,9 @@ use stoa_catalog::Who;
 use stoa_env::{Disk, PeerIdentity, Transport};
 use stoa_protocol::frame::FramedBody;
 use stoa_protocol::message::decode_request;
-use stoa_protocol::scan::{BOOKMARKS_MAX, ScanPage, ScanRequest, key_hasher};
+use stoa_protocol::scan::{BOOKMARKS_MAX, KeyList, SCAN_KEYS, SCAN_KEYS_MAX, ScanPage, ScanRequest, key_hasher};
 use stoa_protocol::stored_rows::{RowLayout, StoredRows};
+use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, LogIndex, PartitionId, Wire};
 use stoa_raft::PartitionMachine;
 use stoa_raft::root::RootState;
@@ -16,7 +17,7 @@ use stoa_store::{Scanned, scan_order};
 
 use super::known_group;
 use crate::Node;
-use crate::federation::{backed_up, streamed};
+use crate::federation::{backed_up, redact, streamed};
 use crate::generations::{check_complete, check_scan};
 
 impl<D: Disk, T: Transport> Node<D, T> {
@@ -29,7 +30,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     pub(crate) async fn answer_scan(&self, from: &PeerIdentity, body: &[u8]) -> Result<FramedBody, ErrorBody> {
-        let (caller, request) = decode_request::<ScanRequest>(body)?;
+        let (caller, Tagged { message: request, fields }) = decode_request::<Tagged<ScanRequest>>(body)?;
         let (_place, state) = (self.followers.take_place()?, self.state());
         let who = self.gate.who(from, &caller, &state.catalog)?;
         let mut group = Cow::Borrowed(known_group(&state, request.group)?);
@@ -47,7 +48,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let group = &*group;
         check_complete(&state, group.id)?;
         let is_exempt = request.for_backup && state.catalog.may_operate(&who).is_ok();
-        let page = self.scan(&state, group, request).await?;
+        let page = self.scan(&state, group, request, fields.value(SCAN_KEYS)?).await?;
         if !is_exempt {
             return self.hand_out((from, &caller, &who), &state, group, (&page, page.rows.count().max(1)), body.len());
         }
@@ -56,7 +57,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
         Ok(answer)
     }
 
-    async fn scan(&self, state: &RootState, group: &FeatureGroup, request: ScanRequest) -> Result<ScanPage, ErrorBody> {
+    async fn scan(
+        &self,
+        state: &RootState,
+        group: &FeatureGroup,
+        request: ScanRequest,
+        keys: Option<KeyList>,
+    ) -> Result<ScanPage, ErrorBody> {
         let ScanRequest { partition, at_least, .. } = request;
         let refusal = |code, why: &str| ErrorBody::new(code, format!("cannot scan partition {partition}: {why}"));
         let incarnation = state.map.set(group.set).map(|set| set.incarnation);
@@ -65,6 +72,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         if request.bookmarks.len() > BOOKMARKS_MAX {
             return Err(refusal(ErrorCode::TooLarge, "it was split or merged too often; start the scan again"));
+        }
+        if keys.as_ref().is_some_and(|list| list.keys.len() > SCAN_KEYS_MAX) {
+            return Err(refusal(ErrorCode::TooLarge, &format!("a request can have up to {SCAN_KEYS_MAX} keys")));
         }
         let hosted = self.hosted(partition).filter(|hosted| !hosted.replica.is_out());
         let hosted = hosted.ok_or_else(|| refusal(ErrorCode::NotHere, "this node has no replica"))?;
@@ -82,11 +92,14 @@ impl<D: Disk, T: Transport> Node<D, T> {
             if machine.partition().group(id).is_some_and(|of| of.schema_version > schema_version || of.has_ended()) {
                 return Err(ErrorBody::new(ErrorCode::SchemaNotReady, "this node's catalog is behind"));
             }
-            let scanned = machine.partition().scan(id, after.as_deref(), wanted);
+            let scanned = match keys.as_ref().map(|list| list.keys.iter().map(Vec::as_slice)) {
+                Some(keys) => machine.partition().look_up(id, after.as_deref(), keys.filter(|key| wanted(key))),
+                None => machine.partition().scan(id, after.as_deref(), wanted),
+            };
             scanned.map_err(|error| ErrorBody::new(ErrorCode::ReplicaOut, error.to_string()))
         };
         let (rows, bookmark) = match hosted.replica.ask_machine(read).await?? {
-            Some(Scanned { rows, bookmark }) => (rows.convert(group)?, bookmark),
+            Some(Scanned { rows, bookmark }) => (redact(rows, group)?, bookmark),
             None => (StoredRows::new(RowLayout::new(group, 0), Default::default())?, None),
         };
         Ok(ScanPage { partition, schema_version, time_us: hosted.view.time_us(self.now()), rows, bookmark })

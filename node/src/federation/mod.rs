@@ -22,7 +22,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 use stoa_raft::root::RootCommand;
 
 pub(crate) use self::failover::backed_up;
-pub(crate) use self::rows::{mirror_epoch, streamed};
+pub(crate) use self::rows::{mirror_epoch, redact, streamed};
 use crate::Node;
 use crate::metadata::propose::Attempt;
 

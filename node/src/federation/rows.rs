@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use stoa_catalog::Who;
 use stoa_env::{BootTime, Disk, Transport};
+use stoa_protocol::aggregate::{Layout, State};
 use stoa_protocol::federation::FenceRequest;
 use stoa_protocol::message::Caller;
-use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex};
+use stoa_protocol::stored_rows::{Cell, StoredRows};
+use stoa_protocol::{DecodeError, ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex};
 use stoa_raft::root::RootState;
 
 use crate::changes::{followed, known_group};
-use crate::generations::{check_scan, logged_schema};
+use crate::generations::{check_scan, logged_schema, replaced};
 use crate::{Hosted, Node};
 
 /// The writer of a mirror is a node that sends its epoch in place of a project.
@@ -32,7 +34,14 @@ pub(crate) fn streamed<'s>(
         _ => return followed(state, who, id).map(Cow::Borrowed),
     };
     catalog.check_primary(&group.project)?;
-    if allowed.fingerprint() != caller.project {
+    if let Who::Cluster(name) = who {
+        catalog.check_replacement_confirmed(name, group)?;
+    }
+    if group.has_aggregates() && allowed.fingerprint() == caller.project {
+        let message = format!("{} has aggregates; upgrade {who} to mirror it", group.full_name());
+        return Err(ErrorBody::new(ErrorCode::WrongVersion, message));
+    }
+    if allowed.fingerprint_for(group) != caller.project {
         return Err(ErrorBody::new(ErrorCode::Conflict, "the two clusters do not have the same grants yet"));
     }
     if state.is_restoring(id) {
@@ -43,6 +52,28 @@ pub(crate) fn streamed<'s>(
         (0..).zip(&mut group.to_mut().features).for_each(|(at, feature)| feature.dropped |= !allowed.contains(at));
     }
     Ok(group)
+}
+
+/// Rows without the features that [`streamed`] has dropped. Of the aggregates' state, the granted part stays.
+pub(crate) fn redact(rows: StoredRows, group: &FeatureGroup) -> Result<StoredRows, DecodeError> {
+    if !group.features.last().is_some_and(|last| last.is_aggregate_state() && last.dropped) {
+        return rows.convert(group);
+    }
+    let (mut group, mut out) = (group.clone(), Vec::new());
+    let last = group.features.len() - 1;
+    group.features[last].dropped = false;
+    let layout = Layout::new(&group.features)?.expect("its last feature is a state");
+    let mut state = State::new(&layout);
+    for row in rows.decode(&group)? {
+        let mut row = row?;
+        if let Cell::Value(bytes) = &mut row.values[last].cell {
+            state.load(bytes.len(), |to| to.copy_from_slice(bytes));
+            state.redact(&group.features);
+            *bytes = state.bytes().to_vec().into();
+        }
+        row.encode(rows.layout(), &mut out);
+    }
+    StoredRows::new(rows.layout().clone(), out.into())
 }
 
 impl<D: Disk, T: Transport> Node<D, T> {
@@ -87,6 +118,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         if catalog.promotion(&group.project).is_none_or(|promotion| promotion.id != request.promotion) {
             return Err(ErrorBody::new(ErrorCode::NotReady, "the source cluster has not received the promotion"));
+        }
+        if catalog.hidden(group.id).is_some() {
+            return Err(replaced(group));
         }
         if !state.map.set(group.set).is_some_and(|set| set.partitions.iter().any(|of| of.id == request.partition)) {
             return Err(ErrorBody::new(ErrorCode::Conflict, "the partition was split or merged"));

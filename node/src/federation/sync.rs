@@ -85,7 +85,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
             if before != after.catalog {
                 let share = |catalog: &Catalog| match &member {
                     Some(name) if omits_extensions => catalog.share(name).without_extensions(),
-                    Some(name) => catalog.share(name),
+                    Some(name) if client_version < Some(GENERATIONS_VERSION) => catalog.share(name),
+                    Some(name) => catalog.share_for_staging(name),
                     None => catalog.clone(),
                 };
                 let share = |catalog| match client_version < Some(GENERATIONS_VERSION) {

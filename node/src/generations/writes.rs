@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use stoa_catalog::Who;
-use stoa_env::{BootTime, Disk, Transport};
+use stoa_env::{BootTime, Disk, Transport, planted};
 use stoa_protocol::batch::Retarget;
 use stoa_protocol::generation::COPY_SCHEMA;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, MapVersion, RowBatch};
@@ -135,7 +135,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         for other in Vec::from_iter(catalog.other_generations(id)) {
             self.log_schema(hosted, other, end).await?;
         }
-        let Some(to) = catalog.successor(id) else { return Ok(None) };
+        let Some(to) = catalog.successor(id).filter(|_| !planted!(SkipStagedCopy)) else { return Ok(None) };
         let from = known_group(state, id)?;
         let unfit = |why: String| {
             let message = format!("{} is being restored, and this write cannot be carried over: {why}", to.full_name());

@@ -4,6 +4,7 @@
 //! own, and a read needs only the oldest tile that has not expired.
 
 mod combine;
+mod redact;
 
 use std::ops::Range;
 

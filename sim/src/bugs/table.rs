@@ -7,6 +7,7 @@ use stoa_raft::RaftTiming;
 
 use super::worlds::{altering_network, lying_disks, replaying_network, wrong_calendar};
 use super::{PlantedBug, Switch, Way};
+use crate::federation::{self, model};
 use crate::judges::{can_stop, converges, stays_out};
 use crate::plan::FaultKind::{
     self, Bridge, CrashProcess, CutPair, CutZone, FailedSync, Hold, LongCut, LongFullDisk, Loss, LostDisk, LostNode,
@@ -257,6 +258,24 @@ pub const BUGS: &[PlantedBug] = &[
         needs "splits and merges", |plan| repartitioned(plan, &[])),
     line!(MergeOneHalf, "node/src/placement/repartition/copy.rs", LINEARIZABLE, "A merge copies only its first source.",
         needs "splits and merges", |plan| repartitioned(plan, &[])),
+    line!(MirrorMixesGenerations, "connectors/federation/src/mirror/generation.rs", model::ONE_GENERATION,
+        "A mirror overwrites its readable rows with those of another generation.",
+        scenario federation::play),
+    line!(MirrorIgnoresSchema, "metadata/catalog/src/federation/replacement.rs", model::OWN_NAME,
+        "A mirror applies rows by position to a different schema.",
+        scenario federation::play),
+    line!(MirrorReplaysEvents, "connectors/federation/src/mirror/stream.rs", model::COUNTED_ONCE,
+        "A mirror of aggregates applies events instead of copying rows.",
+        scenario federation::play),
+    line!(MirrorSkipsBacklog, "connectors/federation/src/mirror/stream.rs", model::CATCHES_UP,
+        "A mirror resumes at the present instead of its checkpoint.",
+        scenario federation::play),
+    line!(PromoteWithoutDrain, "connectors/federation/src/mirror/stream.rs", model::NOTHING_LOST,
+        "A promotion does not wait for the old primary's last writes.",
+        scenario federation::play),
+    line!(SkipStagedCopy, "node/src/generations/writes.rs", model::NOTHING_LOST,
+        "Writes are not copied to a staged generation.",
+        scenario federation::play),
     line!(CountRepeatedEvents, "store/src/group_writer/apply/events.rs", ingester::JUDGE,
         "Aggregates count an event that is sent again.",
         needs "aggregates", aggregated),
@@ -406,6 +425,7 @@ mod tests {
         "metadata/cluster",
         "raft",
         "client",
+        "connectors/federation",
         "connectors/load",
         "node",
         "server/runtime",

@@ -1,5 +1,6 @@
 //! The commands of the program, one file each.
 
+pub mod federation;
 pub mod meta;
 pub mod minimise;
 pub mod options;

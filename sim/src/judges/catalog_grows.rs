@@ -1,10 +1,12 @@
 //! What a node has of the catalog only grows, for as long as it runs: groups keep their numbers, places and features, and
 //! get new ones at the end with a higher schema version; with one as well, features become wider, get names and are dropped.
 //! Views stay as they are. A schema version of a group is one list of features, on whatever node.
+//! Only a switch of generations replaces a group and its views.
 
 use std::collections::BTreeMap;
 
 use stoa_protocol::catalog::{Feature, FeatureView};
+use stoa_protocol::generation::Switch;
 use stoa_protocol::{FeatureGroup, FeatureGroupId, FeatureType};
 use stoa_raft::root::RootState;
 
@@ -22,19 +24,27 @@ struct Last {
     version: u64,
     groups: Vec<FeatureGroup>,
     views: Vec<FeatureView>,
+    switches: Vec<Switch>,
 }
 
 impl Catalogs {
     /// Node `node` has this state in one of its lives.
     pub fn judge(&mut self, node: u64, life: u64, state: &RootState) -> Option<String> {
         let version = state.map.version.0;
-        let before = self.last.get(&node).filter(|last| last.life == life);
-        if before.is_some_and(|last| last.version == version) {
+        let before = self.last.get_mut(&node).filter(|last| last.life == life);
+        if before.as_ref().is_some_and(|last| last.version == version) {
             return None;
         }
         let groups: Vec<FeatureGroup> = state.catalog.groups().map(|known| known.group.clone()).collect();
         let views: Vec<FeatureView> = state.catalog.views().map(|known| known.view.clone()).collect();
-        let mut broken = before.and_then(|last| last.shrunk(version, &groups, &views));
+        let switches = Vec::from_iter(state.catalog.all_generations().flat_map(|of| &of.switches).copied());
+        let mut broken = before.and_then(|last| {
+            for switch in switches.iter().filter(|switch| !last.switches.contains(switch)) {
+                last.groups.retain(|group| group.id != switch.from);
+                last.views.retain(|view| view.features.iter().all(|feature| feature.group != switch.from));
+            }
+            last.shrunk(version, &groups, &views)
+        });
         for group in &groups {
             let known = self.features.entry((group.id, group.schema_version)).or_insert_with(|| group.features.clone());
             if *known != group.features {
@@ -42,7 +52,7 @@ impl Catalogs {
                 broken.get_or_insert(format!("schema {schema} of {name} has other features than elsewhere"));
             }
         }
-        self.last.insert(node, Last { life, version, groups, views });
+        self.last.insert(node, Last { life, version, groups, views, switches });
         broken.map(|what| format!("node {node}, version {version}: {what}"))
     }
 }

@@ -15,6 +15,31 @@ pub(crate) struct Checker {
 
 pub(crate) const CHECKERS: &[Checker] = &[
     Checker {
+        module: "federation/model",
+        name: "no read mixes generations",
+        invariant: "A response has the rows of one complete generation, also in a mirror.",
+    },
+    Checker {
+        module: "federation/model",
+        name: "a value keeps its feature",
+        invariant: "No value is served under another feature's name or another key.",
+    },
+    Checker {
+        module: "federation/model",
+        name: "no copy counts an event twice",
+        invariant: "Restores, mirrors and moves count no event twice.",
+    },
+    Checker {
+        module: "federation/model",
+        name: "switches and moves lose no write",
+        invariant: "The primary has every acknowledged write that no restore or rollback has undone.",
+    },
+    Checker {
+        module: "federation/model",
+        name: "a mirror catches up",
+        invariant: "A mirror eventually has the same rows as its primary.",
+    },
+    Checker {
         module: "judges/bounds",
         name: "what is bounded stays in its bounds",
         invariant: "Every bounded resource stays within its limit, in every node process and client.",

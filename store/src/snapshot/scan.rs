@@ -1,5 +1,7 @@
 //! One page of a scan. It is read between two commands and pins nothing.
 
+use std::collections::BTreeSet;
+
 use stoa_protocol::FeatureGroupId;
 use stoa_protocol::codec::put_bytes;
 use stoa_protocol::stored_rows::{RowHeader, RowLayout, StoredRows};
@@ -10,7 +12,9 @@ use super::live::LiveRows;
 use super::restore::RestoreError;
 use super::rows::SortedRows;
 use crate::Partition;
+use crate::eras::Changed;
 use crate::index::index_hash;
+use crate::row::RowBuffer;
 
 /// A page ends after this many bytes or examined rows, which is under a millisecond of work.
 const PAGE_BYTES: usize = 256 << 10;
@@ -62,6 +66,45 @@ impl Partition {
                 }
                 bookmark = (examined == PAGE_ROWS || out.len() >= PAGE_BYTES).then(|| key.to_vec());
             });
+        }
+        let layout = RowLayout::new(&writer.group.definition, writer.whole.known);
+        Ok(Some(Scanned { rows: StoredRows::new(layout, out.into()).expect("each row has its length"), bookmark }))
+    }
+
+    /// As [`Self::scan`], but for the given keys, which it finds through the index.
+    ///
+    /// # Errors
+    /// As for [`Self::scan`].
+    pub fn look_up<'k>(
+        &self,
+        group: FeatureGroupId,
+        after: Option<&[u8]>,
+        keys: impl Iterator<Item = &'k [u8]>,
+    ) -> Result<Option<Scanned>, RestoreError> {
+        let Some(writer) = self.groups.get(&group) else { return Ok(None) };
+        let (seed, arena) = (self.space.seed, self.space.arena.shared());
+        let after = after.map(|key| scan_order(seed, key));
+        let keys = BTreeSet::from_iter(keys.map(|key| scan_order(seed, key)).filter(|order| Some(*order) > after));
+
+        let mut encoder = ChunkWriter::new(group, Layout::Ranges, 0);
+        let (mut out, mut version, mut bookmark) = (Vec::new(), RowBuffer::default(), None);
+        for (hash, key) in keys {
+            if let Some(found) = writer.index.find(hash, |row| writer.group.is_key(row, key, arena)) {
+                writer.group.load(found.row, &mut version);
+                encoder.put((hash, key), &writer.group.plan, &version, |value, out| arena.read(value, out));
+                encoder.take_row(|_, row| put_bytes(row, &mut out));
+            } else if writer.thaw.is_some() {
+                let none = LiveRows::changed(writer, &self.space, Changed::default());
+                let mut cold = SortedRows::with_cold(none, writer, &self.space);
+                cold.skip_to(hash)?;
+                while cold.step(hash, &mut encoder)?.is_some() {
+                    encoder.take_row(|found, row| (found == key).then(|| put_bytes(row, &mut out)));
+                }
+            }
+            if out.len() >= PAGE_BYTES {
+                bookmark = Some(key.to_vec());
+                break;
+            }
         }
         let layout = RowLayout::new(&writer.group.definition, writer.whole.known);
         Ok(Some(Scanned { rows: StoredRows::new(layout, out.into()).expect("each row has its length"), bookmark }))

@@ -1,6 +1,8 @@
 //! Runs one task for each mirrored feature group. `stream.rs` follows the source's changes, and `scan.rs` compares the
-//! existing rows meanwhile.
+//! existing rows meanwhile. `generation.rs` follows restores and rollbacks, and `aggregates.rs` copies changed rows.
 
+mod aggregates;
+mod generation;
 mod scan;
 mod stream;
 
@@ -9,11 +11,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use stoa_catalog::Catalog;
+use stoa_catalog::federation::Replacements;
 use stoa_cluster::federation::MirrorReport;
-use stoa_env::TaskGroup;
+use stoa_env::{TaskGroup, Transport};
+use stoa_protocol::catalog::GroupDefinition;
 use stoa_protocol::federation::{FeatureSet, MIRRORS_MAX};
 use stoa_protocol::{ClusterId, FeatureGroup, FeatureGroupId};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 use self::stream::Stream;
 use crate::{Agent, PAUSE};
@@ -26,19 +30,24 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// What a mirror copies. Its task starts again when this changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Job {
-    group: FeatureGroup,
+    /// The current generation, and its definition.
+    id: FeatureGroupId,
+    definition: GroupDefinition,
+    /// The definition to switch to, if the source's no longer extends this one.
+    replacement: Option<GroupDefinition>,
+    name: String,
     features: FeatureSet,
     source: String,
     source_id: Option<ClusterId>,
 }
 
-impl Agent {
-    pub(crate) async fn run_mirrors(&self) {
+impl<T: Transport> Agent<T> {
+    pub(crate) async fn run_mirrors(&self, mut replacements: watch::Receiver<Option<Replacements>>) {
         let (mut states, scans) = (self.states.clone(), Arc::new(Semaphore::new(SCANS_MAX)));
         let mut running = BTreeMap::<FeatureGroupId, (Job, TaskGroup)>::new();
         loop {
             let state = states.borrow_and_update().clone();
-            let jobs = jobs(&state.catalog);
+            let jobs = jobs(&state.catalog, replacements.borrow_and_update().as_ref());
             running.retain(|id, (job, _)| jobs.get(id) == Some(job));
             self.report().mirrors.retain(|id, _| running.contains_key(id));
             for (id, job) in jobs {
@@ -55,8 +64,10 @@ impl Agent {
                 }
                 self.report().mirrors.insert(id, MirrorReport { scan_from: Some(0), problem, ..Default::default() });
             }
-            if states.changed().await.is_err() {
-                return;
+            tokio::select! {
+                biased;
+                changed = states.changed() => if changed.is_err() { return },
+                Ok(()) = replacements.changed() => {}
             }
         }
     }
@@ -66,11 +77,11 @@ impl Agent {
         loop {
             let attempt = |source| async { Stream::open(&self, &job, source).await?.run(&scans).await };
             let Err(error) = Box::pin(self.with_cluster(&self.data, &job.source, attempt)).await;
-            self.update_mirror(job.group.id, |report| {
+            self.update_mirror(job.id, |report| {
                 report.drained = None;
                 pause = PAUSE_MAX.min(pause * 2);
                 if report.problem.replace(format!("{error:#}")).is_none() {
-                    tracing::info!(group = job.group.full_name(), "a mirror is retrying: {error:#}");
+                    tracing::info!(group = job.name, "a mirror is retrying: {error:#}");
                     pause = PAUSE;
                 }
             });
@@ -85,11 +96,18 @@ impl Agent {
     }
 }
 
-fn jobs(catalog: &Catalog) -> BTreeMap<FeatureGroupId, Job> {
+fn jobs(catalog: &Catalog, replacements: Option<&Replacements>) -> BTreeMap<FeatureGroupId, Job> {
     let job = |(group, features): (&FeatureGroup, FeatureSet)| {
         let source = catalog.primary(&group.project).to_owned();
         let source_id = catalog.federation().and_then(|federation| federation.cluster(&source)).map(|of| of.id);
-        (group.id, Job { group: group.clone(), features, source, source_id })
+        let (id, definition) = (group.id, catalog.group(group.id)?.definition.clone());
+        let replacement = match replacements {
+            Some(replacements) => replacements.get(&id),
+            // A new agent continues what the last one has staged.
+            None => catalog.other_generations(id).find_map(|staged| Some(&catalog.stored_group(staged.id)?.definition)),
+        };
+        let replacement = replacement.filter(|other| **other != definition).cloned();
+        Some((id, Job { id, definition, replacement, name: group.full_name(), features, source, source_id }))
     };
-    catalog.mirrored().filter(|(group, _)| catalog.wants_mirror(group)).map(job).collect()
+    catalog.mirrored().filter(|(group, _)| catalog.wants_mirror(group)).filter_map(job).collect()
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context;
+use stoa_env::Transport;
 use stoa_protocol::scan::{HashRange, ScanCursor, key_hasher};
 use stoa_protocol::stored_rows::{RowHeader, StoredRows};
 use stoa_protocol::{FeatureGroup, RowBatch};
@@ -41,10 +42,10 @@ enum Pages {
     WithSuspects,
 }
 
-impl Stream<'_> {
+impl<T: Transport> Stream<'_, T> {
     pub async fn scan(&mut self) -> anyhow::Result<()> {
         while let Some(first) = self.checkpoint.scan_from {
-            let (ours, theirs) = (&self.job.group, self.changes.definition());
+            let (ours, theirs) = (&self.group, self.changes.definition());
             let last = partition_end(&self.local, ours, first)?.max(partition_end(&self.source, theirs, first)?);
             let gaps = self.gaps;
             let range = self.find_suspects(HashRange { first, last }).await?;
@@ -68,7 +69,7 @@ impl Stream<'_> {
         let gone =
             Vec::from_iter(self.suspects.0.iter().filter(|(_, is_written)| !**is_written).map(|(key, _)| &**key));
         for keys in gone.chunks(REMOVED_AT_ONCE) {
-            self.local.replace_rows(&self.job.group, &StoredRows::absent(&self.job.group, keys)?).await?;
+            self.local.replace_rows(&self.group, &StoredRows::absent(&self.group, keys)?).await?;
         }
         self.suspects.0.retain(|_, is_written| std::mem::take(is_written));
         Ok(!self.suspects.0.is_empty())
@@ -76,11 +77,11 @@ impl Stream<'_> {
 
     /// Collects the local keys of a range, and returns the part of the range that they cover.
     async fn find_suspects(&mut self, mut range: HashRange) -> anyhow::Result<HashRange> {
-        let (group, mut bytes) = (&self.job.group, 0);
+        let (group, mut bytes) = (&self.group, 0);
         let hash_of = key_hasher(&group.entity);
         let position = self.local.committed_position(group).await?;
         let cursor = ScanCursor { position, remaining: Some(range), bookmarks: Vec::new() };
-        let mut scan = self.local.resume_scan(&group.full_name(), cursor).await?;
+        let mut scan = self.local.for_generation(group.id).resume_scan(&group.full_name(), cursor).await?;
         while let Some(page) = scan.next().await? {
             for row in page.rows.iter() {
                 let key = RowHeader::parse(row)?.key;
@@ -100,16 +101,17 @@ impl Stream<'_> {
     }
 
     async fn copy(&mut self, range: HashRange, pages: Pages) -> anyhow::Result<()> {
-        let (group, position) = (&self.job.group, self.checkpoint.position.clone());
+        let position = self.checkpoint.position.clone();
         let cursor = ScanCursor { position, remaining: Some(range), bookmarks: Vec::new() };
-        let mut scan = self.source.resume_scan(&group.full_name(), cursor).await?;
+        let mut scan = self.source.resume_scan(&self.job.name, cursor).await?;
         while let Some(page) = scan.next().await? {
+            self.check_source(scan.definition(), page.schema_version)?;
             let mut is_needed = pages == Pages::All;
             for row in page.rows.iter() {
                 is_needed |= self.suspects.0.remove(RowHeader::parse(row)?.key).is_some();
             }
             if is_needed {
-                self.local.replace_rows(group, &page.rows).await.context("writing to the mirror")?;
+                self.local.replace_rows(&self.group, &page.rows).await.context("writing to the mirror")?;
             }
             self.catch_up().await?;
             scan.require(&self.checkpoint.position);
@@ -124,7 +126,7 @@ impl Stream<'_> {
 }
 
 /// The last hash of the partition that holds `hash`.
-fn partition_end(client: &Client, group: &FeatureGroup, hash: u64) -> anyhow::Result<u64> {
+fn partition_end<T: Transport>(client: &Client<T>, group: &FeatureGroup, hash: u64) -> anyhow::Result<u64> {
     let end = client.map().set(group.set).and_then(|set| Some(set.last_hash(set.place_of(hash)?)));
     end.context("the partition map is out of date")
 }

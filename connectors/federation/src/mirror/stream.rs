@@ -8,16 +8,17 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use stoa_client::{After, Change, ChangePosition, Changes, ChangesError, GroupWriter, WriterOptions};
-use stoa_env::{BootTime, Clock, Entropy, OsEntropy, RealClock, RealTransport};
+use stoa_env::{BootTime, Transport, planted};
 use stoa_protocol::change_stream::HOLD_BYTES_MAX;
 use stoa_protocol::federation::{FederationCommand, MirrorCheckpoint, ProgressRequest, mirror_consumer};
 use stoa_protocol::message::Caller;
-use stoa_protocol::{DecodeError, RowBatch};
+use stoa_protocol::{DecodeError, FeatureGroup, RowBatch};
 use tokio::sync::Semaphore;
 
 use super::Job;
+use super::generation::check_schema;
 use super::scan::Suspects;
-use crate::{Agent, Client, PAUSE, now_us};
+use crate::{Agent, Client, PAUSE};
 
 /// The changes that are written together. It bounds the memory of a mirror that is catching up.
 const ROUND_BYTES: usize = 2 << 20;
@@ -29,86 +30,106 @@ const SAVE_IDLE_EVERY: Duration = Duration::from_secs(30);
 /// It covers an election.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-pub(super) struct Stream<'a> {
-    agent: &'a Agent,
+pub(super) struct Stream<'a, T: Transport> {
+    pub agent: &'a Agent<T>,
     pub job: &'a Job,
-    pub source: Client,
+    /// The generation that is written: the current one, or a staged one.
+    pub group: FeatureGroup,
+    pub source: Client<T>,
     /// It writes in this attempt's epoch.
-    pub local: Client,
-    pub changes: Changes<RealTransport>,
+    pub local: Client<T>,
+    pub changes: Changes<T>,
     pub checkpoint: MirrorCheckpoint,
     /// The number of gaps so far. Each restarts the scan.
     pub gaps: u64,
     pub suspects: Suspects,
-    writer: GroupWriter<RealTransport>,
+    writer: GroupWriter<T>,
     consumer: String,
+    /// The newest schema version of the source that is known to fit.
+    checked: u32,
     saved: (BootTime, ChangePosition),
 }
 
-impl<'a> Stream<'a> {
-    pub async fn open(agent: &'a Agent, job: &'a Job, source: Client) -> anyhow::Result<Self> {
+impl<'a, T: Transport> Stream<'a, T> {
+    pub async fn open(agent: &'a Agent<T>, job: &'a Job, source: Client<T>) -> anyhow::Result<Self> {
+        let (state, name) = (agent.state(), &job.name);
+        let cluster = &state.catalog.federation().context("the cluster has left its federation")?.name;
+        let consumer = mirror_consumer(cluster);
+        source.register_follower(name, &consumer, HOLD_BYTES_MAX, DEADLINE).await?;
+        let scan = source.scan(name).await?;
+        let now = scan.position().clone();
+        let group = Box::pin(agent.choose_generation(job, &source, &scan)).await?;
+        let features = state.catalog.features_at(cluster, &group);
         let caller = |project| Caller { project, principal: String::new() };
-        let (source, group, name) =
-            (source.on_behalf(caller(job.features.fingerprint())), job.group.id, job.group.full_name());
-        let state = agent.state();
-        let consumer =
-            mirror_consumer(&state.catalog.federation().context("the cluster has left its federation")?.name);
-        source.register_follower(&name, &consumer, HOLD_BYTES_MAX, DEADLINE).await?;
-        let now = source.scan(&name).await?.position().clone();
+        let source = source.on_behalf(caller(features.fingerprint_for(&group)));
 
-        let epoch = agent.data.federate(&FederationCommand::Claim(group)).await?.id;
-        let incarnation = state.map.set(job.group.set).context("the feature group has no partitions")?.incarnation;
-        let saved = agent.data.agent_progress(&ProgressRequest::Load(group)).await?;
+        let epoch = agent.data.federate(&FederationCommand::Claim(group.id)).await?.id;
+        let incarnation = state.map.set(group.set).context("the feature group has no partitions")?.incarnation;
+        let saved = agent.data.agent_progress(&ProgressRequest::Load(group.id)).await?;
         let mut checkpoint = MirrorCheckpoint {
-            group,
+            group: group.id,
             epoch,
             incarnation,
-            ttl: job.group.ttl,
-            features: job.features.clone(),
+            ttl: group.ttl,
+            features: features.clone(),
             position: now.clone(),
             scan_from: Some(0),
             complete_us: saved.as_ref().and_then(|saved| saved.complete_us),
         };
         // After a recovery of either cluster, a restore or a move, the rows have to be compared again.
-        if let Some(saved) = saved.filter(|saved| (saved.incarnation, &saved.features) == (incarnation, &job.features))
-            && saved.ttl == job.group.ttl
+        if let Some(saved) = saved.filter(|saved| (saved.incarnation, &saved.features) == (incarnation, &features))
+            && saved.ttl == group.ttl
             && saved.position.check_leads_to(&now, &source.repartitions().await?).is_ok()
             // Changes after the checkpoint may have been written here, and then rolled back in the source.
             && [now.timeline(), Default::default()].contains(&saved.position.timeline())
             && now.has_reached(&saved.position)
         {
             checkpoint = MirrorCheckpoint { epoch, ..saved };
+            if planted!(MirrorSkipsBacklog) {
+                checkpoint.position = now.clone();
+            }
         }
-        let changes = source.changes(&name, After::Position(checkpoint.position.clone())).await?;
-        let (ours, theirs) = (&job.group, changes.definition());
-        let has_same_names = ours.features.iter().zip(&theirs.features).all(|(one, other)| one.name == other.name);
-        ensure!(has_same_names && ours.entity == theirs.entity, "the source has a different definition");
+        let changes = source.changes(name, After::Position(checkpoint.position.clone())).await?;
+        check_schema(&group, changes.definition())?;
 
         let local = agent.data.on_behalf(caller(epoch.to_string()));
-        let options = WriterOptions { deadline: DEADLINE, session: Some(OsEntropy.next_u128()), ..Default::default() };
-        let writer = local.group_of(job.group.clone()).writer(&[], options)?;
-        let (saved, suspects) = ((RealClock.boot(), now), Suspects::default());
-        let mut stream =
-            Self { agent, job, source, local, changes, checkpoint, gaps: 0, suspects, writer, consumer, saved };
+        let options =
+            WriterOptions { deadline: DEADLINE, session: Some(agent.entropy.next_u128()), ..Default::default() };
+        let writer = local.group_of(group.clone()).writer(&[], options)?;
+        let (saved, suspects) = ((agent.clock.boot(), now), Suspects::default());
+        let mut stream = Self {
+            agent,
+            job,
+            group,
+            source,
+            local,
+            changes,
+            checkpoint,
+            gaps: 0,
+            suspects,
+            writer,
+            consumer,
+            checked: 0,
+            saved,
+        };
         // Before any write: the previous checkpoint may be for other features.
         stream.save().await?;
         Ok(stream)
     }
 
     pub async fn run(mut self, scans: &Semaphore) -> anyhow::Result<Infallible> {
-        let (group, mut is_ready, mut drained) = (self.job.group.id, false, None);
+        if self.is_staged() {
+            return Box::pin(self.fill_and_switch(scans)).await;
+        }
+        let (group, mut drained) = (self.job.id, None);
+        self.fill(scans).await?;
+        if self.agent.state().catalog.check_readable(group, &[]).is_err() {
+            // A replica that is behind would report the last rows as missing.
+            self.local.wait_for_replicas(&self.local.committed_position(&self.group).await?).await;
+        }
+        self.make_readable().await?;
         loop {
-            if self.checkpoint.scan_from.is_some() {
-                match scans.try_acquire() {
-                    Ok(_permit) => Box::pin(self.scan()).await?,
-                    Err(_) => _ = self.apply_changes(PAUSE).await?,
-                }
-                continue;
-            }
-            if !std::mem::replace(&mut is_ready, true) {
-                let ready = ((group, self.checkpoint.epoch), self.job.features.clone());
-                self.agent.data.federate(&FederationCommand::Ready(ready)).await?;
-            }
+            self.fill(scans).await?;
             match self.promotion().filter(|promotion| drained != Some(*promotion)) {
                 Some(promotion) => {
                     Box::pin(self.drain(promotion)).await?;
@@ -120,23 +141,58 @@ impl<'a> Stream<'a> {
         }
     }
 
+    pub fn is_staged(&self) -> bool {
+        self.group.id != self.job.id
+    }
+
+    /// Returns once no scan is pending.
+    pub async fn fill(&mut self, scans: &Semaphore) -> anyhow::Result<()> {
+        while self.checkpoint.scan_from.is_some() {
+            match scans.try_acquire() {
+                Ok(_permit) => Box::pin(self.scan()).await?,
+                Err(_) => _ = self.apply_changes(PAUSE).await?,
+            }
+        }
+        Ok(())
+    }
+
+    pub async fn make_readable(&self) -> anyhow::Result<()> {
+        let ready = ((self.group.id, self.checkpoint.epoch), self.checkpoint.features.clone());
+        Ok(self.agent.data.federate(&FederationCommand::Ready(ready)).await.map(drop)?)
+    }
+
+    /// Checks that rows of a schema version of the source can be applied by position.
+    pub fn check_source(&self, theirs: &FeatureGroup, schema_version: u32) -> anyhow::Result<()> {
+        ensure!(theirs.id == self.checkpoint.position.group, "the source has replaced its rows");
+        ensure!(theirs.schema_version >= schema_version, "the source's catalog is behind its rows");
+        check_schema(&self.group, theirs)
+    }
+
     /// Writes the changes that have arrived, after waiting up to `wait` for the first. Returns whether the round was full.
     pub async fn apply_changes(&mut self, mut wait: Duration) -> anyhow::Result<bool> {
         let (mut batches, mut bytes, mut first) = (Vec::new(), 0, None);
         let mut oldest_us = i64::MAX;
-        while bytes < ROUND_BYTES && first.is_none_or(|at| RealClock.boot().since(at) < ROUND_LIMIT) {
+        while bytes < ROUND_BYTES && first.is_none_or(|at| self.agent.clock.boot().since(at) < ROUND_LIMIT) {
             match self.changes.next(std::mem::take(&mut wait)).await {
                 Ok(Some(Change::Batch { batch, .. })) => {
-                    first.get_or_insert(RealClock.boot());
+                    if batch.rows.schema_version() > self.checked {
+                        self.check_source(self.changes.definition(), batch.rows.schema_version())?;
+                        self.checked = batch.rows.schema_version();
+                    }
+                    first.get_or_insert(self.agent.clock.boot());
                     (bytes, oldest_us) = (bytes + batch.rows.bytes().len(), oldest_us.min(batch.stamp_us));
                     batches.push(batch.rows);
                 }
-                Ok(Some(Change::Gap { .. })) => (self.checkpoint.scan_from, self.gaps) = (Some(0), self.gaps + 1),
+                Ok(Some(Change::Gap { .. })) => {
+                    // If the source's volumes were reverted, the same version can be another schema.
+                    self.check_source(self.changes.definition(), 0)?;
+                    (self.checkpoint.scan_from, self.gaps, self.checked) = (Some(0), self.gaps + 1, 0);
+                }
                 Ok(None) | Err(ChangesError::Unavailable(_)) => break,
                 Err(error) => return Err(error.into()),
             }
         }
-        let heard_us = self.changes.silence().map(|silence| now_us() - silence.as_micros() as i64);
+        let heard_us = self.changes.silence().map(|silence| self.agent.now_us() - silence.as_micros() as i64);
         self.write(&batches).await?;
         self.checkpoint.position.clone_from(self.changes.position());
         if let Some(heard_us) = heard_us.filter(|_| self.checkpoint.scan_from.is_none()) {
@@ -144,7 +200,7 @@ impl<'a> Stream<'a> {
         }
         self.report()?;
         let is_idle = self.saved.1 == self.checkpoint.position;
-        if RealClock.boot().since(self.saved.0) >= if is_idle { SAVE_IDLE_EVERY } else { SAVE_EVERY } {
+        if self.agent.clock.boot().since(self.saved.0) >= if is_idle { SAVE_IDLE_EVERY } else { SAVE_EVERY } {
             self.save().await?;
         }
         Ok(bytes >= ROUND_BYTES)
@@ -152,16 +208,19 @@ impl<'a> Stream<'a> {
 
     pub async fn save(&mut self) -> anyhow::Result<()> {
         self.agent.data.agent_progress(&ProgressRequest::Save(self.checkpoint.clone())).await?;
-        self.saved = (RealClock.boot(), self.checkpoint.position.clone());
+        self.saved = (self.agent.clock.boot(), self.checkpoint.position.clone());
         // If this fails, the source retains more of its log until the next checkpoint.
         _ = self.source.release_changes(&self.consumer, &self.checkpoint.position, PAUSE).await;
         Ok(())
     }
 
     async fn write(&mut self, batches: &[RowBatch]) -> anyhow::Result<()> {
-        let newer = |_: DecodeError| anyhow::anyhow!("the source has a newer schema than this cluster");
-        let batches = RowBatch::repack(batches, &self.job.group).map_err(newer)?;
         batches.iter().for_each(|batch| self.suspects.note_written(batch));
+        if self.group.has_aggregates() && !planted!(MirrorReplaysEvents) {
+            return Box::pin(self.copy_changed_rows(batches)).await;
+        }
+        let newer = |_: DecodeError| anyhow::anyhow!("the source has a newer schema than this cluster");
+        let batches = RowBatch::repack(batches, &self.group).map_err(newer)?;
         for written in self.writer.write_batches(&batches).await? {
             written.result.context("writing to the mirror")?;
         }
@@ -173,10 +232,14 @@ impl<'a> Stream<'a> {
         let (stalled, all) = (self.changes.stalled().len(), self.checkpoint.position.ranges.len());
         let problem = || format!("{stalled} of {all} partitions of cluster {} are unavailable", self.job.source);
         ensure!(stalled < all, problem());
-        let incarnation = self.agent.state().map.set(self.job.group.set).map(|set| set.incarnation);
+        let incarnation = self.agent.state().map.set(self.group.set).map(|set| set.incarnation);
         ensure!(incarnation == Some(self.checkpoint.incarnation), "this cluster was recovered");
-        self.agent.update_mirror(self.job.group.id, |report| {
-            (report.scan_from, report.complete_us) = (self.checkpoint.scan_from, self.checkpoint.complete_us);
+        self.agent.update_mirror(self.job.id, |report| {
+            // The lag is that of the rows that are served.
+            (report.scan_from, report.complete_us) = match self.is_staged() {
+                true => (self.checkpoint.scan_from.or(Some(u64::MAX)), report.complete_us),
+                false => (self.checkpoint.scan_from, self.checkpoint.complete_us),
+            };
             if stalled > 0 || self.changes.silence().is_some() {
                 report.problem = (stalled > 0).then(problem);
             }
@@ -187,7 +250,7 @@ impl<'a> Stream<'a> {
     /// The ID of the promotion that moves the group's project to this cluster.
     fn promotion(&self) -> Option<u64> {
         let catalog = &self.agent.state().catalog;
-        let promotion = catalog.promotion(&self.job.group.project)?;
+        let promotion = catalog.promotion(&self.group.project)?;
         (promotion.to == catalog.federation()?.name).then_some(promotion.id)
     }
 
@@ -195,11 +258,12 @@ impl<'a> Stream<'a> {
         let partitions = self.source.committed_position(self.changes.definition()).await?;
         let end = self.source.fence(partitions, promotion).await.context("fencing the source")?;
         self.changes.hurry_to(end.clone());
-        while !self.checkpoint.position.has_reached(&end) {
+        while !self.checkpoint.position.has_reached(&end) && !planted!(PromoteWithoutDrain) {
             // The home cluster cancels a promotion that takes too long.
             ensure!(self.promotion() == Some(promotion), "the promotion was cancelled");
             self.apply_changes(ROUND_LIMIT).await?;
         }
+        ensure!(self.checkpoint.position.timeline() == end.timeline(), "the source restarted during the promotion");
         Ok(())
     }
 }

@@ -58,7 +58,7 @@ fn a_stopped_source_can_be_rewound_as_far_as_its_start() {
 }
 
 #[test]
-fn a_member_can_have_aggregates_but_no_cluster_can_mirror_them() {
+fn a_member_can_have_aggregates_but_older_clusters_cannot_mirror_them() {
     let federation =
         |name: &str| Some(Federation { name: name.into(), home: "home".into(), ..Federation::default() }.into());
     let (mut before, mut member) = (catalog().0, Catalog::default());
@@ -83,6 +83,7 @@ fn a_member_can_have_aggregates_but_no_cluster_can_mirror_them() {
         to: "shop".into(),
     });
     for mut changed in [mirrored, granted] {
-        assert!(changed.check_edit(&home, MapVersion(2)).unwrap_err().message.contains("home cannot mirror it"));
+        assert_eq!(changed.check_edit(&home, MapVersion(2)), Ok(()));
+        assert!(changed.check_aggregates_unmirrored().unwrap_err().message.contains("home cannot mirror it"));
     }
 }

@@ -3,6 +3,7 @@
 //! - `home.rs`: members, project locations and promotions.
 //! - `share.rs`: the part of the catalog that a member gets, and the steps that lead to it.
 //! - `member.rs`: joining, leaving and applying those steps.
+//! - `replacement.rs`: mirrors whose source has replaced its schema.
 //! - `settle.rs`: what follows from any change of definitions.
 //! - `join_plan.rs`: what joining would import, and its conflicts.
 //! - `relocations.rs`: the moves that joining clusters learn from each other.
@@ -15,6 +16,7 @@ mod member;
 #[cfg(test)]
 mod on_demand_tests;
 mod relocations;
+mod replacement;
 mod settle;
 mod share;
 #[cfg(test)]
@@ -34,6 +36,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, MapVersi
 
 pub use self::join_plan::{JoinPlan, JoinSide};
 pub use self::relocations::Relocations;
+pub use self::replacement::{Replacements, extends};
 use crate::{ADMINISTRATOR, Around, Catalog, Who, bad, refuse};
 
 /// The retry delay while a project is being moved or a mirror is being filled.
@@ -201,7 +204,7 @@ impl Catalog {
     /// [`ErrorCode::WrongCluster`], or [`ErrorCode::NotReady`] while a mirror is being filled.
     pub fn check_readable(&self, id: FeatureGroupId, features: &[u16]) -> Result<(), ErrorBody> {
         let Some(federation) = self.federation() else { return Ok(()) };
-        let Some(group) = self.group(id).map(|known| &known.group) else { return Ok(()) };
+        let Some(group) = self.stored_group(id).map(|known| &known.group) else { return Ok(()) };
         let covers = |set: &FeatureSet| !set.is_empty() && features.iter().all(|at| set.contains(*at));
         if self.is_primary(&group.project) || federation.mirror(id).is_some_and(|mirror| covers(&mirror.readable)) {
             return Ok(());
@@ -367,8 +370,13 @@ impl Catalog {
     }
 
     fn claim(&mut self, group: FeatureGroupId, around: &mut Around<'_>) -> Result<u64, ErrorBody> {
-        if !self.mirrored().any(|(mirrored, _)| mirrored.id == group) {
+        let current = self.generations(group).map_or(group, |of| of.current.id);
+        if !self.mirrored().any(|(mirrored, _)| mirrored.id == current) {
             return refuse(ErrorCode::Conflict, "the mirror has ended");
+        }
+        // An earlier writer must not switch to what it was filling.
+        if let Some(staged) = self.generations(group).and_then(|of| of.staged.as_ref()).filter(|of| of.id != group) {
+            self.discard(staged.id);
         }
         let (epoch, mirrors) = (around.issue_id(), &mut self.federation_mut()?.mirrors);
         match mirrors.iter_mut().find(|mirror| mirror.group == group) {

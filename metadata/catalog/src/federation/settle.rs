@@ -22,7 +22,6 @@ impl Catalog {
         if !federation.is_home() {
             return ask_home(federation);
         }
-        self.check_aggregates_unmirrored()?;
         let mut touched = BTreeSet::new();
         for difference in before.groups.diff(&self.groups) {
             let (DiffItem::Add(id, known) | DiffItem::Remove(id, known) | DiffItem::Update { old: (id, known), .. }) =
@@ -83,11 +82,15 @@ impl Catalog {
         }
         let mut kept = Vec::new();
         for mirror in mirrors {
-            let known = self.group(mirror.group).filter(|known| !self.is_primary(&known.group.project));
+            let known = self.stored_group(mirror.group).filter(|known| !self.is_primary(&known.group.project));
             let Some(KnownGroup { definition, group }) = known else { continue };
             let allowed = self.features_at(&federation.name, group);
             if !allowed.is_empty() || mirror.is_fenced() {
                 kept.push(Mirror { readable: mirror.readable.intersection(&allowed), ..mirror });
+                continue;
+            }
+            if self.hidden(mirror.group).is_some() {
+                self.discard(mirror.group);
                 continue;
             }
             // The definition stays, under a new ID that has no rows.

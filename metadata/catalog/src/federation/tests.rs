@@ -1,4 +1,5 @@
 mod failover;
+mod replacement;
 
 use std::collections::BTreeSet;
 

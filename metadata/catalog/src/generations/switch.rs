@@ -34,7 +34,8 @@ impl Catalog {
         let group = FeatureGroup {
             set: current.set,
             schema_version: COPY_SCHEMA + 1,
-            late_horizon_us: FILLING_HORIZON_US,
+            // A mirror must forget a delete when its source does.
+            late_horizon_us: if fill.cause == Cause::Mirror { definition.late_horizon_us } else { FILLING_HORIZON_US },
             ..scratch.find_group(&definition.project, &definition.name, definition.version)?.clone()
         };
         let first_fence = self.unfenced(current.clone()).schema_version;
@@ -150,6 +151,12 @@ impl Catalog {
         let known = self.fenced(self.current_ids[&next.id]);
         let (old, subject) = (known.group.clone(), subject_of(&known.group));
         self.check_cause(&old, fill.cause)?;
+        if fill.cause == Cause::Mirror
+            && self.federation().is_some_and(|federation| federation.is_home())
+            && self.stored_group(next.id).is_none_or(|staged| staged.definition != known.definition)
+        {
+            return refuse(ErrorCode::Conflict, format!("{} was changed while its mirror was filled", old.full_name()));
+        }
         let (about, extensions) = (self.about(&subject).cloned(), self.extensions(&subject).cloned());
         let retired = Hidden { known, about, extensions: extensions.unwrap_or_default(), sources: sources(old.id) };
         self.restore_as(entry, self.stored_group(next.id).cloned(), around)?;
@@ -177,7 +184,7 @@ impl Catalog {
     fn check_cause(&self, group: &FeatureGroup, cause: Cause) -> Result<(), ErrorBody> {
         match cause {
             Cause::Mirror if self.is_primary(&group.project) => bad(format!("{} is not a mirror", group.full_name())),
-            Cause::Mirror => Ok(()),
+            Cause::Mirror => self.check_unfenced(group),
             _ => self.check_writable(group, None),
         }
     }

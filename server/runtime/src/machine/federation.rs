@@ -106,7 +106,8 @@ async fn run(Inputs { mut credentials, states, report }: Inputs, me: NodeInfo) -
             transports.iter().for_each(|transport| transport.renew(credentials.borrow().clone()));
         }
     };
-    let agent = Agent { control: control.await?, data: data.await?, states, report };
+    let (clock, entropy) = (Arc::new(RealClock), Arc::new(OsEntropy));
+    let agent = Agent { control: control.await?, data: data.await?, states, report, clock, entropy };
     tokio::join!(agent.run(), renew);
     Ok(())
 }

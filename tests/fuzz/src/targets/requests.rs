@@ -18,8 +18,9 @@ use stoa_protocol::map::NodeInfo;
 use stoa_protocol::message::*;
 use stoa_protocol::read::{ConfirmBy, OnStale, Projection, ReadBody, ReadLevel, ReadRequest, ReadSection};
 use stoa_protocol::revocation::{Effect, Revocations, Rule};
-use stoa_protocol::scan::{HashRange, ScanRequest};
+use stoa_protocol::scan::{HashRange, SCAN_KEYS, ScanRequest};
 use stoa_protocol::search::{LineageRequest, SearchRequest};
+use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{
     ClusterId, FeatureGroupId, KeyValue, LogIndex, MapVersion, NodeId, PartitionId, ReplicaId, RowBatch, Wire,
 };
@@ -96,7 +97,7 @@ pub fn run(data: &[u8]) {
         Kind::Repartitions => drop(canonical::<Empty>(body)),
         Kind::Transfer => drop(canonical::<stoa_protocol::repartition::TransferRequest>(body)),
         Kind::ReportRepartition => drop(canonical::<stoa_protocol::repartition::RepartitionReport>(body)),
-        Kind::Scan => drop(canonical::<ScanRequest>(body)),
+        Kind::Scan => drop(canonical::<Tagged<ScanRequest>>(body).map(|of| of.fields.value(SCAN_KEYS))),
         Kind::CommitIndex => drop(canonical::<stoa_protocol::PartitionId>(body)),
         Kind::ExportCatalog => drop(canonical::<ExportRequest>(body)),
         Kind::Backup => drop(canonical::<BackupCommand>(body)),

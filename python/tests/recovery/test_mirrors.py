@@ -1,0 +1,112 @@
+"""Mirrors follow restores and rollbacks of their source, and copy aggregates exactly."""
+
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from threading import Event
+from typing import Any
+
+import pytest
+
+from .cluster import Cluster
+from .documents import CUSTOMER, SUMS, WIDE, N, grant, group, project, table, view
+from .testbed import Testbed
+from .waiting import until
+
+KEYS = range(40)
+VISITS = {"name": "visits", "type": "Int64"}
+SALARY = {"name": "salary", "type": "Int64", "personal": True}
+
+
+def each(value: Any) -> dict[int, Any]:
+    return dict.fromkeys(KEYS, value)
+
+
+@contextmanager
+def steady_reads(cluster: Cluster, name: str, values: set[int], **options: Any) -> Iterator[None]:
+    """Every read must succeed, and have the same one of `values` for all keys."""
+    done = Event()
+
+    def read() -> None:
+        while not done.wait(0.01):
+            assert cluster.read(name, KEYS, **options) in [[value] * len(KEYS) for value in values]
+
+    with ThreadPoolExecutor() as pool:
+        reader = pool.submit(read)
+        try:
+            yield
+        finally:
+            done.set()
+        reader.result()
+
+
+def test_a_mirror_switches_to_restored_rows_and_schemas(federation: tuple[Cluster, Cluster], backups: str) -> None:
+    home, member = federation
+    crm = project("crm", cluster="home", mirrors=["ranking"], access={"owners": ["admin"]})
+    home.apply(crm, CUSTOMER, *table("crm/people"))
+    reader, writer = home.key("reader", "crm"), home.key("writer", "crm", "writer")
+    home.write("crm/people", each(1), 60, key=writer)
+    home.must("backup", backups)
+    home.apply(group("crm/people", [N, VISITS, SALARY]))
+    home.write("crm/people", each({"n": 2, "visits": 20, "salary": 70_000}), 30, key=writer)
+    member.reads("crm/people", each(2), key=reader)
+
+    with steady_reads(member, "crm/people", {1, 2}, key=reader):
+        home.must("restore", backups, "--overwrite")
+        member.reads("crm/people", each(1), key=reader)
+        views = view("crm/visits", "crm/people.visits"), view("crm/salary", "crm/people.salary")
+        home.apply(group("crm/people", [N, SALARY, VISITS]), *views)
+        home.write("crm/people", each({"n": 1, "visits": 3, "salary": 85_000}), key=writer)
+        member.reads("crm/visits", each(3), key=reader)
+        with steady_reads(member, "crm/visits", {3, 20}, key=reader):
+            home.must("rollback", "crm/people@1", "--yes")
+            member.reads("crm/visits", each(20), key=reader)
+    assert member.read("crm/salary", KEYS, key=reader)[:3] == "403"
+    home.until_ok("federation", "status")
+
+
+def test_aggregates_are_granted_mirrored_and_moved(federation: tuple[Cluster, Cluster], backups: str) -> None:
+    home, member = federation
+    home.apply(project("shop"), project("ads", cluster="ranking"), CUSTOMER, *table("shop/orders", aggregates=SUMS))
+    home.write("shop/orders", each(5))
+    home.apply(grant("shop/orders", "ads", "total"), view("ads/spend", "shop/orders.total"))
+    member.reads("ads/spend", each(5))
+    home.write("shop/orders", each(7))
+    member.reads("ads/spend", each(12))
+    # It continues from a checkpoint that may be older than its rows.
+    member.kill()
+    home.write("shop/orders", each(1))
+    assert home.forget(0).code == 0
+    member.up()
+    member.reads("ads/spend", each(13) | {0: home.read("shop/orders", [0])[0][1]})
+
+    home.apply(project("shop", cluster="home", mirrors=["ranking"]))
+    home.must("federation", "promote", "shop", "--to", "ranking")
+    member.must("backup", backups)
+    member.write("shop/orders", {1: 100})
+    for cluster in federation:
+        cluster.reads("shop/orders", {1: [4, 113], 2: [3, 13]})
+    member.must("restore", backups, "--group", "shop/orders@1", "--overwrite")
+    home.reads("shop/orders", {1: [3, 13], 2: [3, 13]})
+
+
+@pytest.mark.full
+def test_a_mirror_without_memory_for_two_generations_is_refilled_in_place(testbed: Testbed) -> None:
+    home, member = testbed.federation(memory={"max_mib": 160})
+    home.apply(project("shop", cluster="home", mirrors=["ranking"]), CUSTOMER, *table("shop/big", features=WIDE))
+    assert home.load("shop/big", range(9_000), 8_000).code == 0
+    home.must("backup", testbed.backups)
+    home.write("shop/big", each(-1))
+    member.reads("shop/big", each(-1))
+    home.must("restore", testbed.backups, "--overwrite")
+
+    def is_restored() -> bool:
+        seen = member.read("shop/big", KEYS)
+        if isinstance(seen, str):
+            assert seen.startswith("503"), seen
+        else:
+            assert set(seen) <= {-1, "unavailable"} or set(seen) <= {*KEYS, "unavailable"}, seen
+        return seen == list(KEYS)
+
+    until(is_restored)
+    assert any("refilled in place" in member.log(f"node-{node}") for node in member.nodes)

@@ -1,0 +1,144 @@
+//! Two federated clusters with the real agent. Each has its own network, faults and checkers of replication.
+//!
+//! An operator restores, rolls back and moves a mirrored project while clients write and read. [`model`] has the invariants.
+
+mod agent;
+pub mod model;
+mod operator;
+mod workload;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use stoa_catalog::ADMINISTRATOR;
+use stoa_protocol::ClusterId;
+
+pub(crate) use self::agent::AgentHost;
+use self::model::Table;
+use self::operator::Operator;
+use self::workload::Workload;
+use crate::chance::Chance;
+use crate::faults::{FaultKind, strike};
+use crate::judges::Broken;
+use crate::machine::Crash;
+use crate::plan::{Moves, Plan};
+use crate::run::{FORM_LIMIT, POLL, connect_as, runtime};
+use crate::trace::Trace;
+use crate::world::{SimClient, World, now};
+use crate::{log, panics};
+
+const LIVENESS: &str = "liveness";
+/// How long faults strike.
+const CHAOS: Duration = Duration::from_secs(25);
+/// The time to finish afterwards. It covers a promotion that times out and is repeated.
+const FINISH_LIMIT: Duration = Duration::from_secs(120);
+/// Seeds that are a multiple of this have no faults, and must fail no read.
+pub const CALM_EVERY: u64 = 5;
+
+type Fallible<V> = Result<V, Box<dyn std::error::Error>>;
+
+/// The result of a run.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Outcome {
+    /// The violations.
+    pub broken: Vec<Broken>,
+    /// The number of faults, and of operations by kind.
+    pub counts: BTreeMap<&'static str, u64>,
+    /// The number of lines of the trace, and their hash.
+    pub trace: (u64, u128),
+}
+
+/// The violations of a seed.
+pub fn play(seed: u64) -> Vec<Broken> {
+    run(seed, None).expect("a run without a trace file does no I/O").broken
+}
+
+/// Runs a seed.
+///
+/// # Errors
+/// If the trace cannot be written.
+pub fn run(seed: u64, trace_file: Option<&Path>) -> std::io::Result<Outcome> {
+    panics::watch();
+    runtime(seed)?.block_on(async {
+        let (trace, mut outcome) = (Trace::new(now(), trace_file)?, Outcome::default());
+        let _log = trace_file.map(|_| log::follow(trace.clone()));
+        let mut worlds = ["home", "member"].map(|name| World::new(plan(seed, name), trace.clone(), now()));
+        if let Err(error) = Box::pin(phases(seed, &mut worlds, &mut outcome)).await {
+            outcome.broken.push(Broken { judge: LIVENESS, what: error.to_string() });
+        }
+        for world in &mut worlds {
+            world.machines.iter_mut().for_each(|machine| machine.crash(Crash::Process));
+            world.judge_ends();
+            world.judge_bounds();
+            outcome.broken.extend(world.broken.drain(..).chain(world.observer.take_broken()));
+        }
+        outcome.broken.extend(panics::take().into_iter().map(|what| Broken { judge: "nothing panics", what }));
+        outcome.trace = trace.digest();
+        trace.flush().map(|()| outcome)
+    })
+}
+
+/// Without the faults that need an operator's repair, or an older cluster version.
+fn plan(seed: u64, cluster: &str) -> Plan {
+    let mut plan = Plan::draw(Chance::new(seed, cluster).bits());
+    let needs_repair = |kind: FaultKind| kind.damages() || kind.jumps_calendars() || kind.stops_clocks();
+    plan.faults.retain(|kind| {
+        !seed.is_multiple_of(CALM_EVERY) && kind.entry().drawn && *kind != FaultKind::Upgrade && !needs_repair(*kind)
+    });
+    Plan {
+        nodes: 3,
+        partitions: plan.partitions.clamp(2, 3),
+        chaos: CHAOS,
+        moves: Moves::None,
+        placement: false,
+        ..plan
+    }
+}
+
+async fn phases(seed: u64, [home, member]: &mut [World; 2], outcome: &mut Outcome) -> Fallible<()> {
+    let clients = [start(home, ClusterId(1), member).await?, start(member, ClusterId(2), home).await?];
+    let work = Workload::new(clients, seed, home.trace.clone());
+    let set_up = stoa_env::timeout(FORM_LIMIT, Box::pin(Operator::set_up(&work))).await;
+    let mut operator = set_up.map_err(|_| work.waiting.borrow().what.clone())??;
+    let faults = async |world: &mut World| {
+        let strikes: u64 = strike(world, &|| true).await.values().sum();
+        *work.counts.borrow_mut().entry("faults").or_default() += strikes;
+        world.heal();
+        work.is_stopped.set(true);
+        world.pass(FINISH_LIMIT).await;
+    };
+    let clients = async {
+        let [items, events] = Table::ALL.map(|table| Box::pin(work.keep_writing(table)));
+        let [at_home, at_member] = [0, 1].map(|cluster| Box::pin(work.keep_reading(cluster)));
+        tokio::join!(biased; items, events, at_home, at_member, Box::pin(operator.work()));
+        operator.check_writes().await;
+        operator.await_equal_mirrors().await;
+    };
+    tokio::select! {
+        biased;
+        _ = async { tokio::join!(biased; faults(home), faults(member)) } => work.report(work.waiting.borrow().clone()),
+        () = Box::pin(clients) => {}
+    }
+    (outcome.broken, outcome.counts) = (work.broken.take(), work.counts.take());
+    match outcome.counts.get("failed reads").filter(|_| seed.is_multiple_of(CALM_EVERY)) {
+        Some(count) => Err(format!("{count} reads failed without a fault").into()),
+        None => Ok(()),
+    }
+}
+
+async fn start(world: &mut World, id: ClusterId, other: &World) -> Fallible<SimClient> {
+    world.trace.note(format_args!("plan {}", world.plan));
+    for machine in &mut world.machines {
+        machine.federate(id, &other.net);
+        machine.start();
+    }
+    let (client, end) = (connect_as(world, 0, ADMINISTRATOR).await?, now() + FORM_LIMIT);
+    while let Some(why) = world.behind().or_else(|| world.unequal()) {
+        if now() > end {
+            return Err(why.into());
+        }
+        world.pass(POLL).await;
+    }
+    Ok(client)
+}
