@@ -203,6 +203,7 @@ impl<T: Transport> Client<T> {
         let missing = || WriteError::NoPartition { what: "no partition set".into(), map_version: map.version.0 };
         let mut position =
             ChangePosition::start(map.cluster, definition.id, map.set(definition.set).ok_or_else(missing)?);
+        position.incarnation = self.inner.shared.timelines.current().label(position.incarnation);
         let fences = stream::iter(position.ranges.clone()).map(|range| async move {
             self.ask_leader::<_, Fenced>(
                 range.partition,

@@ -73,7 +73,7 @@ pub(crate) async fn run<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
 impl<D: Disk, T: Transport> Node<D, T> {
     /// Oldest first.
     async fn discardable(&self) -> Vec<(FeatureGroupId, Reason)> {
-        let (state, now_us) = (self.state(), self.env.context.clock.wall().0);
+        let (state, now_us) = (self.state(), self.cluster_time_us());
         let nodes = Vec::from_iter(state.map.nodes.iter().map(|node| node.id));
         let mut rooms = self.ask_others_within::<RoomAnswer>(&nodes, Kind::Room, &Empty, RUN_EVERY).await;
         rooms.insert(self.info.id, Ok(self.room()));

@@ -89,8 +89,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             _ => unreachable!("the protocol crate is from the same release"),
         };
         let number = self.audit(&who, what, details).await?;
-        let done =
-            self.change_catalog(RootCommand::Generation((command, self.env.context.clock.wall().0)), attempt).await;
+        let done = self.change_catalog(RootCommand::Generation((command, self.cluster_time_us())), attempt).await;
         self.audit_outcome(&who, number, &done).await;
         done
     }
