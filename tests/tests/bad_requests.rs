@@ -3,13 +3,17 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use stoa::certs::ensure_local;
 use stoa::local_cluster::{LocalCluster, ZONES};
 use stoa_client::Client;
 use stoa_env::{Clock, QuicTransport, RealClock};
+use stoa_protocol::catalog::{Definition, ProjectDefinition};
+use stoa_protocol::message::{ApplyRequest, Empty, Kind};
 use stoa_tests::command::{finish, run};
+use stoa_tests::direct::{Direct, DirectError};
 use stoa_tests::items::{define, rows, writer};
 use stoa_tests::replicas::{Digests, equal_digests, files, raised};
 use stoa_tests::{repository, start};
@@ -56,6 +60,16 @@ async fn bad_requests_are_refused_by_name_and_change_nothing() -> anyhow::Result
     let dir = cluster.dir().join("bad");
     std::fs::create_dir(&dir)?;
     raised(&client).await?;
+    // A node creates its audit log when it is first asked for a change, whether or not it leads.
+    let project = Definition::Project(ProjectDefinition { name: "not a name".into(), description: String::new() });
+    let request = ApplyRequest { definitions: vec![project] };
+    for node in 1..=3 {
+        let direct = Direct::to(&cluster, &client, node)?;
+        let refused = direct.call::<Empty>(Kind::Apply, &request, Duration::from_secs(30)).await;
+        ensure!(matches!(refused, Err(DirectError::Refused(_))), "{refused:?}");
+    }
+    let audited = files(&cluster)?.iter().filter(|file| file.to_string_lossy().contains("audit/changes")).count();
+    ensure!(audited >= 3, "{:?}", files(&cluster));
     let before = State::of(&cluster, &client).await?;
     let mut failures = Vec::new();
     for Case { args, says } in [gets(), loads(&dir)?, applies(&dir)?, connections(&dir)?].into_iter().flatten() {

@@ -421,3 +421,19 @@ async fn a_backup_of_format_5_restores() -> anyhow::Result<()> {
     run(&cluster, &["restore", "backup-5"]).await?.succeeded()?;
     has_the_extensions_of_version_14(&client).await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn directories_of_version_15_open_with_generations_and_revocations() -> anyhow::Result<()> {
+    let more = async |dir: &Path| {
+        let (client, name) = (connect(dir).await?, "redo/scores@1");
+        let of = client.generations(name).await?;
+        let mut rows = Vec::new();
+        for generation in [of.previous, Some(of.current), of.staged] {
+            rows.push(client.fence_generation(name, generation.context("a generation is missing")?.id).await?.rows);
+        }
+        ensure!(rows == [5, 3, 1], "{rows:?}");
+        ensure!(client.revocations(Some("redo")).await?.is_some_and(|list| list.records.len() == 1));
+        Ok(())
+    };
+    tokio::time::timeout(4 * LIMIT, opens("version-15", more)).await?
+}

@@ -220,3 +220,10 @@ def test_a_restore_in_a_member_keeps_the_definitions_of_home(federation: Federat
     member.reads("shop/restored", {1: 1})
     member.reads("shop/wide", {1: [1, "null"]})
     home.until_ok("federation", "status")
+    assert "only cluster home" in member.run("restore", backups, f"--group={SCORES}@1", "--as=copy").output
+
+    home.apply(group(SCORES, [*WIDE, {"name": "later", "type": "Int64"}]))
+    member.must("rollback", f"{SCORES}@1", "--yes")
+    home.apply(view("shop/later", f"{SCORES}.n", f"{SCORES}.later"))
+    member.reads("shop/later", {1: [2, "null"]})
+    home.until_ok("federation", "status")

@@ -132,6 +132,10 @@ fn added(kind: AddedKind, body: &[u8]) {
         }
         AddedKind::BackupExtended => drop(canonical::<Extended<BackupCommand>>(body)),
         AddedKind::FederateExtended => drop(canonical::<Extended<stoa_protocol::federation::FederationCommand>>(body)),
+        AddedKind::ListGenerations => drop(canonical::<stoa_protocol::generation::GenerationList>(body)),
+        AddedKind::ChangeGeneration => drop(canonical::<stoa_protocol::generation::GenerationCommand>(body)),
+        AddedKind::HoldGroups => drop(canonical::<stoa_protocol::generation::Hold>(body)),
+        AddedKind::FenceGeneration => drop(canonical::<stoa_protocol::generation::Fenced>(body)),
         AddedKind::ListRevocations => drop(canonical::<(Option<String>, Option<Rule>)>(body)),
         AddedKind::MergeRevocations => drop(canonical::<(Revocations, Effect)>(body)),
         AddedKind::ListBackupDestinations => drop(canonical::<Option<stoa_protocol::erasure::ErasureScope>>(body)),
