@@ -142,6 +142,11 @@ impl Timelines {
         self.all.last().map_or(MapVersion(0), |timeline| timeline.first_version)
     }
 
+    /// Whether all nodes have been down since the first one began.
+    pub fn has_restarted(&self) -> bool {
+        self.all.len() > 1
+    }
+
     /// Whether this is one of them.
     pub fn contains(&self, id: TimelineId) -> bool {
         self.all.iter().any(|timeline| timeline.id == id)

@@ -38,7 +38,7 @@ pub struct Hidden {
     pub about: Option<About>,
     /// The extensions that a previous generation had.
     pub extensions: Extensions,
-    /// The topics and checkpoints that a previous generation's sources had.
+    /// The topics and checkpoints that a previous generation's sources had. `paused` means that they may be unsafe.
     pub sources: Vec<(String, RestoreSource)>,
 }
 stoa_protocol::wire_struct!(Hidden { known, about, extensions, sources: list });

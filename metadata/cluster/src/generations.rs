@@ -9,6 +9,9 @@ use stoa_protocol::{ErrorBody, FeatureGroupId};
 use crate::RootState;
 use crate::backups::BACKUPS;
 
+const UNSAFE_CHECKPOINTS: &str = "a rollback returned to checkpoints from before a recovery, or at which the source \
+    had stopped; rewind it to a time before that, or resume it to accept missing rows";
+
 impl RootState {
     pub(crate) fn change_generation(&mut self, command: &GenerationCommand, now_us: i64) -> Result<(), ErrorBody> {
         let before = self.clone();
@@ -42,17 +45,15 @@ impl RootState {
                 for source in self.catalog.clone().sources_of(*id) {
                     self.restore_source(&position_after_rollback(source, saved, now_us))?;
                 }
+                for source in self.catalog.clone().sources_of(*id) {
+                    if saved.iter().any(|(_, saved)| saved.paused && saved.name == source.definition.full_name()) {
+                        self.catalog.stop_source(source.epoch, UNSAFE_CHECKPOINTS);
+                    }
+                }
             }
             _ => unreachable!("the protocol crate is from the same release"),
         }
         Ok(())
-    }
-
-    /// After a recovery, a staged generation may lack rows that nothing would report.
-    pub(crate) fn discard_staged(&mut self) {
-        for staged in self.catalog.clone().all_generations().filter_map(|of| of.staged.as_ref()) {
-            self.catalog.discard(staged.id);
-        }
     }
 
     /// Generations share their logs, so consumers keep retaining them from where they are.
@@ -70,7 +71,10 @@ impl RootState {
         let status = self.progress.status(source, taken_us);
         let checkpoints = status.partitions.iter().map(|partition| partition.progress.checkpoint).collect();
         let name = source.definition.full_name();
-        (status.definition.topic, RestoreSource { name, start: source.start, paused: false, taken_us, checkpoints })
+        (
+            status.definition.topic,
+            RestoreSource { name, start: source.start, paused: source.stopped.is_some(), taken_us, checkpoints },
+        )
     }
 }
 

@@ -331,7 +331,7 @@ impl RootState {
             RootCommand::RecordLogEnds(ends) => self.record_log_ends(ends).map(|()| Vec::new()),
             RootCommand::Recover(command) => {
                 self.recover(command)?;
-                self.discard_staged();
+                self.catalog.distrust_hidden();
                 Ok(Vec::new())
             }
             RootCommand::Generation((command, now_us)) => self.change_generation(command, *now_us).map(|()| Vec::new()),

@@ -67,7 +67,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let ScanRequest { partition, at_least, .. } = request;
         let refusal = |code, why: &str| ErrorBody::new(code, format!("cannot scan partition {partition}: {why}"));
         let incarnation = state.map.set(group.set).map(|set| set.incarnation);
-        if incarnation > Some(request.incarnation) {
+        // An older client that resumes the cursor of a newer one sends its timeline too.
+        let asked = Some(stoa_protocol::timeline::TimelineId::NONE.label(request.incarnation));
+        if incarnation > asked {
             return Err(refusal(ErrorCode::Conflict, "the cluster was recovered after the scan began; start it again"));
         }
         if request.bookmarks.len() > BOOKMARKS_MAX {
@@ -81,7 +83,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let reader = hosted.view.reader();
         // The target of a split or merge opens once it has every write of its sources.
         let is_current = at_least.map_or(reader.opened().is_some(), |index| reader.applied() >= index);
-        if !is_current || !hosted.replica.is_caught_up() || incarnation != Some(request.incarnation) {
+        if !is_current || !hosted.replica.is_caught_up() || incarnation != asked {
             return Err(refusal(ErrorCode::NotCaughtUp, "this replica is catching up"));
         }
 

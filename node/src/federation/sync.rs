@@ -49,6 +49,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
                     );
                     report.problems.insert(0, problem);
                 }
+                if client_version < Some(GENERATIONS_VERSION) && self.state().timelines().has_restarted() {
+                    let problem = "its release cannot detect a rollback of the home cluster, which has restarted; \
+                        upgrade it, and after a rollback repeat the lost revocations";
+                    report.problems.insert(0, problem.to_owned());
+                }
                 self.note_member(member, report, limit).await?;
             }
             (Some(_), None) => {}

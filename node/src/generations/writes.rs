@@ -5,12 +5,15 @@
 //! - Staging and switching raise a schema version. A leader that finds a higher one in its log than in its catalog waits
 //!   for the catalog, and then writes any copy that it has missed.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use stoa_catalog::Who;
 use stoa_env::{BootTime, Disk, Transport, planted};
+use stoa_protocol::aggregate::Origin;
 use stoa_protocol::batch::Retarget;
 use stoa_protocol::generation::COPY_SCHEMA;
+use stoa_protocol::source_status::SOURCE_PARTITIONS_MAX;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, MapVersion, RowBatch};
 use stoa_raft::root::RootState;
 use stoa_store::Command;
@@ -143,8 +146,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
         };
         if has_origins(batch, from) {
             // Sources replay these events after the switch. A later offset would make their keys skip that replay.
-            let has_source = catalog.sources_of(id).chain(catalog.sources_of(to.id)).next().is_some();
-            return if has_source { Ok(None) } else { Err(unfit("its events have offsets".into())) };
+            let sources = catalog.sources_of(id).chain(catalog.sources_of(to.id));
+            let topics = Vec::from_iter(sources.map(|source| source.definition.topic.as_str()));
+            return if is_from(batch, &topics) { Ok(None) } else { Err(unfit("its events have offsets".into())) };
         }
         let mut retarget = Retarget::new(batch, from, to);
         if !catalog.is_retired(id) {
@@ -164,4 +168,15 @@ pub(crate) fn logged_schema<D: Disk>(hosted: &Hosted<D>, id: FeatureGroupId) -> 
 
 fn has_origins(batch: &RowBatch, group: &FeatureGroup) -> bool {
     group.has_aggregates() && batch.is_idempotent(group)
+}
+
+/// Whether the origins of a batch, which are its last column, are all in these Kafka topics.
+fn is_from(batch: &RowBatch, topics: &[&str]) -> bool {
+    let origins = batch.column(batch.columns().len() - 1);
+    let streams = (0..batch.rows()).filter_map(|row| origins.value(row)?.first_chunk().copied());
+    let mut unknown = BTreeSet::from_iter(streams.map(u64::from_be_bytes));
+    (0..SOURCE_PARTITIONS_MAX as i32).any(|partition| {
+        topics.iter().for_each(|topic| _ = unknown.remove(&Origin::of_record(topic, partition, 0).stream));
+        unknown.is_empty()
+    })
 }

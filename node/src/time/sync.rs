@@ -41,6 +41,8 @@ pub(crate) struct Time {
     pub logged_us: Option<i64>,
     /// Until then, an operator has confirmed that the clocks are right even if the logs are ahead.
     pub accepted_until: BootTime,
+    /// Whether forward jumps of the wall clocks need no confirmation.
+    pub follows_jumps: bool,
 }
 
 pub(crate) async fn run<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
@@ -129,6 +131,14 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let mut time = lock(&self.time);
         let floor_us = logged_us.filter(|_| now >= time.accepted_until).unwrap_or(i64::MIN);
         (time.clock, time.logged_us) = (Some(ClusterClock::next(time.clock, samples, floor_us, now)), logged_us);
+        if time.follows_jumps && time.clock.is_some_and(|clock| clock.ignored_jump_us() > 0) {
+            time.clock = ClusterClock::from_wall_clocks(samples, now).or(time.clock);
+        }
+    }
+
+    /// For development clusters: in a virtual machine, a laptop's sleep looks like a jump of all clocks.
+    pub fn follow_clock_jumps(&self) {
+        lock(&self.time).follows_jumps = true;
     }
 
     /// Nodes that this one shares partitions with, or else the metadata nodes.

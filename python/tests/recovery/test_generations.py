@@ -79,7 +79,8 @@ def test_writes_during_a_restore_are_carried_over_and_a_rollback_undoes_it(clust
     cluster.up()
     cluster.must("partition", "split", cluster.first_partition(), "--wait", 120)
     cluster.write("shop/buys", {1: 100})
-    assert "replaces 4 current rows" in cluster.must("restore", backups, "--backup=1", "--overwrite")
+    output = cluster.must("restore", backups, "--backup=1", "--overwrite")
+    assert "replaces 4 current rows" in output and "keeps the writes since" in output
     assert cluster.read("shop/scores", keys) == [1, 20, "not_found", 4, "not_found"]
     writer.write([{"customer_id": 2, "at": ago(), "n": 5}])
     assert cluster.read("shop/buys", [1, 2, 3]) == [[3, 111], [2, 7], [1, 30]]
@@ -105,6 +106,7 @@ def test_an_unfinished_restore_hides_no_rows_and_can_be_cancelled(cluster, backu
     cluster.write("shop/other", {1: 2})
     with blocked_restore(cluster, backups, "--group=shop/scores@1"):
         assert "is running" in cluster.run("drop", "group", "shop/scores@1").output
+    assert "only partly restored" in cluster.run("backup", backups).output
     remedy = cluster.until_ok("status").split("cancel it with `stoa ")[1].split("`")[0]
     cluster.must(*remedy.split(), "--yes")
     assert generations(cluster) == {}
@@ -116,6 +118,9 @@ def test_an_unfinished_restore_hides_no_rows_and_can_be_cancelled(cluster, backu
         until(lambda: json.loads(cluster.http(path).body)["rows"][0]["status"], expected.__eq__)
     assert "a restore has not finished" in cluster.run("status").output
     cluster.must("restore", backups, "--group=shop/scores@1", "--overwrite")
+    with blocked_restore(cluster, backups, "--group=shop/scores@1", "--as=copy"):
+        pass
+    assert "already exists" in cluster.run("restore", backups, "--group=shop/other@1", "--as=copy").output
     assert cluster.read("shop/both", [1]) == [[1, 2]]
 
 

@@ -66,6 +66,7 @@ pub async fn back_up<T: Transport>(
     let before = repository.contents().await?;
     let last_rows = check_destination(repository, &before, client.map().cluster, options).await?;
     check_restored(&catalog.base)?;
+    check_switched(client, options).await?;
     let (claim, contents) = Claim::take(repository, &before).await?;
     let work = async {
         let earlier = if options.full { Earlier::default() } else { Earlier::find(repository, &contents).await? };
@@ -146,6 +147,21 @@ fn check_restored(catalog: &CatalogExport) -> Result<(), Error> {
     };
     let remedy = "run `stoa restore` again to finish it, or drop the feature group";
     Err(Error::Refused(format!("{name} is only partly restored; {remedy}")))
+}
+
+/// A backup of the rows that a restore is replacing would become the newest, which a repeated restore then picks.
+async fn check_switched<T: Transport>(client: &Client<T>, options: &BackupOptions) -> Result<(), Error> {
+    let all = match client.all_generations(crate::sources::DEADLINE).await {
+        // Earlier releases have no generations.
+        Err(stoa_client::AdminError::Rejected { .. }) => return Ok(()),
+        all => all?,
+    };
+    let is_included = |project| options.project.as_ref().is_none_or(|only| only == project);
+    let Some(of) = all.iter().find(|of| of.is_restoring() && is_included(&of.name.project)) else { return Ok(()) };
+    let cancel =
+        of.staged.as_ref().map(|_| format!(", or cancel it with `stoa rollback {} --discard staged`", of.name));
+    let (name, cancel) = (&of.name, cancel.unwrap_or_default());
+    Err(Error::Refused(format!("{name} is only partly restored; run `stoa restore` again to finish it{cancel}")))
 }
 
 fn groups_of(catalog: &CatalogExport) -> impl Iterator<Item = (FeatureGroupId, String)> {

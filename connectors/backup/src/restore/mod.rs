@@ -23,9 +23,10 @@ use stoa_protocol::backup::{BackupCommand, CatalogEntry, FinishRestore};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::extension::Extended;
 use stoa_protocol::federation_status::FederationStatus;
-use stoa_protocol::generation::{ABANDONED_AFTER_US, Generations};
+use stoa_protocol::generation::Generations;
 use stoa_protocol::placement::NodeState;
 use stoa_protocol::versions::{BACKUP_VERSION, GENERATIONS_VERSION};
+use xxhash_rust::xxh3::xxh3_64;
 
 pub use self::access::AccessReport;
 use self::access::{AccessChanges, AccessPlan};
@@ -125,11 +126,14 @@ pub async fn restore<T: Transport>(
         (Selection::All, Some(name)) => RestoreOptions { selection: Selection::Project(name), ..options.clone() },
         _ => options.clone(),
     };
+    // An interrupted copy of one feature group must not be resumed with the rows of another.
+    let salt = options.rename.as_ref().map_or(0, |_| xxh3_64(options.selection.to_string().as_bytes()));
+    let manifest = &Manifest { id: manifest.id ^ salt, ..manifest.clone() };
     let restore = Box::pin(run(client, repository, manifest, options));
     if options.dry_run {
         return restore.await;
     }
-    let key = xxhash_rust::xxh3::xxh3_64(format!("{} {}", client.map().cluster, options.selection).as_bytes());
+    let key = xxh3_64(format!("{} {}", client.map().cluster, options.selection).as_bytes());
     repository.pinned(manifest.number, key, restore).await
 }
 
@@ -168,7 +172,6 @@ impl Prepared {
         let is_switched = |of: &&Generations| {
             of.is_unfinished
                 && of.current.fill.is_some_and(|fill| fill.input == manifest.id)
-                && of.switched_us() > Some(target.catalog.now_us - ABANDONED_AFTER_US)
                 && !target.catalog.restoring.contains(&(of.current.id, manifest.id))
         };
         let switched = BTreeSet::from_iter(generations.iter().flatten().filter(is_switched).map(|of| of.current.id));

@@ -98,6 +98,14 @@ impl<'a, T: Transport> Rows<'a, T> {
             let starts_history = has_generations
                 && matches!(action, Action::Create | Action::Resume)
                 && actions.contains_key(&DefinitionId::History(saved.name.clone()));
+            let earlier = generations.and_then(|of| if is_filled { of.current.fill } else { of.staged.as_ref()?.fill });
+            if let Some(fill) = earlier.filter(|fill| fill.input == manifest.id) {
+                repository.progress.warn(&format!(
+                    "this resumes a restore of {}, and keeps the writes since {}; to undo those too, restore again afterwards",
+                    saved.name,
+                    stoa_protocol::text::timestamp(fill.started_us)
+                ));
+            }
             this.groups.push(Group { saved, live, switches, is_filled, starts_history, outcome });
         }
         if !prepared.options.in_place && this.groups.iter().any(|group| group.live.is_some()) {

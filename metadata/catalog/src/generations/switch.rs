@@ -132,6 +132,17 @@ impl Catalog {
         }
     }
 
+    /// After a recovery, hidden generations may lack rows. Staged ones are deleted, and saved checkpoints are marked.
+    pub fn distrust_hidden(&mut self) {
+        for id in Vec::from_iter(self.current_ids.keys().copied()) {
+            let group = self.stored_group(id).expect("it is hidden").group.clone();
+            self.update_generations(&group, |generations| {
+                generations.summary.staged.take_if(|staged| staged.id == id);
+                generations.hidden.iter_mut().flat_map(|of| &mut of.sources).for_each(|(_, saved)| saved.paused = true);
+            });
+        }
+    }
+
     /// Records that the restore which switched to this generation has finished.
     pub fn finish_generation(&mut self, id: FeatureGroupId) {
         if let Some(known) = self.group(id).filter(|_| self.generations(id).is_some()).cloned() {

@@ -100,7 +100,10 @@ fn a_rollback_brings_back_checkpoints_and_personal_marks_and_can_itself_be_rolle
     assert_eq!((current(&state), readable(&state)), (old, [true, false]));
     assert_eq!(status(&state).partitions[0].progress.checkpoint.next_offset, 17);
     assert_eq!(change(&mut state, Rollback(old)), Err(ErrorCode::NotFound), "a repeat must not swap them again");
+    assert!(status(&state).stopped.is_none());
+    state.catalog.distrust_hidden();
     change(&mut state, Rollback(new)).unwrap();
+    assert!(status(&state).stopped.is_some());
     assert_eq!((current(&state), status(&state).start), (new, StartPosition::Earliest));
     stage(&mut state, &entry, 2);
     assert_eq!(change(&mut state, Rollback(old)), Err(ErrorCode::Conflict));

@@ -18,6 +18,7 @@ impl DevNode {
         Box::pin(async {
             RealNode::start(config, Arc::new(RealClock), Box::new(|_, real| Ok(NodeTransport::Real(real))))
                 .await
+                .inspect(|real| real.node.follow_clock_jumps())
                 .map(Self)
         })
     }

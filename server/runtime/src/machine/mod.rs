@@ -63,7 +63,7 @@ const PARTITION_BYTES_MAX: u64 = 64 << 30;
 
 /// A node that runs in this process.
 pub struct RealNode {
-    node: Arc<Node<RealDisk, NodeTransport>>,
+    pub(crate) node: Arc<Node<RealDisk, NodeTransport>>,
     transport: QuicTransport,
     port: Option<Port>,
     _upkeep: TaskGroup,

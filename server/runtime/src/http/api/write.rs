@@ -7,6 +7,7 @@ use axum::Json;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use stoa_client::{WriteRow, WriterOptions};
+use stoa_env::{Clock, RealClock};
 use stoa_protocol::limits::{BATCH_ROWS_MAX, EVENT_FUTURE_US_MAX};
 use stoa_protocol::position::PartitionPosition;
 use stoa_protocol::{ErrorCode, Feature, FeatureGroup, FeatureType, KeyColumn, Position, Value};
@@ -112,7 +113,11 @@ pub(super) async fn delete_rows(asker: Asker, At(named): At<Named>, sent: Sent) 
     let (group, asked): (_, DeleteRequest) = (asker.group(&named).await?, sent.json()?);
     let keys = given::rows(&group.full_name(), &group.entity.keys, asked.keys.as_ref(), asked.rows.as_deref())?;
     let now_us = cluster_time_us(&asker).await?;
-    let event_time = asked.at.map_or(Ok(now_us), |at| event_time(&group, 0, "at", at, now_us))?;
+    // Writers date their events by wall clocks, which can be ahead of cluster time.
+    let wall_us =
+        Some(RealClock.wall().0).filter(|us| group.event_time.is_some() && *us < now_us + EVENT_FUTURE_US_MAX);
+    let event_time =
+        asked.at.map_or(Ok(wall_us.unwrap_or(now_us).max(now_us)), |at| event_time(&group, 0, "at", at, now_us))?;
     let key = |row| (0..keys.columns().len()).map(|column| keys.value(row, column).clone()).collect();
     let rows: Vec<_> =
         (0..keys.len()).map(|row| WriteRow { key: key(row), event_time, sequence: 0, values: None }).collect();
