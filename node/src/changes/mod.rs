@@ -88,7 +88,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let (applied, is_fresh) = (hosted.view.reader().applied(), self.is_fresh(&hosted));
         match after {
             // What was applied is right however old it is.
-            Some(after) if is_fresh || after < applied => hosted.replica.changes(group, after, scan),
+            Some(after) if is_fresh || after < applied => match hosted.replica.changes(group, after, scan) {
+                // The entries that were passed are not part of the gap.
+                PartitionChanges::Gone(_) if asked.is_some_and(|asked| asked < after) => {
+                    PartitionChanges::Found(Stretch { through: after, batches: Vec::new() })
+                }
+                found => found,
+            },
             None if is_fresh => PartitionChanges::Found(Stretch { through: applied, batches: Vec::new() }),
             _ => PartitionChanges::Unavailable,
         }

@@ -50,7 +50,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         state.catalog.may_write(who, id)?;
         batch.check(previous, i64::MAX)?;
         let retarget = Retarget::new(batch, previous, current);
-        let is_possible = retarget.is_complete() && !has_origins(batch, previous);
+        // Earlier Python clients repeat a write when they find a new ID, which would count events twice.
+        let is_possible = retarget.is_complete() && !previous.has_aggregates();
         retarget.apply(batch).ok().filter(|_| is_possible).map(Some).ok_or_else(|| replaced(previous))
     }
 

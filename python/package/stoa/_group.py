@@ -173,7 +173,7 @@ class Group(Handle[_native.Group]):
             return write(self._reopen())
         if native.is_current() or (current := self._reopen()).has_definition_of(native):
             return report
-        if native.has_aggregates() and current.definition()["id"] == native.definition()["id"]:
+        if native.has_aggregates() and self._has_writes_of(native, current):
             # A second write would count the events again.
             return report
         try:
@@ -181,6 +181,13 @@ class Group(Handle[_native.Group]):
         except InvalidInput as error:
             report.notes.append(f"written under the previous definition; the current one rejects the frame: {error}")
             return report
+
+    def _has_writes_of(self, old: _native.Group, current: _native.Group) -> bool:
+        """Whether the two are the same, or generations of one feature group."""
+        old_id = old.definition()["id"]
+        if old_id == current.definition()["id"]:
+            return True
+        return any(one["from"] == old_id for one in self._link.connection().generations(self.name)["switches"])
 
 
 def _has_names(keys: Any) -> bool:

@@ -17,7 +17,7 @@ from ._progress import Meter
 from ._reports import BadRow, WriteReport, describe_bad_rows
 from ._settings import Settings
 from .definitions import Unit
-from .errors import BadRows, InvalidInput, Unavailable, _from_message, _in_python_terms
+from .errors import BadRows, Conflict, InvalidInput, NotFound, Unavailable, _from_message, _in_python_terms
 
 # The exit status of a load whose rows no read shows; its report says why.
 _NOTHING_READABLE = 4
@@ -78,7 +78,13 @@ def to_batch(group: _native.Group, frame: Any, options: WriteOptions) -> Any:
 
 
 def write_batch(group: _native.Group, batch: Any, options: WriteOptions, meter: Meter) -> WriteReport:
-    return report_of(group.write(batch, {"dry_run": False} | arguments_of(options), meter.show), options)
+    outcome = group.write(batch, {"dry_run": False} | arguments_of(options), meter.show)
+    try:
+        return report_of(outcome, options)
+    except NotFound as error:
+        if group.has_aggregates() and (counted := outcome[0]["rows_written"]):
+            raise Conflict(f"{error}; {counted} events were counted, and a repeat may count them again") from error
+        raise
 
 
 def report_of(outcome: tuple[dict[str, Any], tuple[str, bool] | None], options: WriteOptions) -> WriteReport:

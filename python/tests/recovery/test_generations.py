@@ -160,7 +160,9 @@ def test_a_full_cluster_evicts_previous_generations_and_refuses_a_restore(testbe
     cluster.write("shop/scores", {1: 2})
 
     def fill():
-        while cluster.try_write("shop/big", {next(keys): {"text": os.urandom(2000).hex()} for _ in range(100)})[0] == 200:
+        while (
+            cluster.try_write("shop/big", {next(keys): {"text": os.urandom(2000).hex()} for _ in range(100)})[0] == 200
+        ):
             pass
         return not generations(cluster) and cluster.run(*restore, "--dry-run").code == 1
 

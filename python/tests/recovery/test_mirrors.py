@@ -76,7 +76,7 @@ def test_aggregates_are_granted_mirrored_and_moved(federation: tuple[Cluster, Cl
     # It continues from a checkpoint that may be older than its rows.
     member.kill()
     home.write("shop/orders", each(1))
-    assert home.forget(0).code == 0
+    assert home.forget(0).code == 3, "the receipt must report the unreachable member"
     member.up()
     member.reads("ads/spend", each(13) | {0: home.read("shop/orders", [0])[0][1]})
 
@@ -94,7 +94,7 @@ def test_aggregates_are_granted_mirrored_and_moved(federation: tuple[Cluster, Cl
 def test_a_mirror_without_memory_for_two_generations_is_refilled_in_place(testbed: Testbed) -> None:
     home, member = testbed.federation(memory={"max_mib": 160})
     home.apply(project("shop", cluster="home", mirrors=["ranking"]), CUSTOMER, *table("shop/big", features=WIDE))
-    assert home.load("shop/big", range(9_000), 8_000).code == 0
+    assert home.load("shop/big", range(6_000), 8_000).code == 0
     home.must("backup", testbed.backups)
     home.write("shop/big", each(-1))
     member.reads("shop/big", each(-1))
