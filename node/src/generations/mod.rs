@@ -99,9 +99,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
         (who, (partition, id)): (Who, (PartitionId, FeatureGroupId)),
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let (hosted, state, end) = (self.hosted_leader(partition)?, self.state(), self.now().plus(limit));
+        let (state, end) = (self.state(), self.now().plus(limit));
         let group = known_group(&state, id)?;
         state.catalog.may_write(&who, id).or_else(|_| state.catalog.may_define(&who, &group.project))?;
+        let hosted = self.hosted_leader(partition)?;
         self.may_teach(&Who::Node, group, partition)?;
         hosted.check_whole()?;
         self.log_schema(&hosted, group, end).await?;

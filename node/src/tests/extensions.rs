@@ -163,7 +163,12 @@ async fn every_added_operation_checks_the_callers_permissions() {
     apply(&client, "{kind: project, name: shop, access: {owners: [anna], writers: [bert]}}").await;
     let leader = cluster.root_leader().await;
     leader.wait_version(client.catalog_version(), LIMIT).await.unwrap();
+    let group = leader.state().catalog.groups().next().unwrap().group.clone();
+    let name = stoa_protocol::about::FullName::parse("", &group.full_name()).unwrap();
     for &kind in AddedKind::ALL {
+        // Writers may send these two.
+        let caller =
+            if matches!(kind, AddedKind::ListGenerations | AddedKind::FenceGeneration) { "carl" } else { "bert" };
         let request = match kind {
             AddedKind::ChangeExtended | AddedKind::PlanExtended => change.to_bytes(),
             AddedKind::BackupExtended => Extended::from(BackupCommand::Completed(0)).to_bytes(),
@@ -175,10 +180,17 @@ async fn every_added_operation_checks_the_callers_permissions() {
             AddedKind::Failover => stoa_protocol::failover::FailoverCommand::Discard("shop".into()).to_bytes(),
             AddedKind::DescribeCopy => "shop".to_owned().to_bytes(),
             AddedKind::CountRows => {
-                let group = leader.state().catalog.groups().next().unwrap().group.id;
-                stoa_protocol::row_count::CountRequest::new(stoa_protocol::PartitionId(1), group, None).to_bytes()
+                stoa_protocol::row_count::CountRequest::new(stoa_protocol::PartitionId(1), group.id, None).to_bytes()
             }
             AddedKind::AcceptClocks => None::<i64>.to_bytes(),
+            AddedKind::ListGenerations => Some(name.clone()).to_bytes(),
+            AddedKind::ChangeGeneration => stoa_protocol::generation::GenerationCommand::Rollback(group.id).to_bytes(),
+            AddedKind::HoldGroups => {
+                let mut hold = stoa_protocol::generation::Hold::default();
+                hold.groups.push(name.clone());
+                hold.to_bytes()
+            }
+            AddedKind::FenceGeneration => (stoa_protocol::PartitionId(1), group.id).to_bytes(),
             _ => panic!("add a request for {kind:?}"),
         };
         let header = FrameHeader {
@@ -189,7 +201,7 @@ async fn every_added_operation_checks_the_callers_permissions() {
             remaining_us: 30_000_000,
         };
         let body = encode_request(&Caller::default(), &Encoded(request));
-        let answer = leader.answer(&PeerIdentity::Client("bert".into()), &header, body.into()).await;
+        let answer = leader.answer(&PeerIdentity::Client(caller.into()), &header, body.into()).await;
         assert_eq!(answer.unwrap_err().code, ErrorCode::Forbidden, "{kind:?}");
     }
 }
