@@ -185,7 +185,11 @@ fn check_size(asked: &Extended<ChangeRequest>) -> Result<(), ErrorBody> {
 pub(crate) async fn apart<V: Send + 'static>(
     work: impl FnOnce() -> Result<V, ErrorBody> + Send + 'static,
 ) -> Result<V, ErrorBody> {
-    #[expect(clippy::disallowed_methods, reason = "no simulation asks this, and reads would wait for it")]
+    // Only a simulated node runs in a `Process`, and a second thread would make its run irreproducible.
+    if stoa_env::Process::current().is_some() {
+        return work();
+    }
+    #[expect(clippy::disallowed_methods, reason = "not simulated, and reads would wait for it")]
     let done = tokio::task::spawn_blocking(work);
     done.await.unwrap_or_else(|_| Err(ErrorBody::new(ErrorCode::NotReady, "the request handler panicked")))
 }
