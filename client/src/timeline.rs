@@ -154,8 +154,14 @@ impl<T: Transport> Shared<T> {
         }
         // Concurrent calls share a fetch, unless its node is slow.
         let _fetching = stoa_env::timeout(NODE_LIMIT.min(limit), self.timelines.fetching.lock()).await;
-        if is_new() {
-            self.fetch_timelines(from, limit).await?;
+        if is_new()
+            && let Err(error) = self.fetch_timelines(from, limit).await
+        {
+            // A new client's first request may have revoked its key. Without a leap, the response still fits its map.
+            let heard = self.newest_heard();
+            if self.timelines.current() != TimelineId::NONE || is_leap(heard, version) || is_leap(version, heard) {
+                return Err(error);
+            }
         }
         Ok(())
     }
