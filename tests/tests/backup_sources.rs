@@ -106,10 +106,10 @@ async fn a_backup_has_the_checkpoints_from_before_its_scan() -> anyhow::Result<(
     target.expect_start("rewound", Earliest).await?;
     target.expect_start("created", Earliest).await?;
     let expected = json!([
-        {"name": "shop/created", "replay_from": "earliest", "paused": false},
-        {"name": "shop/paused", "replay_from": "checkpoints", "paused": true},
-        {"name": "shop/rewound", "replay_from": "earliest", "paused": false},
-        {"name": "shop/stock", "replay_from": "checkpoints", "paused": false},
+        {"name": "shop/created", "replay_from": "earliest", "paused": false, "replaced_checkpoints": 0},
+        {"name": "shop/paused", "replay_from": "checkpoints", "paused": true, "replaced_checkpoints": 0},
+        {"name": "shop/rewound", "replay_from": "earliest", "paused": false, "replaced_checkpoints": 0},
+        {"name": "shop/stock", "replay_from": "checkpoints", "paused": false, "replaced_checkpoints": 0},
     ]);
     ensure!(done["sources"] == expected, "{done}");
     for (name, paused) in [("stock", false), ("paused", true)] {
