@@ -184,7 +184,7 @@ def test_a_table_continues_after_a_loss(cluster: Cluster, backups: str, loss: st
     if "volumes" in loss:
         cluster.revert_volumes()
     elif loss == "drop":
-        cluster.must("apply", cluster.definitions(project("shop")), "--delete", "--delete-all")
+        cluster.must("apply", cluster.definitions(project("shop")), "--delete-all")
         cluster.must("restore", backups, "--merge")
     else:
         cluster.lose()
