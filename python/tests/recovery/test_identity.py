@@ -1,5 +1,6 @@
 """Clients, archivers and workers that keep running while the cluster is rebuilt or its volumes are rolled back."""
 
+import shutil
 from collections.abc import Callable
 from typing import Any
 
@@ -105,11 +106,13 @@ def test_a_federation_detects_rollbacks_that_happened_while_it_was_apart(federat
 
 @pytest.mark.full
 def test_a_running_worker_replays_the_events_that_a_rollback_lost(testbed, cluster):
+    program = shutil.which("stoa-ingest")
+    assert program, "this test needs stoa-ingest on the PATH"
     kafka = testbed.kafka()
     source = {"kind": "source", "project": "shop", "name": "buys", "topic": "buys", "format": "json"}
     cluster.apply(project("shop"), CUSTOMER, *table("shop/buys", aggregates=SUMS), source | {"group": "shop/buys@1"})
     kafka.produce("buys", [{"customer_id": 1, "n": 1, "at": ago()}])
-    cluster.spawn("worker", "ingest", "--brokers", kafka.address)
+    cluster.spawn("worker", "ingest", "--brokers", kafka.address, env={"STOA_INGEST_PROGRAM": program})
     cluster.reads("shop/buys", {1: [1, 1]})
     cluster.save_volumes()
     kafka.produce("buys", [{"customer_id": 1, "n": 10, "at": ago()}])
