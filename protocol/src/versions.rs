@@ -50,5 +50,7 @@ pub const AGGREGATES_VERSION: u32 = 13;
 pub const EXTENSIONS_VERSION: u32 = 14;
 /// From this cluster version on feature groups have generations, and clusters detect rebuilds and rollbacks.
 pub const GENERATIONS_VERSION: u32 = 15;
+/// From this cluster version on loads are recorded and can replace all rows, and feature groups can be offline-only.
+pub const LOADS_VERSION: u32 = 16;
 /// The cluster versions that this program speaks, the lowest and the highest.
-pub const SPOKEN_VERSIONS: (u32, u32) = (FIRST_VERSION, GENERATIONS_VERSION);
+pub const SPOKEN_VERSIONS: (u32, u32) = (FIRST_VERSION, LOADS_VERSION);
