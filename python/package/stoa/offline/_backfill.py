@@ -1,14 +1,15 @@
 """Adds past rows to a history table without sending them to the cluster.
 
-1. Reserve a block of `_order`.
-2. Write the rows to new files, which nobody can see yet.
-3. Publish the files and a `Backfill` record in one commit.
+1. The driver reserves a block of `_order`.
+2. Any number of processes write parts of the input to new files, which nobody can see yet (`_backfill_part`).
+3. The driver publishes one result per part and a `Backfill` record in one commit, and deletes the other files.
 """
 
 import json
 import os
-from collections.abc import Callable
-from contextlib import suppress
+import secrets
+from collections.abc import Callable, Iterable
+from contextlib import ExitStack, closing, suppress
 from dataclasses import asdict, dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
@@ -21,11 +22,14 @@ from .._progress import Meter, Progress
 from .._reports import BadRow, WriteReport, describe_bad_rows
 from .._write import WriteOptions, arguments_of, report_of, to_batch
 from ..errors import Forbidden, InvalidInput, StoaError
+from ._backfill_part import BackfillPart as BackfillPart
+from ._backfill_part import BackfillToken as BackfillToken
+from ._backfill_part import PartWriter, digest_of
 from ._conversion import EndedWithFlags, convert_file
-from ._files import FileWriter
+from ._join_history import overlaps
 from ._locate import current_tables, statuses_of
-from ._schema import rows_of
-from ._state import Backfill, State, first_order_of
+from ._row_hash import MODULUS
+from ._state import BLOCK_ROWS, Backfill, State, first_order_of
 from ._table import CommitConflict, Table
 
 if TYPE_CHECKING:
@@ -47,7 +51,7 @@ _Convert = Callable[[_Start, Callable[[bytes], None]], WriteReport]
 
 @dataclass(frozen=True, repr=False)
 class BackfillReport:
-    """The result of a backfill. If `backfilled_before` is set, the input was not read again and the counts are 0."""
+    """The result of a backfill. If `backfilled_before` is set, nothing was added and the counts are 0."""
 
     rows_read: int = 0
     rows_added: int = 0
@@ -89,25 +93,81 @@ def run_command(client: Client, job: dict[str, Any]) -> int:
     return 0
 
 
+def backfill_parts(
+    group: Group,
+    write: Callable[[BackfillToken], Iterable[BackfillPart]],
+    options: WriteOptions,
+    meter: Meter,
+    *,
+    input: str,
+    parts: int = 1,
+    fingerprint: str | None = None,
+) -> BackfillReport:
+    """`write` calls `BackfillToken.write` for up to `parts` parts, in any processes. An erasure makes it run again.
+
+    `input` describes the input to users. `fingerprint` identifies its rows, if that is possible without reading them.
+    """
+    native = group._reopen()
+    timed = _with_load_time(group, native, options)
+    arguments, keys = arguments_of(options), ("at", "map", "unit", "dates", "decimal")
+    meaning = [sorted(value) if isinstance(value, list) else value for value in map(arguments.get, keys)]
+    # The same events must be recognized under any fingerprint.
+    is_known = fingerprint and not native.has_aggregates()
+    known = f"{digest_of(fingerprint, meaning, native.features()):032x}" if is_known else None
+
+    def fill(attempt: Attempt) -> BackfillPart:
+        whole = _combined(write(attempt.start(known, parts=parts)), options)
+        attempt.name = attempt.name or f"{digest_of(whole.digest % MODULUS, meaning):032x}"
+        return whole
+
+    return run_attempts(group, native, timed, meter, fill, input)
+
+
 def _backfill(group: Group, source: Any, options: WriteOptions, meter: Meter, ended: type[Ended]) -> BackfillReport:
-    link, native = group._link, group._reopen()
-    status = statuses_of(link, [group.name])[group.name]
+    native = group._reopen()
+    timed = _with_load_time(group, native, options)
+    convert = _converter(group, native, source, timed, ended)
+
+    def fill(attempt: Attempt) -> BackfillPart:
+        writers: list[PartWriter] = []
+
+        def start(fingerprint: str, rows: int | None) -> None:
+            writers.append(stack.enter_context(attempt.start(fingerprint, rows).writer(native, 0, meter, rows or 0)))
+
+        with ExitStack() as stack:
+            read = convert(start, lambda batch: writers[0].add_batch(batch))
+            part = writers[0].close() if writers else BackfillPart()
+        part.count(read)
+        return part
+
+    input = os.fspath(source) if isinstance(source, str | os.PathLike) else "a frame"
+    return run_attempts(group, native, timed, meter, fill, input)
+
+
+def run_attempts(
+    group: Group,
+    native: _native.Group,
+    options: WriteOptions,
+    meter: Meter,
+    fill: Callable[["Attempt"], BackfillPart],
+    input: str,
+) -> BackfillReport:
+    """`fill` starts the attempt and writes its files."""
+    status = statuses_of(group._link, [group.name])[group.name]
     if not status["may_archive"]:
         raise Forbidden(f"a backfill needs permission to write to {group.name}; ask the owner of its project")
-    convert = _converter(group, native, source, _with_load_time(group, native, options), ended)
-    try:
+    with closing(meter):
         # A backfill needs the archiver only to create the table.
-        table = current_tables(link, [group.name], wait=not status["location"], meter=meter)[group.name]
+        table = current_tables(group._link, [group.name], wait=not status["location"], meter=meter)[group.name]
         for _ in range(_ATTEMPTS_MAX):
             erasures = table.state.erasures
             try:
-                return _Attempt(table, native, options, meter).run(convert)
+                return Attempt(group, native, table, options).run(fill)
             except CommitConflict:
+                table.refresh()
                 if table.state.erasures == erasures:
                     raise
-        raise CommitConflict(f"erasures kept changing the history of {group.name}; run the backfill again")
-    finally:
-        meter.close()
+    raise CommitConflict(f"erasures kept changing the history of {group.name}; run the backfill again")
 
 
 def _with_load_time(group: Group, native: _native.Group, options: WriteOptions) -> WriteOptions:
@@ -130,77 +190,128 @@ def _converter(group: Group, native: _native.Group, source: Any, options: WriteO
     return lambda start, emit: report_of(_native.convert_frame(native, batch, arguments, start, emit), options)
 
 
+def _combined(parts: Iterable[BackfillPart], options: WriteOptions) -> BackfillPart:
+    """The parts as one. Raises what a backfill of the whole input in one process would."""
+    whole = BackfillPart()
+    for _, part in sorted({part.index: part for part in parts}.items()):
+        if part.error:
+            raise part.error
+        whole.count(part)
+        whole.files += part.files
+        whole.rows_added += part.rows_added
+        whole.digest += part.digest
+    details = whole.rows_bad, whole.bad, whole.notes, whole.ignored_columns
+    read = WriteReport(whole.rows_read, 0, 0, 0, 0, 0, *details, False, None, bool(options.get("dry_run")))
+    message = (
+        f"{read.rows_bad} of {read.rows_read} rows are invalid; no rows were written. Fix them or use --on-bad skip"
+    )
+    failure = (message, True) if read.rows_bad and options.get("on_bad") != "skip" else None
+    report_of((vars(read) | {"bad": [(bad.row, bad.reason) for bad in whole.bad]}, failure), options)
+    return whole
+
+
 class _CompletedBefore(Exception):
     pass
 
 
-class _Attempt:
-    def __init__(self, table: Table, native: _native.Group, options: WriteOptions, meter: Meter) -> None:
-        self._table, self._native, self._meter = table, native, meter
-        self._spec, self._switches = table.spec.with_definition(native.definition()), len(table.state.switches)
-        self._name, self._dry_run = options.get("name"), bool(options.get("dry_run"))
-        self._writer: FileWriter | None = None
-        self._block = self._added = self._total = 0
+class Attempt:
+    """The driver's side of a backfill, from the reservation to the commit."""
 
-    def run(self, convert: _Convert) -> BackfillReport:
+    def __init__(self, group: Group, native: _native.Group, table: Table, options: WriteOptions) -> None:
+        self._link, self.table, self._options = group._link, table, options
+        self._spec, self._switches = table.spec.with_definition(native.definition()), len(table.state.switches)
+        self.name = str(options["name"]) if options.get("name") else None
+        """The caller's name for the backfill, or else the fingerprint of its input."""
+        self._applies_once, self._dry_run = bool(self.name or self._spec.aggregates), bool(options.get("dry_run"))
+        self._block = 0
+        self._prefix = secrets.token_hex(8) + "-"
+        self._may_have_strays = False
+        self._committed: set[str] = set()
+
+    def run(self, fill: Callable[["Attempt"], BackfillPart]) -> BackfillReport:
         try:
-            read = convert(self._start, self._add)
-            if self._writer and self._added:
-                self._commit(self._writer)
+            read = fill(self)
+            self._check(self.table.state, read.rows_added)
+            if read.files:
+                self._commit(read)
         except _CompletedBefore:
             return BackfillReport(backfilled_before=True, dry_run=self._dry_run)
         finally:
-            if self._writer:
-                with suppress(StoaError):
-                    self._writer.discard()
-        erased = read.rows_read - read.rows_bad - self._added
-        state = self._table.state
-        may_correct_refill = self._added and state.order and len(state.backfills) > (not self._dry_run)
+            if self._may_have_strays:
+                self._delete_strays()
+        state, added = self.table.state, read.rows_added
+        may_correct_refill = added and state.order and len(state.backfills) > (not self._dry_run)
         note = _EVENTS_NOTE if self._spec.aggregates else _TIES_NOTE
         details = read.bad, read.notes + [note] * bool(may_correct_refill), read.ignored_columns
-        return BackfillReport(read.rows_read, self._added, read.rows_bad, erased, *details, dry_run=self._dry_run)
+        erased = read.rows_read - read.rows_bad - added
+        return BackfillReport(read.rows_read, added, read.rows_bad, erased, *details, dry_run=self._dry_run)
 
-    def _start(self, fingerprint: str, rows: int | None) -> None:
-        self._name, self._total = str(self._name or fingerprint), rows or 0
-        self._check(self._table.state)
+    def start(self, fingerprint: str | None, rows: int | None = None, parts: int = 1) -> BackfillToken:
+        """Reserves a block, unless the fingerprint and the number of rows already show that this is a repeat."""
+        self.name = self.name or fingerprint
+        self._check(self.table.state, rows)
         if not self._dry_run:
-            self._table.update(self._reserve)
-            self._writer = self._table.writer(self._spec)
-        # This fetches the erasure list after the writer has noted `State.erasures`, so no erasure escapes both.
-        self._rows = _native.BackfillRows(self._native, first_order_of(self._block))
+            self.table.update(self._reserve)
+            self._may_have_strays = True
+        reservation = self._block, parts, self.table.state.erasures, self._prefix
+        return BackfillToken(self._link, self.table.storage, self._spec, self._options, *reservation)
 
     def _reserve(self, state: State) -> State:
         self._block = state.blocks
         return replace(state, blocks=state.blocks + 1)
 
-    def _add(self, batch: bytes) -> None:
-        for chunk in self._rows.convert(batch):
-            rows = rows_of(self._spec, chunk, "backfill")
-            self._added += len(rows)
-            if self._writer:
-                self._writer.write(rows)
-            self._meter.show(("loading", self._added, max(self._total, self._added)))
-
-    def _commit(self, writer: FileWriter) -> None:
+    def _commit(self, whole: BackfillPart) -> None:
         def publish(state: State) -> State:
-            self._check(state)
-            backfills = (*state.backfills, Backfill(self._block, str(self._name), self._added))
+            self._check(state, whole.rows_added)
+            backfills = (*state.backfills, Backfill(self._block, str(self.name), whole.rows_added))
             return replace(state, backfills=backfills).with_definition(self._spec.definition)
 
-        files = writer.close()
-        self._table.refresh()
+        paths = {file.path for file in whole.files}
+        missing = paths - self._stored_files()
+        self.table.refresh()
+        if missing:
+            raise CommitConflict(
+                f"{len(missing)} files of the backfill are not in {self.table.storage}; every process that writes a "
+                "part must see the same storage there"
+            )
         # After any other error the commit may have succeeded, so the files must stay.
-        self._writer = None
+        self._committed = paths
         try:
-            self._table.update(publish, files)
+            self.table.update(publish, whole.files)
         except (CommitConflict, _CompletedBefore):
-            self._writer = writer
+            self._committed = set()
             raise
 
-    def _check(self, state: State) -> None:
+    def _stored_files(self) -> set[str]:
+        return {entry.path for entry in self.table.storage.list() if f"/{self._prefix}" in entry.path}
+
+    def _delete_strays(self) -> None:
+        """If this fails, the archiver's cleanup deletes them."""
+        with suppress(StoaError):
+            for path in self._stored_files() - self._committed:
+                self.table.storage.delete(path)
+
+    def _check(self, state: State, rows: int | None) -> None:
         if len(state.switches) != self._switches or not (
             self._spec.extends(state.spec) or state.spec.extends(self._spec)
         ):
             raise CommitConflict(f"{self._spec.name} was recreated or restored during the backfill; run it again")
-        if any(done.name == self._name for done in state.backfills):
-            raise _CompletedBefore
+        for done in state.backfills:
+            # The number differs if rows that were skipped as invalid have become valid.
+            if done.name == self.name and (self._applies_once or (done.rows == rows and _prevails(self.table, done))):
+                raise _CompletedBefore
+
+
+def _prevails(table: Table, done: Backfill) -> bool:
+    """Whether no switch can have undone a backfill, and no later backfill can have rows with the same event times."""
+    if any(switch.blocks > done.block for switch in table.state.switches):
+        return False
+    first = first_order_of(done.block)
+    own = [file for file in table.files if overlaps(file, "_order", [(first, first + BLOCK_ROWS - 1)])]
+    times = [file.bounds.get("_event_time", (-(1 << 63), 1 << 63)) for file in own]
+    later = [first_order_of(one.block) for one in table.state.backfills if one.block > done.block]
+    orders = [(first, first + BLOCK_ROWS - 1) for first in later]
+    # Retention removes rows that a later backfill has superseded.
+    if later and table.state.retained_from_us is not None:
+        return False
+    return not any(overlaps(file, "_order", orders) and overlaps(file, "_event_time", times) for file in table.files)

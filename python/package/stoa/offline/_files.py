@@ -99,7 +99,8 @@ class FileWriter:
     An exception in a `with` block deletes them, since an erasure may have overtaken the writer. Commit after the block.
     """
 
-    def __init__(self, storage: Storage, schema: pa.Schema, erasures: int, compression: str) -> None:
+    def __init__(self, storage: Storage, schema: pa.Schema, erasures: int, compression: str, prefix: str = "") -> None:
+        self._prefix = prefix
         self._storage, self._schema, self._erasures, self._compression = storage, schema, erasures, compression
         self._buffer: list[pa.Table] = []
         self._buffered_bytes = 0
@@ -148,7 +149,7 @@ class FileWriter:
                 self._finish(month)
 
     def _finish(self, month: str) -> None:
-        file, path = self._open.pop(month), f"{MONTH}={month}/{uuid.uuid4().hex}.parquet"
+        file, path = self._open.pop(month), f"{MONTH}={month}/{self._prefix}{uuid.uuid4().hex}.parquet"
         with file.temporary:
             file.parquet.close()
             size = file.temporary.tell()

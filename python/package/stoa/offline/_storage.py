@@ -53,6 +53,10 @@ class Storage:
     def __str__(self) -> str:
         return self.uri
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Another process uses its own credentials."""
+        return Storage, (self.uri,)
+
     def child(self, path: str) -> "Storage":
         return Storage(self.uri_of(path))
 
@@ -61,6 +65,11 @@ class Storage:
 
     def uri_of(self, path: str) -> str:
         return f"{self.uri}/{path}" if path else self.uri
+
+    @property
+    def delta_uri(self) -> str:
+        """The `table_uri` for deltalake."""
+        return self.uri
 
     @cached_property
     def options(self) -> dict[str, str]:
