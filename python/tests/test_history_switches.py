@@ -6,15 +6,19 @@ from dataclasses import replace
 from pathlib import Path
 
 import pyarrow as pa
+import pytest
 
 from offline_support import DAY_US, all_rows, append, create_table, definition_of
+from stoa.offline._duckdb import DuckDB
 from stoa.offline._retention import apply_retention
 from stoa.offline._state import BLOCK_ROWS, Switch
 from stoa.offline._storage import Storage
+from stoa.offline._switch import with_rollback
 from stoa.offline._table import Table
 from training_support import Joiner, pins_of, times, view_of
 
 KEYS, END = range(4), 70
+WITH_LOADS = ["replace"] * 5 + ["history", "rollback", "restore", "recovered"]
 
 
 def switch(table, cause, at_us, baseline=(), **fields):
@@ -28,32 +32,55 @@ def value(writes, key, until=END):
     return max(reversed(own), key=lambda row: row["_event_time"], default={}).get("x")
 
 
-def random_table(seed):
-    """Returns it with the expected values. A state maps each time of a loss to the writes for the labels after it."""
+def value_by_event_time(state, key, now):
+    return value(state[max(since for since in state if since <= now)][1], key, now)
+
+
+def random_table(seed, causes=("restore", "restore", "rollback", "recovered"), step=10):
+    """Returns it with the expected values.
+
+    A state maps the time of each loss or replacement to that of the last replacement, and the writes for later labels.
+    """
     draw, table = random.Random(seed), create_table(str(seed), definition_of({"x": "Int64"}))
-    states, rows = [{0: []}], []
+    states, rows = [{0: (-END, [])}], []
     for now in range(1, END):
         state, added = states[-1], []
-        if now % 10:
+        if now % step:
             row = {"id": draw.choice(KEYS), "_event_time": now - draw.choice([0, 0, 15]), "_arrival_time": now}
             rows += (added := [row | draw.choice([{"x": now}] * 4 + [{"_deleted": True}])])
-        elif (cause := draw.choice(["restore", "restore", "rollback", "recovered"])) == "rollback" and now > 10:
-            switch(table, cause, now, parent=now // 10 - 2, inherits=True)
-            state = states[now - 11]
+        elif (cause := draw.choice(causes)) == "rollback" and now > step:
+            switch(table, cause, now, parent=now // step - 2, inherits=True)
+            state = states[now - step - 1]
         elif cause == "restore":
             as_of = draw.randrange(1, now - 2)
-            switch(table, cause, now, parent=as_of // 10, as_of_us=as_of, copied_us=now - 2, inherits=True)
+            switch(table, cause, now, parent=as_of // step, as_of_us=as_of, copied_us=now - 2, inherits=True)
             state, added = states[as_of], rows[-2:]
+        elif cause == "history":
+            table.commit(with_rollback(table.state, as_of := draw.randrange(max(now - 20, 1), now), now))
+            state = states[as_of]
+        elif cause == "replace":
+            times_us = [(key, now - draw.choice([0, 2, 8, now])) for key in draw.choices(KEYS, k=4)]
+            added = [{"id": key, "_event_time": at, "x": draw.randrange(100, 999)} for key, at in times_us]
+            state = state | {now: (now, [])}
+            switch(table, cause, now, added)
         else:
-            state, added = state | {now: []}, [{"id": 0, "_event_time": now - 5, "x": -now}]
+            state, added = state | {now: (state[max(state)][0], [])}, [{"id": 0, "_event_time": now - 5, "x": -now}]
             switch(table, "recovered", now, added)
-        states.append({since: writes + added for since, writes in state.items()})
-        if now % 10 == 9:
-            append(table, rows[-9:])
-    last = states[-1]
+        newest = state[max(state)][0]
+        states.append(
+            {
+                since: (
+                    replaced,
+                    writes + [row for row in added if replaced == newest or row["_event_time"] >= replaced],
+                )
+                for since, (replaced, writes) in state.items()
+            }
+        )
+        if now % step == step - 1:
+            append(table, rows[1 - step :])
     return table, {
-        True: [value(state[max(state)], key) for state in states for key in KEYS],
-        False: [value(last[max(t for t in last if t <= now)], key, now) for now in range(END) for key in KEYS],
+        True: [value(state[max(state)][1], key) for state in states for key in KEYS],
+        False: [value_by_event_time(states[-1], key, now) for now in range(END) for key in KEYS],
     }
 
 
@@ -75,6 +102,43 @@ def test_retention_changes_no_later_label():
         apply_retention(table, 15, END)
         assert len(all_rows(table)) < before - 10
         check(Joiner(None), table, expected, since=END - 15)
+
+
+def test_labels_take_the_rows_of_their_era(joiner):
+    check(joiner, *random_table(0, WITH_LOADS, 5))
+
+
+@pytest.mark.parametrize("seed", [1, 2, 3, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(4, 20))])
+def test_replacements_and_rollbacks_agree_with_the_model_before_and_after_retention(seed):
+    table, expected = random_table(seed, WITH_LOADS, 5)
+    check(Joiner(None), table, expected)
+    before = len(all_rows(table))
+    apply_retention(table, 15, END)
+    assert len(all_rows(table)) < before - 10
+    check(Joiner(None), table, expected, since=END - 15)
+
+
+def test_the_work_of_a_join_is_linear_in_the_number_of_replacements(monkeypatch):
+    def work(nights):
+        table = create_table(str(nights), definition_of({"x": "Int64"}))
+        days = range(1, nights + 1)
+        switches = tuple(Switch("replace", 10 * day, day * BLOCK_ROWS, 0, "test", day) for day in days)
+        append(table, [{"id": 1, "_event_time": 0, "x": day, "_order": day * BLOCK_ROWS + 1} for day in days])
+        table.commit(replace(table.state, order=(nights + 1) * BLOCK_ROWS, switches=switches))
+        joins.clear()
+        labels = {"id": [1] * nights, "t": times([10 * day for day in days])}
+        for as_served in (False, True):
+            assert Joiner(None)(view_of(table), pins_of(table), labels, as_served)["x"].to_pylist() == list(days)
+        return joins
+
+    def as_of(engine, labels, events, *rest, original=DuckDB.as_of):
+        joins.append(engine.fetch(f"SELECT count(*) FROM {events}")[0][0])
+        return original(engine, labels, events, *rest)
+
+    joins = []
+    monkeypatch.setattr(DuckDB, "as_of", as_of)
+    for nights in (30, 300):
+        assert work(nights) == [nights, nights]
 
 
 def test_events_that_a_source_replays_count_once(joiner):

@@ -3,7 +3,7 @@
 from typing import Any
 
 from .. import _native
-from ._state import State
+from ._state import LOAD_CAUSES, State
 
 
 class Generations:
@@ -14,6 +14,7 @@ class Generations:
         self.cluster = connection.cluster_id()
         self.current: int | None = found["current"]
         self.switches: list[dict[str, Any]] = found["switches"]
+        self.staged: dict[str, Any] | None = found.get("staged")
         self.starts: dict[int, bytes | None] = found["starts"]
         """For each generation that has rows, the position after its fill if it was filled while staged."""
 
@@ -28,9 +29,15 @@ class Generations:
                 return self.switches[at:]
         return []
 
+    def next_load(self, state: State) -> dict[str, Any] | None:
+        """The `id` and `started_us` of the generation after the table's, if a load fills it."""
+        found = next((one | {"id": one["to"]} for one in self.pending(state)), self.staged)
+        return found if found and found["cause"] in LOAD_CAUSES else None
+
     def was_staged(self, generation: int) -> bool:
-        """If so, its change stream has its fill, and copies of its predecessor's writes."""
-        return any(one["from"] != one["to"] == generation and one["cause"] != "rollback" for one in self.switches)
+        """If so, its change stream has a fill and copies of its predecessor's writes to skip. A load's are archived."""
+        others = ("rollback", *LOAD_CAUSES)
+        return any(one["from"] != one["to"] == generation and one["cause"] not in others for one in self.switches)
 
     def can_scan(self, generation: int, later: list[dict[str, Any]]) -> bool:
         """Whether a generation still has the rows that it had before these switches."""

@@ -54,7 +54,7 @@ class GroupArchiver(threading.Thread):
         while not (self.stopping.is_set() or self.is_complete):
             try:
                 if not self._stands_by():
-                    self._follow(Run(self._link, self._open(), self.status["from_creation"]))
+                    self._follow(Run(self._link, self._open(), self.status["from_creation"], self._keep_alive))
                 elif self._options.once:
                     raise Conflict(f"it is being archived to {self.status['location']} by {self.status['archiver']}")
                 else:
@@ -218,6 +218,10 @@ class GroupArchiver(threading.Thread):
         if not self._stands_by():
             self._report()
         return time.monotonic() - self._failing_since
+
+    def _keep_alive(self) -> None:
+        if time.monotonic() - self._reported >= REPORT_EVERY_S:
+            self._report()
 
     def _summarize(self, table: Table) -> None:
         rows = sum(file.rows for file in table.files)

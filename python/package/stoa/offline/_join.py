@@ -15,12 +15,13 @@ import pyarrow as pa
 
 from . import _join_history as history
 from ._files import DataFile
-from ._join_aggregates import above_marks, aggregate, events_of
+from ._join_aggregates import above_marks, aggregate, events_of, without_reloaded
 from ._join_engine import NARROW_TYPES, Engine, same_keys
 from ._join_history import FeatureSet, Pin
 from ._join_served import replay
 from ._schema import FeatureSpec, GroupSpec
 from ._segments import condition
+from ._selection import Selection
 
 _ATTEMPTS_MAX = 5
 # Longer than the range of label times, and small enough to subtract from one.
@@ -161,9 +162,15 @@ class _Source:
             self.row_age_us = self.value_age_us + self._horizon_us
         self.serves_last = spec.serve_last
 
-        periods = [one for one in pin.periods(as_served) if one.overlaps(labels.first_us, labels.last_us)]
-        ranges = list({(span.first, span.last) for period in periods for span in period.spans})
-        self._files = self._prune([file for file in pin.table.files if history.overlaps(file, "_order", ranges)])
+        segments = pin.segments
+        whole = (
+            Selection(segments.as_served()) if as_served else Selection(segments.by_event_time(), segments.backdated())
+        )
+        self._selection = selection = whole.for_labels(labels.first_us, labels.last_us)
+        # A period is joined like a part of the key.
+        self._keys += ["_period"] * (len(selection.periods) > 1)
+        self._repeated = segments.repeated()
+        self._files = self._prune(selection.files(pin.table.files))
         if not self._files:
             return
         self._table, aggregates = pin.table, [one for at, one in spec.aggregates.items() if at in wanted]
@@ -179,10 +186,12 @@ class _Source:
             *["_source"] * bool(aggregates or details),
         ]
         self._scan = engine.scan(pin.table, self._files, columns)
+        ranges = selection.ranges
         takes_all = not pin.table.state.switches and all(
             history.is_within(one, "_order", ranges) for one in self._files
         )
-        self._periods = [(period, "TRUE" if takes_all else condition(engine, period.spans)) for period in periods]
+        self._rows = self._scan if takes_all else selection.rows(engine, self._scan)
+        self._size = labels.rows + selection.copies * sum(file.rows for file in self._files)
         self._has_sequences = len(history.constants_of(self._files, "_sequence") or ()) != 1
         self._patterns, self._has_deletes = self._survey()
 
@@ -194,10 +203,8 @@ class _Source:
         sets = history.feature_sets(
             {at: one.position for at, one in self._columns.items() if at in positions}, self._patterns
         )
-        size = self._labels.rows + sum(file.rows for file in self._files)
-        buckets = []
-        for labels, eligible in self._labels_by(places):
-            buckets += engine.buckets(labels, self._events(labels, eligible, sets), keys, size)
+        labels = self._labels_by(places)
+        buckets = engine.buckets(labels, self._events(labels, sets), keys, self._size)
         by_bucket = [self._winners(*bucket, len(sets), 0.8 * share / len(buckets)) for bucket in buckets]
         chosen = []
         for one, parts in zip(sets, zip(*by_bucket, strict=True), strict=True):
@@ -211,24 +218,26 @@ class _Source:
         """See `_join_aggregates.aggregate`."""
         engine, spec, aggregates = self._engine, self._spec, [self._spec.aggregates[at] for at in positions]
         # Eight aggregates take about as much memory as the rest of a row.
-        size = (self._labels.rows + sum(file.rows for file in self._files)) * (2 + len(positions) // 8)
-        buckets = []
-        for labels, eligible in self._labels_by(places):
-            rows = f"(SELECT * FROM {self._scan} h WHERE {eligible})"
-            events = events_of(engine, spec, self._table, rows, aggregates, self._as_served)
-            buckets += engine.buckets(labels, events, self._keys, size)
+        size, rows = self._size * (2 + len(positions) // 8), self._rows
+        if self._selection.backdated:
+            rows = without_reloaded(engine, spec, rows)
+        events = events_of(engine, spec, self._table, rows, self._key_columns(), aggregates, self._as_served)
+        buckets = engine.buckets(self._labels_by(places), events, self._keys, size)
         if self._as_served:
             buckets = [(labels, above_marks(self._keys, labels, events)) for labels, events in buckets]
-        parts = [aggregate(engine, spec, aggregates, *bucket) for bucket in buckets]
+        parts = [aggregate(engine, spec, self._keys, aggregates, *bucket) for bucket in buckets]
         relation = engine.store(" UNION ALL ".join(f"SELECT * FROM {part}" for part in parts))
         engine.drop(*parts)
         return relation
 
-    def _labels_by(self, places: Sequence[int]) -> list[tuple[str, str]]:
-        """For each period, its labels and the condition for its rows."""
-        renamed = ", ".join(f"_key_{place} AS {key}" for place, key in zip(places, self._keys, strict=True))
-        labels = f"(SELECT _row, _time, {renamed} FROM {self._labels.relation} l)"
-        return [(period.of_labels(labels), eligible) for period, eligible in self._periods]
+    def _labels_by(self, places: Sequence[int]) -> str:
+        values = [*(f"_key_{place}" for place in places), self._selection.period_of("_time")]
+        renamed = ", ".join(f"{value} AS {key}" for value, key in zip(values, self._keys, strict=False))
+        return f"(SELECT _row, _time, {renamed} FROM {self._labels.relation} l)"
+
+    def _key_columns(self) -> dict[str, str]:
+        """For each key of the join, its column in the history."""
+        return dict(zip(self._keys, [*map(self._engine.quote, self._spec.keys), "_period"], strict=False))
 
     def _prune(self, files: list[DataFile]) -> list[DataFile]:
         if not self._labels.rows:
@@ -247,10 +256,10 @@ class _Source:
         found = self._engine.fetch(f"SELECT DISTINCT _supplied, _deleted FROM {self._scan} h")
         return [pattern for pattern, deleted in found if not deleted], any(deleted for _, deleted in found)
 
-    def _events(self, labels: str, eligible: str, sets: Sequence[FeatureSet]) -> str:
+    def _events(self, labels: str, sets: Sequence[FeatureSet]) -> str:
         """The rows of the labels' keys, without their values."""
         engine, keys = self._engine, ", ".join(self._keys)
-        columns = [f"{engine.quote(name)} AS {key}" for name, key in zip(self._spec.keys, self._keys, strict=True)]
+        columns = [f"{column} AS {key}" for key, column in self._key_columns().items()]
         columns += [f"{engine.microseconds('_event_time')} AS _event", "_order"]
         if self._has_sequences:
             # Moved so that signed comparison gives the unsigned order.
@@ -261,12 +270,12 @@ class _Source:
         if self._as_served:
             columns.append(f"{engine.microseconds('_arrival_time')} AS _arrival")
             columns += ["_deleted"] * self._has_deletes
-        source = f"{self._scan} h"
+        source = f"{self._rows} h"
         if includes := {f"_in_{at}": one.is_in for at, one in enumerate(sets) if at}:
             patterns = engine.constant(pa.table({"_pattern": self._patterns, **includes}))
             source += f" LEFT JOIN {patterns} p ON _supplied = _pattern"
             columns += [f"_deleted OR _in_{at} AS {history.replaces(at)}" for at in range(1, len(sets))]
-        rows = f"SELECT {', '.join(columns)} FROM {source} WHERE {eligible}"
+        rows = f"SELECT {', '.join(columns)} FROM {source}"
         wanted = f"SELECT {keys}, max(_time) AS _last FROM {labels} l GROUP BY {keys}"
         early = "" if self._as_served else "WHERE e._event <= w._last"
         return f"(SELECT e.* FROM ({rows}) e JOIN ({wanted}) w ON {same_keys(self._keys, 'e', 'w')} {early})"
@@ -290,10 +299,14 @@ class _Source:
 
     def _values(self, features: FeatureSet) -> str:
         engine = self._engine
+        arrival = engine.microseconds("_arrival_time")
+        if self._repeated and not self._details:
+            # A value is not late because a rollback has written it again.
+            arrival = f"CASE WHEN NOT {condition(engine, self._repeated)} THEN {arrival} END"
         columns = [
             "_order",
             f"{engine.microseconds('_event_time')} AS _event",
-            f"{engine.microseconds('_arrival_time')} AS _arrival",
+            f"{arrival} AS _arrival",
             "_deleted" if self._has_deletes else "FALSE AS _deleted",
             *["_source"] * self._details,
         ]

@@ -29,14 +29,32 @@ def origin_of(table: Table) -> str:
     return f"coalesce(hex({ORIGIN}), concat('{prefix}', substr({order}, 1, 6), {order}))"
 
 
+def without_reloaded(engine: Engine, spec: GroupSpec, rows: str) -> str:
+    """Successive replacements repeat events. Of a key's events with one time, only those of the first era count."""
+    same = ", ".join([*map(engine.quote, spec.keys), "_period", "_event_time"])
+    marked = f"SELECT *, min(_era) OVER (PARTITION BY {same}) AS _first_era FROM {rows} h WHERE {IS_EVENT}"
+    return f"(SELECT * FROM ({marked}) h WHERE _era = _first_era)"
+
+
 def events_of(
-    engine: Engine, spec: GroupSpec, table: Table, rows: str, aggregates: Sequence[AggregateSpec], as_served: bool
+    engine: Engine,
+    spec: GroupSpec,
+    table: Table,
+    rows: str,
+    keys: dict[str, str],
+    aggregates: Sequence[AggregateSpec],
+    as_served: bool,
 ) -> str:
     """The events among the rows of a table. `_value_N` is the input of aggregate N, or null if it skips the event."""
     event, arrival = engine.microseconds("_event_time"), engine.microseconds("_arrival_time")
     clock = f"greatest({arrival} + {_FUTURE_US}, {event}) - {_FUTURE_US}" if as_served else event
-    kept = {f"_key_{at}": engine.quote(name) for at, name in enumerate(spec.keys)}
-    kept |= {"_event": event, "_arrival": arrival, "_clock": clock, "_order": "_order", "_origin": origin_of(table)}
+    kept = keys | {
+        "_event": event,
+        "_arrival": arrival,
+        "_clock": clock,
+        "_order": "_order",
+        "_origin": origin_of(table),
+    }
     columns = [f"{value} AS {name}" for name, value in kept.items()]
     for position in sorted({position for one in aggregates for position in one.inputs}):
         feature = spec.features[position]
@@ -65,9 +83,10 @@ def above_marks(keys: Sequence[str], labels: str, events: str) -> str:
     return f"(SELECT * FROM (SELECT *, {mark} AS _mark FROM ({own}) e) e WHERE _mark IS NULL OR _origin > _mark)"
 
 
-def aggregate(engine: Engine, spec: GroupSpec, aggregates: Sequence[AggregateSpec], labels: str, events: str) -> str:
+def aggregate(
+    engine: Engine, spec: GroupSpec, keys: list[str], aggregates: Sequence[AggregateSpec], labels: str, events: str
+) -> str:
     """Stores each label's `_row`, and for aggregate N its `_value_N`, `_count_N` of inputs and latest `_arrival_N`."""
-    keys = [f"_key_{at}" for at in range(len(spec.keys))]
     names = ", ".join(keys)
     spans = f"SELECT {names}, min(_time) AS _first, max(_time) AS _last FROM {labels} l GROUP BY {names}"
     needed = f"""(

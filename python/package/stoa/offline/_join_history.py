@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from ._files import DataFile
 from ._schema import decode_supplied
-from ._segments import Period, Segments, Span
+from ._segments import Segments, Span
 from ._table import Table
 
 _UNBOUNDED = (-(1 << 63), 1 << 63)
@@ -31,10 +31,9 @@ class Pin:
         gone = before - {file.path for file in self.table.files}
         return bool(gone and gone - {entry.path for entry in self.table.storage.list()})
 
-    def periods(self, as_served: bool) -> list[Period]:
-        """The eligible rows, by label time."""
-        segments = Segments(self.table.state, self.order, self.blocks)
-        return segments.as_served() if as_served else segments.by_event_time()
+    @property
+    def segments(self) -> Segments:
+        return Segments(self.table.state, self.order, self.blocks)
 
 
 @dataclass(frozen=True)

@@ -23,7 +23,8 @@ def replay(engine: Engine, events: str, keys: Sequence[str], sets: int, horizon_
         # An event after a fresh start outranks all before it. The greatest of those is the tombstone, so a feature
         # that has not been written since then finds a delete.
         starts = fresh_starts(engine, arrived, keys, horizon_us)
-        marked = f"(SELECT e.*, s._start FROM {arrived} e LEFT JOIN ({starts}) s ON e._order = s._start)"
+        is_start = f"{same_keys(keys, 'e', 's')} AND e._order = s._start"
+        marked = f"(SELECT e.*, s._start FROM {arrived} e LEFT JOIN ({starts}) s ON {is_start})"
         arrived = f"(SELECT *, coalesce(max(_start) {in_order}, 0) AS _life FROM {marked} e)"
         ranking = f"_life, {ranking}"
     ranked = f"(SELECT *, row_number() OVER ({by_key} ORDER BY {ranking}) AS _rank FROM {arrived} e)"
@@ -35,7 +36,7 @@ def replay(engine: Engine, events: str, keys: Sequence[str], sets: int, horizon_
 
 
 def fresh_starts(engine: Engine, events: str, keys: Sequence[str], horizon_us: int) -> str:
-    """A query for the `_order` of the events that found their key's tombstone forgotten.
+    """A query for the keys and `_order` of the events that found their key's tombstone forgotten.
 
     That depends on the fresh starts before, so it takes a fold. A fresh start changes no result unless an event is
     older than a delete that is past the horizon, so only the few keys with such an event are folded.
@@ -61,6 +62,6 @@ def fresh_starts(engine: Engine, events: str, keys: Sequence[str], horizon_us: i
         ELSE state END"""
     item = engine.struct({name: name for name in fields} | {"_starts": engine.array("_order")})
     folded = f"""
-        SELECT {engine.fold(item, step)} AS _last
+        SELECT {names}, {engine.fold(item, step)} AS _last
         FROM (SELECT e.* FROM {events} e JOIN ({affected}) a ON {same_keys(keys, "e", "a")}) e GROUP BY {names}"""
-    return f"SELECT {engine.explode('f._last._starts')} AS _start FROM ({folded}) f"
+    return f"SELECT {names}, {engine.explode('f._last._starts')} AS _start FROM ({folded}) f"

@@ -44,7 +44,7 @@ def current_tables(
     """Like `open_tables`, for callers that must not take undone writes for current ones."""
     tables = open_tables(link, groups, wait=wait, meter=meter)
     for name in tables:
-        while tables[name].state.awaits_baseline or _is_behind(link, tables[name]):
+        while tables[name].state.is_switching or _is_behind(link, tables[name]):
             if not wait:
                 raise Unavailable(
                     f"the rows of {name} were replaced, and its history does not show that yet; wait for the "
@@ -53,7 +53,7 @@ def current_tables(
             tables[name] = open_tables(link, [name], meter=meter)[name]
             if _is_behind(link, tables[name]):
                 raise Unavailable(
-                    f"the archiver of {name} has not followed a restore or rollback; try again, or upgrade it"
+                    f"the archiver of {name} has not followed a switch to other rows; try again, or upgrade it"
                 )
     return tables
 

@@ -84,7 +84,7 @@ def _run_task(task: Callable[[Table], None], table: Table) -> None:
 
 
 def compact(table: Table) -> None:
-    while files := next(_mergeable(table.files), None):
+    while files := next(_mergeable([file for file in table.files if not table.state.is_staged(file)]), None):
         with table.writer() as writer:
             for file in files:
                 for rows in table.read(file):

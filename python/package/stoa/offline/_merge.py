@@ -40,9 +40,10 @@ def merge(earlier: Table, later: Table, generations: Generations, now_us: int) -
         erasures=base.erasures,
         retained_from_us=max(filter(None, [base.retained_from_us, theirs.retained_from_us]), default=None),
         switches=(*base.switches, *(_shifted(switch, base) for switch in theirs.switches)),
+        fill=theirs.fill and replace(theirs.fill, base=base.order + theirs.fill.base),
         merged=base.merged | {later.id: later.storage.uri.rpartition("/")[2]},
     )
-    earlier.commit(state, files)
+    earlier.commit(state, files, list(filter(earlier.state.is_staged, earlier.files)))
 
 
 def _converted(rows: pa.Table, source: GroupSpec, target: GroupSpec, base: State) -> pa.Table:

@@ -12,9 +12,9 @@ from ..errors import Conflict, NotFound, StoaError
 from ._archiver import Options, log
 from ._generations import Generations
 from ._schema import GroupSpec
-from ._state import LossyCause, State
+from ._state import HistoryGap, LossyCause, State, with_gap
 from ._storage import Storage
-from ._switch import after_loss, segment_of
+from ._switch import after_load, after_loss, segment_of
 from ._table import CommitConflict, Table
 
 
@@ -51,12 +51,26 @@ class _Placement:
         self._check_not_elsewhere(unused)
         was_retired = any(one["from"] == self._spec.id != one["to"] for one in self._generations.switches)
         switched_us = self._generations.switched_us if was_retired else 0
-        table = Table.create(unused, State(self._generations.cluster, self._spec.definition, switched_us=switched_us))
+        state = self._from_creation() or State(
+            self._generations.cluster, self._spec.definition, switched_us=switched_us
+        )
+        table = Table.create(unused, state)
         if not self._leads_here(table.state):
             raise CommitConflict(f"another archiver created {unused}")
         if tables:
             log.warning("%s: starting a new table; to continue %s, run `%s`", self._name, tables[-1].storage, remedy)
         return table
+
+    def _from_creation(self) -> State | None:
+        """The state of the first generation, if loads have replaced it before it was archived."""
+        if not (self._status["from_creation"] and self._generations.switches):
+            return None
+        try:
+            first = self._connection.for_generation(self._generations.switches[0]["from"]).group(self._name)
+        except NotFound:
+            return None
+        state = State(self._generations.cluster, first.definition())
+        return state if self._leads_here(state) else None
 
     def _tables(self) -> tuple[list[Table], Storage]:
         """Those with this name that were not merged into another, oldest first, and the place for a new one."""
@@ -82,7 +96,8 @@ class _Placement:
         """Whether change streams connect the table with the current generation."""
         if not (pending := self._generations.pending(state)):
             return (state.cluster, state.group["id"]) == (self._generations.cluster, self._spec.id)
-        if state.position is None or any(one["cause"] == "mirror" for one in pending):
+        has_start = state.position is not None or self._status["from_creation"]
+        if not has_start or any(one["cause"] == "mirror" for one in pending):
             return False
         try:
             for switch in pending:
@@ -150,7 +165,11 @@ class _Placement:
         old, generations, reported_us = table.state, self._generations, self._reported_us()
         at_us = reported_us if cause == "moved" else self._connection.now_us()
         new = after_loss(old, cause, at_us, self._spec, generations)
-        if old.cluster != generations.cluster:
+        if (missed := generations.pending(old)) and missed[-1]["cause"] == "replace":
+            # Too many switches to follow. The earlier rows were replaced, not lost, so no refill may bring them back.
+            gaps = with_gap(old.gaps, HistoryGap("overflow", old.complete_us, at_us))
+            new = after_load(replace(old, gaps=gaps, fill=None), missed[-1], self._spec)
+        elif old.cluster != generations.cluster:
             # The stream of a former mirror repeats the old cluster's writes.
             new = replace(new, skip_before_us=at_us if cause == "moved" else old.complete_us or 0)
         elif segment_of(old, generations.cluster, self._spec.id) is not None:

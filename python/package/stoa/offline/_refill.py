@@ -2,7 +2,7 @@
 
 import json
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing
 from dataclasses import asdict, dataclass
 from functools import reduce
@@ -25,7 +25,8 @@ from ._files import DataFile
 from ._locate import current_tables, flush_if_live
 from ._refill_events import refill_events
 from ._schema import TIME, FeatureSpec, GroupSpec, decode_supplied
-from ._segments import Segments
+from ._segments import Period, Segments, Span, merge_adjacent
+from ._selection import Selection
 from ._storage import Storage
 from ._table import Table
 from ._winners import Missing, Winners
@@ -72,7 +73,7 @@ def refill(
                 table = flush_if_live(group._link, table, meter)
         try:
             connection = group._link.for_project(group.name)
-            return _Refill(table, group._reopen(), meter).run(connection)
+            return Refill(table, group._reopen(), meter, Segments(table.state).recoverable()).run(connection)
         except FileNotFoundError as error:
             raise Unavailable(f"a file of {table.storage} is gone, perhaps after an erasure; run it again") from error
         finally:
@@ -85,8 +86,12 @@ def run_command(client: Client, job: dict[str, Any]) -> int:
     return 0
 
 
-class _Refill:
-    def __init__(self, table: Table, native: _native.Group, meter: Meter) -> None:
+class Refill:
+    """Writes the newest of the rows in `spans`. Of those in `sequenced`, it considers the ones with a sequence."""
+
+    def __init__(
+        self, table: Table, native: _native.Group, meter: Meter, spans: list[Span], sequenced: Sequence[Span] = ()
+    ) -> None:
         self._table, self._native, self._meter = table, native, meter
         self._target = GroupSpec(native.definition())
         _check_keys(table, self._target)
@@ -97,8 +102,13 @@ class _Refill:
         self._rows = self._deletes = 0
         stored = list(table.spec.columns.values())
         self._columns = {position: stored[at].name for at, position in self._positions.items()}
-        self._eligible = reduce(or_, (span.expression() for span in Segments(table.state).recoverable()))
+        self._eligible = reduce(or_, (span.expression() for span in merge_adjacent(spans)))
+        for span in sequenced:
+            self._eligible |= span.expression() & (pc.field("_sequence") != 0)
+        self._files = Selection([Period(None, None, [*spans, *sequenced])]).files(table.files)
         self._notes = [f"the history has a gap {gap}" for gap in table.state.gaps if not gap.repaired]
+        if any(span.oldest_us for span in spans):
+            self._notes.append("backfilled rows with event times before the last replacement were left out")
 
     def run(self, connection: _native.Connection) -> RefillReport:
         if self._target.aggregates:
@@ -123,8 +133,8 @@ class _Refill:
     def _read_history(self, winners: Winners) -> list[tuple[DataFile, int, int]]:
         """Returns each file with the range of its rows' positions."""
         columns = [*self._target.keys, "_event_time", "_sequence", "_deleted", "_supplied"]
-        ranges, total, positions = [], sum(file.rows for file in self._table.files), self._positions
-        for file in self._table.files:
+        ranges, total, positions = [], sum(file.rows for file in self._files), self._positions
+        for file in self._files:
             start = winners.history_rows
             for rows in self._read(file, columns):
                 texts = rows["_supplied"].combine_chunks().dictionary_encode()
@@ -139,7 +149,7 @@ class _Refill:
     def _read(self, file: DataFile, columns: list[str]) -> Iterator[pa.Table]:
         """The rows of a file that were not undone or replaced."""
         for rows in self._table.read(file, [*columns, *self._table.spec.span_columns]):
-            if kept := rows.filter(self._eligible) if self._table.state.switches else rows:
+            if kept := rows.filter(self._eligible):
                 yield kept
 
     def _read_stored(self, stored: _native.StoredEvents, winners: Winners) -> None:

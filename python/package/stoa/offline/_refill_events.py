@@ -16,7 +16,7 @@ from ..errors import Conflict, InvalidInput, Unavailable, _from_message
 from ._duckdb import DuckDB
 from ._join_aggregates import IS_EVENT, origin_of
 from ._schema import ORIGIN, GroupSpec
-from ._segments import Segments
+from ._segments import Segments, Span
 from ._segments import condition as within
 from ._state import format_time
 from ._table import Table
@@ -30,9 +30,10 @@ def refill_events(
 ) -> tuple[int, list[str]]:
     """`positions` maps the group's features to the table's columns. Returns the number of events sent, and notes."""
     target = GroupSpec(group.definition())
+    spans = Segments(table.state).recoverable()
     if (table.state.cluster, table.spec.id) == (connection.cluster_id(), target.id):
         # The feature group has counted all other events of its own history.
-        sent, notes = _replay(table, group, positions, "_source = 'backfill'", meter)
+        sent, notes = replay(table, group, positions, {"_source = 'backfill'": spans}, meter)
         return sent, [*notes, "only backfilled events were sent; refill a new version to count all events again"]
     _check_table(table, target, connection.now_us())
     if table.spec.name == target.name and _native.StoredEvents(group).read():
@@ -46,7 +47,7 @@ def refill_events(
             f"{target.name} has the source {sources[0]}, and would skip all events before those that it has read; "
             "refill a new version before you define its source"
         )
-    result = _replay(table, group, positions, IS_EVENT, meter)
+    result = replay(table, group, positions, {IS_EVENT: spans}, meter)
     if sources := group.sources():
         raise Conflict(f"source {sources[0]} was defined during the refill, so {target.name} may have skipped events")
     return result
@@ -66,9 +67,10 @@ def _check_table(table: Table, target: GroupSpec, now_us: int) -> None:
         )
 
 
-def _replay(
-    table: Table, group: _native.Group, positions: dict[int, str], condition: str, meter: Meter
+def replay(
+    table: Table, group: _native.Group, positions: dict[int, str], wanted: dict[str, list[Span]], meter: Meter
 ) -> tuple[int, list[str]]:
+    """Sends the rows that meet one of the conditions in `wanted`, and are in its spans."""
     if not table.files:
         return 0, []
     target, done = GroupSpec(group.definition()), 0
@@ -76,7 +78,7 @@ def _replay(
     names |= {column: target.features[at].name for at, column in positions.items()}
     with closing(DuckDB(_MEMORY_LIMIT)) as engine, closing(_native.EventWriter(group)) as writer:
         scan = engine.scan(table, table.files, [*names, *table.spec.span_columns, "_sequence", "_deleted", "_source"])
-        condition += f" AND {within(engine, Segments(table.state).recoverable())}"
+        condition = " OR ".join(f"({test} AND {within(engine, spans)})" for test, spans in wanted.items() if spans)
         [(total,)] = engine.fetch(f"SELECT count(*) FROM {scan} WHERE {condition}")
         query = f"""
             SELECT {", ".join(map(engine.quote, names))}, _sequence, unhex({origin_of(table)}) AS _origin

@@ -8,7 +8,8 @@ import pyarrow.compute as pc
 
 from ._duckdb import DuckDB
 from ._files import DataFile
-from ._segments import Segments, condition
+from ._segments import Period, Segments, condition, span_of_block
+from ._selection import Selection
 from ._state import State
 from ._table import CommitConflict, Table
 
@@ -19,8 +20,8 @@ _ORDERS_AT_ONCE = 1 << 20
 def apply_retention(table: Table, retention_us: int, now_us: int) -> None:
     # Labels at the start of the retention period need the events of their windows.
     cutoff = now_us - retention_us - table.spec.span_us
-    files = [file for file in table.files if _may_be_older(file, cutoff)]
-    if not files or table.state.awaits_baseline:
+    files = [file for file in table.files if _may_be_older(file, cutoff) and not table.state.is_staged(file)]
+    if not files or table.state.is_switching:
         return
     switches = table.state.switches
 
@@ -48,18 +49,26 @@ def _may_be_older(file: DataFile, cutoff: int) -> bool:
     return (event is None or event < cutoff) and (may_be_backfilled or arrival is None or arrival < cutoff)
 
 
-def _readers(engine: DuckDB, state: State, cutoff: int) -> str:
-    """SQL for a string with one digit per selection of rows that is still in use: 1 if it includes the row."""
+def _with_readers(engine: DuckDB, state: State, scan: str, cutoff: int) -> str:
+    """The rows with `_readers`: a hash of the periods still in use that include the row, or 0 if there are none."""
+    if recent := [span_of_block(one.block) for one in state.backfills if one.at_us and one.at_us >= cutoff]:
+        # Offline writes have no arrival time, and these can still be rolled back.
+        scan = f"(FROM {scan} WHERE NOT {condition(engine, recent)})"
     if not state.switches:
-        return "'1'"
+        return f"(SELECT *, 1 AS _readers FROM {scan})"
     segments = Segments(state)
-    # Backfills are never served. Ranking allows for that, so it need not set them apart.
-    served = [
-        f"_order < 0 OR {condition(engine, one.spans)}" for one in segments.as_served() if one.overlaps(cutoff, None)
+    written = Selection(segments.as_written()).for_labels(cutoff, None)
+    by_event_time = Selection(segments.by_event_time(), segments.backdated()).for_labels(cutoff, None)
+    uses = [
+        f"SELECT _order, hash(_period::BIGINT * 3 + {at + 1})::HUGEINT AS _reader FROM {one.rows(engine, scan)}"
+        for at, one in enumerate([written, by_event_time, Selection([Period(None, None, segments.recoverable())])])
     ]
-    spans = [segments.recoverable(), *(one.spans for one in segments.by_event_time() if one.overlaps(cutoff, None))]
-    tests = [*served, *(condition(engine, one) for one in spans)]
-    return f"concat({', '.join(f'if({test}, 1, 0)' for test in tests)})"
+    if backfills := [span_of_block(one.block) for one in state.backfills if not one.at_us]:
+        # Backfills are never served. Ranking allows for that, so it need not set them apart.
+        everywhere = f"(SELECT sum(hash(range * 3 + 1)) FROM range({len(written.periods)}))"
+        uses.append(f"SELECT _order, {everywhere} FROM {scan} WHERE {condition(engine, backfills)}")
+    sums = f"SELECT _order, sum(_reader) AS _sum FROM ({' UNION ALL '.join(uses)}) GROUP BY _order"
+    return f"(SELECT *, coalesce(_sum, 0) AS _readers FROM {scan} h LEFT JOIN ({sums}) r USING (_order))"
 
 
 def _superseded(engine: DuckDB, table: Table, files: list[DataFile], cutoff: int) -> str:
@@ -72,14 +81,14 @@ def _superseded(engine: DuckDB, table: Table, files: list[DataFile], cutoff: int
     """
     columns = [*table.spec.keys, *table.spec.span_columns, "_event_time", "_sequence", "_supplied", "_deleted"]
     keys = ", ".join([*map(engine.quote, table.spec.keys), "_readers"])
-    readers = _readers(engine, table.state, cutoff)
+    rows = _with_readers(engine, table.state, engine.scan(table, files, columns), cutoff)
     of_deletes = "FILTER (_deleted AND _arrived) OVER of_key"
     query = f"""
         WITH ranked AS (
             SELECT {keys}, _order, _supplied, _deleted, _arrival_time IS NOT NULL AS _arrived,
                 epoch_us(_arrival_time) AS _arrival,
                 row_number() OVER (PARTITION BY {keys} ORDER BY _event_time, _sequence < 0, _sequence, _order) AS _rank
-            FROM (SELECT *, {readers} AS _readers FROM {engine.scan(table, files, columns)})
+            FROM {rows}
             WHERE epoch_us(_event_time) < {cutoff} AND coalesce(epoch_us(_arrival_time) < {cutoff}, TRUE)
         ), marked AS (
             SELECT *, coalesce(_rank < max(_rank) {of_deletes}, FALSE) AS _older,
@@ -89,7 +98,7 @@ def _superseded(engine: DuckDB, table: Table, files: list[DataFile], cutoff: int
         )
         SELECT _order FROM marked
         WINDOW of_key AS (PARTITION BY {keys}), alike AS (PARTITION BY {keys}, _supplied, _deleted, _gone)
-        QUALIFY _gone OR NOT contains(_readers, '1') OR (
+        QUALIFY _gone OR _readers = 0 OR (
             _rank < if(_arrived, max(_rank) FILTER (_arrived) OVER alike, max(_rank) OVER alike)
             AND NOT coalesce(_arrived AND _order <= max(_order) FILTER (_late) OVER of_key, FALSE))
         ORDER BY _order"""

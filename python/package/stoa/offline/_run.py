@@ -2,6 +2,7 @@
 
 import time
 from collections import defaultdict
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from typing import NoReturn
@@ -12,10 +13,11 @@ import pyarrow.compute as pc
 from .._link import Link
 from ..errors import NotFound, Unavailable
 from ._archiver import log
-from ._files import COLUMN_BYTES
+from ._files import COLUMN_BYTES, DataFile
+from ._fill import FillReader, fill_for
 from ._generations import Generations
 from ._schema import rows_of
-from ._state import BLOCK_ROWS, HistoryGap, State, with_gap
+from ._state import BLOCK_ROWS, Fill, HistoryGap, State, with_gap
 from ._switch import after_loss, follow_switch
 from ._table import CommitConflict, Table
 
@@ -32,8 +34,11 @@ class Run:
     _rows: list[pa.Table]
     _gap: HistoryGap | None
 
-    def __init__(self, link: Link, table: Table, from_creation: bool) -> None:
-        self._link, self.table = link, table
+    def __init__(
+        self, link: Link, table: Table, from_creation: bool, keep_alive: Callable[[], None] = lambda: None
+    ) -> None:
+        """`keep_alive` is called often during a long commit."""
+        self._link, self.table, self._keep_alive = link, table, keep_alive
         self._base = state = table.state
         position = None if state.position is None else bytes.fromhex(state.position)
         connection, name = link.connection(), table.spec.name
@@ -44,6 +49,7 @@ class Run:
             connection.fence_generation(name, generations.current)
             connection = connection.for_generation(table.spec.id)
         self._reader = connection.history_reader(name, position, state.order + 1)
+        self._start = self._reader.position().hex()
         self._spec = table.spec.with_definition(self._reader.definition())
         if self._spec.id != table.spec.id:
             raise NotFound(f"{self._spec.name} was recreated")
@@ -154,21 +160,25 @@ class Run:
 
     def _commit(self, position: str, next_order: int, *, reserve: bool) -> int:
         self._check_generations()
+        anchor = self._base.anchor or self._base.position or self._start
         with self.table.writer(self._spec, compression="snappy") as writer:
             for rows in self._rows:
                 writer.write(rows)
             files = writer.close()
+            fill, staged = self._read_fill(anchor)
+        continues = fill and fill.position and self._base.fill and self._base.fill.generation == fill.generation
+        abandoned = [] if continues else list(filter(self._base.is_staged, self.table.files))
         order = next_order - 1 + BLOCK_ROWS * reserve
 
         def change(state: State) -> State:
             self._check(state)
             gaps = with_gap(state.gaps, self._gap) if self._gap else state.gaps
-            anchor = (state.anchor or state.position) if self._pending else None
-            state = replace(self._with_switch_time(state), anchor=anchor, skip_before_us=self._skip_before_us)
+            state = replace(self._with_switch_time(state), skip_before_us=self._skip_before_us)
+            state = replace(state, anchor=anchor if self._pending else None, fill=fill)
             state = replace(state, position=position, order=order, complete_us=self._complete_us, gaps=gaps)
             return state.with_definition(self._spec.definition)
 
-        self.table.update(change, files)
+        self.table.update(change, files + staged, abandoned)
         self._base = self.table.state
         # Someone else's commit can follow ours at once.
         if (self._base.position, self._base.order) != (position, order):
@@ -177,19 +187,44 @@ class Run:
         self.acknowledge()
         return next_order
 
+    def _read_fill(self, anchor: str) -> tuple[Fill | None, list[DataFile]]:
+        """Writes the new rows of a staged load to files of their own."""
+        fill = fill_for(self._generations.next_load(self._base), self._base, anchor)
+        if fill and self._gap and self._gap.cause == "late_start":
+            fill = replace(fill, position=None)
+        if not fill or not fill.position or self._pending:
+            return fill, []
+        with self.table.writer(self._spec, compression="snappy") as writer:
+            try:
+                reader = FillReader(self._link.connection(), self._spec, fill)
+                for rows in reader.read(self._keep_alive):
+                    writer.write(rows)
+            except NotFound as error:
+                raise CommitConflict("the staged generation was discarded") from error
+            # Writes after the switch are not part of the fill.
+            self._check_generations()
+            if not reader.fill.position:
+                writer.discard()
+            return reader.fill, writer.close()
+
     def _check(self, state: State) -> None:
         """Compaction, baselines, backfills and accepted gaps do not affect the rows that were read."""
-        fields = ("cluster", "position", "order", "erasures")
+        fields = ("cluster", "position", "order", "erasures", "fill")
         if any(getattr(state, name) != getattr(self._base, name) for name in fields):
             raise CommitConflict("another archiver or an erasure changed the table")
 
     def _check_generations(self) -> None:
-        """A position after an unnoticed switch would skip the next generation's writes. Staging changes the schema."""
-        if len(self._generations.starts) > 1 or self._spec.schema_version != self._checked_version:
+        """A position after an unnoticed switch or load would skip the next generation's writes."""
+        try:
             latest = Generations(self._link.connection(), self._spec.name)
-            if latest.switches != self._generations.switches:
-                raise CommitConflict("the feature group has switched generations")
-            self._generations, self._checked_version = latest, self._spec.schema_version
+        except Unavailable:
+            # Staging changes the schema, and nothing can be staged while the metadata is unavailable.
+            if len(self._generations.starts) > 1 or self._spec.schema_version != self._checked_version:
+                raise
+            return
+        if latest.switches != self._generations.switches:
+            raise CommitConflict("the feature group has switched generations")
+        self._generations, self._checked_version = latest, self._spec.schema_version
 
     def _restrict(self) -> None:
         generations, own = self._generations, self._spec.id

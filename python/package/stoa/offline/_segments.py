@@ -2,9 +2,15 @@
 
 Switches divide a table into segments, numbered from 0, each a range of `_order`. A switch rewrites no rows. It records
 what the new segment inherits, and readers select rows accordingly.
+
+By event time, each replacing load that was not undone starts an era. It acts as a delete of every key, which only the
+rows of its own era survive. A row therefore counts in at most two eras: its own, and that of its event time.
 """
 
+from bisect import bisect_right
+from collections import defaultdict
 from dataclasses import dataclass, replace
+from functools import cached_property
 from typing import TYPE_CHECKING
 
 import pyarrow.compute as pc
@@ -14,6 +20,8 @@ from ._state import BLOCK_ROWS, State, first_order_of
 
 if TYPE_CHECKING:
     from ._join_engine import Engine
+
+START_US, END_US = -(1 << 63) + 1, (1 << 63) - 1
 
 
 @dataclass(frozen=True)
@@ -26,6 +34,8 @@ class Span:
     until_us: int | None = None
     skips_offsets: bool = False
     """Whether it leaves out the events that a source replays."""
+    oldest_us: int | None = None
+    """The earliest event time."""
 
     def sql(self, engine: "Engine") -> str:
         arrival = engine.microseconds("_arrival_time")
@@ -33,6 +43,7 @@ class Span:
         terms += [f"{arrival} >= {self.since_us}"] * (self.since_us is not None)
         terms += [f"{arrival} <= {self.until_us}"] * (self.until_us is not None)
         terms += [f"{ORIGIN} IS NULL"] * self.skips_offsets
+        terms += [f"{engine.microseconds('_event_time')} >= {self.oldest_us}"] * (self.oldest_us is not None)
         return " AND ".join(terms)
 
     def expression(self) -> pc.Expression:
@@ -42,6 +53,8 @@ class Span:
             found &= arrival >= self.since_us
         if self.until_us is not None:
             found &= arrival <= self.until_us
+        if self.oldest_us is not None:
+            found &= pc.field("_event_time").cast("int64") >= self.oldest_us
         return found & pc.field(ORIGIN).is_null() if self.skips_offsets else found
 
 
@@ -52,25 +65,30 @@ class Period:
     since_us: int | None
     until_us: int | None
     spans: list[Span]
+    era_us: int = START_US
+    """The start of its era."""
 
     def overlaps(self, first_us: int, last_us: int | None) -> bool:
         has_begun = self.since_us is None or last_us is None or self.since_us <= last_us
         return has_begun and (self.until_us is None or first_us < self.until_us)
 
-    def of_labels(self, labels: str) -> str:
-        terms = [f"_time >= {self.since_us}"] * (self.since_us is not None)
-        terms += [f"_time < {self.until_us}"] * (self.until_us is not None)
-        return f"(SELECT * FROM {labels} l WHERE {' AND '.join(terms)})" if terms else labels
-
 
 def condition(engine: "Engine", spans: list[Span]) -> str:
     """SQL for whether a row is in any of the spans."""
+    return f"({' OR '.join(span.sql(engine) for span in merge_adjacent(spans))})"
+
+
+def merge_adjacent(spans: list[Span]) -> list[Span]:
     merged: list[Span] = []
     for span in spans:
         if merged and replace(merged[-1], first=merged[-1].last + 1, last=span.last) == span:
             span = replace(span, first=merged.pop().first)
         merged.append(span)
-    return f"({' OR '.join(span.sql(engine) for span in merged)})"
+    return merged
+
+
+def span_of_block(block: int, oldest_us: int | None = None) -> Span:
+    return Span(first_order_of(block), first_order_of(block + 1) - 1, oldest_us=oldest_us)
 
 
 class Segments:
@@ -79,22 +97,56 @@ class Segments:
     def __init__(self, state: State, order: int | None = None, blocks: tuple[int, ...] | None = None) -> None:
         self._order = state.order if order is None else order
         self._switches = [switch for switch in state.switches if switch.order < self._order]
-        self._blocks = sorted((one.block for one in state.backfills) if blocks is None else blocks)
         self.newest = len(self._switches)
+        self._blocks: list[int] = []
+        # By segment, the commit times and blocks of offline writes.
+        self._loads: dict[int, list[tuple[int, int]]] = defaultdict(list)
+        times = {one.block: one.at_us for one in state.backfills}
+        for block in sorted(times if blocks is None else blocks):
+            if (at_us := times.get(block)) is None:
+                self._blocks.append(block)
+            else:
+                self._loads[self.at(at_us)].append((at_us, block))
 
-    def as_served(self) -> list[Period]:
+    def at(self, time_us: int) -> int:
+        """The segment that was current at a time."""
+        return bisect_right(self._switches, time_us, key=lambda switch: switch.at_us)
+
+    def as_written(self) -> list[Period]:
         """One period per segment."""
         times = [None, *(switch.at_us for switch in self._switches), None]
         return [Period(times[at], times[at + 1], self._stored(at)[0]) for at in range(self.newest + 1)]
 
+    def as_served(self) -> list[Period]:
+        """The same without offline writes."""
+        return [replace(one, spans=[span for span in one.spans if span.first > 0]) for one in self.as_written()]
+
+    def stored_at(self, time_us: int) -> list[Span]:
+        """The rows that made up the feature group at a time."""
+        return self._stored(self.at(time_us), time_us)[0]
+
     def by_event_time(self) -> list[Period]:
         """Undone writes count for no label. Lost and replaced ones count for the labels before their switch."""
-        return [period for _, period in self._by_event_time()]
+        return [period for _, period in self._by_event_time[0]]
+
+    def backdated(self) -> list[tuple[Span, int]]:
+        """Rows with the start of their era. Those with an earlier event time also count in the era of that time."""
+        if not (spans := self._by_event_time[1]):
+            return []
+        # The periods of the first era list their backfills themselves.
+        first_us = min(era_us for _, era_us in spans)
+        return spans + [(span_of_block(block, first_us), END_US) for block in self._blocks]
 
     def recoverable(self) -> list[Span]:
         """The rows for a refill: those that count now, and those that the cluster has lost."""
-        periods = reversed(self._by_event_time())
-        return next(period for at, period in periods if not (at and self._switches[at - 1].is_lossy)).spans
+        periods = reversed(self._by_event_time[0])
+        last = next(period for at, period in periods if not (at and self._switches[at - 1].is_lossy))
+        return last.spans + [span_of_block(block, last.era_us) for block in self._blocks if last.era_us > START_US]
+
+    def repeated(self) -> list[Span]:
+        """The rows that rollbacks have copied from this table."""
+        fills = [(at, one) for at, one in enumerate(self._switches, 1) if one.cause == "history"]
+        return [Span(one.order + 1, self.streamed(at).last, until_us=one.at_us) for at, one in fills]
 
     def streamed(self, at: int) -> Span:
         """The rows of a segment, apart from the baseline of its switch."""
@@ -110,24 +162,36 @@ class Segments:
             spans.append(replace(self.streamed(self.newest - 1), since_us=switch.started_us, until_us=switch.copied_us))
         return [replace(span, skips_offsets=switch.has_events) for span in spans]
 
-    def _by_event_time(self) -> list[tuple[int, Period]]:
-        """Each with the segment that starts it. Walks back through the segments that were not undone."""
-        periods, at = [], self.newest
+    @cached_property
+    def _by_event_time(self) -> tuple[list[tuple[int, Period]], list[tuple[Span, int]]]:
+        """The periods, each with the segment that starts it, and the rows of each era but the first.
+
+        Walks back through the segments that were not undone.
+        """
+        periods: list[tuple[int, Period]] = []
+        era: list[tuple[int, Period, int]] = []
         later: list[Span] = []
+        at, backdated = self.newest, []
         as_of_us = until_us = None
         while True:
             switch = self._switches[at - 1] if at else None
             undoes = switch is not None and switch.parent is not None and not switch.is_lossy
             if not (switch and undoes and switch.inherits):
                 (spans, floor), since_us = self._stored(at, as_of_us), switch.at_us if switch else None
-                firsts = [first_order_of(block) for block in self._blocks if block >= floor]
-                backfills = [Span(first, first + BLOCK_ROWS - 1) for first in firsts]
-                periods.append((at, Period(since_us, until_us, backfills + spans + later)))
+                era.append((at, Period(since_us, until_us, spans + later), floor))
                 until_us = since_us
             if not switch:
-                return periods[::-1]
+                break
             later = self._copied(at) + self._own(at, as_of_us) + later
+            if switch.cause == "replace":
+                periods += [(first, replace(period, era_us=switch.at_us)) for first, period, _ in era]
+                backdated += [(span, switch.at_us) for span in later]
+                era, later = [], []
             at, as_of_us = (switch.parent or 0, switch.as_of_us) if undoes else (at - 1, None)
+        for first, period, floor in era:
+            backfills = [span_of_block(block) for block in self._blocks if block >= floor]
+            periods.append((first, replace(period, spans=backfills + period.spans)))
+        return periods[::-1], backdated
 
     def _stored(self, at: int, as_of_us: int | None = None) -> tuple[list[Span], int]:
         """The rows that make up the online state of a segment, and the first block of the backfills that extend it."""
@@ -142,7 +206,8 @@ class Segments:
 
     def _own(self, at: int, as_of_us: int | None) -> list[Span]:
         streamed = replace(self.streamed(at), until_us=as_of_us)
-        return [Span(streamed.first - BLOCK_ROWS, streamed.first - 1)] * bool(at) + [streamed]
+        loads = [span_of_block(block) for at_us, block in self._loads[at] if as_of_us is None or at_us <= as_of_us]
+        return loads + [Span(streamed.first - BLOCK_ROWS, streamed.first - 1)] * bool(at) + [streamed]
 
     def _copied(self, at: int) -> list[Span]:
         """The writes to the segment before, which leaders copied to this one's generation while it was staged."""

@@ -6,11 +6,17 @@ from datetime import datetime, timedelta, timezone
 from typing import Any, Literal, get_args
 
 from ..errors import StoaError
+from ._files import DataFile
 from ._schema import GroupSpec
 
-FORMAT = 2
+FORMAT = 3
 # A state that needs none of these is written in format 1, which earlier releases read.
 _FORMAT_2_FIELDS = ("switches", "columns", "switched_us", "anchor", "skip_before_us", "merged")
+# Likewise for format 2, which also lacks `Backfill.at_us` and the switches of loads.
+_FORMAT_3_FIELDS = ("fill",)
+
+LOAD_CAUSES = ("replace", "history")
+"""The switches of a replacing load, and of a rollback to a time."""
 
 BLOCK_ROWS = 1 << 40
 """A backfill or a baseline numbers its rows within one block of `_order`."""
@@ -55,6 +61,20 @@ class Backfill:
     block: int
     name: str
     rows: int
+    at_us: int | None = None
+    """For a write to an offline-only feature group: when it was committed. Switches treat it as a streamed write."""
+
+
+@dataclass(frozen=True)
+class Fill:
+    """The rows of a staged generation so far. They are above `State.order`, so readers ignore them until the switch."""
+
+    generation: int
+    position: str | None
+    """Where its change stream continues. None if changes were lost."""
+    base: int
+    """The `_order` before its first row."""
+    rows: int = 0
 
 
 @dataclass(frozen=True)
@@ -123,6 +143,7 @@ class State:
     """Until the stream has caught up after a switch: its earlier writes belong to another segment."""
     merged: dict[str, str] = field(default_factory=dict)
     """The IDs and directory names of the tables that were appended to this one."""
+    fill: Fill | None = None
 
     @property
     def spec(self) -> GroupSpec:
@@ -133,8 +154,17 @@ class State:
         return bool(self.switches and self.switches[-1].pending)
 
     @property
+    def is_switching(self) -> bool:
+        """Whether rows that the newest segment began with may still be missing."""
+        return self.awaits_baseline or (self.skip_before_us is not None and self.switches[-1].cause in LOAD_CAUSES)
+
+    @property
     def open_gaps(self) -> list[HistoryGap]:
         return [gap for gap in self.gaps if not gap.accepted]
+
+    def is_staged(self, file: DataFile) -> bool:
+        """Whether a file belongs to a `Fill`, which may have been abandoned. It then has no other rows."""
+        return bool(file.bounds.get("_order", (0,))[0] > self.order)
 
     def with_definition(self, definition: dict[str, Any]) -> "State":
         """Another writer may have committed a newer one already."""
@@ -148,6 +178,11 @@ class State:
 
     def to_json(self) -> bytes:
         fields = {"format": FORMAT, **vars(self)}
+        has_loads = any(one.cause in LOAD_CAUSES for one in self.switches) or any(one.at_us for one in self.backfills)
+        if has_loads or any(fields[name] for name in _FORMAT_3_FIELDS):
+            return json.dumps(fields, default=vars).encode()
+        fields = {name: value for name, value in fields.items() if name not in _FORMAT_3_FIELDS} | {"format": 2}
+        fields["backfills"] = [{"block": one.block, "name": one.name, "rows": one.rows} for one in self.backfills]
         if not any(fields[name] for name in _FORMAT_2_FIELDS):
             fields = {name: value for name, value in fields.items() if name not in _FORMAT_2_FIELDS} | {"format": 1}
         return json.dumps(fields, default=vars).encode()
@@ -160,6 +195,7 @@ class State:
         fields["gaps"] = tuple(HistoryGap(**gap) for gap in fields["gaps"])
         fields["backfills"] = tuple(Backfill(**backfill) for backfill in fields["backfills"])
         fields["switches"] = tuple(Switch(**switch) for switch in fields.get("switches", ()))
+        fields["fill"] = fields.get("fill") and Fill(**fields["fill"])
         return State(**fields | {"commits": tuple(fields["commits"])})
 
 

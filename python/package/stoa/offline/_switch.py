@@ -12,8 +12,10 @@ from ._generations import Generations
 from ._join_history import files_of_span
 from ._schema import GroupSpec
 from ._segments import Segments
-from ._state import BLOCK_ROWS, HistoryGap, LossyCause, State, Switch, with_gap
+from ._state import BLOCK_ROWS, LOAD_CAUSES, Backfill, HistoryGap, LossyCause, State, Switch, with_gap
 from ._table import Table
+
+_NOUNS = {"replace": "replacement", "history": "rollback"}
 
 
 def follow_switch(connection: _native.Connection, table: Table, generations: Generations) -> None:
@@ -24,6 +26,54 @@ def follow_switch(connection: _native.Connection, table: Table, generations: Gen
         gap = HistoryGap("unrecorded", state.switches[-1].at_us, found["at_us"], repaired=True)
         state = replace(state, gaps=with_gap(state.gaps, gap)).with_last_switch(pending=None)
     spec = GroupSpec(connection.for_generation(found["to"]).group(table.spec.name).definition())
+    anchor = state.anchor or state.position or ""
+    start = generations.starts.get(spec.id)
+    stream: dict[str, Any] = {
+        "position": _native.carry_position(bytes.fromhex(anchor), spec.id, start).hex(),
+        "anchor": anchor if later else None,
+        "switched_us": found["at_us"],
+    }
+    if found["cause"] in LOAD_CAUSES:
+        table.commit(after_load(replace(state, **stream), found, spec))
+    else:
+        table.commit(replace(_after_restore(table, state, spec, generations), **stream))
+    log.info("%s: continuing after a %s", spec.name, _NOUNS.get(found["cause"], found["cause"]))
+
+
+def after_load(state: State, found: Mapping[str, Any], spec: GroupSpec) -> State:
+    """The new segment is the whole change stream of its generation, of which `State.fill` has the first part."""
+    if (fill := state.fill) and fill.position:
+        state = replace(state, order=fill.base, position=fill.position)
+    else:
+        state = replace(state, gaps=with_gap(state.gaps, HistoryGap("overflow", found["started_us"], found["at_us"])))
+    switch = _new_switch(state, found["cause"], found["at_us"])
+    if found["cause"] == "history":
+        switch = _returning(switch, state, found["as_of_us"])
+    return replace(_entered(state, switch, state.cluster, spec), skip_before_us=0)
+
+
+def with_load(state: State, backfill: Backfill, now_us: int, *, replaces: bool = False) -> State:
+    """Publishes a write to an offline-only feature group."""
+    at_us = _next_time(state, now_us)
+    if replaces:
+        state = _entered(state, _new_switch(state, "replace", at_us), state.cluster, state.spec)
+    return replace(state, backfills=(*state.backfills, replace(backfill, at_us=at_us)))
+
+
+def with_rollback(state: State, to_us: int, now_us: int) -> State:
+    """Rolls an offline-only feature group back."""
+    switch = _returning(_new_switch(state, "history", _next_time(state, now_us)), state, to_us)
+    return _entered(state, switch, state.cluster, state.spec)
+
+
+def last_change_us(state: State) -> int:
+    """The time of the last switch or offline write, or 0."""
+    return max([0, *(one.at_us for one in state.switches[-1:]), *(one.at_us or 0 for one in state.backfills)])
+
+
+def _after_restore(table: Table, state: State, spec: GroupSpec, generations: Generations) -> State:
+    """Also for a rollback to the previous generation."""
+    found, *later = generations.pending(state)
     switch, start = _new_switch(state, found["cause"], found["at_us"]), generations.starts.get(spec.id)
     if is_rollback := found["cause"] == "rollback":
         switch = replace(switch, parent=segment_of(state, state.cluster, spec.id))
@@ -36,14 +86,8 @@ def follow_switch(connection: _native.Connection, table: Table, generations: Gen
     is_exact = _is_exact(state, switch)
     inherits = is_exact or bool(spec.aggregates and switch.parent is not None)
     switch = replace(switch, inherits=inherits, has_events=bool(spec.aggregates))
-    anchor = state.anchor or state.position or ""
-    new = replace(
-        _entered(state, switch, state.cluster, spec),
-        position=_native.carry_position(bytes.fromhex(anchor), spec.id, start).hex(),
-        anchor=anchor if later else None,
-        switched_us=found["at_us"],
-        skip_before_us=generations.boundary_us(found) if is_rollback else 0,
-    )
+    skip_before_us = generations.boundary_us(found) if is_rollback else 0
+    new = replace(_entered(state, switch, state.cluster, spec), skip_before_us=skip_before_us)
     is_uncertain = any(map(len, uncertain_keys(table, new)))
     can_scan = generations.can_scan(spec.id, later)
     # The stream omits dropped features, and its gaps are ignored while they may be those of a fill.
@@ -55,8 +99,7 @@ def follow_switch(connection: _native.Connection, table: Table, generations: Gen
     if (is_uncertain or not is_exact) and (spec.aggregates or not can_scan):
         gap = HistoryGap("unrecorded", switch.at_us, later[0]["at_us"] if later else switch.at_us, repaired=True)
         new = replace(new, gaps=with_gap(new.gaps, gap))
-    table.commit(new)
-    log.info("%s: continuing after a %s", spec.name, switch.cause)
+    return new
 
 
 def after_loss(state: State, cause: LossyCause, at_us: int, spec: GroupSpec, generations: Generations) -> State:
@@ -64,7 +107,7 @@ def after_loss(state: State, cause: LossyCause, at_us: int, spec: GroupSpec, gen
     switch = _new_switch(state, cause, at_us)
     known = segment_of(state, generations.cluster, spec.id) if cause == "recovered" else None
     fill = next((one for one in reversed(generations.switches) if one["to"] == spec.id and one["origin"]), None)
-    if fill and known is None and cause != "moved":
+    if fill and fill["cause"] not in LOAD_CAUSES and known is None and cause != "moved":
         switch = _with_backup(_new_switch(state, cause, min(at_us, fill["at_us"])), state, fill)
     state = replace(state, gaps=with_gap(state.gaps, HistoryGap(cause, state.complete_us, at_us)))
     if spec.aggregates and switch.parent is None:
@@ -96,6 +139,14 @@ def _new_switch(state: State, cause: str, at_us: int) -> Switch:
     return Switch(cause, at_us, state.order, state.blocks, state.cluster, state.group["id"])
 
 
+def _next_time(state: State, now_us: int) -> int:
+    return max(now_us, last_change_us(state) + 1)
+
+
+def _returning(switch: Switch, state: State, to_us: int) -> Switch:
+    return replace(switch, parent=Segments(state).at(to_us), as_of_us=to_us, inherits=True)
+
+
 def _with_backup(switch: Switch, state: State, found: Mapping[str, Any]) -> Switch:
     origin, as_of_us = found["origin"], found["as_of_us"]
     if not origin or (parent := segment_of(state, origin["cluster"], origin["group"], as_of_us)) is None:
@@ -118,7 +169,9 @@ def _is_exact(state: State, switch: Switch) -> bool:
 def _entered(state: State, switch: Switch, cluster: str, spec: GroupSpec) -> State:
     columns = state.spec.with_definition(spec.definition).stored_columns
     order, switches = state.order + BLOCK_ROWS, (*state.switches, switch)
-    return replace(state, cluster=cluster, group=spec.definition, columns=columns, order=order, switches=switches)
+    return replace(
+        state, cluster=cluster, group=spec.definition, columns=columns, order=order, switches=switches, fill=None
+    )
 
 
 def _live_features(spec: GroupSpec) -> set[str]:

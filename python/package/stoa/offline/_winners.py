@@ -124,7 +124,7 @@ class Winners:
         forgotten = f"""
             SELECT {keys}, any_value(_last) AS _last, max(_event) FILTER (_deleted AND _order < _last) AS _deleted_at
             FROM (SELECT e.*, max(_start) OVER (PARTITION BY {keys}) AS _last
-                FROM {events} e LEFT JOIN ({starts}) s ON e._order = s._start)
+                FROM {events} e LEFT JOIN (SELECT _start FROM ({starts})) s ON e._order = s._start)
             WHERE _last IS NOT NULL GROUP BY {keys}"""
         engine.fetch(f"""
             DELETE FROM events e USING ({forgotten}) f

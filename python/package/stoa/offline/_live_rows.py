@@ -1,0 +1,24 @@
+"""Counts the keys that a history table has values for."""
+
+from contextlib import closing
+
+from ._duckdb import DuckDB
+from ._segments import Period, Segments, Span
+from ._selection import Selection
+from ._table import Table
+
+_MEMORY_BYTES = 1 << 30
+
+
+def count_live(table: Table, spans: list[Span] | None = None) -> int:
+    """The keys whose newest row is not a delete, including expired ones. The default spans are those of a refill."""
+    selection = Selection([Period(None, None, spans or Segments(table.state).recoverable())])
+    if not (files := selection.files(table.files)):
+        return 0
+    with closing(DuckDB(_MEMORY_BYTES)) as engine:
+        columns = [*table.spec.keys, *table.spec.span_columns, "_event_time", "_sequence", "_deleted"]
+        rows, keys = selection.rows(engine, engine.scan(table, files, columns)), map(engine.quote, table.spec.keys)
+        order = "_event_time, _sequence < 0, _sequence, _order"
+        is_last = f"lead(_order) OVER (PARTITION BY {', '.join(keys)} ORDER BY {order}) IS NULL"
+        [(count,)] = engine.fetch(f"SELECT count(*) FROM (SELECT 1 FROM {rows} QUALIFY {is_last} AND NOT _deleted)")
+    return int(count)
