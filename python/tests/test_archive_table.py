@@ -198,9 +198,9 @@ def test_a_damaged_file_is_reported_and_does_not_stop_retention(table):
     assert [file.rows for file in table.files if file.month == "1970-01"] == [1]
 
 
-@pytest.mark.parametrize("location", ["data[1]", "gs://bucket/path", "s3://"])
+@pytest.mark.parametrize("location", ["s3://bucket/data[1]", "a%20b", "gs://bucket/path", "s3://"])
 def test_unusable_destinations_are_refused(location):
-    with pytest.raises(stoa.InvalidInput, match=r"cannot contain \[ or \]|not a directory or s3"):
+    with pytest.raises(stoa.InvalidInput, match=r"cannot contain (\[ or \]|%20)|not a directory or s3"):
         Storage(location)
 
 

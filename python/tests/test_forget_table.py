@@ -84,15 +84,15 @@ def test_a_compaction_that_an_erasure_overtakes_leaves_no_file(table, monkeypatc
     for x in range(8):
         append(table, [row(7, x)])
     other = Table(table.storage)
-    read = other.read
+    read_all = other.read_all
 
-    def overtaken(file):
-        rows = list(read(file))
-        erase(table, SEVEN)
-        return rows
+    def overtaken(files):
+        for rows in read_all(files):
+            erase(table, SEVEN)
+            yield rows
 
     # The first input fills an output file, and the second is gone.
-    monkeypatch.setattr(other, "read", overtaken)
+    monkeypatch.setattr(other, "read_all", overtaken)
     monkeypatch.setattr(_files, "_BUFFER_BYTES_MAX", 1)
     monkeypatch.setattr(_files, "FILE_BYTES_MAX", 1)
     with pytest.raises(FileNotFoundError):

@@ -267,9 +267,9 @@ class Attempt:
             return replace(state, backfills=backfills).with_definition(self._spec.definition)
 
         paths = {file.path for file in whole.files}
-        missing = paths - self._stored_files()
+        stored = self._stored_files()
         self.table.refresh()
-        if missing:
+        if missing := paths - stored:
             raise CommitConflict(
                 f"{len(missing)} files of the backfill are not in {self.table.storage}; every process that writes a "
                 "part must see the same storage there"
@@ -281,6 +281,7 @@ class Attempt:
         except (CommitConflict, _CompletedBefore):
             self._committed = set()
             raise
+        self._may_have_strays = stored != paths
 
     def _stored_files(self) -> set[str]:
         return {entry.path for entry in self.table.storage.list() if f"/{self._prefix}" in entry.path}

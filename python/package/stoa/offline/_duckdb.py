@@ -20,6 +20,7 @@ from .._progress import Meter
 from ..errors import InvalidInput, StoaError, Unavailable
 from ._files import DataFile
 from ._join_engine import same_keys
+from ._memory import available_bytes
 from ._table import Table
 
 _MEMORY_BYTES_DEFAULT = 4 << 30
@@ -93,7 +94,7 @@ class DuckDB:
         schema = pa.schema(map(table.spec.schema.field, columns))
         texts = [field.name for field in schema if pa.types.is_string(field.type)]
         with pq.ParquetWriter(path, schema, use_dictionary=texts) as writer:
-            for part in (part for file in files for part in table.read(file, columns)):
+            for part in table.read_all(files, columns):
                 writer.write_table(part)
                 done += len(part)
                 self._meter.show(("reading", done, max(done, total)))
@@ -199,6 +200,11 @@ class DuckDB:
             raise Unavailable(str(error).splitlines()[0]) from error
 
 
+def memory_up_to(wanted_bytes: int) -> int:
+    """A memory limit that leaves half of what the machine or container has to the rest of the process."""
+    return max(min(wanted_bytes, available_bytes() // 2), _MEMORY_BYTES_MIN)
+
+
 def parquet_relation(paths: Iterable[str | Path]) -> str:
     # DuckDB takes every path for a pattern.
     listed = ", ".join(_text(re.sub(r"[*?[]", r"[\g<0>]", str(path))) for path in paths)
@@ -211,7 +217,7 @@ def _text(value: object) -> str:
 
 def _parse_memory(limit: int | str | None) -> int:
     if limit is None:
-        return min(_MEMORY_BYTES_DEFAULT, os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") // 2)
+        return memory_up_to(_MEMORY_BYTES_DEFAULT)
     found = re.fullmatch(r"(\d+(?:\.\d+)?) *([kmgt]i?|)b?", str(limit).strip().lower())
     if not found or (size := int(float(found[1]) * _UNITS[found[2]])) < _MEMORY_BYTES_MIN:
         raise InvalidInput(f"the memory limit is {limit!r}; expected a size of at least 128MiB, such as 4GiB")

@@ -6,7 +6,7 @@ import time
 import uuid
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import IO, Any
 
 import numpy as np
 import pyarrow as pa
@@ -79,9 +79,9 @@ def files_of(actions: pa.Table) -> list[DataFile]:
     ]
 
 
-def read_file(storage: Storage, file: DataFile, schema: pa.Schema) -> Iterator[pa.Table]:
-    """The columns of `schema`, in pieces of bounded size."""
-    with storage.errors(), storage.open(file.path) as source:
+def read_file(storage: Storage, file: DataFile, schema: pa.Schema, copy: IO[bytes] | None) -> Iterator[pa.Table]:
+    """The columns of `schema`, in pieces of bounded size. They are read from `copy` if there is one."""
+    with storage.errors(), copy or storage.open(file.path) as source:
         parquet = pq.ParquetFile(source, pre_buffer=False)
         present = set(parquet.schema_arrow.names)
         names = [name for name in schema.names if name in present]

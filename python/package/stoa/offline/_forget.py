@@ -91,9 +91,10 @@ def erase(table: Table, erasure: Erasure) -> dict[str, int]:
     for _ in range(_ATTEMPTS_MAX):
         erasures = table.state.erasures
         try:
-            for file in table.files:
-                if file.path not in examined:
-                    examined[file.path] = _rewrite(table, file, erasure)
+            unseen = [file for file in table.files if file.path not in examined]
+            for file, pieces in table.read_each(unseen, erasure.columns):
+                has_keys = any(erasure.matches(table.spec, rows).any() for rows in pieces)
+                examined[file.path] = _rewrite(table, file, erasure) if has_keys else (0, [])
             # Listed before the commit, after which the writers of these files can no longer commit them.
             present = {entry.path for entry in table.storage.list() if entry.path.startswith(MONTH + "=")}
             old = [file for file in table.files if examined[file.path][0]]
@@ -118,9 +119,7 @@ def erase(table: Table, erasure: Erasure) -> dict[str, int]:
 
 
 def _rewrite(table: Table, file: DataFile, erasure: Erasure) -> tuple[int, list[DataFile]]:
-    """The number of erased rows in a file and, if there are any, the files that hold its other rows."""
-    if not any(erasure.matches(table.spec, rows).any() for rows in table.read(file, erasure.columns)):
-        return 0, []
+    """The number of erased rows in a file, and the new files that hold its other rows."""
     count = 0
     with table.writer() as writer:
         for rows in table.read(file):

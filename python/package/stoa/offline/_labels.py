@@ -2,7 +2,6 @@
 
 import os
 import re
-import shutil
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -120,8 +119,7 @@ def download(files: SavedLabels, scratch: Path) -> list[str]:
     copies = [str(scratch / f"labels-{at}-{os.path.basename(path)}") for at, path in enumerate(paths)]
     for path, copy in zip(paths, copies, strict=True):
         try:
-            with storage.errors(), storage.open(path) as source, open(copy, "wb") as target:
-                shutil.copyfileobj(source, target, 8 << 20)
+            storage.download(path, copy)
         except FileNotFoundError:
             raise NotFound(f"there is no file of labels at {storage.uri_of(path)}") from None
     return copies

@@ -86,9 +86,8 @@ def _run_task(task: Callable[[Table], None], table: Table) -> None:
 def compact(table: Table) -> None:
     while files := next(_mergeable([file for file in table.files if not table.state.is_staged(file)]), None):
         with table.writer() as writer:
-            for file in files:
-                for rows in table.read(file):
-                    writer.write(rows)
+            for rows in table.read_all(files):
+                writer.write(rows)
             merged = writer.close()
         table.update(lambda state: state, merged, files, data_change=False)
 
@@ -100,12 +99,14 @@ def delete_unused(table: Table) -> None:
         unused = table.delta.vacuum(_REPLACED_HOURS, dry_run=True, enforce_retention_duration=False)
         unused += table.delta.vacuum(_UNCOMMITTED_HOURS, dry_run=True, enforce_retention_duration=False, full=True)
     recent = {f"{STATE_DIRECTORY}/{number:020}.json" for number in table.state.commits}
-    for entry in storage.list():
+    entries = storage.list()
+    for entry in entries:
         age_s = time.time() - entry.modified_s
         is_state = entry.path.startswith(STATE_DIRECTORY + "/") and entry.path < min(recent)
         if age_s > _STATE_S and (is_state or "/.stoa-partial-" in entry.path):
             unused.append(entry.path)
-    for path in set(unused):
+    # A dry run also lists the files that are already gone, as long as the log has their tombstones.
+    for path in set(unused) & {entry.path for entry in entries}:
         storage.delete(path)
 
 

@@ -24,7 +24,7 @@ def merge(earlier: Table, later: Table, generations: Generations, now_us: int) -
         theirs.group, base.spec.with_definition(theirs.group | {"features": later.spec.stored_columns}).stored_columns
     )
     with earlier.writer(spec) as writer:
-        for rows in (rows for file in later.files for rows in later.read(file)):
+        for rows in later.read_all(later.files):
             writer.write(_converted(rows, later.spec, spec, base))
         files = writer.close()
         base = base.with_last_switch(pending=None, as_of_us=inherited_until(earlier, base, files, now_us))

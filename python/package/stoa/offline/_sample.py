@@ -27,8 +27,8 @@ def sample_keys(link: Link, table: Table, count: int) -> pa.Table:
             if (page := scan.peek()) is not None:
                 online.append(conform(pa.Table.from_batches([record_batch(page)]), schema))
                 scan.advance()
-    for file in random.sample(table.files, min(len(table.files), _FILES_MAX)):
-        archived += [_pick(part, count) for part in table.read(file, schema.names)]
+    files = random.sample(table.files, min(len(table.files), _FILES_MAX))
+    archived += [_pick(part, count) for part in table.read_all(files, schema.names)]
     live, past = (_pick(_distinct(pa.concat_tables(side)), count) for side in (online, archived))
     half = (count + 1) // 2
     return _distinct(pa.concat_tables([live.slice(0, half), past, live.slice(half)])).slice(0, count)

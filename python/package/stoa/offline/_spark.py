@@ -38,7 +38,7 @@ class Spark:
     def read(self, storage: Storage, paths: Iterable[str], schema: str | None = None) -> Any:
         reader = self.session.read.options(**_READ_OPTIONS)
         # Spark takes every path for a pattern.
-        patterns = [re.sub(r"[*{}]", r"\\\g<0>", hadoop_uri(storage, path)) for path in paths]
+        patterns = [re.sub(r"[][*?{}]", r"\\\g<0>", hadoop_uri(storage, path)) for path in paths]
         return (reader.schema(schema) if schema else reader).parquet(*patterns)
 
     def scan(self, table: Table, files: Sequence[DataFile], columns: Sequence[str]) -> str:

@@ -5,18 +5,20 @@ The state is an immutable file in `_stoa/`, named by a number that the commit st
 
 import secrets
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
 from dataclasses import replace
 
 import pyarrow as pa
 from deltalake import DeltaTable, Schema
-from deltalake.exceptions import CommitFailedError, TableNotFoundError
+from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundError
 from deltalake.transaction import AddAction, CommitProperties, RemoveAction, Transaction
 
 from ..errors import Conflict, NotFound, StoaError
+from ._download import download
 from ._files import STATISTICS_COLUMNS, DataFile, FileWriter, files_of, read_file
 from ._schema import MONTH, GroupSpec
 from ._state import State
-from ._storage import Storage
+from ._storage import Storage, has_expired
 from ._torn_log import remove_torn_files
 
 STATE_DIRECTORY = "_stoa"
@@ -50,7 +52,7 @@ class Table:
             storage.write(_state_path(number), replace(state, commits=(number,)).to_json())
             try:
                 DeltaTable.create(
-                    storage.uri,
+                    storage.delta_uri,
                     _delta_schema(state.spec),
                     partition_by=MONTH,
                     name=state.group["name"],
@@ -62,7 +64,7 @@ class Table:
                     commit_properties=_properties(number),
                 )
             except Exception:
-                if not DeltaTable.is_deltatable(storage.uri, storage.options):
+                if not DeltaTable.is_deltatable(storage.delta_uri, storage.options):
                     raise
             storage.sync(_log_path(0))
         return Table(storage)
@@ -71,7 +73,7 @@ class Table:
         """Moves to the newest commit."""
         with self.storage.errors():
             try:
-                delta, number = self._load()
+                delta, number = self.storage.renewing(self._load)
             except (TableNotFoundError, FileNotFoundError):
                 raise NotFound(f"there is no history table at {self.storage}") from None
             if number is None:
@@ -92,13 +94,31 @@ class Table:
     def files(self) -> list[DataFile]:
         if self._files is None:
             with self.storage.errors():
-                self._files = files_of(pa.table(self.delta.get_add_actions(flatten=True)))
+                actions = self.storage.renewing(lambda: self.delta.get_add_actions(flatten=True))
+                self._files = files_of(pa.table(actions))
         return self._files
 
     def read(self, file: DataFile, columns: Sequence[str] | None = None) -> Iterator[pa.Table]:
         """The rows of a file, in pieces. Features that were added after it was written are null."""
-        schema = self.spec.schema
-        return read_file(self.storage, file, pa.schema(map(schema.field, columns)) if columns else schema)
+        return self.read_all([file], columns)
+
+    def read_all(self, files: Sequence[DataFile], columns: Sequence[str] | None = None) -> Iterator[pa.Table]:
+        """Like `read` for each file in turn. On S3, the next files are fetched meanwhile."""
+        return (rows for _, pieces in self.read_each(files, columns) for rows in pieces)
+
+    def read_each(
+        self, files: Sequence[DataFile], columns: Sequence[str] | None = None
+    ) -> Iterator[tuple[DataFile, Iterator[pa.Table]]]:
+        """Like `read_all`, by file. A file's pieces can be read only until the next file is taken."""
+        storage, schema = self.storage, self.spec.schema
+        schema = pa.schema(map(schema.field, columns)) if columns else schema
+        if storage.is_local:
+            yield from ((file, read_file(storage, file, schema, None)) for file in files)
+            return
+        read = storage.range_reader(self.delta, {file.path: file.size for file in files})
+        with storage.errors(), closing(download(read, files, set(schema.names))) as copies:
+            for file, copy in zip(files, copies, strict=True):
+                yield file, read_file(storage, file, schema, copy)
 
     def writer(self, spec: GroupSpec | None = None, compression: str = "zstd") -> FileWriter:
         """`spec` is for a definition that is newer than the table's. Commit it as `State.group`."""
@@ -131,7 +151,7 @@ class Table:
 
     def _load(self) -> tuple[DeltaTable, int | None]:
         try:
-            delta = DeltaTable(self.storage.uri, storage_options=self.storage.options)
+            delta = DeltaTable(self.storage.delta_uri, storage_options=self.storage.options)
             return delta, delta.transaction_version(_APPLICATION)
         except Exception:
             if not (self.storage.is_local and remove_torn_files(self.storage)):
@@ -164,15 +184,17 @@ class Table:
                 self.delta.create_write_transaction(
                     actions, "append", self.delta.schema(), MONTH, commit_properties=_properties(number)
                 )
-            except CommitFailedError:
+                self._sync_log(version)
+                if version % _REOPEN_EVERY:
+                    self.delta.load_as_version(version)
+                else:
+                    self.delta = DeltaTable(self.storage.delta_uri, version, self.storage.options)
+            except (OSError, DeltaError) as error:
+                if not (isinstance(error, CommitFailedError) or has_expired(error)):
+                    raise
                 # A retried request can also collide with its own first attempt.
                 self.refresh()
                 return number in self.state.commits
-            self._sync_log(version)
-            if version % _REOPEN_EVERY:
-                self.delta.load_as_version(version)
-            else:
-                self.delta = DeltaTable(self.storage.uri, version, self.storage.options)
         self._adopt(state)
         return True
 
