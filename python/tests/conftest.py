@@ -26,6 +26,7 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 
 def pytest_addoption(parser):
     parser.addoption("--full", action="store_true", help="also run the slow tests")
+    parser.addoption("--spark", choices=["local", "cluster", "connect"], default="local", help="see spark_support.py")
 
 
 def pytest_itemcollected(item):
@@ -88,12 +89,17 @@ def s3(monkeypatch):
 
 
 @pytest.fixture(scope="session")
-def spark():
-    from training_support import start_spark
+def spark_directory():
+    with TemporaryDirectory() as directory:
+        yield Path(directory)
 
-    session = start_spark()
-    yield session
-    session.stop()
+
+@pytest.fixture(scope="session")
+def spark(request, spark_directory):
+    from spark_support import running_spark
+
+    with running_spark(request.config.getoption("--spark"), spark_directory) as session:
+        yield session
 
 
 @pytest.fixture(params=["duckdb", pytest.param("spark", marks=pytest.mark.full)])

@@ -11,6 +11,7 @@ import pytest
 
 import stoa
 from expression_model import RULES, generate
+from spark_support import from_spark, to_spark
 from stoa._arrow import type_of
 
 TIMES = [datetime(1969, 12, 31, 23, 59, 59, 7, timezone.utc), datetime(2024, 2, 29, tzinfo=timezone.utc)]
@@ -92,8 +93,9 @@ def test_reads_training_sets_and_the_model_agree(client, define, joiner, monkeyp
 
     table = table_of(labels, INPUTS | {"a": "Int64", "b": "Int64", "at": "Timestamp"})
     if joiner.spark:
-        monkeypatch.setattr(joiner.spark.sparkContext, "pythonExec", sys.executable)
-        training = view.training_set(joiner.spark.createDataFrame(pa.Table.from_pylist(labels)), "at").toArrow()
+        if hasattr(joiner.spark, "sparkContext"):
+            monkeypatch.setattr(joiner.spark.sparkContext, "pythonExec", sys.executable)
+        training = from_spark(view.training_set(to_spark(joiner.spark, pa.Table.from_pylist(labels)), "at"))
     else:
         training = view.training_set(table, "at").to_arrow()
     assert [training[name].type for name in features] == [type_of(view.features[name]) for name in features]

@@ -16,6 +16,7 @@ import pytest
 
 import stoa
 from offline_support import all_rows
+from spark_support import from_spark, to_spark
 from stoa.offline._retention import apply_retention
 from stoa.offline._state import HistoryGap
 from stoa.offline._storage import Storage
@@ -214,18 +215,18 @@ def test_the_command_writes_and_reproduces_a_set(client, shop, here, capfd):
 def test_a_spark_data_frame_is_joined_and_reproduced_on_spark(client, shop, spark):
     group, view = shop
     rows = pa.table({"id": [2, 1, 3, 1] * 500, "t": [day(2) + timedelta(minutes=5 * at) for at in range(2000)]})
-    labels = spark.createDataFrame(rows).repartition(3).localCheckpoint()
-    expected = view.training_set(labels.toArrow(), "t").to_arrow()
+    labels = to_spark(spark, rows).repartition(3).localCheckpoint()
+    expected = view.training_set(from_spark(labels), "t").to_arrow()
 
     frame = view.training_set(labels, "t", name="on_spark")
     assert isinstance(frame, type(labels)) and frame.training_report.missing == {"x": 500}
-    assert frame.toArrow().to_pydict() == expected.to_pydict()
+    assert from_spark(frame).to_pydict() == expected.to_pydict()
     assert not spark.catalog.listTables()
 
     group.write({"id": [3], "at": [day(1)], "x": [30]})
     group.history.flush()
-    assert client.training_set("on_spark", spark=spark).toArrow().to_pydict() == expected.to_pydict()
-    assert view.training_set(labels, "t", name="on_spark").toArrow().to_pydict() == expected.to_pydict()
+    assert from_spark(client.training_set("on_spark", spark=spark)).to_pydict() == expected.to_pydict()
+    assert from_spark(view.training_set(labels, "t", name="on_spark")).to_pydict() == expected.to_pydict()
     assert client.training_set("on_spark").to_arrow()["x"] == expected["x"]
     with pytest.raises(stoa.Conflict, match="other labels"):
         view.training_set(labels.selectExpr("id + 1 AS id", "t"), "t", name="on_spark")

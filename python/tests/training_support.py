@@ -1,9 +1,8 @@
 """Runs the join on either engine, over synthetic tables."""
 
-import os
-
 import pyarrow as pa
 
+from spark_support import from_spark, to_spark
 from stoa.offline._duckdb_job import DuckDBJob
 from stoa.offline._join import features_of
 from stoa.offline._join_history import Pin
@@ -33,24 +32,6 @@ def times(microseconds):
     return pa.array(microseconds, pa.timestamp("us", "UTC"))
 
 
-def start_spark(**settings):
-    """Its time zone is not UTC, and Python workers cannot start."""
-    from pyspark.sql import SparkSession
-
-    os.environ["SPARK_LOCAL_IP"] = "127.0.0.1"
-    os.environ["PYSPARK_PYTHON"] = "/bin/false"
-    usual = {
-        "spark.ui.enabled": False,
-        "spark.ui.showConsoleProgress": False,
-        "spark.sql.shuffle.partitions": 2,
-        # Compiling it takes longer than running these small queries.
-        "spark.sql.codegen.wholeStage": False,
-        "spark.sql.session.timeZone": "America/St_Johns",
-        "spark.driver.extraJavaOptions": "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC",
-    }
-    return SparkSession.builder.master("local[1]").config(map=usual | settings).getOrCreate()
-
-
 class Joiner:
     """`report` is that of the last join."""
 
@@ -61,12 +42,9 @@ class Joiner:
         """`labels` is an Arrow table, or a dict of columns, with the time column `t`. Returns an Arrow table."""
         labels = pa.table(labels)
         if self.spark:
-            from pyspark.sql.pandas.types import from_arrow_schema
-
             from stoa.offline._spark_job import SparkJob
 
-            frame = self.spark.createDataFrame(labels, from_arrow_schema(labels.schema, prefer_timestamp_ntz=True))
-            job = SparkJob(self.spark, view, frame, "t")
+            job = SparkJob(self.spark, view, to_spark(self.spark, labels), "t")
         else:
             job = DuckDBJob(view, labels, "t", None, None)
         joined = job.join(view, pins, as_served)
@@ -74,7 +52,7 @@ class Joiner:
         if not self.spark:
             return result.to_arrow()
         # Spark has no arrays of a fixed size, and names the items of arrays differently.
-        table = result.toArrow()
+        table = from_spark(result)
         for name, feature in features_of(view).items():
             if feature.declared_type.num_fields and table[name].type.value_type == feature.declared_type.value_type:
                 column = pa.array(table[name].to_pylist(), feature.declared_type)

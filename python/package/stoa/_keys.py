@@ -57,6 +57,11 @@ def is_a(value: object, module: str, name: str) -> bool:
     return isinstance(value, getattr(sys.modules.get(module), name, ()))
 
 
+def is_spark_frame(value: object) -> bool:
+    # The two classes are unrelated before Spark 4.
+    return is_a(value, "pyspark.sql", "DataFrame") or is_a(value, "pyspark.sql.connect.dataframe", "DataFrame")
+
+
 def is_integer(value: object) -> bool:
     """Whether it is a String key by its digits. A float is not: 1.0 could be "1" or "1.0"."""
     if isinstance(value, Decimal):

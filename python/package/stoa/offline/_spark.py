@@ -1,11 +1,16 @@
 """The Spark engine. It needs no Delta connector. Only on-demand features need Python workers."""
 
+import json
 import re
 import uuid
+from base64 import b64encode
 from collections.abc import Iterable, Mapping, Sequence
+from datetime import date
 from typing import Any
 
 import pyarrow as pa
+import pyspark
+from pyspark.sql import functions
 
 from ._files import DataFile
 from ._storage import Storage
@@ -15,6 +20,7 @@ _TYPES = {"bool": "BOOLEAN", "int8": "TINYINT", "int16": "SMALLINT", "int32": "I
 _TYPES |= {"date32[day]": "DATE", "timestamp[us, tz=UTC]": "TIMESTAMP"}
 # Whatever the session says: a missing or damaged file is an error, and dates are in the proleptic Gregorian calendar.
 _READ_OPTIONS = {"ignoreMissingFiles": "false", "ignoreCorruptFiles": "false", "datetimeRebaseMode": "CORRECTED"}
+IS_SPARK_3 = pyspark.__version__.startswith("3.")
 
 
 class Spark:
@@ -24,13 +30,17 @@ class Spark:
 
     def __init__(self, session: Any) -> None:
         self.session = session
-        self._views: set[str] = set()
+        self._views: dict[str, Any] = {}
 
     def register(self, frame: Any) -> str:
         name = f"stoa_{uuid.uuid4().hex}"
         frame.createOrReplaceTempView(name)
-        self._views.add(name)
+        self._views[name] = frame
         return name
+
+    def frame(self, stored: str) -> Any:
+        """A result of `store` that outlives `close`. A query would not: Spark Connect resolves views on every use."""
+        return self._views[stored]
 
     def close(self) -> None:
         self.drop(*self._views)
@@ -46,7 +56,15 @@ class Spark:
         return self.register(self.read(table.storage, (file.path for file in files), schema))
 
     def constant(self, rows: pa.Table) -> str:
-        return self.register(self.session.createDataFrame(rows, self._schema(rows.schema)).hint("broadcast"))
+        schema = self._schema(rows.schema)
+        if IS_SPARK_3:
+            # It takes no Arrow tables, and would need Python workers for a list of rows.
+            text = functions.lit(json.dumps(rows.to_pylist(), default=_json_value))
+            parsed = functions.from_json(text, f"ARRAY<STRUCT<{schema}>>", {"mode": "FAILFAST"})
+            frame = self.session.range(1, numPartitions=1).select(functions.inline(parsed))
+        else:
+            frame = self.session.createDataFrame(rows, schema)
+        return self.register(frame.hint("broadcast"))
 
     def store(self, query: str, share: float = 0.0) -> str:
         return self.register(self.session.sql(query).localCheckpoint())
@@ -54,7 +72,7 @@ class Spark:
     def drop(self, *relations: str) -> None:
         for name in relations:
             self.session.catalog.dropTempView(name)
-            self._views.discard(name)
+            self._views.pop(name, None)
 
     def fetch(self, query: str) -> list[tuple[Any, ...]]:
         return [tuple(row) for row in self.session.sql(query).collect()]
@@ -110,3 +128,9 @@ def spark_type(kind: pa.DataType) -> str:
     if pa.types.is_decimal(kind):
         return f"DECIMAL({kind.precision}, {kind.scale})"
     return _TYPES.get(str(kind), str(kind).upper())
+
+
+def _json_value(value: object) -> str:
+    if isinstance(value, bytes):
+        return b64encode(value).decode()
+    return value.isoformat() if isinstance(value, date) else str(value)

@@ -8,12 +8,14 @@ import pyarrow as pa
 from pyspark.sql import functions
 
 from .._arrow import type_of
+from .._keys import is_a
+from ..errors import InvalidInput
 from . import _statistics
 from ._join import Joined, LabelTable, join
 from ._join_history import Pin
 from ._labels import SavedLabels
 from ._on_demand import Evaluator
-from ._spark import Spark, hadoop_uri, spark_type
+from ._spark import IS_SPARK_3, Spark, hadoop_uri, spark_type
 from ._spark_labels import ROW, keys_and_times
 from ._storage import Storage
 
@@ -22,6 +24,8 @@ class SparkJob:
     """A `Job`. `labels` is a DataFrame of `session`, or `SavedLabels`."""
 
     def __init__(self, session: Any, view: Mapping[str, Any], labels: Any, time: str) -> None:
+        if IS_SPARK_3 and is_a(session, "pyspark.sql.connect.session", "SparkSession"):
+            raise InvalidInput("training sets on Spark Connect need Spark 4; with Spark 3.5, use a classic session")
         self._engine = engine = Spark(session)
         if isinstance(labels, SavedLabels):
             labels = engine.read(labels.storage, labels.paths).orderBy("_metadata.file_name", "_metadata.row_index")
@@ -64,8 +68,8 @@ class SparkJob:
     def result(self, name: str | None, on_export: Callable[[str], None] | None) -> Any:
         engine, features = self._engine, map(self._engine.quote, self._joined.columns)
         columns = [*(f"l.{name}" for name in self._names), *(f"r.{name}" for name in features)]
-        joined = f"{engine.register(self._labels)} l JOIN {self._joined.relation} r ON l.{ROW} = r._row"
-        frame = engine.session.sql(f"SELECT {', '.join(columns)} FROM {joined} ORDER BY l.{ROW}")
+        labels, rows = self._labels.alias("l"), engine.frame(self._joined.relation).alias("r")
+        frame = labels.join(rows, functions.expr(f"l.{ROW} = r._row")).orderBy(f"l.{ROW}").selectExpr(*columns)
         frame.training_report = self._joined.report
         self.close()
         return frame

@@ -8,7 +8,7 @@ from dataclasses import asdict, dataclass
 from datetime import date
 from typing import TYPE_CHECKING, Any
 
-from .._keys import is_a
+from .._keys import is_spark_frame
 from .._link import Link
 from .._progress import Meter, Progress
 from .._view import View
@@ -112,7 +112,7 @@ def run_command(client: "Client", job: Mapping[str, Any]) -> int:
 
 @contextmanager
 def _start(view: Mapping[str, Any], labels: Any, time: str, options: Options) -> Iterator[tuple[Job, Meter]]:
-    session = labels.sparkSession if is_a(labels, "pyspark.sql", "DataFrame") else options.spark
+    session = labels.sparkSession if is_spark_frame(labels) else options.spark
     with closing(Meter(options.progress)) as meter:
         if session is None:
             job: Job = DuckDBJob(view, labels, time, options.memory_limit, meter)
