@@ -116,7 +116,7 @@ def backfill_parts(
     known = f"{digest_of(fingerprint, meaning, native.features()):032x}" if is_known else None
 
     def fill(attempt: Attempt) -> BackfillPart:
-        whole = _combined(write(attempt.start(known, parts=parts)), options)
+        whole = combined(write(attempt.start(known, parts=parts)), options)
         attempt.name = attempt.name or f"{digest_of(whole.digest % MODULUS, meaning):032x}"
         return whole
 
@@ -190,7 +190,7 @@ def _converter(group: Group, native: _native.Group, source: Any, options: WriteO
     return lambda start, emit: report_of(_native.convert_frame(native, batch, arguments, start, emit), options)
 
 
-def _combined(parts: Iterable[BackfillPart], options: WriteOptions) -> BackfillPart:
+def combined(parts: Iterable[BackfillPart], options: WriteOptions) -> BackfillPart:
     """The parts as one. Raises what a backfill of the whole input in one process would."""
     whole = BackfillPart()
     for _, part in sorted({part.index: part for part in parts}.items()):
@@ -210,7 +210,7 @@ def _combined(parts: Iterable[BackfillPart], options: WriteOptions) -> BackfillP
     return whole
 
 
-class _CompletedBefore(Exception):
+class CompletedBefore(Exception):
     pass
 
 
@@ -219,10 +219,12 @@ class Attempt:
 
     def __init__(self, group: Group, native: _native.Group, table: Table, options: WriteOptions) -> None:
         self._link, self.table, self._options = group._link, table, options
-        self._spec, self._switches = table.spec.with_definition(native.definition()), len(table.state.switches)
+        self.spec, self._switches = table.spec.with_definition(native.definition()), len(table.state.switches)
         self.name = str(options["name"]) if options.get("name") else None
         """The caller's name for the backfill, or else the fingerprint of its input."""
-        self._applies_once, self._dry_run = bool(self.name or self._spec.aggregates), bool(options.get("dry_run"))
+        self._applies_once, self._dry_run = bool(self.name or self.spec.aggregates), bool(options.get("dry_run"))
+        self.record: Callable[[State, Backfill], State] | None = None
+        """Replaces the usual way of adding the backfill to the state. It is called even if there are no rows."""
         self._block = 0
         self._prefix = secrets.token_hex(8) + "-"
         self._may_have_strays = False
@@ -232,39 +234,40 @@ class Attempt:
         try:
             read = fill(self)
             self._check(self.table.state, read.rows_added)
-            if read.files:
+            if read.files or (self.record and not self._dry_run):
                 self._commit(read)
-        except _CompletedBefore:
+        except CompletedBefore:
             return BackfillReport(backfilled_before=True, dry_run=self._dry_run)
         finally:
             if self._may_have_strays:
                 self._delete_strays()
         state, added = self.table.state, read.rows_added
-        may_correct_refill = added and state.order and len(state.backfills) > (not self._dry_run)
-        note = _EVENTS_NOTE if self._spec.aggregates else _TIES_NOTE
+        may_correct_refill = added and not self.record and state.order and len(state.backfills) > (not self._dry_run)
+        note = _EVENTS_NOTE if self.spec.aggregates else _TIES_NOTE
         details = read.bad, read.notes + [note] * bool(may_correct_refill), read.ignored_columns
         erased = read.rows_read - read.rows_bad - added
         return BackfillReport(read.rows_read, added, read.rows_bad, erased, *details, dry_run=self._dry_run)
 
-    def start(self, fingerprint: str | None, rows: int | None = None, parts: int = 1) -> BackfillToken:
-        """Reserves a block, unless the fingerprint and the number of rows already show that this is a repeat."""
+    def start(self, fingerprint: str | None, rows: int | None = None, parts: int = 1, blocks: int = 1) -> BackfillToken:
+        """Reserves blocks, unless the fingerprint and the number of rows already show that this is a repeat."""
         self.name = self.name or fingerprint
         self._check(self.table.state, rows)
         if not self._dry_run:
-            self.table.update(self._reserve)
+            self.table.update(partial(self._reserve, blocks))
             self._may_have_strays = True
         reservation = self._block, parts, self.table.state.erasures, self._prefix
-        return BackfillToken(self._link, self.table.storage, self._spec, self._options, *reservation)
+        return BackfillToken(self._link, self.table.storage, self.spec, self._options, *reservation)
 
-    def _reserve(self, state: State) -> State:
+    def _reserve(self, blocks: int, state: State) -> State:
         self._block = state.blocks
-        return replace(state, blocks=state.blocks + 1)
+        return replace(state, blocks=state.blocks + blocks)
 
     def _commit(self, whole: BackfillPart) -> None:
         def publish(state: State) -> State:
             self._check(state, whole.rows_added)
-            backfills = (*state.backfills, Backfill(self._block, str(self.name), whole.rows_added))
-            return replace(state, backfills=backfills).with_definition(self._spec.definition)
+            done = Backfill(self._block, str(self.name), whole.rows_added)
+            state = self.record(state, done) if self.record else replace(state, backfills=(*state.backfills, done))
+            return state.with_definition(self.spec.definition)
 
         paths = {file.path for file in whole.files}
         stored = self._stored_files()
@@ -278,7 +281,7 @@ class Attempt:
         self._committed = paths
         try:
             self.table.update(publish, whole.files)
-        except (CommitConflict, _CompletedBefore):
+        except (CommitConflict, CompletedBefore):
             self._committed = set()
             raise
         self._may_have_strays = stored != paths
@@ -294,13 +297,15 @@ class Attempt:
 
     def _check(self, state: State, rows: int | None) -> None:
         if len(state.switches) != self._switches or not (
-            self._spec.extends(state.spec) or state.spec.extends(self._spec)
+            self.spec.extends(state.spec) or state.spec.extends(self.spec)
         ):
-            raise CommitConflict(f"{self._spec.name} was recreated or restored during the backfill; run it again")
+            raise CommitConflict(
+                f"{self.spec.name} was recreated, replaced or restored during the backfill; run it again"
+            )
         for done in state.backfills:
             # The number differs if rows that were skipped as invalid have become valid.
             if done.name == self.name and (self._applies_once or (done.rows == rows and _prevails(self.table, done))):
-                raise _CompletedBefore
+                raise CompletedBefore
 
 
 def _prevails(table: Table, done: Backfill) -> bool:

@@ -20,7 +20,7 @@ from ._storage import Storage
 from ._table import CommitConflict, Table
 
 # For all parts together, as for a file. Each part can list at least as many as an error message shows.
-_BAD_ROWS_MAX = 100_000
+BAD_ROWS_MAX = 100_000
 _PART_BAD_ROWS_MIN = 20
 
 
@@ -117,7 +117,7 @@ class PartWriter:
             part.digest += hash_rows(batch) if token.spec.aggregates else digest_of(position, fingerprint)
 
         part.count(report_of(_native.convert_frame(self._native, batch, arguments, identify, self.add_batch), {}))
-        del part.bad[max(_BAD_ROWS_MAX // token.parts, _PART_BAD_ROWS_MIN) :]
+        del part.bad[max(BAD_ROWS_MAX // token.parts, _PART_BAD_ROWS_MIN) :]
 
     def add_batch(self, batch: bytes) -> None:
         """Adds an encoded row batch, without its erased rows."""

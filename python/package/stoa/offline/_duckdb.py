@@ -200,7 +200,12 @@ class DuckDB:
             raise Unavailable(str(error).splitlines()[0]) from error
 
 
-def memory_up_to(wanted_bytes: int) -> int:
+def background_memory() -> int:
+    """The memory limit for work that has no option for one."""
+    return _memory_up_to(1 << 30)
+
+
+def _memory_up_to(wanted_bytes: int) -> int:
     """A memory limit that leaves half of what the machine or container has to the rest of the process."""
     return max(min(wanted_bytes, available_bytes() // 2), _MEMORY_BYTES_MIN)
 
@@ -217,7 +222,7 @@ def _text(value: object) -> str:
 
 def _parse_memory(limit: int | str | None) -> int:
     if limit is None:
-        return memory_up_to(_MEMORY_BYTES_DEFAULT)
+        return _memory_up_to(_MEMORY_BYTES_DEFAULT)
     found = re.fullmatch(r"(\d+(?:\.\d+)?) *([kmgt]i?|)b?", str(limit).strip().lower())
     if not found or (size := int(float(found[1]) * _UNITS[found[2]])) < _MEMORY_BYTES_MIN:
         raise InvalidInput(f"the memory limit is {limit!r}; expected a size of at least 128MiB, such as 4GiB")

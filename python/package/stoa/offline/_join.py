@@ -187,7 +187,7 @@ class _Source:
         ]
         self._scan = engine.scan(pin.table, self._files, columns)
         ranges = selection.ranges
-        takes_all = not pin.table.state.switches and all(
+        takes_all = not (pin.table.state.switches or pin.table.state.inherited) and all(
             history.is_within(one, "_order", ranges) for one in self._files
         )
         self._rows = self._scan if takes_all else selection.rows(engine, self._scan)

@@ -2,12 +2,10 @@
 
 from contextlib import closing
 
-from ._duckdb import DuckDB
+from ._duckdb import DuckDB, background_memory
 from ._segments import Period, Segments, Span
 from ._selection import Selection
 from ._table import Table
-
-_MEMORY_BYTES = 1 << 30
 
 
 def count_live(table: Table, spans: list[Span] | None = None) -> int:
@@ -15,7 +13,7 @@ def count_live(table: Table, spans: list[Span] | None = None) -> int:
     selection = Selection([Period(None, None, spans or Segments(table.state).recoverable())])
     if not (files := selection.files(table.files)):
         return 0
-    with closing(DuckDB(_MEMORY_BYTES)) as engine:
+    with closing(DuckDB(background_memory())) as engine:
         columns = [*table.spec.keys, *table.spec.span_columns, "_event_time", "_sequence", "_deleted"]
         rows, keys = selection.rows(engine, engine.scan(table, files, columns)), map(engine.quote, table.spec.keys)
         order = "_event_time, _sequence < 0, _sequence, _order"

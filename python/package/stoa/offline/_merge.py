@@ -37,6 +37,7 @@ def merge(earlier: Table, later: Table, generations: Generations, now_us: int) -
         gaps=(*(replace(gap, repaired=True) for gap in base.gaps), *theirs.gaps),
         blocks=base.blocks + theirs.blocks,
         backfills=(*base.backfills, *(replace(one, block=base.blocks + one.block) for one in theirs.backfills)),
+        inherited=(*base.inherited, *(replace(one, block=base.blocks + one.block) for one in theirs.inherited)),
         erasures=base.erasures,
         retained_from_us=max(filter(None, [base.retained_from_us, theirs.retained_from_us]), default=None),
         switches=(*base.switches, *(_shifted(switch, base) for switch in theirs.switches)),

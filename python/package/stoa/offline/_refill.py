@@ -20,7 +20,7 @@ from .._encodings import plain_array
 from .._group import Group
 from .._progress import Meter, Progress
 from ..errors import InvalidInput, Unavailable, _from_message
-from ._duckdb import DuckDB
+from ._duckdb import DuckDB, background_memory
 from ._files import DataFile
 from ._locate import current_tables, flush_if_live
 from ._refill_events import refill_events
@@ -31,7 +31,6 @@ from ._storage import Storage
 from ._table import Table
 from ._winners import Missing, Winners
 
-_MEMORY_LIMIT = "1GiB"
 # The highest sequence is reserved for erasures.
 _SEQUENCE_MAX = np.uint64(2**64 - 2)
 
@@ -119,7 +118,7 @@ class Refill:
         now_us = connection.now_us()
         # Opened first, so that an unavailable cluster is noticed before the long part.
         stored, expired = _native.StoredEvents(self._native), 0
-        with closing(DuckDB(_MEMORY_LIMIT)) as engine:
+        with closing(DuckDB(background_memory())) as engine:
             winners = Winners(engine, self._target)
             ranges = self._read_history(winners)
             if winners.history_rows:
@@ -134,9 +133,9 @@ class Refill:
         """Returns each file with the range of its rows' positions."""
         columns = [*self._target.keys, "_event_time", "_sequence", "_deleted", "_supplied"]
         ranges, total, positions = [], sum(file.rows for file in self._files), self._positions
-        for file in self._files:
+        for file, pieces in self._read(self._files, columns):
             start = winners.history_rows
-            for rows in self._read(file, columns):
+            for rows in pieces:
                 texts = rows["_supplied"].combine_chunks().dictionary_encode()
                 supplied = map(decode_supplied, texts.dictionary.to_pylist())
                 winners.add_history(
@@ -146,11 +145,10 @@ class Refill:
             ranges.append((file, start, winners.history_rows))
         return ranges
 
-    def _read(self, file: DataFile, columns: list[str]) -> Iterator[pa.Table]:
-        """The rows of a file that were not undone or replaced."""
-        for rows in self._table.read(file, [*columns, *self._table.spec.span_columns]):
-            if kept := rows.filter(self._eligible):
-                yield kept
+    def _read(self, files: list[DataFile], columns: list[str]) -> Iterator[tuple[DataFile, Iterator[pa.Table]]]:
+        """Each file with its rows that were not undone or replaced."""
+        for file, pieces in self._table.read_each(files, [*columns, *self._table.spec.span_columns]):
+            yield file, filter(len, (rows.filter(self._eligible) for rows in pieces))
 
     def _read_stored(self, stored: _native.StoredEvents, winners: Winners) -> None:
         done = 0
@@ -176,13 +174,14 @@ class Refill:
     def _missing_rows(
         self, winners: Winners, ranges: list[tuple[DataFile, int, int]]
     ) -> Iterator[tuple[pa.Table, Missing]]:
-        features = self._columns.values()
-        for file, start, end in ranges:
-            if winners.count_missing(start, end):
-                for rows in self._read(file, [*self._target.keys, "_event_time", "_sequence", *features]):
-                    for missing in winners.missing(start, start + len(rows)):
-                        yield rows.take(pc.subtract(missing.positions, start)), missing
-                    start += len(rows)
+        columns = [*self._target.keys, "_event_time", "_sequence", *self._columns.values()]
+        starts = {file.path: start for file, start, _ in ranges}
+        for file, pieces in self._read([file for file, *rows in ranges if winners.count_missing(*rows)], columns):
+            start = starts[file.path]
+            for rows in pieces:
+                for missing in winners.missing(start, start + len(rows)):
+                    yield rows.take(pc.subtract(missing.positions, start)), missing
+                start += len(rows)
 
     def _send(self, writer: _native.EventWriter, rows: pa.Table, missing: Missing) -> bool:
         times = rows["_event_time"].cast(pa.int64()).to_numpy()

@@ -13,7 +13,7 @@ from .. import _native
 from .._encodings import plain_array
 from .._progress import Meter
 from ..errors import Conflict, InvalidInput, Unavailable, _from_message
-from ._duckdb import DuckDB
+from ._duckdb import DuckDB, background_memory
 from ._join_aggregates import IS_EVENT, origin_of
 from ._schema import ORIGIN, GroupSpec
 from ._segments import Segments, Span
@@ -21,7 +21,6 @@ from ._segments import condition as within
 from ._state import format_time
 from ._table import Table
 
-_MEMORY_LIMIT = "1GiB"
 _BATCH_ROWS = 65_536
 
 
@@ -33,7 +32,11 @@ def refill_events(
     spans = Segments(table.state).recoverable()
     if (table.state.cluster, table.spec.id) == (connection.cluster_id(), target.id):
         # The feature group has counted all other events of its own history.
-        sent, notes = replay(table, group, positions, {"_source = 'backfill'": spans}, meter)
+        wanted, sources = {"_source = 'backfill'": spans}, group.sources() if table.state.inherited else []
+        sent, notes = replay(
+            table, group, positions, wanted | {"_source = 'inherited'": [] if sources else spans}, meter
+        )
+        notes += [f"inherited events were not sent, because source {name} may have read past them" for name in sources]
         return sent, [*notes, "only backfilled events were sent; refill a new version to count all events again"]
     _check_table(table, target, connection.now_us())
     if table.spec.name == target.name and _native.StoredEvents(group).read():
@@ -76,7 +79,7 @@ def replay(
     target, done = GroupSpec(group.definition()), 0
     names = {name: name for name in (*target.keys, "_event_time")}
     names |= {column: target.features[at].name for at, column in positions.items()}
-    with closing(DuckDB(_MEMORY_LIMIT)) as engine, closing(_native.EventWriter(group)) as writer:
+    with closing(DuckDB(background_memory())) as engine, closing(_native.EventWriter(group)) as writer:
         scan = engine.scan(table, table.files, [*names, *table.spec.span_columns, "_sequence", "_deleted", "_source"])
         condition = " OR ".join(f"({test} AND {within(engine, spans)})" for test, spans in wanted.items() if spans)
         [(total,)] = engine.fetch(f"SELECT count(*) FROM {scan} WHERE {condition}")

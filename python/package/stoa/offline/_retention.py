@@ -6,14 +6,13 @@ from dataclasses import replace
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from ._duckdb import DuckDB
+from ._duckdb import DuckDB, background_memory
 from ._files import DataFile
 from ._segments import Period, Segments, condition, span_of_block
 from ._selection import Selection
 from ._state import State
 from ._table import CommitConflict, Table
 
-_MEMORY_BYTES = 1 << 30
 _ORDERS_AT_ONCE = 1 << 20
 
 
@@ -23,17 +22,17 @@ def apply_retention(table: Table, retention_us: int, now_us: int) -> None:
     files = [file for file in table.files if _may_be_older(file, cutoff) and not table.state.is_staged(file)]
     if not files or table.state.is_switching:
         return
-    switches = table.state.switches
+    switches = table.state.switches, table.state.inherited
 
     def note_cutoff(state: State) -> State:
-        if state.switches != switches:
+        if (state.switches, state.inherited) != switches:
             raise CommitConflict("a switch has changed which rows are superseded")
         return replace(state, retained_from_us=max(cutoff, state.retained_from_us or cutoff))
 
-    with closing(DuckDB(_MEMORY_BYTES)) as engine:
+    with closing(DuckDB(background_memory())) as engine:
         superseded = _superseded(engine, table, files, cutoff)
-        for file in files:
-            orders = engine.scan(table, [file], ["_order"])
+        for file, pieces in table.read_each(files, ["_order"]):
+            orders = engine.load(pieces, 0)
             query = f"SELECT _order FROM {superseded} SEMI JOIN {orders} f USING (_order)"
             if found := pa.concat_tables(engine.read(query, _ORDERS_AT_ONCE))["_order"].combine_chunks():
                 with table.writer() as writer:
@@ -41,6 +40,7 @@ def apply_retention(table: Table, retention_us: int, now_us: int) -> None:
                         writer.write(rows.filter(pc.invert(pc.is_in(rows["_order"], found))))
                     kept = writer.close()
                 table.update(note_cutoff, kept, [file])
+            engine.drop(orders)
 
 
 def _may_be_older(file: DataFile, cutoff: int) -> bool:
@@ -54,7 +54,7 @@ def _with_readers(engine: DuckDB, state: State, scan: str, cutoff: int) -> str:
     if recent := [span_of_block(one.block) for one in state.backfills if one.at_us and one.at_us >= cutoff]:
         # Offline writes have no arrival time, and these can still be rolled back.
         scan = f"(FROM {scan} WHERE NOT {condition(engine, recent)})"
-    if not state.switches:
+    if not (state.switches or state.inherited):
         return f"(SELECT *, 1 AS _readers FROM {scan})"
     segments = Segments(state)
     written = Selection(segments.as_written()).for_labels(cutoff, None)
@@ -63,7 +63,8 @@ def _with_readers(engine: DuckDB, state: State, scan: str, cutoff: int) -> str:
         f"SELECT _order, hash(_period::BIGINT * 3 + {at + 1})::HUGEINT AS _reader FROM {one.rows(engine, scan)}"
         for at, one in enumerate([written, by_event_time, Selection([Period(None, None, segments.recoverable())])])
     ]
-    if backfills := [span_of_block(one.block) for one in state.backfills if not one.at_us]:
+    inherited = {one.block for one in state.inherited}
+    if backfills := [span_of_block(one.block) for one in state.backfills if not (one.at_us or one.block in inherited)]:
         # Backfills are never served. Ranking allows for that, so it need not set them apart.
         everywhere = f"(SELECT sum(hash(range * 3 + 1)) FROM range({len(written.periods)}))"
         uses.append(f"SELECT _order, {everywhere} FROM {scan} WHERE {condition(engine, backfills)}")

@@ -11,12 +11,13 @@ from bisect import bisect_right
 from collections import defaultdict
 from dataclasses import dataclass, replace
 from functools import cached_property
+from itertools import pairwise
 from typing import TYPE_CHECKING
 
 import pyarrow.compute as pc
 
 from ._schema import ORIGIN
-from ._state import BLOCK_ROWS, State, first_order_of
+from ._state import BLOCK_ROWS, Inherited, State, first_order_of
 
 if TYPE_CHECKING:
     from ._join_engine import Engine
@@ -102,8 +103,12 @@ class Segments:
         # By segment, the commit times and blocks of offline writes.
         self._loads: dict[int, list[tuple[int, int]]] = defaultdict(list)
         times = {one.block: one.at_us for one in state.backfills}
+        inherited = {one.block: one for one in state.inherited}
+        self._inherited: list[Inherited] = []
         for block in sorted(times if blocks is None else blocks):
-            if (at_us := times.get(block)) is None:
+            if block in inherited:
+                self._inherited.append(inherited[block])
+            elif (at_us := times.get(block)) is None:
                 self._blocks.append(block)
             else:
                 self._loads[self.at(at_us)].append((at_us, block))
@@ -127,21 +132,28 @@ class Segments:
 
     def by_event_time(self) -> list[Period]:
         """Undone writes count for no label. Lost and replaced ones count for the labels before their switch."""
-        return [period for _, period in self._by_event_time[0]]
+        return [part for at, period in self._by_event_time[0] for part in self._with_inherited(at, period)]
 
     def backdated(self) -> list[tuple[Span, int]]:
         """Rows with the start of their era. Those with an earlier event time also count in the era of that time."""
-        if not (spans := self._by_event_time[1]):
-            return []
+        periods, spans = self._by_event_time
+        if (era_us := self._with_inherited(*periods[0])[-1].era_us) > START_US:
+            spans = spans + [(span, era_us) for span in periods[0][1].spans]
+        if (first_us := self.first_replacement_us()) is None:
+            return spans
         # The periods of the first era list their backfills themselves.
-        first_us = min(era_us for _, era_us in spans)
         return spans + [(span_of_block(block, first_us), END_US) for block in self._blocks]
+
+    def first_replacement_us(self) -> int | None:
+        """The end of the table's own first era."""
+        return min((era_us for _, era_us in self._by_event_time[1]), default=None)
 
     def recoverable(self) -> list[Span]:
         """The rows for a refill: those that count now, and those that the cluster has lost."""
         periods = reversed(self._by_event_time[0])
-        last = next(period for at, period in periods if not (at and self._switches[at - 1].is_lossy))
-        return last.spans + [span_of_block(block, last.era_us) for block in self._blocks if last.era_us > START_US]
+        at, last = next((at, period) for at, period in periods if not (at and self._switches[at - 1].is_lossy))
+        spans = self._with_inherited(at, replace(last, until_us=None))[-1].spans
+        return spans + [span_of_block(block, last.era_us) for block in self._blocks if last.era_us > START_US]
 
     def repeated(self) -> list[Span]:
         """The rows that rollbacks have copied from this table."""
@@ -192,6 +204,24 @@ class Segments:
             backfills = [span_of_block(block) for block in self._blocks if block >= floor]
             periods.append((first, replace(period, spans=backfills + period.spans)))
         return periods[::-1], backdated
+
+    def _with_inherited(self, at: int, period: Period) -> list[Period]:
+        """Divides a period of the first era by the inherited ones. The table's own rows continue their last era."""
+        if not self._inherited or period.era_us > START_US:
+            return [period]
+        floor, parts = self._stored(at)[1], []
+        times = {
+            one.since_us for one in self._inherited if one.since_us and period.overlaps(one.since_us, one.since_us - 1)
+        }
+        for since_us, until_us in pairwise([period.since_us, *sorted(times), period.until_us]):
+            start = since_us or START_US
+            found = [one for one in self._inherited if (one.since_us or START_US) <= start < (one.until_us or END_US)]
+            spans = [span_of_block(one.block) for one in found if one.block >= floor]
+            parts.append(Period(since_us, until_us, spans, max(one.era_us for one in found)))
+        if at:
+            # Only the rows of the first period are backdated.
+            return [replace(one, spans=one.spans + period.spans) for one in parts]
+        return [replace(one, spans=one.spans + period.spans * (one.era_us == parts[-1].era_us)) for one in parts]
 
     def _stored(self, at: int, as_of_us: int | None = None) -> tuple[list[Span], int]:
         """The rows that make up the online state of a segment, and the first block of the backfills that extend it."""

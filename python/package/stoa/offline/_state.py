@@ -13,7 +13,7 @@ FORMAT = 3
 # A state that needs none of these is written in format 1, which earlier releases read.
 _FORMAT_2_FIELDS = ("switches", "columns", "switched_us", "anchor", "skip_before_us", "merged")
 # Likewise for format 2, which also lacks `Backfill.at_us` and the switches of loads.
-_FORMAT_3_FIELDS = ("fill",)
+_FORMAT_3_FIELDS = ("fill", "inherited")
 
 LOAD_CAUSES = ("replace", "history")
 """The switches of a replacing load, and of a rollback to a time."""
@@ -63,6 +63,22 @@ class Backfill:
     rows: int
     at_us: int | None = None
     """For a write to an offline-only feature group: when it was committed. Switches treat it as a streamed write."""
+
+
+@dataclass(frozen=True)
+class Inherited:
+    """A backfill's block that holds one `Period` of another table, and counts only for the labels of that period."""
+
+    block: int
+    since_us: int | None
+    until_us: int | None
+    era_us: int
+    table: str
+    """The ID of that table."""
+    order: int
+    """Its highest `_order` at the time."""
+    basis: str
+    """A hash of everything else that determined the rows. While it is the same, only newer rows need copying."""
 
 
 @dataclass(frozen=True)
@@ -144,6 +160,7 @@ class State:
     merged: dict[str, str] = field(default_factory=dict)
     """The IDs and directory names of the tables that were appended to this one."""
     fill: Fill | None = None
+    inherited: tuple[Inherited, ...] = ()
 
     @property
     def spec(self) -> GroupSpec:
@@ -195,6 +212,7 @@ class State:
         fields["gaps"] = tuple(HistoryGap(**gap) for gap in fields["gaps"])
         fields["backfills"] = tuple(Backfill(**backfill) for backfill in fields["backfills"])
         fields["switches"] = tuple(Switch(**switch) for switch in fields.get("switches", ()))
+        fields["inherited"] = tuple(Inherited(**one) for one in fields.get("inherited", ()))
         fields["fill"] = fields.get("fill") and Fill(**fields["fill"])
         return State(**fields | {"commits": tuple(fields["commits"])})
 

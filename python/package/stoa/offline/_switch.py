@@ -129,9 +129,8 @@ def uncertain_keys(table: Table, state: State) -> Iterator[pa.Table]:
     """The keys of `Segments.uncertain`, with repeats."""
     keys = list(table.spec.keys)
     for span in Segments(state).uncertain():
-        for file in files_of_span(table.files, span):
-            for rows in table.read(file, [*keys, *table.spec.span_columns]):
-                yield rows.filter(span.expression()).select(keys)
+        for rows in table.read_all(files_of_span(table.files, span), [*keys, *table.spec.span_columns]):
+            yield rows.filter(span.expression()).select(keys)
 
 
 def _new_switch(state: State, cause: str, at_us: int) -> Switch:

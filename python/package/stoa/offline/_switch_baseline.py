@@ -10,7 +10,7 @@ import pyarrow.compute as pc
 
 from .._link import Link
 from ._baseline import Baseline, Commit
-from ._duckdb import DuckDB
+from ._duckdb import DuckDB, background_memory
 from ._files import DataFile
 from ._join_aggregates import IS_EVENT
 from ._join_engine import same_keys
@@ -21,7 +21,6 @@ from ._state import HistoryGap, State, with_gap
 from ._switch import uncertain_keys
 from ._table import CommitConflict, Table
 
-_MEMORY_BYTES = 1 << 30
 _POLL_S = 0.2
 
 
@@ -71,7 +70,7 @@ def inherited_until(table: Table, state: State, stored: Sequence[DataFile], now_
     span, first_us = Segments(state).streamed(switch.parent), now_us - min(spec.span_us, spec.ttl_us or spec.span_us)
     if not (files := files_by_event_time(files_of_span(table.files, span), first_us, now_us + spec.span_us)):
         return None
-    with closing(DuckDB(_MEMORY_BYTES)) as engine:
+    with closing(DuckDB(background_memory())) as engine:
         columns, keys = [*spec.keys, "_event_time"], list(map(engine.quote, spec.keys))
         events = f"{engine.scan(table, files, [*columns, '_order', '_arrival_time', '_deleted', '_source'])} e"
         if stored:
@@ -87,9 +86,9 @@ def _as_of_switch(table: Table, files: list[DataFile]) -> tuple[list[DataFile], 
     if not files:
         return [], False
     arrival = pa.scalar(table.state.switches[-1].at_us, TIME)
-    with closing(DuckDB(_MEMORY_BYTES)) as engine, table.writer() as writer:
+    with closing(DuckDB(background_memory())) as engine, table.writer() as writer:
         wanted = _match_with_stream(engine, table, files)
-        for rows in (rows for file in files for rows in table.read(file)):
+        for rows in table.read_all(files):
             first, last = pc.min_max(rows["_order"]).as_py().values()
             found = engine.connection.sql(f"FROM {wanted} WHERE _order BETWEEN {first} AND {last}").to_arrow_table()
             patterns = found["_patterns"].combine_chunks().dictionary_encode()
