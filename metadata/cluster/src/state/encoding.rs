@@ -1,0 +1,205 @@
+//! The encoding of the cluster metadata in snapshots and diffs.
+
+use std::collections::BTreeMap;
+
+use stoa_catalog::{Catalog, Erasures, Records, SourceProgress};
+use stoa_protocol::codec::{DecodeError, Reader, Wire, get_list, put_list};
+use stoa_protocol::tagged::TaggedFields;
+use stoa_protocol::versions::{CATALOG_VERSION, MOVES_VERSION};
+
+use super::RootState;
+use crate::backups::BACKUPS;
+use crate::federation::FederationProgress;
+use crate::lifecycle::PLACEMENT;
+use crate::outcomes::OUTCOMES;
+
+/// The version of the state's bytes.
+const FORMAT: u16 = 7;
+/// Bytes of this version have no histories, training sets or exports.
+const FORMAT_WITHOUT_HISTORIES: u16 = 6;
+/// Bytes of this version have no sources.
+const FORMAT_WITHOUT_SOURCES: u16 = 5;
+/// Bytes of this version have no splits and merges.
+const FORMAT_WITHOUT_REPARTITIONS: u16 = 4;
+/// Bytes of this version have no followers of changes.
+const FORMAT_WITHOUT_FOLLOWERS: u16 = 3;
+/// Bytes of this version have nothing that is said of what the catalog holds.
+const FORMAT_WITHOUT_ABOUTS: u16 = 2;
+/// Bytes of this version have no moves.
+pub(super) const FORMAT_WITHOUT_MOVES: u16 = 1;
+/// Set in the format number if the erasure lists come before the catalog.
+const HAS_ERASURES: u16 = 1 << 8;
+/// Set in the format number if the state of the federation follows the catalog.
+const HAS_FEDERATION: u16 = 1 << 9;
+/// Set in the format number if the extensions of definitions follow the catalog and the federation.
+const HAS_EXTENSIONS: u16 = 1 << 10;
+/// Set in the format number if the generations of feature groups follow the extensions.
+const HAS_GENERATIONS: u16 = 1 << 11;
+/// Set in the format number if the revocation list directly follows the definitions and API keys.
+const HAS_REVOCATIONS: u16 = 1 << 12;
+
+impl RootState {
+    /// The bytes of the state, a few at a time: those of a large catalog take longer than anybody should wait.
+    pub fn pieces(self) -> impl Iterator<Item = Vec<u8>> + Send {
+        let (mut head, mut tail) = (Vec::new(), Vec::new());
+        self.put_around(&mut head, &mut tail);
+        let format = self.format();
+        let with_abouts = format > FORMAT_WITHOUT_ABOUTS;
+        let sources = (format > FORMAT_WITHOUT_SOURCES)
+            .then(|| self.catalog.clone().source_pieces().chain(self.progress.pieces()));
+        let histories = (format > FORMAT_WITHOUT_HISTORIES)
+            .then(|| self.catalog.clone().history_pieces().chain(self.records.pieces()));
+        let federation = self
+            .catalog
+            .federation()
+            .map(|_| self.catalog.clone().federation_pieces().chain([self.mirroring.to_bytes()]));
+        let extensions = self.catalog.has_extensions().then(|| self.catalog.clone().extension_pieces());
+        let generations = self.catalog.all_generations().next().map(|_| self.catalog.clone().generation_pieces());
+        let revocations = self.catalog.has_revocations().then(|| self.catalog.clone().revocation_pieces());
+        let catalog = self.catalog.pieces(with_abouts).chain(revocations.into_iter().flatten());
+        let catalog = catalog.chain(sources.into_iter().flatten());
+        let catalog = catalog.chain(histories.into_iter().flatten()).chain(federation.into_iter().flatten());
+        let catalog = catalog.chain(extensions.into_iter().flatten()).chain(generations.into_iter().flatten());
+        let erasures = (!self.erasures.is_empty()).then(|| self.erasures.pieces()).into_iter().flatten();
+        std::iter::once(head).chain(erasures).chain(catalog).chain(std::iter::once(tail))
+    }
+
+    /// A program of an earlier version reads the format that it knows for as long as the cluster has it.
+    fn format(&self) -> u16 {
+        let moved = !(self.moves.is_empty() && self.retired.is_empty() && self.root_gone.is_empty());
+        match self.cluster_version {
+            _ if self.catalog.histories().next().is_some() || self.records != Records::default() => FORMAT,
+            _ if self.catalog.sources().next().is_some() => FORMAT_WITHOUT_HISTORIES,
+            _ if !self.repartitions.is_empty() => FORMAT_WITHOUT_SOURCES,
+            _ if !self.followers.is_empty() => FORMAT_WITHOUT_REPARTITIONS,
+            CATALOG_VERSION.. => FORMAT_WITHOUT_FOLLOWERS,
+            MOVES_VERSION.. => FORMAT_WITHOUT_ABOUTS,
+            _ if moved => FORMAT_WITHOUT_ABOUTS,
+            _ => FORMAT_WITHOUT_MOVES,
+        }
+    }
+
+    /// What stands before the catalog, and what behind it.
+    fn put_around(&self, out: &mut Vec<u8>, tail: &mut Vec<u8>) {
+        let format = self.format();
+        let federation = self.catalog.federation().map_or(0, |_| HAS_FEDERATION);
+        let extensions = if self.catalog.has_extensions() { HAS_EXTENSIONS } else { 0 };
+        let generations = self.catalog.all_generations().next().map_or(0, |_| HAS_GENERATIONS);
+        let revocations = if self.catalog.has_revocations() { HAS_REVOCATIONS } else { 0 };
+        (format
+            | federation
+            | revocations
+            | extensions
+            | generations
+            | if self.erasures.is_empty() { 0 } else { HAS_ERASURES })
+        .put(out);
+        self.map.put(out);
+        self.cluster_version.put(out);
+        put_list(&self.versions, out);
+        put_list(&self.seeds, tail);
+        self.next_id.put(tail);
+        if format != FORMAT_WITHOUT_MOVES {
+            put_list(&self.moves, tail);
+            put_list(&self.retired, tail);
+            put_list(&self.root_gone, tail);
+        }
+        if format > FORMAT_WITHOUT_ABOUTS {
+            put_list(&Vec::from_iter(self.pools.clone()), tail);
+        }
+        if format > FORMAT_WITHOUT_FOLLOWERS {
+            put_list(&self.followers, tail);
+        }
+        if format > FORMAT_WITHOUT_REPARTITIONS {
+            put_list(&self.repartitions, tail);
+        }
+        self.fields.put(tail);
+    }
+}
+
+impl Wire for RootState {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.clone().pieces().for_each(|piece| out.extend_from_slice(&piece));
+    }
+
+    fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let format = u16::get(input)?;
+        let (format, has_generations) = (format & !HAS_GENERATIONS, format & HAS_GENERATIONS != 0);
+        let (format, has_extensions) = (format & !HAS_EXTENSIONS, format & HAS_EXTENSIONS != 0);
+        let (format, has_federation) = (format & !HAS_FEDERATION, format & HAS_FEDERATION != 0);
+        let (format, has_erasures) = (format & !HAS_ERASURES, format & HAS_ERASURES != 0);
+        let (format, has_revocations) = (format & !HAS_REVOCATIONS, format & HAS_REVOCATIONS != 0);
+        if !(FORMAT_WITHOUT_MOVES..=FORMAT).contains(&format) {
+            return Err(DecodeError::invalid("the cluster metadata format", format, format_args!("up to {FORMAT}")));
+        }
+        let (map, cluster_version, versions) = (Wire::get(input)?, Wire::get(input)?, get_list(input, "versions")?);
+        let erasures = if has_erasures { Erasures::read(input)? } else { Erasures::default() };
+        let mut catalog = Catalog::read(input, format > FORMAT_WITHOUT_ABOUTS)?;
+        if has_revocations {
+            catalog.read_revocations(input)?;
+        }
+        let mut progress = SourceProgress::default();
+        if format > FORMAT_WITHOUT_SOURCES {
+            catalog.read_sources(input)?;
+            progress = SourceProgress::read(input)?;
+        }
+        let mut records = Records::default();
+        if format > FORMAT_WITHOUT_HISTORIES {
+            catalog.read_histories(input)?;
+            records = Records::read(input)?;
+        }
+        let mut mirroring = FederationProgress::default();
+        if has_federation {
+            catalog.read_federation(input)?;
+            mirroring = Wire::get(input)?;
+        }
+        if has_extensions {
+            catalog.read_extensions(input)?;
+        }
+        if has_generations {
+            catalog.read_generations(input)?;
+        }
+        let mut state = Self {
+            map,
+            cluster_version,
+            versions,
+            catalog,
+            progress,
+            records,
+            mirroring,
+            erasures,
+            seeds: get_list(input, "seeds")?,
+            next_id: Wire::get(input)?,
+            moves: vec![],
+            retired: vec![],
+            root_gone: vec![],
+            pools: BTreeMap::new(),
+            followers: vec![],
+            repartitions: vec![],
+            fields: TaggedFields::default(),
+        };
+        if format != FORMAT_WITHOUT_MOVES {
+            state.moves = get_list(input, "moves")?;
+            state.retired = get_list(input, "retired")?;
+            state.root_gone = get_list(input, "replicas that are gone")?;
+        }
+        if format > FORMAT_WITHOUT_ABOUTS {
+            state.pools = get_list(input, "pools")?.into_iter().collect();
+        }
+        if format > FORMAT_WITHOUT_FOLLOWERS {
+            state.followers = get_list(input, "followers")?;
+        }
+        if format > FORMAT_WITHOUT_REPARTITIONS {
+            state.repartitions = get_list(input, "repartitions")?;
+        }
+        state.fields = Wire::get(input)?;
+        state.fields.value(PLACEMENT)?;
+        state.fields.value(OUTCOMES)?;
+        state.fields.value(crate::recovery::RECOVERIES)?;
+        state.fields.value(crate::ttl_grace::TTL_GRACES)?;
+        state.fields.value(stoa_protocol::timeline::TIMELINES)?;
+        state.fields.value(BACKUPS)?;
+        state.fields.value(crate::backups::DESTINATIONS)?;
+        state.fields.value(crate::history_starts::LOG_MARKS)?;
+        Ok(state)
+    }
+}
