@@ -79,6 +79,13 @@ impl DeleteCommand {
             Some(us) => us,
             None => group.delete_time_us().await,
         };
+        if client.is_offline(&self.group).await? {
+            let batches = group.delete_batches(&in_order(&group, &rows), event_time)?;
+            let batches = Vec::from_iter(batches.iter().map(|batch| stoa_protocol::text::binary(batch.bytes())));
+            let job =
+                serde_json::json!({"command": "delete", "group": self.group, "batches": batches, "json": self.json});
+            return crate::offline::execute(&self.connect, job);
+        }
         let rows = delete(&group, in_order(&group, &rows), event_time).await?;
         match self.json {
             true => say(&json(&group, &rows, event_time).to_string())?,

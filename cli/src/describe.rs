@@ -72,6 +72,10 @@ impl DescribeCommand {
             facts::add_json(&mut as_json, &found);
             facts::add_rows_json(&mut as_json, &found, now_us);
         }
+        if let Ok(Some(why)) = client.unserved(&group.full_name()).await {
+            as_text += &facts::line("not served", &why.explain(&group.full_name()));
+            as_json["unserved"] = why.name().into();
+        }
         // The definition is worth showing without it, if the cluster is older or has no metadata leader.
         let histories = client.histories(HISTORY_DEADLINE).await.unwrap_or_default();
         if let Some(found) = histories.iter().find(|history| history.group_id == group.id) {

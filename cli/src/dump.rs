@@ -66,10 +66,14 @@ impl DumpCommand {
         let (start, writing) = (RealClock.boot(), || format!("cannot write {}", self.file.display()));
         let destination = if self.overwrite { Destination::Replace } else { Destination::New };
         destination.check(&self.file).with_context(writing)?;
-        let mut scan = match self.mirror {
-            true => self.scan_mirror().await?,
-            false => crate::locate::primary_for(&self.connect, &self.group).await?.scan(&self.group).await?,
+        let client = match self.mirror {
+            true => self.connect.client().await?,
+            false => crate::locate::primary_for(&self.connect, &self.group).await?,
         };
+        let mut scan = if self.mirror { self.scan_mirror(&client).await? } else { client.scan(&self.group).await? };
+        if let Some(why) = client.unserved(&self.group).await? {
+            bail!(why.explain(&self.group));
+        }
         let mut file = DumpFile::create(&self.file, ArrowBatch::empty(scan.definition())).with_context(writing)?;
         let mut rows = 0;
         while let Some(page) = scan.next().await? {
@@ -91,8 +95,7 @@ impl DumpCommand {
     }
 
     /// The scan has only the features that were copied.
-    async fn scan_mirror(&self) -> anyhow::Result<Scan<QuicTransport>> {
-        let client = self.connect.client().await?;
+    async fn scan_mirror(&self, client: &stoa_client::Client<QuicTransport>) -> anyhow::Result<Scan<QuicTransport>> {
         let mut group = client.group(&self.group).await?.definition().clone();
         let copies = client.project_copy(&group.project).await?.groups;
         let copy = copies.iter().find(|copy| copy.name.to_string() == group.full_name() && !copy.features.is_empty());

@@ -4,7 +4,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Get started", &["demo", "dev"]),
     ("Define features", &["plan", "apply", "drop", "import", "export"]),
     ("Explore the catalog", &["list", "search", "describe", "lineage", "statistics"]),
-    ("Read and write rows", &["get", "load", "dump", "delete", "ingest", "source"]),
+    ("Read and write rows", &["get", "load", "loads", "dump", "delete", "ingest", "source"]),
     ("Build training sets", &["archive", "history", "training-set", "compare"]),
     ("Manage access and personal data", &["key", "certificate", "audit", "forget"]),
     ("Operate a cluster", &["status", "node", "capacity", "placement", "partition", "replica", "clock", "federation"]),

@@ -29,6 +29,7 @@ mod key;
 mod lineage;
 mod list;
 mod load;
+mod loads;
 mod locate;
 mod memory;
 mod node;
@@ -48,6 +49,7 @@ mod search;
 mod source;
 mod statistics;
 mod status;
+mod unserved;
 mod values;
 
 use std::process::ExitCode;
@@ -109,6 +111,8 @@ enum Command {
     Import(import::ImportCommand),
     /// Load a Parquet or CSV file into a feature group.
     Load(load::LoadCommand),
+    /// List the recent loads of a feature group.
+    Loads(loads::LoadsCommand),
     /// Write Kafka records to feature groups, as the sources in the catalog define.
     Ingest(ingest::IngestCommand),
     /// Show, pause, resume and rewind Kafka sources, and handle their dead letters.
@@ -204,6 +208,7 @@ impl Cli {
             Command::Search(command) => finish(Box::pin(command.run())),
             Command::Lineage(command) => finish(Box::pin(command.run())),
             Command::Load(command) => finish(Box::pin(command.run())),
+            Command::Loads(command) => finish(Box::pin(command.run())),
             Command::Ingest(command) => command.run(),
             Command::Source(command) => command.run(),
             Command::Archive(command) => command.run(),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
-use futures_util::future::{join_all, join3, join4};
+use futures_util::future::{join_all, join4};
 use stoa_client::AdminError;
 use stoa_protocol::NodeId;
 use stoa_protocol::access::OpenAnswer;
@@ -84,18 +84,21 @@ impl StatusCommand {
         // Nodes of earlier releases reject these two requests.
         let (rooms, open) = (successes(rooms), successes(open));
         // Histories do not affect the health of the cluster, and are unknown while the metadata group has no leader.
-        let (histories, generations, federation) = join3(
+        let (histories, generations, unserved, federation) = join4(
             client.histories(STATUS_DEADLINE),
             client.all_generations(STATUS_DEADLINE),
+            tokio::time::timeout(STATUS_DEADLINE, client.unserved_groups(None)),
             tokio::time::timeout(STATUS_DEADLINE, client.federation()),
         )
         .await;
         let (histories, generations) = (histories.unwrap_or_default(), generations.unwrap_or_default());
+        let unserved = unserved.ok().and_then(Result::ok).unwrap_or_default();
         let (federation, line) = federation.ok().and_then(|of| crate::federation::status::summary(&of.ok()?)).unzip();
         if self.json {
             let mut json = json(&overview, &rooms, &memory, &open);
             json["histories"] = histories.iter().map(history::status::json).collect();
             json["generations"] = generations.iter().map(rollback::status::json).collect();
+            json["unserved_groups"] = unserved.iter().map(crate::unserved::json).collect();
             json["federation"] = federation.into();
             say(&json.to_string())?;
         } else {
@@ -105,6 +108,7 @@ impl StatusCommand {
                 .iter()
                 .flat_map(history::status::warnings)
                 .chain(generations.iter().flat_map(rollback::status::lines))
+                .chain(unserved.iter().filter_map(crate::unserved::line))
                 .chain(line)
                 .map(|line| line + "\n")
                 .collect();

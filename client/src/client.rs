@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use stoa_env::{Address, Bounded, Bounds, Clock, Entropy, TaskGroup, Transport};
+use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::catalog::parse_full_name;
 use stoa_protocol::message::{
     Caller, Empty, GroupRequest, Kind, VersionAnswer, ViewAnswer as ViewDefinition, ViewRequest,
@@ -251,16 +252,16 @@ impl<T: Transport> Client<T> {
             let (shared, mut tagged) = (&self.inner.shared, Tagged::from(request));
             if matches!(kind, Kind::View | Kind::List | Kind::Definitions | Kind::Search | Kind::ExportCatalog) {
                 tagged.fields.set(CLIENT_VERSION, Some(&SPOKEN_VERSIONS.1));
-                match self.ask_any_node(kind, shared.body(&tagged), decode).await {
+                match self.ask_any_node(kind.into(), shared.body(&tagged), decode).await {
                     Err(error) if rejects_tagged_fields(&error) => {}
                     outcome => return outcome,
                 }
             }
-            self.ask_any_node(kind, shared.body(&tagged.message), decode).await
+            self.ask_any_node(kind.into(), shared.body(&tagged.message), decode).await
         })
     }
 
-    async fn ask_any_node(&self, kind: Kind, body: Vec<u8>, decode: Decode<'_>) -> Result<(), CallError> {
+    pub(crate) async fn ask_any_node(&self, kind: AnyKind, body: Vec<u8>, decode: Decode<'_>) -> Result<(), CallError> {
         let shared = &*self.inner.shared;
         let deadline = shared.now().plus(OPEN_DEADLINE);
         let (mut backoff, mut node_limit) = (Backoff::default(), NODE_LIMIT);

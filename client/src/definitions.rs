@@ -122,7 +122,10 @@ impl<T: Transport> Client<T> {
     /// [`AdminError`].
     pub async fn gather_lineage(&self, request: &LineageRequest) -> Result<Gathered<LineageAnswer>, AdminError> {
         let mut found: LineageAnswer = self.ask_catalog("lineage request", Kind::Lineage, request).await?;
-        let links = Box::pin(self.record_links(&found)).await.unwrap_or_else(|error| {
+        let (links, tables) =
+            Box::pin(futures_util::future::join(self.record_links(&found), self.table_links(&found))).await;
+        found.above.extend(tables);
+        let links = links.unwrap_or_else(|error| {
             tracing::warn!(%error, "the lineage omits history tables and training sets");
             Gathered::default()
         });

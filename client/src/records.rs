@@ -22,7 +22,7 @@ use crate::error::{AdminError, CallError};
 use crate::gather::Gathered;
 
 /// Lineage is served without the metadata leader, so it waits only briefly for the records.
-const LINEAGE_DEADLINE: Duration = Duration::from_secs(3);
+pub(crate) const LINEAGE_DEADLINE: Duration = Duration::from_secs(3);
 /// The size of one request of a restore, unless a single record is larger.
 const RESTORE_BYTES: usize = 256 << 10;
 

@@ -64,6 +64,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
             AddedKind::DescribeCopy => self.describe_copy(request!(DescribeCopy), limit).await,
             AddedKind::CountRows => Ok(self.count_rows(request!(CountRows), limit).await?.to_bytes()),
             AddedKind::AcceptClocks => self.accept_clocks(request!(AcceptClocks)).await,
+            AddedKind::RecordLoad => self.record_load(request!(RecordLoad), attempt).await,
+            AddedKind::ListLoads => self.list_loads(request!(ListLoads), limit).await,
+            AddedKind::SetTablePosition => self.set_table_position(request!(SetTablePosition), attempt).await,
+            AddedKind::ListUnserved => self.list_unserved(request!(ListUnserved)).await,
+            AddedKind::FinishRefill => self.finish_refill(request!(FinishRefill), attempt).await,
             _ => Err(ErrorBody::new(ErrorCode::BadRequest, format!("there is no handler for {kind:?} requests"))),
         }
     }

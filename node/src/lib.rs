@@ -534,6 +534,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         node.spawn_vital("advance TTL grace periods", metadata::ttl_grace::advance(Arc::downgrade(&node)));
         node.spawn_vital("sweep", sweeps::sweep(Arc::downgrade(&node)));
         node.spawn_vital("cut logs", cuts::cut_logs(Arc::downgrade(&node)));
+        node.spawn_vital("empty offline groups", metadata::offline::run(Arc::downgrade(&node)));
         node.spawn_vital("discard generations", generations::cleanup::run(Arc::downgrade(&node)));
         node.spawn_vital("tidy up", upkeep::tidy_up(Arc::downgrade(&node)));
         node.spawn_vital("look around", strangers::look_around(Arc::downgrade(&node)));

@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use crate::about::FullName;
+use crate::about::{FullName, Subject};
 use crate::backup::{BackupCommand, BackupDestinations};
 use crate::change::{ChangeAnswer, ChangeRequest};
 use crate::erasure::ErasureScope;
@@ -12,11 +12,13 @@ use crate::extension::Extended;
 use crate::failover::{FailoverCommand, ProjectCopy};
 use crate::federation::{FederationCommand, FederationOutcome};
 use crate::generation::{Fenced, GenerationCommand, GenerationList, Hold};
+use crate::loads::{Load, Loads, TablePosition};
 use crate::message::Empty;
+use crate::offline::UnservedList;
 use crate::operations::{Kind, Repeat, Right};
 use crate::revocation::{Effect, Revocations, Rule};
 use crate::row_count::{CountPage, CountRequest};
-use crate::versions::{EXTENSIONS_VERSION, GENERATIONS_VERSION};
+use crate::versions::{EXTENSIONS_VERSION, GENERATIONS_VERSION, LOADS_VERSION};
 use crate::{FeatureGroupId, PartitionId, Wire};
 
 /// The counterpart of [`Operation`](crate::operations::Operation) for this table.
@@ -104,6 +106,16 @@ added_operations! {
     CountRows = 150, CountRequest => CountPage, Define, Freely, GENERATIONS_VERSION;
     /// Sets a node's cluster time to the wall clocks, if they match the given time. Returns the new time.
     AcceptClocks = 151, Option<i64> => i64, Operate, Freely, GENERATIONS_VERSION;
+    /// Adds or updates the record of a load that began this many microseconds ago.
+    RecordLoad = 165, (Load, u64) => Empty, Find, Freely, LOADS_VERSION;
+    /// The recent loads and the table positions of a feature group.
+    ListLoads = 166, FullName => Loads, Find, Freely, LOADS_VERSION;
+    /// Records how far a generation has been loaded from a Delta table.
+    SetTablePosition = 167, TablePosition => Empty, Find, Freely, LOADS_VERSION;
+    /// The feature groups that serve no reads. For a view, it also checks the permission to read all of it.
+    ListUnserved = 168, Option<Subject> => UnservedList, Find, Freely, LOADS_VERSION;
+    /// Lets a feature group that was offline-only serve reads.
+    FinishRefill = 169, FeatureGroupId => Empty, Find, Freely, LOADS_VERSION;
 }
 
 /// A kind from either table. There will be no third, so this type is exhaustive.

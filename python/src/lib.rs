@@ -19,12 +19,14 @@ mod group;
 mod history;
 mod keys;
 mod load;
+mod load_records;
 mod mailbox;
 mod on_demand;
 mod records;
 mod refill;
 mod storage;
 mod streams;
+mod unserved;
 mod values;
 mod view;
 
@@ -41,6 +43,12 @@ mod _native {
 
     #[pymodule_export]
     use crate::backfill::{BackfillRows, convert_frame};
+
+    #[pymodule_export]
+    use crate::load_records::{RunningLoad, list_loads, revise_loads};
+
+    #[pymodule_export]
+    use crate::unserved::{delete_batches, finish_refill, unserved, unserved_in_view};
 
     #[pymodule_export]
     use crate::refill::{EventWriter, StoredEvents};

@@ -9,7 +9,8 @@ import { ago, short, span, whole } from "./format.js";
 import { historyOfGroup } from "./history.js";
 import { lineagePicture } from "./lineage.js";
 import { later, live, renew } from "./loading.js";
-import { badge, heading, link, note, pairs, section, table } from "./parts.js";
+import { loadsOfGroup } from "./loads.js";
+import { badge, heading, link, note, pairs, prose, section, table } from "./parts.js";
 import { sourcesOfGroup } from "./sources.js";
 import { comparison, distribution, featureTable, trainingSets } from "./statistics.js";
 
@@ -33,6 +34,7 @@ export async function definitionPage(kind, name, parameters, featureName = "") {
       "stack",
       heading(place, feature?.name ?? own, (feature ?? described).description),
       described.deprecated && h("p", "notice troubled", described.deprecated),
+      described.unserved && h("p", "notice troubled", prose(`Not served: ${described.unserved}.`)),
       summary(described, feature),
       definitionActions(kind, described, feature),
     ),
@@ -41,12 +43,13 @@ export async function definitionPage(kind, name, parameters, featureName = "") {
     section("Statistics", liveFacts(kind, path, featureName)),
     kind === "view" && trainingSets(name, compared),
     kind === "group" && !feature && historyOfGroup(described),
+    kind === "group" && !feature && loadsOfGroup(name),
     kind === "group" && sourcesOfGroup(name),
     section(
       "Lineage",
       later(async () => lineagePicture(await lineage())),
     ),
-    later(() => example(kind, described, feature)),
+    !described.unserved && later(() => example(kind, described, feature)),
   ];
 }
 

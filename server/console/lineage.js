@@ -4,7 +4,7 @@ import { ROOT } from "./api.js";
 import { h, svg } from "./dom.js";
 import { missingClusters } from "./parts.js";
 
-const COLUMNS = [["topic"], ["source"], ["group"], ["feature", "input"], ["expression"], ["history", "view"], ["model", "training set"]];
+const COLUMNS = [["topic"], ["source", "table"], ["group"], ["feature", "input"], ["expression"], ["history", "view"], ["model", "training set"]];
 const [HEIGHT, GAP_X, GAP_Y, LETTER, SMALL_LETTER, LETTERS_MAX] = [50, 56, 12, 7.3, 6.5, 32];
 /** A longer column ends in one box for all the rest, which unfolds it. */
 const BOXES_MAX = 7;
@@ -22,7 +22,7 @@ export function lineagePicture(lineage, boxesMax = BOXES_MAX) {
   // A source without a topic is only an annotation of a feature group, and has no page.
   const kafkaSources = links.filter(({ from }) => from.startsWith("topic ")).map(({ to }) => boxes[to]);
   const isOutside = (/** @type {Box} */ box) =>
-    ["topic", "source", "history", "model", "input", "expression"].includes(box.kind) && !kafkaSources.includes(box);
+    ["topic", "source", "table", "history", "model", "input", "expression"].includes(box.kind) && !kafkaSources.includes(box);
   const curves = [...new Set(links.map(({ from, to }) => curve(boxes[from], boxes[to])))].map((d) => svg("path", { d }));
   /** @param {Event} event */
   function unfold(event) {
@@ -71,7 +71,7 @@ function arrange(ids, boxesMax, lettersMin) {
 
 /** @param {string} kind @param {string} name */
 function label(kind, name) {
-  if (kind === "history") return name.length > LETTERS_MAX ? `…${name.slice(1 - LETTERS_MAX)}` : name;
+  if (kind === "history" || kind === "table") return name.length > LETTERS_MAX ? `…${name.slice(1 - LETTERS_MAX)}` : name;
   const text = ["feature", "input", "expression"].includes(kind) ? name.slice(name.indexOf(".") + 1) : name;
   return text.length > LETTERS_MAX ? `${text.slice(0, LETTERS_MAX - 1)}…` : text;
 }

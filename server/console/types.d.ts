@@ -20,6 +20,7 @@ type Description = About & {
   on_demand: (Key & { expression: string; description: string })[];
   ttl_us: Maybe;
   history: boolean;
+  unserved: string | null;
   may_change: boolean;
 };
 type ReadRequest = { rows: Row[]; inputs?: Record<string, string | null> };
@@ -170,3 +171,14 @@ type Overview = Gathered & {
   projects: ProjectOverview[];
   next: string | null;
 };
+
+interface Load {
+  started: string;
+  ended: string | null;
+  outcome: string;
+  mode: string;
+  principal: string;
+  input: string;
+  name: string | null;
+  counts: Record<string, number>;
+}

@@ -15,6 +15,7 @@
 //! - `generations.rs`: the staged and previous generations of feature groups.
 //! - `erasures.rs`: the hashes of erased keys; `revocations.rs`: the access that was taken away.
 //! - `histories.rs`: the feature groups that are archived; `records.rs`: their status, training sets and exports.
+//! - `loads.rs`: recent loads; `offline.rs`: offline-only feature groups.
 //! - [`federation`]: other clusters, and which rows this one holds.
 //! - `search.rs`, `lineage.rs`: what people ask.
 //! - [`changes`]: what one catalog has that another has not, as bytes.
@@ -33,6 +34,8 @@ mod generations;
 mod histories;
 mod keys;
 mod lineage;
+mod loads;
+mod offline;
 mod on_demand;
 mod pools;
 mod records;
@@ -54,6 +57,7 @@ pub use define::{CATALOG_ITEMS_MAX, CATALOG_ITEMS_MAX_BEFORE_6};
 pub use erasures::{ErasureList, Erasures};
 pub use generations::{Hidden, KnownGenerations};
 pub use histories::KnownHistory;
+pub use loads::LoadRecords;
 pub use pools::pools_named;
 pub use records::Records;
 pub use rights::{ADMINISTRATOR, Sight, Who};

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use stoa_protocol::ReplicaId;
 use stoa_protocol::about::DefinitionId;
 use stoa_protocol::access::KeysRequest;
 use stoa_protocol::backup::BackupCommand;
@@ -24,9 +23,10 @@ use stoa_protocol::revocation::{Effect, Revocations};
 use stoa_protocol::source_status::SourceControl;
 use stoa_protocol::versions::{
     BACKUP_VERSION, CATALOG_VERSION, DROP_VERSION, EXTENSIONS_VERSION, FEDERATION_VERSION, FIRST_VERSION,
-    GENERATIONS_VERSION, HISTORY_VERSION, MOVES_VERSION, PLACEMENT_VERSION, REPARTITION_VERSION, SOURCES_VERSION,
-    WRITES_VERSION,
+    GENERATIONS_VERSION, HISTORY_VERSION, LOADS_VERSION, MOVES_VERSION, PLACEMENT_VERSION, REPARTITION_VERSION,
+    SOURCES_VERSION, WRITES_VERSION,
 };
+use stoa_protocol::{FeatureGroupId, ReplicaId};
 
 use super::extended::BaseCommand;
 use super::followers::Register;
@@ -96,6 +96,10 @@ pub enum RootCommand {
     ControlSource(SourceControl),
     /// Changes the status of a history, a training set or an export, without raising the version.
     Record(Record),
+    /// Deletes the online rows of an offline-only feature group, at this cluster time.
+    EmptyGroup((FeatureGroupId, i64)),
+    /// Lets a feature group that was offline-only serve reads.
+    FinishRefill(FeatureGroupId),
     /// Adds to an erasure list.
     Erase(ErasureChange),
     /// Merges records into the revocation list.
@@ -131,6 +135,7 @@ stoa_protocol::wire_enum!(RootCommand {
     54 => Revoke(x), 55 => AddBackupDestination(x),
     58 => Failover(x),
     66 => AdvanceGraces(x),
+    78 => EmptyGroup(x), 79 => FinishRefill(x),
 });
 
 impl RootCommand {
@@ -145,6 +150,7 @@ impl RootCommand {
                 | Self::Recover(_)
                 | Self::Federate(_)
                 | Self::Revoke(_)
+                | Self::EmptyGroup(_)
                 | Self::Failover(_)
                 | Self::Generation(_)
         )
@@ -199,6 +205,8 @@ impl RootCommand {
     fn kind_version(&self) -> u32 {
         match self {
             Self::Federate(_) | Self::Record(Record { change: RecordChange::Federation(_), .. }) => FEDERATION_VERSION,
+            Self::Record(Record { change: RecordChange::Load(_) | RecordChange::Table(_), .. }) => LOADS_VERSION,
+            Self::EmptyGroup(_) | Self::FinishRefill(_) => LOADS_VERSION,
             Self::Extended(_) => EXTENSIONS_VERSION,
             Self::Record(_) | Self::MarkLogs(_) => HISTORY_VERSION,
             Self::ReportSources(_) | Self::StopSource(_) | Self::ControlSource(_) => SOURCES_VERSION,

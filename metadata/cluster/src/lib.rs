@@ -17,6 +17,7 @@ pub mod history_starts;
 pub mod lifecycle;
 mod metadata_moves;
 pub mod moves;
+mod offline;
 pub mod outcomes;
 pub mod planner;
 mod pools;

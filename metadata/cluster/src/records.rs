@@ -1,6 +1,7 @@
 //! The commands that change [`Records`](stoa_catalog::Records). They never raise the version.
 
 use stoa_protocol::history::HistoryReport;
+use stoa_protocol::loads::{Load, TablePosition};
 use stoa_protocol::training::TrainingChange;
 use stoa_protocol::versions::GENERATIONS_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, Wire};
@@ -30,8 +31,14 @@ pub enum RecordChange {
     Training(TrainingChange),
     /// Stores the progress of the federation agent.
     Federation(stoa_protocol::federation::ProgressRequest),
+    /// Adds or updates a load.
+    Load(std::sync::Arc<Load>),
+    /// Sets the position in a Delta table.
+    Table(TablePosition),
 }
-stoa_protocol::wire_enum!(RecordChange { 1 => Report(x), 2 => Flush(x), 3 => Training(x), 4 => Federation(x) });
+stoa_protocol::wire_enum!(RecordChange {
+    1 => Report(x), 2 => Flush(x), 3 => Training(x), 4 => Federation(x), 5 => Load(x), 6 => Table(x)
+});
 
 impl RootState {
     /// Applies a change and returns the response. It changes only unversioned state, and nothing if it fails.
@@ -50,6 +57,8 @@ impl RootState {
                 return Ok(self.records.request_flush(*group, *now_us).to_bytes());
             }
             RecordChange::Federation(request) => self.record_federation(request)?,
+            RecordChange::Load(load) => self.loads.record(load, &self.catalog)?,
+            RecordChange::Table(position) => self.loads.set_table(position, &self.catalog)?,
             RecordChange::Training(change) => self.records.change(change, *request, &self.catalog)?,
         }
         Ok(Vec::new())

@@ -32,6 +32,7 @@ impl RootState {
         Self {
             progress: SourceProgress::default(),
             records: Records::default(),
+            loads: Default::default(),
             mirroring: Default::default(),
             ..self.clone()
         }

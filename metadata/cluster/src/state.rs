@@ -4,7 +4,7 @@ mod encoding;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stoa_catalog::{Around, Catalog, Changed, Erasures, Records, SourceProgress};
+use stoa_catalog::{Around, Catalog, Changed, Erasures, LoadRecords, Records, SourceProgress};
 use stoa_protocol::change::ChangeAnswer;
 use stoa_protocol::change_stream::Follower;
 use stoa_protocol::codec::{Wire, check_name};
@@ -67,6 +67,8 @@ pub struct RootState {
     pub progress: SourceProgress,
     /// The status of histories, training sets and exports. Like `progress`, they are not versioned or copied.
     pub records: Records,
+    /// The recent loads, which are not versioned or copied.
+    pub loads: LoadRecords,
     /// The checkpoints of mirrors, which are not versioned or copied either.
     pub mirroring: FederationProgress,
     /// The hashes of erased keys.
@@ -90,6 +92,7 @@ impl RootState {
             catalog: Catalog::default(),
             progress: SourceProgress::default(),
             records: Records::default(),
+            loads: LoadRecords::default(),
             mirroring: FederationProgress::default(),
             erasures: Erasures::default(),
             seeds: vec![],
@@ -123,11 +126,13 @@ impl RootState {
         if let Some(before) = before {
             self.settle_federation(command, &before)?;
             self.catalog.prune_generations(&before);
+            self.settle_offline(command, &before)?;
         }
         if command.changes_definitions() {
             self.update_history_consumers()?;
             self.start_histories(first_id);
             self.records.prune(&self.catalog);
+            self.loads.prune(&self.catalog);
         }
         self.prune_placement();
         self.progress.prune(&self.catalog);
@@ -143,6 +148,7 @@ impl RootState {
             RootCommand::Recover(command) => {
                 self.recover(command)?;
                 self.catalog.distrust_hidden();
+                self.loads.distrust_tables(|_| true);
                 Ok(Vec::new())
             }
             RootCommand::Generation((command, now_us)) => self.change_generation(command, *now_us).map(|()| Vec::new()),
@@ -166,6 +172,8 @@ impl RootState {
                 let (catalog, mut around) = self.catalog_and_around();
                 catalog.failover(command, &mut around).map(|()| Vec::new())
             }
+            RootCommand::EmptyGroup((id, now_us)) => self.empty_group(*id, *now_us).map(|()| Vec::new()),
+            RootCommand::FinishRefill(id) => self.finish_refill(*id).map(|()| Vec::new()),
             RootCommand::Record(record) => self.record(record),
             RootCommand::ControlSource(control) => self.control_source(control),
             RootCommand::MarkLogs(applied) => {

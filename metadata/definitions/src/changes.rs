@@ -9,6 +9,7 @@ use stoa_env::Transport;
 use stoa_protocol::about::{About, DefinitionId, Subject};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::change::{ChangeRequest, Seen};
+use stoa_protocol::extension::options::OfflineOnly;
 use stoa_protocol::extension::{Extended, Extensions, replacements};
 use stoa_protocol::history::{HistoryDefinition, HistorySetting};
 
@@ -136,8 +137,13 @@ impl Changes {
         if delete == Delete::Some {
             found.need_groups()?;
         }
-        for Pair { before, after, loss } in found.pairs.values_mut() {
-            if let Some(before) = &before.definition
+        for (id, Pair { before, after, loss }) in &mut found.pairs {
+            if let (DefinitionId::Of(Subject::Group(name)), Some(_)) = (id, &before.definition)
+                && after.extensions.has::<OfflineOnly>()
+                && !before.extensions.has::<OfflineOnly>()
+            {
+                *loss = Some(Box::pin(Loss::of_going_offline(client, &name.to_string())).await);
+            } else if let Some(before) = &before.definition
                 && after.definition.as_ref() != Some(before)
             {
                 *loss = Box::pin(Loss::of_change(client, before, after.definition.as_ref())).await;

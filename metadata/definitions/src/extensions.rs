@@ -1,7 +1,7 @@
 //! Parses the fields of a document that are stored as [extensions](stoa_protocol::extension).
 
 use stoa_protocol::catalog::Definition;
-use stoa_protocol::extension::options::Documentation;
+use stoa_protocol::extension::options::{Documentation, OfflineOnly};
 use stoa_protocol::extension::{Extension, Extensions};
 
 use super::fields::{Fields, Notes};
@@ -12,6 +12,7 @@ pub(super) fn extensions(notes: &mut Notes<'_>, node: &Node, definition: &Defini
     let fields = Fields::known(notes, node, String::new())?;
     let mut parser = Parser { fields, definition, found: Extensions::default() };
     parser.option(|fields, name| fields.text(name, "a URL").map(Documentation::new));
+    parser.option(|fields, name| (!fields.flag(name)?).then(OfflineOnly::default));
     Some(parser.found).filter(|found| !found.is_empty())
 }
 

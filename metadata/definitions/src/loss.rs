@@ -13,7 +13,7 @@ const SOURCE_DEADLINE: Duration = Duration::from_secs(5);
 /// The data that a change to one definition deletes.
 #[derive(Debug, Clone, serde::Serialize, utoipa::ToSchema)]
 pub struct Loss {
-    /// `rows` of a deleted feature group, `expired_rows` under a shorter TTL, or `checkpoints` of a source.
+    /// `rows` of a deleted or offline-only feature group, `expired_rows` under a shorter TTL, or `checkpoints` of a source.
     kind: &'static str,
     /// How many, or null if they could not be counted.
     count: Option<u64>,
@@ -36,6 +36,11 @@ impl Loss {
     /// How many rows or checkpoints, if they could be counted.
     pub fn count(&self) -> Option<u64> {
         self.count
+    }
+
+    /// What `online: false` deletes.
+    pub(crate) async fn of_going_offline(client: &Client<impl Transport>, group: &str) -> Self {
+        Self::new("rows", ["stops reads, and archives and deletes", "online row"], rows(client, group, None).await)
     }
 
     /// What replacing or deleting a definition deletes.

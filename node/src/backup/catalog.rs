@@ -5,6 +5,7 @@ use stoa_catalog::Who;
 use stoa_env::{Disk, Transport};
 use stoa_protocol::about::DefinitionId;
 use stoa_protocol::backup::{BackupCommand, CatalogExport, ExportRequest};
+use stoa_protocol::extension::options::OfflineOnly;
 use stoa_protocol::extension::{Extended, ExtensionMap};
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 use stoa_raft::root::RootCommand;
@@ -53,6 +54,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 let extended = state.catalog.extension_entry(&entry.definition);
                 bytes += entry.to_bytes().len() + extended.as_ref().map_or(0, |of| of.to_bytes().len());
                 extensions.extend(extended);
+                // Restored as an online feature group, an unfilled one would report its keys as missing.
+                if let Some((id, subject)) = entry.group.zip(entry.definition.subject())
+                    && state.check_served(id).is_err()
+                {
+                    extensions.entry(subject).or_default().set(&OfflineOnly::default());
+                }
                 export.entries.push(entry);
             }
         }

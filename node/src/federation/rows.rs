@@ -41,7 +41,11 @@ pub(crate) fn streamed<'s>(
         let message = format!("{} has aggregates; upgrade {who} to mirror it", group.full_name());
         return Err(ErrorBody::new(ErrorCode::WrongVersion, message));
     }
-    if allowed.fingerprint_for(group) != caller.project {
+    let agrees = catalog.mirror_fingerprint(&allowed, group) == caller.project;
+    if !(agrees && catalog.is_offline(group)) {
+        state.check_served(id)?;
+    }
+    if !agrees {
         return Err(ErrorBody::new(ErrorCode::Conflict, "the two clusters do not have the same grants yet"));
     }
     if state.is_restoring(id) {

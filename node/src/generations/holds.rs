@@ -36,7 +36,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         Ok(Vec::new())
     }
 
-    pub(super) fn is_held(&self, name: &FullName) -> bool {
+    pub(crate) fn is_held(&self, name: &FullName) -> bool {
         lock(&self.holds.0).get(name).is_some_and(|(_, end)| self.now() < *end)
     }
 

@@ -4,6 +4,8 @@ pub(crate) mod dropped;
 pub(crate) mod follow;
 mod histories;
 pub mod listing;
+mod loads;
+pub(crate) mod offline;
 pub(crate) mod older_clients;
 pub(crate) mod propose;
 pub(crate) mod questions;

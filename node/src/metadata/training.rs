@@ -134,7 +134,7 @@ fn admit(
     })
 }
 
-fn readable_view<'a>(catalog: &'a Catalog, who: &Who, name: &FullName) -> Result<&'a KnownView, ErrorBody> {
+pub(super) fn readable_view<'a>(catalog: &'a Catalog, who: &Who, name: &FullName) -> Result<&'a KnownView, ErrorBody> {
     let FullName { project, name, version } = name.clone();
     let id = catalog.open_view(who, &ViewRequest { project, name, version })?.view.id;
     let known = catalog.view(id).expect("it was just opened");

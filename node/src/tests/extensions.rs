@@ -11,6 +11,7 @@ use stoa_protocol::extension::options::Documentation;
 use stoa_protocol::extension::{Extended, ExtensionMap, Extensions};
 use stoa_protocol::federation::FederationCommand;
 use stoa_protocol::frame::FrameHeader;
+use stoa_protocol::loads::{Load, LoadMode, TablePosition};
 use stoa_protocol::message::{Caller, Kind, encode_request};
 use stoa_protocol::operations::{CLIENT_VERSION, Encoded};
 use stoa_protocol::revocation::{Effect, Revocations, Rule};
@@ -160,15 +161,21 @@ async fn only_changes_with_extensions_need_their_cluster_version() {
 async fn every_added_operation_checks_the_callers_permissions() {
     let (cluster, client, _) = started().await;
     let change = plan(&client, "b").await;
-    apply(&client, "{kind: project, name: shop, access: {owners: [anna], writers: [bert]}}").await;
+    apply(&client, "{kind: project, name: shop, access: {owners: [anna], writers: [bert], readers: [rita]}}").await;
     let leader = cluster.root_leader().await;
     leader.wait_version(client.catalog_version(), LIMIT).await.unwrap();
     let group = leader.state().catalog.groups().next().unwrap().group.clone();
     let name = stoa_protocol::about::FullName::parse("", &group.full_name()).unwrap();
     for &kind in AddedKind::ALL {
-        // Writers may send these two.
-        let caller =
-            if matches!(kind, AddedKind::ListGenerations | AddedKind::FenceGeneration) { "carl" } else { "bert" };
+        let caller = match kind {
+            // Writers may send these.
+            AddedKind::ListGenerations
+            | AddedKind::FenceGeneration
+            | AddedKind::ListLoads
+            | AddedKind::ListUnserved => "carl",
+            AddedKind::RecordLoad | AddedKind::SetTablePosition | AddedKind::FinishRefill => "rita",
+            _ => "bert",
+        };
         let request = match kind {
             AddedKind::ChangeExtended | AddedKind::PlanExtended => change.to_bytes(),
             AddedKind::BackupExtended => Extended::from(BackupCommand::Completed(0)).to_bytes(),
@@ -191,6 +198,11 @@ async fn every_added_operation_checks_the_callers_permissions() {
                 hold.to_bytes()
             }
             AddedKind::FenceGeneration => (stoa_protocol::PartitionId(1), group.id).to_bytes(),
+            AddedKind::RecordLoad => (Load::new(&group, LoadMode::Merge, ""), 0_u64).to_bytes(),
+            AddedKind::ListLoads => name.to_bytes(),
+            AddedKind::SetTablePosition => TablePosition::new(group.id, "", "").to_bytes(),
+            AddedKind::ListUnserved => Some(stoa_protocol::about::Subject::Group(name.clone())).to_bytes(),
+            AddedKind::FinishRefill => group.id.to_bytes(),
             _ => panic!("add a request for {kind:?}"),
         };
         let header = FrameHeader {

@@ -102,6 +102,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         // By now this node knows whose the group is.
         self.state().catalog.may_write(who, batch.group())?;
+        if epoch.is_none() && self.state().catalog.is_offline(group) {
+            // The writer may know that the feature group is online again.
+            Box::pin(self.wait_version(heard, limit / 2)).await?;
+            self.state().catalog.check_online(group)?;
+        }
         let _charged = self.gate.charge(&self.state().catalog, who, project, batch.rows(), batch.bytes().len())?;
         let limit = end.since(self.now());
         // The leader's stamp: everything that depends on time is decided here, once, for all replicas.

@@ -2,14 +2,14 @@
 
 use super::Extension;
 use super::set::Known;
-use crate::DecodeError;
 use crate::catalog::Definition;
 use crate::limits::DESCRIPTION_BYTES_MAX;
 use crate::listing::ItemKind;
-use crate::versions::EXTENSIONS_VERSION;
+use crate::versions::{EXTENSIONS_VERSION, LOADS_VERSION};
+use crate::{DecodeError, Reader, Wire};
 
 /// Sorted by tag.
-pub(super) const KNOWN: &[Known] = &[Known::of::<Documentation>()];
+pub(super) const KNOWN: &[Known] = &[Known::of::<Documentation>(), Known::of::<OfflineOnly>()];
 
 /// A link to a definition's documentation or runbook.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,5 +45,33 @@ impl Extension for Documentation {
     fn to_json(&self) -> String {
         // Rust and JSON escape printable ASCII alike.
         format!("{:?}", self.url)
+    }
+}
+
+/// `online: false`: the feature group has rows only in its history.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct OfflineOnly {}
+
+impl Wire for OfflineOnly {
+    fn put(&self, _: &mut Vec<u8>) {}
+
+    fn get(_: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self {})
+    }
+}
+
+impl Extension for OfflineOnly {
+    const TAG: u16 = 2;
+    const NAME: &str = "online";
+    const VERSION: u32 = LOADS_VERSION;
+    const KINDS: &[ItemKind] = &[ItemKind::Group];
+
+    fn check(&self, _: &Definition) -> Result<(), DecodeError> {
+        Ok(())
+    }
+
+    fn to_json(&self) -> String {
+        false.to_string()
     }
 }

@@ -36,6 +36,11 @@ impl Extensions {
         self.0.get(&E::TAG).map(|entry| E::from_bytes(&entry.value)).transpose()
     }
 
+    /// Whether an option is set.
+    pub fn has<E: Extension>(&self) -> bool {
+        self.0.contains_key(&E::TAG)
+    }
+
     /// Sets an option.
     pub fn set<E: Extension>(&mut self, value: &E) {
         self.0.insert(E::TAG, Entry { version: E::VERSION, value: value.to_bytes() });

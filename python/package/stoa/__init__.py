@@ -10,6 +10,7 @@ from . import _native, types
 from ._answer import Answer, Status
 from ._client import Client, connect
 from ._group import Group
+from ._loads import Load
 from ._local import LocalClient, local
 from ._reports import Applied, BadRow, Change, Loss, Plan, Receipt, WriteReport
 from ._streams import ChangeBatch, Changes, Gap, Scan
@@ -69,6 +70,7 @@ __all__ = [
     "Group",
     "IncompleteErasure",
     "InvalidInput",
+    "Load",
     "LocalClient",
     "Loss",
     "NotFound",

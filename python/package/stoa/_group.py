@@ -15,6 +15,7 @@ from uuid import uuid4
 from . import _native
 from ._keys import key_lists, microseconds
 from ._link import Handle
+from ._loads import Load, list_loads
 from ._progress import Meter, Progress
 from ._reports import WriteReport
 from ._streams import Changes, Scan
@@ -34,6 +35,12 @@ class Group(Handle[_native.Group]):
     def entity(self) -> str:
         """The name of the feature group's entity."""
         return self._open().entity()
+
+    @property
+    def online(self) -> bool:
+        """False if the feature group is offline-only."""
+        found = _native.unserved(self._reopen())
+        return not found or found[0] == "unfilled"
 
     @property
     def history(self) -> History:
@@ -77,6 +84,10 @@ class Group(Handle[_native.Group]):
         self._link.note_write()
         if newer:
             warnings.warn(f"{self.name}: {newer} rows have newer events and were kept; use a later `at`", stacklevel=2)
+
+    def loads(self) -> list[Load]:
+        """The last 50 loads and backfills, newest first, like `stoa loads`."""
+        return list_loads(self)
 
     def scan(self, *, cursor: bytes | None = None) -> Scan:
         """Iterates over all rows as Arrow record batches, each row once and in no particular order.

@@ -12,6 +12,7 @@ use stoa_env::{BootTime, Transport, planted};
 use stoa_protocol::change_stream::HOLD_BYTES_MAX;
 use stoa_protocol::federation::{FederationCommand, MirrorCheckpoint, ProgressRequest, mirror_consumer};
 use stoa_protocol::message::Caller;
+use stoa_protocol::offline::Unserved;
 use stoa_protocol::{DecodeError, FeatureGroup, RowBatch};
 use tokio::sync::Semaphore;
 
@@ -45,6 +46,7 @@ pub(super) struct Stream<'a, T: Transport> {
     pub suspects: Suspects,
     writer: GroupWriter<T>,
     consumer: String,
+    is_offline: bool,
     /// The newest schema version of the source that is known to fit.
     checked: u32,
     saved: (BootTime, ChangePosition),
@@ -61,7 +63,7 @@ impl<'a, T: Transport> Stream<'a, T> {
         let group = Box::pin(agent.choose_generation(job, &source, &scan)).await?;
         let features = state.catalog.features_at(cluster, &group);
         let caller = |project| Caller { project, principal: String::new() };
-        let source = source.on_behalf(caller(features.fingerprint_for(&group)));
+        let source = source.on_behalf(caller(state.catalog.mirror_fingerprint(&features, &group)));
 
         let epoch = agent.data.federate(&FederationCommand::Claim(group.id)).await?.id;
         let incarnation = state.map.set(group.set).context("the feature group has no partitions")?.incarnation;
@@ -98,6 +100,7 @@ impl<'a, T: Transport> Stream<'a, T> {
         let writer = local.group_of(group.clone()).writer(&[], options)?;
         let (saved, suspects) = ((agent.clock.boot(), now), Suspects::default());
         let mut stream = Self {
+            is_offline: state.catalog.is_offline(&group),
             agent,
             job,
             group,
@@ -130,6 +133,9 @@ impl<'a, T: Transport> Stream<'a, T> {
         self.make_readable().await?;
         loop {
             self.fill(scans).await?;
+            if self.agent.state().unserved(&self.group) == Some(Unserved::Unfilled) {
+                Box::pin(self.finish_refill()).await?;
+            }
             match self.promotion().filter(|promotion| drained != Some(*promotion)) {
                 Some(promotion) => {
                     Box::pin(self.drain(promotion)).await?;
@@ -244,6 +250,21 @@ impl<'a, T: Transport> Stream<'a, T> {
                 report.problem = (stalled > 0).then(problem);
             }
         });
+        Ok(())
+    }
+
+    /// Catches up with a source that was offline-only. It refuses to be scanned until it has been refilled.
+    async fn finish_refill(&mut self) -> anyhow::Result<()> {
+        ensure!(!self.is_offline, "the feature group is no longer offline-only");
+        self.source.scan(&self.job.name).await?.next().await?;
+        let end = self.source.committed_position(self.changes.definition()).await?;
+        self.changes.hurry_to(end.clone());
+        while !self.checkpoint.position.has_reached(&end) {
+            self.apply_changes(ROUND_LIMIT).await?;
+        }
+        if self.checkpoint.scan_from.is_none() {
+            self.agent.data.finish_refill(&self.local.committed_position(&self.group).await?).await?;
+        }
         Ok(())
     }
 

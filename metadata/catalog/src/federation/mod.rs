@@ -412,7 +412,7 @@ impl Catalog {
     }
 }
 
-fn name_of(group: &FeatureGroup) -> FullName {
+pub(crate) fn name_of(group: &FeatureGroup) -> FullName {
     FullName { project: group.project.clone(), name: group.name.clone(), version: group.version }
 }
 

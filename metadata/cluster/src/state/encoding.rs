@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use stoa_catalog::{Catalog, Erasures, Records, SourceProgress};
+use stoa_catalog::{Catalog, Erasures, LoadRecords, Records, SourceProgress};
 use stoa_protocol::codec::{DecodeError, Reader, Wire, get_list, put_list};
 use stoa_protocol::tagged::TaggedFields;
 use stoa_protocol::versions::{CATALOG_VERSION, MOVES_VERSION};
@@ -37,6 +37,8 @@ const HAS_EXTENSIONS: u16 = 1 << 10;
 const HAS_GENERATIONS: u16 = 1 << 11;
 /// Set in the format number if the revocation list directly follows the definitions and API keys.
 const HAS_REVOCATIONS: u16 = 1 << 12;
+/// Set in the format number if the load records follow the generations.
+const HAS_LOADS: u16 = 1 << 13;
 
 impl RootState {
     /// The bytes of the state, a few at a time: those of a large catalog take longer than anybody should wait.
@@ -60,6 +62,7 @@ impl RootState {
         let catalog = catalog.chain(sources.into_iter().flatten());
         let catalog = catalog.chain(histories.into_iter().flatten()).chain(federation.into_iter().flatten());
         let catalog = catalog.chain(extensions.into_iter().flatten()).chain(generations.into_iter().flatten());
+        let catalog = catalog.chain((!self.loads.is_empty()).then(|| self.loads.pieces()).into_iter().flatten());
         let erasures = (!self.erasures.is_empty()).then(|| self.erasures.pieces()).into_iter().flatten();
         std::iter::once(head).chain(erasures).chain(catalog).chain(std::iter::once(tail))
     }
@@ -86,7 +89,9 @@ impl RootState {
         let extensions = if self.catalog.has_extensions() { HAS_EXTENSIONS } else { 0 };
         let generations = self.catalog.all_generations().next().map_or(0, |_| HAS_GENERATIONS);
         let revocations = if self.catalog.has_revocations() { HAS_REVOCATIONS } else { 0 };
+        let loads = if self.loads.is_empty() { 0 } else { HAS_LOADS };
         (format
+            | loads
             | federation
             | revocations
             | extensions
@@ -123,6 +128,7 @@ impl Wire for RootState {
 
     fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let format = u16::get(input)?;
+        let (format, has_loads) = (format & !HAS_LOADS, format & HAS_LOADS != 0);
         let (format, has_generations) = (format & !HAS_GENERATIONS, format & HAS_GENERATIONS != 0);
         let (format, has_extensions) = (format & !HAS_EXTENSIONS, format & HAS_EXTENSIONS != 0);
         let (format, has_federation) = (format & !HAS_FEDERATION, format & HAS_FEDERATION != 0);
@@ -158,6 +164,7 @@ impl Wire for RootState {
         if has_generations {
             catalog.read_generations(input)?;
         }
+        let loads = if has_loads { LoadRecords::read(input)? } else { LoadRecords::default() };
         let mut state = Self {
             map,
             cluster_version,
@@ -165,6 +172,7 @@ impl Wire for RootState {
             catalog,
             progress,
             records,
+            loads,
             mirroring,
             erasures,
             seeds: get_list(input, "seeds")?,
@@ -200,6 +208,7 @@ impl Wire for RootState {
         state.fields.value(BACKUPS)?;
         state.fields.value(crate::backups::DESTINATIONS)?;
         state.fields.value(crate::history_starts::LOG_MARKS)?;
+        state.fields.value(crate::offline::TRANSITIONS)?;
         Ok(state)
     }
 }

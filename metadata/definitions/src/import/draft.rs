@@ -5,11 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value as Json, json};
 use stoa_catalog::json_as_yaml;
 use stoa_protocol::about::FullName;
-use stoa_protocol::catalog::Definition;
 use stoa_protocol::limits::DESCRIPTION_BYTES_MAX;
 
 use super::{fit, is_set, list, text};
-use crate::{parse_definitions, write_definition};
+use crate::{parse_extended, write_extended};
 
 /// Names and types.
 pub(super) type Keys = Vec<(String, String)>;
@@ -181,19 +180,19 @@ fn free_name(wish: &str, is_free: impl Fn(&str) -> bool) -> String {
 
 fn render(mut document: Json) -> Result<String, String> {
     prune(&mut document);
-    let parsed = parse_definitions("", &json_as_yaml(&format!("{document:#}"))).map_err(|all| {
+    let parsed = parse_extended("", &json_as_yaml(&format!("{document:#}"))).map_err(|all| {
         let each = all.errors.iter().map(|error| format!("{}: {}; {}", error.field, error.problem, error.right));
         each.collect::<Vec<_>>().join(". ")
     })?;
-    let about = if let Some(Definition::About(about)) = parsed.get(1) { Some(about) } else { None };
-    Ok(write_definition(&parsed[0], about))
+    Ok(write_extended(&parsed).into_iter().map(|(_, text)| text).collect())
 }
 
 fn prune(json: &mut Json) {
     match json {
         Json::Array(all) => all.iter_mut().for_each(prune),
         Json::Object(all) => {
-            all.retain(|_, member| is_set(member));
+            // `online` is the only flag that is true by default.
+            all.retain(|name, member| is_set(member) || name == "online");
             all.values_mut().for_each(prune);
         }
         _ => {}

@@ -63,9 +63,11 @@ impl<'a> Export<'a> {
     }
 
     fn group(&self, draft: &mut Draft, of: &str, group: &Json) -> Result<(), String> {
-        if group["onlineEnabled"] != true {
-            return Err("it is not online".into());
+        if group["spine"] == true {
+            return Err("it is a spine group; pass its rows as the labels of a training set".into());
         }
+        let is_online = group["onlineEnabled"] == true;
+        let is_external = text(&group["type"]).eq_ignore_ascii_case("onDemandFeaturegroupDTO");
         if list(&group["features"]).is_empty() {
             return Err("the export lacks its features; export it with fs.get_feature_group(name, version)".into());
         }
@@ -78,7 +80,7 @@ impl<'a> Export<'a> {
                 continue;
             }
             draft.attempt(&format!("{of}, feature {name}"), |draft, of| {
-                if feature["offlineOnly"] == true {
+                if is_online && feature["offlineOnly"] == true {
                     return Err("it is not online".into());
                 }
                 features.push(json!({"name": name, "type": ty?, "description": draft.description(of, feature)}));
@@ -95,12 +97,18 @@ impl<'a> Export<'a> {
             "tags",
         ];
         draft.pass_over(of, group, &passed);
+        if is_external {
+            draft.note(of, "an external table is not read in place; copy it with `stoa load`");
+        }
         let fields = json!({
             "description": draft.description(of, group),
             "event_time": group["eventTime"].as_str().unwrap_or("none"),
             "ttl": group["ttl"].as_u64().filter(|_| group["ttlEnabled"] != false).map(|seconds| format!("{seconds}s")),
             "tags": [format!("rondb:id={}", group["id"])],
             "features": features,
+            // In Hopsworks, every feature group has an offline table to train on, whatever its time travel format.
+            "history": true,
+            "online": is_online,
         });
         let entity = keys.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join("_");
         draft.group(self.name(group)?, &format!("{:.60}", fit(&entity)), keys, fields)

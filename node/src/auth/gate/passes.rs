@@ -200,6 +200,7 @@ impl Gate {
         view.map_or(Ok(()), |view| catalog.may_read_by(who, view, asked))?;
         asked.iter().try_for_each(|asked| catalog.may_read(who, asked.group, &asked.features))?;
         asked.iter().try_for_each(|asked| catalog.check_readable(asked.group, &asked.features))?;
+        asked.iter().try_for_each(|asked| state.check_served(asked.group))?;
         let quota = view.map_or_else(|| catalog.quota_of(who, named), |view| catalog.quota_by_view(who, named, view));
         let groups = asked.iter().map(|asked| asked.group).filter(|id| catalog.stored_group(*id).is_some()).collect();
         let audited = Audited::of(catalog, view, &groups);

@@ -146,6 +146,8 @@ class FeatureGroup(_Versioned):
     freshness: timedelta | str | None = None
     history: bool | timedelta | str | None = None
     """`True` or a retention period archives the changes, and `False` stops that. `None` keeps the current setting."""
+    online: bool | None = None
+    """`False` keeps the rows only in the history."""
 
     def __getitem__(self, feature: str) -> "ViewFeature":
         names = [name for one in self.features if not one.dropped for name in (one.name, *(one.aliases or ()))]

@@ -38,6 +38,7 @@ const FILES: &[(&str, &str)] = files![
     "icon.svg",
     "lineage.js",
     "loading.js",
+    "loads.js",
     "main.js",
     "new-view.js",
     "overview.js",

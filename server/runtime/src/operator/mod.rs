@@ -3,6 +3,7 @@
 
 pub mod federation;
 mod json;
+pub mod loads;
 pub mod sources;
 mod wait;
 

@@ -146,6 +146,13 @@ fn added(kind: AddedKind, body: &[u8]) {
         }
         AddedKind::CountRows => drop(canonical::<stoa_protocol::row_count::CountRequest>(body)),
         AddedKind::AcceptClocks => drop(canonical::<Option<i64>>(body)),
+        AddedKind::RecordLoad => {
+            canonical::<(stoa_protocol::loads::Load, u64)>(body).iter_mut().for_each(|(load, _)| load.sanitize());
+        }
+        AddedKind::ListLoads => drop(canonical::<stoa_protocol::loads::Loads>(body)),
+        AddedKind::SetTablePosition => drop(canonical::<stoa_protocol::loads::TablePosition>(body)),
+        AddedKind::ListUnserved => drop(canonical::<stoa_protocol::offline::UnservedList>(body)),
+        AddedKind::FinishRefill => drop(canonical::<stoa_protocol::FeatureGroupId>(body)),
         _ => panic!("{kind:?} is not fuzzed"),
     }
 }

@@ -45,6 +45,8 @@ pub struct Description {
     history: bool,
     /// The retention period of that history.
     history_retention_us: Option<i64>,
+    /// Why reads fail, if a feature group is offline-only or has not been refilled since.
+    unserved: Option<String>,
     /// Whether the caller may write its rows.
     may_write: bool,
     /// Whether the caller may change its definition.
@@ -114,6 +116,7 @@ pub(super) async fn get_group(asker: Asker, At(named): At<Named>) -> Answer<Desc
         features: shown.map(|(at, feature)| seen.feature(&feature.name, at)).collect(),
         keys: Key::all(&group.entity.keys),
         description: group.description,
+        unserved: state.check_served(group.id).err().map(|error| error.message),
         entity: Some(group.entity.name),
         event_time: group.event_time,
         ttl_us: group.ttl.map(|ttl| ttl.after_us),
@@ -136,6 +139,7 @@ pub(super) async fn get_view(asker: Asker, At(named): At<Named>) -> Answer<Descr
         name: found.view.full_name(),
         features: found.view.features.iter().map(|of| groups[&of.group].feature(&of.name, of.feature)).collect(),
         inputs: view.inputs().iter().map(|of| Key { name: of.name.clone(), r#type: of.ty.to_string() }).collect(),
+        unserved: found.groups.iter().find_map(|group| Some(state.check_served(group.id).err()?.message)),
         on_demand: view.on_demand().map(OnDemandFeature::all).unwrap_or_default(),
         keys: Key::all(&found.view.keys),
         description: found.view.description,

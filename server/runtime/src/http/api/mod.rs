@@ -71,6 +71,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Door>> {
         routes!(statistics::group_statistics),
         routes!(records::list_training_sets),
         routes!(records::list_histories),
+        routes!(records::list_loads),
         routes!(change::get_definitions),
         routes!(change::plan),
         routes!(change::apply),

@@ -1,4 +1,4 @@
-//! Named training sets and the status of histories, from the metadata leader.
+//! Named training sets, loads and the status of histories, from the metadata leader.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -12,11 +12,13 @@ use stoa_protocol::message::GroupRequest;
 use utoipa::{IntoParams, ToSchema};
 
 use super::Answer;
-use crate::http::input::With;
+use super::named::Named;
+use crate::http::input::{At, With};
 use crate::http::problem::Problem;
 use crate::http::visitors::Asker;
 use crate::operator::REQUEST_LIMIT;
 use crate::operator::federation::MissingCluster;
+use crate::operator::loads::LoadList;
 
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -167,4 +169,12 @@ pub(super) async fn list_histories(asker: Asker, With(filter): With<HistoryFilte
         histories: wanted.map(History::from).collect(),
         unreachable_clusters: MissingCluster::list(missing),
     }))
+}
+
+/// List the recent loads of a feature group
+#[utoipa::path(get, path = "/v1/groups/{project}/{name}/loads", tag = "catalog", params(Named),
+    responses((status = 200, description = "Up to 50 loads", body = LoadList)))]
+pub(super) async fn list_loads(asker: Asker, At(named): At<Named>) -> Answer<LoadList> {
+    let (client, group) = asker.locate_group(&named).await?;
+    Ok(Json(LoadList::from(&client.loads(&group.full_name()).await?)))
 }

@@ -1,0 +1,69 @@
+//! The records of loads, served by the leader of the metadata group.
+
+use std::time::Duration;
+
+use stoa_catalog::Who;
+use stoa_cluster::records::RecordChange;
+use stoa_env::{Disk, Transport};
+use stoa_protocol::about::{FullName, Subject};
+use stoa_protocol::loads::{FIELD_BYTES_MAX, Load, TablePosition, public_location};
+use stoa_protocol::message::GroupRequest;
+use stoa_protocol::{ErrorBody, ErrorCode, Wire};
+
+use super::propose::Attempt;
+use crate::Node;
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    pub(crate) async fn list_loads(
+        &self,
+        (who, FullName { project, name, version }): (Who, FullName),
+        limit: Duration,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let (catalog, loads) =
+            self.read_metadata(limit, |of| (of.state().catalog.clone(), of.state().loads.clone())).await?;
+        let group = catalog.open_group(&who, &GroupRequest { project, name, version })?;
+        // A grant does not reveal who writes a feature group, or from where.
+        if !catalog.sees(&who, &Subject::Project(group.project.clone())) {
+            let message = format!("{who} needs a role in project {} to list its loads", group.project);
+            return Err(ErrorBody::new(ErrorCode::Forbidden, message));
+        }
+        Ok(loads.list(&group, &catalog, self.cluster_time_us()).to_bytes())
+    }
+
+    pub(crate) async fn record_load(
+        &self,
+        (who, (mut load, elapsed_us)): (Who, (Load, u64)),
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let (state, FullName { project, name, version }) = (self.state(), load.group.clone());
+        let group = state.catalog.open_group(&who, &GroupRequest { project, name, version })?;
+        state.catalog.may_write(&who, group.id)?;
+        check_size("the details of a load", load.details.len())?;
+        load.sanitize();
+        (load.principal, load.updated_us) = (who.to_string(), self.cluster_time_us());
+        load.started_us = load.updated_us.saturating_sub_unsigned(elapsed_us).max(0);
+        self.propose_record(RecordChange::Load(load.into()), attempt).await
+    }
+
+    pub(crate) async fn set_table_position(
+        &self,
+        (who, mut position): (Who, TablePosition),
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let catalog = self.read_metadata(attempt.limit, |machine| machine.state().catalog.clone()).await?;
+        if catalog.stored_group(position.generation).is_none() {
+            return Err(super::dropped::dropped(position.generation));
+        }
+        catalog.may_write(&who, position.generation)?;
+        check_size("the location and ID of a table", position.location.len() + position.table_id.len())?;
+        position.location = public_location(&position.location);
+        self.propose_record(RecordChange::Table(position), attempt).await
+    }
+}
+
+fn check_size(what: &str, bytes: usize) -> Result<(), ErrorBody> {
+    match bytes <= FIELD_BYTES_MAX {
+        true => Ok(()),
+        false => Err(ErrorBody::new(ErrorCode::TooLarge, format!("{what} can have up to {FIELD_BYTES_MAX} bytes"))),
+    }
+}
