@@ -28,7 +28,10 @@ use self::progress_file::ProgressFile;
 use self::report::Ended;
 use super::{Connect, say};
 use crate::failure::FailedLoad;
-use stoa_load::{self as load, LoadFailure, LoadReport, LoadRequest, OnBad, OpenLoad, UnknownColumns};
+use stoa_load::{
+    self as load, JobOptions, JobOutcome, JobReport, LoadFailure, LoadReport, LoadRequest, OnBad, OpenLoad,
+    UnknownColumns,
+};
 
 /// The exit status when bad rows were left out and the user wants to be told so.
 const ROWS_LEFT_OUT: u8 = 3;
@@ -40,25 +43,38 @@ const MORE: &str = "Examples:
   stoa load crm/orders@1 orders.csv --dry-run
   stoa load crm/orders@1 orders.csv --map \"Customer ID=customer_id\" --dates day-first
   stoa load crm/orders@1 s3://exports/orders/
+  stoa load shop/prices@1 prices.parquet --replace
 
 Exit status: 0 if every row was written or already present, or was skipped by --on-bad skip; 1 if the load failed or \
 did not start because of invalid rows; 3 if invalid rows were skipped by --on-bad report; 4 if none of the rows is \
 readable afterwards.";
 
 /// Load Parquet and CSV files, matching columns by name. Each batch is applied atomically and exactly once. Rerunning
-/// the command resumes an interrupted load and has no effect after a completed one.
+/// the command resumes an interrupted load and skips a completed one only if it would change nothing.
 #[derive(Debug, Args)]
 #[command(after_help = MORE)]
 pub struct LoadCommand {
     /// Feature group, as PROJECT/NAME@VERSION.
     group: String,
-    /// Files (.parquet or .csv) or directories of them, as local paths or s3://BUCKET/PATH. Each is loaded separately,
+    /// Files (.parquet or .csv) or directories of them, as local paths or s3://BUCKET/PATH. They are loaded
     /// in the order given.
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// Name of the load. The same name, file and options resume a load; a different name loads the file again.
+    /// Name of the load. A load with the same name, file and options applies only once, unless it was rolled back.
     #[arg(long)]
     name: Option<String>,
+    /// Replace all rows with those of the files, in one switch. `stoa rollback` undoes it.
+    #[arg(long, conflicts_with = "convert")]
+    replace: bool,
+    /// Refuse a replacement that reduces the number of rows by more than this fraction, from 0 to 1. Default: 0.5.
+    #[arg(long, value_name = "FRACTION", requires = "replace", value_parser = fraction)]
+    max_shrink: Option<f64>,
+    /// Write a completed load again even if that changes nothing, as Python does.
+    #[arg(long, hide = true)]
+    rewrite: bool,
+    /// What `stoa loads` shows in place of the paths.
+    #[arg(long, hide = true)]
+    input: Option<String>,
     /// Show the column mapping, the first rows as they would be stored, and any invalid rows, without writing. The exit
     /// status is the same as for a real load.
     #[arg(long)]
@@ -151,12 +167,12 @@ impl LoadCommand {
         buckets: &Buckets,
         bar: &Arc<Bar>,
     ) -> anyhow::Result<u8> {
-        let ended = self.load_all(client, buckets, bar).await;
+        let (ended, job) = self.load_all(client, buckets, bar).await;
         bar.clear();
         match self.json {
             _ if !ended.iter().any(Ended::has_report) => {}
-            true => say(&report::json(&ended).to_string())?,
-            false => say(&report::text(&ended, self.verbose))?,
+            true => say(&report::with_replaced(report::json(&ended), job.replaced).to_string())?,
+            false => say(&(report::text(&ended, self.verbose) + &report::replaced(job.replaced, "replaced")))?,
         }
         let status = self.status(&ended.iter().map(|load| &load.report).collect::<Vec<_>>());
         match ended.into_iter().find_map(|load| load.failure) {
@@ -166,32 +182,34 @@ impl LoadCommand {
     }
 
     /// Loads file after file, up to the first that fails. All are checked before the first row of any is written.
-    async fn load_all(&self, client: &Client<QuicTransport>, buckets: &Buckets, bar: &Arc<Bar>) -> Vec<Ended> {
-        let mut opened = Vec::with_capacity(self.files.len());
+    async fn load_all(
+        &self,
+        client: &Client<QuicTransport>,
+        buckets: &Buckets,
+        bar: &Arc<Bar>,
+    ) -> (Vec<Ended>, JobReport) {
+        let (start, mut inputs) = (RealClock.boot(), Vec::with_capacity(self.files.len()));
+        let elapsed_s = || RealClock.boot().since(start).as_secs_f64();
         for file in &self.files {
-            let start = RealClock.boot();
-            let load = self.open(client, buckets, file, bar).await;
-            let seconds = RealClock.boot().since(start).as_secs_f64();
-            match load {
-                Ok(load) => opened.push((file, load, seconds)),
-                Err(failure) => return vec![Ended::failed(file, failure, seconds)],
+            match self.open(client, buckets, file).await {
+                Ok(input) => inputs.push(input),
+                Err(failure) => return (vec![Ended::failed(file, failure, elapsed_s())], JobReport::default()),
             }
         }
-        let mut ended = Vec::with_capacity(opened.len());
-        for (file, load, checked_s) in opened {
-            let start = RealClock.boot();
-            bar.begin(file);
-            let result = load.write(bar.clone()).await;
-            let seconds = checked_s + RealClock.boot().since(start).as_secs_f64();
-            match result {
-                Ok(report) => ended.push(Ended { file: file.clone(), report, seconds, failure: None }),
-                Err(failure) => {
-                    ended.push(Ended::failed(file, failure, seconds));
-                    break;
-                }
-            }
-        }
-        ended
+        let JobOutcome { written, result, .. } = load::run_job(inputs, &self.job_options(), bar.clone()).await;
+        let other_s = elapsed_s() - written.iter().map(|(_, time)| time.as_secs_f64()).sum::<f64>();
+        let has_history = result.as_ref().is_ok_and(|job| job.has_history);
+        let mut ended = Vec::from_iter(self.files.iter().zip(written).map(|(file, (report, time))| {
+            let seconds = time.as_secs_f64() + other_s / self.files.len() as f64;
+            Ended { file: file.clone(), report, seconds, has_history, failure: None }
+        }));
+        let job = result.unwrap_or_else(|(at, failure)| {
+            // The rows of a failed replacement are not served.
+            ended.retain(|_| !self.replace);
+            ended.push(Ended::failed(&self.files[at.unwrap_or(0)], failure, other_s));
+            JobReport::default()
+        });
+        (ended, job)
     }
 
     /// The exit status when nothing has failed.
@@ -210,16 +228,18 @@ impl LoadCommand {
         client: &Client<QuicTransport>,
         buckets: &Buckets,
         file: &Path,
-        bar: &Arc<Bar>,
     ) -> Result<OpenLoad<QuicTransport>, LoadFailure> {
         let request = self.request(file);
         let mut load = OpenLoad::open_from(buckets.of(file), client, &request).await?;
         load.set_history_timeout((!self.no_wait_for_history).then(|| Duration::from_secs(self.history_timeout)));
-        if request.on_bad == OnBad::Abort {
-            bar.begin(file);
-            load.check(bar.clone()).await?;
-        }
         Ok(load)
+    }
+
+    fn job_options(&self) -> JobOptions {
+        let mut options = JobOptions::default();
+        options.replace = self.replace.then(|| self.max_shrink.unwrap_or(load::MAX_SHRINK));
+        (options.rewrite, options.input) = (self.rewrite, self.input.clone());
+        options
     }
 
     fn request(&self, file: &Path) -> LoadRequest {
@@ -256,11 +276,20 @@ impl LoadCommand {
         }
         bar.clear();
         let failed = files.iter().filter(|file| file.ended.failure.is_some()).count();
+        let mut replaced = None;
+        if let Some(max_shrink) = self.job_options().replace.filter(|_| failed == 0) {
+            let mut inputs = Vec::with_capacity(self.files.len());
+            for file in &self.files {
+                inputs.push(self.open(client, buckets, file).await?);
+            }
+            replaced = Some(load::preview_replacement(inputs, max_shrink).await?);
+        }
+        let missing = if self.replace { "cleared" } else { "left unchanged" };
         // A file alone whose columns do not fit has nothing to show beside the error.
         match self.json {
             _ if files.len() == 1 && !files[0].ended.has_report() => {}
-            true => say(&preview::json(group, &files).to_string())?,
-            false => say(&preview::text(group, &files))?,
+            true => say(&report::with_replaced(preview::json(group, &files), replaced).to_string())?,
+            false => say(&(preview::text(group, &files, missing) + &report::replaced(replaced, "would replace")))?,
         }
         let status = self.status(&files.iter().map(|file| &file.ended.report).collect::<Vec<_>>());
         match files.into_iter().find_map(|file| file.ended.failure) {
@@ -269,6 +298,10 @@ impl LoadCommand {
             None => Ok(status),
         }
     }
+}
+
+fn fraction(text: &str) -> Result<f64, &'static str> {
+    text.parse().ok().filter(|value| (0.0..=1.0).contains(value)).ok_or("expected a fraction from 0 to 1, such as 0.8")
 }
 
 impl From<OnBadArg> for OnBad {

@@ -29,6 +29,12 @@ impl<T: Transport> Client<T> {
         }
     }
 
+    /// Whether a feature group has history. False if no node responds within a second.
+    pub async fn has_history(&self, group: stoa_protocol::FeatureGroupId) -> bool {
+        let answer = stoa_env::timeout(NODE_LIMIT, self.fetch_heard::<_, BacklogAnswer>(Kind::HistoryBacklog, &Empty));
+        matches!(answer.await, Ok(Ok(answer)) if answer.backlogs.iter().any(|backlog| backlog.group == group))
+    }
+
     /// The backlog of each feature group with history, on each node that responds within a second.
     pub async fn history_backlogs(&self) -> Vec<Backlog> {
         let shared = &*self.inner.shared;

@@ -14,7 +14,7 @@ use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::added_operations::{AddedKind, AnyKind, ChangeGeneration, HoldGroups, ListGenerations};
 use stoa_protocol::backup::CatalogEntry;
 use stoa_protocol::change_position::ChangePosition;
-use stoa_protocol::generation::{Fenced, Fill, GenerationCommand, Generations, HOLD_US, Hold};
+use stoa_protocol::generation::{Fenced, Fill, GenerationCommand, Generations, HOLD_US, Hold, Origin};
 use stoa_protocol::message::{NodeStatus, ReplicaStatus};
 use stoa_protocol::{DecodeError, ErrorClass, ErrorCode, FeatureGroup, FeatureGroupId, NodeId, ViewId};
 
@@ -81,12 +81,27 @@ impl<T: Transport> Client<T> {
             return Err(DecodeError::invalid("the staged definition", entry.definition.id(), "a feature group").into());
         };
         self.change_generation(&GenerationCommand::Stage((entry.clone().into(), fill))).await?;
-        let name = name.to_string();
-        let Generations { current, staged, .. } = self.generations(&name).await?;
+        self.fence_staged(&name.to_string(), fill).await
+    }
+
+    /// Like [`Self::stage`], for [a load](stoa_protocol::generation::Cause::is_load): the definition stays the same.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected unless the caller may write the feature group, or during a restore.
+    pub async fn stage_load(&self, current: &FeatureGroup, mut fill: Fill) -> Result<FeatureGroup, AdminError> {
+        self.change_generation(&GenerationCommand::StageLoad((current.id, fill))).await?;
+        let staged = self.fence_staged(&current.full_name(), fill).await?;
+        fill.origin = Some(Origin::new(self.map().cluster, current.id, fill.data_as_of_us));
+        self.change_generation(&GenerationCommand::Describe((staged.id, fill))).await?;
+        Ok(staged)
+    }
+
+    async fn fence_staged(&self, name: &str, fill: Fill) -> Result<FeatureGroup, AdminError> {
+        let Generations { current, staged, .. } = self.generations(name).await?;
         let staged = staged.filter(|staged| staged.fill.is_some_and(|found| found.input == fill.input));
         let staged = staged.ok_or_else(|| DecodeError::invalid("the staged generation", "gone", "the new one"))?;
-        self.fence_generation(&name, current.id).await?;
-        self.for_generation(staged.id).definition_of(&name).await
+        self.fence_generation(name, current.id).await?;
+        self.for_generation(staged.id).definition_of(name).await
     }
 
     /// Ends the fill of a staged generation, and waits until the serving replicas have applied it.
@@ -103,7 +118,7 @@ impl<T: Transport> Client<T> {
     /// Commits a change of generations.
     ///
     /// # Errors
-    /// [`AdminError`]. Owners of the project may roll back and discard; all else needs an operator.
+    /// [`AdminError`]. Writers may replace rows, and owners may also roll back and discard. All else needs an operator.
     pub async fn change_generation(&self, command: &GenerationCommand) -> Result<(), AdminError> {
         self.ask_added::<ChangeGeneration>("generation change", command, PATIENCE).await?;
         self.hear_of_newest().await;

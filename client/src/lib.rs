@@ -108,6 +108,7 @@ mod patience;
 pub mod peers;
 pub mod pipeline;
 pub mod plan;
+mod recent_writes;
 mod records;
 mod recovery;
 mod redefinition;

@@ -276,7 +276,8 @@ fn call_root<'a, T: Transport>(
         if kind != Kind::Version {
             let id = u128::from(shared.entropy.next_u64()) << 64 | u128::from(shared.entropy.next_u64());
             tagged.fields.set(REQUEST_ID, Some(&id));
-            tagged.fields.set(CLIENT_VERSION, (kind == Kind::Sync).then_some(&SPOKEN_VERSIONS.1));
+            let states_version = kind == Kind::Sync || kind == AnyKind::Added(AddedKind::ListGenerations);
+            tagged.fields.set(CLIENT_VERSION, states_version.then_some(&SPOKEN_VERSIONS.1));
             match search_leader(shared, ROOT_PARTITION, (kind, &shared.body(&tagged)), deadline, again, decode).await {
                 Err(failure) if rejects_tagged_fields(&failure.last) => {}
                 outcome => return outcome,

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use stoa_catalog::Who;
 use stoa_env::{Disk, PeerIdentity, Transport};
+use stoa_protocol::about::FullName;
 use stoa_protocol::added_operations::{self, AddedKind, AddedOperation, AnyKind};
 use stoa_protocol::message::decode_request;
-use stoa_protocol::operations::{REQUEST_ID, Right};
+use stoa_protocol::operations::{CLIENT_VERSION, REQUEST_ID, Right};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 
@@ -47,7 +48,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
             AddedKind::ChangeExtended => self.change(request!(ChangeExtended), attempt).await,
             AddedKind::PlanExtended => self.plan(request!(PlanExtended), limit).await,
             AddedKind::BackupExtended => self.backup_command(request!(BackupExtended), attempt).await,
-            AddedKind::ListGenerations => self.list_generations(request!(ListGenerations), limit).await,
+            AddedKind::ListGenerations => {
+                let client_version =
+                    decode_request::<Tagged<Option<FullName>>>(body)?.1.fields.value(CLIENT_VERSION)?;
+                self.list_generations(request!(ListGenerations), client_version, limit).await
+            }
+            AddedKind::ListRecentWrites => self.recent_writes(request!(ListRecentWrites), limit).await,
             AddedKind::ChangeGeneration => self.change_generation(request!(ChangeGeneration), attempt).await,
             AddedKind::HoldGroups => self.hold_groups(request!(HoldGroups), limit).await,
             AddedKind::FenceGeneration => self.fence_generation(request!(FenceGeneration), limit).await,

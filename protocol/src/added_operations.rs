@@ -16,6 +16,7 @@ use crate::loads::{Load, Loads, TablePosition};
 use crate::message::Empty;
 use crate::offline::UnservedList;
 use crate::operations::{Kind, Repeat, Right};
+use crate::recent_writes::{RecentWrites, RecentWritesRequest};
 use crate::revocation::{Effect, Revocations, Rule};
 use crate::row_count::{CountPage, CountRequest};
 use crate::versions::{EXTENSIONS_VERSION, GENERATIONS_VERSION, LOADS_VERSION};
@@ -106,6 +107,8 @@ added_operations! {
     CountRows = 150, CountRequest => CountPage, Define, Freely, GENERATIONS_VERSION;
     /// Sets a node's cluster time to the wall clocks, if they match the given time. Returns the new time.
     AcceptClocks = 151, Option<i64> => i64, Operate, Freely, GENERATIONS_VERSION;
+    /// Asks a partition's leader about the last writes to a feature group.
+    ListRecentWrites = 160, RecentWritesRequest => RecentWrites, Write, Freely, LOADS_VERSION;
     /// Adds or updates the record of a load that began this many microseconds ago.
     RecordLoad = 165, (Load, u64) => Empty, Find, Freely, LOADS_VERSION;
     /// The recent loads and the table positions of a feature group.

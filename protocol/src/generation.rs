@@ -11,6 +11,10 @@ use crate::{ClusterId, FeatureGroup, FeatureGroupId, LogIndex, MapVersion};
 
 /// The schema version of the writes that were copied into a staged generation. All other writes to it have a higher one.
 pub const COPY_SCHEMA: u32 = 1;
+/// The schema version of a staged generation until it is sealed, and so of the batches that fill it.
+pub const FILL_SCHEMA: u32 = COPY_SCHEMA + 1;
+/// For how long a replacement with the same input counts as a retry. It is shorter than the interval of a nightly job.
+const RETRY_WITHIN_US: i64 = PREVIOUS_KEPT_US / 2;
 /// The late horizon of a generation while it is filled. A delete must be remembered until the row's old value has arrived.
 pub const FILLING_HORIZON_US: i64 = (1 << 61) + 1;
 /// How long a previous generation is kept, unless its memory is needed.
@@ -44,8 +48,12 @@ pub enum Cause {
     Rollback,
     /// It holds the rows of another cluster. Writes are not copied to it, and its predecessor is not kept.
     Mirror,
+    /// It holds the input of a load.
+    Replace,
+    /// It holds the rows that history has for an earlier time.
+    History,
 }
-crate::wire_enum!(Cause { 1 => Restore, 2 => Rollback, 3 => Mirror });
+crate::wire_enum!(Cause { 1 => Restore, 2 => Rollback, 3 => Mirror, 4 => Replace, 5 => History });
 
 impl Cause {
     /// Its name in messages and JSON.
@@ -54,7 +62,14 @@ impl Cause {
             Self::Restore => "restore",
             Self::Rollback => "rollback",
             Self::Mirror => "mirror",
+            Self::Replace => "replace",
+            Self::History => "history",
         }
+    }
+
+    /// Whether the generation has its predecessor's definition, and is filled by ordinary writes. Needs cluster version 16.
+    pub fn is_load(self) -> bool {
+        matches!(self, Self::Replace | Self::History)
     }
 }
 
@@ -122,6 +137,11 @@ impl Generation {
     pub fn new(id: FeatureGroupId, fill: Option<Fill>) -> Self {
         Self { id, fill, start: None }
     }
+
+    /// Whether its cause is [a load](Cause::is_load).
+    pub fn is_load(&self) -> bool {
+        self.fill.is_some_and(|fill| fill.cause.is_load())
+    }
 }
 
 /// A change of the current generation.
@@ -134,7 +154,7 @@ pub struct Switch {
     pub to: FeatureGroupId,
     /// When, in microseconds since 1970. Each switch of a feature group has a later time than the one before.
     pub at_us: i64,
-    /// For a rollback, `data_as_of_us` is the time of the switch before, and `started_us` is `at_us`.
+    /// For a rollback, `data_as_of_us` is the time at which `to` was retired, and `started_us` is `at_us`.
     pub fill: Fill,
 }
 crate::wire_struct!(Switch { from, to, at_us, fill });
@@ -158,7 +178,7 @@ pub struct Generations {
     pub is_unfinished: bool,
     /// The one that is being filled.
     pub staged: Option<Generation>,
-    /// The one that a rollback returns to. The last switch retired it.
+    /// The one that a rollback returns to. The last switch retired it, unless that was [a retry](Self::is_retry).
     pub previous: Option<Generation>,
     /// Oldest first.
     pub switches: Vec<Switch>,
@@ -172,13 +192,52 @@ impl Generations {
         Self { name, current, is_unfinished: false, staged: None, previous: None, switches: Vec::new() }
     }
 
-    /// Makes `next` current, and the current one the previous.
+    /// Makes `next` current, and the current one the previous, unless this is [a retry](Self::is_retry).
     pub fn switch(&mut self, next: Generation, fill: Fill, now_us: i64) {
+        let is_retry = self.is_retry(fill, now_us);
         let at_us = self.switched_us().map_or(now_us, |last_us| now_us.max(last_us.saturating_add(1)));
         self.switches.drain(..self.switches.len().saturating_sub(SWITCHES_MAX - 1));
         self.switches.push(Switch { from: self.current.id, to: next.id, at_us, fill });
-        self.previous = Some(std::mem::replace(&mut self.current, next));
+        let retired = std::mem::replace(&mut self.current, next);
+        if !is_retry {
+            self.previous = Some(retired);
+        }
         self.is_unfinished = fill.cause == Cause::Restore;
+    }
+
+    /// Whether a load repeats the last switch. A rollback must then still lead to the rows from before the first attempt.
+    pub fn is_retry(&self, fill: Fill, now_us: i64) -> bool {
+        fill.cause.is_load()
+            && self.switches.last().is_some_and(|last| (last.fill.cause, last.fill.input) == (fill.cause, fill.input))
+            && self.retired_us().is_some_and(|retired_us| now_us.saturating_sub(retired_us) < RETRY_WITHIN_US)
+    }
+
+    /// When the previous generation was retired.
+    pub fn retired_us(&self) -> Option<i64> {
+        let previous = self.previous.as_ref()?.id;
+        self.switches
+            .iter()
+            .rfind(|switch| switch.from == previous)
+            .or(self.switches.first())
+            .map(|switch| switch.at_us)
+    }
+
+    /// False if a rollback or restore has undone the writes to a generation at this time. A replacement undoes nothing.
+    pub fn keeps(&self, generation: FeatureGroupId, time_us: i64) -> bool {
+        // A fill takes effect with its switch.
+        let filled =
+            self.switches.iter().find(|switch| switch.to == generation && switch.fill.cause != Cause::Rollback);
+        let (time_us, mut until_us) = (filled.map_or(time_us, |switch| switch.at_us.max(time_us)), i64::MAX);
+        for Switch { at_us, fill, .. } in self.switches.iter().rev() {
+            if *at_us <= until_us && time_us < fill.started_us {
+                until_us = match fill.cause {
+                    Cause::Rollback => fill.data_as_of_us.saturating_sub(1),
+                    Cause::Restore | Cause::History => fill.data_as_of_us,
+                    Cause::Mirror | Cause::Replace => *at_us,
+                };
+            }
+        }
+        time_us <= until_us
     }
 
     /// Whether a restore has started and not finished.
@@ -219,9 +278,12 @@ pub enum GenerationCommand {
     Discard(FeatureGroupId),
     /// Records [`Fill::origin`] for a generation that has just been staged and fenced, or created by a restore.
     Describe((FeatureGroupId, Fill)),
+    /// Like `Stage`, for [a load](Cause::is_load), with the definition of this current generation.
+    StageLoad((FeatureGroupId, Fill)),
 }
 crate::wire_enum!(GenerationCommand {
-    1 => Stage(x), 2 => Seal(x), 3 => Switch(x), 4 => Rollback(x), 5 => Discard(x), 44 => Describe(x)
+    1 => Stage(x), 2 => Seal(x), 3 => Switch(x), 4 => Rollback(x), 5 => Discard(x), 44 => Describe(x),
+    48 => StageLoad(x)
 });
 
 /// The contents of [`GenerationCommand::Switch`].

@@ -73,6 +73,13 @@ pub struct PartitionSet {
 crate::wire_struct!(PartitionSet { id, name, incarnation, partitions: list });
 
 impl PartitionSet {
+    /// The fraction of all keys that a node has a replica of.
+    pub fn share_of(&self, node: NodeId) -> f64 {
+        let hosted =
+            self.partitions.iter().enumerate().filter(|(_, of)| of.replicas.iter().any(|replica| replica.node == node));
+        hosted.map(|(at, partition)| (self.last_hash(at) - partition.first_hash) as f64 / u64::MAX as f64).sum()
+    }
+
     /// The partition of a key hash; `None` if the set has no partitions yet.
     pub fn partition_of(&self, hash: u64) -> Option<&PartitionInfo> {
         self.partitions.get(self.place_of(hash)?)

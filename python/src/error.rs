@@ -3,6 +3,7 @@
 use pyo3::prelude::*;
 use stoa_client::{AdminError, CallError, ChangesError, ConnectError, HistoryError, ReadError, ScanError, WriteError};
 use stoa_erasure::ErasureError;
+use stoa_load::LoadFailure;
 use stoa_protocol::{ErrorClass, ErrorCode};
 
 pub fn invalid(message: impl ToString) -> PyErr {
@@ -32,6 +33,12 @@ pub fn of_write(error: WriteError) -> PyErr {
         _ => error.code(),
     };
     of_class(error.class(), code, error)
+}
+
+pub fn of_load(failure: LoadFailure) -> PyErr {
+    let arguments = (failure.to_string(), matches!(failure, LoadFailure::File(_) | LoadFailure::BadRows(_)));
+    Python::attach(|py| py.import("stoa.errors")?.call_method1("_from_load", arguments).map(PyErr::from_value))
+        .unwrap_or_else(|error| error)
 }
 
 pub fn of_scan(error: ScanError) -> PyErr {

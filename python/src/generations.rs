@@ -12,9 +12,19 @@ use crate::connection::decode;
 #[derive(Default, IntoPyObject)]
 pub struct Generations {
     current: Option<u64>,
+    staged: Option<Staged>,
+    previous: Option<u64>,
     is_unfinished: bool,
     starts: BTreeMap<u64, Option<Vec<u8>>>,
     switches: Vec<Switch>,
+}
+
+#[derive(IntoPyObject)]
+struct Staged {
+    id: u64,
+    cause: &'static str,
+    as_of_us: i64,
+    started_us: i64,
 }
 
 #[derive(IntoPyObject)]
@@ -41,6 +51,11 @@ impl From<generation::Generations> for Generations {
         let stored = of.staged.iter().chain(&of.previous).chain([&of.current]);
         Self {
             current: Some(of.current.id.0),
+            staged: of.staged.as_ref().and_then(|staged| {
+                let generation::Fill { cause, data_as_of_us, started_us, .. } = staged.fill?;
+                Some(Staged { id: staged.id.0, cause: cause.name(), as_of_us: data_as_of_us, started_us })
+            }),
+            previous: of.previous.as_ref().map(|previous| previous.id.0),
             is_unfinished: of.is_unfinished,
             starts: stored.map(|one| (one.id.0, one.start.as_ref().map(Wire::to_bytes))).collect(),
             switches: of.switches.into_iter().map(Switch::from).collect(),

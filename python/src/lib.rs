@@ -19,6 +19,7 @@ mod group;
 mod history;
 mod keys;
 mod load;
+mod load_job;
 mod load_records;
 mod mailbox;
 mod on_demand;
@@ -43,6 +44,9 @@ mod _native {
 
     #[pymodule_export]
     use crate::backfill::{BackfillRows, convert_frame};
+
+    #[pymodule_export]
+    use crate::load_job::{LoadJob, LoadPart, load_target};
 
     #[pymodule_export]
     use crate::load_records::{RunningLoad, list_loads, revise_loads};

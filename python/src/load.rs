@@ -8,7 +8,10 @@ use stoa_client::Group;
 use stoa_env::RealTransport;
 use stoa_files::csv::Delimiter;
 use stoa_files::{DateOrder, DecimalSign};
-use stoa_load::{BadRow, Frame, LoadFailure, LoadReport, LoadRequest, OnBad, Progress, TextOptions, UnknownColumns};
+use stoa_load::{
+    BadRow, Frame, JobOptions, JobReport, LoadFailure, LoadReport, LoadRequest, OnBad, OpenLoad, Progress, Replaced,
+    TextOptions, UnknownColumns,
+};
 
 use crate::engine::Engine;
 use crate::error::invalid;
@@ -28,7 +31,11 @@ pub struct Options {
     on_bad: Option<String>,
     #[pyo3(default)]
     ignore_unknown: bool,
-    dry_run: bool,
+    pub dry_run: bool,
+    #[pyo3(default)]
+    replace: bool,
+    #[pyo3(default)]
+    max_shrink: Option<f64>,
     #[pyo3(default)]
     map: Vec<String>,
     #[pyo3(default)]
@@ -68,6 +75,20 @@ pub struct Report {
     loaded_before: bool,
     warning: Option<&'static str>,
     dry_run: bool,
+    rows_history_only: u64,
+    replaced: Option<ReplacedRows>,
+}
+
+#[derive(IntoPyObject)]
+pub struct ReplacedRows {
+    rows_before: u64,
+    rows_after: u64,
+}
+
+impl From<Replaced> for ReplacedRows {
+    fn from(Replaced { rows_before, rows_after, .. }: Replaced) -> Self {
+        Self { rows_before, rows_after }
+    }
 }
 
 /// The report, and for a failed write the message and whether the input is to blame.
@@ -94,16 +115,19 @@ pub fn write(
     let (py, request, observed) = (watch.py(), options.request()?, Arc::new(Observed::default()));
     let mut load = Box::pin(async {
         if !options.dry_run {
-            let timeout = options.history_timeout.map_or(stoa_load::HISTORY_TIMEOUT, Duration::from_secs);
-            let timeout = Some(timeout).filter(|_| !options.no_wait_for_history);
-            return stoa_load::write_frame_with_history_timeout(group, &frame, &request, timeout, observed.clone())
-                .await;
+            let (job, timeout) = (options.job(), options.history_timeout());
+            return stoa_load::run_frame_job(group, &frame, &request, &job, timeout, observed.clone()).await;
         }
         let report = stoa_load::preview_frame(group.definition(), &frame, &request, observed.clone()).await?.report;
-        match report.rows_bad > 0 && request.on_bad == OnBad::Abort {
-            true => Err(LoadFailure::BadRows(Box::new(report))),
-            false => Ok(report),
+        if report.rows_bad > 0 && request.on_bad == OnBad::Abort {
+            return Err(LoadFailure::BadRows(Box::new(report)));
         }
+        let mut job = JobReport::default();
+        if let Some(max_shrink) = options.job().replace {
+            let input = OpenLoad::of_frame(group, &frame, &request).await?;
+            job.replaced = Some(stoa_load::preview_replacement(vec![input], max_shrink).await?);
+        }
+        Ok((report, job))
     });
     let mut run = || loop {
         match engine.wait(py, async { stoa_env::timeout(WATCH_EVERY, &mut load).await })? {
@@ -114,7 +138,13 @@ pub fn write(
         watch.call1((progress,))?;
     };
     let result = run().inspect_err(|_| observed.seen().is_cancelled = true)?;
-    Ok(observed.outcome(result, options))
+    let (written, job) = match result {
+        Ok(reports) => reports,
+        Err(failure) => return Ok(observed.outcome(Err(failure), options)),
+    };
+    let rows_history_only = if job.has_history { written.rows_not_served() } else { 0 };
+    let (report, _) = observed.outcome(Ok(written), options);
+    Ok((Report { rows_history_only, replaced: job.replaced.map(ReplacedRows::from), ..report }, None))
 }
 
 impl Report {
@@ -133,6 +163,8 @@ impl Report {
             ignored_columns: report.ignored_columns,
             warning,
             dry_run: options.dry_run,
+            rows_history_only: 0,
+            replaced: None,
         }
     }
 }
@@ -144,6 +176,17 @@ impl Options {
             let cause = error.cause(py).map(|cause| format!(": {}", cause.value(py)));
             invalid(format!("invalid option: {}{}", error.value(py), cause.unwrap_or_default()))
         })
+    }
+
+    pub fn job(&self) -> JobOptions {
+        let mut options = JobOptions::default();
+        options.replace = self.replace.then(|| self.max_shrink.unwrap_or(stoa_load::MAX_SHRINK));
+        options
+    }
+
+    pub fn history_timeout(&self) -> Option<Duration> {
+        (!self.no_wait_for_history)
+            .then(|| self.history_timeout.map_or(stoa_load::HISTORY_TIMEOUT, Duration::from_secs))
     }
 
     pub fn request(&self) -> PyResult<LoadRequest> {

@@ -345,11 +345,11 @@ def test_without_an_archiver_a_load_stops_resumably_or_goes_on(cluster):
     pq.write_table(bulk(3), "rows.parquet")
     for source in ["rows.parquet", bulk(3)]:
         with pytest.raises(stoa.Unavailable, match=r"`stoa archive`, or use wait_for_history=False"):
-            group.write(source, **options)
+            group.write(source, name="bulk", **options)
     assert ids_of(cluster.reader(group))
     group.write({"id": [-1], "x": [b"small writes never wait"]}, name="small", **options)
 
-    report = group.write("rows.parquet", wait_for_history=False, **options)
+    report = group.write("rows.parquet", name="bulk", wait_for_history=False, **options)
     assert 0 < report.rows_before < 3 << 10 and group.scan().to_arrow().num_rows == 1 + (3 << 10)
     [note] = cluster.define().write(bulk(1), **options).notes
     assert "not being archived" in note

@@ -33,6 +33,7 @@ mod pauses;
 mod peers;
 mod promise;
 mod quiet;
+mod recent_writers;
 mod reconfigure;
 mod replica;
 mod rest;

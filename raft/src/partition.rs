@@ -9,11 +9,13 @@ use bytes::Bytes;
 use stoa_env::{BootTime, Clock};
 use stoa_protocol::codec::{DecodeError, Wire};
 use stoa_protocol::message::{DigestAnswer, SessionAnswer, WriteAnswer};
+use stoa_protocol::recent_writes::RecentWrites;
 use stoa_protocol::{Feature, FeatureGroup, FeatureGroupId, LogIndex};
 use stoa_store::{Command, Outcome, Partition, PartitionReader, RestoreError, SnapshotBase, StoreOptions};
 
 use crate::machine::{ApplyError, Machine, SnapshotChunk, SnapshotEnds, SnapshotPart};
 use crate::partition_time::PartitionTime;
+use crate::recent_writers::RecentWriters;
 use stoa_protocol::versions::{
     BACKUP_VERSION, EVOLUTION_VERSION, EXPIRY_VERSION, FILE_COLUMNS_VERSION, FIRST_VERSION, REPARTITION_VERSION,
     STORAGE_VERSION, VALUE_TIMES_VERSION, WRITES_VERSION,
@@ -35,6 +37,7 @@ pub struct PartitionMachine {
     view: PartitionView,
     /// The files of the snapshot that rows still lie in, by chunk.
     files: Vec<PathBuf>,
+    writers: RecentWriters,
 }
 
 /// The cluster version from which on a command may be proposed: an earlier program cannot read it.
@@ -133,7 +136,8 @@ impl PartitionMachine {
         let view =
             PartitionView { shared: Arc::new(RwLock::new(shared)), time: Arc::default(), verdicts: Arc::default() };
         let cluster_version = Box::new(|| FIRST_VERSION);
-        (Self { partition, options, speaks, cluster_version, clock, view: view.clone(), files: Vec::new() }, view)
+        let (files, writers) = Default::default();
+        (Self { partition, options, speaks, cluster_version, clock, view: view.clone(), files, writers }, view)
     }
 
     /// The same in a cluster whose version this tells. Without it, snapshots have no deltas.
@@ -149,6 +153,17 @@ impl PartitionMachine {
     /// The writer session that was used last, of those with this upper half of their numbers that are remembered.
     pub fn newest_session(&self, upper_half: u64) -> Option<u128> {
         self.partition.newest_session(upper_half)
+    }
+
+    /// The last writes to a feature group, for a load that ran in this session before.
+    pub fn recent_writes(&self, group: FeatureGroupId, session: u128) -> RecentWrites {
+        let mut recent = self.writers.of(group);
+        // The time of the last write is unknown after a start from a snapshot.
+        let is_empty = recent.has_only_fill || self.partition.groups().all(|known| known.id != group);
+        let at_most_us = if is_empty { i64::MIN } else { self.partition.time_us() };
+        recent.written_us = self.view.reader().facts(group, 0).written_us.unwrap_or(at_most_us);
+        recent.has_session = self.session(session).last > 0;
+        recent
     }
 
     /// The partition, to look at between two commands.
@@ -192,6 +207,7 @@ impl Machine for PartitionMachine {
         let before = self.partition.time_us();
         let outcome = self.partition.apply(index, &command);
         self.view.verdicts.note(index, &outcome);
+        self.writers.record(&command, &outcome, &self.view);
         self.publish_time(before);
         match outcome {
             Outcome::Noop => Ok(Bytes::new()),
@@ -234,7 +250,7 @@ impl Machine for PartitionMachine {
             chunks.into_iter().map(|chunk| (chunk.source, chunk.file)).unzip::<_, _, Vec<_>, Vec<_>>();
         let restored = Partition::restore(self.options.clone(), sources);
         let (partition, reader) = restored.map_err(|error| damage(&files, &error))?;
-        self.files = files;
+        (self.files, self.writers) = (files, RecentWriters::default());
         let before = std::mem::replace(&mut self.partition, partition).time_us();
         self.publish_time(before);
         if self.partition.groups().any(|group| group.ttl.is_some()) {

@@ -65,6 +65,9 @@ impl Bar {
 }
 
 impl Progress for Bar {
+    fn begin_input(&self, file: &Path) {
+        self.begin(file);
+    }
     fn checked(&self, rows: u64, total: Option<u64>) {
         self.show(CHECKING, rows, total);
     }

@@ -28,7 +28,7 @@ pub(super) fn run(
     });
     written?;
     let ended = match result {
-        Ok(report) => Ended { file: request.file.clone(), report, seconds: 0.0, failure: None },
+        Ok(report) => Ended { file: request.file.clone(), report, seconds: 0.0, has_history: false, failure: None },
         Err(failure) => Ended::failed(&request.file, failure, 0.0),
     };
     writeln!(out, "{}", json_of(&ended))?;

@@ -33,7 +33,11 @@ impl Previewed {
             Ok(Preview { columns, rows, report }) => {
                 let fails = on_bad == OnBad::Abort && report.rows_bad > 0;
                 let failure = fails.then(|| LoadFailure::BadRows(Box::new(report.clone())));
-                Self { ended: Ended { file: file.to_owned(), report, seconds, failure }, columns, rows }
+                Self {
+                    ended: Ended { file: file.to_owned(), report, seconds, has_history: false, failure },
+                    columns,
+                    rows,
+                }
             }
             Err(error) => {
                 let ended = Ended::failed(file, error.into(), seconds);
@@ -43,8 +47,8 @@ impl Previewed {
     }
 }
 
-/// For people.
-pub(super) fn text(group: &FeatureGroup, files: &[Previewed]) -> String {
+/// For people. `if_missing` is what happens to the features that a file lacks.
+pub(super) fn text(group: &FeatureGroup, files: &[Previewed], if_missing: &str) -> String {
     let mut lines = Vec::new();
     for file in files {
         if files.len() > 1 && file.ended.has_report() {
@@ -54,7 +58,7 @@ pub(super) fn text(group: &FeatureGroup, files: &[Previewed]) -> String {
             lines.push(table(group, file).to_string());
             let missing = missing(group, file);
             if !missing.is_empty() {
-                lines.push(format!("not in the file, left unchanged: {}", missing.join(", ")));
+                lines.push(format!("not in the file, {if_missing}: {}", missing.join(", ")));
             }
         }
         report::tell_dry(&file.ended, &mut lines);

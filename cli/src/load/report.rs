@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 use stoa_protocol::Value as Stamp;
 
-use stoa_load::{LoadFailure, LoadReport};
+use stoa_load::{LoadFailure, LoadReport, Replaced};
 
 /// The end of one file's load.
 pub(super) struct Ended {
@@ -13,6 +13,7 @@ pub(super) struct Ended {
     pub report: LoadReport,
     /// From the opening of the file on.
     pub seconds: f64,
+    pub has_history: bool,
     /// Why it ended early.
     pub failure: Option<LoadFailure>,
 }
@@ -21,12 +22,16 @@ impl Ended {
     /// A load that failed.
     pub fn failed(file: &Path, failure: LoadFailure, seconds: f64) -> Self {
         let report = failure.report().cloned().unwrap_or_default();
-        Self { file: file.to_owned(), report, seconds, failure: Some(failure) }
+        Self { file: file.to_owned(), report, seconds, has_history: false, failure: Some(failure) }
     }
 
     /// Whether it came so far that there is something to tell beside the failure.
     pub fn has_report(&self) -> bool {
         self.failure.as_ref().is_none_or(|failure| failure.report().is_some())
+    }
+
+    fn rows_history_only(&self) -> u64 {
+        if self.has_history { self.report.rows_not_served() } else { 0 }
     }
 
     /// Of this run: what an earlier one had written took no time.
@@ -53,12 +58,26 @@ pub(super) fn text(ended: &[Ended], verbose: bool) -> String {
     lines.join("\n")
 }
 
+/// The last line of the report of a replacement.
+pub(super) fn replaced(rows: Option<Replaced>, verb: &str) -> String {
+    rows.map(|rows| format!("\n{verb} {} live rows with {}", rows.rows_before, rows.rows_after)).unwrap_or_default()
+}
+
+pub(super) fn with_replaced(mut report: Value, rows: Option<Replaced>) -> Value {
+    report["replaced"] = json!(rows);
+    report
+}
+
 fn tell(load: &Ended, verbose: bool, lines: &mut Vec<String>) {
     let report = &load.report;
     tell_file(report, lines);
     lines.push(format!("{}; {:.1} s, {:.0} rows/s", became(report), load.seconds, load.rows_per_s()));
     if load.failure.is_none() {
         lines.extend(remarks(report));
+    }
+    if let rows @ 1.. = load.rows_history_only() {
+        lines
+            .push(format!("{rows} rows went to history only, unless erased: training sets use them, but reads do not"));
     }
     if verbose || load.failure.is_some() {
         lines.extend(report.acknowledged.iter().map(|(partition, done)| {
@@ -121,7 +140,7 @@ fn remarks(report: &LoadReport) -> Vec<String> {
     if report.was_loaded_before() {
         let when = report.began_us.map_or(String::new(), |began_us| format!(", on {}", time_text(began_us)));
         said.push(format!(
-            "this file was loaded before{when}: newer values are kept. Use --name NAME to load it again \
+            "this file was loaded before{when}, and was not written again. Use a new --name NAME to load it again \
              (aggregates would count its rows twice)"
         ));
     } else if report.rows_before > 0 {
@@ -168,7 +187,7 @@ pub(super) fn json_of_all(each: Vec<Value>) -> Value {
 }
 
 /// The numbers of rows in a report.
-const COUNTS: [&str; 9] = [
+const COUNTS: [&str; 10] = [
     "rows_read",
     "rows_acknowledged",
     "rows_before",
@@ -178,11 +197,12 @@ const COUNTS: [&str; 9] = [
     "rows_unchanged",
     "rows_deleted",
     "rows_expired",
+    "rows_history_only",
 ];
 
 /// Of one file.
 pub(super) fn json_of(load: &Ended) -> Value {
-    let Ended { file, report, seconds, failure } = load;
+    let Ended { file, report, seconds, failure, .. } = load;
     let bad = report.bad.iter().map(|bad| json!({"line": bad.line, "reason": bad.reason}));
     let acknowledged = report.acknowledged.iter().map(|(partition, done)| (partition.to_string(), json!(done)));
     json!({
@@ -197,6 +217,7 @@ pub(super) fn json_of(load: &Ended) -> Value {
         "rows_deleted": report.fates.deleted,
         "deleted_until": report.fates.deleted_until_us.map(time_text),
         "rows_expired": report.fates.expired,
+        "rows_history_only": load.rows_history_only(),
         "loaded_before": report.was_loaded_before(),
         "began": report.began_us.map(time_text),
         "warning": failure.is_none().then(|| report.warning()).flatten(),

@@ -263,7 +263,11 @@ impl Transport for Cluster {
         let mood = self.state().moods.get(&node).cloned().unwrap_or_default();
         let (header, _) = decode_frame(&request).unwrap();
         let mood = self.state().write_moods.pop_front_if(|_| header.kind == Kind::Write as u16).unwrap_or(mood);
-        self.state().log.push((Kind::from_number(header.kind).unwrap(), node));
+        let Some(kind) = Kind::from_number(header.kind) else {
+            let error = ErrorBody::new(ErrorCode::BadRequest, format!("there is no request of kind {}", header.kind));
+            return Ok(encode_frame(&FrameHeader { kind: KIND_ERROR, remaining_us: 0, ..header }, &error.to_bytes()));
+        };
+        self.state().log.push((kind, node));
         let is_read = header.kind == Kind::Read as u16;
         let is_behind = is_read && self.state().behind == Some(node) && asks_for_a_position(&request);
         let wait = match &mood {
@@ -373,6 +377,13 @@ impl State {
                 let alike =
                     of_partition.map(|(_, session)| *session).filter(|s| (s >> 64) as u64 == request.upper_half);
                 Ok(NewestSessionAnswer { session: alike.max(), time_us: self.time_us }.to_bytes())
+            }
+            Kind::NewestSessions => {
+                let (_, request) = decode_request::<stoa_protocol::repartition::NewestSessionsRequest>(body)?;
+                let of_partition = self.sessions.keys().filter(|(partition, _)| *partition == request.partition);
+                let alike =
+                    of_partition.map(|of| of.1).filter(|id| request.upper_halves.contains(&((id >> 64) as u64)));
+                Ok(NewestSessionAnswer { session: alike.max_by_key(|id| *id as i64), time_us: self.time_us }.to_bytes())
             }
             Kind::Apply => {
                 self.lead(node)?;

@@ -20,8 +20,8 @@ use super::reading::apart;
 use super::run::{NO_SESSION, partitions_of};
 use super::steps::{BATCH_DEADLINE, write_whole};
 use super::{
-    Batcher, Frame, LoadError, LoadFailure, LoadReport, LoadRequest, OnBad, OpenLoad, Preview, Progress, ReadyBatch,
-    SourceFile,
+    Batcher, Frame, JobOptions, JobReport, LoadError, LoadFailure, LoadReport, LoadRequest, OnBad, OpenLoad, Preview,
+    Progress, ReadyBatch, SourceFile, run_job,
 };
 
 /// The most rows that are written without a session. It is the default size of a batch.
@@ -55,18 +55,30 @@ pub async fn write_frame_with_history_timeout<T: Transport>(
     history_timeout: Option<Duration>,
     progress: Arc<dyn Progress>,
 ) -> Result<LoadReport, LoadFailure> {
-    let history_timeout = history_timeout.filter(|_| frame.rows() > FRAME_ROWS_DIRECT_MAX as u64);
-    if request.name.is_none() && frame.rows() <= FRAME_ROWS_DIRECT_MAX.min(request.rows_per_batch) as u64 {
-        return write_directly(group, frame, request, &*progress).await;
+    Ok(run_frame_job(group, frame, request, &JobOptions::default(), history_timeout, progress).await?.0)
+}
+
+/// Like [`write_frame_with_history_timeout`], with the options and the report of a job.
+///
+/// # Errors
+/// As for [`write_frame`].
+pub async fn run_frame_job<T: Transport>(
+    group: &Group<T>,
+    frame: &Frame,
+    request: &LoadRequest,
+    options: &JobOptions,
+    history_timeout: Option<Duration>,
+    progress: Arc<dyn Progress>,
+) -> Result<(LoadReport, JobReport), LoadFailure> {
+    let is_small = frame.rows() <= FRAME_ROWS_DIRECT_MAX.min(request.rows_per_batch) as u64;
+    if is_small && request.name.is_none() && options.replace.is_none() {
+        let report = write_directly(group, frame, request, &*progress).await?;
+        let has_history = report.rows_not_served() > 0 && group.client().has_history(group.definition().id).await;
+        return Ok((report, JobReport { has_history, ..JobReport::default() }));
     }
-    let report = write_in_session(group, frame, request, history_timeout, progress.clone()).await?;
-    if request.name.is_some() || !report.was_loaded_before() || group.definition().has_aggregates() {
-        return Ok(report);
-    }
-    // Whoever reruns a notebook cell wants its values back, whatever was written since.
-    let name = Some(format!("repeated at {}", RealClock.wall().0));
-    let request = LoadRequest { name, ..request.clone() };
-    write_in_session(group, frame, &request, history_timeout, Arc::new(Repeated(progress))).await
+    let mut input = OpenLoad::of_frame(group, frame, request).await?;
+    input.set_history_timeout(history_timeout.filter(|_| frame.rows() > FRAME_ROWS_DIRECT_MAX as u64));
+    Box::pin(run_job(vec![input], &JobOptions { rewrite: true, ..options.clone() }, progress)).await.single()
 }
 
 /// Like [`preview`](super::preview), for a frame.
@@ -84,23 +96,6 @@ pub async fn preview_frame(
     let (frame, name, group) = (frame.clone(), request.file.clone(), group.clone());
     let read = move || read_all(&SourceFile::of_frame(frame, &name, &group, options)?, &group, now_us, &*progress);
     apart("check the frame", read).await?
-}
-
-async fn write_in_session<T: Transport>(
-    group: &Group<T>,
-    frame: &Frame,
-    request: &LoadRequest,
-    history_timeout: Option<Duration>,
-    progress: Arc<dyn Progress>,
-) -> Result<LoadReport, LoadFailure> {
-    let (frame, name) = (frame.clone(), request.file.clone());
-    let open = move |group: &_, options| SourceFile::of_frame(frame, &name, group, options);
-    let mut load = OpenLoad::open_with(group.clone(), request, open).await?;
-    load.set_history_timeout(history_timeout);
-    if request.on_bad == OnBad::Abort {
-        load.check(progress.clone()).await?;
-    }
-    load.write(progress).await
 }
 
 async fn write_directly<T: Transport>(
@@ -177,29 +172,4 @@ async fn write_in_order<T: Transport>(
         }
     }
     outcomes
-}
-
-/// Progress of a second pass over a frame, whose invalid rows are already known.
-struct Repeated(Arc<dyn Progress>);
-
-impl Progress for Repeated {
-    fn checked(&self, rows: u64, total: Option<u64>) {
-        self.0.checked(rows, total);
-    }
-
-    fn acknowledged(&self, rows: u64, total: Option<u64>) {
-        self.0.acknowledged(rows, total);
-    }
-
-    fn waiting_for_history(&self) {
-        self.0.waiting_for_history();
-    }
-
-    fn write_failed(&self, error: &WriteError) {
-        self.0.write_failed(error);
-    }
-
-    fn is_cancelled(&self) -> bool {
-        self.0.is_cancelled()
-    }
 }

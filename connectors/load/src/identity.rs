@@ -10,16 +10,21 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use stoa_client::{Client, WriteError};
 use stoa_env::Transport;
 use stoa_files::{ColumnMap, TextOptions};
-use stoa_protocol::FeatureGroup;
 use stoa_protocol::codec::Wire;
 use stoa_protocol::map::PartitionSet;
 use stoa_protocol::repartition::Repartition;
+use stoa_protocol::{FeatureGroup, FeatureGroupId};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Partitions that are asked at once: each question is a round of messages between the leader and its followers.
 const ASKED_AT_ONCE: usize = 64;
 /// How long one partition may take to answer: a leader may have to be elected first.
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);
+/// The most upper halves that a node looks up in one request.
+const HASHES_AT_ONCE: usize = 4_096;
+
+/// A generation and a schema version.
+pub(super) type Schema = (FeatureGroupId, u32);
 
 /// Everything that decides what the batches of a load are, but for the time at which it began. Two runs that agree in it are
 /// of one load.
@@ -49,14 +54,17 @@ impl LoadIdentity<'_> {
     /// The partitions' ranges are part of it. Were they to change between two runs, the second one would number other
     /// batches with the same numbers, and partitions would pass over rows that they do not have.
     fn hash(&self) -> u64 {
+        self.hash_under((self.group.id, self.group.schema_version))
+    }
+
+    pub(super) fn hash_under(&self, schema: Schema) -> u64 {
         let mut bytes = Vec::new();
         // The version of what batches are made of and how; raised when files are read or batches are cut differently.
         2u32.put(&mut bytes);
         self.name.to_owned().put(&mut bytes);
         self.file_digest.put(&mut bytes);
         self.group.full_name().put(&mut bytes);
-        self.group.id.put(&mut bytes);
-        self.group.schema_version.put(&mut bytes);
+        schema.put(&mut bytes);
         (self.rows_per_batch as u64).put(&mut bytes);
         self.at_us.put(&mut bytes);
         self.set.id.put(&mut bytes);
@@ -130,12 +138,46 @@ pub async fn find_session<T: Transport>(
     identity: &LoadIdentity<'_>,
     own_now_us: i64,
 ) -> Result<(LoadSession, PartitionSet), WriteError> {
+    let found = find_under(client, identity, &[(identity.group.id, identity.group.schema_version)], own_now_us).await?;
+    Ok((found.session, found.set))
+}
+
+/// A session, with the partitions and the schema that it began with.
+pub(super) struct Found {
+    pub session: LoadSession,
+    pub set: PartitionSet,
+    pub schema: Schema,
+}
+
+impl Found {
+    /// A session that begins now, and after this one.
+    pub fn restarted(self, identity: &LoadIdentity<'_>, schema: Schema) -> Self {
+        let LoadSession { is_known, now_us, .. } = self.session;
+        let began_us = if is_known && self.schema == schema { now_us.max(self.session.at_us() + 1) } else { now_us };
+        let session = LoadSession { id: session_id(identity.hash_under(schema), began_us), is_known: false, now_us };
+        Self { session, set: identity.set.clone(), schema }
+    }
+}
+
+/// Like [`find_session`], for a load that may have begun under any of these schemas.
+pub(super) async fn find_under<T: Transport>(
+    client: &Client<T>,
+    identity: &LoadIdentity<'_>,
+    schemas: &[Schema],
+    own_now_us: i64,
+) -> Result<Found, WriteError> {
     let unknown = |error| WriteError::NoPartition { what: format!("{error}"), map_version: client.map().version.0 };
     let history = if identity.set.is_as_made() { Vec::new() } else { client.repartitions().await.map_err(unknown)? };
-    let hashes: &Vec<u64> =
-        &layouts(identity.set, &history).map(|set| LoadIdentity { set: &set, ..*identity }.hash()).collect();
-    let partitions: Vec<_> = identity.set.partitions.iter().map(|partition| partition.id).collect();
-    let questions = partitions.into_iter().map(|partition| async move {
+    let mut hashes = Vec::new();
+    for set in layouts(identity.set, &history) {
+        hashes.extend(schemas.iter().map(|schema| LoadIdentity { set: &set, ..*identity }.hash_under(*schema)));
+    }
+    let (hashes, mut questions) = (&hashes, Vec::new());
+    for partition in &identity.set.partitions {
+        questions.extend((0..hashes.len()).step_by(HASHES_AT_ONCE).map(|first| (partition.id, first)));
+    }
+    let questions = questions.into_iter().map(|(partition, first)| async move {
+        let hashes = &hashes[first..hashes.len().min(first + HASHES_AT_ONCE)];
         match hashes[..] {
             [hash] => client.newest_session(partition, hash, ANSWER_LIMIT).await,
             _ => client.newest_session_of(partition, hashes, ANSWER_LIMIT).await.map(Some),
@@ -147,9 +189,13 @@ pub async fn find_session<T: Transport>(
     let now_us = answers().map(|answer| answer.time_us).max().unwrap_or(own_now_us);
     let known = answers().filter_map(|answer| answer.session).max_by_key(|session| *session as u64 as i64);
     let id = known.unwrap_or_else(|| session_id(hashes[0], identity.at_us.unwrap_or(now_us)));
-    let began_with = layouts(identity.set, &history).zip(hashes).find(|(_, hash)| **hash == (id >> 64) as u64);
-    let set = began_with.map_or_else(|| identity.set.clone(), |(set, _)| set);
-    Ok((LoadSession { id, is_known: known.is_some(), now_us }, set))
+    let at = hashes.iter().position(|hash| *hash == (id >> 64) as u64).unwrap_or(0);
+    let set = layouts(identity.set, &history).nth(at / schemas.len()).expect("each hash is of a layout");
+    Ok(Found {
+        session: LoadSession { id, is_known: known.is_some(), now_us },
+        set,
+        schema: schemas[at % schemas.len()],
+    })
 }
 
 /// A set, and then what it was before each of its splits and merges, the last one first.

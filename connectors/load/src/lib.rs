@@ -5,34 +5,50 @@
 //!
 //! The same file, group, options and partition ranges give the same batches, byte for byte. That makes a load resumable:
 //! its batches are written under one writer session ([`find_session`]) and numbered 1, 2, 3 … for each partition,
-//! so a second run repeats them and the partitions pass over those they have.
+//! so a second run repeats them and the partitions pass over those they have. `repeat.rs` decides when it starts over instead.
+//!
+//! A [`Job`] records a load, and stages and switches the generation of one that replaces all rows.
 
 mod batcher;
 mod conversion;
 mod frames;
 mod identity;
+mod inputs;
+mod job;
 mod judge;
 mod lanes;
+mod open;
 mod pacer;
+mod parts;
 mod preview;
 mod reading;
+mod repeat;
+mod replacement;
 mod replay;
 mod report;
+mod room;
 mod run;
 mod steps;
+mod survey;
 
 pub use batcher::{Batcher, ReadyBatch};
 pub use conversion::Conversion;
-pub use frames::{FRAME_ROWS_DIRECT_MAX, preview_frame, write_frame, write_frame_with_history_timeout};
+pub use frames::{FRAME_ROWS_DIRECT_MAX, preview_frame, run_frame_job, write_frame, write_frame_with_history_timeout};
 pub use identity::{LoadIdentity, LoadSession, find_session};
+pub use inputs::{JobOutcome, preview_replacement, run_job};
+pub use job::{Job, JobOptions, JobReport};
 pub use lanes::{LaneFailure, Lanes};
+pub use open::OpenLoad;
 pub use pacer::{ArchiverStalled, HISTORY_TIMEOUT, Pacer};
+pub use parts::{Part, Ticket};
 pub use preview::{Preview, preview, preview_from};
 pub use reading::{Input, Item};
+pub use replacement::{MAX_SHRINK, Replaced};
 pub use replay::{Events, Replay};
 pub use report::{Acknowledged, Fates, LoadReport};
-pub use run::{LoadFailure, LoadRequest, OnBad, OpenLoad, Progress, Silent, check_file, load, open_file, read_file};
+pub use run::{LoadFailure, LoadRequest, OnBad, Progress, Silent, check_file, load, open_file, read_file};
 pub use stoa_files::{
     BadRow, CHUNK_ROWS_MAX, Chunk, Chunks, ColumnChunk, ColumnMap, Frame, LoadError, LoadOptions, LoadRow,
     ROW_BYTES_MAX, SourceFile, TextOptions, UnknownColumns,
 };
+pub use survey::Survey;

@@ -55,6 +55,10 @@ impl Output {
         self.send(Item::Rows { read, bad, first_bad })
     }
 
+    pub fn end(&mut self) -> Result<(), ReadEnd> {
+        self.send(Item::End)
+    }
+
     fn send(&mut self, item: Item) -> Result<(), ReadEnd> {
         self.0.blocking_send(item).map_err(|_closed| ReadEnd::Unwanted)
     }
@@ -74,9 +78,8 @@ impl Input {
 pub(super) fn read_on_a_thread(
     read: impl FnOnce(&mut Output) -> Result<(), ReadEnd> + Send + 'static,
 ) -> Result<Input, LoadError> {
-    let (send, receive) = mpsc::channel(WAITING_MAX);
+    let (mut output, input) = channel();
     on_thread("load: read", move || {
-        let mut output = Output(send);
         let last = match read(&mut output) {
             Ok(()) => Item::End,
             Err(ReadEnd::Failed(error)) => Item::Failed(error),
@@ -84,7 +87,12 @@ pub(super) fn read_on_a_thread(
         };
         drop(output.send(last));
     })?;
-    Ok(Input(receive))
+    Ok(input)
+}
+
+pub(super) fn channel() -> (Output, Input) {
+    let (send, receive) = mpsc::channel(WAITING_MAX);
+    (Output(send), Input(receive))
 }
 
 /// Runs something that blocks on a thread of its own, and waits for it.

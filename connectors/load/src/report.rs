@@ -97,6 +97,11 @@ impl LoadReport {
         self.rows_before > 0 && self.rows_before == self.rows_acknowledged
     }
 
+    /// The rows that this run sent and that reads do not return. History has them, unless their keys were erased.
+    pub fn rows_not_served(&self) -> u64 {
+        self.rows_acknowledged.saturating_sub(self.rows_before + self.fates.written)
+    }
+
     /// Why the file has brought nothing that can be read, if that is so.
     pub fn warning(&self) -> Option<&'static str> {
         let Self { rows_read, rows_bad, fates, .. } = self;
@@ -122,6 +127,21 @@ impl LoadReport {
     /// The report before any row is read.
     pub(super) fn of(source: &SourceFile) -> Self {
         Self { ignored_columns: source.ignored_columns().to_vec(), notes: source.notes().to_vec(), ..Self::default() }
+    }
+
+    /// Adds the counts of another input.
+    pub(super) fn add(&mut self, other: &Self) {
+        self.note_rows(other.rows_read, other.rows_bad, other.bad.clone());
+        self.rows_acknowledged += other.rows_acknowledged;
+        self.rows_before += other.rows_before;
+        self.fates.add(&other.fates);
+    }
+
+    /// Counts rows as if they were written to an empty feature group.
+    pub(super) fn note_times(&mut self, event_times: &[i64], expired_before_us: i64) {
+        let expired = event_times.iter().filter(|time_us| **time_us < expired_before_us).count();
+        self.fates.expired += expired as u64;
+        self.fates.written += (event_times.len() - expired) as u64;
     }
 
     pub(super) fn note_rows(&mut self, read: u64, bad: u64, first_bad: Vec<BadRow>) {

@@ -6,21 +6,19 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use stoa_client::{Client, Group, WriteError};
-use stoa_env::{Clock, RealClock, Transport};
-use stoa_files::Remote;
+use stoa_env::Transport;
 use stoa_protocol::map::PartitionSet;
 use stoa_protocol::{FeatureGroup, PartitionId};
 
 use super::lanes::{LaneFailure, Lanes};
-use super::pacer::{HISTORY_TIMEOUT, Pacer};
-use super::reading::{Input, Item, Output, ReadEnd, apart, read_on_a_thread};
+use super::pacer::Pacer;
+use super::reading::{Input, Item, Output, ReadEnd, read_on_a_thread};
 use super::report::{BAD_ROWS_SHOWN, LoadReport};
 use super::{
-    BadRow, Batcher, ColumnMap, LoadError, LoadIdentity, LoadOptions, LoadSession, SourceFile, TextOptions,
-    UnknownColumns, find_session,
+    BadRow, Batcher, ColumnChunk, ColumnMap, JobOptions, LoadError, LoadIdentity, LoadOptions, OpenLoad, SourceFile,
+    TextOptions, UnknownColumns, run_job,
 };
 
 /// The batch number in the failure of a write that cannot be repeated safely.
@@ -42,8 +40,7 @@ pub struct LoadRequest {
     pub group: String,
     /// The file.
     pub file: PathBuf,
-    /// The load's name: the same name, file, group and options resume a load; another name begins a new one. `None` for one
-    /// that is made of the names of file and group.
+    /// A load with a name applies only once. Without one, it is skipped only if it would change nothing, or has aggregates.
     pub name: Option<String>,
     /// What to do with bad rows.
     pub on_bad: OnBad,
@@ -61,6 +58,17 @@ pub struct LoadRequest {
 }
 
 impl LoadRequest {
+    pub(super) fn identity<'a>(
+        &'a self,
+        name: &'a str,
+        file_digest: u128,
+        group: &'a FeatureGroup,
+        set: &'a PartitionSet,
+    ) -> LoadIdentity<'a> {
+        let Self { rows_per_batch, at_us, ref map, ref text, .. } = *self;
+        LoadIdentity { name, file_digest, group, set, rows_per_batch, at_us, map, text }
+    }
+
     /// How the file is read by a load of this time.
     pub(super) fn options(&self, load_time_us: i64) -> LoadOptions {
         let Self { unknown_columns, map, text, .. } = self;
@@ -121,6 +129,8 @@ pub enum LoadFailure {
 
 /// What a load tells while it runs. Called often.
 pub trait Progress: Send + Sync + 'static {
+    /// The following calls are about this input.
+    fn begin_input(&self, _file: &Path) {}
     /// Rows checked, of how many if that is known.
     fn checked(&self, rows: u64, total: Option<u64>);
     /// Rows acknowledged, of how many if that is known.
@@ -154,164 +164,8 @@ pub async fn load<T: Transport>(
     request: &LoadRequest,
     progress: Arc<dyn Progress>,
 ) -> Result<LoadReport, LoadFailure> {
-    let mut load = OpenLoad::open(client, request).await?;
-    if request.on_bad == OnBad::Abort {
-        load.check(progress.clone()).await?;
-    }
-    load.write(progress).await
-}
-
-/// A load whose file fits its group, and whose session is found. Nothing has been written yet.
-pub struct OpenLoad<T: Transport> {
-    group: Group<T>,
-    set: PartitionSet,
-    source: Arc<SourceFile>,
-    session: LoadSession,
-    rows_per_batch: usize,
-    /// If that is known.
-    rows_total: Option<u64>,
-    history_timeout: Option<Duration>,
-    report: LoadReport,
-}
-
-impl<T: Transport> OpenLoad<T> {
-    /// Opens the file, and asks the cluster how far the load has come.
-    ///
-    /// # Errors
-    /// [`LoadFailure`]; nothing was written.
-    pub async fn open(client: &Client<T>, request: &LoadRequest) -> Result<Self, LoadFailure> {
-        Self::open_from(None, client, request).await
-    }
-
-    /// Like [`Self::open`]. With `remote`, the file of the request is a URL in that storage.
-    ///
-    /// # Errors
-    /// As [`Self::open`].
-    pub async fn open_from(
-        remote: Option<&Remote>,
-        client: &Client<T>,
-        request: &LoadRequest,
-    ) -> Result<Self, LoadFailure> {
-        let opened = client.group(&request.group).await.map_err(LoadFailure::Group)?;
-        let (remote, file) = (remote.cloned(), request.file.clone());
-        let open = move |group: &_, options| SourceFile::open_from(remote.as_ref(), &file, group, options);
-        Self::open_with(opened, request, open).await
-    }
-
-    /// Like [`Self::open`], with the input that `open` returns.
-    pub(super) async fn open_with(
-        opened: Group<T>,
-        request: &LoadRequest,
-        open: impl FnOnce(&FeatureGroup, LoadOptions) -> Result<SourceFile, LoadError> + Send + 'static,
-    ) -> Result<Self, LoadFailure> {
-        let (client, group) = (opened.client(), opened.definition());
-        let own_now_us = RealClock.wall().0;
-        let (options, of_group) = (request.options(request.at_us.unwrap_or(own_now_us)), group.clone());
-        let source = apart("open the file", move || with_digest(open(&of_group, options)?));
-        let (mut source, file_digest) = source.await??;
-        let set = partitions_of(&opened)?;
-        let name = request.name.clone().unwrap_or_else(|| default_name(&request.file, group));
-        let identity = LoadIdentity {
-            name: &name,
-            file_digest,
-            group,
-            set: &set,
-            rows_per_batch: request.rows_per_batch,
-            at_us: request.at_us,
-            map: &request.map,
-            text: &request.text,
-        };
-        let (session, set) = find_session(client, &identity, own_now_us).await.map_err(LoadFailure::Session)?;
-        if group.has_aggregates()
-            && let Some(change) = change_since_first_run(client, &identity, &set).await?
-        {
-            let why = format!(
-                "this load has run before, and partitions of {} were {change} since then, so its aggregates could \
-                 count events twice. If events are missing, load them into a new version of the feature group",
-                group.full_name()
-            );
-            return Err(LoadError::Csv { path: request.file.clone(), why }.into());
-        }
-        source.set_load_time(session.at_us());
-        let report =
-            LoadReport { began_us: request.at_us.is_none().then(|| session.at_us()), ..LoadReport::of(&source) };
-        let (rows_per_batch, rows_total) = (request.rows_per_batch, source.rows_total());
-        let (source, history_timeout) = (Arc::new(source), Some(HISTORY_TIMEOUT));
-        Ok(Self { group: opened, set, source, session, rows_per_batch, rows_total, history_timeout, report })
-    }
-
-    /// Sets how long the load waits for an archiver that makes no progress; the default is [`HISTORY_TIMEOUT`]. With
-    /// `None` it never waits, and may cause gaps in history.
-    pub fn set_history_timeout(&mut self, timeout: Option<Duration>) {
-        self.history_timeout = timeout;
-    }
-
-    /// The group that is loaded into.
-    pub fn group(&self) -> &FeatureGroup {
-        self.group.definition()
-    }
-
-    /// The file.
-    pub fn source(&self) -> &Arc<SourceFile> {
-        &self.source
-    }
-
-    /// The load's writer session.
-    pub fn session(&self) -> LoadSession {
-        self.session
-    }
-
-    /// Reads the whole file; the number of its rows.
-    ///
-    /// # Errors
-    /// [`LoadFailure::BadRows`], if any of them cannot be written; [`LoadFailure::File`].
-    pub async fn check(&mut self, progress: Arc<dyn Progress>) -> Result<u64, LoadFailure> {
-        let source = self.source.clone();
-        let found = apart("check the file", move || check_file(&source, &*progress)).await??;
-        self.rows_total = Some(found.rows_read);
-        if found.rows_bad > 0 {
-            let LoadReport { rows_read, rows_bad, bad, .. } = found;
-            let report = LoadReport { rows_read, rows_bad, bad, ..self.report.clone() };
-            return Err(LoadFailure::BadRows(Box::new(report)));
-        }
-        Ok(found.rows_read)
-    }
-
-    /// Writes the rows of the file that can be written.
-    ///
-    /// # Errors
-    /// [`LoadFailure`], with a report of what was written until then.
-    pub async fn write(self, progress: Arc<dyn Progress>) -> Result<LoadReport, LoadFailure> {
-        let Self { group, set, source, session, rows_per_batch, rows_total, history_timeout, report } = self;
-        let batcher = Batcher::new(group.definition(), &source.features(), &set, rows_per_batch)?;
-        let batcher = batcher.counted(group.client().bounds_registry());
-        let pacer = history_timeout.map(|timeout| (Pacer::new(group.clone(), timeout), progress.clone()));
-        let lanes = Lanes::new(group, session, progress.clone(), rows_total);
-        let input = read_on_a_thread(move |send| read_batches(&source, batcher, &*progress, send))?;
-        transfer(input, lanes, pacer, report).await
-    }
-}
-
-/// What has happened to the partitions since a load began, if it makes the load send applied batches again.
-async fn change_since_first_run<T: Transport>(
-    client: &Client<T>,
-    identity: &LoadIdentity<'_>,
-    began_with: &PartitionSet,
-) -> Result<Option<&'static str>, LoadFailure> {
-    let is_current = |id| identity.set.partitions.iter().any(|partition| partition.id == id);
-    if !began_with.partitions.iter().all(|partition| is_current(partition.id)) {
-        return Ok(Some("split or merged"));
-    }
-    // A recovery raises the incarnation, which gives the same load a new session.
-    for incarnation in 0..identity.set.incarnation {
-        let set = PartitionSet { incarnation, ..identity.set.clone() };
-        let earlier = LoadIdentity { set: &set, ..*identity };
-        let (session, _) = find_session(client, &earlier, 0).await.map_err(LoadFailure::Session)?;
-        if session.is_known {
-            return Ok(Some("recovered"));
-        }
-    }
-    Ok(None)
+    let input = OpenLoad::open(client, request).await?;
+    Ok(run_job(vec![input], &JobOptions::default(), progress).await.single()?.0)
 }
 
 /// The current partitions of a feature group.
@@ -329,7 +183,7 @@ pub fn open_file(file: &Path, group: &FeatureGroup, options: LoadOptions) -> Res
     with_digest(SourceFile::open(file, group, options)?)
 }
 
-fn with_digest(source: SourceFile) -> Result<(SourceFile, u128), LoadError> {
+pub(super) fn with_digest(source: SourceFile) -> Result<(SourceFile, u128), LoadError> {
     source.digest().map(|digest| (source, digest))
 }
 
@@ -346,9 +200,18 @@ pub fn read_file(source: Arc<SourceFile>, batcher: Batcher) -> Result<Input, Loa
 /// # Errors
 /// If it cannot be read to its end.
 pub fn check_file(source: &SourceFile, progress: &dyn Progress) -> Result<LoadReport, LoadError> {
+    check_chunks(source, progress, |_| {})
+}
+
+pub(super) fn check_chunks(
+    source: &SourceFile,
+    progress: &dyn Progress,
+    mut visit: impl FnMut(&ColumnChunk),
+) -> Result<LoadReport, LoadError> {
     let mut report = LoadReport::default();
     for chunk in source.column_chunks()?.take_while(|_| !progress.is_cancelled()) {
         let chunk = chunk?;
+        visit(&chunk);
         progress.bad_rows(&chunk.bad);
         report.note_rows(chunk.len() as u64, chunk.bad.len() as u64, chunk.bad);
         progress.checked(report.rows_read, source.rows_total());
@@ -357,7 +220,7 @@ pub fn check_file(source: &SourceFile, progress: &dyn Progress) -> Result<LoadRe
 }
 
 /// Reads the file and cuts it into batches.
-fn read_batches(
+pub(super) fn read_batches(
     source: &SourceFile,
     mut batcher: Batcher,
     progress: &dyn Progress,
@@ -375,7 +238,7 @@ fn read_batches(
 }
 
 /// Carries what the reader finds to the partitions. Whatever happens, the report says what was acknowledged.
-async fn transfer<T: Transport>(
+pub(super) async fn transfer<T: Transport>(
     mut items: Input,
     mut lanes: Lanes<T>,
     mut pacer: Option<(Pacer<T>, Arc<dyn Progress>)>,
@@ -416,12 +279,6 @@ async fn transfer<T: Transport>(
         (None, Some(error)) => Err(LoadFailure::Interrupted { error, report: Box::new(report) }),
         (None, None) => Ok(report),
     }
-}
-
-/// The name of a load that was given none.
-fn default_name(file: &Path, group: &FeatureGroup) -> String {
-    let file = file.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-    format!("{}:{file}", group.full_name())
 }
 
 #[cfg(test)]

@@ -221,6 +221,12 @@ impl RootCommand {
             Self::Generation((GenerationCommand::Switch(activation), _)) => {
                 activation.extensions.values().map(Extensions::version).fold(GENERATIONS_VERSION, u32::max)
             }
+            Self::Generation((GenerationCommand::StageLoad(_), _)) => stoa_protocol::versions::LOADS_VERSION,
+            Self::Generation((GenerationCommand::Stage((_, fill)) | GenerationCommand::Describe((_, fill)), _))
+                if fill.cause.is_load() =>
+            {
+                stoa_protocol::versions::LOADS_VERSION
+            }
             Self::Generation(_) => GENERATIONS_VERSION,
             Self::Recover(_) => BACKUP_VERSION,
             Self::BeginTimeline(_) | Self::RecordLogEnds(_) => stoa_protocol::versions::GENERATIONS_VERSION,

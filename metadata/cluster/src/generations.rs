@@ -4,7 +4,7 @@ use stoa_catalog::KnownSource;
 use stoa_protocol::backup::RestoreSource;
 use stoa_protocol::generation::{Cause, GenerationCommand};
 use stoa_protocol::source::StartPosition;
-use stoa_protocol::{ErrorBody, FeatureGroupId};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
 use crate::RootState;
 use crate::backups::BACKUPS;
@@ -23,6 +23,15 @@ impl RootState {
                 fill.started_us = now_us;
                 catalog.stage(entry, fill, &mut around)?;
             }
+            GenerationCommand::StageLoad((id, fill)) => {
+                before.check_not_restoring(*id)?;
+                let mut fill = *fill;
+                fill.started_us = now_us;
+                if fill.cause == Cause::Replace {
+                    fill.data_as_of_us = now_us;
+                }
+                catalog.stage_load(*id, fill, &mut around)?;
+            }
             GenerationCommand::Describe((id, fill)) => catalog.describe_fill(*id, *fill, now_us),
             GenerationCommand::Seal(id) => catalog.seal(*id)?,
             GenerationCommand::Discard(id) => catalog.discard(*id),
@@ -32,6 +41,9 @@ impl RootState {
                 for (id, start) in &activation.generations {
                     self.hand_over(&before, *id);
                     let fill = self.catalog.generations(*id).and_then(|of| of.current.fill);
+                    if fill.is_some_and(|fill| fill.cause.is_load()) {
+                        self.continue_sources(&before, *id, now_us)?;
+                    }
                     // A mirror has its own record of what is readable.
                     let in_place = fill.filter(|fill| start.is_none() && fill.cause != Cause::Mirror);
                     backups.restoring.extend(in_place.map(|fill| (*id, fill.input)));
@@ -52,6 +64,25 @@ impl RootState {
                 }
             }
             _ => unreachable!("the protocol crate is from the same release"),
+        }
+        Ok(())
+    }
+
+    fn check_not_restoring(&self, id: FeatureGroupId) -> Result<(), ErrorBody> {
+        let is_restoring = self.is_restoring(id) || self.catalog.generations(id).is_some_and(|of| of.is_restoring());
+        let Some(known) = self.catalog.group(id).filter(|_| is_restoring) else { return Ok(()) };
+        let message = format!("a restore of {} has not finished; see `stoa status`", known.group.full_name());
+        Err(ErrorBody::new(ErrorCode::Conflict, message))
+    }
+
+    /// A load's generation has copies of all that the sources wrote meanwhile, so they keep their checkpoints.
+    fn continue_sources(&mut self, before: &Self, to: FeatureGroupId, now_us: i64) -> Result<(), ErrorBody> {
+        for source in before.catalog.sources_of(before.catalog.generations(to).expect("it was hidden").current.id) {
+            let saved = RestoreSource { paused: source.paused, ..before.saved_source(source, now_us).1 };
+            self.restore_source(&saved)?;
+            if let Some((reason, new)) = source.stopped.as_ref().zip(self.catalog.source(&saved.name)) {
+                self.catalog.stop_source(new.epoch, reason);
+            }
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ use crate::Node;
 use crate::metadata::dropped::dropped;
 
 pub(crate) fn replaced(group: &FeatureGroup) -> ErrorBody {
-    let message = format!("the rows of {} were replaced by a restore or rollback; reopen it", group.full_name());
+    let message = format!("the rows of {} were replaced by a load, restore or rollback; reopen it", group.full_name());
     ErrorBody::new(ErrorCode::NotFound, message)
 }
 

@@ -1,4 +1,4 @@
-//! The leases of running restores and rollbacks. The metadata leader keeps them in memory.
+//! The leases of running restores, replacements and rollbacks. The metadata leader keeps them in memory.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -22,7 +22,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
     pub(crate) async fn hold_groups(&self, (who, hold): (Who, Hold), limit: Duration) -> Result<Vec<u8>, ErrorBody> {
         self.newest_version(limit).await?;
         let (state, now) = (self.state(), self.now());
-        hold.groups.iter().try_for_each(|name| state.catalog.may_define(&who, &name.project))?;
+        for FullName { project, name, version } in &hold.groups {
+            let group = state.catalog.find_group(project, name, *version);
+            let may_write = group.and_then(|group| state.catalog.may_write(&who, group.id));
+            may_write.or_else(|_| state.catalog.may_define(&who, project))?;
+        }
         let mut holds = lock(&self.holds.0);
         holds.retain(|_, (holder, end)| *holder != hold.holder && now < *end);
         if let Some(name) = hold.groups.iter().find(|name| holds.contains_key(*name)) {
@@ -55,5 +59,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
 }
 
 fn busy(name: &FullName) -> ErrorBody {
-    ErrorBody::new(ErrorCode::Conflict, format!("a restore or rollback of {name} is running; wait for it or stop it"))
+    ErrorBody::new(
+        ErrorCode::Conflict,
+        format!("a replacement, restore or rollback of {name} is running; wait for it or stop it"),
+    )
 }

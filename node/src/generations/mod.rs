@@ -3,6 +3,7 @@
 mod access;
 pub(crate) mod cleanup;
 mod holds;
+mod loads;
 mod writes;
 
 use std::time::Duration;
@@ -13,11 +14,13 @@ use stoa_env::{Disk, Transport};
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::generation::{Fenced, GenerationCommand, GenerationList, Generations};
 use stoa_protocol::message::GroupRequest;
+use stoa_protocol::versions::LOADS_VERSION;
 use stoa_protocol::{ErrorBody, FeatureGroupId, PartitionId, Wire};
 use stoa_raft::root::RootCommand;
 
 pub(crate) use self::access::{check_complete, check_read, check_scan, discarded, lacks_fill, open_group, replaced};
 pub(crate) use self::holds::Holds;
+pub(crate) use self::loads::check_fill;
 pub(crate) use self::writes::{PendingWrite, logged_schema};
 use crate::Node;
 use crate::changes::known_group;
@@ -28,16 +31,23 @@ impl<D: Disk, T: Transport> Node<D, T> {
     pub(crate) async fn list_generations(
         &self,
         (who, name): (Who, Option<FullName>),
+        client_version: Option<u32>,
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
         let state = self.read_metadata(limit, |machine| machine.state().versioned()).await?;
         let (catalog, mut list) = (&state.catalog, GenerationList::default());
         list.version = state.map.version;
+        let encode = |mut list: GenerationList| {
+            if client_version < Some(LOADS_VERSION) {
+                list.groups.iter_mut().for_each(loads::hide_causes);
+            }
+            list.to_bytes()
+        };
         if let Some(full) = name {
             let FullName { project, name, version } = full.clone();
             let id = catalog.open_group(&who, &GroupRequest { project, name, version })?.id;
             list.groups.push(catalog.generations(id).cloned().unwrap_or_else(|| Generations::new(full, id)));
-            return Ok(list.to_bytes());
+            return Ok(encode(list));
         }
         let all =
             catalog.all_generations().filter(|of| of.staged.is_some() || of.previous.is_some() || of.is_unfinished);
@@ -53,7 +63,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             group.previous.iter_mut().chain([&mut group.current]).for_each(|generation| generation.start = None);
             group.switches = Vec::from_iter(group.switches.pop());
         }
-        Ok(list.to_bytes())
+        Ok(encode(list))
     }
 
     pub(crate) async fn change_generation(
@@ -63,12 +73,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     ) -> Result<Vec<u8>, ErrorBody> {
         self.wait_version(self.newest_version(attempt.limit).await?.version, attempt.limit).await?;
         let state = self.state();
-        match &command {
-            GenerationCommand::Rollback(id) | GenerationCommand::Discard(id) => {
-                state.catalog.may_define(&who, &known_group(&state, *id)?.project)?;
-            }
-            _ => state.catalog.may_operate(&who)?,
-        }
+        loads::may_change(&state, &who, &command)?;
         let name = |id: &FeatureGroupId| state.catalog.generations(*id).map(|of| of.name.to_string());
         let (what, details) = match &command {
             GenerationCommand::Stage((entry, fill)) => {
@@ -78,6 +83,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
                     json!({"definition": entry.definition.id().to_string(), "cause": fill.cause.name()}),
                 )
             }
+            GenerationCommand::StageLoad((id, fill)) => (
+                "stage generation",
+                json!({"group": known_group(&state, *id)?.full_name(), "cause": fill.cause.name()}),
+            ),
             GenerationCommand::Switch(activation) => {
                 let groups = Vec::from_iter(activation.generations.iter().map(|(id, _)| name(id)));
                 ("switch generation", json!({"groups": groups}))

@@ -145,7 +145,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
             let message = format!("{} is being restored, and this write cannot be carried over: {why}", to.full_name());
             ErrorBody::new(ErrorCode::Conflict, message)
         };
-        if has_origins(batch, from) {
+        let staged = catalog.generations(id).and_then(|of| of.staged.as_ref());
+        if has_origins(batch, from) && !staged.is_some_and(|staged| staged.id == to.id && staged.is_load()) {
             // Sources replay these events after the switch. A later offset would make their keys skip that replay.
             let sources = catalog.sources_of(id).chain(catalog.sources_of(to.id));
             let topics = Vec::from_iter(sources.map(|source| source.definition.topic.as_str()));

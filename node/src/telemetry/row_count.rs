@@ -21,7 +21,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     ) -> Result<CountPage, ErrorBody> {
         let state = self.state();
         let group = known_group(&state, request.group)?;
-        state.catalog.may_define(&who, &group.project)?;
+        state.catalog.may_define(&who, &group.project).or_else(|_| state.catalog.may_write(&who, group.id))?;
         state.catalog.check_primary(&group.project)?;
         let hosted = self.hosted_leader(request.partition)?;
         if request.first_hash == 0 {

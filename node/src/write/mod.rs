@@ -2,5 +2,6 @@
 
 pub(crate) mod lag;
 pub(crate) mod pace;
+mod recent;
 pub(crate) mod room;
 pub mod writes;

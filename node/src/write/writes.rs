@@ -23,7 +23,7 @@ use stoa_store::Command;
 
 use crate::erasure::filter::Filter;
 use crate::federation::mirror_epoch;
-use crate::generations::{PendingWrite, logged_schema};
+use crate::generations::{PendingWrite, check_fill, logged_schema};
 use crate::metadata::dropped::{dropped, refuse_dropped};
 use crate::replicas::upkeep::{lesson, teach};
 use crate::requests::BEHIND_LIMIT;
@@ -76,6 +76,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if epoch.is_some() {
             Box::pin(self.wait_version(heard, limit / 2)).await?;
         }
+        check_fill(&self.state(), &batch)?;
         let mut sent = None;
         if self.state().catalog.hidden(batch.group()).is_some() {
             let redirected = Box::pin(self.redirect(&batch, who, heard, end)).await?;

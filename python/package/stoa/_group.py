@@ -7,14 +7,13 @@ import os
 import warnings
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
-from uuid import uuid4
 
 from . import _native
 from ._keys import key_lists, microseconds
 from ._link import Handle
+from ._load_job import write_nothing
 from ._loads import Load, list_loads
 from ._progress import Meter, Progress
 from ._reports import WriteReport
@@ -55,6 +54,9 @@ class Group(Handle[_native.Group]):
         Repeating an interrupted write resumes it. Repeating a completed write writes the rows again, unless it has a
         `name`. `progress` enables a progress bar for long writes, or is a callback that receives the phase, the rows
         done and the total rows. With aggregates, a file or a frame of over 1,000 rows is not written again either.
+
+        With `replace=True`, the frame replaces all rows in one switch. That is refused if the number of rows would
+        fall by more than the fraction `max_shrink` (default: 0.5).
 
         If any row is invalid, raises `BadRows` and writes nothing, unless `on_bad="skip"`.
         """
@@ -142,11 +144,7 @@ class Group(Handle[_native.Group]):
         try:
             if isinstance(frame, str | os.PathLike):
                 self._link.here()
-                load = partial(load_file, self._link.settings, self.name, Path(frame).expanduser(), meter=meter)
-                report = load(options)
-                if report.loaded_before and not options.get("name") and not self._reopen().has_aggregates():
-                    # Whoever reruns a notebook cell wants its values back, whatever was written since.
-                    report = load(options | {"name": str(uuid4())})
+                report = load_file(self._link.settings, self.name, Path(frame).expanduser(), options, meter)
             else:
                 report = self._write_frame(frame, meter, options)
         finally:
@@ -167,8 +165,10 @@ class Group(Handle[_native.Group]):
             # The project moved during the write.
             return write_batch(self._reopen(), batch, options, meter)
 
+        if isinstance(frame, list | tuple) and not frame:
+            return write_nothing(self, options)
         native = self._open()
-        if not (is_small(frame) and native.is_current()) or options.get("name") or options.get("dry_run"):
+        if not (is_small(frame) and native.is_current()) or any(map(options.get, ("name", "dry_run", "replace"))):
             return write(self._reopen())
         # Fetching the definition would take as long as the write, so that is done only if the open one may be
         # outdated: the frame does not fit it, or a response shows a newer catalog.

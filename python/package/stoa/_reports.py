@@ -84,6 +84,9 @@ class WriteReport:
     loaded_before: bool
     warning: str | None
     dry_run: bool
+    rows_history_only: int = 0
+    replaced: dict[str, int] | None = None
+    """For a replacement, the number of live rows as `rows_before` and `rows_after`."""
 
     def __repr__(self) -> str:
         others = {
@@ -94,6 +97,11 @@ class WriteReport:
         }
         lines = [f"{self.rows_read:,} rows read: {self.rows_written:,} {'can be ' if self.dry_run else ''}written"]
         lines[0] += "".join(f", {rows:,} {what}" for what, rows in others.items() if rows)
+        if self.replaced:
+            counts = "{rows_before:,} live rows with {rows_after:,}".format(**self.replaced)
+            lines.append(f"{'would replace' if self.dry_run else 'replaced'} {counts}")
+        if self.rows_history_only:
+            lines.append(f"{self.rows_history_only:,} rows went to history only, unless erased")
         lines += describe_bad_rows(self.bad)
         lines += [f"note: {note}" for note in self.notes]
         if self.ignored_columns:

@@ -17,7 +17,7 @@ from ._progress import Meter
 from ._reports import BadRow, WriteReport, describe_bad_rows
 from ._settings import Settings
 from .definitions import Unit
-from .errors import BadRows, Conflict, InvalidInput, NotFound, Unavailable, _from_message, _in_python_terms
+from .errors import BadRows, Conflict, InvalidInput, NotFound, _from_load
 
 # The exit status of a load whose rows no read shows; its report says why.
 _NOTHING_READABLE = 4
@@ -29,6 +29,8 @@ class WriteOptions(TypedDict, total=False):
     """Write options, the same as for `stoa load`."""
 
     name: str
+    replace: bool
+    max_shrink: float
     on_bad: Literal["abort", "skip"]
     bad_rows: str | os.PathLike[str]
     ignore_unknown: bool
@@ -53,7 +55,11 @@ def arguments_of(options: WriteOptions) -> dict[str, Any]:
             raise TypeError(f"write() has no option {name}; valid options: {', '.join(WriteOptions.__annotations__)}")
         if name == "on_bad" and value not in ("abort", "skip"):
             raise InvalidInput(f'on_bad is {value!r}; expected "abort" or "skip"')
-        if name == "wait_for_history":
+        if name == "max_shrink" and value is not None:
+            if not (options.get("replace") and isinstance(value, int | float) and 0 <= value <= 1):
+                raise InvalidInput(f"max_shrink is {value!r}; expected a fraction from 0 to 1, and replace=True")
+            arguments[name] = float(value)
+        elif name == "wait_for_history":
             arguments |= {} if value or value is None else {"no_wait_for_history": True}
         elif isinstance(value, Mapping):
             arguments[name] = [f"{column}={meaning}" for column, meaning in value.items()]
@@ -82,7 +88,7 @@ def write_batch(group: _native.Group, batch: Any, options: WriteOptions, meter: 
     try:
         return report_of(outcome, options)
     except NotFound as error:
-        if group.has_aggregates() and (counted := outcome[0]["rows_written"]):
+        if group.has_aggregates() and not options.get("replace") and (counted := outcome[0]["rows_written"]):
             raise Conflict(f"{error}; {counted} events were counted, and a repeat may count them again") from error
         raise
 
@@ -97,16 +103,14 @@ def report_of(outcome: tuple[dict[str, Any], tuple[str, bool] | None], options: 
             listed.writelines(json.dumps({"line": bad.row, "reason": bad.reason}) + "\n" for bad in report.bad)
     if not failure:
         return report
-    message, is_input = _in_python_terms(failure[0], {"the file": "the frame"}), failure[1]
-    if is_input and report.bad:
-        raise _bad_rows(message, report)
-    raise InvalidInput(message) if is_input else _from_message(message, Unavailable)
+    error = _from_load(*failure)
+    raise _bad_rows(str(error), report) if failure[1] and report.bad else error
 
 
 def load_file(settings: Settings, group: str, file: Path, options: WriteOptions, meter: Meter) -> WriteReport:
     with tempfile.NamedTemporaryFile(prefix="stoa-") as progress:
         rest, poll = [f"--progress-file={progress.name}", "--", group, str(file)], partial(meter.follow, progress)
-        return run_load(options, lambda command: _program.run(settings, [*command, *rest], poll))
+        return run_load(options, lambda command: _program.run(settings, [*command, "--rewrite", *rest], poll))
 
 
 def run_load(options: WriteOptions, run: Callable[[list[str]], _program.Ended]) -> WriteReport:
@@ -124,7 +128,7 @@ def run_load(options: WriteOptions, run: Callable[[list[str]], _program.Ended]) 
         with open(options.get("bad_rows") or temporary.name, encoding="utf-8") as listed:
             bad = [BadRow(row["line"], row["reason"]) for row in map(json.loads, islice(listed, _FILE_BAD_ROWS_MAX))]
     told = json.loads(ended.output) | {"dry_run": bool(options.get("dry_run")), "bad": bad}
-    report = WriteReport(**{field.name: told[field.name] for field in fields(WriteReport)})
+    report = WriteReport(**{field.name: told[field.name] for field in fields(WriteReport) if field.name in told})
     if ended.status not in (0, _NOTHING_READABLE):
         raise _bad_rows(ended.message({}), report) if bad and options.get("on_bad") != "skip" else ended.error({})
     return report

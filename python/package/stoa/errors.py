@@ -59,6 +59,8 @@ _OPTIONS = {
     r"--on-bad (\w+)": r'on_bad="\1"',
     r"--no-wait-for-history": "wait_for_history=False",
     r"--(include|exclude) (\w+)": r'\1="\2"',
+    r"--max-shrink ([\d.]+)": r"max_shrink=\1",
+    r"(with|without) --replace": r"\1 replace=True",
     r"--ignore-unknown": "ignore_unknown=True",
     r'--(map|unit) "([^"]*)=([^"=]*)"': r'\1={"\2": "\3"}',
     r"--(dates|decimal) (\w+-first|point|comma)": r'\1="\2"',
@@ -87,3 +89,9 @@ def _from_message(message: str, otherwise: type[StoaError]) -> StoaError:
         return otherwise(message)
     code, family = codes[-1]
     return _from_code(message, code, InvalidInput if family == "3" else Unavailable)
+
+
+def _from_load(message: str, is_input: bool) -> StoaError:
+    """The failure of the loader in this process."""
+    message = _in_python_terms(message, {"the file": "the frame"})
+    return InvalidInput(message) if is_input else _from_message(message, Unavailable)

@@ -7,7 +7,6 @@ use futures_util::future::{join_all, try_join};
 use stoa_client::Client;
 use stoa_env::Transport;
 use stoa_protocol::generation::{EVICT_AT_PERCENT, Generations};
-use stoa_protocol::map::PartitionSet;
 use stoa_protocol::message::{MemoryUse, NodeMemory, RoomAnswer};
 use stoa_protocol::{FeatureGroup, NodeId, Width};
 
@@ -51,7 +50,7 @@ pub(super) async fn check<T: Transport>(
         for (saved, live) in groups {
             let set = live.map_or(map.sets.first(), |live| map.set(live.set));
             let used = live.map(|live| used_by(&memory, live.id)).unwrap_or_default();
-            let share = |bytes: u64| (bytes as f64 * set.map_or(0.0, |set| share_of(set, node))) as u64;
+            let share = |bytes: u64| (bytes as f64 * set.map_or(0.0, |set| set.share_of(node))) as u64;
             let high = estimate(saved);
             let like_live = used.total.checked_div(used.rows).map(|per_row| per_row.saturating_mul(saved.data.rows));
             demand.needed.0 += share(like_live.map_or(high, |bytes| bytes.min(high)));
@@ -99,13 +98,6 @@ fn estimate(saved: &SavedGroup<'_>) -> u64 {
     let widths =
         saved.features.iter().map(|of| if let Width::Fixed(bytes) = of.stored_width() { bytes as u64 } else { 8 });
     saved.bytes.load(Relaxed).max(rows * widths.sum::<u64>()) / 8 * 9 + rows * ROW_OVERHEAD_BYTES
-}
-
-/// The fraction of all keys that a node has a replica of.
-fn share_of(set: &PartitionSet, node: NodeId) -> f64 {
-    let hosted =
-        set.partitions.iter().enumerate().filter(|(_, of)| of.replicas.iter().any(|replica| replica.node == node));
-    hosted.map(|(at, partition)| (set.last_hash(at) - partition.first_hash) as f64 / u64::MAX as f64).sum()
 }
 
 #[cfg(test)]

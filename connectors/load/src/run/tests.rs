@@ -6,11 +6,12 @@ mod support;
 
 use std::io::Write;
 
+use stoa_env::{Clock, RealClock};
 use stoa_protocol::message::Kind;
 use support::{Cluster, Mood, product};
 
 use super::*;
-use crate::Silent;
+use crate::{LoadSession, Silent};
 
 const ROWS: u64 = 100;
 

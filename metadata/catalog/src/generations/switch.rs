@@ -3,7 +3,7 @@
 use stoa_protocol::backup::{CatalogEntry, RestoreSource};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::extension::{ExtensionMap, Extensions};
-use stoa_protocol::generation::{Activation, COPY_SCHEMA, Cause, FILLING_HORIZON_US, Fill, Generation};
+use stoa_protocol::generation::{Activation, Cause, FILL_SCHEMA, FILLING_HORIZON_US, Fill, Generation};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId};
 
 use super::Hidden;
@@ -33,7 +33,7 @@ impl Catalog {
         scratch.define_group(definition, None, around)?;
         let group = FeatureGroup {
             set: current.set,
-            schema_version: COPY_SCHEMA + 1,
+            schema_version: FILL_SCHEMA,
             // A mirror must forget a delete when its source does.
             late_horizon_us: if fill.cause == Cause::Mirror { definition.late_horizon_us } else { FILLING_HORIZON_US },
             ..scratch.find_group(&definition.project, &definition.name, definition.version)?.clone()
@@ -49,6 +49,20 @@ impl Catalog {
         Ok(())
     }
 
+    /// Stages a generation with the definition of the current one, whose annotations and grants apply to it.
+    ///
+    /// # Errors
+    /// If `id` is not a current generation, or its feature group accepts no writes here.
+    pub fn stage_load(&mut self, id: FeatureGroupId, fill: Fill, around: &mut Around<'_>) -> Result<(), ErrorBody> {
+        if !fill.cause.is_load() {
+            return bad(format!("a {} is not a load", fill.cause.name()));
+        }
+        let Some(current) = self.group(id) else { return gone(id, "current") };
+        let definition = Definition::Group(current.definition.clone());
+        let entry = CatalogEntry { definition, group: None, about: None, grants: Vec::new(), keys: Vec::new() };
+        self.stage(&entry, fill, around)
+    }
+
     /// Gives a staged generation the schema that readers will use. A replica that has logged it has all the rows.
     ///
     /// # Errors
@@ -57,7 +71,7 @@ impl Catalog {
         let KnownGroup { definition, group } = self.staged(id)?.1.known;
         self.update_generations(&group, |generations| {
             for group in generations.hidden.iter_mut().map(|of| &mut of.known.group).filter(|of| of.id == id) {
-                (group.schema_version, group.late_horizon_us) = (COPY_SCHEMA + 2, definition.late_horizon_us);
+                (group.schema_version, group.late_horizon_us) = (FILL_SCHEMA + 1, definition.late_horizon_us);
             }
         });
         Ok(())
@@ -107,14 +121,14 @@ impl Catalog {
     ) -> Result<(), ErrorBody> {
         let found = self.generations(id).zip(self.hidden(id)).filter(|_| self.is_retired(id));
         let Some((generations, hidden)) = found else { return gone(id, "previous") };
-        if generations.staged.is_some() {
-            let name = &generations.name;
+        if let Some(staged) = &generations.staged {
+            let (name, what) = (&generations.name, if staged.is_load() { "replacement" } else { "restore" });
             let message = format!(
-                "a restore of {name} has not finished; run it again, or cancel it with `stoa rollback {name} --discard staged`"
+                "a {what} of {name} has not finished; run it again, or cancel it with `stoa rollback {name} --discard staged`"
             );
             return refuse(ErrorCode::Conflict, message);
         }
-        let mut fill = Fill::new(Cause::Rollback, 0, generations.switched_us().unwrap_or(now_us));
+        let mut fill = Fill::new(Cause::Rollback, 0, generations.retired_us().unwrap_or(now_us));
         fill.started_us = now_us;
         let extensions = ExtensionMap::from([(subject_of(&hidden.known.group), hidden.extensions.clone())]);
         let (next, entry) = (generations.previous.clone().expect("it is retired"), entry_of(hidden));
@@ -167,6 +181,11 @@ impl Catalog {
             && self.stored_group(next.id).is_none_or(|staged| staged.definition != known.definition)
         {
             return refuse(ErrorCode::Conflict, format!("{} was changed while its mirror was filled", old.full_name()));
+        }
+        if fill.cause.is_load() && self.stored_group(next.id).is_none_or(|staged| staged.definition != known.definition)
+        {
+            let message = format!("the definition of {} changed during the replacement; run it again", old.full_name());
+            return refuse(ErrorCode::Conflict, message);
         }
         let (about, extensions) = (self.about(&subject).cloned(), self.extensions(&subject).cloned());
         let retired = Hidden { known, about, extensions: extensions.unwrap_or_default(), sources: sources(old.id) };

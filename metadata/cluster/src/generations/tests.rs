@@ -5,9 +5,9 @@ use stoa_protocol::backup::CatalogEntry;
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::change::ChangeRequest;
 use stoa_protocol::change_position::ChangePosition;
-use stoa_protocol::generation::GenerationCommand::{Discard, Rollback, Seal, Stage, Switch};
+use stoa_protocol::generation::GenerationCommand::{Discard, Rollback, Seal, Stage, StageLoad, Switch};
 use stoa_protocol::generation::{Activation, Cause, Fill};
-use stoa_protocol::versions::GENERATIONS_VERSION;
+use stoa_protocol::versions::{GENERATIONS_VERSION, LOADS_VERSION};
 use stoa_protocol::{ErrorCode, Feature, FeatureType, Wire};
 
 use super::*;
@@ -116,4 +116,30 @@ fn a_partly_restored_generation_is_never_kept_for_a_rollback() {
     assert!(state.was_dropped(old) && state.is_restoring(partial));
     let whole = restore(&mut state, &entry, false);
     assert!(state.was_dropped(partial) && !state.is_restoring(whole));
+}
+
+fn replace(state: &mut RootState, input: u64, now_us: i64) -> Result<FeatureGroupId, ErrorCode> {
+    let stage = StageLoad((current(state), Fill::new(Cause::Replace, input, 0)));
+    apply(state, &RootCommand::Generation((stage, now_us)))?;
+    let (id, mut activation) = (state.catalog.successor(current(state)).unwrap().id, Activation::default());
+    activation.generations.push((id, Some(ChangePosition::start(state.map.cluster, id, &state.map.sets[0]))));
+    change(state, Seal(id))?;
+    apply(state, &RootCommand::Generation((Switch(activation), now_us))).map(|()| id)
+}
+
+#[test]
+fn a_replacement_keeps_checkpoints_and_its_retry_keeps_the_previous_generation() {
+    const HOUR_US: i64 = 3_600_000_000;
+    let (mut state, entry) = cluster();
+    assert!(replace(&mut state, 1, 0).is_err(), "the cluster version is too low");
+    state.cluster_version = LOADS_VERSION;
+    let (good, first) = (current(&state), replace(&mut state, 1, HOUR_US).unwrap());
+    assert_eq!(status(&state).partitions[0].progress.checkpoint.next_offset, 17);
+    state.catalog.stop_source(status(&state).epoch, "rows were lost");
+    let retry = replace(&mut state, 1, 2 * HOUR_US).unwrap();
+    assert!(state.catalog.is_retired(good) && state.was_dropped(first) && status(&state).stopped.is_some());
+    replace(&mut state, 1, 24 * HOUR_US).unwrap();
+    assert!(state.catalog.is_retired(retry) && state.was_dropped(good));
+    stage(&mut state, &entry, 1);
+    assert_eq!(replace(&mut state, 2, 25 * HOUR_US), Err(ErrorCode::Conflict));
 }

@@ -134,6 +134,7 @@ fn added(kind: AddedKind, body: &[u8]) {
         AddedKind::FederateExtended => drop(canonical::<Extended<stoa_protocol::federation::FederationCommand>>(body)),
         AddedKind::ListGenerations => drop(canonical::<stoa_protocol::generation::GenerationList>(body)),
         AddedKind::ChangeGeneration => drop(canonical::<stoa_protocol::generation::GenerationCommand>(body)),
+        AddedKind::ListRecentWrites => drop(canonical::<stoa_protocol::recent_writes::RecentWrites>(body)),
         AddedKind::HoldGroups => drop(canonical::<stoa_protocol::generation::Hold>(body)),
         AddedKind::FenceGeneration => drop(canonical::<stoa_protocol::generation::Fenced>(body)),
         AddedKind::ListRevocations => drop(canonical::<(Option<String>, Option<Rule>)>(body)),

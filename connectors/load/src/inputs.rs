@@ -1,0 +1,150 @@
+//! Runs a [`Job`] whose inputs are files or frames of this process.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use stoa_env::{Clock, RealClock, Transport};
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::repeat::Repeat;
+use super::{
+    BadRow, Job, JobOptions, JobReport, LoadFailure, LoadReport, OnBad, OpenLoad, Progress, Replaced, Silent, Survey,
+};
+
+/// The result of [`run_job`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct JobOutcome {
+    /// The reports of the first inputs, which were written in full, and how long each took.
+    pub written: Vec<(LoadReport, Duration)>,
+    /// A failure comes with the position of the input that caused it, if one did.
+    pub result: Result<JobReport, (Option<usize>, LoadFailure)>,
+}
+
+impl JobOutcome {
+    /// The reports of a job with one input.
+    ///
+    /// # Errors
+    /// Its failure.
+    #[expect(clippy::result_large_err, reason = "returned once per load")]
+    pub fn single(mut self) -> Result<(LoadReport, JobReport), LoadFailure> {
+        let job = self.result.map_err(|(_, failure)| failure)?;
+        Ok((self.written.remove(0).0, job))
+    }
+}
+
+/// Checks all inputs, and then writes them in order. They must have the same feature group and options.
+///
+/// # Panics
+/// If there is no input.
+pub async fn run_job<T: Transport>(
+    mut inputs: Vec<OpenLoad<T>>,
+    options: &JobOptions,
+    progress: Arc<dyn Progress>,
+) -> JobOutcome {
+    let (mut options, mut written, mut at) = (options.clone(), Vec::new(), None);
+    options.input.get_or_insert(Vec::from_iter(inputs.iter().map(|of| of.request.file.to_string_lossy())).join(", "));
+    let content = xxh3_128(&Vec::from_iter(inputs.iter().flat_map(OpenLoad::content)));
+    let mut job = match Job::begin(&inputs[0].group, &inputs[0].request, content, &options).await {
+        Ok(job) => job,
+        Err(failure) => return JobOutcome { written, result: Err((None, failure)) },
+    };
+    let result = Box::pin(write_all(&mut job, &mut inputs, &options, progress, (&mut written, &mut at))).await;
+    let mut total = LoadReport::default();
+    written.iter().map(|(report, _)| report).for_each(|report| total.add(report));
+    let result = match result {
+        Ok(()) => job.finish(&total).await.map_err(|failure| (None, failure)),
+        Err(failure) => {
+            failure.report().into_iter().for_each(|report| total.add(report));
+            Err((at, job.fail(&total, failure).await))
+        }
+    };
+    if let (Ok(job), Some((last, _))) = (&result, written.last_mut()) {
+        last.notes.extend_from_slice(&job.notes);
+    }
+    JobOutcome { written, result }
+}
+
+/// [`Replaced::preview`] for the inputs of [`run_job`].
+///
+/// # Errors
+/// If the replacement would be refused.
+pub async fn preview_replacement<T: Transport>(
+    mut inputs: Vec<OpenLoad<T>>,
+    max_shrink: f64,
+) -> Result<Replaced, LoadFailure> {
+    let mut survey = Survey::default();
+    for input in &mut inputs {
+        survey.merge(&input.survey(Arc::new(Silent)).await?);
+    }
+    Replaced::preview(&inputs[0].group, &survey, max_shrink).await
+}
+
+async fn write_all<T: Transport>(
+    job: &mut Job<T>,
+    inputs: &mut [OpenLoad<T>],
+    options: &JobOptions,
+    progress: Arc<dyn Progress>,
+    (written, current): (&mut Vec<(LoadReport, Duration)>, &mut Option<usize>),
+) -> Result<(), LoadFailure> {
+    let quiet: Arc<dyn Progress> = Arc::new(WithoutBadRows(progress.clone()));
+    let (mut survey, mut checks) = (Survey::default(), Vec::new());
+    for (at, input) in inputs.iter_mut().enumerate() {
+        let (start, aborts) = (RealClock.boot(), input.request.on_bad == OnBad::Abort);
+        *current = Some(at);
+        if let Some(time_us) = job.fixed_time_us() {
+            input.set_load_time(time_us).await?;
+        }
+        if aborts || options.replace.is_some() {
+            progress.begin_input(&input.request.file);
+            let progress = if aborts || !job.needs_rows() { progress.clone() } else { quiet.clone() };
+            survey.merge(&input.survey(progress).await?);
+            input.bad_rows().filter(|_| aborts).map_or(Ok(()), Err)?;
+        }
+        checks.push(RealClock.boot().since(start));
+    }
+    *current = None;
+    job.check_room(&survey).await?;
+    let sessions = Vec::from_iter(inputs.iter().map(OpenLoad::session_prefix));
+    for (at, input) in inputs.iter_mut().enumerate() {
+        let (start, repeat) = (RealClock.boot(), job.once().unwrap_or(Repeat::IfChanged(&sessions[at + 1..])));
+        *current = Some(at);
+        progress.begin_input(&input.request.file);
+        let mut report = match job.needs_rows() {
+            true => input.write_for(job, repeat, progress.clone()).await?,
+            false => input.report_as_written_before(),
+        };
+        if options.rewrite && job.once().is_none() && report.was_loaded_before() {
+            report = input.write_for(job, Repeat::Always, quiet.clone()).await?;
+        }
+        written.push((report, checks[at] + RealClock.boot().since(start)));
+    }
+    Ok(())
+}
+
+/// Progress of a pass whose invalid rows another pass reports.
+struct WithoutBadRows(Arc<dyn Progress>);
+
+impl Progress for WithoutBadRows {
+    fn checked(&self, rows: u64, total: Option<u64>) {
+        self.0.checked(rows, total);
+    }
+
+    fn acknowledged(&self, rows: u64, total: Option<u64>) {
+        self.0.acknowledged(rows, total);
+    }
+
+    fn bad_rows(&self, _rows: &[BadRow]) {}
+
+    fn waiting_for_history(&self) {
+        self.0.waiting_for_history();
+    }
+
+    fn write_failed(&self, error: &stoa_client::WriteError) {
+        self.0.write_failed(error);
+    }
+
+    fn is_cancelled(&self) -> bool {
+        self.0.is_cancelled()
+    }
+}

@@ -1,0 +1,234 @@
+//! One load from its record to its outcome, whether its rows come from files, a frame or other processes.
+
+use stoa_client::{AdminError, Group, RunningLoad, WriteError};
+use stoa_env::Transport;
+use stoa_protocol::generation::{Cause, Fill};
+use stoa_protocol::loads::{Load, LoadMode, LoadOutcome};
+use stoa_protocol::{ErrorBody, ErrorClass, ErrorCode, FeatureGroup, Wire};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::identity::format_options;
+use super::repeat::Repeat;
+use super::replacement::Replacement;
+use super::{LoadError, LoadFailure, LoadReport, LoadRequest, OnBad, Replaced, Survey};
+
+/// The options of a load that [`LoadRequest`] does not have.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct JobOptions {
+    /// Replaces all rows, unless the feature group would lose more than this fraction of them.
+    pub replace: Option<f64>,
+    /// For a replacement with the rows that history has for this time.
+    pub as_of_us: Option<i64>,
+    /// Writes a finished load again even if that changes nothing, unless it applies only once or replaces.
+    pub rewrite: bool,
+    /// Describes the input in the load's record. The default is its path.
+    pub input: Option<String>,
+}
+
+/// What a load did beyond its [`LoadReport`].
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct JobReport {
+    /// `None` unless it switched generations.
+    pub replaced: Option<Replaced>,
+    /// Whether [`LoadReport::rows_not_served`] are archived. Unknown, and false, if there are none.
+    pub has_history: bool,
+    /// Notes for the user.
+    pub notes: Vec<String>,
+}
+
+/// A running load. Dropping it is an interruption.
+pub struct Job<T: Transport> {
+    pub(super) group: Group<T>,
+    pub(super) request: LoadRequest,
+    pub(super) content: u128,
+    identity: u64,
+    max_shrink: f64,
+    record: RunningLoad<T>,
+    replacement: Option<Replacement<T>>,
+}
+
+impl<T: Transport> Job<T> {
+    /// Records the load and, for a replacement, stages a generation. `content` is a digest of the input.
+    ///
+    /// # Errors
+    /// If a replacement cannot start.
+    pub async fn begin(
+        group: &Group<T>,
+        request: &LoadRequest,
+        content: u128,
+        options: &JobOptions,
+    ) -> Result<Self, LoadFailure> {
+        let (client, identity) = (group.client(), identity_of(request, content, options));
+        let mode = if options.replace.is_some() { LoadMode::Replace } else { LoadMode::Merge };
+        let input = options.input.clone().unwrap_or_else(|| request.file.display().to_string());
+        let mut load = Load::new(group.definition(), mode, &input);
+        (load.name, load.identity) = (request.name.clone().unwrap_or_default(), identity);
+        let (record, max_shrink) = (client.begin_load(load).await, options.replace.unwrap_or(1.0));
+        let mut job = Self {
+            group: group.clone(),
+            request: request.clone(),
+            content,
+            identity,
+            max_shrink,
+            record,
+            replacement: None,
+        };
+        if options.replace.is_some() {
+            let fill = match options.as_of_us {
+                Some(as_of_us) => Fill::new(Cause::History, identity, as_of_us),
+                None => Fill::new(Cause::Replace, identity, client.cluster_time_us().await),
+            };
+            match Box::pin(Replacement::begin(group, request, fill)).await {
+                Ok(replacement) => job.replacement = Some(replacement),
+                Err(failure) => return Err(job.fail(&LoadReport::default(), failure).await),
+            }
+            job.record.update(|load| load.generation = job.target().definition().id);
+        }
+        Ok(job)
+    }
+
+    /// The generation to write to.
+    pub fn target(&self) -> &Group<T> {
+        self.replacement.as_ref().and_then(|replacement| replacement.staged.as_ref()).unwrap_or(&self.group)
+    }
+
+    /// False for a replacement whose rows an earlier run has written and verified.
+    pub fn needs_rows(&self) -> bool {
+        self.replacement.as_ref().is_none_or(Replacement::needs_rows)
+    }
+
+    /// Checks that there is memory for a replacement.
+    ///
+    /// # Errors
+    /// If there is not.
+    pub async fn check_room(&mut self, input: &Survey) -> Result<(), LoadFailure> {
+        match self.replacement.as_mut().filter(|replacement| replacement.needs_rows()) {
+            Some(replacement) => replacement.check_room(input).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Switches to the rows of a replacement, and records the outcome. `total` covers the whole input.
+    ///
+    /// # Errors
+    /// If a replacement is incomplete, shrinks the feature group too much, or cannot switch.
+    pub async fn finish(mut self, total: &LoadReport) -> Result<JobReport, LoadFailure> {
+        let mut report = JobReport::default();
+        match Box::pin(self.switch(total)).await {
+            Ok(replaced) => report.replaced = replaced,
+            Err(failure) => return Err(self.fail(total, failure).await),
+        }
+        report.notes.extend(self.replacement.iter_mut().flat_map(|replacement| replacement.notes.drain(..)));
+        let id = self.target().definition().id;
+        report.has_history = total.rows_not_served() > 0 && self.group.client().has_history(id).await;
+        self.record.update(|load| {
+            load.counts.history_only = if report.has_history { total.rows_not_served() } else { 0 };
+            load.counts.removed = report.replaced.map_or(0, |of| of.rows_before.saturating_sub(of.rows_after));
+        });
+        let is_skipped = report.replaced.is_none() && (self.replacement.is_some() || total.was_loaded_before());
+        if let Err(error) = self.end(total, if is_skipped { LoadOutcome::Skipped } else { LoadOutcome::Finished }).await
+        {
+            report.notes.push(format!("the outcome was not recorded for `stoa loads`: {error}"));
+        }
+        Ok(report)
+    }
+
+    /// Records a failure. The staged rows of a replacement stay, so that it can be resumed.
+    pub async fn suspend(self, total: &LoadReport) {
+        _ = self.end(total, LoadOutcome::Failed).await;
+    }
+
+    /// Records a failure, and deletes the staged rows of a replacement.
+    pub async fn cancel(self, total: &LoadReport) {
+        if let Some(replacement) = &self.replacement {
+            replacement.discard().await;
+        }
+        self.suspend(total).await;
+    }
+
+    /// Suspends or cancels the load, depending on the failure. Returns the failure to report.
+    pub(super) async fn fail(self, total: &LoadReport, mut failure: LoadFailure) -> LoadFailure {
+        if let (LoadFailure::Write { .. }, Some(replacement)) = (&failure, &self.replacement)
+            && replacement.was_discarded().await
+        {
+            let why = "nothing was replaced: the staged rows were discarded, by another command or because a node ran out \
+                       of memory. See `stoa status --memory`";
+            failure = refused(self.group.definition(), why.into());
+        }
+        match &failure {
+            LoadFailure::File(LoadError::Csv { .. }) | LoadFailure::BadRows(_) => self.cancel(total).await,
+            LoadFailure::Group(WriteError::Group { error, .. }) if error.code.class() == ErrorClass::Reject => {
+                self.cancel(total).await;
+            }
+            _ => self.suspend(total).await,
+        }
+        failure
+    }
+
+    /// The load time, unless it is the start of the writer session.
+    pub(super) fn fixed_time_us(&self) -> Option<i64> {
+        self.request.at_us.or(self.replacement.as_ref().map(|replacement| replacement.started_us))
+    }
+
+    /// The rule for a load that must not be written twice.
+    pub(super) fn once(&self) -> Option<Repeat<'static>> {
+        let is_once = self.request.name.is_some() || self.group.definition().has_aggregates();
+        if self.replacement.is_some() {
+            Some(Repeat::Never)
+        } else {
+            is_once.then_some(Repeat::IfUndone(self.identity))
+        }
+    }
+
+    async fn switch(&mut self, total: &LoadReport) -> Result<Option<Replaced>, LoadFailure> {
+        let Some(replacement) = &mut self.replacement else { return Ok(None) };
+        if total.rows_bad > 0 && self.request.on_bad == OnBad::Abort {
+            return Err(LoadFailure::BadRows(Box::new(total.clone())));
+        }
+        let (valid, received) = (total.rows_read - total.rows_bad, total.rows_acknowledged);
+        if valid != received {
+            let why =
+                format!("nothing was replaced: the input has {valid} valid rows, but the cluster received {received}");
+            return Err(refused(self.group.definition(), why));
+        }
+        replacement.switch(received, self.max_shrink).await
+    }
+
+    async fn end(self, total: &LoadReport, outcome: LoadOutcome) -> Result<(), AdminError> {
+        self.record.update(|Load { counts, .. }| {
+            (counts.read, counts.bad, counts.written) = (total.rows_read, total.rows_bad, total.fates.written);
+            (counts.unchanged, counts.deleted, counts.expired) =
+                (total.fates.unchanged, total.fates.deleted, total.fates.expired);
+        });
+        let recorded = self.record.end(outcome).await;
+        if let Some(replacement) = self.replacement {
+            replacement.release().await;
+        }
+        recorded
+    }
+}
+
+fn identity_of(request: &LoadRequest, content: u128, options: &JobOptions) -> u64 {
+    let mut bytes = ((content, request.name.clone()), (request.at_us, options.as_of_us)).to_bytes();
+    (request.rows_per_batch as u64, request.on_bad == OnBad::Skip).put(&mut bytes);
+    format_options(&request.map, &request.text).iter().for_each(|option| option.put(&mut bytes));
+    xxh3_64(&bytes)
+}
+
+/// [`LoadFailure`] is exhaustive, so a refusal uses the variant for unusable input.
+pub(super) fn refused(group: &FeatureGroup, why: String) -> LoadFailure {
+    LoadError::Csv { path: group.full_name().into(), why }.into()
+}
+
+/// Converts the error of a metadata request, and keeps its code.
+pub(super) fn failed(group: &FeatureGroup) -> impl Fn(AdminError) -> LoadFailure {
+    |error| {
+        let error = match error {
+            AdminError::Rejected { error, .. } => error.to_body(),
+            other => ErrorBody::new(ErrorCode::NoQuorum, format!("{other}; run the same load again")),
+        };
+        LoadFailure::Group(WriteError::Group { group: format!("a generation of {}", group.full_name()), error })
+    }
+}

@@ -1,0 +1,228 @@
+//! One file or frame of a load.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use stoa_client::{Client, Group};
+use stoa_env::{Clock, RealClock, Transport};
+use stoa_files::Remote;
+use stoa_protocol::limits::EVENT_FUTURE_US_MAX;
+use stoa_protocol::map::PartitionSet;
+use stoa_protocol::{FeatureGroup, Wire};
+
+use super::reading::{apart, read_on_a_thread};
+use super::repeat::Repeat;
+use super::replacement::served_from_us;
+use super::run::{check_chunks, partitions_of, read_batches, transfer, with_digest};
+use super::{
+    Batcher, Fates, Frame, HISTORY_TIMEOUT, Job, JobOptions, Lanes, LoadError, LoadFailure, LoadOptions, LoadReport,
+    LoadRequest, LoadSession, OnBad, Pacer, Progress, Silent, SourceFile, Survey, find_session, run_job,
+};
+
+type Opener = dyn Fn(&FeatureGroup, LoadOptions) -> Result<SourceFile, LoadError> + Send + Sync;
+
+/// A load whose file fits its group. Nothing has been written yet.
+pub struct OpenLoad<T: Transport> {
+    pub(super) group: Group<T>,
+    pub(super) request: LoadRequest,
+    name: String,
+    set: PartitionSet,
+    open: Arc<Opener>,
+    source: Arc<SourceFile>,
+    digest: u128,
+    session: LoadSession,
+    history_timeout: Option<Duration>,
+    report: LoadReport,
+    /// The report of a check, and the newest event time.
+    checked: Option<(LoadReport, Option<i64>)>,
+}
+
+impl<T: Transport> OpenLoad<T> {
+    /// Opens the file, and asks the cluster how far the load has come.
+    ///
+    /// # Errors
+    /// [`LoadFailure`]; nothing was written.
+    pub async fn open(client: &Client<T>, request: &LoadRequest) -> Result<Self, LoadFailure> {
+        Self::open_from(None, client, request).await
+    }
+
+    /// Like [`Self::open`]. With `remote`, the file of the request is a URL in that storage.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub async fn open_from(
+        remote: Option<&Remote>,
+        client: &Client<T>,
+        request: &LoadRequest,
+    ) -> Result<Self, LoadFailure> {
+        let opened = client.group(&request.group).await.map_err(LoadFailure::Group)?;
+        let (remote, file) = (remote.cloned(), request.file.clone());
+        let open = move |group: &_, options| SourceFile::open_from(remote.as_ref(), &file, group, options);
+        Self::open_with(opened, request, Arc::new(open)).await
+    }
+
+    /// Like [`Self::open`], for a frame, which `request.file` names in messages.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub async fn of_frame(group: &Group<T>, frame: &Frame, request: &LoadRequest) -> Result<Self, LoadFailure> {
+        let (frame, name) = (frame.clone(), request.file.clone());
+        let open = move |group: &_, options| SourceFile::of_frame(frame.clone(), &name, group, options);
+        Self::open_with(group.clone(), request, Arc::new(open)).await
+    }
+
+    async fn open_with(group: Group<T>, request: &LoadRequest, open: Arc<Opener>) -> Result<Self, LoadFailure> {
+        let own_now_us = RealClock.wall().0;
+        let (options, definition) = (request.options(request.at_us.unwrap_or(own_now_us)), group.definition().clone());
+        let opener = open.clone();
+        let (source, digest) = apart("open the file", move || with_digest(opener(&definition, options)?)).await??;
+        let (set, file) = (partitions_of(&group)?, request.file.file_name().unwrap_or_default().to_string_lossy());
+        let name = request.name.clone().unwrap_or_else(|| format!("{}:{file}", group.definition().full_name()));
+        let identity = request.identity(&name, digest, group.definition(), &set);
+        let (session, _) = find_session(group.client(), &identity, own_now_us).await.map_err(LoadFailure::Session)?;
+        let (report, source, history_timeout) = (LoadReport::of(&source), Arc::new(source), Some(HISTORY_TIMEOUT));
+        let mut load = Self {
+            group,
+            request: request.clone(),
+            name,
+            set,
+            open,
+            source,
+            digest,
+            session,
+            history_timeout,
+            report,
+            checked: None,
+        };
+        load.set_load_time(request.at_us.unwrap_or(session.now_us)).await?;
+        Ok(load)
+    }
+
+    /// Sets how long the load waits for an archiver that makes no progress; the default is [`HISTORY_TIMEOUT`]. With
+    /// `None` it never waits, and may cause gaps in history.
+    pub fn set_history_timeout(&mut self, timeout: Option<Duration>) {
+        self.history_timeout = timeout;
+    }
+
+    /// The group that is loaded into.
+    pub fn group(&self) -> &FeatureGroup {
+        self.group.definition()
+    }
+
+    /// The file.
+    pub fn source(&self) -> &Arc<SourceFile> {
+        &self.source
+    }
+
+    /// The load's writer session when it was opened. [`Self::write`] decides whether to continue it or start another.
+    pub fn session(&self) -> LoadSession {
+        self.session
+    }
+
+    /// Reads the whole file; the number of its rows.
+    ///
+    /// # Errors
+    /// [`LoadFailure::BadRows`], if any of them cannot be written; [`LoadFailure::File`].
+    pub async fn check(&mut self, progress: Arc<dyn Progress>) -> Result<u64, LoadFailure> {
+        let survey = self.survey(progress).await?;
+        self.bad_rows().map_or(Ok(survey.rows), Err)
+    }
+
+    /// Writes the rows of the file that can be written.
+    ///
+    /// # Errors
+    /// [`LoadFailure`], with a report of what was written until then.
+    pub async fn write(mut self, progress: Arc<dyn Progress>) -> Result<LoadReport, LoadFailure> {
+        self.request.on_bad = OnBad::Skip;
+        Ok(run_job(vec![self], &JobOptions::default(), progress).await.single()?.0)
+    }
+
+    /// Its share of a job's identity. Aggregates would count a renamed file again, because it has another session.
+    pub(super) fn content(&self) -> Vec<u8> {
+        (self.digest, self.group().has_aggregates().then(|| self.name.clone())).to_bytes()
+    }
+
+    /// The upper half of its sessions, if it may be written more than once.
+    pub(super) fn session_prefix(&self) -> u64 {
+        let identity = self.request.identity(&self.name, self.digest, self.group(), &self.set);
+        identity.hash_under(Repeat::Always.schema(&identity))
+    }
+
+    pub(super) async fn set_load_time(&mut self, time_us: i64) -> Result<(), LoadError> {
+        self.report.began_us = self.request.at_us.is_none().then_some(time_us);
+        if let Some(source) = Arc::get_mut(&mut self.source) {
+            source.set_load_time(time_us);
+        } else {
+            // The caller has kept a clone.
+            let (open, group, options) = (self.open.clone(), self.group().clone(), self.request.options(time_us));
+            self.source = Arc::new(apart("open the file", move || open(&group, options)).await??);
+        }
+        Ok(())
+    }
+
+    pub(super) async fn survey(&mut self, progress: Arc<dyn Progress>) -> Result<Survey, LoadError> {
+        let (source, mut report, now_us) = (self.source.clone(), self.report.clone(), self.session.now_us);
+        let (served_from_us, expired_before_us) =
+            (served_from_us(self.group(), now_us), self.group().expired_before(now_us));
+        let check = move || {
+            let mut survey = Survey::default();
+            let found = check_chunks(&source, &*progress, |chunk| {
+                survey.add(chunk, served_from_us);
+                report.note_times(&chunk.rows.event_times, expired_before_us);
+            })?;
+            report.note_rows(found.rows_read, found.rows_bad, found.bad);
+            Ok::<_, LoadError>((report, survey))
+        };
+        let (report, survey) = apart("check the file", check).await??;
+        self.checked = Some((report, survey.newest_event_us));
+        Ok(survey)
+    }
+
+    pub(super) fn bad_rows(&self) -> Option<LoadFailure> {
+        let (report, _) = self.checked.clone().filter(|(report, _)| report.rows_bad > 0)?;
+        Some(LoadFailure::BadRows(Box::new(LoadReport { fates: Fates::default(), ..report })))
+    }
+
+    pub(super) fn report_as_written_before(&self) -> LoadReport {
+        let (report, _) = self.checked.clone().unwrap_or_default();
+        let (rows, fates) =
+            (report.rows_read - report.rows_bad, Fates { written: 0, unchanged: report.fates.written, ..report.fates });
+        LoadReport { rows_acknowledged: rows, rows_before: rows, fates, ..report }
+    }
+
+    pub(super) async fn write_for(
+        &mut self,
+        job: &Job<T>,
+        repeat: Repeat<'_>,
+        progress: Arc<dyn Progress>,
+    ) -> Result<LoadReport, LoadFailure> {
+        let (target, name, set) = (job.target(), self.name.clone(), partitions_of(job.target())?);
+        let identity = job.request.identity(&name, self.digest, target.definition(), &set);
+        let mut found = repeat.session(target, &identity).await?;
+        if job.once().is_none() && found.session.is_known && self.had_future_rows(found.session.at_us()).await? {
+            found = found.restarted(&identity, repeat.schema(&identity));
+        }
+        self.set_load_time(job.fixed_time_us().unwrap_or(found.session.at_us())).await?;
+        let source = self.source.clone();
+        let batcher = Batcher::new(target.definition(), &source.features(), &found.set, self.request.rows_per_batch)?;
+        let batcher = batcher.counted(target.client().bounds_registry());
+        // Backlogs are listed under the current generation.
+        let pacer = self.history_timeout.map(|timeout| (Pacer::new(self.group.clone(), timeout), progress.clone()));
+        let rows_total = self.checked.as_ref().map(|(report, _)| report.rows_read).or(source.rows_total());
+        let lanes = Lanes::new(target.clone(), found.session, progress.clone(), rows_total);
+        let input = read_on_a_thread(move |send| read_batches(&source, batcher, &*progress, send))?;
+        transfer(input, lanes, pacer, self.report.clone()).await
+    }
+
+    /// Whether a run at this time rejected rows that are valid now.
+    async fn had_future_rows(&mut self, time_us: i64) -> Result<bool, LoadError> {
+        if self.group().event_time.is_none() || self.request.at_us.is_some() {
+            return Ok(false);
+        }
+        let newest_us = match self.checked {
+            Some((_, newest_us)) => newest_us,
+            None => self.survey(Arc::new(Silent)).await?.newest_event_us,
+        };
+        Ok(newest_us > Some(time_us.saturating_add(EVENT_FUTURE_US_MAX)))
+    }
+}

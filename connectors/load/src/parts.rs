@@ -1,0 +1,175 @@
+//! Loads whose parts are checked and written by other processes.
+//!
+//! Each part has one writer session. All attempts at a part must supply the same rows in the same order. They then send
+//! the same batches, and a partition applies each of them once.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use stoa_client::Client;
+use stoa_env::Transport;
+use stoa_protocol::FeatureGroup;
+use stoa_protocol::map::PartitionSet;
+
+use super::reading::{Output, channel};
+use super::repeat::{Repeat, unsafe_repeat};
+use super::replacement::served_from_us;
+use super::run::{partitions_of, transfer};
+use super::{
+    BadRow, Batcher, Frame, Job, Lanes, LoadError, LoadFailure, LoadReport, LoadRequest, LoadSession, Pacer, Progress,
+    Silent, SourceFile, Survey,
+};
+
+/// All that a process needs to check or write a part. It has no credentials, and is valid only within one release.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Ticket {
+    /// The event time of rows that have none.
+    pub load_time_us: i64,
+    /// Whether an earlier run of the load has written some of it.
+    pub is_resumed: bool,
+    current: FeatureGroup,
+    target: FeatureGroup,
+    set: PartitionSet,
+    /// The lowest byte is 0. A part puts its number there.
+    session: u128,
+    now_us: i64,
+}
+stoa_protocol::wire_struct!(Ticket { load_time_us, is_resumed, current, target, set, session, now_us });
+
+impl<T: Transport> Job<T> {
+    /// Fixes the sessions and the load time of the parts.
+    ///
+    /// # Errors
+    /// If a partition is unavailable, or the load could count events twice.
+    pub async fn ticket(&self) -> Result<Ticket, LoadFailure> {
+        let (target, set) = (self.target(), partitions_of(self.target())?);
+        let name = self.request.name.as_deref().unwrap_or_default();
+        let identity = self.request.identity(name, self.content, target.definition(), &set);
+        let found = self.once().unwrap_or(Repeat::Always).session(target, &identity).await?;
+        let LoadSession { id, is_known, now_us } = found.session;
+        let session = if is_known { id & !0xff } else { id.next_multiple_of(0x100) };
+        Ok(Ticket {
+            load_time_us: self.fixed_time_us().unwrap_or(session as i64),
+            is_resumed: is_known,
+            current: self.group.definition().clone(),
+            target: target.definition().clone(),
+            set: found.set,
+            session,
+            now_us,
+        })
+    }
+}
+
+impl Ticket {
+    /// One for a dry run, whose parts are only checked.
+    ///
+    /// # Errors
+    /// If the feature group has no partitions.
+    pub async fn for_checks<T: Transport>(
+        group: &stoa_client::Group<T>,
+        at_us: Option<i64>,
+    ) -> Result<Self, LoadError> {
+        let (now_us, set, current) =
+            (group.client().cluster_time_us().await, partitions_of(group)?, group.definition().clone());
+        Ok(Self {
+            load_time_us: at_us.unwrap_or(now_us),
+            is_resumed: false,
+            target: current.clone(),
+            current,
+            set,
+            session: 0,
+            now_us,
+        })
+    }
+
+    /// The definition that the rows must fit.
+    pub fn group(&self) -> &FeatureGroup {
+        &self.target
+    }
+}
+
+/// Converts the frames of one part.
+pub struct Part {
+    ticket: Ticket,
+    request: LoadRequest,
+    /// With the features of the first frame.
+    batcher: Option<(Vec<u16>, Batcher)>,
+    output: Option<Output>,
+    report: LoadReport,
+    survey: Survey,
+}
+
+impl Part {
+    /// It only checks the rows, unless [`Self::writer`] is called first.
+    pub fn new(ticket: Ticket, request: LoadRequest) -> Self {
+        Self { ticket, request, batcher: None, output: None, report: LoadReport::default(), survey: Survey::default() }
+    }
+
+    /// The task that writes the rows as part `number`. It must run on another thread than [`Self::push`].
+    pub fn writer<T: Transport>(
+        &mut self,
+        client: &Client<T>,
+        number: u8,
+        history_timeout: Option<Duration>,
+    ) -> impl Future<Output = Result<LoadReport, LoadFailure>> + use<T> {
+        let ((output, input), client) = (channel(), client.clone());
+        let Ticket { current, target, set, session, is_resumed, now_us, .. } = self.ticket.clone();
+        self.output = Some(output);
+        async move {
+            if target.has_aggregates() && set.partitions.iter().any(|partition| client.has_left(partition.id)) {
+                return Err(unsafe_repeat(&target, "its partitions were split or merged since then"));
+            }
+            let session = LoadSession { id: session | u128::from(number), is_known: is_resumed, now_us };
+            let progress: Arc<dyn Progress> = Arc::new(Silent);
+            let pacer =
+                history_timeout.map(|timeout| (Pacer::new(client.group_of(current), timeout), progress.clone()));
+            transfer(input, Lanes::new(client.group_of(target), session, progress, None), pacer, LoadReport::default())
+                .await
+        }
+    }
+
+    /// Returns the frame's invalid rows, numbered within the part, or `None` if the writer has failed. Blocks.
+    ///
+    /// # Errors
+    /// If the columns do not fit the feature group, or differ from those of the first frame.
+    pub fn push(&mut self, frame: Frame) -> Result<Option<Vec<BadRow>>, LoadError> {
+        let (Ticket { target, set, load_time_us, now_us, .. }, request) = (&self.ticket, &self.request);
+        let source = SourceFile::of_frame(frame, &request.file, target, request.options(*load_time_us))?;
+        if self.batcher.is_none() {
+            self.batcher =
+                Some((source.features(), Batcher::new(target, &source.features(), set, request.rows_per_batch)?));
+            self.report = LoadReport::of(&source);
+        }
+        let Some((_, batcher)) = self.batcher.as_mut().filter(|(features, _)| *features == source.features()) else {
+            return Err(LoadError::Csv {
+                path: request.file.clone(),
+                why: "its batches have different columns".into(),
+            });
+        };
+        let (first, mut bad) = (self.report.rows_read, Vec::new());
+        for chunk in source.column_chunks()? {
+            let chunk = chunk?;
+            self.report.note_rows(chunk.len() as u64, chunk.bad.len() as u64, Vec::new());
+            if let Some(output) = &mut self.output {
+                if batcher.push(&chunk).into_iter().try_for_each(|batch| output.batch(batch)).is_err() {
+                    return Ok(None);
+                }
+            } else {
+                self.survey.add(&chunk, served_from_us(target, *now_us));
+                self.report.note_times(&chunk.rows.event_times, target.expired_before(*now_us));
+            }
+            bad.extend(chunk.bad.into_iter().map(|row| BadRow { line: first + row.line, ..row }));
+        }
+        Ok(Some(bad))
+    }
+
+    /// Passes the last batches to the writer, whose report says what was written. This one says what was read. Blocks.
+    pub fn finish(self) -> (LoadReport, Survey) {
+        if let Some(mut output) = self.output {
+            let mut rest = self.batcher.into_iter().flat_map(|(_, batcher)| batcher.finish());
+            _ = rest.try_for_each(|batch| output.batch(batch)).and_then(|()| output.end());
+        }
+        (self.report, self.survey)
+    }
+}

@@ -1,0 +1,181 @@
+//! Decides whether a load continues the writer session of an earlier run, and so skips its batches, or starts a new one.
+
+use stoa_client::{AdminError, Client, Group};
+use stoa_env::{Clock, RealClock, Transport};
+use stoa_protocol::generation::{FILL_SCHEMA, Generations};
+use stoa_protocol::loads::LoadOutcome;
+use stoa_protocol::map::PartitionSet;
+use stoa_protocol::recent_writes::RecentWrites;
+use stoa_protocol::{ErrorCode, FeatureGroup};
+
+use super::identity::{Found, Schema, find_under};
+use super::job::{failed, refused};
+use super::{LoadFailure, LoadIdentity};
+
+/// Loads that apply once treat higher schema versions as this one, which bounds the search for their sessions.
+const VERSION_MAX: u32 = 64;
+
+/// When a load is written again.
+#[derive(Clone, Copy)]
+pub(super) enum Repeat<'a> {
+    Always,
+    /// Unless that would change nothing. It has the upper session halves of the later inputs of the same command.
+    IfChanged(&'a [u64]),
+    /// Only after a rollback or restore has undone it. It has the identity of the load's records.
+    IfUndone(u64),
+    /// Never within this generation.
+    Never,
+}
+
+impl Repeat<'_> {
+    /// The schema that a new session is hashed with. Earlier releases take a session's start for the load time, so
+    /// they must not find that of a load with an explicit time.
+    pub fn schema(self, LoadIdentity { group, at_us, .. }: &LoadIdentity<'_>) -> Schema {
+        let version = match self {
+            Self::Always | Self::IfChanged(_) => group.schema_version | u32::from(at_us.is_some()) << 31,
+            _ if at_us.is_some() => 0,
+            _ => group.schema_version.min(VERSION_MAX),
+        };
+        (group.id, version)
+    }
+
+    pub async fn session<T: Transport>(
+        self,
+        group: &Group<T>,
+        identity: &LoadIdentity<'_>,
+    ) -> Result<Found, LoadFailure> {
+        let (client, own) = (group.client(), self.schema(identity));
+        let (mut schemas, mut generations) = (vec![own], None);
+        if let Self::IfUndone(_) = self {
+            generations = generations_of(client, identity.group).await?;
+            schemas.extend(earlier_schemas(identity, generations.as_ref()).into_iter().filter(|of| *of != own));
+        }
+        let (found, is_kept) = find_kept(client, identity, schemas.clone(), generations.as_ref()).await?;
+        if identity.group.has_aggregates() {
+            if is_kept && found.set.partitions.iter().any(|partition| client.has_left(partition.id)) {
+                return Err(unsafe_repeat(identity.group, "its partitions were split or merged since then"));
+            }
+            // A recovery raises the incarnation, which gives the same load a new session.
+            for incarnation in 0..identity.set.incarnation {
+                let earlier = LoadIdentity { set: &PartitionSet { incarnation, ..identity.set.clone() }, ..*identity };
+                if find_kept(client, &earlier, schemas.clone(), generations.as_ref()).await?.1 {
+                    return Err(unsafe_repeat(identity.group, "its partitions were recovered since then"));
+                }
+            }
+        }
+        let continues = match self {
+            Self::Always => false,
+            Self::IfChanged(later) => is_kept && is_unchanged(group, identity, &found, later).await,
+            Self::IfUndone(load) if found.session.is_known && identity.group.schema_version > 1 => {
+                let runs = Runs::of(group, load, &found, generations.as_ref()).await?;
+                if identity.group.has_aggregates() && runs.is_partly_undone {
+                    return Err(unsafe_repeat(identity.group, "a rollback or restore has undone only part of it"));
+                }
+                // Under another schema, the remaining batches may start at other rows.
+                let may_shift = runs.is_unfinished && found.schema != own && !identity.group.has_aggregates();
+                is_kept && !runs.is_partly_undone && !may_shift
+            }
+            Self::IfUndone(_) | Self::Never => is_kept,
+        };
+        Ok(if continues { found } else { found.restarted(identity, own) })
+    }
+}
+
+/// Whether a repeat would extend the life of the rows.
+pub(super) fn renews_ttl(group: &FeatureGroup, at_us: Option<i64>) -> bool {
+    group.ttl.is_some() && group.event_time.is_none() && at_us.is_none()
+}
+
+pub(super) fn unsafe_repeat(group: &FeatureGroup, because: &str) -> LoadFailure {
+    let remedy = "If events are missing, load all events with --replace";
+    refused(
+        group,
+        format!("this load has run before, and {because}, so its aggregates could count events twice. {remedy}"),
+    )
+}
+
+/// What the load records say about the runs of a session.
+struct Runs {
+    is_unfinished: bool,
+    is_partly_undone: bool,
+}
+
+impl Runs {
+    async fn of<T: Transport>(
+        group: &Group<T>,
+        identity: u64,
+        found: &Found,
+        generations: Option<&Generations>,
+    ) -> Result<Self, LoadFailure> {
+        let (definition, began_us) = (group.definition(), found.session.at_us());
+        let mut runs = group.client().loads(&definition.full_name()).await.map_err(failed(definition))?.loads;
+        runs.retain(|run| run.identity == identity && run.updated_us >= began_us);
+        let has_finished = runs.iter().any(|run| matches!(run.outcome, LoadOutcome::Finished | LoadOutcome::Skipped));
+        let is_unfinished = !has_finished && runs.iter().any(|run| run.started_us <= began_us);
+        let keeps = |time_us| generations.is_none_or(|of| of.keeps(found.schema.0, time_us));
+        let is_partly_undone =
+            runs.iter().any(|run| run.counts.written > 0 && keeps(run.updated_us) != keeps(began_us));
+        Ok(Self { is_unfinished, is_partly_undone })
+    }
+}
+
+/// The newest session that was not undone, and true. Otherwise the newest of all, or an unknown one.
+async fn find_kept<T: Transport>(
+    client: &Client<T>,
+    identity: &LoadIdentity<'_>,
+    mut schemas: Vec<Schema>,
+    generations: Option<&Generations>,
+) -> Result<(Found, bool), LoadFailure> {
+    let (now_us, mut newest) = (RealClock.wall().0, None);
+    loop {
+        let found = find_under(client, identity, &schemas, now_us).await.map_err(LoadFailure::Session)?;
+        if found.session.is_known && generations.is_none_or(|of| of.keeps(found.schema.0, found.session.at_us())) {
+            return Ok((found, true));
+        }
+        schemas.retain(|schema| *schema != found.schema);
+        if !found.session.is_known || schemas.is_empty() {
+            return Ok((newest.unwrap_or(found), false));
+        }
+        newest.get_or_insert(found);
+    }
+}
+
+async fn generations_of<T: Transport>(
+    client: &Client<T>,
+    group: &FeatureGroup,
+) -> Result<Option<Generations>, LoadFailure> {
+    // Every switch leads to a higher version. Other loads need no metadata quorum.
+    if group.schema_version <= FILL_SCHEMA {
+        return Ok(None);
+    }
+    match client.generations(&group.full_name()).await {
+        Err(AdminError::Rejected { error, .. }) if error.to_body().code == ErrorCode::WrongVersion => Ok(None),
+        found => found.map(Some).map_err(failed(group)),
+    }
+}
+
+fn earlier_schemas(
+    LoadIdentity { group, at_us, .. }: &LoadIdentity<'_>,
+    generations: Option<&Generations>,
+) -> Vec<Schema> {
+    let retired = generations.iter().flat_map(|of| &of.switches).map(|switch| (switch.from, VERSION_MAX));
+    let all = retired.chain([(group.id, group.schema_version)]);
+    all.flat_map(|(id, last)| (u32::from(at_us.is_none())..=last).map(move |version| (id, version))).collect()
+}
+
+/// Whether continuing a session leaves the same values as writing all rows now.
+async fn is_unchanged<T: Transport>(
+    group: &Group<T>,
+    identity: &LoadIdentity<'_>,
+    found: &Found,
+    later: &[u64],
+) -> bool {
+    let has_fixed_times = identity.group.event_time.is_some() || identity.at_us.is_some();
+    let is_unchanged = |recent: &RecentWrites| match recent.sessions.iter().position(|id| *id == found.session.id) {
+        Some(at) => recent.sessions[at + 1..].iter().all(|id| later.contains(&((id >> 64) as u64))),
+        None => !recent.has_session && (has_fixed_times || recent.written_us < found.session.at_us()),
+    };
+    !renews_ttl(identity.group, identity.at_us)
+        && !found.set.partitions.iter().any(|partition| group.client().has_left(partition.id))
+        && group.recent_writes(found.session.id).await.is_some_and(|all| all.iter().all(is_unchanged))
+}

@@ -1,0 +1,217 @@
+//! Stages the generation that a replacing load fills, and switches to it.
+
+use stoa_client::{AdminError, CONFIRM_LIMIT, Client, Group};
+use stoa_env::{Transport, spawn};
+use stoa_protocol::about::FullName;
+use stoa_protocol::generation::{Activation, FILL_SCHEMA, Fill, GenerationCommand, Generations};
+use stoa_protocol::text::timestamp;
+use stoa_protocol::{FeatureGroup, OnExpired};
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+
+use super::job::{failed, refused};
+use super::repeat::renews_ttl;
+use super::{LoadFailure, LoadRequest, OnBad, Survey, room};
+
+/// The default for the fraction of its rows that a feature group may lose in a replacement.
+pub const MAX_SHRINK: f64 = 0.5;
+/// A replacement starts over if its staged rows have used up more than one in this many parts of their TTL.
+const TTL_PARTS: i64 = 20;
+
+/// The live rows of a feature group around a replacement.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
+#[non_exhaustive]
+pub struct Replaced {
+    /// When it began.
+    pub rows_before: u64,
+    /// At the switch. In a dry run, the distinct keys of the input, which are estimated if there are many.
+    pub rows_after: u64,
+}
+
+impl Replaced {
+    /// Runs the checks of a replacement, and changes nothing.
+    ///
+    /// # Errors
+    /// If the feature group would shrink too much, or memory is short.
+    pub async fn preview<T: Transport>(group: &Group<T>, input: &Survey, max_shrink: f64) -> Result<Self, LoadFailure> {
+        let replaced = Self { rows_before: live_rows(group).await?, rows_after: input.keys() };
+        room::check(group, input, false).await?;
+        replaced.refusal(group.definition(), max_shrink).map_or(Ok(replaced), Err)
+    }
+
+    fn refusal(self, group: &FeatureGroup, max_shrink: f64) -> Option<LoadFailure> {
+        let Self { rows_before, rows_after } = self;
+        let lost = rows_before.saturating_sub(rows_after);
+        (lost > 0 && lost as f64 / rows_before as f64 > max_shrink).then(|| {
+            let enough = (lost * 100).div_ceil(rows_before) as f64 / 100.0;
+            let why = format!(
+                "the input would replace {rows_before} live rows with {rows_after}, so nothing was replaced. If that is \
+                 intended, use --max-shrink {enough}"
+            );
+            refused(group, why)
+        })
+    }
+}
+
+pub(super) struct Replacement<T: Transport> {
+    current: Group<T>,
+    /// `None` if the replacement has been done before.
+    pub staged: Option<Group<T>>,
+    pub started_us: i64,
+    pub notes: Vec<String>,
+    rows_before: u64,
+    is_retry: bool,
+    lease: Lease,
+}
+
+impl<T: Transport> Replacement<T> {
+    pub async fn begin(opened: &Group<T>, request: &LoadRequest, fill: Fill) -> Result<Self, LoadFailure> {
+        let (client, definition, name) = (opened.client(), opened.definition(), opened.definition().full_name());
+        let lease = Lease::take(client, &name).await.map_err(failed(definition))?;
+        // The last holder of the lease may have switched generations.
+        let generations = client.generations(&name).await.map_err(failed(definition))?;
+        let current = client.group(&name).await.map_err(LoadFailure::Group)?;
+        let (started_us, rows_before) = (client.cluster_time_us().await, live_rows(&current).await?);
+        let is_retry = generations.is_retry(fill, started_us);
+        let mut this = Self { current, staged: None, started_us, notes: Vec::new(), rows_before, is_retry, lease };
+        match this.done_before(&generations, request, fill).await {
+            Some(started_us) => this.started_us = started_us,
+            None => this.stage(&generations, request, fill).await.map_err(failed(definition))?,
+        }
+        if this.staged.as_ref().is_some_and(|staged| !has_same_columns(staged.definition(), definition)) {
+            this.discard().await;
+            return Err(refused(definition, "its definition changed during the replacement; run it again".into()));
+        }
+        Ok(this)
+    }
+
+    /// False if it was done before, or an earlier run was interrupted just before the switch.
+    pub fn needs_rows(&self) -> bool {
+        self.staged.as_ref().is_some_and(|staged| staged.definition().is_filling())
+    }
+
+    pub async fn check_room(&mut self, input: &Survey) -> Result<(), LoadFailure> {
+        let note = room::check(&self.current, input, self.is_retry).await?;
+        self.notes.extend(note);
+        Ok(())
+    }
+
+    /// `input_rows` limits the count in the shrink check, so that concurrent writes cannot hide an empty input.
+    pub async fn switch(&mut self, input_rows: u64, max_shrink: f64) -> Result<Option<Replaced>, LoadFailure> {
+        let Some(staged) = &self.staged else { return Ok(None) };
+        let (client, definition) = (staged.client(), staged.definition());
+        let replaced = Replaced { rows_before: self.rows_before, rows_after: live_rows(staged).await? };
+        let own = Replaced { rows_after: replaced.rows_after.min(input_rows), ..replaced };
+        own.refusal(definition, max_shrink).filter(|_| self.needs_rows()).map_or(Ok(()), Err)?;
+        let (sealed, mut activation) =
+            (client.seal(definition).await.map_err(failed(definition))?, Activation::default());
+        activation.generations.push((definition.id, Some(sealed.position)));
+        client.change_generation(&GenerationCommand::Switch(activation)).await.map_err(failed(definition))?;
+        for (node, why) in client.unconfirmed_nodes(CONFIRM_LIMIT).await.unwrap_or_default() {
+            self.notes.push(format!("node {node} may serve the earlier rows until it catches up ({why})"));
+        }
+        Ok(Some(replaced))
+    }
+
+    /// Whether the cluster or another command has removed the staged generation.
+    pub async fn was_discarded(&self) -> bool {
+        let Some(group) = self.staged.as_ref().map(Group::definition) else { return false };
+        let found = stoa_env::timeout(CONFIRM_LIMIT, self.current.client().generations(&group.full_name())).await;
+        matches!(found, Ok(Ok(of)) if of.staged.iter().chain([&of.current]).all(|one| one.id != group.id))
+    }
+
+    /// If this fails, the cluster discards the generation later.
+    pub async fn discard(&self) {
+        if let Some(staged) = &self.staged {
+            _ = staged.client().change_generation(&GenerationCommand::Discard(staged.definition().id)).await;
+        }
+    }
+
+    pub async fn release(self) {
+        drop(self.lease.held);
+        _ = self.lease.task.await;
+    }
+
+    /// The start of the run that makes this one unnecessary.
+    async fn done_before(&self, generations: &Generations, request: &LoadRequest, fill: Fill) -> Option<i64> {
+        let same = *generations.switches.iter().rfind(|switch| {
+            (switch.fill.cause, switch.fill.input) == (fill.cause, fill.input)
+                && generations.keeps(switch.to, switch.at_us)
+        })?;
+        let group = self.current.definition();
+        // Rows that were skipped for being in the future may be valid now.
+        let depends_on_time =
+            renews_ttl(group, request.at_us) || (request.on_bad == OnBad::Skip && group.event_time.is_some());
+        let is_done = request.name.is_some()
+            || ((same.to, FILL_SCHEMA + 1) == (group.id, group.schema_version)
+                && generations.staged.is_none()
+                && !depends_on_time
+                && self.current.recent_writes(0).await?.iter().all(|recent| recent.has_only_fill));
+        is_done.then_some(same.fill.started_us)
+    }
+
+    async fn stage(&mut self, before: &Generations, request: &LoadRequest, fill: Fill) -> Result<(), AdminError> {
+        let (client, group, name) = (self.current.client(), self.current.definition(), before.name.to_string());
+        let earlier = before.staged.as_ref().and_then(|staged| Some((staged.id, staged.fill?)));
+        if let Some((id, earlier)) = earlier.filter(|(_, of)| (of.cause, of.input) == (fill.cause, fill.input)) {
+            let is_aged = group.ttl.is_some_and(|ttl| self.started_us - earlier.started_us > ttl.after_us / TTL_PARTS);
+            // The rows of another load were copied, but this later command is meant to replace them.
+            let loads = client.loads(&name).await?.loads;
+            let is_overtaken =
+                loads.iter().any(|load| load.started_us > earlier.started_us && load.identity != fill.input);
+            if is_overtaken || (is_aged && renews_ttl(group, request.at_us)) {
+                client.change_generation(&GenerationCommand::Discard(id)).await?;
+            }
+        }
+        let staged = client.stage_load(group, fill).await?;
+        let fill = client.generations(&name).await?.staged.and_then(|staged| staged.fill);
+        self.started_us = fill.map_or(self.started_us, |fill| fill.started_us);
+        if earlier.is_some_and(|(id, _)| id == staged.id) {
+            self.notes
+                .push(format!("this resumes a replacement, and keeps the writes since {}", timestamp(self.started_us)));
+        }
+        self.staged = Some(client.group_of(staged));
+        Ok(())
+    }
+}
+
+/// Reads return no row with an earlier event time.
+pub(super) fn served_from_us(group: &FeatureGroup, now_us: i64) -> i64 {
+    if group.ttl.is_some_and(|ttl| ttl.on_expired == OnExpired::ServeLast) {
+        i64::MIN
+    } else {
+        group.expired_before(now_us)
+    }
+}
+
+async fn live_rows<T: Transport>(group: &Group<T>) -> Result<u64, LoadFailure> {
+    // Every row is older than the lowest TTL.
+    group.count_rows(group.definition().ttl.map(|_| i64::MIN)).await.map_err(LoadFailure::Group)
+}
+
+fn has_same_columns(a: &FeatureGroup, b: &FeatureGroup) -> bool {
+    let features = |of: &FeatureGroup| Vec::from_iter(of.live_features().map(|(at, of)| (at, of.name.clone(), of.ty)));
+    (&a.entity.keys, &a.event_time, features(a)) == (&b.entity.keys, &b.event_time, features(b))
+}
+
+/// Renewed in the background until it is dropped.
+struct Lease {
+    held: oneshot::Sender<()>,
+    task: JoinHandle<Option<Result<(), AdminError>>>,
+}
+
+impl Lease {
+    async fn take<T: Transport>(client: &Client<T>, group: &str) -> Result<Self, AdminError> {
+        let (client, name) = (client.clone(), FullName::parse("the name of a feature group", group)?);
+        let ((held, released), (taken, is_taken)) = (oneshot::channel(), oneshot::channel());
+        let wait = async move {
+            _ = taken.send(());
+            _ = released.await;
+        };
+        let task = spawn("load: lease", async move { client.holding(vec![name], wait).await });
+        match is_taken.await {
+            Ok(()) => Ok(Self { held, task }),
+            Err(_) => Err(task.await.ok().flatten().and_then(Result::err).expect("only an error ends the task early")),
+        }
+    }
+}

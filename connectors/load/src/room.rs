@@ -1,0 +1,62 @@
+//! Checks that a replacement fits into memory beside the current rows.
+
+use std::time::Duration;
+
+use futures_util::future::{join_all, try_join};
+use stoa_client::Group;
+use stoa_env::Transport;
+use stoa_protocol::Width;
+use stoa_protocol::generation::{EVICT_AT_PERCENT, Generation};
+
+use super::job::{failed, refused};
+use super::run::partitions_of;
+use super::{LoadFailure, Survey};
+
+const DEADLINE: Duration = Duration::from_secs(3);
+const METADATA_DEADLINE: Duration = Duration::from_secs(30);
+/// The index entry and header of a row.
+const ROW_OVERHEAD_BYTES: u64 = 32;
+
+/// Returns a note if previous generations have to make room. That of a retry must stay, because it has the last good rows.
+pub(super) async fn check<T: Transport>(
+    group: &Group<T>,
+    input: &Survey,
+    is_retry: bool,
+) -> Result<Option<String>, LoadFailure> {
+    let (client, definition, set) = (group.client(), group.definition(), partitions_of(group)?);
+    let all = client.all_generations(METADATA_DEADLINE).await.map_err(failed(definition))?;
+    let nodes = Vec::from_iter(client.map().nodes.iter().map(|node| node.id).filter(|node| set.share_of(*node) > 0.0));
+    let asked =
+        Vec::from_iter(nodes.iter().map(|node| try_join(client.room(*node, DEADLINE), client.memory(*node, DEADLINE))));
+    let responses = join_all(asked).await;
+    let widths =
+        definition.features.iter().map(|of| if let Width::Fixed(bytes) = of.stored_width() { bytes as u64 } else { 8 });
+    let row_bytes = ROW_OVERHEAD_BYTES + widths.sum::<u64>() + input.bytes / input.rows.max(1);
+    let mut note = None;
+    // A node that is down has the same rows as those of the other zones.
+    for (node, (room, memory)) in nodes.into_iter().zip(responses).filter_map(|(node, of)| Some((node, of.ok()?))) {
+        let used_by = |id| memory.groups.iter().find(|of| of.group == id).map(|of| of.used).unwrap_or_default();
+        let bytes = |of: &Option<Generation>| of.as_ref().map_or(0, |of| used_by(of.id).total);
+        let staged: u64 = all.iter().filter(|of| of.current.id == definition.id).map(|of| bytes(&of.staged)).sum();
+        let evictable = all.iter().filter(|of| !is_retry || of.current.id != definition.id);
+        let (previous, live) = (evictable.map(|of| bytes(&of.previous)).sum(), used_by(definition.id));
+        // Repeated strings are stored once, which only the current rows show. A fill that does not fit fails safely.
+        let row_bytes = row_bytes.min(live.total.checked_div(live.rows).unwrap_or(0));
+        let needed = (row_bytes as f64 * input.keys() as f64 * set.share_of(node)) as u64;
+        let fits = |freed: u64| (room.used + needed).saturating_sub(staged + freed) < room.max / 100 * EVICT_AT_PERCENT;
+        if room.max == 0 || needed == 0 || fits(0) {
+            continue;
+        }
+        let [used, max, current, new] = [room.used, room.max, live.total, needed].map(|bytes| bytes.div_ceil(1 << 20));
+        let numbers = format!(
+            "node {node} uses {used} of {max} MiB, {current} MiB of that for the current rows, and the new rows need \
+             about {new} MiB"
+        );
+        if !fits(previous) {
+            let remedy = "Add memory, or load without --replace";
+            return Err(refused(definition, format!("there is no room for both copies: {numbers}. {remedy}")));
+        }
+        note = Some(format!("previous generations are discarded to make room: {numbers}"));
+    }
+    Ok(note)
+}

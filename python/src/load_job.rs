@@ -1,0 +1,229 @@
+//! The driver and the parts of a load that several processes write. `stoa/_load_job.py` is their interface.
+
+use std::sync::Arc;
+
+use pyo3::prelude::*;
+use stoa_env::RealTransport;
+use stoa_load::{Fates, Job, LoadFailure, LoadReport, Part, Replaced, Survey, Ticket};
+use stoa_protocol::Wire;
+use tokio::sync::oneshot;
+
+use crate::connection::decode;
+use crate::engine::{Engine, OfProcess};
+use crate::error::{invalid, of_load};
+use crate::frame::with_frame;
+use crate::group::Group;
+use crate::load::{Options, ReplacedRows};
+
+/// Keeps the result of a part small. The distinct keys of a larger input are estimated within about 3%.
+const SAMPLE_MAX: usize = 2_048;
+
+/// The rows, bytes, level and sample of a [`Survey`].
+type Measured = (u64, u64, u32, Vec<u64>);
+
+/// The fields of `Part` that a job needs.
+#[derive(FromPyObject, IntoPyObject)]
+pub struct Counts {
+    rows_read: u64,
+    rows_bad: u64,
+    rows_written: u64,
+    rows_unchanged: u64,
+    rows_before: u64,
+    rows_deleted: u64,
+    rows_expired: u64,
+    notes: Vec<String>,
+    ignored_columns: Vec<String>,
+}
+
+#[pyclass]
+pub struct LoadJob {
+    /// `None` in a dry run, and at the end. The sender keeps the connection driven, which renews the lease.
+    job: OfProcess<Option<(Job<RealTransport>, oneshot::Sender<()>)>>,
+    group: Py<Group>,
+    options: Options,
+}
+
+#[pymethods]
+impl LoadJob {
+    #[new]
+    fn new(
+        group: Py<Group>,
+        options: &Bound<'_, PyAny>,
+        input: String,
+        content: u128,
+        as_of_us: Option<i64>,
+    ) -> PyResult<Self> {
+        let (py, options, Group { group: opened, engine, .. }) = (options.py(), Options::of(options)?, group.get());
+        let (request, mut of_job, mut job) = (options.request()?, options.job(), None);
+        (of_job.input, of_job.as_of_us) = (Some(input), as_of_us);
+        if !options.dry_run {
+            let (running, ended) = oneshot::channel();
+            engine.spawn(async { _ = ended.await });
+            job = Some((engine.wait(py, Job::begin(opened, &request, content, &of_job))?.map_err(of_load)?, running));
+        }
+        Ok(Self { job: job.into(), group, options })
+    }
+
+    /// The encoded ticket, the load time, and whether an earlier run has written rows.
+    fn ticket(&self, py: Python<'_>) -> PyResult<(Vec<u8>, i64, bool)> {
+        let Group { group, engine, .. } = self.group.get();
+        let ticket = match &*self.job {
+            Some((job, _)) => engine.wait(py, job.ticket())?.map_err(of_load)?,
+            None => engine.wait(py, Ticket::for_checks(group, self.options.request()?.at_us))?.map_err(invalid)?,
+        };
+        Ok((ticket.to_bytes(), ticket.load_time_us, ticket.is_resumed))
+    }
+
+    fn needs_rows(&self) -> bool {
+        self.job.as_ref().is_none_or(|(job, _)| job.needs_rows())
+    }
+
+    /// Checks that a replacement fits. Returns its row counts in a dry run.
+    fn accept(&mut self, py: Python<'_>, parts: Vec<Measured>) -> PyResult<Option<ReplacedRows>> {
+        let (Group { group, engine, .. }, mut survey) = (self.group.get(), Survey::default());
+        for (rows, bytes, level, sample) in parts {
+            let mut part = Survey::default();
+            (part.rows, part.bytes, part.level, part.sample) = (rows, bytes, level, sample.into_iter().collect());
+            survey.merge(&part);
+        }
+        let checked = match (&mut *self.job, self.options.job().replace) {
+            (Some((job, _)), _) => engine.wait(py, job.check_room(&survey))?.map(|()| None),
+            (None, Some(max_shrink)) => engine.wait(py, Replaced::preview(group, &survey, max_shrink))?.map(Some),
+            (None, None) => Ok(None),
+        };
+        Ok(checked.map_err(of_load)?.map(ReplacedRows::from))
+    }
+
+    fn finish(&mut self, py: Python<'_>, total: Counts) -> PyResult<Finished> {
+        let total = LoadReport::from(total);
+        let report = match self.job.take() {
+            Some((job, _running)) => self.group.get().engine.wait(py, job.finish(&total))?.map_err(of_load)?,
+            None => stoa_load::JobReport::default(),
+        };
+        Ok(Finished {
+            rows_history_only: if report.has_history { total.rows_not_served() } else { 0 },
+            loaded_before: total.was_loaded_before() && report.replaced.is_none(),
+            replaced: report.replaced.map(ReplacedRows::from),
+            warning: total.warning(),
+            notes: [total.notes, report.notes].concat(),
+        })
+    }
+
+    /// Has no effect after `finish`.
+    fn abort(&mut self, py: Python<'_>, total: Counts, can_resume: bool) -> PyResult<()> {
+        let (engine, total) = (&self.group.get().engine, LoadReport::from(total));
+        match self.job.take() {
+            Some((job, _running)) if can_resume => engine.wait(py, job.suspend(&total)),
+            Some((job, _running)) => engine.wait(py, job.cancel(&total)),
+            None => Ok(()),
+        }
+    }
+}
+
+/// The fields of `WriteReport` that are not sums over the parts.
+#[derive(IntoPyObject)]
+pub struct Finished {
+    rows_history_only: u64,
+    loaded_before: bool,
+    replaced: Option<ReplacedRows>,
+    warning: Option<&'static str>,
+    notes: Vec<String>,
+}
+
+/// The generation that a ticket writes to, on the connection of `group`.
+#[pyfunction]
+pub fn load_target(group: &Group, ticket: &[u8]) -> PyResult<Group> {
+    let target = group.group.client().group_of(decode::<Ticket>("ticket", ticket)?.group().clone());
+    Ok(Group { group: target.into(), engine: group.engine.clone().into(), opened_at: group.opened_at })
+}
+
+#[pyclass]
+pub struct LoadPart {
+    part: OfProcess<Option<Part>>,
+    written: OfProcess<Option<oneshot::Receiver<Result<LoadReport, LoadFailure>>>>,
+    engine: OfProcess<Arc<Engine>>,
+}
+
+#[pymethods]
+impl LoadPart {
+    /// Without a number, it only checks the rows.
+    #[new]
+    fn new(group: &Group, ticket: &[u8], options: &Bound<'_, PyAny>, number: Option<u8>) -> PyResult<Self> {
+        let options = Options::of(options)?;
+        let mut part = Part::new(decode("ticket", ticket)?, options.request()?);
+        let written = number.map(|number| {
+            let (writer, (done, written)) =
+                (part.writer(group.group.client(), number, options.history_timeout()), oneshot::channel());
+            group.engine.spawn(async { _ = done.send(writer.await) });
+            written
+        });
+        Ok(Self { part: Some(part).into(), written: written.into(), engine: group.engine.clone().into() })
+    }
+
+    /// Returns the invalid rows, or `None` if a write has failed. `finish` then raises the error.
+    fn push(&mut self, batch: &Bound<'_, PyAny>) -> PyResult<Option<Vec<(u64, String)>>> {
+        let (py, part) = (batch.py(), self.part.as_mut().ok_or_else(closed)?);
+        let bad = with_frame(batch, |frame| py.detach(|| part.push(frame)).map_err(|error| of_load(error.into())))?;
+        Ok(bad.map(|rows| rows.into_iter().map(|row| (row.line - 1, row.reason)).collect()))
+    }
+
+    fn finish(&mut self, py: Python<'_>) -> PyResult<(Counts, Measured)> {
+        let part = self.part.take().ok_or_else(closed)?;
+        let (mut report, mut survey) = py.detach(|| part.finish());
+        if let Some(written) = self.written.take() {
+            let written = self.engine.wait(py, written)?.map_err(|_| closed())?.map_err(of_load)?;
+            (report.fates, report.rows_before) = (written.fates, written.rows_before);
+            report.notes.extend(written.notes);
+        }
+        survey.limit(SAMPLE_MAX);
+        Ok((report.into(), (survey.rows, survey.bytes, survey.level, survey.sample.into_iter().collect())))
+    }
+
+    /// Sends no incomplete batch, because another attempt would give its number to a complete one.
+    fn close(&mut self) {
+        *self.part = None;
+    }
+}
+
+impl From<LoadReport> for Counts {
+    fn from(LoadReport { rows_read, rows_bad, rows_before, fates, notes, ignored_columns, .. }: LoadReport) -> Self {
+        let Fates {
+            written: rows_written,
+            unchanged: rows_unchanged,
+            deleted: rows_deleted,
+            expired: rows_expired,
+            ..
+        } = fates;
+        Self {
+            rows_read,
+            rows_bad,
+            rows_written,
+            rows_unchanged,
+            rows_before,
+            rows_deleted,
+            rows_expired,
+            notes,
+            ignored_columns,
+        }
+    }
+}
+
+impl From<Counts> for LoadReport {
+    fn from(counts: Counts) -> Self {
+        let Counts {
+            rows_written: written,
+            rows_unchanged: unchanged,
+            rows_deleted: deleted,
+            rows_expired: expired,
+            ..
+        } = counts;
+        let Counts { rows_read, rows_bad, rows_before, notes, .. } = counts;
+        let fates = Fates { written, unchanged, deleted, expired, deleted_until_us: None };
+        let rows_acknowledged = written + unchanged + deleted + expired;
+        Self { rows_read, rows_bad, rows_before, rows_acknowledged, fates, notes, ..Self::default() }
+    }
+}
+
+fn closed() -> PyErr {
+    invalid("the part is closed")
+}
