@@ -102,6 +102,13 @@ def spark(request, spark_directory):
         yield session
 
 
+@pytest.fixture(scope="session")
+def spark_cluster(request):
+    if request.config.getoption("--spark") == "local":
+        pytest.skip("needs executors; pass --spark=cluster or --spark=connect")
+    return request.getfixturevalue("spark")
+
+
 @pytest.fixture(params=["duckdb", pytest.param("spark", marks=pytest.mark.full)])
 def joiner(request):
     from training_support import Joiner

@@ -26,15 +26,7 @@ def to_record_batch(
 ) -> pa.RecordBatch:
     """`types` has all names that the group knows, and `keys` those of its key columns."""
     types = {**types, **{name: _STRING_KEY for name in keys if types[name] == "String"}}
-    loose: dict[str, str] = {}
-    mapped = {normalized_name(name): to for name, to in renamed.items()}
-
-    def kind_of(name: str) -> str | None:
-        to = (renamed.get(name) or mapped.get(normalized_name(name), name)) if renamed else name
-        if to not in types and not loose:
-            loose.update({normalized_name(known): kind for known, kind in types.items()})
-        return types.get(to) or loose.get(normalized_name(to))
-
+    kind_of = column_lookup(types, renamed)
     columns = {}
     for name, values in _columns(frame, kind_of):
         if name in columns:
@@ -45,6 +37,20 @@ def to_record_batch(
         found = ", ".join(f"{name} has {rows}" for rows, name in lengths.items())
         raise InvalidInput(f"the columns differ in length: {found}")
     return pa.RecordBatch.from_arrays(list(columns.values()), list(columns))
+
+
+def column_lookup(types: Mapping[str, str], renamed: Mapping[str, str]) -> Callable[[str], str | None]:
+    """Finds the entry of `types` for a column of a frame, matching names as the loader does."""
+    loose: dict[str, str] = {}
+    mapped = {normalized_name(name): to for name, to in renamed.items()}
+
+    def kind_of(name: str) -> str | None:
+        to = (renamed.get(name) or mapped.get(normalized_name(name), name)) if renamed else name
+        if to not in types and not loose:
+            loose.update({normalized_name(known): kind for known, kind in types.items()})
+        return types.get(to) or loose.get(normalized_name(to))
+
+    return kind_of
 
 
 def _columns(frame: Any, kind_of: Callable[[str], str | None]) -> Iterable[tuple[str, Any]]:

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
 from . import _native
-from ._keys import key_lists, microseconds
+from ._keys import is_arrow_stream, is_spark_frame, key_lists, microseconds
 from ._link import Handle
 from ._load_job import write_nothing
 from ._loads import Load, list_loads
@@ -49,7 +49,7 @@ class Group(Handle[_native.Group]):
         return History(self)
 
     def write(self, frame: Any, *, progress: Progress = True, **options: Unpack[WriteOptions]) -> WriteReport:
-        """Writes a pandas, polars or Arrow frame, a dict of columns, a list of dicts, or a file, like `stoa load`.
+        """Writes a pandas, polars, Spark or Arrow frame or reader, a dict of columns, a list of dicts or a file.
 
         Repeating an interrupted write resumes it. Repeating a completed write writes the rows again, unless it has a
         `name`. `progress` enables a progress bar for long writes, or is a callback that receives the phase, the rows
@@ -142,17 +142,27 @@ class Group(Handle[_native.Group]):
 
     def _write(self, frame: Any, meter: Meter, options: WriteOptions) -> WriteReport:
         try:
-            if isinstance(frame, str | os.PathLike):
-                self._link.here()
-                report = load_file(self._link.settings, self.name, Path(frame).expanduser(), options, meter)
-            else:
-                report = self._write_frame(frame, meter, options)
+            report = self._write_input(frame, meter, options)
         finally:
             meter.close()
             self._link.note_write()
         if report.warning and report.rows_read:
             warnings.warn(f"{self.name}: {report}", stacklevel=3)
         return report
+
+    def _write_input(self, frame: Any, meter: Meter, options: WriteOptions) -> WriteReport:
+        if isinstance(frame, str | os.PathLike):
+            self._link.here()
+            return load_file(self._link.settings, self.name, Path(frame).expanduser(), options, meter)
+        if is_spark_frame(frame):
+            from ._spark.load import write_spark
+
+            return write_spark(self, frame, options, meter)
+        if is_arrow_stream(frame):
+            from ._spool import load_stream
+
+            return load_stream(self._reopen(), frame, options, lambda rows: self._write_input(rows, meter, options))
+        return self._write_frame(frame, meter, options)
 
     def _write_frame(self, frame: Any, meter: Meter, options: WriteOptions) -> WriteReport:
         def write(native: _native.Group) -> WriteReport:

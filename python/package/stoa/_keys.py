@@ -62,6 +62,14 @@ def is_spark_frame(value: object) -> bool:
     return is_a(value, "pyspark.sql", "DataFrame") or is_a(value, "pyspark.sql.connect.dataframe", "DataFrame")
 
 
+def is_arrow_stream(value: object) -> bool:
+    """Whether it yields Arrow batches that need not all be in memory."""
+    held = ("pandas", "DataFrame"), ("pandas", "Series"), ("polars", "DataFrame"), ("pyarrow", "Table")
+    if not hasattr(value, "__arrow_c_stream__") or any(is_a(value, *kind) for kind in held):
+        return False
+    return not hasattr(type(value), "__arrow_c_array__")
+
+
 def is_integer(value: object) -> bool:
     """Whether it is a String key by its digits. A float is not: 1.0 could be "1" or "1.0"."""
     if isinstance(value, Decimal):

@@ -145,6 +145,9 @@ class LoadJob:
             expected, valid = checked.rows_read - checked.rows_bad, total.rows_read - total.rows_bad
             if self.skipped:
                 total.rows_before = total.rows_unchanged = expected
+            elif total.rows_read == checked.rows_read and self._options.get("on_bad") == "skip":
+                # An event time that was too far in the future for an earlier check can be valid at the load time.
+                checked.rows_bad = total.rows_bad
             elif expected != valid:
                 raise InvalidInput(f"the input changed during the load: it had {expected} valid rows, and then {valid}")
             total.rows_read, total.rows_bad, total.bad = checked.rows_read, checked.rows_bad, checked.bad

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Literal, TypedDict
 
 from . import _native, _program
-from ._keys import microseconds
+from ._keys import is_arrow_stream, microseconds
 from ._progress import Meter
 from ._reports import BadRow, WriteReport, describe_bad_rows
 from ._settings import Settings
@@ -72,15 +72,18 @@ def arguments_of(options: WriteOptions) -> dict[str, Any]:
 def is_small(frame: Any) -> bool:
     """Whether converting the frame twice would be cheap and give the same rows."""
     rows = next(iter(frame.values()), None) if isinstance(frame, Mapping) else frame
-    return isinstance(rows, Sized) and len(rows) <= _native.SMALL_FRAME_ROWS_MAX
+    # Asking a query for its length would run it.
+    return isinstance(rows, Sized) and not is_arrow_stream(frame) and len(rows) <= _native.SMALL_FRAME_ROWS_MAX
 
 
 def to_batch(group: _native.Group, frame: Any, options: WriteOptions) -> Any:
     """The frame as a record batch. Columns that the feature group does not have are of the null type."""
-    keys = dict(group.keys())
+    return _converter()(frame, column_types(group), options.get("map") or {}, dict(group.keys()))
+
+
+def column_types(group: _native.Group) -> dict[str, str]:
     times = [(column, "Timestamp")] if (column := group.event_time()) else []
-    types = dict(times + group.aliases() + group.features()) | keys
-    return _converter()(frame, types, options.get("map") or {}, keys)
+    return dict(times + group.aliases() + group.features() + group.keys())
 
 
 def write_batch(group: _native.Group, batch: Any, options: WriteOptions, meter: Meter) -> WriteReport:

@@ -17,9 +17,11 @@ from typing import TYPE_CHECKING, Any, cast
 from .. import _native
 from .._client import Client
 from .._group import Group
+from .._keys import is_arrow_stream, is_spark_frame
 from .._program import Ended
 from .._progress import Meter, Progress
 from .._reports import BadRow, WriteReport, describe_bad_rows
+from .._spool import load_stream
 from .._write import WriteOptions, arguments_of, report_of, to_batch
 from ..errors import Forbidden, InvalidInput, StoaError
 from ._backfill_part import BackfillPart as BackfillPart
@@ -102,10 +104,12 @@ def backfill_parts(
     input: str,
     parts: int = 1,
     fingerprint: str | None = None,
+    rows: int | None = None,
 ) -> BackfillReport:
     """`write` calls `BackfillToken.write` for up to `parts` parts, in any processes. An erasure makes it run again.
 
     `input` describes the input to users. `fingerprint` identifies its rows, if that is possible without reading them.
+    With the number of valid `rows` too, a repeat is recognized before `write` is called.
     """
     native = group._reopen()
     timed = _with_load_time(group, native, options)
@@ -116,7 +120,7 @@ def backfill_parts(
     known = f"{digest_of(fingerprint, meaning, native.features()):032x}" if is_known else None
 
     def fill(attempt: Attempt) -> BackfillPart:
-        whole = combined(write(attempt.start(known, parts=parts)), options)
+        whole = combined(write(attempt.start(known, rows, parts)), options)
         attempt.name = attempt.name or f"{digest_of(whole.digest % MODULUS, meaning):032x}"
         return whole
 
@@ -124,6 +128,15 @@ def backfill_parts(
 
 
 def _backfill(group: Group, source: Any, options: WriteOptions, meter: Meter, ended: type[Ended]) -> BackfillReport:
+    if is_spark_frame(source):
+        from .._spark.load import backfill_spark
+
+        _check_request(group, options)
+        with closing(meter):
+            return backfill_spark(group, source, options, meter)
+    if is_arrow_stream(source):
+        _check_request(group, options)
+        return load_stream(group._open(), source, options, lambda rows: _backfill(group, rows, options, meter, ended))
     native = group._reopen()
     timed = _with_load_time(group, native, options)
     convert = _converter(group, native, source, timed, ended)
@@ -168,6 +181,12 @@ def run_attempts(
                 if table.state.erasures == erasures:
                     raise
     raise CommitConflict(f"erasures kept changing the history of {group.name}; run the backfill again")
+
+
+def _check_request(group: Group, options: WriteOptions) -> None:
+    """Raises for a feature group without history, or the wrong `at`, before an expensive input is read."""
+    statuses_of(group._link, [group.name])
+    _with_load_time(group, group._reopen(), options)
 
 
 def _with_load_time(group: Group, native: _native.Group, options: WriteOptions) -> WriteOptions:
