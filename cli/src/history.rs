@@ -16,7 +16,7 @@ pub enum HistoryCommand {
     Status(status::StatusCommand),
     /// List the periods in which a history may lack writes, or accept them.
     Gaps(GapsCommand),
-    /// Add old rows from a file to a history, without writing them to the cluster.
+    /// Add old rows from a file or an earlier version to a history, without writing them to the cluster.
     Backfill(BackfillCommand),
     /// Write the newest values in a history to the feature group.
     Refill(RefillCommand),
@@ -52,7 +52,8 @@ pub struct GapsCommand {
 pub struct BackfillCommand {
     /// Feature group, as PROJECT/NAME@VERSION.
     group: String,
-    /// A Parquet or CSV file, or a directory of them, as a local path or s3://BUCKET/PATH.
+    /// A Parquet or CSV file, or a directory of them, as a local path or s3://BUCKET/PATH. To inherit a history:
+    /// its feature group, or the location of its table.
     file: String,
     /// Name of the backfill. Each name is backfilled only once. [default: a hash of the file and the options]
     #[arg(long)]

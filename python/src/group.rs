@@ -50,6 +50,19 @@ impl Group {
         features.flat_map(|(_, of)| of.aliases.iter().map(|alias| (alias.as_str(), of.ty.to_string()))).collect()
     }
 
+    /// Each alias with the name of its feature.
+    fn aliased_features(&self) -> Vec<(&str, &str)> {
+        let features = self.group.definition().live_features();
+        features.flat_map(|(_, of)| of.aliases.iter().map(|alias| (alias.as_str(), of.name.as_str()))).collect()
+    }
+
+    fn personal_features(&self, py: Python<'_>) -> PyResult<Vec<&str>> {
+        let group = self.group.definition();
+        let about = self.engine.wait(py, self.group.client().group_facts(group))?.map_err(of_admin)?.about;
+        let positions = about.iter().flat_map(|about| about.personal_features(group));
+        Ok(positions.map(|at| group.features[usize::from(at)].name.as_str()).collect())
+    }
+
     fn entity(&self) -> &str {
         &self.group.definition().entity.name
     }
