@@ -128,6 +128,10 @@ def backfill_parts(
 
 
 def _backfill(group: Group, source: Any, options: WriteOptions, meter: Meter, ended: type[Ended]) -> BackfillReport:
+    from ._inherit import inherit, is_history
+
+    if is_history(source):
+        return inherit(group, os.fspath(source), options, meter)
     if is_spark_frame(source):
         from .._spark.load import backfill_spark
 

@@ -63,7 +63,11 @@ class History:
             request_flush(self._group._link, self._status())
 
     def backfill(self, source: Any, *, progress: Progress = True, **options: Unpack[WriteOptions]) -> BackfillReport:
-        """Adds past rows to the history, and not to the online store. Takes what `Group.write` takes."""
+        """Adds past rows to the history, and not to the online store. Takes what `Group.write` takes.
+
+        Given the name of a feature group, such as the previous version, or the location of its table, inherits its
+        history. Repeating that brings the copy up to date.
+        """
         from ._backfill import backfill
 
         return backfill(self._group, source, progress=progress, **options)
