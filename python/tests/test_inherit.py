@@ -30,8 +30,11 @@ def version(client):
     """Defines the next version of one feature group."""
     name, versions = f"inherit{next(_numbers)}", itertools.count(1)
 
-    def version(*features, key="id", key_type="Int64", event_time="at", **more):
-        entity, common = stoa.Entity(f"{name}_{key}", keys={key: key_type}), {"project": "p", "version": next(versions)}
+    def version(*features, key="id", key_type="Int64", event_time="at", project="p", **more):
+        entity, common = (
+            stoa.Entity(f"{name}_{key}", keys={key: key_type}),
+            {"project": project, "version": next(versions)},
+        )
         group = stoa.FeatureGroup(
             name, entity=entity, features=features, event_time=event_time, history=True, **common, **more
         )
@@ -136,7 +139,7 @@ def test_events_count_once_with_a_refill(version, refills_first):
     old, _ = version(X, aggregates=[Aggregate("events", "count", window="7d")])
     new, view = version(X, aggregates=[Aggregate("total", "sum", of="x", window="30d")])
     for totals in ([1, 20], [2, 40]):
-        old.write({"id": [1] * 3, "at": [ago(90), ago(2), ago(2)], "x": [1, 10, 10]})
+        old.write({"id": [1] * 3, "at": [ago(90), ago(2), ago(2)], "x": [1, 10, 10]}, name=str(totals[0]))
         if refills_first:
             new.history.refill(old.history.location)
         assert new.history.backfill(old.name).rows_added == 3
@@ -172,11 +175,14 @@ def test_gaps_and_retention_limit_the_new_version_too(version):
 def test_what_does_not_fit_is_named_and_adds_nothing(version):
     old = create_table("old", definition_of({"x": "Int64", "tags": "Array<Int64>"}))
     append(old, [{"id": 1, "_event_time": at, "x": x, "tags": [1]} for at, x in ((1, 300), (2, 3))])
+    create_table("renamed", definition_of({"x": "Int64"}, {"key": "Int64"}))
     create_table("other", definition_of({"x": "Int64"}, {"id": "String"}))
     new, _ = version(Feature("x", "Int8"), Feature("tags", "Bool"))
     for source, options, message in [
         (new.name, {}, "already has the rows"),
         ("other", {}, r"has the keys \(id String\)"),
+        ("renamed", {"map": {"key": "id"}}, "erased keys can be recognized only while p/g@1 exists"),
+        ({"id": [1], "at": [NOW], "x": [1]}, {"replace": True}, "only adds rows"),
         ("old", {"at": NOW}, "option at does not apply"),
         ("old", {"map": {"y": "x"}}, "cannot map y"),
         ("old", {}, "tags is Array<Int64>.*ignore_unknown"),
@@ -205,15 +211,20 @@ def test_erased_keys_return_neither_during_the_copy_nor_from_an_old_copy(client,
     assert new.history.backfill(old.name, progress=erase_once).rows_added == 1
     assert new.history.backfill("copy", name="again").rows_erased == 1
     assert all_rows(table_of(new))["x"].to_pylist() == [2, 2] and not stray_files(new)
+    renamed, _ = version(X, key="renamed", event_time=event_time)
+    assert renamed.history.backfill("copy", map={key: "renamed"}).rows_erased == 1
 
 
 @pytest.mark.full
 def test_personal_features_need_permission_and_stay_personal(client, version):
-    (old, _), (exposed, _), (new, view) = (version(replace(X, personal=one)) for one in (True, None, True))
-    old.write([{"id": 1, "at": ago(2), "x": 1}])
+    client.apply(stoa.Project("heirs", owner="tests", access=stoa.Access(owners=["admin"])))
+    (old, _), (exposed, _), (new, view) = (
+        version(replace(X, personal=one), project="heirs") for one in (True, None, True)
+    )
+    old.history.backfill([{"id": 1, "at": ago(2), "x": 1}])
     with pytest.raises(stoa.Forbidden, match="x would get personal values.*personal: true"):
         exposed.history.backfill(old.name)
-    key = max(command(client, "key", "create", "heir", "--project=p", "--role=writer").split(), key=len)
+    key = max(command(client, "key", "create", "heir", "--project=heirs", "--role=writer").split(), key=len)
     with stoa.connect(client.seeds, certs=client.certs, api_key=key) as writer:
         for source in (old.name, old.history.location):
             with pytest.raises(stoa.Forbidden, match="access to its personal features"):

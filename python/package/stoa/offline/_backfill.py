@@ -85,6 +85,8 @@ def backfill(
     group: Group, source: Any, *, progress: Progress = True, **options: "Unpack[WriteOptions]"
 ) -> BackfillReport:
     """`source` and `options` are as for `Group.write`."""
+    if arguments_of(options).keys() & {"replace", "max_shrink"}:
+        raise InvalidInput("a backfill only adds rows, so it takes neither replace nor max_shrink; use write instead")
     return _backfill(group, source, options, Meter(progress), Ended)
 
 

@@ -56,7 +56,7 @@ def inherit(group: Group, source: str, options: WriteOptions, meter: Meter) -> B
         table, live = _open_source(group, source, meter)
         if table.id == attempt.table.id or table.id in attempt.table.state.merged:
             raise InvalidInput(f"the history of {group.name} already has the rows of {source}")
-        converter = RowConverter(table.spec, live.aliased_features() if live else [], attempt.spec, native, options)
+        converter = RowConverter(table.spec, live, attempt.spec, native, options)
         personal = live.personal_features() if live else []
         inherited = {new for old, new in converter.names.items() if old in personal}
         if inherited and (exposed := sorted(inherited - set(native.personal_features()))):
@@ -214,7 +214,7 @@ class _Copy:
 
     def _new_gaps(self, state: State) -> list[HistoryGap]:
         known = {(gap.cause, gap.since_us, gap.until_us) for gap in state.gaps}
-        gaps = (replace(gap, repaired=True) for gap in self._source.state.gaps)
+        gaps = (replace(gap, cause="inherited", repaired=True) for gap in self._source.state.gaps)
         return [gap for gap in gaps if (gap.cause, gap.since_us, gap.until_us) not in known]
 
     def _notes(self) -> Iterator[str]:

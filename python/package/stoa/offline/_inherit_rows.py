@@ -18,12 +18,15 @@ _COPIED = ("_event_time", "_deleted", "_sequence", "_order")
 
 
 class RowConverter:
-    """Matches keys and features by `map` or by name, and features also by an alias on either side."""
+    """Matches keys and features by `map` or by name, and features also by an alias on either side.
+
+    `live` is the feature group of the source, if it still exists.
+    """
 
     def __init__(
         self,
         source: GroupSpec,
-        aliases: list[tuple[str, str]],
+        live: _native.Group | None,
         target: GroupSpec,
         native: _native.Group,
         options: WriteOptions,
@@ -43,9 +46,21 @@ class RowConverter:
                     f"cannot map {old} to {new}; name keys or features of {source.name} and {target.name}"
                 )
         self._keys = _match_keys(source, target, renamed)
+        # Erasures are recorded by key column, so the target's do not cover keys that had another name or kind.
+        self._original: RowConverter | None = None
+        if any(
+            old != new or ("Int" in source.keys[old]) != ("Int" in target.keys[new]) for old, new in self._keys.items()
+        ):
+            if not live or dict(live.keys()) != source.keys:
+                raise InvalidInput(
+                    f"{target.name} has other key columns, so erased keys can be recognized only while {source.name} "
+                    "exists; apply its definition first"
+                )
+            self._original = RowConverter(source, None, GroupSpec(live.definition()), live, {"ignore_unknown": True})
         self._any_feature = next(iter(ours))
         self.names: dict[str, str] = {}
         """The target's feature for each of the source's that is copied."""
+        aliases = live.aliased_features() if live else []
         aliased = {name: alias for alias, name in aliases if alias in ours} | dict(native.aliased_features())
         for name in sorted(theirs, key=lambda name: (name not in renamed, name not in ours)):
             new = renamed.get(name, name if name in ours else aliased.get(name, name))
@@ -70,7 +85,7 @@ class RowConverter:
         """Leaves out erased and invalid rows. `_period` passes through. Call it after the backfill's reservation."""
         self._eraser = _native.BackfillRows(self._native, 0)
         for piece in pieces:
-            rows = self._without_erased(piece)
+            rows = self._without_erased(self._original._without_erased(piece) if self._original else piece)
             part.rows_read += len(piece) - len(rows)
             if not rows:
                 continue
@@ -96,6 +111,8 @@ class RowConverter:
         return pa.table(columns)
 
     def _without_erased(self, rows: pa.Table) -> pa.Table:
+        if not rows:
+            return rows
         keys = self._keys_of(rows).append_column("_row", pa.array(np.arange(len(rows))))
         erased = self._erased(keys, (pc.max if self._native.event_time() else pc.min)(keys["_event_time"]).value)
         if erased and not self._native.event_time():

@@ -29,6 +29,7 @@ _CAUSES = {
     "recovered": "the feature group was recovered after its cluster had lost or dropped it",
     "moved": "the project moved to another cluster",
     "unrecorded": "the feature group switched to values or events that could not all be archived",
+    "inherited": "the history that was inherited from another feature group lacks writes",
 }
 
 LossyCause = Literal["adopted", "recovered", "moved"]
@@ -38,7 +39,7 @@ LossyCause = Literal["adopted", "recovered", "moved"]
 class HistoryGap:
     """Writes that arrived between `since_us` (None: any time) and `until_us` may be missing."""
 
-    cause: Literal["overflow", "late_start", "adopted", "recovered", "moved", "unrecorded"]
+    cause: Literal["overflow", "late_start", "adopted", "recovered", "moved", "unrecorded", "inherited"]
     since_us: int | None
     until_us: int
     repaired: bool = False
