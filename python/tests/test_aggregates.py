@@ -12,6 +12,7 @@ import pytest
 
 import stoa
 from stoa import Aggregate
+from stoa._load_job import LoadJob
 from stoa.errors import BadRows, Conflict, InvalidInput, StoaError
 from stoa.offline._retention import apply_retention
 from stoa.offline._storage import Storage
@@ -168,11 +169,14 @@ def test_erasure_restore_and_a_load_after_a_split(here):
         )
         group, view, rows = client.group(definition), client.view("p/v@1"), events(1, 2) + events(1, 2, 3, key=2)
         group.write(rows, name="first")
+        with LoadJob(group, {"name": "interrupted"}, input="parts") as job:
+            job.token.write([events(1, key=99)], 0)
         partition = re.search(r"(\d+)\W+[\d.]+ %", command(client, "partition", "list"))[1]
         command(client, "partition", "split", partition, "--wait", "120")
         command(client, "backup", "backup")
         with pytest.raises(StoaError, match="split or merged"):
-            stoa.local().group(definition).write(rows, name="first")
+            LoadJob(stoa.local().group(definition), {"name": "interrupted"}, input="parts")
+        assert stoa.local().group(definition).write(rows, name="first").loaded_before
 
         client.forget("person", {"id": [1]})
         group.write([*events(1), {**events(0)[0], "at": datetime.now(timezone.utc)}])
@@ -191,6 +195,6 @@ def test_erasure_restore_and_a_load_after_a_split(here):
         client.drop("view", "p/v@1")
         client.drop("group", "p/g@1")
         client.apply(definition)
-        assert client.group(definition).history.refill(here / "earlier").rows_written == 4
+        assert client.group(definition).history.refill(here / "earlier").rows_written == 5
     finally:
         client.stop()

@@ -188,3 +188,16 @@ def test_a_replacement_in_parts_keeps_concurrent_events_and_rejects_late_tasks(s
     with pytest.raises(stoa.Conflict, match="has finished"):
         job.token.write([frame({1: 1000})], 1)
     assert read(view, 1, 2, 3, feature="total") == [110, None, 300]
+
+
+def test_a_retry_adds_no_events_to_a_later_replacement(sums):
+    group, view = sums
+    group.write(frame({1: 1}), name="finished")
+    with LoadJob(group, {}, input="parts", identity="interrupted") as job:
+        job.token.write([frame({1: 10})], 0)
+    group.write(frame({1: 100}), replace=True)
+    with pytest.raises(stoa.InvalidInput, match="replaced before it finished"):
+        LoadJob(group, {}, input="parts", identity="interrupted")
+    report = group.write(frame({1: 1}), name="finished")
+    assert report.loaded_before and "has since removed its rows" in report.notes[-1]
+    assert read(view, 1, feature="total") == [100]

@@ -95,7 +95,7 @@ async fn write_all<T: Transport>(
         if let Some(time_us) = job.fixed_time_us() {
             input.set_load_time(time_us).await?;
         }
-        if aborts || options.replace.is_some() {
+        if aborts || options.replace.is_some() || !job.needs_rows() {
             progress.begin_input(&input.request.file);
             let progress = if aborts || !job.needs_rows() { progress.clone() } else { quiet.clone() };
             survey.merge(&input.survey(progress).await?);

@@ -8,7 +8,7 @@ use stoa_protocol::{ErrorBody, ErrorClass, ErrorCode, FeatureGroup, Wire};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::identity::format_options;
-use super::repeat::Repeat;
+use super::repeat::{Repeat, finished_run};
 use super::replacement::Replacement;
 use super::{LoadError, LoadFailure, LoadReport, LoadRequest, OnBad, Replaced, Survey};
 
@@ -47,6 +47,8 @@ pub struct Job<T: Transport> {
     max_shrink: f64,
     record: RunningLoad<T>,
     replacement: Option<Replacement<T>>,
+    /// For a load that applies once, the result of [`finished_run`].
+    finished: Option<(i64, bool)>,
 }
 
 impl<T: Transport> Job<T> {
@@ -74,6 +76,7 @@ impl<T: Transport> Job<T> {
             max_shrink,
             record,
             replacement: None,
+            finished: None,
         };
         if options.replace.is_some() {
             let fill = match options.as_of_us {
@@ -85,6 +88,8 @@ impl<T: Transport> Job<T> {
                 Err(failure) => return Err(job.fail(&LoadReport::default(), failure).await),
             }
             job.record.update(|load| load.generation = job.target().definition().id);
+        } else if job.once().is_some() {
+            job.finished = finished_run(group, identity).await;
         }
         Ok(job)
     }
@@ -94,9 +99,9 @@ impl<T: Transport> Job<T> {
         self.replacement.as_ref().and_then(|replacement| replacement.staged.as_ref()).unwrap_or(&self.group)
     }
 
-    /// False for a replacement whose rows an earlier run has written and verified.
+    /// False if an earlier run is known to have written all rows.
     pub fn needs_rows(&self) -> bool {
-        self.replacement.as_ref().is_none_or(Replacement::needs_rows)
+        self.finished.is_none() && self.replacement.as_ref().is_none_or(Replacement::needs_rows)
     }
 
     /// Checks that there is memory for a replacement.
@@ -121,13 +126,16 @@ impl<T: Transport> Job<T> {
             Err(failure) => return Err(self.fail(total, failure).await),
         }
         report.notes.extend(self.replacement.iter_mut().flat_map(|replacement| replacement.notes.drain(..)));
+        if let Some((_, true)) = self.finished {
+            report.notes.push("this load applies only once, and a replacement has since removed its rows".into());
+        }
         let id = self.target().definition().id;
         report.has_history = total.rows_not_served() > 0 && self.group.client().has_history(id).await;
         self.record.update(|load| {
             load.counts.history_only = if report.has_history { total.rows_not_served() } else { 0 };
             load.counts.removed = report.replaced.map_or(0, |of| of.rows_before.saturating_sub(of.rows_after));
         });
-        let is_skipped = report.replaced.is_none() && (self.replacement.is_some() || total.was_loaded_before());
+        let is_skipped = report.replaced.is_none() && (!self.needs_rows() || total.was_loaded_before());
         if let Err(error) = self.end(total, if is_skipped { LoadOutcome::Skipped } else { LoadOutcome::Finished }).await
         {
             report.notes.push(format!("the outcome was not recorded for `stoa loads`: {error}"));
@@ -169,7 +177,8 @@ impl<T: Transport> Job<T> {
 
     /// The load time, unless it is the start of the writer session.
     pub(super) fn fixed_time_us(&self) -> Option<i64> {
-        self.request.at_us.or(self.replacement.as_ref().map(|replacement| replacement.started_us))
+        let started_us = self.replacement.as_ref().map(|replacement| replacement.started_us);
+        self.request.at_us.or(started_us).or(self.finished.map(|(started_us, _)| started_us))
     }
 
     /// The rule for a load that must not be written twice.

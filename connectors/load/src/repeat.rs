@@ -2,7 +2,7 @@
 
 use stoa_client::{AdminError, Client, Group};
 use stoa_env::{Clock, RealClock, Transport};
-use stoa_protocol::generation::{FILL_SCHEMA, Generations};
+use stoa_protocol::generation::{Cause, FILL_SCHEMA, Generations};
 use stoa_protocol::loads::LoadOutcome;
 use stoa_protocol::map::PartitionSet;
 use stoa_protocol::recent_writes::RecentWrites;
@@ -71,14 +71,43 @@ impl Repeat<'_> {
                 if identity.group.has_aggregates() && runs.is_partly_undone {
                     return Err(unsafe_repeat(identity.group, "a rollback or restore has undone only part of it"));
                 }
+                let is_replaced =
+                    is_kept && runs.is_unfinished && replaced_since(generations.as_ref(), found.session.at_us());
+                if identity.group.has_aggregates() && is_replaced {
+                    return Err(unsafe_repeat(identity.group, "its rows were replaced before it finished"));
+                }
                 // Under another schema, the remaining batches may start at other rows.
                 let may_shift = runs.is_unfinished && found.schema != own && !identity.group.has_aggregates();
-                is_kept && !runs.is_partly_undone && !may_shift
+                is_kept && !runs.is_partly_undone && !may_shift && !is_replaced
             }
             Self::IfUndone(_) | Self::Never => is_kept,
         };
         Ok(if continues { found } else { found.restarted(identity, own) })
     }
+}
+
+/// The start of a recorded run that finished and was not undone, and whether a replacement followed it.
+///
+/// Records outlast sessions, which the loads of all feature groups evict. Without one, the sessions decide.
+pub(super) async fn finished_run<T: Transport>(group: &Group<T>, identity: u64) -> Option<(i64, bool)> {
+    let (client, definition) = (group.client(), group.definition());
+    // A recovery may have lost its rows.
+    if client.map().set(definition.set)?.incarnation > 0 {
+        return None;
+    }
+    let loads = client.loads(&definition.full_name()).await.ok()?.loads;
+    let run = loads.into_iter().find(|run| run.identity == identity && run.outcome == LoadOutcome::Finished)?;
+    let generations = generations_of(client, definition).await.ok()?;
+    let keeps = |time_us| generations.as_ref().is_none_or(|of| of.keeps(run.generation, time_us));
+    (keeps(run.started_us) && keeps(run.updated_us))
+        .then(|| (run.started_us, replaced_since(generations.as_ref(), run.updated_us)))
+}
+
+fn replaced_since(generations: Option<&Generations>, time_us: i64) -> bool {
+    generations.is_some_and(|of| {
+        let mut later = of.switches.iter().filter(|switch| switch.fill.started_us > time_us);
+        later.any(|switch| switch.fill.cause == Cause::Replace && of.keeps(switch.to, switch.at_us))
+    })
 }
 
 /// Whether a repeat would extend the life of the rows.

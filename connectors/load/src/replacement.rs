@@ -1,9 +1,12 @@
 //! Stages the generation that a replacing load fills, and switches to it.
 
+use std::time::Duration;
+
 use stoa_client::{AdminError, CONFIRM_LIMIT, Client, Group};
 use stoa_env::{Transport, spawn};
 use stoa_protocol::about::FullName;
 use stoa_protocol::generation::{Activation, FILL_SCHEMA, Fill, GenerationCommand, Generations};
+use stoa_protocol::source_status::{REPORT_EXPIRY_US, SourceState};
 use stoa_protocol::text::timestamp;
 use stoa_protocol::{FeatureGroup, OnExpired};
 use tokio::sync::oneshot;
@@ -17,6 +20,9 @@ use super::{LoadFailure, LoadRequest, OnBad, Survey, room};
 pub const MAX_SHRINK: f64 = 0.5;
 /// A replacement starts over if its staged rows have used up more than one in this many parts of their TTL.
 const TTL_PARTS: i64 = 20;
+/// How much older than its report a source's checkpoint may be.
+const CHECKPOINT_AGE_US: i64 = 1_000_000;
+const POLL_PAUSE: Duration = Duration::from_millis(200);
 
 /// The live rows of a feature group around a replacement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
@@ -103,6 +109,7 @@ impl<T: Transport> Replacement<T> {
         let replaced = Replaced { rows_before: self.rows_before, rows_after: live_rows(staged).await? };
         let own = Replaced { rows_after: replaced.rows_after.min(input_rows), ..replaced };
         own.refusal(definition, max_shrink).filter(|_| self.needs_rows()).map_or(Ok(()), Err)?;
+        self.await_checkpoints().await.map_err(failed(definition))?;
         let (sealed, mut activation) =
             (client.seal(definition).await.map_err(failed(definition))?, Activation::default());
         activation.generations.push((definition.id, Some(sealed.position)));
@@ -130,6 +137,24 @@ impl<T: Transport> Replacement<T> {
     pub async fn release(self) {
         drop(self.lease.held);
         _ = self.lease.task.await;
+    }
+
+    /// Sources restart at their checkpoints after the switch. From one before the staging, they would replay replaced events.
+    async fn await_checkpoints(&self) -> Result<(), AdminError> {
+        let (client, id) = (self.current.client(), self.current.definition().id);
+        while client.cluster_time_us().await < self.started_us + REPORT_EXPIRY_US {
+            let mut sources = client.sources(None, CONFIRM_LIMIT).await?.sources;
+            sources.retain(|source| source.group == id && source.state() == SourceState::Running);
+            if sources
+                .iter()
+                .flat_map(|of| &of.partitions)
+                .all(|of| of.reported_us > self.started_us + CHECKPOINT_AGE_US)
+            {
+                break;
+            }
+            stoa_env::sleep(POLL_PAUSE).await;
+        }
+        Ok(())
     }
 
     /// The start of the run that makes this one unnecessary.

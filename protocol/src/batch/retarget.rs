@@ -24,7 +24,10 @@ crate::wire_struct!(Retarget { group, schema_version, columns: list });
 impl Retarget {
     /// Matches the columns of a batch of `from` to the features of `to` by name.
     pub fn new(batch: &RowBatch, from: &FeatureGroup, to: &FeatureGroup) -> Self {
-        let positions = to.places();
+        let mut positions = to.places();
+        // The hidden column has the offsets of aggregated events, without which a replay would count them again.
+        let state = (0..).zip(&to.features).last().filter(|(_, feature)| feature.is_aggregate_state());
+        positions.extend(state.map(|(at, feature)| (feature.name.as_str(), at)));
         let find = |feature: &Feature| {
             let at = *feature.names().find_map(|name| positions.get(name))?;
             Some((at, to.features[usize::from(at)].ty))
@@ -93,6 +96,14 @@ mod tests {
         builder.upsert(&[0x10, 1], 5, 6, &Vec::from_iter(values.iter().copied().map(Value::Int))).unwrap();
         builder.delete(&[0x10, 0], 7, 8);
         builder.finish().unwrap()
+    }
+
+    #[test]
+    fn events_keep_their_offsets() {
+        let mut from = group(1, &[("amount", Int64), ("_aggregates", Int64)]);
+        from.features[1].default = Some(Vec::new());
+        let to = FeatureGroup { id: FeatureGroupId(2), ..from.clone() };
+        assert!(Retarget::new(&batch(&from, &[1, 2]), &from, &to).is_complete());
     }
 
     #[test]
