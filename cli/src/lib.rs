@@ -133,7 +133,7 @@ enum Command {
     Backup(backup::BackupCommand),
     /// Restore everything, one project or one feature group from a backup.
     Restore(restore::RestoreCommand),
-    /// Undo the last restore of a feature group.
+    /// Undo the last load or restore of a feature group, or return it to an earlier time.
     Rollback(rollback::RollbackCommand),
     /// Read a feature view.
     Get(get::GetCommand),

@@ -44,6 +44,8 @@ pub struct FencedGeneration {
     pub rows: u64,
     /// When a row last changed, as far as the leaders know.
     pub written_us: Option<i64>,
+    /// Whether all leaders with rows know that. One that has started from a snapshot may not.
+    pub knows_last_write: bool,
 }
 
 impl<T: Transport> Client<T> {
@@ -236,6 +238,7 @@ impl<T: Transport> Client<T> {
             position,
             rows: fences.iter().map(|fenced| fenced.rows).sum(),
             written_us: fences.iter().filter_map(|fenced| fenced.written_us).max(),
+            knows_last_write: fences.iter().all(|fenced| fenced.written_us.is_some() || fenced.rows == 0),
         })
     }
 }

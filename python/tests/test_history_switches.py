@@ -9,8 +9,10 @@ import pyarrow as pa
 import pytest
 
 from offline_support import DAY_US, all_rows, append, create_table, definition_of
+from stoa import InvalidInput
 from stoa.offline._duckdb import DuckDB
 from stoa.offline._retention import apply_retention
+from stoa.offline._rollback import check_is_last
 from stoa.offline._state import BLOCK_ROWS, Switch
 from stoa.offline._storage import Storage
 from stoa.offline._switch import with_rollback
@@ -82,6 +84,15 @@ def random_table(seed, causes=("restore", "restore", "rollback", "recovered"), s
         True: [value(state[max(state)][1], key) for state in states for key in KEYS],
         False: [value_by_event_time(states[-1], key, now) for now in range(END) for key in KEYS],
     }
+
+
+def fixture_table(number):
+    fixture = pa.input_stream(
+        Path(__file__).parents[2] / f"tests/fixtures/history-{number}.tar.zst", compression="zstd"
+    )
+    with fixture, tarfile.open(fileobj=fixture, mode="r|") as archive:
+        archive.extractall("copy", filter="data")
+    return Table(Storage("copy"))
 
 
 def check(joiner, table, expected, since=0):
@@ -160,11 +171,28 @@ def test_events_that_a_source_replays_count_once(joiner):
     assert joiner(view, pins_of(table), labels, False)["n"].to_pylist() == [4] * 5
 
 
+def test_a_plain_rollback_does_not_reach_past_much_later_writes():
+    table = create_table("t", definition_of({"x": "Int64"}))
+    append(table, [{"id": 1, "_event_time": DAY_US, "x": 1}])
+    check_is_last(table, 0, DAY_US, "a load")
+    with pytest.raises(InvalidInput, match="--to 1970-01-01T00:00:00Z"):
+        check_is_last(table, 0, 1, "a load")
+
+
+def test_the_third_history_format_opens():
+    table = fixture_table(3)
+    replacement, rollback = table.state.switches
+    labels = {
+        "customer_id": [1, 2, 1, 1],
+        "t": times([replacement.at_us] * 2 + [rollback.at_us - 1, rollback.at_us + DAY_US]),
+    }
+    assert table.state.fill.base > table.state.order
+    for as_served, values in [(True, [10, None, 666, 10]), (False, [10, None, 10, 10])]:
+        assert Joiner(None)(view_of(table), pins_of(table), labels, as_served)["n"].to_pylist() == values
+
+
 def test_the_second_history_format_opens():
-    fixture = pa.input_stream(Path(__file__).parents[2] / "tests/fixtures/history-2.tar.zst", compression="zstd")
-    with fixture, tarfile.open(fileobj=fixture, mode="r|") as archive:
-        archive.extractall("copy", filter="data")
-    table = Table(Storage("copy"))
+    table = fixture_table(2)
     [restore] = table.state.switches
     labels = {"customer_id": [1, 1], "t": times([restore.at_us - 1, restore.at_us + DAY_US])}
     for as_served, salary in [(True, 90_000), (False, None)]:

@@ -31,6 +31,9 @@ impl RootState {
                     fill.data_as_of_us = now_us;
                 }
                 catalog.stage_load(*id, fill, &mut around)?;
+                if fill.cause == Cause::History && catalog.group(*id).is_some_and(|of| of.group.has_aggregates()) {
+                    catalog.save_checkpoints(*id, sources(*id));
+                }
             }
             GenerationCommand::Describe((id, fill)) => catalog.describe_fill(*id, *fill, now_us),
             GenerationCommand::Seal(id) => catalog.seal(*id)?,
@@ -76,9 +79,13 @@ impl RootState {
     }
 
     /// A load's generation has copies of all that the sources wrote meanwhile, so they keep their checkpoints.
+    /// Aggregates that are filled from history get no such copies, and their sources return to the start of the fill.
     fn continue_sources(&mut self, before: &Self, to: FeatureGroupId, now_us: i64) -> Result<(), ErrorBody> {
         for source in before.catalog.sources_of(before.catalog.generations(to).expect("it was hidden").current.id) {
-            let saved = RestoreSource { paused: source.paused, ..before.saved_source(source, now_us).1 };
+            let saved = match before.catalog.hidden(to).filter(|hidden| !hidden.sources.is_empty()) {
+                Some(hidden) => position_after_rollback(source, &hidden.sources, now_us),
+                None => RestoreSource { paused: source.paused, ..before.saved_source(source, now_us).1 },
+            };
             self.restore_source(&saved)?;
             if let Some((reason, new)) = source.stopped.as_ref().zip(self.catalog.source(&saved.name)) {
                 self.catalog.stop_source(new.epoch, reason);

@@ -105,6 +105,11 @@ impl RootState {
     }
 
     fn awaits_archiver(&self, group: FeatureGroupId) -> bool {
-        self.catalog.history(group).is_some_and(|history| self.records.status(history, 0).report.rows == 0)
+        // After loads, the archiver still starts with the first generation.
+        let inherited = || self.catalog.history(self.catalog.current_generation(group)).filter(|of| of.from_creation);
+        self.catalog
+            .history(group)
+            .or_else(inherited)
+            .is_some_and(|history| self.records.status(history, 0).report.rows == 0)
     }
 }

@@ -67,8 +67,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Whether a feature group has had history since its creation, and where history began if that is still known.
     pub(crate) fn history_start(&self, (who, group): (Who, FeatureGroupId)) -> Result<Vec<u8>, ErrorBody> {
         let state = self.state();
-        followed(&state, &who, group)?;
-        let history = state.catalog.history(group);
+        let current = state.catalog.current_generation(group);
+        followed(&state, &who, current)?;
+        let history = state.catalog.history(current);
         let from_creation = history.is_some_and(|history| history.from_creation);
         Ok((from_creation, state.log_marks().start_of(group).filter(|_| history.is_some())).to_bytes())
     }

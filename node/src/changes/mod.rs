@@ -142,7 +142,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         let projections = vec![Projection {
             group: group.id,
-            schema_version: group.schema_version,
+            // Reads must wait for the seal of a staged generation, but an archiver follows its fill.
+            schema_version: group.schema_version + u32::from(group.is_filling()),
             features: group.live_features().map(|(at, _)| at).collect(),
         }];
         let (of_caller, mut of_projections) = (caller.to_bytes(), Vec::new());

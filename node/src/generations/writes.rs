@@ -146,7 +146,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
             ErrorBody::new(ErrorCode::Conflict, message)
         };
         let staged = catalog.generations(id).and_then(|of| of.staged.as_ref());
-        if has_origins(batch, from) && !staged.is_some_and(|staged| staged.id == to.id && staged.is_load()) {
+        let has_checkpoints = catalog.hidden(to.id).is_some_and(|hidden| !hidden.sources.is_empty());
+        let sources_continue = staged.is_some_and(|staged| staged.id == to.id && staged.is_load()) && !has_checkpoints;
+        if has_origins(batch, from) && !sources_continue {
             // Sources replay these events after the switch. A later offset would make their keys skip that replay.
             let sources = catalog.sources_of(id).chain(catalog.sources_of(to.id));
             let topics = Vec::from_iter(sources.map(|source| source.definition.topic.as_str()));

@@ -13,6 +13,7 @@ from ._group import Group
 from ._loads import Load
 from ._local import LocalClient, local
 from ._reports import Applied, BadRow, Change, Loss, Plan, Receipt, WriteReport
+from ._rollback import RollbackReport
 from ._streams import ChangeBatch, Changes, Gap, Scan
 from ._view import View
 from .definitions import (
@@ -81,6 +82,7 @@ __all__ = [
     "Quota",
     "Receipt",
     "Role",
+    "RollbackReport",
     "Scan",
     "Source",
     "Status",

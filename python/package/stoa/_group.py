@@ -6,7 +6,7 @@ import asyncio
 import os
 import warnings
 from collections.abc import Iterator, Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -17,6 +17,7 @@ from ._load_job import write_nothing
 from ._loads import Load, list_loads
 from ._progress import Meter, Progress
 from ._reports import WriteReport
+from ._rollback import RollbackReport, roll_back
 from ._streams import Changes, Scan
 from ._write import WriteOptions, is_small, load_file, to_batch, write_batch
 from .errors import InvalidInput, NotFound, StoaError, _from_code
@@ -90,6 +91,14 @@ class Group(Handle[_native.Group]):
     def loads(self) -> list[Load]:
         """The last 50 loads and backfills, newest first, like `stoa loads`."""
         return list_loads(self)
+
+    def rollback(self, to: datetime | timedelta | str | None = None, *, dry_run: bool = False) -> RollbackReport:
+        """Undoes the last load or restore and all writes since, like `stoa rollback --yes`.
+
+        `to` is a time to return to (UTC unless it has a zone), how long ago that was, or "previous" for the rows before
+        the last replacement, restore or rollback.
+        """
+        return roll_back(self._link, self.name, to, dry_run=dry_run)
 
     def scan(self, *, cursor: bytes | None = None) -> Scan:
         """Iterates over all rows as Arrow record batches, each row once and in no particular order.

@@ -63,6 +63,17 @@ impl Catalog {
         self.stage(&entry, fill, around)
     }
 
+    /// Keeps checkpoints with the generation that is staged for `id`, unless it has some.
+    pub fn save_checkpoints(&mut self, id: FeatureGroupId, sources: Vec<(String, RestoreSource)>) {
+        let Some(staged) = self.successor(id).cloned() else { return };
+        self.update_generations(&staged, |generations| {
+            let hidden = generations.hidden.iter_mut().find(|hidden| hidden.known.group.id == staged.id);
+            if let Some(hidden) = hidden.filter(|hidden| hidden.sources.is_empty()) {
+                hidden.sources = sources;
+            }
+        });
+    }
+
     /// Gives a staged generation the schema that readers will use. A replica that has logged it has all the rows.
     ///
     /// # Errors
@@ -189,7 +200,16 @@ impl Catalog {
         }
         let (about, extensions) = (self.about(&subject).cloned(), self.extensions(&subject).cloned());
         let retired = Hidden { known, about, extensions: extensions.unwrap_or_default(), sources: sources(old.id) };
+        let history = self.history(old.id).cloned();
         self.restore_as(entry, self.stored_group(next.id).cloned(), around)?;
+        // The rows of a load are in the change stream, so an archiver that starts later has missed nothing.
+        let was_loaded = next.is_load() || self.generations(old.id).is_some_and(|of| of.current.is_load());
+        if let Some(mut history) =
+            history.filter(|_| was_loaded && (fill.cause.is_load() || fill.cause == Cause::Rollback))
+        {
+            history.group = next.id;
+            self.put_history(history);
+        }
         self.update_generations(&old, |generations| {
             (generations.summary.staged, generations.fences) = (None, None);
             generations.summary.switch(next, fill, now_us);

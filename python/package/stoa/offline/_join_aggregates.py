@@ -25,8 +25,13 @@ def origin_of(table: Table) -> str:
     Without its own, an event gets one from the table and its `_order`, with a stream for each block of 2^40. A refill
     sends that origin, so the archived copy of a refilled event is recognized as a repeat.
     """
-    prefix, order = hashlib.sha256(table.id.encode()).hexdigest()[:10].upper(), "lpad(hex(_order), 16, '0')"
+    prefix, order = _prefix_of(table), "lpad(hex(_order), 16, '0')"
     return f"coalesce(hex({ORIGIN}), concat('{prefix}', substr({order}, 1, 6), {order}))"
+
+
+def has_offset(table: Table) -> str:
+    """SQL for whether an event has an origin that was not derived from this table."""
+    return f"substr(hex({ORIGIN}), 1, 10) <> '{_prefix_of(table)}'"
 
 
 def without_reloaded(engine: Engine, spec: GroupSpec, rows: str) -> str:
@@ -204,6 +209,10 @@ class _Window:
         so_far = f"OVER (PARTITION BY {self._slot} ORDER BY _clock, _row NULLS FIRST ROWS UNBOUNDED PRECEDING)"
         columns = ", ".join(f"{function}(m.{name}) {so_far} AS {name}" for name, function in functions.items())
         return f"(SELECT * FROM (SELECT _row, {columns} FROM ({merged}) m) m WHERE _row IS NOT NULL)"
+
+
+def _prefix_of(table: Table) -> str:
+    return hashlib.sha256(table.id.encode()).hexdigest()[:10].upper()
 
 
 def _top(rows: str, group: str, order: str, count: int) -> str:

@@ -33,6 +33,8 @@ from ._winners import Missing, Winners
 
 # The highest sequence is reserved for erasures.
 _SEQUENCE_MAX = np.uint64(2**64 - 2)
+# See `sequence_of` in connectors/kafka/src/batches.rs. Loads have the sequence 0.
+_KAFKA_SEQUENCE_MIN = 1 << 16
 
 
 @dataclass(frozen=True, repr=False)
@@ -86,7 +88,7 @@ def run_command(client: Client, job: dict[str, Any]) -> int:
 
 
 class Refill:
-    """Writes the newest of the rows in `spans`. Of those in `sequenced`, it considers the ones with a sequence."""
+    """Writes the newest of the rows in `spans`. Of those in `sequenced`, it considers the Kafka records."""
 
     def __init__(
         self, table: Table, native: _native.Group, meter: Meter, spans: list[Span], sequenced: Sequence[Span] = ()
@@ -103,13 +105,14 @@ class Refill:
         self._columns = {position: stored[at].name for at, position in self._positions.items()}
         self._eligible = reduce(or_, (span.expression() for span in merge_adjacent(spans)))
         for span in sequenced:
-            self._eligible |= span.expression() & (pc.field("_sequence") != 0)
+            self._eligible |= span.expression() & (pc.field("_sequence") >= _KAFKA_SEQUENCE_MIN)
         self._files = Selection([Period(None, None, [*spans, *sequenced])]).files(table.files)
         self._notes = [f"the history has a gap {gap}" for gap in table.state.gaps if not gap.repaired]
         if any(span.oldest_us for span in spans):
             self._notes.append("backfilled rows with event times before the last replacement were left out")
 
-    def run(self, connection: _native.Connection) -> RefillReport:
+    def run(self, connection: _native.Connection, *, is_staged: bool = False) -> RefillReport:
+        """A staged generation cannot be scanned, so it gets all of the rows."""
         if self._target.aggregates:
             written, notes = refill_events(
                 self._table, self._native, dict(sorted(self._columns.items())), connection, self._meter
@@ -117,12 +120,13 @@ class Refill:
             return RefillReport(sum(file.rows for file in self._table.files), written, 0, 0, self._left_out, notes)
         now_us = connection.now_us()
         # Opened first, so that an unavailable cluster is noticed before the long part.
-        stored, expired = _native.StoredEvents(self._native), 0
+        stored, expired = None if is_staged else _native.StoredEvents(self._native), 0
         with closing(DuckDB(background_memory())) as engine:
             winners = Winners(engine, self._target)
             ranges = self._read_history(winners)
             if winners.history_rows:
-                self._read_stored(stored, winners)
+                if stored:
+                    self._read_stored(stored, winners)
                 for done, total in winners.rank(now_us, self._table.spec.late_horizon_us):
                     self._meter.show(("ranking", done, total))
                 expired = winners.count_expired()

@@ -151,6 +151,9 @@ class Run:
         self.table.refresh()
         self._check(self.table.state)
         self._base = self.table.state
+        load, fill = self._generations.next_load(self._base), self._base.fill
+        if (load and load["id"]) != (fill and fill.generation):
+            self.commit()
 
     def acknowledge(self) -> None:
         # The next generation is read from the same logs.
@@ -200,6 +203,9 @@ class Run:
                 for rows in reader.read(self._keep_alive):
                     writer.write(rows)
             except NotFound as error:
+                staged = Generations(self._link.connection(), self._spec.name).staged
+                if staged and staged["id"] == fill.generation:
+                    raise
                 raise CommitConflict("the staged generation was discarded") from error
             # Writes after the switch are not part of the fill.
             self._check_generations()

@@ -1,0 +1,44 @@
+"""`Group.rollback`, which runs `stoa rollback`."""
+
+import json
+import warnings
+from dataclasses import dataclass
+from datetime import date, timedelta
+
+from ._link import Link
+from ._program import run
+from .errors import InvalidInput
+
+
+@dataclass(frozen=True, repr=False)
+class RollbackReport:
+    """The result of `Group.rollback`. The counts include expired rows."""
+
+    rows: int
+    """The rows afterwards."""
+    replaced_rows: int
+    undoes_writes_since: str
+    """A time in RFC 3339 format."""
+    summary: str
+    dry_run: bool
+
+    def __repr__(self) -> str:
+        return self.summary + "\nNothing was changed." * self.dry_run
+
+
+def roll_back(link: Link, group: str, to: date | timedelta | str | None, *, dry_run: bool) -> RollbackReport:
+    if isinstance(to, timedelta):
+        to = f"{round(to.total_seconds())}s ago"
+    elif not isinstance(to, date | str | None):
+        raise InvalidInput(f'to is {to!r}; expected a datetime, a timedelta, a time as text, or "previous"')
+    link.here()
+    options = ["--dry-run" if dry_run else "--yes", *[f"--to={to}"] * (to is not None)]
+    ended = run(link.settings, ["rollback", group, "--json", *options])
+    link.note_write()
+    if ended.status:
+        raise ended.error({})
+    for line in ended.stderr.splitlines():
+        if line.startswith("warning: "):
+            warnings.warn(line.removeprefix("warning: "), stacklevel=3)
+    fields = json.loads(ended.output)
+    return RollbackReport(**{name: fields[name] for name in RollbackReport.__dataclass_fields__})

@@ -1,0 +1,236 @@
+"""The part of `stoa rollback` that returns a feature group to a time in its history. See cli/src/rollback.rs."""
+
+import json
+import os
+import sys
+from collections.abc import Mapping
+from contextlib import closing
+from dataclasses import replace
+from datetime import datetime, timedelta
+from itertools import takewhile
+from pathlib import Path
+from typing import Any
+
+from .._client import Client
+from .._group import Group
+from .._load_job import LoadJob, Part
+from .._loads import Load, mark_rolled_back
+from .._progress import Meter
+from ..errors import Conflict, Forbidden, InvalidInput, StoaError, Unavailable
+from ._join_aggregates import IS_EVENT, has_offset
+from ._live_rows import count_live
+from ._locate import current_tables, statuses_of
+from ._refill import Refill
+from ._refill_events import replay
+from ._schema import GroupSpec
+from ._segments import END_US, Segments, Span
+from ._state import State, format_time
+from ._switch import last_change_us, with_rollback
+from ._table import Table
+
+# A time that is this long before the first write is taken for a mistake.
+_EARLY_US_MAX = 86_400 * 10**6
+# Writes this long after a load are a change of their own.
+_LATER_US = 3_600 * 10**6
+# As in cli/src/rollback/target.rs.
+_RETRY_WITHIN_US = 12 * 3_600 * 10**6
+
+
+def run_command(client: Client, job: Mapping[str, Any]) -> int:
+    try:
+        with closing(Meter(not job["json"])) as meter:
+            _run(client.group(job["group"]), job, meter)
+    except StoaError as error:
+        # For `Group.rollback`, which raises it again.
+        if path := os.environ.get("STOA_ERROR_FILE"):
+            failure = {"message": str(error), "code": error.code or type(error).__name__}
+            Path(path).write_text(json.dumps(failure | {"unavailable": isinstance(error, Unavailable)}))
+        raise
+    return 0
+
+
+def _run(group: Group, job: Mapping[str, Any], meter: Meter) -> None:
+    if not statuses_of(group._link, [group.name])[group.name]["may_archive"]:
+        raise Forbidden(f"a rollback from the history of {group.name} needs the permissions for archiving it")
+    is_offline = job["offline"]
+    table = _table(group, meter, wait=not is_offline)
+    to_us = _before_last_change(group, table.state, job) if job["to_us"] is None else job["to_us"]
+    _check(table, to_us)
+    if job["undoes"] and not job["previous"] and not group._open().sources():
+        check_is_last(
+            table,
+            to_us,
+            max([to_us, *(load.ended_us or 0 for load in group.loads() if load.started_us == to_us)]),
+            job["undoes"],
+        )
+    report = _plan(group, table, to_us, job["undoes"]) | {"group": group.name, "dry_run": job["dry_run"]}
+    if not job["json"]:
+        print(report["summary"], flush=True)
+    outcome = "Nothing was changed."
+    if not job["dry_run"]:
+        if not job["yes"]:
+            _confirm(group.name.partition("/")[2].partition("@")[0])
+        if is_offline:
+            _record(group, table, to_us)
+        else:
+            _switch(group, to_us, meter)
+        outcome = f"Rolled back. To undo this, run `stoa rollback {group.name} --to previous`."
+    print(json.dumps(report) if job["json"] else outcome)
+
+
+def _table(group: Group, meter: Meter, *, wait: bool = True) -> Table:
+    try:
+        return current_tables(group._link, [group.name], wait=wait, meter=meter)[group.name]
+    except Unavailable as error:
+        # A rollback has no such option.
+        raise Unavailable(str(error).partition(", or pass wait=False")[0]) from None
+
+
+def _before_last_change(group: Group, state: State, job: Mapping[str, Any]) -> int:
+    """For an offline-only feature group, which has no generations."""
+    name, last_us = state.spec.name, last_change_us(state)
+    switch = state.switches[-1] if state.switches else None
+    if job["previous"] and switch:
+        return switch.at_us - 1
+    if switch and (switch.cause, switch.at_us) == ("history", last_us):
+        raise InvalidInput(
+            f"{name} was already rolled back at {format_time(last_us)}, so nothing was changed. To undo that rollback, "
+            f"run `stoa rollback {name} --to previous`"
+        )
+    if not any(one.at_us == last_us for one in state.backfills):
+        raise InvalidInput(f"{name} has no load to undo; pass --to with the time to return to")
+    writes = [(one.name, one.at_us) for one in reversed(state.backfills) if one.at_us]
+    since_us = max([last_us - _RETRY_WITHIN_US, *(one.at_us for one in state.switches if one.cause != "replace")])
+    attempts = takewhile(lambda write: write[0] == writes[0][0] and write[1] > since_us, writes)
+    to_us = min((at_us for _, at_us in attempts), default=last_us) - 1
+    if (loads := group.loads()) and loads[0].started_us > last_us and loads[0].outcome != "skipped":
+        raise InvalidInput(
+            f"the last load, of {loads[0].input}, is a backfill or has not changed the rows; to undo the change "
+            f"before it, run `stoa rollback {name} --to {_exact_time(to_us)}`"
+        )
+    return to_us
+
+
+def check_is_last(table: Table, to_us: int, ended_us: int, load: str) -> None:
+    """Small frames and older clients leave no load record, so the user may mean one of those."""
+    files = [file for file in table.files if "_arrival_time" in file.bounds and not table.state.is_staged(file)]
+    if (last_us := max((file.bounds["_arrival_time"][1] for file in files), default=0)) > ended_us + _LATER_US:
+        name = table.spec.name
+        raise InvalidInput(
+            f"{name} was written at {format_time(last_us)}, long after {load}; pass --to with the time to return to. "
+            f"To undo both, run `stoa rollback {name} --to {_exact_time(to_us)}`"
+        )
+
+
+def _check(table: Table, to_us: int) -> None:
+    state, name, span_us = table.state, table.spec.name, table.spec.span_us
+    if state.retained_from_us is not None and to_us < state.retained_from_us:
+        raise InvalidInput(
+            f"retention has removed the history of {name} before {format_time(state.retained_from_us)}; choose a later "
+            "time, or restore a backup"
+        )
+    for gap in (gap for gap in state.gaps if gap.cause != "inherited"):
+        # A baseline repairs values, but brings no events back.
+        if gap.overlaps(to_us, to_us) or (span_us and gap.until_us >= to_us - span_us):
+            raise Conflict(
+                f"the history of {name} cannot tell its rows at {format_time(to_us)}, because it has a gap {gap}; "
+                "choose another time, or restore a backup"
+            )
+    times = [file.bounds["_arrival_time"][0] for file in table.files if "_arrival_time" in file.bounds]
+    times += filter(None, [state.retained_from_us, *(one.at_us for one in state.backfills)])
+    if times and to_us < min(times) - _EARLY_US_MAX:
+        raise InvalidInput(
+            f"{name} was first written at {format_time(min(times))}, and had no rows at {format_time(to_us)}; a "
+            "rollback goes by the time of writing, not by event time"
+        )
+
+
+def _plan(group: Group, table: Table, to_us: int, undoes: str | None) -> dict[str, Any]:
+    segments = Segments(table.state)
+    current, earlier = (count_live(table, one) for one in (segments.as_written()[-1].spans, segments.stored_at(to_us)))
+    since = _exact_time(to_us)
+    lines = [f"This undoes {f'{undoes}, and ' if undoes else ''}all writes to {group.name} since {since}."]
+    lines.append(f"It replaces {_rows(current, 'current')} with {_rows(earlier, 'earlier')} from history.")
+    if sources := group._open().sources():
+        lines.append(f"The records of these Kafka sources are kept: {', '.join(sources)}.")
+    return {"summary": "\n".join(lines), "undoes_writes_since": since, "replaced_rows": current, "rows": earlier}
+
+
+def _exact_time(us: int) -> str:
+    return f"{(datetime(1970, 1, 1) + timedelta(microseconds=us)).isoformat()}Z"
+
+
+def _rows(count: int, kind: str) -> str:
+    return f"{count:,} {kind} row{'s' * (count != 1)}"
+
+
+def _confirm(name: str) -> None:
+    if sys.stdin.isatty() and sys.stdout.isatty():
+        print(f'Type "{name}" to continue:', flush=True)
+        if sys.stdin.readline().strip() == name:
+            return
+    raise InvalidInput("nothing was changed; to proceed, run the command again with --yes")
+
+
+def _record(group: Group, table: Table, to_us: int) -> None:
+    planned_us, now_us = last_change_us(table.state), group._open().now_us()
+
+    def change(state: State) -> State:
+        if last_change_us(state) != planned_us:
+            raise Conflict(f"{group.name} was written meanwhile, so nothing was changed; run the rollback again")
+        _check(table, to_us)
+        return with_rollback(state, to_us, now_us)
+
+    table.update(change)
+    mark_rolled_back(group, lambda load: load.mode != "backfill" and _is_undone(table.state, load))
+
+
+def _is_undone(state: State, load: Load) -> bool:
+    commits = (one.at_us for one in state.backfills if one.at_us)
+    own = (at_us for at_us in commits if load.started_us <= at_us <= (load.ended_us or at_us))
+    written_us, until_us = max(own, default=load.started_us + 1), END_US
+    for switch in reversed(state.switches):
+        if written_us < switch.at_us <= until_us and switch.cause == "history":
+            until_us = switch.as_of_us or 0
+    return written_us > until_us
+
+
+def _switch(group: Group, to_us: int, meter: Meter) -> None:
+    # cli/src/rollback/target.rs recognizes an interrupted rollback by this text.
+    source = f"history at {format_time(to_us)}"
+    with LoadJob(group, {"replace": True, "max_shrink": 1.0}, input=source, as_of_us=to_us) as job:
+        # Read after staging, so that each Kafka record is in the table, or reaches the new generation by itself.
+        table = _table(group, meter)
+        _check(table, to_us)
+        if not table.state.fill:
+            raise Conflict(f"the archiver of {group.name} is too old to follow this rollback; upgrade it")
+        try:
+            written = _fill(group, job, table, to_us, meter)
+        except FileNotFoundError as error:
+            raise Unavailable(f"a file of {table.storage} is gone, perhaps after an erasure; run it again") from error
+        job.finish([Part.of_rows(written)])
+
+
+def _fill(group: Group, job: LoadJob, table: Table, to_us: int, meter: Meter) -> int:
+    """Rows keep their event times, so leaders reject those of erased keys."""
+    spans = Segments(table.state).stored_at(to_us)
+    later = _streamed_since(table.state, to_us) if group._open().sources() else []
+    target = GroupSpec(job.target.definition())
+    if not target.aggregates:
+        connection = group._link.for_project(group.name)
+        report = Refill(table, job.target, meter, spans, later).run(connection, is_staged=True)
+        return report.rows_written + report.deletes_written
+    fields = [one for one in target.features[: min(target.aggregates)] if not one.dropped]
+    columns = {one.position: table.spec.columns[one.identity].name for one in fields}
+    if target.ttl_us:
+        oldest_us = job.target.now_us() - max(target.ttl_us, target.span_us) - target.late_horizon_us
+        spans = [replace(span, oldest_us=oldest_us) for span in spans]
+    return replay(table, job.target, columns, {IS_EVENT: spans, f"{IS_EVENT} AND {has_offset(table)}": later}, meter)[0]
+
+
+def _streamed_since(state: State, to_us: int) -> list[Span]:
+    """The writes after a time, without the fills of switches."""
+    segments = Segments(state)
+    first = segments.at(to_us)
+    starts = [to_us + 1, *(switch.at_us for switch in state.switches[first:])]
+    return [replace(segments.streamed(at), since_us=since_us) for at, since_us in enumerate(starts, first)]
