@@ -52,12 +52,15 @@ pub struct GapsCommand {
 pub struct BackfillCommand {
     /// Feature group, as PROJECT/NAME@VERSION.
     group: String,
-    /// A Parquet or CSV file, or a directory of them, as a local path or s3://BUCKET/PATH. To inherit a history:
-    /// its feature group, or the location of its table.
+    /// A Parquet or CSV file, a directory of them, or a Delta table, as a local path or s3://BUCKET/PATH. To inherit a
+    /// history: its feature group, or the location of its table.
     file: String,
     /// Name of the backfill. Each name is backfilled only once. [default: a hash of the file and the options]
     #[arg(long)]
     name: Option<String>,
+    /// Backfill this version of a Delta table instead of the newest.
+    #[arg(long, value_name = "VERSION")]
+    table_version: Option<u64>,
     /// Check the file without adding its rows.
     #[arg(long)]
     dry_run: bool,

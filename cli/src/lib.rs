@@ -109,7 +109,7 @@ enum Command {
     Export(export::ExportCommand),
     /// Convert Hopsworks or Feast definitions to YAML for `plan` and `apply`.
     Import(import::ImportCommand),
-    /// Load a Parquet or CSV file into a feature group.
+    /// Load Parquet files, CSV files or a Delta table into a feature group.
     Load(load::LoadCommand),
     /// List the recent loads of a feature group.
     Loads(loads::LoadsCommand),

@@ -9,6 +9,7 @@ mod output;
 mod preview;
 mod progress_file;
 mod report;
+pub(crate) mod table;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,11 +27,12 @@ use self::options::ReadingArgs;
 use self::preview::Previewed;
 use self::progress_file::ProgressFile;
 use self::report::Ended;
+use self::table::{TableArgs, Tables};
 use super::{Connect, say};
 use crate::failure::FailedLoad;
 use stoa_load::{
-    self as load, JobOptions, JobOutcome, JobReport, LoadFailure, LoadReport, LoadRequest, OnBad, OpenLoad,
-    UnknownColumns,
+    self as load, Conversion, JobOptions, JobOutcome, JobReport, LoadFailure, LoadReport, LoadRequest, OnBad, OpenLoad,
+    TableInput, UnknownColumns,
 };
 
 /// The exit status when bad rows were left out and the user wants to be told so.
@@ -43,6 +45,7 @@ const MORE: &str = "Examples:
   stoa load crm/orders@1 orders.csv --dry-run
   stoa load crm/orders@1 orders.csv --map \"Customer ID=customer_id\" --dates day-first
   stoa load crm/orders@1 s3://exports/orders/
+  stoa load crm/customers@1 s3://lake/customers --changes
   stoa load shop/prices@1 prices.parquet --replace
 
 Exit status: 0 if every row was written or already present, or was skipped by --on-bad skip; 1 if the load failed or \
@@ -56,7 +59,7 @@ readable afterwards.";
 pub struct LoadCommand {
     /// Feature group, as PROJECT/NAME@VERSION.
     group: String,
-    /// Files (.parquet or .csv) or directories of them, as local paths or s3://BUCKET/PATH. They are loaded
+    /// Files (.parquet or .csv), directories of them or Delta tables, as local paths or s3://BUCKET/PATH. They are loaded
     /// in the order given.
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
@@ -122,6 +125,8 @@ pub struct LoadCommand {
     connect: Connect,
     #[command(flatten)]
     reading: ReadingArgs,
+    #[command(flatten)]
+    table: TableArgs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -139,6 +144,9 @@ impl LoadCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
         let buckets = Buckets::open(&self.files)?;
         let client = crate::locate::client_for(&self.connect, &self.group).await?;
+        if let Some(reading) = self.table.settle {
+            return self.settle(&client, reading).await;
+        }
         let bad_rows = self
             .bad_rows
             .as_deref()
@@ -158,7 +166,16 @@ impl LoadCommand {
     async fn convert(&self, client: &Client<QuicTransport>, buckets: &Buckets, bar: &Bar) -> anyhow::Result<u8> {
         let (group, file) = (client.group(&self.group).await?, &self.files[0]);
         bar.begin(file);
-        convert::run(buckets.of(file), group.definition(), &self.request(file), bar)
+        let (tables, request) = (self.tables(client, buckets).await?, self.request(file));
+        let conversion = match &tables.inputs[0] {
+            Some(table) => Conversion::of_table(table, group.definition(), &request)?,
+            None => Conversion::of_file(buckets.of(file), group.definition(), &request)?,
+        };
+        convert::run(&conversion, file, tables.interrupted, bar)?;
+        if let Some(table) = tables.inputs[0].as_ref().filter(|_| self.table.mark_pending) {
+            table.begin(&group).await?;
+        }
+        Ok(0)
     }
 
     async fn load_and_report(
@@ -167,7 +184,20 @@ impl LoadCommand {
         buckets: &Buckets,
         bar: &Arc<Bar>,
     ) -> anyhow::Result<u8> {
-        let (ended, job) = self.load_all(client, buckets, bar).await;
+        let tables = self.tables(client, buckets).await?;
+        let (mut ended, mut job) = self.load_all(client, buckets, &tables, bar).await;
+        if let Some(version) = tables.interrupted.filter(|_| ended[0].failure.is_none()) {
+            let later = self.tables(client, buckets).await?;
+            if later.inputs.iter().flatten().any(|input| input.table.version != version) {
+                let LoadReport { rows_read, rows_bad, .. } = ended[0].report;
+                (ended, job) = self.load_all(client, buckets, &later, bar).await;
+                let counts = format!("{rows_read} rows, {rows_bad} of them rejected");
+                ended[0]
+                    .report
+                    .notes
+                    .push(format!("first completed the interrupted load of version {version}: {counts}"));
+            }
+        }
         bar.clear();
         match self.json {
             _ if !ended.iter().any(Ended::has_report) => {}
@@ -186,23 +216,26 @@ impl LoadCommand {
         &self,
         client: &Client<QuicTransport>,
         buckets: &Buckets,
+        tables: &Tables,
         bar: &Arc<Bar>,
     ) -> (Vec<Ended>, JobReport) {
         let (start, mut inputs) = (RealClock.boot(), Vec::with_capacity(self.files.len()));
         let elapsed_s = || RealClock.boot().since(start).as_secs_f64();
-        for file in &self.files {
-            match self.open(client, buckets, file).await {
+        for (file, table) in self.files.iter().zip(&tables.inputs) {
+            match self.open(client, buckets, file, table.as_ref()).await {
                 Ok(input) => inputs.push(input),
                 Err(failure) => return (vec![Ended::failed(file, failure, elapsed_s())], JobReport::default()),
             }
         }
+        let reads = Vec::from_iter(inputs.iter().map(|input| input.source().table()));
         let JobOutcome { written, result, .. } = load::run_job(inputs, &self.job_options(), bar.clone()).await;
         let other_s = elapsed_s() - written.iter().map(|(_, time)| time.as_secs_f64()).sum::<f64>();
         let has_history = result.as_ref().is_ok_and(|job| job.has_history);
-        let mut ended = Vec::from_iter(self.files.iter().zip(written).map(|(file, (report, time))| {
-            let seconds = time.as_secs_f64() + other_s / self.files.len() as f64;
-            Ended { file: file.clone(), report, seconds, has_history, failure: None }
-        }));
+        let mut ended =
+            Vec::from_iter(self.files.iter().zip(reads).zip(written).map(|((file, table), (report, time))| {
+                let seconds = time.as_secs_f64() + other_s / self.files.len() as f64;
+                Ended { file: file.clone(), report, seconds, has_history, table, failure: None }
+            }));
         let job = result.unwrap_or_else(|(at, failure)| {
             // The rows of a failed replacement are not served.
             ended.retain(|_| !self.replace);
@@ -228,9 +261,13 @@ impl LoadCommand {
         client: &Client<QuicTransport>,
         buckets: &Buckets,
         file: &Path,
+        table: Option<&TableInput>,
     ) -> Result<OpenLoad<QuicTransport>, LoadFailure> {
         let request = self.request(file);
-        let mut load = OpenLoad::open_from(buckets.of(file), client, &request).await?;
+        let mut load = match table {
+            Some(table) => OpenLoad::of_table(client, table, &request).await?,
+            None => OpenLoad::open_from(buckets.of(file), client, &request).await?,
+        };
         load.set_history_timeout((!self.no_wait_for_history).then(|| Duration::from_secs(self.history_timeout)));
         Ok(load)
     }
@@ -266,21 +303,28 @@ impl LoadCommand {
         let group = client.group(&self.group).await?;
         let group = group.definition();
         let mut files = Vec::with_capacity(self.files.len());
-        for file in &self.files {
+        let tables = self.tables(client, buckets).await?;
+        for (file, table) in self.files.iter().zip(&tables.inputs) {
             let start = RealClock.boot();
             let request = self.request(file);
             bar.begin(file);
-            let found = load::preview_from(buckets.of(file), group, &request, bar.clone()).await;
+            let found = match table {
+                Some(table) => table.preview(group, &request, bar.clone()).await,
+                None => load::preview_from(buckets.of(file), group, &request, bar.clone()).await.map(|of| (of, None)),
+            };
             let seconds = RealClock.boot().since(start).as_secs_f64();
-            files.push(Previewed::new(file, found, request.on_bad, seconds));
+            let read = found.as_ref().ok().and_then(|(_, read)| *read);
+            let mut previewed = Previewed::new(file, found.map(|(preview, _)| preview), request.on_bad, seconds);
+            previewed.ended.table = read;
+            files.push(previewed);
         }
         bar.clear();
         let failed = files.iter().filter(|file| file.ended.failure.is_some()).count();
         let mut replaced = None;
         if let Some(max_shrink) = self.job_options().replace.filter(|_| failed == 0) {
             let mut inputs = Vec::with_capacity(self.files.len());
-            for file in &self.files {
-                inputs.push(self.open(client, buckets, file).await?);
+            for (file, table) in self.files.iter().zip(&tables.inputs) {
+                inputs.push(self.open(client, buckets, file, table.as_ref()).await?);
             }
             replaced = Some(load::preview_replacement(inputs, max_shrink).await?);
         }

@@ -70,7 +70,7 @@ pub struct TrainingSetCommand {
     /// Feature view, as PROJECT/NAME@VERSION. Omit it to reproduce the training set that --name refers to.
     #[arg(required_unless_present = "name", requires_all = ["labels", "time"])]
     view: Option<String>,
-    /// Parquet or CSV file with the view's keys, a time column and any other columns.
+    /// Parquet file, CSV file or Delta table with the view's keys, a time column and any other columns.
     labels: Option<String>,
     /// The time column of the labels.
     #[arg(long, value_name = "COLUMN", requires = "view")]

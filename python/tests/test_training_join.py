@@ -249,7 +249,7 @@ def test_a_directory_of_labels_has_the_columns_of_all_its_files(here):
     result = build(table, "labels").to_arrow().drop_columns("t")
     assert result.to_pydict() == {"y": [None, 1], "z": [None, "new"], "id": ["007", "7"], "x": [1, 0]}
     with pytest.raises(stoa.InvalidInput, match="is a Delta Lake table"):
-        build(table, "t")
+        build(table, ".")
 
 
 def test_a_time_without_a_zone_is_utc_even_if_the_local_clock_skips_it(joiner, here):

@@ -97,7 +97,7 @@ async fn errors_name_the_url_and_the_cause(setup: &Setup) -> anyhow::Result<()> 
         ("s3://stoa/missing/", None, "s3://stoa/missing/: the directory contains no data files"),
         ("s3://stoa/empty.csv", None, "it is empty"),
         ("s3://missing/a.csv", None, "s3://missing/a.csv: the file cannot be read: the bucket does not exist"),
-        ("s3a://stoa/delta", None, "s3a://stoa/delta: the directory is a table in Delta format"),
+        ("s3a://stoa/delta/city=Oslo/", None, "s3a://stoa/delta: the directory is a table in Delta format"),
         ("s3://stoa/delta/city=Oslo", None, "s3://stoa/delta: the directory is a table in Delta format"),
         ("gs://stoa/spark", None, "gs:// is not supported"),
         ("s3://stoa/sales.parquet", Some("AWS_SECRET_ACCESS_KEY"), "wrong credentials; check AWS_SECRET_ACCESS_KEY"),
@@ -115,7 +115,7 @@ async fn a_killed_load_resumes(setup: &Setup) -> anyhow::Result<()> {
     setup.put("resume/part-0", csv(0..5_000, 3)).await?;
     setup.put("resume/part-1", csv(5_000..6_000, 3)).await?;
     let url = setup.s3.url("resume");
-    let proxy = Proxy::start(&setup.s3, "resume/part-0").await?;
+    let proxy = Proxy::start(&setup.s3, "resume/part-0", 1).await?;
     let mut load = setup.load(&url, &[]).env("AWS_ENDPOINT_URL", &proxy.endpoint).spawn()?;
     proxy.until_held().await?;
     until("the first batch is written", async || {
@@ -132,7 +132,7 @@ async fn a_killed_load_resumes(setup: &Setup) -> anyhow::Result<()> {
 
 async fn a_replaced_object_stops_the_load(setup: &Setup) -> anyhow::Result<()> {
     setup.put("replaced.csv", csv(0..10, 4)).await?;
-    let proxy = Proxy::start(&setup.s3, "replaced.csv").await?;
+    let proxy = Proxy::start(&setup.s3, "replaced.csv", 2).await?;
     let mut load = setup.load(&setup.s3.url("replaced.csv"), &[]);
     load.env("AWS_ENDPOINT_URL", &proxy.endpoint);
     let replace = async {
@@ -203,12 +203,13 @@ impl Setup {
     }
 }
 
-/// Pauses a load after it has read the rows of an object, by holding the second HEAD request for it. The first one
-/// opens the object.
+/// Pauses a load after it has read the rows of an object, by holding a HEAD request for it. The earlier ones open the
+/// object and, if it is the argument of the load, check that it is not a table.
 struct Proxy {
     endpoint: String,
     server_port: u16,
     request: String,
+    earlier: usize,
     seen: AtomicUsize,
     held: Notify,
     release: Notify,
@@ -216,12 +217,13 @@ struct Proxy {
 
 impl Proxy {
     #[allow(clippy::disallowed_methods, reason = "the tasks end with the runtime of the test")]
-    async fn start(s3: &S3, key: &str) -> anyhow::Result<Arc<Self>> {
+    async fn start(s3: &S3, key: &str, earlier: usize) -> anyhow::Result<Arc<Self>> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let proxy = Arc::new(Self {
             endpoint: format!("http://{}", listener.local_addr()?),
             server_port: s3.port(),
             request: format!("HEAD /stoa/{key} "),
+            earlier,
             seen: AtomicUsize::new(0),
             held: Notify::new(),
             release: Notify::new(),
@@ -249,7 +251,9 @@ impl Proxy {
                 if !request.ends_with(b"\r\n\r\n") {
                     continue;
                 }
-                if request.starts_with(self.request.as_bytes()) && self.seen.fetch_add(1, Ordering::SeqCst) == 1 {
+                if request.starts_with(self.request.as_bytes())
+                    && self.seen.fetch_add(1, Ordering::SeqCst) == self.earlier
+                {
                     self.held.notify_one();
                     self.release.notified().await;
                 }

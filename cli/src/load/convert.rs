@@ -4,22 +4,26 @@
 //! row batch, then the report.
 
 use std::io::{self, Write};
+use std::path::Path;
 
 use serde_json::json;
-use stoa_files::Remote;
-use stoa_load::{Conversion, LoadRequest, Progress};
-use stoa_protocol::FeatureGroup;
+use stoa_files::TableRead;
+use stoa_load::{Conversion, Progress};
 
 use super::report::{Ended, json_of};
 
+/// `interrupted` is the version of an earlier load that this one repeats.
 pub(super) fn run(
-    remote: Option<&Remote>,
-    group: &FeatureGroup,
-    request: &LoadRequest,
+    conversion: &Conversion<'_>,
+    file: &Path,
+    interrupted: Option<u64>,
     progress: &dyn Progress,
-) -> anyhow::Result<u8> {
-    let (conversion, mut out) = (Conversion::of_file(remote, group, request)?, io::stdout().lock());
-    writeln!(out, "{}", json!({"fingerprint": conversion.fingerprint()?, "rows": conversion.rows_total()}))?;
+) -> anyhow::Result<()> {
+    let table = conversion.table().map(|TableRead { version, reading, rows_removed, .. }| {
+        json!({"version": version, "reading": reading, "rows_removed": rows_removed, "interrupted": interrupted})
+    });
+    let (fingerprint, mut out) = (conversion.fingerprint()?, io::stdout().lock());
+    writeln!(out, "{}", json!({"fingerprint": fingerprint, "rows": conversion.rows_total(), "table": table}))?;
     let mut written = Ok(());
     let result = conversion.run(progress, |batch| {
         written =
@@ -28,9 +32,16 @@ pub(super) fn run(
     });
     written?;
     let ended = match result {
-        Ok(report) => Ended { file: request.file.clone(), report, seconds: 0.0, has_history: false, failure: None },
-        Err(failure) => Ended::failed(&request.file, failure, 0.0),
+        Ok(report) => Ended {
+            file: file.to_owned(),
+            report,
+            seconds: 0.0,
+            has_history: false,
+            table: conversion.table(),
+            failure: None,
+        },
+        Err(failure) => Ended::failed(file, failure, 0.0),
     };
     writeln!(out, "{}", json_of(&ended))?;
-    ended.failure.map_or(Ok(0), |failure| Err(failure.into()))
+    ended.failure.map_or(Ok(()), |failure| Err(failure.into()))
 }

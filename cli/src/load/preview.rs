@@ -34,7 +34,7 @@ impl Previewed {
                 let fails = on_bad == OnBad::Abort && report.rows_bad > 0;
                 let failure = fails.then(|| LoadFailure::BadRows(Box::new(report.clone())));
                 Self {
-                    ended: Ended { file: file.to_owned(), report, seconds, has_history: false, failure },
+                    ended: Ended { file: file.to_owned(), report, seconds, has_history: false, table: None, failure },
                     columns,
                     rows,
                 }

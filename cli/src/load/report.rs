@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
+use stoa_files::TableRead;
 use stoa_protocol::Value as Stamp;
 
 use stoa_load::{LoadFailure, LoadReport, Replaced};
@@ -14,6 +15,7 @@ pub(super) struct Ended {
     /// From the opening of the file on.
     pub seconds: f64,
     pub has_history: bool,
+    pub table: Option<TableRead>,
     /// Why it ended early.
     pub failure: Option<LoadFailure>,
 }
@@ -22,12 +24,19 @@ impl Ended {
     /// A load that failed.
     pub fn failed(file: &Path, failure: LoadFailure, seconds: f64) -> Self {
         let report = failure.report().cloned().unwrap_or_default();
-        Self { file: file.to_owned(), report, seconds, has_history: false, failure: Some(failure) }
+        Self { file: file.to_owned(), report, seconds, has_history: false, table: None, failure: Some(failure) }
     }
 
     /// Whether it came so far that there is something to tell beside the failure.
     pub fn has_report(&self) -> bool {
         self.failure.as_ref().is_none_or(|failure| failure.report().is_some())
+    }
+
+    /// A table without changes is no cause for a warning.
+    fn warning(&self) -> Option<&'static str> {
+        self.report
+            .warning()
+            .filter(|_| self.report.rows_read > 0 || self.table.is_none_or(|read| read.since.is_none()))
     }
 
     fn rows_history_only(&self) -> u64 {
@@ -70,10 +79,11 @@ pub(super) fn with_replaced(mut report: Value, rows: Option<Replaced>) -> Value 
 
 fn tell(load: &Ended, verbose: bool, lines: &mut Vec<String>) {
     let report = &load.report;
-    tell_file(report, lines);
+    tell_file(load, lines);
     lines.push(format!("{}; {:.1} s, {:.0} rows/s", became(report), load.seconds, load.rows_per_s()));
     if load.failure.is_none() {
         lines.extend(remarks(report));
+        lines.extend(load.warning().map(|why| format!("warning: {why}")));
     }
     if let rows @ 1.. = load.rows_history_only() {
         lines
@@ -90,7 +100,12 @@ fn tell(load: &Ended, verbose: bool, lines: &mut Vec<String>) {
 }
 
 /// What is to be said of the file, whatever becomes of its rows.
-fn tell_file(report: &LoadReport, lines: &mut Vec<String>) {
+fn tell_file(Ended { report, table, .. }: &Ended, lines: &mut Vec<String>) {
+    if let Some(TableRead { version, since, rows_removed, .. }) = table {
+        let keys = stoa_erasure::count(*rows_removed, "key");
+        let changes = since.map(|since| format!(": the changes since version {since} remove {keys}"));
+        lines.push(format!("table version {version}{}", changes.unwrap_or_default()));
+    }
     lines.extend(report.notes.iter().map(|note| format!("note: {note}")));
     lines.extend(report.bad.iter().map(|bad| format!("line {}: {}", bad.line, bad.reason)));
     let more = report.rows_bad - report.bad.len() as u64;
@@ -109,13 +124,13 @@ pub(super) fn tell_dry(load: &Ended, lines: &mut Vec<String>) {
         lines.push(failure.to_string());
         return;
     }
-    tell_file(&load.report, lines);
+    tell_file(load, lines);
     let parts = [(fates.expired, "expired"), (*rows_bad, "rejected")];
     let others = parts.iter().filter(|(rows, _)| *rows > 0).map(|(rows, what)| format!(", {rows} {what}"));
     let others: String = others.collect();
     lines
         .push(format!("{rows_read} rows read: {} can be written{others}; dry run, nothing was written", fates.written));
-    lines.extend(load.report.warning().map(|why| format!("warning: {why}")));
+    lines.extend(load.warning().map(|why| format!("warning: {why}")));
 }
 
 /// Every row in one of these.
@@ -164,7 +179,6 @@ fn remarks(report: &LoadReport) -> Vec<String> {
                 .to_owned(),
         );
     }
-    said.extend(report.warning().map(|why| format!("warning: {why}")));
     said
 }
 
@@ -218,9 +232,11 @@ pub(super) fn json_of(load: &Ended) -> Value {
         "deleted_until": report.fates.deleted_until_us.map(time_text),
         "rows_expired": report.fates.expired,
         "rows_history_only": load.rows_history_only(),
+        "rows_removed": load.table.map_or(0, |read| read.rows_removed),
+        "table_version": load.table.map(|read| read.version),
         "loaded_before": report.was_loaded_before(),
         "began": report.began_us.map(time_text),
-        "warning": failure.is_none().then(|| report.warning()).flatten(),
+        "warning": failure.is_none().then(|| load.warning()).flatten(),
         "seconds": seconds,
         "rows_per_s": load.rows_per_s(),
         "ignored_columns": report.ignored_columns,

@@ -50,6 +50,8 @@ mod row;
 mod source;
 pub mod spelling;
 #[cfg(feature = "readers")]
+mod table;
+#[cfg(feature = "readers")]
 mod units;
 
 #[cfg(feature = "readers")]
@@ -74,6 +76,8 @@ pub use source::{CHUNK_ROWS_MAX, Chunk, Chunks, ColumnChunks, SourceColumn, Sour
 pub use spelling::{
     DateOrder, DecimalSign, Noted, Number, TimesOf, UnitProblem, UnitSurvey, digits_us, parse_key, parse_value,
 };
+#[cfg(feature = "readers")]
+pub use table::{RELOAD_TABLE, Since, Table, TableRead};
 #[cfg(feature = "readers")]
 pub use units::Role;
 

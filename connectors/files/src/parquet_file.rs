@@ -5,12 +5,14 @@
 
 mod guard;
 mod header;
+mod selection;
 mod shared;
 mod survey;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use arrow_array::ArrayRef;
 use parquet::arrow::arrow_reader::{ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder};
 use parquet::file::metadata::RowGroupMetaData;
 
@@ -25,6 +27,7 @@ use super::columns::Columns;
 use super::error::LoadError;
 use super::origin::File;
 use super::row::{ColumnChunk, RowCheck};
+use super::table::Shape;
 use super::units::Units;
 
 /// Parts that the columns are read in. Each has a schema to itself, which costs the more the wider a file is.
@@ -37,6 +40,9 @@ struct ParquetRows {
     groups: Vec<Mutex<ParquetRecordBatchReader>>,
     rows_per_chunk: u64,
     rows_total: u64,
+    /// The line of each row, if only some are read.
+    lines: Option<Vec<u64>>,
+    nested: Vec<(usize, Shape)>,
     arrow: ArrowRows,
 }
 
@@ -44,12 +50,12 @@ struct ParquetRows {
 pub(super) fn rows(
     path: &Path,
     file: File,
+    header: ParquetHeader,
     folders: Vec<Option<String>>,
     columns: Arc<Columns>,
     units: Arc<Units>,
     check: Arc<RowCheck>,
 ) -> Result<Ahead<ColumnChunk>, LoadError> {
-    let header = ParquetHeader::read(path, &file)?;
     let (read, in_file) = (header.read_of(&columns), header.columns.names.len());
     let file = SharedFile::new(file);
     let rows_per_chunk = rows_per_chunk(&header, read.len());
@@ -59,13 +65,15 @@ pub(super) fn rows(
             let projected = header.only(some)?;
             uuids.extend(projected.uuids);
             let builder = ParquetRecordBatchReaderBuilder::new_with_metadata(file.clone(), projected.reader);
-            builder.with_batch_size(rows_per_chunk as usize).build().map_err(|error| error.to_string())
+            header.selected(builder).with_batch_size(rows_per_chunk as usize).build().map_err(|error| error.to_string())
         });
         groups.push(Mutex::new(reader?));
     }
-    let (path, rows_total, stations) = (path.to_owned(), header.rows, groups.len());
+    let lines = header.selection.map(|rows| Vec::from_iter(rows.set_indices().map(|row| row as u64 + 1)));
+    let rows_total = lines.as_ref().map_or(header.rows, |lines| lines.len() as u64);
+    let (path, stations) = (path.to_owned(), groups.len());
     let arrow = ArrowRows { read, uuids, in_file, folders, columns, units, check };
-    let rows = ParquetRows { path, groups, rows_per_chunk, rows_total, arrow };
+    let rows = ParquetRows { path, groups, rows_per_chunk, rows_total, lines, nested: header.nested, arrow };
     Ahead::new(parquet::file::reader::Length::len(&file), stations, move |turn| rows.chunk(turn))
 }
 
@@ -110,7 +118,21 @@ impl ParquetRows {
             let why = format!("the metadata declares {total} rows, but {rows} were found");
             return Some(Err(LoadError::Damaged { path: self.path.clone(), kind: "Parquet", why }));
         }
-        (wanted > 0).then(|| Ok(self.arrow.rows(&arrays, first_row, wanted as usize)))
+        (wanted > 0).then(|| Ok(self.convert(arrays, first_row, wanted as usize)))
+    }
+
+    fn convert(&self, mut arrays: Vec<ArrayRef>, first_row: u64, rows: usize) -> ColumnChunk {
+        for (array, column) in arrays.iter_mut().zip(&self.arrow.read) {
+            if let Some((_, shape)) = self.nested.iter().find(|(nested, _)| nested == column) {
+                *array = shape.conform(array);
+            }
+        }
+        let mut chunk = self.arrow.rows(&arrays, first_row, rows);
+        if let Some(lines) = &self.lines {
+            let all = chunk.lines.iter_mut().chain(chunk.bad.iter_mut().map(|bad| &mut bad.line));
+            all.for_each(|line| *line = lines[*line as usize - 1]);
+        }
+        chunk
     }
 }
 

@@ -11,12 +11,11 @@ use crate::origin::{Entry, Origin};
 const PARTS_MAX: usize = 100_000;
 /// Folders in folders; links that lead back to themselves end here.
 const DEPTH_MAX: usize = 32;
-/// Folders between a table's own one and its files: by year, month, day and hour, and what else it is divided by.
-const TABLE_DEPTH_MAX: usize = 8;
 /// How the folder of rows without a value is named.
 const NULL_FOLDER: &str = "__HIVE_DEFAULT_PARTITION__";
 /// The folders that hold the logs of table formats.
-const TABLE_LOGS: [(&str, &str); 2] = [("_delta_log", "Delta"), (".hoodie", "Hudi")];
+const TABLE_LOGS: [(&str, &str); 2] = [(DELTA_LOG, "Delta"), (".hoodie", "Hudi")];
+pub(super) const DELTA_LOG: &str = "_delta_log";
 const ICEBERG_LOG: &str = "metadata";
 
 /// A file with rows.
@@ -48,7 +47,7 @@ pub(super) fn parts_of(origin: &Origin, directory: &Path) -> Result<Vec<PartFile
 /// Refuses a path within a table whose own log says which of its files count.
 pub(super) fn check_outside_tables(origin: &Origin, path: &Path) -> Result<(), LoadError> {
     let ancestors = origin.ancestors(path);
-    let folders = ancestors.iter().zip(ancestors.iter().skip(1)).take(TABLE_DEPTH_MAX);
+    let folders = ancestors.iter().zip(ancestors.iter().skip(1));
     for (inside, directory) in folders {
         match table_format(origin, directory) {
             // A folder called metadata is nothing by itself; the files of such a table lie in one beside it.
@@ -62,7 +61,11 @@ pub(super) fn check_outside_tables(origin: &Origin, path: &Path) -> Result<(), L
 
 fn of_table(directory: &Path, table: &str) -> LoadError {
     let what = format!("is a table in {table} format, whose log determines which files are current");
-    refused(directory, &what, "export the table as plain Parquet")
+    let instead = match table {
+        "Delta" => "give `stoa load` exactly this path, not one inside or above it",
+        _ => "read it with Spark or as Arrow and pass that to `Group.write` in Python, or export it as plain Parquet",
+    };
+    refused(directory, &what, instead)
 }
 
 fn collect(origin: &Origin, directory: &Path, depth: usize, parts: &mut Vec<PartFile>) -> Result<(), LoadError> {
@@ -85,6 +88,9 @@ fn collect(origin: &Origin, directory: &Path, depth: usize, parts: &mut Vec<Part
         // A folder may be a column whose name begins with an underscore.
         if text.starts_with('.') || (text.starts_with('_') && !text.contains('=')) || text.ends_with(".crc") {
             continue;
+        }
+        if path.is_symlink() {
+            check_outside_tables(origin, &path)?;
         }
         match entry.bytes().map_err(|reason| LoadError::Read { path: path.clone(), reason })? {
             None => collect(origin, &path, depth + 1, parts)?,

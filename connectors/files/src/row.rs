@@ -103,6 +103,8 @@ pub(super) struct RowCheck {
     limited_strings: Vec<u16>,
     /// The event time of rows without one.
     pub load_time_us: i64,
+    /// Whether invalid rows also stay among the others, with whatever could be read of them.
+    pub keeps_bad: bool,
 }
 
 impl RowCheck {
@@ -115,6 +117,7 @@ impl RowCheck {
             features: features.to_vec(),
             limited_strings: group.limited_strings(),
             load_time_us,
+            keeps_bad: false,
         }
     }
 
@@ -150,6 +153,9 @@ impl RowCheck {
             }
         }
         bad.sort_by_key(|bad| bad.line);
+        if self.keeps_bad {
+            return ColumnChunk { lines, rows, bad };
+        }
         let lines = good.iter().map(|row| lines[*row as usize]).collect();
         ColumnChunk { lines, rows: rows.take(&good), bad }
     }

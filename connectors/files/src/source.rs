@@ -22,6 +22,7 @@ use super::origin::Origin;
 use super::parts::{PartFile, check_outside_tables, parts_of};
 use super::remote::{Remote, RemoteLoad};
 use super::row::RowCheck;
+use super::table::{Since, Table, TableRead, TableReader};
 use super::units::Units;
 
 /// Rows of one chunk of single rows at most.
@@ -39,6 +40,8 @@ pub struct SourceFile {
     check: RowCheck,
     rows_total: Option<u64>,
     notes: Vec<String>,
+    /// The ID of the table, and what is read of it.
+    table: Option<(String, TableRead)>,
 }
 
 impl SourceFile {
@@ -66,6 +69,31 @@ impl SourceFile {
         Self::of_parts(&Origin::Local, name.to_owned(), vec![part], group, &options)
     }
 
+    /// Like [`Self::open_from`], for the table at `path`. With `since`, the rows are its changes; see [`ColumnChunks::op`].
+    pub fn of_table(
+        remote: Option<&Remote>,
+        path: &Path,
+        (table, since): (&Table, Option<Since>),
+        group: &FeatureGroup,
+        options: LoadOptions,
+    ) -> Result<Self, LoadError> {
+        let origin = remote.cloned().map(RemoteLoad::new).map_or(Origin::Local, Origin::Remote);
+        let mut source = Self::of_frame(table.header(), path, group, options.clone())?;
+        let header = &source.parts[0];
+        let reader = TableReader { origin: &origin, path, table, columns: &header.columns, group, options: &options };
+        let (files, read) = origin.checked(reader.read(since, &mut source.notes))?;
+        files.iter().take(1).for_each(|first| source.units.clone_from(&first.units));
+        let parts = Vec::from_iter(files.into_iter().map(|file| header.with_data(file)));
+        source.rows_total = parts.iter().map(Part::rows_total).sum();
+        source.parts.extend(parts);
+        Ok(Self { origin, table: Some((table.id.clone(), read)), ..source })
+    }
+
+    /// What is read of a table, if the source is one.
+    pub fn table(&self) -> Option<TableRead> {
+        self.table.as_ref().map(|(_, read)| *read)
+    }
+
     fn inspect(origin: &Origin, path: PathBuf, group: &FeatureGroup, options: LoadOptions) -> Result<Self, LoadError> {
         let is_directory = origin.is_dir(&path).map_err(|reason| LoadError::Read { path: path.clone(), reason })?;
         if is_directory || Kind::of(origin, &path)? == Kind::Parquet {
@@ -88,7 +116,7 @@ impl SourceFile {
         notes.extend(Columns::note_on_extra(parts.iter().map(|part| &*part.columns), group));
         let check = RowCheck::new(group, &parts[0].columns.features, options.load_time_us);
         let rows_total = parts.iter().map(Part::rows_total).sum();
-        Ok(Self { origin: origin.clone(), path, parts, units, check, rows_total, notes })
+        Ok(Self { origin: origin.clone(), path, parts, units, check, rows_total, notes, table: None })
     }
 
     /// Gives the load another time than the options had: one that goes on keeps that of its beginning.
@@ -136,6 +164,9 @@ impl SourceFile {
             return part.digest();
         }
         let mut hash = Xxh3Default::new();
+        if let Some((id, read)) = &self.table {
+            hash.update(format!("{id} {}", read.version).as_bytes());
+        }
         let above = self.folders_above();
         if !above.is_empty() {
             hash.update(format!("{above:?}").as_bytes());

@@ -163,6 +163,14 @@ impl Batcher {
         ready
     }
 
+    /// Like [`Self::push`], for rows that may be deletes.
+    pub(super) fn push_as(&mut self, chunk: &ColumnChunk, op: RowOp) -> Vec<ReadyBatch> {
+        match op {
+            RowOp::Upsert => self.push(chunk),
+            RowOp::Delete => self.push_events(chunk, op, &vec![0; chunk.lines.len()]),
+        }
+    }
+
     /// Like [`Self::push`], for rows that have sequences and may be deletes.
     pub(super) fn push_events(&mut self, chunk: &ColumnChunk, op: RowOp, sequences: &[u64]) -> Vec<ReadyBatch> {
         self.events = Some((op, sequences.to_vec()));

@@ -1,7 +1,7 @@
 //! Converts a file or a frame into row batches in input order, without sending them. A backfill stores these as history.
 
 use stoa_env::{Clock, RealClock};
-use stoa_files::Remote;
+use stoa_files::{Remote, TableRead};
 use stoa_protocol::limits::BATCH_ROWS_MAX;
 use stoa_protocol::map::{PartitionInfo, PartitionSet};
 use stoa_protocol::{FeatureGroup, PartitionId, RowBatch, Wire};
@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::identity::format_options;
 use super::{
     Batcher, Frame, LoadError, LoadFailure, LoadOptions, LoadReport, LoadRequest, OnBad, Progress, ReadyBatch,
-    SourceFile,
+    SourceFile, TableInput,
 };
 
 /// An input whose columns fit a feature group. All methods block.
@@ -39,6 +39,19 @@ impl<'a> Conversion<'a> {
     /// If the frame does not fit the feature group.
     pub fn of_frame(frame: Frame, group: &'a FeatureGroup, request: &'a LoadRequest) -> Result<Self, LoadError> {
         Ok(Self { source: SourceFile::of_frame(frame, &request.file, group, options_of(request))?, group, request })
+    }
+
+    /// Like [`Self::of_file`], for a table.
+    ///
+    /// # Errors
+    /// As [`Self::of_file`].
+    pub fn of_table(table: &TableInput, group: &'a FeatureGroup, request: &'a LoadRequest) -> Result<Self, LoadError> {
+        Ok(Self { source: table.open(request, group, options_of(request))?, group, request })
+    }
+
+    /// What is read of a table, if the input is one.
+    pub fn table(&self) -> Option<TableRead> {
+        self.source.table()
     }
 
     /// The number of rows, if it is known without reading them.
@@ -79,11 +92,11 @@ impl<'a> Conversion<'a> {
         let mut emit_all = |batches: Vec<ReadyBatch>| batches.iter().all(|ready| emit(&ready.batch));
         let has_failed = |report: &LoadReport| report.rows_bad > 0 && self.request.on_bad == OnBad::Abort;
         let mut report = LoadReport::of(&self.source);
-        for chunk in self.source.column_chunks()? {
-            let mut chunk = chunk?;
+        let mut chunks = self.source.column_chunks()?;
+        while let Some(mut chunk) = chunks.next().transpose()? {
             progress.bad_rows(&chunk.bad);
             report.note_rows(chunk.len() as u64, chunk.bad.len() as u64, std::mem::take(&mut chunk.bad));
-            if !has_failed(&report) && !emit_all(batcher.push(&chunk)) {
+            if !has_failed(&report) && !emit_all(batcher.push_as(&chunk, chunks.op())) {
                 return Ok(report);
             }
         }

@@ -44,6 +44,7 @@ pub async fn run_job<T: Transport>(
 ) -> JobOutcome {
     let (mut options, mut written, mut at) = (options.clone(), Vec::new(), None);
     options.input.get_or_insert(Vec::from_iter(inputs.iter().map(|of| of.request.file.to_string_lossy())).join(", "));
+    options.changes = inputs[0].source().table().filter(|read| read.since.is_some());
     let content = xxh3_128(&Vec::from_iter(inputs.iter().flat_map(OpenLoad::content)));
     let mut job = match Job::begin(&inputs[0].group, &inputs[0].request, content, &options).await {
         Ok(job) => job,
@@ -110,12 +111,21 @@ async fn write_all<T: Transport>(
         let (start, repeat) = (RealClock.boot(), job.once().unwrap_or(Repeat::IfChanged(&sessions[at + 1..])));
         *current = Some(at);
         progress.begin_input(&input.request.file);
+        let table = input.table.clone().filter(|_| job.needs_rows());
+        if let Some(table) = table.as_ref().filter(|_| options.replace.is_none()) {
+            table.begin(job.target()).await?;
+        }
         let mut report = match job.needs_rows() {
             true => input.write_for(job, repeat, progress.clone()).await?,
             false => input.report_as_written_before(),
         };
         if options.rewrite && job.once().is_none() && report.was_loaded_before() {
             report = input.write_for(job, Repeat::Always, quiet.clone()).await?;
+        }
+        if let Some(table) = table {
+            let is_repeat =
+                matches!(repeat, Repeat::IfUndone(_)) && report.was_loaded_before() && table.follows_completed_load();
+            table.end(job.target(), input.source().table().filter(|_| !is_repeat)).await?;
         }
         written.push((report, checks[at] + RealClock.boot().since(start)));
     }

@@ -2,6 +2,7 @@
 
 use stoa_client::{AdminError, Group, RunningLoad, WriteError};
 use stoa_env::Transport;
+use stoa_files::TableRead;
 use stoa_protocol::generation::{Cause, Fill};
 use stoa_protocol::loads::{Load, LoadMode, LoadOutcome};
 use stoa_protocol::{ErrorBody, ErrorClass, ErrorCode, FeatureGroup, Wire};
@@ -24,6 +25,8 @@ pub struct JobOptions {
     pub rewrite: bool,
     /// Describes the input in the load's record. The default is its path.
     pub input: Option<String>,
+    /// Set if the input is the changes of a table.
+    pub(super) changes: Option<TableRead>,
 }
 
 /// What a load did beyond its [`LoadReport`].
@@ -45,6 +48,7 @@ pub struct Job<T: Transport> {
     pub(super) content: u128,
     identity: u64,
     max_shrink: f64,
+    changes: Option<TableRead>,
     record: RunningLoad<T>,
     replacement: Option<Replacement<T>>,
     /// For a load that applies once, the result of [`finished_run`].
@@ -63,7 +67,11 @@ impl<T: Transport> Job<T> {
         options: &JobOptions,
     ) -> Result<Self, LoadFailure> {
         let (client, identity) = (group.client(), identity_of(request, content, options));
-        let mode = if options.replace.is_some() { LoadMode::Replace } else { LoadMode::Merge };
+        let mode = match (options.replace, options.changes) {
+            (Some(_), _) => LoadMode::Replace,
+            (_, Some(_)) => LoadMode::Changes,
+            _ => LoadMode::Merge,
+        };
         let input = options.input.clone().unwrap_or_else(|| request.file.display().to_string());
         let mut load = Load::new(group.definition(), mode, &input);
         (load.name, load.identity) = (request.name.clone().unwrap_or_default(), identity);
@@ -74,6 +82,7 @@ impl<T: Transport> Job<T> {
             content,
             identity,
             max_shrink,
+            changes: options.changes,
             record,
             replacement: None,
             finished: None,
@@ -133,9 +142,12 @@ impl<T: Transport> Job<T> {
         report.has_history = total.rows_not_served() > 0 && self.group.client().has_history(id).await;
         self.record.update(|load| {
             load.counts.history_only = if report.has_history { total.rows_not_served() } else { 0 };
-            load.counts.removed = report.replaced.map_or(0, |of| of.rows_before.saturating_sub(of.rows_after));
+            let removed = self.changes.map_or(0, |read| read.rows_removed);
+            load.counts.removed = report.replaced.map_or(removed, |of| of.rows_before.saturating_sub(of.rows_after));
         });
-        let is_skipped = report.replaced.is_none() && (!self.needs_rows() || total.was_loaded_before());
+        let has_no_changes = self.changes.is_some() && total.rows_read == 0;
+        let is_skipped =
+            report.replaced.is_none() && (!self.needs_rows() || total.was_loaded_before() || has_no_changes);
         if let Err(error) = self.end(total, if is_skipped { LoadOutcome::Skipped } else { LoadOutcome::Finished }).await
         {
             report.notes.push(format!("the outcome was not recorded for `stoa loads`: {error}"));

@@ -5,6 +5,7 @@ use std::time::Duration;
 use stoa_client::Group;
 use stoa_env::Transport;
 use stoa_protocol::RowBatch;
+use stoa_protocol::batch::RowOp;
 use stoa_protocol::fate::KeyFate;
 
 use super::Fates;
@@ -34,11 +35,12 @@ impl<T: Transport> Judge<T> {
     /// The fates of a batch's rows. Those in the places `stood`, ascending, were not written by this run: an earlier run of the
     /// load had written them, or something newer stands.
     pub fn fates(&mut self, batch: &RowBatch, stood: &[u32]) -> Fates {
-        let is_expired = |row: &usize| batch.event_time(*row) < self.expired_before_us;
+        let is_upsert = |row: usize| batch.op(row) == RowOp::Upsert;
+        let is_expired = |row: &usize| batch.event_time(*row) < self.expired_before_us && is_upsert(*row);
         let expired = (0..batch.rows()).filter(is_expired).count();
         let stood: Vec<u32> = stood.iter().copied().filter(|row| !is_expired(&(*row as usize))).collect();
         let written = batch.rows() - stood.len() - expired;
-        let asked = stood.iter().take(ASKED_MAX - self.stood.len());
+        let asked = stood.iter().filter(|row| is_upsert(**row as usize)).take(ASKED_MAX - self.stood.len());
         self.stood.extend(asked.map(|row| batch.key(*row as usize).to_vec()));
         Fates { written: written as u64, unchanged: stood.len() as u64, expired: expired as u64, ..Fates::default() }
     }

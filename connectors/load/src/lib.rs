@@ -30,6 +30,7 @@ mod room;
 mod run;
 mod steps;
 mod survey;
+mod table;
 
 pub use batcher::{Batcher, ReadyBatch};
 pub use conversion::Conversion;
@@ -52,3 +53,4 @@ pub use stoa_files::{
     ROW_BYTES_MAX, SourceFile, TextOptions, UnknownColumns,
 };
 pub use survey::Survey;
+pub use table::TableInput;

@@ -16,7 +16,7 @@ use super::replacement::served_from_us;
 use super::run::{check_chunks, partitions_of, read_batches, transfer, with_digest};
 use super::{
     Batcher, Fates, Frame, HISTORY_TIMEOUT, Job, JobOptions, Lanes, LoadError, LoadFailure, LoadOptions, LoadReport,
-    LoadRequest, LoadSession, OnBad, Pacer, Progress, Silent, SourceFile, Survey, find_session, run_job,
+    LoadRequest, LoadSession, OnBad, Pacer, Progress, Silent, SourceFile, Survey, TableInput, find_session, run_job,
 };
 
 type Opener = dyn Fn(&FeatureGroup, LoadOptions) -> Result<SourceFile, LoadError> + Send + Sync;
@@ -25,6 +25,7 @@ type Opener = dyn Fn(&FeatureGroup, LoadOptions) -> Result<SourceFile, LoadError
 pub struct OpenLoad<T: Transport> {
     pub(super) group: Group<T>,
     pub(super) request: LoadRequest,
+    pub(super) table: Option<TableInput>,
     name: String,
     set: PartitionSet,
     open: Arc<Opener>,
@@ -71,6 +72,17 @@ impl<T: Transport> OpenLoad<T> {
         Self::open_with(group.clone(), request, Arc::new(open)).await
     }
 
+    /// Like [`Self::open`], for the table at `request.file`.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub async fn of_table(client: &Client<T>, table: &TableInput, request: &LoadRequest) -> Result<Self, LoadFailure> {
+        let opened = client.group(&request.group).await.map_err(LoadFailure::Group)?;
+        let (input, of_input) = (table.clone(), request.clone());
+        let open = move |group: &_, options| input.open(&of_input, group, options);
+        Ok(Self { table: Some(table.clone()), ..Self::open_with(opened, request, Arc::new(open)).await? })
+    }
+
     async fn open_with(group: Group<T>, request: &LoadRequest, open: Arc<Opener>) -> Result<Self, LoadFailure> {
         let own_now_us = RealClock.wall().0;
         let (options, definition) = (request.options(request.at_us.unwrap_or(own_now_us)), group.definition().clone());
@@ -84,6 +96,7 @@ impl<T: Transport> OpenLoad<T> {
         let mut load = Self {
             group,
             request: request.clone(),
+            table: None,
             name,
             set,
             open,

@@ -226,9 +226,9 @@ pub(super) fn read_batches(
     progress: &dyn Progress,
     send: &mut Output,
 ) -> Result<(), ReadEnd> {
-    for chunk in source.column_chunks()? {
-        let chunk = chunk?;
-        batcher.push(&chunk).into_iter().try_for_each(|batch| send.batch(batch))?;
+    let mut chunks = source.column_chunks()?;
+    while let Some(chunk) = chunks.next().transpose()? {
+        batcher.push_as(&chunk, chunks.op()).into_iter().try_for_each(|batch| send.batch(batch))?;
         progress.bad_rows(&chunk.bad);
         let read = chunk.len() as u64;
         let bad = chunk.bad.len() as u64;

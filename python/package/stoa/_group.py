@@ -7,7 +7,6 @@ import os
 import warnings
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
 from . import _native
@@ -19,7 +18,7 @@ from ._progress import Meter, Progress
 from ._reports import WriteReport
 from ._rollback import RollbackReport, roll_back
 from ._streams import Changes, Scan
-from ._write import WriteOptions, is_small, load_file, to_batch, write_batch
+from ._write import WriteOptions, check_table_options, is_small, load_file, to_batch, write_batch
 from .errors import InvalidInput, NotFound, StoaError, _from_code
 
 if TYPE_CHECKING:
@@ -150,6 +149,7 @@ class Group(Handle[_native.Group]):
         return older
 
     def _write(self, frame: Any, meter: Meter, options: WriteOptions) -> WriteReport:
+        check_table_options(frame, options)
         try:
             report = self._write_input(frame, meter, options)
         finally:
@@ -162,7 +162,7 @@ class Group(Handle[_native.Group]):
     def _write_input(self, frame: Any, meter: Meter, options: WriteOptions) -> WriteReport:
         if isinstance(frame, str | os.PathLike):
             self._link.here()
-            return load_file(self._link.settings, self.name, Path(frame).expanduser(), options, meter)
+            return load_file(self._link.settings, self.name, os.path.expanduser(frame), options, meter)
         if is_spark_frame(frame):
             from ._spark.load import write_spark
 

@@ -87,6 +87,9 @@ class WriteReport:
     rows_history_only: int = 0
     replaced: dict[str, int] | None = None
     """For a replacement, the number of live rows as `rows_before` and `rows_after`."""
+    table_version: int | None = None
+    rows_removed: int = 0
+    """Keys that the changes of a Delta table removed. They also count as read and written."""
 
     def __repr__(self) -> str:
         others = {
@@ -97,6 +100,9 @@ class WriteReport:
         }
         lines = [f"{self.rows_read:,} rows read: {self.rows_written:,} {'can be ' if self.dry_run else ''}written"]
         lines[0] += "".join(f", {rows:,} {what}" for what, rows in others.items() if rows)
+        if self.table_version is not None:
+            removed = f"; keys removed: {self.rows_removed:,}" * bool(self.rows_removed)
+            lines.append(f"table version {self.table_version}{removed}")
         if self.replaced:
             counts = "{rows_before:,} live rows with {rows_after:,}".format(**self.replaced)
             lines.append(f"{'would replace' if self.dry_run else 'replaced'} {counts}")

@@ -8,7 +8,6 @@ from dataclasses import fields
 from datetime import datetime
 from functools import cache, partial
 from itertools import islice
-from pathlib import Path
 from typing import Any, Literal, TypedDict
 
 from . import _native, _program
@@ -45,6 +44,8 @@ class WriteOptions(TypedDict, total=False):
     rows_per_batch: int
     wait_for_history: bool
     history_timeout: int
+    table_version: int
+    changes: bool
 
 
 def arguments_of(options: WriteOptions) -> dict[str, Any]:
@@ -67,6 +68,13 @@ def arguments_of(options: WriteOptions) -> dict[str, Any]:
             text = microseconds(value) if isinstance(value, datetime) else value
             arguments[name] = str(text) if name == "name" else text
     return arguments
+
+
+def check_table_options(source: Any, options: WriteOptions) -> None:
+    if not isinstance(source, str | os.PathLike) and (
+        options.get("changes") or options.get("table_version") is not None
+    ):
+        raise InvalidInput("changes and table_version need the path of a Delta table")
 
 
 def is_small(frame: Any) -> bool:
@@ -110,9 +118,9 @@ def report_of(outcome: tuple[dict[str, Any], tuple[str, bool] | None], options: 
     raise _bad_rows(str(error), report) if failure[1] and report.bad else error
 
 
-def load_file(settings: Settings, group: str, file: Path, options: WriteOptions, meter: Meter) -> WriteReport:
+def load_file(settings: Settings, group: str, file: str, options: WriteOptions, meter: Meter) -> WriteReport:
     with tempfile.NamedTemporaryFile(prefix="stoa-") as progress:
-        rest, poll = [f"--progress-file={progress.name}", "--", group, str(file)], partial(meter.follow, progress)
+        rest, poll = [f"--progress-file={progress.name}", "--", group, file], partial(meter.follow, progress)
         return run_load(options, lambda command: _program.run(settings, [*command, "--rewrite", *rest], poll))
 
 

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::slice::Iter;
 use std::sync::Arc;
 
+use arrow_buffer::BooleanBuffer;
 use arrow_schema::extension::EXTENSION_TYPE_NAME_KEY;
 use arrow_schema::{DataType, Field, FieldRef, Schema, TimeUnit};
 use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions};
@@ -24,6 +25,7 @@ use crate::columns::{Columns, FileColumns};
 use crate::convert::UUID_EXTENSION;
 use crate::error::LoadError;
 use crate::origin::File;
+use crate::table::Shape;
 
 /// The key under which pandas says what it has written beside the data.
 const PANDAS: &str = "pandas";
@@ -33,6 +35,10 @@ pub(crate) struct ParquetHeader {
     pub(super) metadata: ParquetMetaData,
     pub columns: FileColumns,
     pub rows: u64,
+    /// The rows to read, unless they are all.
+    pub(super) selection: Option<BooleanBuffer>,
+    /// The types that a table gives to nested columns, by position.
+    pub nested: Vec<(usize, Shape)>,
 }
 
 /// Some columns of a file, ready to be read.
@@ -58,8 +64,15 @@ impl ParquetHeader {
             // `stoa dump` writes `_event_time` for a feature group that has no column for it.
             let added =
                 (0..names.len()).filter(|at| index.contains(&names[*at]) || names[*at] == "_event_time").collect();
-            Ok(Self { metadata, columns: FileColumns { names, added, left_out, folders: 0, is_text: false }, rows })
+            let columns = FileColumns { names, added, left_out, folders: 0, is_text: false };
+            Ok(Self { metadata, columns, rows, selection: None, nested: Vec::new() })
         })
+    }
+
+    /// The name and the field ID of each column.
+    pub fn fields(&self) -> Vec<(&str, Option<i32>)> {
+        let roots = self.metadata.file_metadata().schema_descr().root_schema().get_fields().iter();
+        roots.map(|root| root.get_basic_info()).map(|info| (info.name(), info.has_id().then(|| info.id()))).collect()
     }
 
     /// The columns that are read from the file itself, ascending.

@@ -104,7 +104,7 @@ impl ParquetHeader {
     ) -> Result<(), String> {
         let file = SharedFile::new(file.clone());
         let builder = ParquetRecordBatchReaderBuilder::new_with_metadata(file, self.only(&[column.column])?.reader);
-        let reader = builder.with_batch_size(ROWS).build().map_err(|error| error.to_string())?;
+        let reader = self.selected(builder).with_batch_size(ROWS).build().map_err(|error| error.to_string())?;
         let mut line = rows_before + 1;
         for batch in reader {
             let batch = batch.map_err(|error| error.to_string())?;

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use stoa_protocol::batch::RowOp;
+
 use super::{CHUNK_ROWS_MAX, SourceFile};
 use crate::ahead::Ahead;
 use crate::error::LoadError;
@@ -29,6 +31,11 @@ impl<'a> ColumnChunks<'a> {
         Ok(Self { source, units, check, part: 0, rows, lines_before: 0, line: 0 })
     }
 
+    /// What to do with the rows of the last chunk. Only the changes of a table have deletes.
+    pub fn op(&self) -> RowOp {
+        self.source.parts.get(self.part).and_then(|part| part.removal()).unwrap_or(RowOp::Upsert)
+    }
+
     /// The next rows, those of the next part if this one is at its end.
     fn next_chunk(&mut self) -> Result<Option<ColumnChunk>, LoadError> {
         while let Some(rows) = &mut self.rows {
@@ -51,6 +58,10 @@ impl<'a> ColumnChunks<'a> {
     fn numbered(&mut self, mut chunk: ColumnChunk) -> ColumnChunk {
         let last = [chunk.lines.last().copied(), chunk.bad.last().map(|bad| bad.line)];
         self.line = last.into_iter().flatten().fold(self.line, u64::max);
+        if self.source.parts[self.part].removal().is_some() {
+            // A row with an invalid key or event time was never loaded.
+            chunk.bad.clear();
+        }
         if self.source.parts.len() > 1 {
             let part = &self.source.parts[self.part].file.path;
             let name = part.strip_prefix(&self.source.path).unwrap_or(part).display();

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use stoa_protocol::FeatureGroup;
+use stoa_protocol::batch::RowOp;
 use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::ahead::Ahead;
@@ -21,6 +22,7 @@ use crate::parquet_file::{self, Look, ParquetHeader};
 use crate::parts::PartFile;
 use crate::row::{ColumnChunk, RowCheck};
 use crate::spelling::{Hints, Spelling};
+use crate::table::DataFile;
 use crate::units::{UnitSurveys, Units};
 
 /// Notes that are told of a load; files of one job have the same ones.
@@ -41,6 +43,7 @@ pub(super) struct Part<T = Arc<Table>> {
 enum Contents<T> {
     Parquet { rows: u64 },
     Frame(Frame),
+    Table(Box<DataFile>),
     Csv(Box<(CsvFile, T)>),
 }
 
@@ -69,7 +72,7 @@ pub(super) fn look_at_all(
 fn agree_on_quotes(parts: &mut [Part<TableSurvey>]) -> Result<(), LoadError> {
     let is_behind_backslash = |part: &Part<TableSurvey>| match &part.contents {
         Contents::Csv(csv) => csv.0.dialect().quotes == Quotes::Backslash,
-        Contents::Parquet { .. } | Contents::Frame(_) => false,
+        Contents::Parquet { .. } | Contents::Frame(_) | Contents::Table(_) => false,
     };
     if !parts.iter().any(is_behind_backslash) {
         return Ok(());
@@ -123,7 +126,7 @@ pub(super) fn spelled(
 ) -> Result<(Vec<Part>, Vec<String>), LoadError> {
     let mut surveys = parts.iter().filter_map(|part| match &part.contents {
         Contents::Csv(csv) => Some(&csv.1.columns),
-        Contents::Parquet { .. } | Contents::Frame(_) => None,
+        Contents::Parquet { .. } | Contents::Frame(_) | Contents::Table(_) => None,
     });
     let all = surveys.next().map(|first| {
         let mut all = first.clone();
@@ -149,6 +152,7 @@ pub(super) fn spelled(
             }
             (Contents::Parquet { rows }, _) => Contents::Parquet { rows },
             (Contents::Frame(frame), _) => Contents::Frame(frame),
+            (Contents::Table(data), _) => Contents::Table(data),
             (Contents::Csv(_), None) => unreachable!("its survey is among those that were merged"),
         };
         Ok(Part { file, stamp, found, columns, contents })
@@ -231,11 +235,23 @@ impl Part<TableSurvey> {
 }
 
 impl Part {
+    /// A file of the table whose column names this part has.
+    pub fn with_data(&self, data: DataFile) -> Self {
+        let (found, columns) = (self.found.clone(), self.columns.clone());
+        Self { file: data.file.clone(), stamp: data.stamp, found, columns, contents: Contents::Table(Box::new(data)) }
+    }
+
+    /// How its keys are removed, if a table has lost them.
+    pub fn removal(&self) -> Option<RowOp> {
+        if let Contents::Table(data) = &self.contents { data.removal } else { None }
+    }
+
     /// The number of its rows, if the file says it.
     pub fn rows_total(&self) -> Option<u64> {
         match &self.contents {
             Contents::Parquet { rows } => Some(*rows),
             Contents::Frame(frame) => Some(frame.rows()),
+            Contents::Table(data) => Some(data.rows()),
             Contents::Csv(_) => None,
         }
     }
@@ -247,7 +263,7 @@ impl Part {
     /// How its columns are spelled, in the order of [`crate::units::read_columns`]; `units` are those of Parquet files.
     pub fn spellings<'a>(&'a self, units: &'a Units) -> Vec<&'a Spelling> {
         match &self.contents {
-            Contents::Parquet { .. } | Contents::Frame(_) => units.values().collect(),
+            Contents::Parquet { .. } | Contents::Frame(_) | Contents::Table(_) => units.values().collect(),
             Contents::Csv(csv) => csv.1.spellings().collect(),
         }
     }
@@ -277,9 +293,12 @@ impl Part {
         let (path, columns, check) = (&self.file.path, self.columns.clone(), check.clone());
         match &self.contents {
             Contents::Frame(frame) => frame.chunks(columns, units.clone(), check),
+            Contents::Table(data) => data.chunks(check),
             Contents::Parquet { .. } => {
                 let folders = self.found.values_of(&self.file.folders);
-                parquet_file::rows(path, self.reopen()?, folders, columns, units.clone(), check)
+                let file = self.reopen()?;
+                let header = ParquetHeader::read(path, &file)?;
+                parquet_file::rows(path, file, header, folders, columns, units.clone(), check)
             }
             Contents::Csv(csv) => {
                 let (blocks, table) = (Mutex::new(csv.0.blocks_of(self.reopen()?)?), csv.1.clone());
@@ -295,6 +314,9 @@ impl Part {
     pub fn digest(&self) -> Result<u128, LoadError> {
         if let Contents::Frame(frame) = &self.contents {
             return Ok(frame.digest());
+        }
+        if let Contents::Table(data) = &self.contents {
+            return Ok(data.digest());
         }
         let digest = self.file.origin.checked(digest_of(self.reopen()?, &self.file.path))?;
         self.reopen()?;

@@ -22,7 +22,7 @@ from .._program import Ended
 from .._progress import Meter, Progress
 from .._reports import BadRow, WriteReport, describe_bad_rows
 from .._spool import load_stream
-from .._write import WriteOptions, arguments_of, report_of, to_batch
+from .._write import WriteOptions, arguments_of, check_table_options, report_of, to_batch
 from ..errors import Forbidden, InvalidInput, StoaError
 from ._backfill_part import BackfillPart as BackfillPart
 from ._backfill_part import BackfillToken as BackfillToken
@@ -132,7 +132,10 @@ def backfill_parts(
 def _backfill(group: Group, source: Any, options: WriteOptions, meter: Meter, ended: type[Ended]) -> BackfillReport:
     from ._inherit import inherit, is_history
 
+    check_table_options(source, options)
     if is_history(source):
+        if options.get("changes") or options.get("table_version") is not None:
+            raise InvalidInput(f"{source} is a history, which is inherited whole; leave out the Delta table options")
         return inherit(group, os.fspath(source), options, meter)
     if is_spark_frame(source):
         from .._spark.load import backfill_spark

@@ -28,10 +28,6 @@ def open_parquet(source: str | list[str], view: Mapping[str, Any], time: str) ->
     parquet = pyarrow.dataset.ParquetFileFormat(options, pre_buffer=False)
     if not (isinstance(source, str) and os.path.isdir(source)):
         return pyarrow.dataset.dataset(source, format=parquet)
-    if os.path.isdir(os.path.join(source, "_delta_log")):
-        raise InvalidInput(
-            f"{source} is a Delta Lake table; read it with deltalake, polars or Spark and pass the frame"
-        )
     found = pyarrow.dataset.dataset(source, format=parquet, partitioning="hive")
     if not found.files:
         raise InvalidInput(f"{source} has no Parquet files")

@@ -16,6 +16,7 @@ from .._inputs import to_python
 from .._keys import is_a
 from ..errors import InvalidInput, NotFound, StoaError
 from ._label_files import open_parquet, read_csv
+from ._label_tables import check_outside_tables, copy_delta_table, is_delta_table
 from ._label_values import convert, convert_time, find_columns
 from ._on_demand import BATCH_ROWS, inputs_of
 from ._storage import Storage
@@ -197,6 +198,11 @@ class _FrameLabels(Labels):
 
 
 def _open_path(path: str, view: Mapping[str, Any], time: str, scratch: Path) -> Labels:
+    location = path if "://" in path else os.path.expanduser(path)
+    if is_delta_table(location):
+        return _ParquetLabels(copy_delta_table(location, scratch), view, time)
+    if ".csv" not in Path(location).suffixes or os.path.isdir(location):
+        check_outside_tables(location)
     try:
         if "://" in path:
             directory, _, name = path.rpartition("/")

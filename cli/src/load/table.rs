@@ -1,0 +1,170 @@
+//! Delta tables as input: decides which version or changes to load. The Python package reads the table's log.
+
+use std::path::Path;
+use std::process::Stdio;
+
+use anyhow::{Context, bail, ensure};
+use clap::Args;
+use serde_json::json;
+use stoa_client::Client;
+use stoa_env::QuicTransport;
+use stoa_files::{RELOAD_TABLE, Since, Table};
+use stoa_load::TableInput;
+use stoa_protocol::loads::{Loads, TablePosition, public_location};
+
+use super::LoadCommand;
+use super::buckets::Buckets;
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Delta tables")]
+pub struct TableArgs {
+    /// Load this version of the table instead of the newest.
+    #[arg(long, value_name = "VERSION")]
+    pub table_version: Option<u64>,
+    /// Apply only the inserts, updates and deletes since the table was last loaded. The first run loads all rows.
+    #[arg(long, conflicts_with = "replace")]
+    pub changes: bool,
+    /// With --convert: use the recorded version, for the load of an offline-only feature group.
+    #[arg(long, hide = true, requires = "convert")]
+    track: bool,
+    /// With --track: mark the version as pending once its rows are converted.
+    #[arg(long, hide = true, requires = "track")]
+    pub mark_pending: bool,
+    /// Only mark the version as loaded, with the hash that --convert reported.
+    #[arg(long, hide = true, requires = "table_version")]
+    pub settle: Option<u64>,
+}
+
+/// The tables among the inputs of a command.
+#[derive(Default)]
+pub(super) struct Tables {
+    /// In the order of the inputs.
+    pub inputs: Vec<Option<TableInput>>,
+    /// The version of an interrupted load, if the input is that load. The requested changes must follow it.
+    pub interrupted: Option<u64>,
+}
+
+/// The table's storage failed, so the load is worth retrying.
+#[derive(Debug)]
+pub(crate) struct TableUnavailable(String);
+
+impl LoadCommand {
+    pub(super) async fn tables(&self, client: &Client<QuicTransport>, buckets: &Buckets) -> anyhow::Result<Tables> {
+        let TableArgs { table_version, changes, track, .. } = self.table;
+        let needs_table = changes || table_version.is_some();
+        ensure!(!needs_table || self.files.len() == 1, "--changes and --table-version take a single Delta table");
+        ensure!(!changes || !self.convert || track, "a backfill has no --changes; it adds all rows of the table");
+        let mut tables = Tables::default();
+        for file in &self.files {
+            if !Table::is_at(buckets.of(file), file)? {
+                ensure!(!needs_table, "{} is not a Delta table: it has no _delta_log directory", file.display());
+                tables.inputs.push(None);
+                continue;
+            }
+            let loads = if self.convert && !track { Loads::default() } else { client.loads(&self.group).await? };
+            let (location, is_recorded) = (location_of(file)?, loads.generation.0 != 0);
+            ensure!(!changes || is_recorded, "--changes needs cluster version 16; finish the upgrade first");
+            let is_here = |of: &&TablePosition| of.location == public_location(&location);
+            let known = loads.tables.iter().filter(is_here).find(|of| of.generation == loads.generation);
+            let counts_events =
+                is_recorded && !self.replace && client.group(&self.group).await?.definition().has_aggregates();
+            let follows = changes || (counts_events && self.name.is_none());
+            let pending = known.and_then(|of| of.pending).filter(|_| changes && !self.dry_run);
+            let since = known.filter(|of| follows && (pending.is_none() || of.pending_changes));
+            let since = since.and_then(|of| Some(Since { version: of.loaded?, reading: of.reading }));
+            let table =
+                self.list(&location, pending.or(table_version), known, since).map_err(|error| match pending {
+                    Some(version) if !error.is::<TableUnavailable>() => {
+                        anyhow::anyhow!(
+                            "cannot complete the interrupted load of version {version}: {error}. {RELOAD_TABLE}"
+                        )
+                    }
+                    _ => error,
+                })?;
+            if changes && let Some(why) = why_no_changes(&loads, known, &location, &table) {
+                bail!("{}: {why}. {RELOAD_TABLE}", file.display());
+            }
+            let known = known.filter(|of| of.table_id == table.id);
+            if let Some(version) = known.and_then(|of| of.pending.or(of.loaded)).filter(|_| follows && !changes) {
+                ensure!(
+                    version == table.version,
+                    "{} has the events of version {version} of this table, and would count them twice. Use --changes \
+                     or --replace, or a new --name if all events are new",
+                    self.group
+                );
+            }
+            let position = known.cloned().unwrap_or_else(|| TablePosition::new(loads.generation, &location, &table.id));
+            let mut input = TableInput::new(buckets.of(file), table);
+            (input.since, input.position) = (known.and(since), is_recorded.then_some(position));
+            tables.inputs.push(Some(input));
+            tables.interrupted = pending;
+        }
+        Ok(tables)
+    }
+
+    pub(super) async fn settle(&self, client: &Client<QuicTransport>, reading: u64) -> anyhow::Result<u8> {
+        let (loads, version) = (client.loads(&self.group).await?, self.table.table_version);
+        let location = location_of(&self.files[0])?;
+        let is_pending = |of: &TablePosition| of.location == public_location(&location) && of.pending == version;
+        if self.replace || loads.tables.iter().any(is_pending) {
+            let table = self.list(&location, version, None, None)?;
+            let mut position = TablePosition::new(loads.generation, &location, &table.id);
+            (position.loaded, position.reading) = (version, reading);
+            client.set_table_position(&position).await?;
+        }
+        Ok(0)
+    }
+
+    fn list(
+        &self,
+        location: &str,
+        version: Option<u64>,
+        known: Option<&TablePosition>,
+        since: Option<Since>,
+    ) -> anyhow::Result<Table> {
+        let (id, since) = (known.map(|of| &of.table_id), since.map(|since| since.version));
+        let job = json!({"command": "delta_log", "location": location, "version": version, "id": id, "since": since});
+        let command = crate::offline::command(&self.connect, job);
+        let output = command.with_context(|| format!("{location} is a Delta table"))?.stdin(Stdio::null()).output()?;
+        let errors = String::from_utf8_lossy(&output.stderr);
+        let message = errors.trim().trim_start_matches("stoa: ");
+        match output.status.code() {
+            Some(0) => serde_json::from_slice(&output.stdout).context("the Python package stoa is of another version"),
+            // EX_TEMPFAIL
+            Some(75) => Err(TableUnavailable(message.into()).into()),
+            _ if message.is_empty() => bail!("reading the log of {location} ended with {}", output.status),
+            _ => bail!("{message}"),
+        }
+    }
+}
+
+fn why_no_changes(loads: &Loads, known: Option<&TablePosition>, location: &str, table: &Table) -> Option<String> {
+    let Some(known) = known else {
+        if loads.tables.iter().any(|of| of.location == public_location(location)) {
+            return Some("the feature group was rolled back, restored or replaced since this table was loaded".into());
+        }
+        let copy = loads.tables.iter().find(|of| of.table_id == table.id)?;
+        return Some(format!("this table was last loaded from {}", copy.location));
+    };
+    if known.table_id != table.id {
+        return Some("the table was recreated since it was last loaded".into());
+    }
+    let loaded = known.loaded.filter(|loaded| *loaded > table.version && known.pending != Some(table.version))?;
+    Some(format!("version {} is older than version {loaded}, which was loaded last", table.version))
+}
+
+/// The same text however the path is spelled.
+fn location_of(file: &Path) -> anyhow::Result<String> {
+    Ok(match file.to_string_lossy().split_once("://") {
+        Some((_, rest)) => format!("s3://{}", rest.trim_end_matches('/')),
+        None => file.canonicalize()?.to_string_lossy().into_owned(),
+    })
+}
+
+impl std::fmt::Display for TableUnavailable {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl std::error::Error for TableUnavailable {}

@@ -1,0 +1,170 @@
+//! Selected rows of one Parquet file of a table.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use arrow_buffer::BooleanBuffer;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use stoa_protocol::batch::RowOp;
+use xxhash_rust::xxh3::Xxh3Default;
+
+use super::{Column, ListedFile, Shape, TableReader};
+use crate::ahead::Ahead;
+use crate::arrow_rows::check_types;
+use crate::columns::Columns;
+use crate::origin::{File, Stamp};
+use crate::parquet_file::{self, Look, ParquetHeader};
+use crate::parts::PartFile;
+use crate::row::RowCheck;
+use crate::spelling::Spelling;
+use crate::units::{UnitSurveys, Units, read_columns};
+use crate::{ColumnChunk, LoadError};
+
+/// Which rows of a change data file are meant.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Side {
+    Added,
+    Removed,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct DataFile {
+    pub file: PartFile,
+    pub stamp: Stamp,
+    /// One bit for each stored row.
+    pub(super) selection: BooleanBuffer,
+    /// With positions in this file. The `constants` follow its `stored` columns.
+    columns: Arc<Columns>,
+    stored: usize,
+    /// Partition values, and nulls for the columns that the file predates.
+    constants: Vec<Option<String>>,
+    nested: Vec<(usize, Shape)>,
+    pub units: Arc<Units>,
+    /// If the rows stand for removed keys: whether these are deleted, or get nulls.
+    pub removal: Option<RowOp>,
+}
+
+impl TableReader<'_> {
+    /// Reads the footers of files, and detects the formats of their values.
+    pub(super) fn open(
+        &self,
+        listed: &[ListedFile],
+        schema: &[Column],
+        side: Side,
+    ) -> Result<Vec<DataFile>, LoadError> {
+        self.check_columns(schema)?;
+        let open = |look: Look| {
+            let (mut files, mut surveys, mut rows_before) = (Vec::<DataFile>::new(), UnitSurveys::default(), 0);
+            for listed in listed {
+                let (mut data, header, file) = self.origin.checked(self.open_file(listed, schema, side))?;
+                header.survey(&data.file.path, &file, &data.columns, (rows_before, look), &mut surveys)?;
+                surveys.note_folders(&data.columns, data.stored, &data.constants, rows_before + 1);
+                rows_before += data.rows();
+                if let Some(last) = files.last().filter(|last| last.columns == data.columns) {
+                    data.columns = last.columns.clone();
+                }
+                files.extend(Some(data).filter(|data| data.rows() > 0));
+            }
+            let units = Arc::new(surveys.finish(self.path, self.columns, &self.options.text)?);
+            files.iter_mut().for_each(|file| file.units = units.clone());
+            Ok(files)
+        };
+        match open(Look::AtLimits) {
+            // The limits in a footer include deleted rows.
+            Err(LoadError::Unit { .. }) => open(Look::AtAll),
+            other => other,
+        }
+    }
+
+    fn open_file(
+        &self,
+        listed: &ListedFile,
+        schema: &[Column],
+        side: Side,
+    ) -> Result<(DataFile, ParquetHeader, File), LoadError> {
+        let path = if listed.path.contains("://") { PathBuf::from(&listed.path) } else { self.path.join(&listed.path) };
+        let opened = self.origin.open(&path).map_err(|reason| LoadError::Read { path: path.clone(), reason })?;
+        let mut header = ParquetHeader::read(&path, &opened)?;
+        let selection = match (&listed.rows, side) {
+            (Some(bitmap), _) => decode(bitmap, header.rows).ok_or_else(|| self.refused("invalid bitmap".into()))?,
+            _ if !listed.is_change_data => BooleanBuffer::new_set(header.rows as usize),
+            (_, Side::Added) => header.rows_with(&path, &opened, "_change_type", &["insert", "update_postimage"])?,
+            (_, Side::Removed) => header.rows_with(&path, &opened, "_change_type", &["delete", "update_preimage"])?,
+        };
+        header.select(&selection);
+        let (fields, mut constants, mut nested) = (header.fields(), Vec::new(), Vec::new());
+        let (mut columns, stored) = (self.columns.clone(), fields.len());
+        let keys = columns.keys.iter_mut().map(|key| &mut key.column);
+        let features = columns.features.iter_mut().map(|feature| &mut feature.column);
+        for position in keys.chain(columns.event_time.iter_mut().map(|(_, at)| at)).chain(features) {
+            let column = &schema[*position];
+            let partition = column.physical.as_ref().and_then(|name| listed.partition.get(name));
+            *position = column.find(&fields).filter(|_| partition.is_none()).unwrap_or_else(|| {
+                constants.push(partition.cloned().flatten());
+                stored + constants.len() - 1
+            });
+            if !matches!(column.shape, Shape::Primitive(_)) {
+                nested.push((*position, column.shape.clone()));
+            }
+        }
+        let read = header.read_of(&columns);
+        check_types(self.path, &read, &header.types(&read), &columns)?;
+        let file = PartFile { origin: self.origin.clone(), path, folders: Vec::new() };
+        let (stamp, columns, units) = (opened.stamp, Arc::new(columns), Arc::default());
+        let data = DataFile { file, stamp, selection, columns, stored, constants, nested, units, removal: None };
+        Ok((data, header, opened))
+    }
+}
+
+impl DataFile {
+    /// The number of selected rows.
+    pub fn rows(&self) -> u64 {
+        self.selection.count_set_bits() as u64
+    }
+
+    /// The selected rows. Their lines count all stored rows.
+    pub fn chunks(&self, check: Arc<RowCheck>) -> Result<Ahead<ColumnChunk>, LoadError> {
+        let PartFile { origin, path, .. } = &self.file;
+        let file = origin.open(path).map_err(|reason| LoadError::Read { path: path.clone(), reason })?;
+        if file.stamp != self.stamp {
+            return Err(LoadError::Changed { path: path.clone() });
+        }
+        let mut header = ParquetHeader::read(path, &file)?;
+        header.select(&self.selection);
+        header.nested.clone_from(&self.nested);
+        parquet_file::rows(path, file, header, self.constants.clone(), self.columns.clone(), self.units.clone(), check)
+    }
+
+    /// A table never changes a file, so its path stands for its bytes.
+    pub fn digest(&self) -> u128 {
+        let mut hash = Xxh3Default::new();
+        hash.update(format!("{:?}", (self.stamp.bytes, &self.constants, self.removal)).as_bytes());
+        self.selection.bit_chunks().iter_padded().for_each(|bits| hash.update(&bits.to_le_bytes()));
+        hash.digest128()
+    }
+
+    /// Reads only keys and event times.
+    pub(super) fn without_features(&self) -> Self {
+        Self { columns: Arc::new(Columns { features: Vec::new(), ..(*self.columns).clone() }), ..self.clone() }
+    }
+
+    /// Reads null for the features of `all`.
+    pub(super) fn into_removal(mut self, all: &Columns, op: RowOp) -> Self {
+        let (columns, units) = (Arc::make_mut(&mut self.columns), Arc::make_mut(&mut self.units));
+        columns.features.clone_from(&all.features);
+        columns.features.iter_mut().for_each(|feature| feature.column = self.stored + self.constants.len());
+        self.constants.push(None);
+        for column in read_columns(all) {
+            units.entry(column.role).or_insert_with(|| Spelling::plain(column.wanted));
+        }
+        Self { removal: Some(op), ..self }
+    }
+}
+
+fn decode(bitmap: &str, rows: u64) -> Option<BooleanBuffer> {
+    let mut bytes = BASE64.decode(bitmap).ok()?;
+    let rest = if bytes.last()? & 0x80 == 0 { 0 } else { u8::MAX };
+    bytes.resize(rows.div_ceil(8) as usize, rest);
+    Some(BooleanBuffer::new(bytes.into(), 0, rows as usize))
+}

@@ -1,0 +1,338 @@
+"""Delta tables as the input of loads, backfills and labels."""
+
+import json
+import random
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+import tarfile
+from datetime import datetime, timedelta, timezone
+from pathlib import Path
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+from deltalake import DeltaTable, write_deltalake
+
+import stoa
+from stoa._program import PROGRAM
+from stoa.errors import BadRows, InvalidInput
+from stoa.offline._labels import open_labels
+from stoa.offline._storage import Storage
+from support import variables
+
+ROOT = Path(__file__).parents[2]
+NOW = datetime.now(timezone.utc)
+FEED = {"delta.enableChangeDataFeed": "true"}
+X = {"x": "Int64"}
+full = pytest.mark.full
+
+
+def put(mode="append", feed=FEED, path="t", **columns):
+    write_deltalake(path, pa.table(columns), mode=mode, schema_mode="merge", configuration=feed)
+    return DeltaTable(path)
+
+
+def ago(*days):
+    return [NOW - timedelta(day) for day in days]
+
+
+def stored(group, feature="x", key="id"):
+    return {row[key]: row[feature] for batch in group.scan() for row in batch.to_pylist()}
+
+
+def run(client, *arguments):
+    environment = variables(client) | {"STOA_PYTHON": sys.executable}
+    return subprocess.run([PROGRAM, *arguments], env=environment, text=True, capture_output=True, check=False)
+
+
+def labels(path):
+    view = {"name": "v", "keys": [("id", "Int64")], "columns": []}
+    return pa.concat_tables(open_labels(path, view, "at", Path.cwd()).parts()).to_pydict()
+
+
+def trained(view, *keys):
+    frame = {"id": list(keys), "at": [datetime.now(timezone.utc)] * len(keys)}
+    return view.training_set(frame, time="at").to_arrow()["x"].to_pylist()
+
+
+def extract_tables():
+    with tarfile.open(ROOT / "tests/fixtures/delta/tables.tar.gz") as archive:
+        for entry in filter(tarfile.TarInfo.isfile, archive):
+            Path(entry.name).parent.mkdir(parents=True, exist_ok=True)
+            Path(entry.name).write_bytes(archive.extractfile(entry).read())
+
+
+@pytest.fixture
+def mapped_tables():
+    """The tables of tests/fixtures/delta/generate.py, without the one feature that deltalake rejects."""
+    extract_tables()
+    for log in Path().glob("*/_delta_log/*.json"):
+        log.write_text(log.read_text().replace('"typeWidening",', ""))
+
+
+def test_the_guide(client):
+    guide, scope, states = (ROOT / "docs/guides/nightly-refresh.md").read_text(), {}, []
+    for language, code in re.findall(r"```(\w+)\n(.*?)```", guide, re.DOTALL):
+        if language == "yaml":
+            Path("discounts.yaml").write_text(code)
+        elif language == "python":
+            exec(code, scope)
+        else:
+            for command, *shown in map(str.splitlines, code.split("$ stoa ")[1:]):
+                ended = run(client, *shlex.split(command))
+                assert ended.returncode == 0, ended.stderr
+                assert all(line.rstrip("…") in ended.stdout for line in shown), ended.stdout
+            states.append(stored(client.group("pricing/discounts@1"), "percent", "article_id"))
+    first, good = {1: 10, 2: 20, 3: 30}, {1: 10, 3: 35}
+    assert states == [{}, first, good, {1: 100, 3: 100}, good, first, good]
+
+
+@pytest.mark.parametrize("table", ["by_name", pytest.param("by_id", marks=full)])
+def test_deletion_vectors_and_column_mapping(define, mapped_tables, table):
+    group, _ = define({"price": "Int64", "note": "String", "details": "Json", "country": "String"}, event_time="at")
+    assert group.write(table, table_version=2).rows_written == 8
+    assert json.loads(stored(group, "details")[1]) == [{"a": 1, "b": 1}]
+    report = group.write(table, table_version=4, changes=True)
+    assert (report.table_version, report.rows_read, report.rows_removed) == (4, 2, 1)
+    assert stored(group, "price") == {1: 10, 3: 31, 4: 40, 5: 50, 6: 60, 7: 70, 8: 80}
+    # Dropping a column and adding it again changes rows without touching their files.
+    group.write(table, changes=True)
+    assert stored(group, "note") == dict.fromkeys([1, 3, 4, 6, 7, 8]) | {9: "new"}
+    assert stored(group, "country") == {1: "de", 3: "de", 4: "de", 6: "a b/%", 7: None, 8: None, 9: "a b/%"}
+    assert json.loads(stored(group, "details")[1]) == [{"a": 1, "c": None}]
+    scanned = labels(table)
+    for name in ("price", "note", "country"):
+        assert list(zip(scanned["id"], scanned[name], strict=True)) == sorted(stored(group, name).items())
+
+
+@pytest.mark.parametrize("feed", [FEED, pytest.param(None, marks=full)])
+def test_changes_keep_the_newest_row_of_each_key(define, feed):
+    group, _ = define(X, event_time="at")
+    chosen, ids = random.Random(0), range(24_000)
+    put(feed=feed, id=ids, x=ids, at=ago(9) * len(ids))
+    for day in (8, 7):
+        group.write("t", changes=True)
+        late = chosen.sample(range(30_000), 500)
+        table = put(feed=feed, id=late, x=[-day] * 500, at=ago(day) * 500)
+        table.update({"x": "x + 1"}, predicate=f"id % {day} > 0 AND x >= 0")
+        table.update({"id": f"id + {day}00000"}, predicate=f"id % 100 = {day}")
+        table.delete(f"id % 50 = {day + 10} OR (id % 11 = {day} AND x >= 0)")
+        table.optimize.compact()
+        if day == 7:
+            write_deltalake("t", pa.table(table.scan()), mode="overwrite")
+    group.write("t", changes=True)
+    assert stored(group) == {row["id"]: row["x"] for row in pa.table(table.scan()).sort_by("at").to_pylist()}
+    report = group.write("t", changes=True)
+    assert (report.rows_read, report.warning) == (0, None)
+    assert [(load.mode, load.outcome) for load in group.loads()[:2]] == [
+        ("changes", "skipped"),
+        ("changes", "finished"),
+    ]
+
+
+def test_deleting_one_of_two_tied_rows_serves_the_other(define):
+    group, _ = define(X)
+    table = put(feed=None, id=[1, 1, 2], x=[1, 2, 3])
+    group.write("t")
+    table.delete("x = 2")
+    assert group.write("t", changes=True).rows_read == 1
+    assert stored(group) == {1: 1, 2: 3}
+
+
+@pytest.mark.parametrize(
+    "cause", ["vacuum", *(pytest.param(one, marks=full) for one in ("cleanup", "recreated", "went back", "replaced"))]
+)
+def test_changes_that_cannot_be_applied_are_refused_with_a_remedy(define, cause):
+    group, _ = define(X, event_time="at")
+    put(id=[1, 2], x=[1, 2], at=ago(5, 5))
+    table = put("overwrite", id=[1, 3], x=[7, 8], at=ago(4, 4))
+    group.write("t", changes=True)
+    if cause == "went back":
+        table.restore(0)
+    else:
+        if cause == "recreated":
+            shutil.rmtree("t")
+        table = put("overwrite", id=[1, 2], x=[1, 2], at=ago(3, 3))
+    if cause == "vacuum":
+        table.vacuum(0, dry_run=False, enforce_retention_duration=False, full=True)
+    elif cause == "cleanup":
+        put("overwrite", id=[1, 2], x=[1, 2], at=ago(3, 3)).create_checkpoint()
+        for log in sorted(Path("t/_delta_log").glob("*.json"))[:3]:
+            log.unlink()
+    elif cause == "replaced":
+        group.write({"id": [1, 3], "x": [7, 8], "at": ago(1, 1)}, replace=True)
+    with pytest.raises(InvalidInput, match=f"{cause}.* once with replace=True instead of changes=True"):
+        group.write("t", changes=True)
+    assert stored(group) == {1: 7, 3: 8}
+    group.write("t", replace=True)
+    DeltaTable("t").delete("id = 2")
+    assert group.write("t", changes=True).rows_read == 1
+    assert stored(group) == {1: 1}
+
+
+@full
+def test_changes_survive_the_loss_of_change_data_files_and_a_rollback(client, define):
+    group, _ = define(X)
+    table = put(id=[1, 2, 3], x=[1, 2, 3])
+    group.write("t")
+    table.delete("id = 2")
+    shutil.rmtree("t/_change_data")
+    group.write("t", replace=True)
+    assert run(client, "rollback", group.name, "--yes").returncode == 0
+    assert group.write("t", changes=True).rows_read == 1
+    assert stored(group) == {1: 1, 3: 3}
+
+
+def test_an_interrupted_load_is_completed_before_later_changes(define):
+    group, _ = define(X)
+    put(id=[-1], x=[1])
+    group.write("t")
+    table = put(id=range(5_000), x=range(5_000))
+
+    def interrupt(phase, rows, _total):
+        if phase == "loading" and rows:
+            raise InterruptedError
+
+    with pytest.raises(InterruptedError):
+        group.write("t", changes=True, rows_per_batch=1, progress=interrupt)
+    assert len(stored(group)) > 1
+    table.delete("id >= 0")
+    assert group.write("t", changes=True).rows_removed == 5_000
+    assert stored(group) == {-1: 1}
+
+
+@full
+def test_an_invalid_row_blocks_changes_until_a_commit_corrects_it(client, define):
+    group, _ = define({"x": "Int8"})
+    table = put(id=[1, 2], x=[1, 2])
+    group.write("t")
+    table.update({"x": "x * 100"})
+    with pytest.raises(BadRows, match="200"):
+        group.write("t", changes=True)
+    ended = run(client, "load", group.name, "t", "--changes", "--dry-run", "--json", "--on-bad=report")
+    assert (ended.returncode, json.loads(ended.stdout)["table_version"]) == (3, 1)
+    assert stored(group) == {1: 1, 2: 2}
+    table.update({"x": "20"}, predicate="id = 2")
+    group.write("t", changes=True)
+    assert stored(group) == {1: 100, 2: 20}
+
+
+@full
+def test_two_tables_share_a_feature_group_whose_ttl_they_renew(define):
+    group, _ = define(X | {"y": "String"}, ttl="2d")
+    table = put(id=[1, 2], x=[1, 2])
+    put(path="u", id=[1, 2], y=["a", "b"])
+    group.write("t", changes=True)
+    group.write("u", changes=True)
+    table.delete("id = 2")
+    assert group.write("t", changes=True).rows_written == 2
+    assert (stored(group), stored(group, "y")) == ({1: 1, 2: None}, {1: "a", 2: "b"})
+
+
+@full
+def test_aggregates_count_each_event_once(define):
+    group, view = define(X, event_time="at", aggregates=[stoa.Aggregate("total", "sum", of="x", window="7d")])
+
+    def total():
+        return view.get({"id": [1]}, max_age=0, timeout=60).to_arrow()["total"][0].as_py()
+
+    put(id=[1], x=[1], at=ago(1))
+    group.write("t")
+    put(id=[1, 1], x=[1, 10], at=ago(1, 2)).optimize.compact()
+    with pytest.raises(InvalidInput, match="would count them twice"):
+        group.write("t")
+    group.write("t", changes=True)
+    group.write("t")
+    assert total() == 12
+    DeltaTable("t").delete("x = 10")
+    with pytest.raises(InvalidInput, match="aggregates cannot take it back"):
+        group.write("t", changes=True)
+    group.write("t", replace=True)
+    assert total() == 2
+
+
+@full
+def test_typed_partitions_added_columns_and_an_empty_table(define):
+    group, _ = define({"day": "Date", "on": "Bool", "tags": "Json"}, event_time="at")
+    rows = {"id": [1], "at": ago(1), "day": [NOW.date()], "on": [True], "unused": [0]}
+    write_deltalake("a b", pa.table(rows), partition_by=["id", "at", "day", "on"])
+    tags = pa.array([[("k", {"a": 1})]], pa.map_(pa.string(), pa.struct({"a": pa.int64()})))
+    table = put(path="a b", feed=None, **rows | {"id": [2], "tags": tags})
+    group.write("a b")
+    assert all(stored(group, name)[1] == rows[name][0] for name in ("at", "day", "on"))
+    assert stored(group, "tags") == {1: None, 2: '{"k": {"a": 1}}'}
+    table.delete()
+    assert group.write("a b", changes=True).rows_removed == 2
+    assert (stored(group), labels("a b")["id"]) == ({}, [])
+
+
+@full
+def test_unusable_tables_and_options_are_named(define):
+    group, _ = define(X)
+    extract_tables()
+    Path(put(id=[1], x=[1], at=ago(1)).file_uris()[0]).unlink()
+    for source, options, message in [
+        ("t", {"table_version": 5}, "no version 5; the newest is 0"),
+        ("t", {}, "which is missing"),
+        ("by_id", {}, "TypeWidening.*with Spark"),
+        (".", {"changes": True}, "is not a Delta table"),
+        ({"id": [1], "x": [1]}, {"table_version": 0}, "path of a Delta table"),
+    ]:
+        with pytest.raises(InvalidInput, match=message):
+            group.write(source, **options)
+    with pytest.raises(stoa.StoaError, match="not found"):
+        labels("t")
+
+
+def test_a_backfill_reads_one_version(client, define):
+    group, view = define(X, event_time="at", history=True)
+    table = put(id=[1, 2, 3], x=[1, 2, 3], at=ago(1, 1, 1))
+    table.delete("id = 2")
+    table.delete("id = 3")
+    ended = run(client, "history", "backfill", group.name, "t", "--table-version=1")
+    assert ended.returncode == 0, ended.stderr
+    assert trained(view, 1, 2, 3) == [1, None, 3]
+
+
+def test_the_files_of_a_table_are_never_read_as_plain_parquet(define):
+    group, _ = define(X, event_time="at", history=True)
+    rows = pa.table({"id": [1], "x": [1], "at": ago(1), "country": ["de"]})
+    write_deltalake("lake/t", rows, partition_by=["country"])
+    for directory in ("house/i/data", "house/i/metadata", "links"):
+        Path(directory).mkdir(parents=True)
+    Path("house/i/metadata/v1.metadata.json").write_text("{}")
+    pq.write_table(rows, "house/i/data/0.parquet")
+    Path("links/de").symlink_to("../lake/t/country=de")
+    delta = ["lake", "lake/t/country=de", *DeltaTable("lake/t").file_uris(), "links"]
+    for path in [*delta, "house", "house/i", "house/i/data", "house/i/data/0.parquet"]:
+        for read in (group.write, group.history.backfill, labels):
+            with pytest.raises(InvalidInput, match="Delta" if path in delta else "Iceberg"):
+                read(path)
+
+
+@full
+def test_tables_on_s3(define, mapped_tables, s3):
+    group, _ = define({"price": "Int64", "country": "String"}, event_time="at", history=True)
+    bucket, url = Storage(s3.url("lake")), s3.url("lake/by_name")
+    for file in filter(Path.is_file, Path("by_name").rglob("*")):
+        bucket.write(str(file), file.read_bytes())
+    group.write(url + "/", table_version=2)
+    assert group.write(url, table_version=4, changes=True).rows_read == 2
+    assert stored(group, "price") == {1: 10, 3: 31, 4: 40, 5: 50, 6: 60, 7: 70, 8: 80}
+    assert labels(url) == labels("by_name")
+    assert group.history.backfill(url).rows_added == 7
+    for read in (group.write, labels):
+        with pytest.raises(InvalidInput, match="Delta"):
+            read(bucket.uri_of(str(next(Path("by_name").rglob("*.parquet")))))
+    url, rows = s3.url("escaped"), pa.table({"id": [20], "at": ago(1), "price": [1], "country": ["a b/%ü"]})
+    write_deltalake(url, rows, partition_by=["country"], storage_options=bucket.options)
+    group.write(url, changes=True)
+    assert stored(group, "country")[20] == "a b/%ü"
+    table = DeltaTable(url, storage_options=bucket.options)
+    table.delete()
+    table.vacuum(0, dry_run=False, enforce_retention_duration=False)
+    with pytest.raises(InvalidInput, match="vacuum"):
+        group.write(url, changes=True)
