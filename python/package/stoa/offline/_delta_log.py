@@ -110,7 +110,9 @@ class _Snapshot:
         if not actions.num_rows:
             return {}
         names = ("modification_time", "path", "partition", "deletion_vector")
-        columns = [actions[name].to_pylist() if name in actions.column_names else [{}] * len(actions) for name in names]
+        columns: list[list[Any]] = [
+            actions[name].to_pylist() if name in actions.column_names else [{}] * len(actions) for name in names
+        ]
         files, root = {}, _path(self.delta.table_uri).rstrip("/")
         for _, uri, values, vector in sorted(zip(*columns, strict=True), key=lambda action: action[:2]):
             path = _path(uri)
