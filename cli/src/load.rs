@@ -4,6 +4,7 @@ mod bad_rows;
 mod bar;
 mod buckets;
 mod convert;
+mod offline;
 pub(crate) mod options;
 mod output;
 mod preview;
@@ -146,6 +147,10 @@ impl LoadCommand {
         let client = crate::locate::client_for(&self.connect, &self.group).await?;
         if let Some(reading) = self.table.settle {
             return self.settle(&client, reading).await;
+        }
+        // The load reports a failed lookup itself.
+        if !self.convert && client.is_offline(&self.group).await.unwrap_or(false) {
+            return self.load_offline();
         }
         let bad_rows = self
             .bad_rows

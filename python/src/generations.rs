@@ -72,6 +72,7 @@ impl From<generation::Switch> for Switch {
             copied_us: of.copied_us,
         });
         let (cause, as_of_us, started_us) = (fill.cause.name(), fill.data_as_of_us, fill.started_us);
+        let cause = if fill.input == stoa_protocol::offline::EMPTY_INPUT { "offline" } else { cause };
         Self { from: from.0, to: to.0, at_us, cause, as_of_us, started_us, origin }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use stoa_protocol::about::FullName;
 use stoa_protocol::codec::{DecodeError, Reader, get_list};
-use stoa_protocol::generation::{Generations, SWITCHES_MAX};
+use stoa_protocol::generation::SWITCHES_MAX;
 use stoa_protocol::loads::{
     INTERRUPTED_AFTER_US, LOADS_MAX, Load, LoadMode, LoadOutcome, Loads, TABLES_MAX, TablePosition,
 };
@@ -43,13 +43,10 @@ impl LoadRecords {
             loads.retain(|load| load.updated_us >= of.switches[0].at_us);
         }
         for load in &mut loads {
-            // The switches of an offline-only feature group do not affect its history.
-            let is_online = load.mode != LoadMode::Backfill && !catalog.is_offline(group);
+            let is_kept = generations.is_none_or(|of| of.keeps(load.generation, load.updated_us));
             load.outcome = match load.outcome {
                 LoadOutcome::Running if !is_running(load, now_us) => LoadOutcome::Interrupted,
-                LoadOutcome::Finished if is_online && generations.is_some_and(|of| is_undone(load, of)) => {
-                    LoadOutcome::RolledBack
-                }
+                LoadOutcome::Finished if !is_kept && load.mode != LoadMode::Backfill => LoadOutcome::RolledBack,
                 other => other,
             };
         }
@@ -64,8 +61,15 @@ impl LoadRecords {
     /// If the feature group is missing, or the load is running for another principal.
     pub fn record(&mut self, load: &Load, catalog: &Catalog) -> Result<(), ErrorBody> {
         use LoadOutcome::{Finished, RolledBack, Running};
-        catalog.find_group(&load.group.project, &load.group.name, load.group.version)?;
+        let group = catalog.find_group(&load.group.project, &load.group.name, load.group.version)?;
         let stored = Arc::make_mut(self.0.entry(load.group.clone()).or_default());
+        // Such a replacement does not change the generation.
+        if catalog.is_offline(group)
+            && (load.mode, load.outcome) == (LoadMode::Replace, Finished)
+            && stored.loads.iter().all(|known| known.id != load.id || known.outcome == Running)
+        {
+            stored.distrust_tables();
+        }
         let Some(known) = stored.loads.iter_mut().find(|known| known.id == load.id) else {
             stored.add(load);
             return Ok(());
@@ -159,18 +163,4 @@ impl Stored {
 
 fn is_running(load: &Load, now_us: i64) -> bool {
     load.outcome == LoadOutcome::Running && now_us.saturating_sub(load.updated_us) < INTERRUPTED_AFTER_US
-}
-
-/// Follows the switches back in time. Each skips the period that it undoes, with the switches in that period.
-fn is_undone(load: &Load, generations: &Generations) -> bool {
-    let mut before_us = i64::MAX;
-    for switch in generations.switches.iter().rev() {
-        if switch.at_us < before_us {
-            before_us = switch.fill.data_as_of_us;
-            if (before_us..switch.fill.started_us).contains(&load.updated_us) {
-                return true;
-            }
-        }
-    }
-    false
 }
