@@ -55,6 +55,8 @@ struct Pass {
     proven: Proven,
     account: Option<Account>,
     audited: Option<Audited>,
+    /// Why reads are refused. Scans and change streams go on, for archivers and refills.
+    unserved: Option<ErrorBody>,
     meter: Arc<Meter>,
     view: String,
     metrics: OnceLock<Arc<ViewMetrics>>,
@@ -123,9 +125,11 @@ impl Gate {
     /// # Errors
     /// If its caller may not read that, or has no quota left.
     pub fn admit(&self, from: &PeerIdentity, read: &ReadBody<'_>, state: &RootState) -> Result<Admitted, ErrorBody> {
-        self.admit_by(self.pass(from, read, state)?, |account, at| {
-            account.charge(read.request.keys.len(), read.bytes, self.node, at)
-        })
+        let pass = self.pass(from, read, state)?;
+        if let Some(error) = &pass.unserved {
+            return Err(error.clone());
+        }
+        self.admit_by(pass, |account, at| account.charge(read.request.keys.len(), read.bytes, self.node, at))
     }
 
     /// The same for a change stream that gets so many rows.
@@ -200,7 +204,6 @@ impl Gate {
         view.map_or(Ok(()), |view| catalog.may_read_by(who, view, asked))?;
         asked.iter().try_for_each(|asked| catalog.may_read(who, asked.group, &asked.features))?;
         asked.iter().try_for_each(|asked| catalog.check_readable(asked.group, &asked.features))?;
-        asked.iter().try_for_each(|asked| state.check_served(asked.group))?;
         let quota = view.map_or_else(|| catalog.quota_of(who, named), |view| catalog.quota_by_view(who, named, view));
         let groups = asked.iter().map(|asked| asked.group).filter(|id| catalog.stored_group(*id).is_some()).collect();
         let audited = Audited::of(catalog, view, &groups);
@@ -215,6 +218,7 @@ impl Gate {
             issuers,
             account: quota.map(|quota| self.quotas.account(quota)),
             audited,
+            unserved: asked.iter().find_map(|asked| state.check_served(asked.group).err()),
             view: reader.view.clone(),
             metrics: OnceLock::new(),
             meter: self.readers.meter(reader),
