@@ -376,3 +376,19 @@ def test_a_view_shows_its_on_demand_features_and_reads_with_inputs(page: Page, c
     press(example, "Read")
     expect(example).to_contain_text(MARKUP)
     expect(region(page, "In your code")).to_contain_text('"inputs":{"bonus":"2"}')
+
+
+def test_a_feature_group_shows_its_loads_and_why_it_is_not_served(page: Page, cluster: Cluster, tmp_path: Path) -> None:
+    group = {"kind": "feature_group", "project": "crm", "name": "visits", "version": 1, "entity": "person"}
+    group["features"] = [{"name": "visits", "type": "Int64"}]
+    cluster.apply(json.dumps(group))
+    (file := tmp_path / "visits.csv").write_text("handle,id,visits\na,1,5\nb,2,many\n")
+    cluster.stoa("load", "crm/visits@1", file, "--on-bad", "skip", "--name", MARKUP)
+    key, listed = cluster.key("crm", "reader"), json.loads(cluster.stoa("loads", "crm/visits@1", "--json"))
+    assert cluster.ask("GET", "/v1/groups/crm/visits@1/loads", key).json() == listed
+    cluster.apply(json.dumps(group | {"online": False, "history": True}))
+    sign_in(page, key)
+    page.goto("/#/group/crm/visits@1")
+    cells = [listed["loads"][0]["started"], "finished", "merge", "admin", MARKUP, "2 read, 1 written, 1 rejected"]
+    expect(region(page, "Loads").get_by_role("cell")).to_contain_text(cells)
+    expect(page.get_by_role("main")).to_contain_text("crm/visits@1 is offline-only")

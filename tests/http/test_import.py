@@ -47,9 +47,12 @@ def test_what_feast_has_is_kept_or_named():
     assert left_out(done) == views | {"dataSources trips", "dataSources pushed"}
 
 
-def test_what_is_not_online_in_hopsworks_is_named():
+def test_offline_groups_of_hopsworks_are_kept_and_all_groups_have_history():
     done = run("hopsworks", HOPSWORKS)
-    assert left_out(done) == {"feature group history@1", "feature view past@1"}
+    groups = [document for document in done.stdout.split("---\n") if document.startswith("kind: feature_group")]
+    [offline] = [group for group in groups if "\nonline: false\n" in group]
+    assert "\nname: history\n" in offline and "\nname: past\n" in done.stdout and not left_out(done)
+    assert all("\nhistory: true\n" in group for group in groups)
     assert "the label bought" in done.stderr
 
 

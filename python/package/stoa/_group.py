@@ -18,8 +18,17 @@ from ._progress import Meter, Progress
 from ._reports import WriteReport
 from ._rollback import RollbackReport, roll_back
 from ._streams import Changes, Scan
-from ._write import WriteOptions, check_table_options, is_small, load_file, to_batch, write_batch
-from .errors import InvalidInput, NotFound, StoaError, _from_code
+from ._write import (
+    WriteOptions,
+    check_table_options,
+    is_direct,
+    is_offline_refusal,
+    is_small,
+    load_file,
+    to_batch,
+    write_batch,
+)
+from .errors import Conflict, InvalidInput, NotFound, StoaError, _from_code
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -80,7 +89,15 @@ class Group(Handle[_native.Group]):
             if list(self.keys) != self._key_names and not _has_names(keys):
                 raise self._other_keys()
             lists, time = key_lists(keys, self.keys), microseconds(at) if at else native.now_us()
-            return native.put([], lists, [(time, 0, None)] * len(lists[0]))
+            try:
+                return native.put([], lists, [(time, 0, None)] * len(lists[0]))
+            except StoaError as error:
+                if not is_offline_refusal(error):
+                    raise
+            from .offline import _offline_write
+
+            _offline_write.delete(self, lambda current: _native.delete_batches(current, lists, time))
+            return 0
 
         newer = self._following(delete)
         self._link.note_write()
@@ -104,7 +121,11 @@ class Group(Handle[_native.Group]):
 
         The scan includes every write acknowledged before it began. `cursor` is a saved `Scan.cursor` to resume from.
         """
-        return Scan(self._link, self._link.for_project(self.name).scan(self.name, cursor))
+        connection = self._link.for_project(self.name)
+        scan = Scan(self._link, connection.scan(self.name, cursor))
+        if unserved := _native.unserved(connection.group(self.name)):
+            raise Conflict(unserved[1])
+        return scan
 
     def changes(self, after: Literal["now", "start", "snapshot"] | bytes = "now") -> Changes:
         """Opens the change stream at a saved position, now, at the start of the logs, or with all existing rows."""
@@ -148,10 +169,24 @@ class Group(Handle[_native.Group]):
         self._link.note_write()
         return older
 
+    def _route(self, frame: Any, meter: Meter, options: WriteOptions) -> WriteReport:
+        # Asking first would take as long as a small write.
+        if is_direct(frame, options):
+            try:
+                return self._write_input(frame, meter, options)
+            except StoaError as error:
+                if not is_offline_refusal(error):
+                    raise
+        elif self.online:
+            return self._write_input(frame, meter, options)
+        from .offline import _offline_write
+
+        return _offline_write.write(self, frame, options, meter)
+
     def _write(self, frame: Any, meter: Meter, options: WriteOptions) -> WriteReport:
         check_table_options(frame, options)
         try:
-            report = self._write_input(frame, meter, options)
+            report = self._route(frame, meter, options)
         finally:
             meter.close()
             self._link.note_write()

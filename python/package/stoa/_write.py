@@ -16,7 +16,7 @@ from ._progress import Meter
 from ._reports import BadRow, WriteReport, describe_bad_rows
 from ._settings import Settings
 from .definitions import Unit
-from .errors import BadRows, Conflict, InvalidInput, NotFound, _from_load
+from .errors import BadRows, Conflict, InvalidInput, NotFound, StoaError, _from_load
 
 # The exit status of a load whose rows no read shows; its report says why.
 _NOTHING_READABLE = 4
@@ -84,6 +84,16 @@ def is_small(frame: Any) -> bool:
     return isinstance(rows, Sized) and not is_arrow_stream(frame) and len(rows) <= _native.SMALL_FRAME_ROWS_MAX
 
 
+def is_direct(frame: Any, options: WriteOptions) -> bool:
+    """Whether this is a plain write of a few rows, as opposed to a load."""
+    return not isinstance(frame, str) and is_small(frame) and not any(map(options.get, ("name", "dry_run", "replace")))
+
+
+def is_offline_refusal(error: StoaError) -> bool:
+    """Whether a node rejected a write because the feature group is offline-only."""
+    return "is offline-only and accepts no online writes" in str(error) and not isinstance(error, Conflict)
+
+
 def to_batch(group: _native.Group, frame: Any, options: WriteOptions) -> Any:
     """The frame as a record batch. Columns that the feature group does not have are of the null type."""
     return _converter()(frame, column_types(group), options.get("map") or {}, dict(group.keys()))
@@ -98,7 +108,9 @@ def write_batch(group: _native.Group, batch: Any, options: WriteOptions, meter: 
     outcome = group.write(batch, {"dry_run": False} | arguments_of(options), meter.show)
     try:
         return report_of(outcome, options)
-    except NotFound as error:
+    except StoaError as error:
+        if not (isinstance(error, NotFound) or is_offline_refusal(error)):
+            raise
         if group.has_aggregates() and not options.get("replace") and (counted := outcome[0]["rows_written"]):
             raise Conflict(f"{error}; {counted} events were counted, and a repeat may count them again") from error
         raise

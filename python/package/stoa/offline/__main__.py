@@ -10,6 +10,7 @@ from .._client import connect
 from ..errors import StoaError
 
 _MODULES = {"archive": "_archiver", "training_set": "_training", "gaps": "_history"}
+_MODULES |= dict.fromkeys(("load", "delete"), "_offline_write")
 _INTERRUPTED = 130
 
 

@@ -18,6 +18,7 @@ from .. import _native
 from .._client import Client
 from .._group import Group
 from .._keys import is_arrow_stream, is_spark_frame
+from .._loads import Mode, recording
 from .._program import Ended
 from .._progress import Meter, Progress
 from .._reports import BadRow, WriteReport, describe_bad_rows
@@ -81,6 +82,15 @@ class BackfillReport:
         return "\n".join(lines)
 
 
+class Target(Group):
+    """A feature group that publishes rows in another way than as a backfill. See `_offline_write`."""
+
+    mode: Mode
+
+    def attempt(self, native: _native.Group, table: Table, options: WriteOptions) -> "Attempt":
+        raise NotImplementedError
+
+
 def backfill(
     group: Group, source: Any, *, progress: Progress = True, **options: "Unpack[WriteOptions]"
 ) -> BackfillReport:
@@ -136,6 +146,8 @@ def _backfill(group: Group, source: Any, options: WriteOptions, meter: Meter, en
     if is_history(source):
         if options.get("changes") or options.get("table_version") is not None:
             raise InvalidInput(f"{source} is a history, which is inherited whole; leave out the Delta table options")
+        if isinstance(group, Target):
+            raise InvalidInput(f"{source} is a history table; inherit it with `stoa history backfill`")
         return inherit(group, os.fspath(source), options, meter)
     if is_spark_frame(source):
         from .._spark.load import backfill_spark
@@ -175,6 +187,20 @@ def run_attempts(
     input: str,
 ) -> BackfillReport:
     """`fill` starts the attempt and writes its files."""
+    if options.get("dry_run"):
+        return _run_attempts(group, native, options, meter, fill)
+    mode: Mode = group.mode if isinstance(group, Target) else "backfill"
+    with recording(group, mode, input, str(options.get("name") or "")) as record:
+        report = _run_attempts(group, native, options, meter, fill)
+        record.counts = {"read": report.rows_read, "bad": report.rows_bad, "unchanged": report.rows_erased}
+        record.counts["history_only"], record.skipped = report.rows_added, report.backfilled_before
+        return report
+
+
+def _run_attempts(
+    group: Group, native: _native.Group, options: WriteOptions, meter: Meter, fill: Callable[["Attempt"], BackfillPart]
+) -> BackfillReport:
+    attempt = group.attempt if isinstance(group, Target) else partial(Attempt, group)
     status = statuses_of(group._link, [group.name])[group.name]
     if not status["may_archive"]:
         raise Forbidden(f"a backfill needs permission to write to {group.name}; ask the owner of its project")
@@ -184,7 +210,7 @@ def run_attempts(
         for _ in range(_ATTEMPTS_MAX):
             erasures = table.state.erasures
             try:
-                return Attempt(group, native, table, options).run(fill)
+                return attempt(native, table, options).run(fill)
             except CommitConflict:
                 table.refresh()
                 if table.state.erasures == erasures:
@@ -286,6 +312,11 @@ class Attempt:
         reservation = self._block, parts, self.table.state.erasures, self._prefix
         return BackfillToken(self._link, self.table.storage, self.spec, self._options, *reservation)
 
+    def is_repeat(self, state: State, name: str | None, rows: int | None) -> bool:
+        # The number differs if rows that were skipped as invalid have become valid.
+        same = (done for done in state.backfills if done.name == name)
+        return any(self._applies_once or (done.rows == rows and _prevails(self.table, done)) for done in same)
+
     def _reserve(self, blocks: int, state: State) -> State:
         self._block = state.blocks
         return replace(state, blocks=state.blocks + blocks)
@@ -330,10 +361,8 @@ class Attempt:
             raise CommitConflict(
                 f"{self.spec.name} was recreated, replaced or restored during the backfill; run it again"
             )
-        for done in state.backfills:
-            # The number differs if rows that were skipped as invalid have become valid.
-            if done.name == self.name and (self._applies_once or (done.rows == rows and _prevails(self.table, done))):
-                raise CompletedBefore
+        if self.is_repeat(state, self.name, rows):
+            raise CompletedBefore
 
 
 def _prevails(table: Table, done: Backfill) -> bool:

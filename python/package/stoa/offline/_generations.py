@@ -11,6 +11,7 @@ class Generations:
 
     def __init__(self, connection: _native.Connection, name: str) -> None:
         found = connection.generations(name)
+        self._connection, self._name = connection, name
         self.cluster = connection.cluster_id()
         self.current: int | None = found["current"]
         self.switches: list[dict[str, Any]] = found["switches"]
@@ -21,6 +22,11 @@ class Generations:
     @property
     def switched_us(self) -> int:
         return self.switches[-1]["at_us"] if self.switches else 0
+
+    def lacks_rows(self) -> bool:
+        """Whether the current generation is offline-only or unfilled, so that a baseline would miss rows."""
+        found = _native.unserved(self._connection.group(self._name))
+        return found is not None and found[0] != "emptying"
 
     def pending(self, state: State) -> list[dict[str, Any]]:
         """The switches that lead from the table's generation to the current one."""

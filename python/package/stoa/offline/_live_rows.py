@@ -3,15 +3,16 @@
 from contextlib import closing
 
 from ._duckdb import DuckDB, background_memory
+from ._files import DataFile
 from ._segments import Period, Segments, Span
 from ._selection import Selection
 from ._table import Table
 
 
-def count_live(table: Table, spans: list[Span] | None = None) -> int:
+def count_live(table: Table, spans: list[Span] | None = None, files: list[DataFile] | None = None) -> int:
     """The keys whose newest row is not a delete, including expired ones. The default spans are those of a refill."""
     selection = Selection([Period(None, None, spans or Segments(table.state).recoverable())])
-    if not (files := selection.files(table.files)):
+    if not (files := selection.files(table.files if files is None else files)):
         return 0
     with closing(DuckDB(background_memory())) as engine:
         columns = [*table.spec.keys, *table.spec.span_columns, "_event_time", "_sequence", "_deleted"]

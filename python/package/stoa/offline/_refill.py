@@ -19,7 +19,7 @@ from .._client import Client
 from .._encodings import plain_array
 from .._group import Group
 from .._progress import Meter, Progress
-from ..errors import InvalidInput, Unavailable, _from_message
+from ..errors import Conflict, InvalidInput, Unavailable, _from_message
 from ._duckdb import DuckDB, background_memory
 from ._files import DataFile
 from ._locate import current_tables, flush_if_live
@@ -65,6 +65,9 @@ def refill(
     group: Group, *, location: str | os.PathLike[str] | None = None, wait: bool = True, progress: Progress = True
 ) -> RefillReport:
     """`location` is a history table; the default is the feature group's own."""
+    unserved = _native.unserved(group._reopen())
+    if unserved and unserved[0] != "unfilled":
+        raise Conflict(unserved[1])
     with closing(Meter(progress)) as meter:
         if location is None:
             table = current_tables(group._link, [group.name], wait=wait, meter=meter)[group.name]
@@ -74,7 +77,13 @@ def refill(
                 table = flush_if_live(group._link, table, meter)
         try:
             connection = group._link.for_project(group.name)
-            return Refill(table, group._reopen(), meter, Segments(table.state).recoverable()).run(connection)
+            native = group._reopen()
+            report = Refill(table, native, meter, Segments(table.state).recoverable()).run(connection)
+            if unserved and table.spec.name == group.name:
+                _native.finish_refill(native)
+            elif unserved:
+                report.notes.append(unserved[1])
+            return report
         except FileNotFoundError as error:
             raise Unavailable(f"a file of {table.storage} is gone, perhaps after an erasure; run it again") from error
         finally:

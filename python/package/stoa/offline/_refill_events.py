@@ -16,7 +16,7 @@ from ..errors import Conflict, InvalidInput, Unavailable, _from_message
 from ._duckdb import DuckDB, background_memory
 from ._join_aggregates import IS_EVENT, origin_of
 from ._schema import ORIGIN, GroupSpec
-from ._segments import Segments, Span
+from ._segments import END_US, Segments, Span
 from ._segments import condition as within
 from ._state import format_time
 from ._table import Table
@@ -31,8 +31,13 @@ def refill_events(
     target = GroupSpec(group.definition())
     spans = Segments(table.state).recoverable()
     if (table.state.cluster, table.spec.id) == (connection.cluster_id(), target.id):
-        # The feature group has counted all other events of its own history.
         wanted, sources = {"_source = 'backfill'": spans}, group.sources() if table.state.inherited else []
+        emptied = [switch.order for switch in table.state.switches if switch.as_of_us == END_US]
+        if emptied and _native.unserved(group):
+            # Going offline has deleted the counts of earlier events.
+            _check_table(table, target, connection.now_us())
+            return replay(table, group, positions, {f"{IS_EVENT} AND _order <= {emptied[-1]}": spans}, meter)
+        # The feature group has counted all other events of its own history.
         sent, notes = replay(
             table, group, positions, wanted | {"_source = 'inherited'": [] if sources else spans}, meter
         )

@@ -11,11 +11,11 @@ from ._archiver import log
 from ._generations import Generations
 from ._join_history import files_of_span
 from ._schema import GroupSpec
-from ._segments import Segments
+from ._segments import END_US, Segments
 from ._state import BLOCK_ROWS, LOAD_CAUSES, Backfill, HistoryGap, LossyCause, State, Switch, with_gap
 from ._table import Table
 
-_NOUNS = {"replace": "replacement", "history": "rollback"}
+_NOUNS = {"replace": "replacement", "history": "rollback", "offline": "switch to offline-only"}
 
 
 def follow_switch(connection: _native.Connection, table: Table, generations: Generations) -> None:
@@ -35,6 +35,9 @@ def follow_switch(connection: _native.Connection, table: Table, generations: Gen
     }
     if found["cause"] in LOAD_CAUSES:
         table.commit(after_load(replace(state, **stream), found, spec))
+    elif found["cause"] == "offline":
+        switch = _keeping_all(_new_switch(state, "offline", found["at_us"]), state)
+        table.commit(replace(_entered(state, switch, state.cluster, spec), skip_before_us=0, **stream))
     else:
         table.commit(replace(_after_restore(table, state, spec, generations), **stream))
     log.info("%s: continuing after a %s", spec.name, _NOUNS.get(found["cause"], found["cause"]))
@@ -84,7 +87,9 @@ def _after_restore(table: Table, state: State, spec: GroupSpec, generations: Gen
         # Values are not events.
         switch = _new_switch(state, found["cause"], found["at_us"])
     is_exact = _is_exact(state, switch)
-    inherits = is_exact or bool(spec.aggregates and switch.parent is not None)
+    if not (is_exact or later) and bool(spec.aggregates) == bool(table.spec.aggregates) and generations.lacks_rows():
+        switch = _keeping_all(_new_switch(state, found["cause"], found["at_us"]), state)
+    inherits = switch.inherits or is_exact or bool(spec.aggregates and switch.parent is not None)
     switch = replace(switch, inherits=inherits, has_events=bool(spec.aggregates))
     skip_before_us = generations.boundary_us(found) if is_rollback else 0
     new = replace(_entered(state, switch, state.cluster, spec), skip_before_us=skip_before_us)
@@ -114,6 +119,8 @@ def after_loss(state: State, cause: LossyCause, at_us: int, spec: GroupSpec, gen
         # The baseline determines up to when.
         switch = replace(switch, parent=len(state.switches) if known is None else known)
     switch = replace(switch, inherits=bool(spec.aggregates) or _is_exact(state, switch), pending="all")
+    if generations.lacks_rows():
+        switch = _keeping_all(switch, state)
     return replace(_entered(state, switch, generations.cluster, spec), skip_before_us=0)
 
 
@@ -144,6 +151,11 @@ def _next_time(state: State, now_us: int) -> int:
 
 def _returning(switch: Switch, state: State, to_us: int) -> Switch:
     return replace(switch, parent=Segments(state).at(to_us), as_of_us=to_us, inherits=True)
+
+
+def _keeping_all(switch: Switch, state: State) -> Switch:
+    """For a generation that began empty because its feature group has its rows only in the table."""
+    return _returning(switch, state, END_US)
 
 
 def _with_backup(switch: Switch, state: State, found: Mapping[str, Any]) -> Switch:

@@ -8,6 +8,7 @@ from dataclasses import asdict, dataclass
 from datetime import date
 from typing import TYPE_CHECKING, Any
 
+from .. import _native
 from .._keys import is_spark_frame
 from .._link import Link
 from .._progress import Meter, Progress
@@ -46,7 +47,7 @@ class Options:
 
 
 def build(link: Link, view: View, labels: Any, time: str, options: Options) -> Any:
-    definition = authorize(view)
+    definition = authorize(view, as_served=options.as_served)
     name = None if options.name is None else _named.full_name(options.name, definition["name"])
     with _start(definition, labels, time, options) as (job, meter):
         saved = next((one for one in _named.list_saved(link, near=name) if one.name == name), None) if name else None
@@ -80,10 +81,17 @@ def reproduce(client: "Client", name: str, options: Options) -> Any:
         return _rejoin(client._link, saved.name, recipe, definition, job)
 
 
-def authorize(view: View) -> dict[str, Any]:
-    """Reads the view online, so that the cluster checks the caller's permissions. Returns its current definition."""
+def authorize(view: View, *, as_served: bool = False) -> dict[str, Any]:
+    """Has the cluster check the caller's permissions, by an online read if possible. Returns the current definition."""
     keys = {name: [_ANY_KEY.get(kind, 0)] for name, kind in view.keys.items()}
-    view.get(keys, inputs=dict.fromkeys(view.inputs), timeout=_AUTHORIZE_TIMEOUT_S)
+    try:
+        view.get(keys, inputs=dict.fromkeys(view.inputs), timeout=_AUTHORIZE_TIMEOUT_S)
+    except Conflict as error:
+        view._reopen()
+        if not _native.unserved_in_view(view._link.connection().for_project_or_mirror(view.name), view.name):
+            raise
+        if as_served:
+            raise Conflict(f"an as-served training set needs served features: {error}") from None
     return view._open().definition()
 
 
