@@ -123,13 +123,18 @@ impl LoadRecords {
         }
     }
 
-    /// Discards the records of dropped feature groups, and invalidates the positions of those that have moved away.
+    /// Discards the records of dropped feature groups. Those that have moved away keep only invalid positions.
     pub fn prune(&mut self, catalog: &Catalog) {
         let dropped = self.0.keys().filter(|of| catalog.group_named(&of.project, &of.name, of.version).is_none());
         for name in Vec::from_iter(dropped.cloned()) {
             self.0.remove(&name);
         }
-        self.distrust_tables(|name| !catalog.is_primary(&name.project));
+        // If the project returned, a stale load would pass for the last one.
+        for name in Vec::from_iter(self.0.keys().filter(|name| !catalog.is_primary(&name.project)).cloned()) {
+            let stored = Arc::make_mut(&mut self.0[&name]);
+            stored.loads.clear();
+            stored.distrust_tables();
+        }
     }
 
     /// The encoding, one feature group at a time.

@@ -97,6 +97,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     async fn empty_once_archived(&self, history: &HistoryStatus, tickets: &mut Tickets) -> Result<(), ErrorBody> {
         let (id, attempt) = (history.group_id, Attempt { limit: NODE_CALL_LIMIT, id: None });
+        // A baseline repairs values but not events, so only the online rows have counted those of a gap.
+        if history.report.open_gaps > 0 && known_group(&self.state(), id)?.has_aggregates() {
+            return Ok(());
+        }
         // A recovery discards flush requests.
         match tickets.get(&id).copied().filter(|ticket| *ticket <= history.flush_requested) {
             None => {
