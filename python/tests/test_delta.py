@@ -297,6 +297,21 @@ def test_a_backfill_reads_one_version(client, define):
     assert trained(view, 1, 2, 3) == [1, None, 3]
 
 
+@full
+def test_an_offline_feature_group_follows_a_table(client, define):
+    group, view = define(X, event_time="at", history=True, online=False)
+    table = put(id=[1, 2, 3], x=[1, 2, 3], at=ago(1, 1, 1))
+    group.write("t", replace=True)
+    table.delete("id = 2")
+    table.update({"x": "30"}, predicate="id = 3")
+    assert group.write("t", changes=True, dry_run=True).rows_read == 2
+    ended = run(client, "load", group.name, "t", "--changes", "--json")
+    assert ended.returncode == 0, ended.stderr
+    assert json.loads(ended.stdout).items() >= {"rows_read": 2, "rows_removed": 1, "table_version": 2}.items()
+    assert group.write("t", changes=True).rows_read == 0
+    assert trained(view, 1, 2, 3) == [1, None, 30]
+
+
 def test_the_files_of_a_table_are_never_read_as_plain_parquet(define):
     group, _ = define(X, event_time="at", history=True)
     rows = pa.table({"id": [1], "x": [1], "at": ago(1), "country": ["de"]})

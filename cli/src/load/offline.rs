@@ -9,7 +9,7 @@ impl LoadCommand {
     pub(super) fn load_offline(&self) -> anyhow::Result<u8> {
         let mut job = crate::offline::job("load", &self.reading)?;
         let on_bad = self.on_bad.to_possible_value().map(|value| value.get_name().to_owned());
-        let options: [(&str, Value); 11] = [
+        let options: [(&str, Value); 13] = [
             ("group", json!(self.group)),
             ("files", serde_json::to_value(&self.files)?),
             ("name", json!(self.name)),
@@ -20,6 +20,8 @@ impl LoadCommand {
             ("bad_rows", serde_json::to_value(&self.bad_rows)?),
             ("ignore_unknown", json!(self.ignore_unknown)),
             ("at", json!(self.at)),
+            ("table_version", json!(self.table.table_version)),
+            ("changes", json!(self.table.changes)),
             ("json", json!(self.json)),
         ];
         options.into_iter().for_each(|(name, value)| job[name] = value);

@@ -239,7 +239,7 @@ def _with_load_time(group: Group, native: _native.Group, options: WriteOptions) 
 
 def _converter(group: Group, native: _native.Group, source: Any, options: WriteOptions, ended: type[Ended]) -> _Convert:
     if isinstance(source, str | os.PathLike):
-        return partial(convert_file, group._link.settings, group.name, os.path.expanduser(source), options, ended)
+        return partial(convert_file, group._link.settings, group.name, source, options, ended)
     batch, arguments = to_batch(native, source, options), {"dry_run": False} | arguments_of(options)
     return lambda start, emit: report_of(_native.convert_frame(native, batch, arguments, start, emit), options)
 

@@ -1,11 +1,13 @@
 """Reads a file as row batches, through `stoa load --convert`. cli/src/load/convert.rs describes its output."""
 
 import json
+import os
 import subprocess
 import tempfile
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
-from typing import IO
+from dataclasses import dataclass
+from typing import IO, Any
 
 from .._program import PROGRAM, Ended
 from .._reports import WriteReport
@@ -20,23 +22,39 @@ class EndedWithFlags(Ended):
         return self.original_message()
 
 
+@dataclass
+class TrackedPath(os.PathLike[str]):
+    """A path with further flags for its conversion, which sets `table` if it is a Delta table."""
+
+    path: str
+    flags: list[str]
+    table: dict[str, Any] | None = None
+
+    def __fspath__(self) -> str:
+        return self.path
+
+    def __str__(self) -> str:
+        return self.path
+
+
 def convert_file(
     settings: Settings,
     group: str,
-    file: str,
+    file: str | os.PathLike[str],
     options: WriteOptions,
     ended: type[Ended],
     start: Callable[[str, int | None], None],
     emit: Callable[[bytes], None],
 ) -> WriteReport:
     """Like `_native.convert_frame`. An exception from `start` or `emit` ends the program."""
+    path = file if isinstance(file, TrackedPath) else TrackedPath(os.path.expanduser(file), [])
 
     def run(arguments: list[str]) -> Ended:
         with ExitStack() as stack:
             errors = stack.enter_context(tempfile.TemporaryFile("w+", errors="replace"))
             failure = stack.enter_context(tempfile.NamedTemporaryFile("r", encoding="utf-8"))
             process = subprocess.Popen(
-                [PROGRAM, *arguments, "--convert", "--", group, file],
+                [PROGRAM, *arguments, *path.flags, "--convert", "--", group, path],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 stderr=errors,
@@ -45,7 +63,7 @@ def convert_file(
             stack.enter_context(process)
             stack.callback(process.kill)
             assert process.stdout
-            report = _receive(process.stdout, start, emit)
+            report = _receive(process.stdout, path, start, emit)
             process.wait()
             errors.seek(0)
             return ended(process.returncode, report, errors.read(), failure.read())
@@ -53,11 +71,14 @@ def convert_file(
     return run_load(options | {"dry_run": False}, run)
 
 
-def _receive(output: IO[bytes], start: Callable[[str, int | None], None], emit: Callable[[bytes], None]) -> str:
+def _receive(
+    output: IO[bytes], path: TrackedPath, start: Callable[[str, int | None], None], emit: Callable[[bytes], None]
+) -> str:
     """Returns the report, or "" if the program ended without one."""
     while (line := output.readline()).endswith(b"\n"):
         message = json.loads(line)
         if "fingerprint" in message:
+            path.table = message.get("table")
             start(message["fingerprint"], message["rows"])
         elif "bytes" not in message:
             return line.decode()

@@ -27,6 +27,7 @@ from ._files import DataFile
 from ._join_history import files_of_span, overlaps
 from ._live_rows import count_live
 from ._locate import current_tables
+from ._offline_table import tracking
 from ._row_hash import MODULUS, hash_rows
 from ._segments import END_US, START_US, Segments, span_of_block
 from ._state import Backfill, State
@@ -53,7 +54,7 @@ def write(group: Group, source: Any, options: WriteOptions, meter: Meter) -> Wri
     target.is_new = is_direct(source, options) and target._open().has_aggregates()
     if isinstance(source, list | tuple) and not source:
         return target.run(partial(_add_batches, target, []), "a frame")
-    return target.report(_backfill(target, source, target.options, meter, Ended))
+    return target.load(source, Ended)
 
 
 def delete(group: Group, batches: Callable[[_native.Group], list[bytes]]) -> WriteReport:
@@ -76,7 +77,9 @@ def run_command(client: Client, job: Mapping[str, Any]) -> int:
     options["on_bad"] = "abort" if job["on_bad"] == "abort" else "skip"
     target, files = _OfflineGroup(group, cast(WriteOptions, options), Meter(not job["json"])), job["files"]
     if len(files) == 1:
-        report = target.report(_backfill(target, files[0], target.options, target.meter, EndedWithFlags))
+        report = target.load(files[0], EndedWithFlags)
+    elif job.get("changes") or job.get("table_version") is not None:
+        raise InvalidInput("--changes and --table-version take a single Delta table")
     else:
         report = target.run(partial(_add_files, target, files), ", ".join(files))
     bad = [{"line": row.row, "reason": row.reason} for row in report.bad[:20]]
@@ -104,6 +107,14 @@ class _OfflineGroup(Target):
 
     def attempt(self, native: _native.Group, table: Table, options: WriteOptions) -> Attempt:
         return _Load(self, native, table, options)
+
+    def load(self, source: Any, ended: type[Ended]) -> WriteReport:
+        def write(source: Any) -> WriteReport:
+            return self.report(_backfill(self, source, self.options, self.meter, ended))
+
+        if self.options.get("changes") and self.options.get("name"):
+            raise InvalidInput("a named load applies only once, so later changes would be skipped; leave out the name")
+        return tracking(self, source, self.options | {"replace": self.mode == "replace"}, write)
 
     def run(self, fill: _Fill, input: str) -> WriteReport:
         return self.report(run_attempts(self, self._open(), self.options, self.meter, fill, input))
