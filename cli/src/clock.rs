@@ -9,7 +9,7 @@ use crate::{Connect, note, say};
 #[derive(Debug, Subcommand)]
 pub enum ClockCommand {
     /// Set cluster time to the nodes' clocks, which must be within a minute of this machine's. Moving forward expires
-    /// rows. Moving back sets event times in the future to the present.
+    /// rows. Moving back sets the times that the wrong clocks gave to rows to the present.
     Accept {
         /// Do not compare the nodes' clocks with this machine's.
         #[arg(long)]

@@ -1,5 +1,7 @@
 //! `stoa restore`: restores everything, one project or one feature group from a backup.
 
+mod abandon;
+
 use anyhow::bail;
 use clap::Args;
 use serde_json::json;
@@ -20,11 +22,15 @@ const MORE: &str = "Examples:
 
 Every file is verified before anything is written. If a restore is interrupted, run the same command again.";
 
+const NOT_MERGED: &str = "skipped for keys that have other aggregates, which cannot be merged (if those lack events, \
+    restore with --group and --overwrite)";
+
 #[derive(Debug, Args)]
 #[command(after_help = MORE, mut_arg("project", select_project("Restore only this project")))]
 pub struct RestoreCommand {
     /// Directory or s3://BUCKET/PATH that `stoa backup` wrote to.
-    source: String,
+    #[arg(required_unless_present = "abandon")]
+    source: Option<String>,
     /// Number of the backup. [default: the newest]
     #[arg(long, value_name = "NUMBER")]
     backup: Option<u64>,
@@ -60,6 +66,9 @@ pub struct RestoreCommand {
     /// Verify the backup and show what would be restored, without writing anything.
     #[arg(long)]
     dry_run: bool,
+    /// Give up the interrupted restore of a feature group, and serve the rows that it has.
+    #[arg(long, value_name = "GROUP", conflicts_with_all = ["source", "dry_run", "json"])]
+    abandon: Option<String>,
     #[command(flatten)]
     access: Access,
     #[command(flatten)]
@@ -68,6 +77,9 @@ pub struct RestoreCommand {
 
 impl RestoreCommand {
     pub async fn run(mut self) -> anyhow::Result<u8> {
+        if let Some(group) = &self.abandon {
+            return abandon::run(&self.connect, group).await;
+        }
         let selection = match (&self.group, take_project(&mut self.connect)) {
             (Some(group), _) => Selection::Group(FullName::parse("the name of a feature group", group)?),
             (None, None) => Selection::All,
@@ -97,7 +109,7 @@ impl RestoreCommand {
             history: self.history.clone(),
             dry_run: self.dry_run,
         };
-        let repository = self.access.open(&self.source)?;
+        let repository = self.access.open(self.source.as_ref().expect("it is required without --abandon"))?;
         let manifest = match repository.find(self.backup).await {
             Err(error @ Error::Damaged { .. }) => {
                 bail!("{error}; see `stoa backup list`, and choose one with --backup")
@@ -179,7 +191,7 @@ fn group_json(group: &GroupOutcome) -> serde_json::Value {
         "name": group.name.to_string(), "rows": group.rows, "counts": counts, "staged": group.is_staged,
         "replaced_rows": group.replaced.map(|(rows, _)| rows),
         "replaced_rows_exact": group.replaced.map(|(_, is_exact)| is_exact),
-        "discarded_previous_rows": group.discarded,
+        "discarded_previous_rows": group.discarded, "keeps_aggregates": group.keeps_aggregates,
     })
 }
 
@@ -196,7 +208,7 @@ fn describe_group(group: &GroupOutcome) -> Option<String> {
     let discarded = group.discarded.map(|rows| format!("deletes the previous generation of {}", count(rows, "row")));
     let skipped = [
         (counts.unchanged, "already there"),
-        (counts.superseded, "superseded by newer writes or deletes"),
+        (counts.superseded, if group.keeps_aggregates { NOT_MERGED } else { "superseded by newer writes or deletes" }),
         (counts.expired, "expired"),
         (counts.erased, "erased"),
     ];

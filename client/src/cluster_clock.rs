@@ -35,6 +35,15 @@ pub(crate) struct ClusterClock {
     next_sync: Mutex<Option<BootTime>>,
 }
 
+impl ClusterClock {
+    /// Makes the next use ask the leaders, because cluster time may have been set back.
+    pub(crate) fn invalidate(&self) {
+        if let Ok(mut next_sync) = self.next_sync.try_lock() {
+            *next_sync = None;
+        }
+    }
+}
+
 impl<T: Transport> Client<T> {
     /// Cluster time, in microseconds since 1970. Use it as the event time of rows that have
     /// none, so that the later of two writes wins even if they come from machines with different clocks.

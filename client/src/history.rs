@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use stoa_env::{BootTime, Transport};
+use stoa_protocol::added_operations::MovedAfter;
 use stoa_protocol::change_position::ChangePosition;
 use stoa_protocol::generation::COPY_SCHEMA;
 use stoa_protocol::message::Kind;
@@ -143,6 +144,29 @@ impl<T: Transport> Client<T> {
             stamps_us: i64::MIN..i64::MAX,
             skips_copies: false,
         })
+    }
+
+    /// Where the history of a feature group that has just moved here continues without a gap. `None` unless `archived`,
+    /// a position in the old cluster, is after all of its writes there.
+    ///
+    /// # Errors
+    /// [`HistoryError`].
+    pub async fn position_after_move(
+        &self,
+        group: &str,
+        archived: &ChangePosition,
+    ) -> Result<Option<ChangePosition>, HistoryError> {
+        let definition = self.definition_of(group).await.map_err(ChangesError::from)?;
+        let last = match self.ask_added::<MovedAfter>("move lookup", &definition.id, OPEN_DEADLINE).await {
+            // An older release keeps no record.
+            Err(crate::AdminError::Rejected { .. }) => None,
+            found => found.map_err(ChangesError::from)?,
+        };
+        let logs = |of: &ChangePosition| (of.cluster, of.group, of.incarnation);
+        match last.is_some_and(|last| logs(&last) == logs(archived) && archived.has_reached(&last)) {
+            true => Ok(self.history_start(&definition).await?.1),
+            false => Ok(None),
+        }
     }
 
     /// Whether a feature group has had history since its creation, and where history began if that is still known.

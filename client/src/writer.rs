@@ -228,6 +228,9 @@ impl<T: Transport> Client<T> {
         };
         let waited = shared.now().since(started);
         let last = Box::new(failure.last);
+        if last.refusal().is_some_and(|refusal| refusal.code == ErrorCode::EventInFuture) {
+            shared.cluster_clock.invalidate();
+        }
         Err(match last.class() {
             _ if failure.open => WriteError::OutcomeUnknown { waited, last },
             ErrorClass::Reject => WriteError::Rejected(last),
@@ -276,7 +279,11 @@ fn call_root<'a, T: Transport>(
         if kind != Kind::Version {
             let id = u128::from(shared.entropy.next_u64()) << 64 | u128::from(shared.entropy.next_u64());
             tagged.fields.set(REQUEST_ID, Some(&id));
-            let states_version = kind == Kind::Sync || kind == AnyKind::Added(AddedKind::ListGenerations);
+            let states_version = matches!(
+                kind,
+                AnyKind::Base(Kind::Sync | Kind::Backup)
+                    | AnyKind::Added(AddedKind::BackupExtended | AddedKind::HoldGroups | AddedKind::ListGenerations)
+            );
             tagged.fields.set(CLIENT_VERSION, states_version.then_some(&SPOKEN_VERSIONS.1));
             match search_leader(shared, ROOT_PARTITION, (kind, &shared.body(&tagged)), deadline, again, decode).await {
                 Err(failure) if rejects_tagged_fields(&failure.last) => {}

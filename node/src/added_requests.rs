@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use stoa_catalog::Who;
 use stoa_env::{Disk, PeerIdentity, Transport};
-use stoa_protocol::about::FullName;
 use stoa_protocol::added_operations::{self, AddedKind, AddedOperation, AnyKind};
 use stoa_protocol::message::decode_request;
 use stoa_protocol::operations::{CLIENT_VERSION, REQUEST_ID, Right};
@@ -44,18 +43,29 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 (who, request.message)
             }};
         }
+        macro_rules! client_version {
+            ($kind:ident) => {{
+                let (_, request) =
+                    decode_request::<Tagged<<added_operations::$kind as AddedOperation>::Request>>(body)?;
+                request.fields.value(CLIENT_VERSION)?
+            }};
+        }
         match kind {
             AddedKind::ChangeExtended => self.change(request!(ChangeExtended), attempt).await,
             AddedKind::PlanExtended => self.plan(request!(PlanExtended), limit).await,
-            AddedKind::BackupExtended => self.backup_command(request!(BackupExtended), attempt).await,
+            AddedKind::BackupExtended => {
+                self.backup_command(request!(BackupExtended), client_version!(BackupExtended), attempt).await
+            }
             AddedKind::ListGenerations => {
-                let client_version =
-                    decode_request::<Tagged<Option<FullName>>>(body)?.1.fields.value(CLIENT_VERSION)?;
-                self.list_generations(request!(ListGenerations), client_version, limit).await
+                self.list_generations(request!(ListGenerations), client_version!(ListGenerations), limit).await
             }
             AddedKind::ListRecentWrites => self.recent_writes(request!(ListRecentWrites), limit).await,
             AddedKind::ChangeGeneration => self.change_generation(request!(ChangeGeneration), attempt).await,
-            AddedKind::HoldGroups => self.hold_groups(request!(HoldGroups), limit).await,
+            AddedKind::HoldGroups => {
+                let request = request!(HoldGroups);
+                self.note_older_lease(&request, client_version!(HoldGroups));
+                self.hold_groups(request, limit).await
+            }
             AddedKind::FenceGeneration => self.fence_generation(request!(FenceGeneration), limit).await,
             AddedKind::FederateExtended => self.federate(request!(FederateExtended), attempt).await,
             AddedKind::ListRevocations => self.list_revocations(request!(ListRevocations), limit).await,
@@ -68,6 +78,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
             AddedKind::Failover => self.failover(request!(Failover), attempt).await,
             AddedKind::DescribeCopy => self.describe_copy(request!(DescribeCopy), limit).await,
+            AddedKind::MovedAfter => self.moved_after(request!(MovedAfter), limit).await,
             AddedKind::CountRows => Ok(self.count_rows(request!(CountRows), limit).await?.to_bytes()),
             AddedKind::AcceptClocks => self.accept_clocks(request!(AcceptClocks)).await,
             AddedKind::RecordLoad => self.record_load(request!(RecordLoad), attempt).await,

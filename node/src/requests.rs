@@ -616,7 +616,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
             ControlKind::TrainingSets => Box::pin(self.training_sets(asked!(TrainingSets), limit)).await,
             ControlKind::TrainingExports => Box::pin(self.training_exports(asked!(TrainingExports), limit)).await,
             ControlKind::ChangeTraining => Box::pin(self.change_training(asked!(ChangeTraining), attempt)).await,
-            ControlKind::Backup => Box::pin(self.backup_command(unextended(asked!(Backup)), attempt)).await,
+            ControlKind::Backup => {
+                Box::pin(self.backup_command(unextended(asked!(Backup)), client_version!(Backup), attempt)).await
+            }
             ControlKind::Locate => Ok(federation::locate(catalog, asked!(Locate)).to_bytes()),
             ControlKind::Federation => Box::pin(self.federation_status(&asked!(Federation).0, limit)).await,
             ControlKind::Federate => Box::pin(self.federate(unextended(asked!(Federate)), attempt)).await,

@@ -7,6 +7,7 @@ use std::fmt;
 use crate::about::{FullName, Subject};
 use crate::backup::{BackupCommand, BackupDestinations};
 use crate::change::{ChangeAnswer, ChangeRequest};
+use crate::change_position::ChangePosition;
 use crate::erasure::ErasureScope;
 use crate::extension::Extended;
 use crate::failover::{FailoverCommand, ProjectCopy};
@@ -103,6 +104,8 @@ added_operations! {
     Failover = 140, FailoverCommand => Empty, Define, Freely, GENERATIONS_VERSION;
     /// Returns a project's location, and the state of its mirrors in this cluster.
     DescribeCopy = 141, String => ProjectCopy, Find, Freely, GENERATIONS_VERSION;
+    /// For a feature group that has just moved here, a position after its last write in the old cluster.
+    MovedAfter = 175, FeatureGroupId => Option<ChangePosition>, Find, Freely, LOADS_VERSION;
     /// Counts the rows that a drop or a shorter TTL would remove.
     CountRows = 150, CountRequest => CountPage, Define, Freely, GENERATIONS_VERSION;
     /// Sets a node's cluster time to the wall clocks, if they match the given time. Returns the new time.

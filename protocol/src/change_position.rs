@@ -52,6 +52,12 @@ impl ChangePosition {
         Self { cluster, group, incarnation: set.incarnation, ranges: ranges.collect() }
     }
 
+    /// The position as clients from before cluster version 15 accept it. No client can tell if it was rolled back.
+    #[must_use]
+    pub fn without_timeline(&self) -> Self {
+        Self { incarnation: self.set_incarnation(), ..self.clone() }
+    }
+
     /// Goes on to the targets of a repartition that has switched, if it is in the logs of all its sources; says whether it was.
     pub fn pass(&mut self, repartition: &Repartition) -> bool {
         let begin = |target: &Part| RangePosition::at(target, target.index);

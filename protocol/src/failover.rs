@@ -1,5 +1,6 @@
 //! Changes of a project's primary without the old primary's cooperation. See `docs/internals/federation.md`.
 
+use crate::FeatureGroupId;
 use crate::about::FullName;
 use crate::federation::{ClusterInfo, FeatureSet, Location};
 
@@ -16,8 +17,12 @@ pub enum FailoverCommand {
     Assign(Assignment),
     /// Gives up the fenced copy of a project.
     Discard(String),
+    /// Lets a mirror follow its source although that has lost rows. It needs cluster version 16.
+    Overwrite(FeatureGroupId),
+    /// Deletes a member's feature group, so that it can take home's definition. It needs cluster version 16.
+    Recreate(FeatureGroupId),
 }
-crate::wire_enum!(FailoverCommand { 1 => TakeOver(x), 2 => Assign(x), 3 => Discard(x) });
+crate::wire_enum!(FailoverCommand { 1 => TakeOver(x), 2 => Assign(x), 3 => Discard(x), 4 => Overwrite(x), 5 => Recreate(x) });
 
 /// A project's new primary.
 #[derive(Debug, Clone, PartialEq, Eq)]

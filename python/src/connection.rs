@@ -151,6 +151,12 @@ impl Connection {
         Ok(HistoryReader { reader: reader.map_err(of_history)?.into(), engine: self.engine.clone().into() })
     }
 
+    fn position_after_move(&self, py: Python<'_>, group: &str, archived: &[u8]) -> PyResult<Option<Vec<u8>>> {
+        let archived = decode("position", archived)?;
+        let found = self.engine.wait(py, self.client.position_after_move(group, &archived))?;
+        Ok(found.map_err(of_history)?.map(|position| position.to_bytes()))
+    }
+
     fn generations(&self, py: Python<'_>, group: &str) -> PyResult<Generations> {
         match self.engine.wait(py, self.client.generations(group))? {
             Err(AdminError::Rejected { error, .. }) if error.to_body().code == ErrorCode::WrongVersion => {

@@ -183,10 +183,9 @@ def test_erasure_restore_and_a_load_after_a_split(here):
         assert (read(view), read(view, key=2)) == (1, 3)
         assert not view.compare().differences
 
-        with pytest.raises(StoaError, match="cannot be merged"):
-            client._run(["restore", "backup", "--merge", "--group=p/g@1"], {})
-        assert "cannot be merged" in command(client, "restore", "backup", "--merge")
         shutil.copytree(group.history.location, here / "earlier")
+        assert "1 row erased" in command(client, "restore", "backup", "--merge")
+        assert (read(view), read(view, key=2)) == (1, 3)
         command(client, "restore", "backup", "--overwrite")
         assert [read(client.view("p/v@1"), key=key) for key in (1, 2)] == [None, 3]
 

@@ -87,7 +87,9 @@ impl<D: Disk> Replica<D> {
                 Ok(Some(LoggedBatch { index, stamp_us, rows }))
             }
             // Restored rows are not a batch. Consumers see a gap, and repair it with a scan.
-            Command::Restore { group: restored, .. } | Command::Replace { group: restored, .. }
+            Command::Restore { group: restored, .. }
+            | Command::Replace { group: restored, .. }
+            | Command::Insert { group: restored, .. }
                 if restored == group.id =>
             {
                 Err(PartitionChanges::Gone(index))

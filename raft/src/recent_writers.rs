@@ -39,8 +39,10 @@ impl RecentWriters {
                 self.0.remove(&copy.0.group);
             }
             (Command::WriteByRow { batch, .. }, _) => _ = self.0.remove(&batch.group()),
-            (Command::Restore { group, .. } | Command::Replace { group, .. }, _) => _ = self.0.remove(group),
-            (Command::Rewind { .. } | Command::Transfer { .. }, _) => self.0.clear(),
+            (Command::Restore { group, .. } | Command::Replace { group, .. } | Command::Insert { group, .. }, _) => {
+                _ = self.0.remove(group)
+            }
+            (Command::Rewind { .. } | Command::RewindClock { .. } | Command::Transfer { .. }, _) => self.0.clear(),
             (Command::Define(group), _) if group.has_ended() => _ = self.0.remove(&group.id),
             (Command::Define(group), Outcome::Defined) => {
                 let (known, recent) = (view.definitions(), self.0.entry(group.id).or_default());

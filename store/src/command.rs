@@ -24,6 +24,8 @@ const KIND_REPLACE: u8 = 8;
 const KIND_COPIED: u8 = 20;
 const KIND_GUARDED_SWEEP: u8 = 40;
 const KIND_REWIND: u8 = 41;
+const KIND_INSERT: u8 = 60;
+const KIND_REWIND_CLOCK: u8 = 61;
 const FLAG_STEP: u8 = 1;
 const FLAG_VALUES: u8 = 2;
 const WRITE_HEADER_BYTES: usize = 40;
@@ -42,9 +44,11 @@ const WRITE_HEADER_BYTES: usize = 40;
 ///     sweep:  i64 stamp, u64 feature group, u64 first hash, u64 last hash, u32 rows at the most
 ///     guarded sweep (kind 40):  as a sweep, then u32 schema version (cluster version 15)
 ///     rewind (kind 41):  i64 stamp (cluster version 15)
+///     clock rewind (kind 61):  as a rewind (cluster version 16)
 ///     transfer:  i64 stamp, u8 which, then what that has
 ///     restore:   i64 stamp, u64 feature group, stored rows (cluster version 10)
 ///     replace:   as a restore (version 13)
+///     insert (kind 60):  as a restore (version 16)
 ///     write remainder:  as a write, but at 40 u64 hash of the original batch, then the remaining rows, if any (version 12)
 ///     copied write:     as a write remainder, with the conversion and zeros to a multiple of 8 before the rows (version 15)
 /// ```
@@ -120,6 +124,11 @@ pub enum Command {
         /// The new time, in microseconds since 1970.
         stamp_us: i64,
     },
+    /// The same, but event times that a writer has supplied stay if a write could have them at the new time.
+    RewindClock {
+        /// The new time, in microseconds since 1970.
+        stamp_us: i64,
+    },
     /// A step of a split or merge.
     Transfer {
         /// The time of the source when its leader sent it, microseconds since 1970-01-01T00:00:00Z.
@@ -134,6 +143,15 @@ pub enum Command {
         /// The feature group.
         group: FeatureGroupId,
         /// The rows, in the partition's current schema.
+        rows: StoredRows,
+    },
+    /// Rows from a backup, for the keys that have none. Two states of aggregates cannot be merged.
+    Insert {
+        /// As of [`Command::Restore`].
+        stamp_us: i64,
+        /// As of [`Command::Restore`].
+        group: FeatureGroupId,
+        /// As of [`Command::Restore`].
         rows: StoredRows,
     },
     /// Rows from the source of a mirror, which replace the existing ones whatever their event times.
@@ -222,8 +240,12 @@ impl Command {
                 put_head(KIND_STAMP, 0, &mut out);
                 stamp_us.put(&mut out);
             }
-            Self::Rewind { stamp_us } => {
-                put_head(KIND_REWIND, 0, &mut out);
+            Self::Rewind { stamp_us } | Self::RewindClock { stamp_us } => {
+                put_head(
+                    if matches!(self, Self::Rewind { .. }) { KIND_REWIND } else { KIND_REWIND_CLOCK },
+                    0,
+                    &mut out,
+                );
                 stamp_us.put(&mut out);
             }
             Self::GuardedSweep { sweep, schema_version } => {
@@ -234,8 +256,15 @@ impl Command {
                 put_head(KIND_SWEEP, 0, &mut out);
                 sweep.put(&mut out);
             }
-            Self::Restore { stamp_us, group, rows } | Self::Replace { stamp_us, group, rows } => {
-                put_head(if matches!(self, Self::Restore { .. }) { KIND_RESTORE } else { KIND_REPLACE }, 0, &mut out);
+            Self::Restore { stamp_us, group, rows }
+            | Self::Replace { stamp_us, group, rows }
+            | Self::Insert { stamp_us, group, rows } => {
+                let kind = match self {
+                    Self::Restore { .. } => KIND_RESTORE,
+                    Self::Insert { .. } => KIND_INSERT,
+                    _ => KIND_REPLACE,
+                };
+                put_head(kind, 0, &mut out);
                 (*stamp_us, *group).put(&mut out);
                 rows.put(&mut out);
             }
@@ -313,6 +342,10 @@ impl Command {
                 let stamp_us = i64::get(&mut input)?;
                 input.finish().map(|()| Self::Rewind { stamp_us })
             }
+            KIND_REWIND_CLOCK => {
+                let stamp_us = i64::get(&mut input)?;
+                input.finish().map(|()| Self::RewindClock { stamp_us })
+            }
             KIND_SWEEP | KIND_GUARDED_SWEEP => {
                 let sweep = Sweep::get(&mut input)?;
                 if !(1..=SWEEP_ROWS_MAX).contains(&sweep.rows_max) {
@@ -329,10 +362,11 @@ impl Command {
                 let (stamp_us, transfer) = Wire::get(&mut input)?;
                 input.finish().map(|()| Self::Transfer { stamp_us, transfer })
             }
-            KIND_RESTORE | KIND_REPLACE => {
+            KIND_RESTORE | KIND_REPLACE | KIND_INSERT => {
                 let ((stamp_us, group), rows) = Wire::get(&mut input)?;
                 input.finish().map(|()| match kind {
                     KIND_RESTORE => Self::Restore { stamp_us, group, rows },
+                    KIND_INSERT => Self::Insert { stamp_us, group, rows },
                     _ => Self::Replace { stamp_us, group, rows },
                 })
             }
@@ -366,6 +400,7 @@ mod tests {
             Command::Write { stamp_us: 9, step, batch }.by_row(),
             Command::Stamp { stamp_us: 10 },
             Command::Rewind { stamp_us: 10 },
+            Command::RewindClock { stamp_us: 10 },
             Command::GuardedSweep {
                 sweep: Sweep { stamp_us: 11, group: id, first_hash: 0, last_hash: 9, rows_max: 7 },
                 schema_version: 2,

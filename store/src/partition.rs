@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 
 use stoa_planted::planted;
 use stoa_protocol::key::check_key;
+use stoa_protocol::limits::EVENT_FUTURE_US_MAX;
 use stoa_protocol::message::{SessionAnswer, SessionStep, WriteAnswer};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex, RowBatch, Wire};
 use xxhash_rust::xxh3::xxh3_128;
@@ -112,8 +113,9 @@ impl Partition {
                 self.raise_time(*stamp_us);
                 Outcome::Noop
             }
-            Command::Rewind { stamp_us } => {
-                self.rewind(index, *stamp_us).map_or_else(Outcome::Refused, |()| Outcome::Noop)
+            Command::Rewind { stamp_us } | Command::RewindClock { stamp_us } => {
+                let legal_us = if matches!(command, Command::Rewind { .. }) { 0 } else { EVENT_FUTURE_US_MAX };
+                self.rewind(index, *stamp_us, legal_us).map_or_else(Outcome::Refused, |()| Outcome::Noop)
             }
             Command::GuardedSweep { sweep, schema_version }
                 if self.group(sweep.group).is_some_and(|group| group.schema_version != *schema_version) =>
@@ -126,10 +128,15 @@ impl Partition {
                 let removed = writer.map_or(0, |writer| writer.sweep(&mut self.space, sweep, index));
                 Outcome::Swept(removed)
             }
-            Command::Restore { stamp_us, group, rows } | Command::Replace { stamp_us, group, rows } => {
+            Command::Restore { stamp_us, group, rows }
+            | Command::Replace { stamp_us, group, rows }
+            | Command::Insert { stamp_us, group, rows } => {
                 self.raise_time(*stamp_us);
-                let existing =
-                    if matches!(command, Command::Replace { .. }) { Existing::Replace } else { Existing::Merge };
+                let existing = match command {
+                    Command::Replace { .. } => Existing::Replace,
+                    Command::Insert { .. } => Existing::Keep,
+                    _ => Existing::Merge,
+                };
                 self.restore_rows(index, *group, rows, existing).map_or_else(Outcome::Refused, Outcome::Restored)
             }
             Command::Transfer { stamp_us, transfer } => {
@@ -258,16 +265,16 @@ impl Partition {
     fn thaw_for(&mut self, command: &Command) -> Result<(), RestoreError> {
         match command {
             Command::Transfer { transfer: Transfer::Rows(import), .. } => self.thaw_imported(import),
-            Command::Restore { group, rows, .. } | Command::Replace { group, rows, .. } => {
-                self.thaw_restored(*group, rows)
-            }
+            Command::Restore { group, rows, .. }
+            | Command::Replace { group, rows, .. }
+            | Command::Insert { group, rows, .. } => self.thaw_restored(*group, rows),
             Command::Noop | Command::Stamp { .. } | Command::Transfer { .. } => Ok(()),
             Command::WriteRemainder { batch: None, .. } => Ok(()),
             Command::Define(group) | Command::DefineByRow(group) if self.changes_schema(group) => {
                 self.thaw_to(group.id, u64::MAX)
             }
             Command::Define(_) | Command::DefineByRow(_) => Ok(()),
-            Command::Rewind { .. } => {
+            Command::Rewind { .. } | Command::RewindClock { .. } => {
                 Vec::from_iter(self.groups.keys().copied()).into_iter().try_for_each(|id| self.thaw_to(id, u64::MAX))
             }
             Command::Sweep(sweep) | Command::GuardedSweep { sweep, .. } => self.thaw_to(sweep.group, sweep.last_hash),

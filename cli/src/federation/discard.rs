@@ -2,14 +2,14 @@
 
 use anyhow::ensure;
 use clap::Args;
-use stoa_federation::compare;
+use stoa_federation::{compare, is_last_copy};
 use stoa_protocol::failover::FailoverCommand;
 
 use crate::note;
 use crate::options::Options;
 
-const MORE: &str = "Run this in the cluster that has the fenced copy. To keep its rows, first run `stoa backup DEST \
---project PROJECT --mirror` there.";
+const MORE: &str = "Run this in the cluster that has the fenced copy, or the mirror of a rolled-back cluster. To keep \
+its rows, first run `stoa backup DEST --project PROJECT --mirror` there.";
 
 #[derive(Debug, Args)]
 #[command(after_help = MORE)]
@@ -27,14 +27,19 @@ pub struct DiscardCommand {
 impl DiscardCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
         let (client, project) = (self.options.connect.client().await?, &self.name);
-        let (copy, cluster) = (client.project_copy(project).await?, client.federation().await?.name);
+        let (copy, status) = (client.project_copy(project).await?, client.federation().await?);
+        let stopped = status.mirrors.iter().filter(|of| of.group.project == *project && is_last_copy(of));
+        let (stopped, cluster) = (Vec::from_iter(stopped.map(|of| of.group.to_string())), status.name);
         let fenced = Vec::from_iter(copy.groups.iter().filter(|of| of.is_fenced).map(|of| of.name.to_string()));
-        ensure!(!fenced.is_empty(), "this cluster has no fenced copy of project {project}");
+        ensure!(
+            !(fenced.is_empty() && stopped.is_empty()),
+            "this cluster has no fenced copy or stopped mirror of project {project}"
+        );
         // A member's own certificates are not valid in the primary.
         let primary = client.for_project(project).await.ok().filter(|of| of.map().cluster != client.map().cluster);
         let (owner, mut groups) = (&copy.location.definition.cluster, Vec::new());
-        for name in fenced {
-            let found = compare(&name, &client, primary.as_ref()).await?;
+        for name in fenced.iter().chain(&stopped) {
+            let found = compare(name, &client, primary.as_ref()).await?;
             let unique = primary.as_ref().map(|_| found.unique);
             let detail = unique.map_or_else(
                 || format!("cannot reach cluster {owner} to compare them"),
@@ -47,6 +52,9 @@ impl DiscardCommand {
             super::ask_for(&cluster)?;
         }
         client.failover(&FailoverCommand::Discard(project.clone())).await?;
+        for name in &stopped {
+            client.failover(&FailoverCommand::Overwrite(client.group(name).await?.definition().id)).await?;
+        }
         let json = serde_json::json!({"project": project, "cluster": cluster, "groups": groups});
         self.options.print(&json, &format!("cluster {cluster} has discarded its copy of project {project}")).map(|()| 0)
     }

@@ -1,17 +1,23 @@
 //! `stoa federation promote --force`.
 //!
-//! The target becomes the primary first, and its home is told afterwards. The target's agent also tells it, so an
-//! interrupted command needs no repair.
+//! The target becomes the primary first, and its home is told afterwards. If the two were apart, the target's agent
+//! tells it. Otherwise home accepts the promotion only from an operator of its own.
+
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::Args;
 use stoa_client::Client;
-use stoa_env::QuicTransport;
+use stoa_env::{Clock, QuicTransport, RealClock};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::failover::{FailoverCommand, ProjectCopy, Takeover};
+use stoa_protocol::federation::Location;
+use stoa_protocol::federation_status::{DISCONNECTED_AFTER_US, FederationStatus};
 
 use crate::confirm::confirm;
 use crate::note;
+
+const POLL_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Args)]
 pub(super) struct ForceOptions {
@@ -47,10 +53,18 @@ impl ForceOptions {
             "cluster {to} is not in `mirrors` of project {project}"
         );
         let (mut term, mut losses) = (location.term, Vec::new());
-        if location.definition.cluster != to || location.promotion.is_some() || known.term > term {
+        if !status.is_home() && location.definition.cluster != to {
+            ensure!(
+                is_cut_off(client).await?,
+                "nothing was changed: cluster {} is reachable, so run this command there",
+                status.home
+            );
+        }
+        let highest = highest_term(client, &status, &known).await;
+        if location.definition.cluster != to || location.promotion.is_some() || highest > term {
             losses = self.review(client, &target, &copy, to).await?;
             // The time orders promotions in clusters that cannot reach each other. An ordinary move adds one.
-            term = u64::try_from(target.cluster_time_us().await)?.max(term.max(known.term).saturating_add(2));
+            term = u64::try_from(target.cluster_time_us().await)?.max(term.max(highest).saturating_add(2));
         }
         let command = FailoverCommand::TakeOver(Takeover::new(project, to, term));
         for cluster in [&target].into_iter().chain((status.name != to).then_some(client)) {
@@ -111,4 +125,34 @@ impl ForceOptions {
         }
         Ok(losses)
     }
+}
+
+/// Waits until a member either synchronizes with its home or counts as disconnected.
+async fn is_cut_off(client: &Client<QuicTransport>) -> anyhow::Result<bool> {
+    let (started, mut last_us) = (RealClock.boot(), 0);
+    loop {
+        let waited_us = i64::try_from(RealClock.boot().since(started).as_micros())?;
+        match client.federation().await?.members.pop().and_then(|own| own.age_us) {
+            Some(age_us) if age_us < last_us.min(waited_us) => return Ok(false),
+            Some(age_us) if age_us.max(waited_us) < DISCONNECTED_AFTER_US => last_us = age_us,
+            _ => return Ok(true),
+        }
+        tokio::time::sleep(POLL_PAUSE).await;
+    }
+}
+
+/// A project's term, or the higher one of a connected member whose takeover home has refused.
+async fn highest_term(client: &Client<QuicTransport>, status: &FederationStatus, known: &Location) -> u64 {
+    let mut term = known.term;
+    for cluster in &status.clusters {
+        if status
+            .member(&cluster.name)
+            .is_some_and(|of| !of.problems.is_empty() && of.age_us < Some(DISCONNECTED_AFTER_US))
+            && let Ok(member) = client.for_cluster(cluster).await
+            && let Ok(copy) = member.project_copy(&known.definition.project).await
+        {
+            term = term.max(copy.location.term);
+        }
+    }
+    term
 }

@@ -44,7 +44,7 @@ pub struct JoinCommand {
     /// What to do with one cluster's erasures if several entities have their key columns.
     #[arg(long, value_name = "ACTION")]
     ambiguous_erasures: Option<Ambiguous>,
-    /// Join even if that overwrites or deletes mirrored rows that no other cluster has.
+    /// Join even if that overwrites or deletes rows that no other cluster has.
     #[arg(long)]
     discard_rows: bool,
     /// Show the plan, and change nothing.

@@ -21,8 +21,12 @@ pub(crate) fn lines(of: &Generations) -> Vec<String> {
         ),
         cause => format!("{name}: a {} has been staging rows since {}", cause.name(), time(fill.started_us)),
     });
-    let unfinished =
-        of.is_unfinished.then(|| format!("{name}: a restore has not finished; if it was interrupted, run it again"));
+    let unfinished = of.is_unfinished.then(|| {
+        format!(
+            "{name}: a restore has not finished; if it was interrupted, run it again, or accept missing rows with \
+             `stoa restore --abandon {name}`"
+        )
+    });
     let previous = kept_until_us(of).map(|us| format!("{name}: the previous generation is kept until {}", time(us)));
     [staged, unfinished, previous].into_iter().flatten().collect()
 }

@@ -16,8 +16,11 @@ pub(super) struct Restart {
 }
 
 impl<T: Transport> Client<T> {
-    /// Whether a rebuild or rollback has erased a stored position.
-    pub(super) async fn has_lost(&self, given: &ChangePosition, start: &ChangePosition) -> Result<bool, ChangesError> {
+    /// Whether a rebuild or rollback has erased a stored position. `start` is any current position of its feature group.
+    ///
+    /// # Errors
+    /// [`ChangesError::Unavailable`] while too few replicas have started to tell.
+    pub async fn has_lost(&self, given: &ChangePosition, start: &ChangePosition) -> Result<bool, ChangesError> {
         let shared = &self.inner.shared;
         let was_recovered = given.set_incarnation() < start.set_incarnation() && given.group == start.group;
         if given.cluster != start.cluster || was_recovered {

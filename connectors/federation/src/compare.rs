@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use stoa_client::WriteError;
+use stoa_env::Transport;
 use stoa_protocol::catalog::OnExpired;
-use stoa_protocol::scan::{HashRange, ScanPage};
+use stoa_protocol::scan::{HashRange, ScanCursor, ScanPage};
 use stoa_protocol::stored_rows::{Cell, RowHeader, StoredRow};
 use stoa_protocol::{ErrorCode, FeatureGroup};
 
@@ -27,6 +28,22 @@ pub struct Comparison {
 /// # Errors
 /// If a scan fails. The caller needs the permissions of a backup.
 pub async fn compare(name: &str, copy: &Client, primary: Option<&Client>) -> anyhow::Result<Comparison> {
+    compare_as(Reader::Backup, name, copy, primary).await
+}
+
+/// Whose permissions the primary is scanned with.
+#[derive(Clone, Copy)]
+pub(crate) enum Reader {
+    Backup,
+    Mirror,
+}
+
+pub(crate) async fn compare_as<T: Transport>(
+    reader: Reader,
+    name: &str,
+    copy: &Client<T>,
+    primary: Option<&Client<T>>,
+) -> anyhow::Result<Comparison> {
     let ours = copy.group(name).await?.definition().clone();
     let theirs = match primary {
         Some(client) => find_group(client, name).await?.filter(|of| of.entity.keys == ours.entity.keys),
@@ -51,7 +68,15 @@ pub async fn compare(name: &str, copy: &Client, primary: Option<&Client>) -> any
         }
         let (count, mut covered) = (rows.len() as u64, 0);
         if let Some((client, theirs)) = primary.zip(theirs.as_ref()).filter(|_| count > 0) {
-            let mut scan = client.scan_for_backup(theirs, &client.committed_position(theirs).await?, range);
+            let position = client.committed_position(theirs).await?;
+            let mut scan = match reader {
+                Reader::Backup => client.scan_for_backup(theirs, &position, range),
+                Reader::Mirror => {
+                    client
+                        .resume_scan(name, ScanCursor { position, remaining: Some(range), bookmarks: Vec::new() })
+                        .await?
+                }
+            };
             while let Some(page) = scan.next().await? {
                 for other in page.rows.decode(theirs)? {
                     let other = other?;
@@ -65,14 +90,14 @@ pub async fn compare(name: &str, copy: &Client, primary: Option<&Client>) -> any
     Ok(total)
 }
 
-async fn find_group(client: &Client, name: &str) -> Result<Option<FeatureGroup>, WriteError> {
+async fn find_group<T: Transport>(client: &Client<T>, name: &str) -> Result<Option<FeatureGroup>, WriteError> {
     match client.group(name).await {
         Err(WriteError::Group { error, .. }) if error.code == ErrorCode::NotFound => Ok(None),
         found => Ok(Some(found?.definition().clone())),
     }
 }
 
-fn partitions(client: &Client, group: &FeatureGroup) -> Vec<HashRange> {
+fn partitions<T: Transport>(client: &Client<T>, group: &FeatureGroup) -> Vec<HashRange> {
     let map = client.map();
     let Some(set) = map.set(group.set) else { return vec![HashRange::ALL] };
     set.partitions
@@ -83,7 +108,11 @@ fn partitions(client: &Client, group: &FeatureGroup) -> Vec<HashRange> {
 }
 
 /// `None` if the range is too large.
-async fn read(client: &Client, group: &FeatureGroup, range: HashRange) -> anyhow::Result<Option<Vec<ScanPage>>> {
+async fn read<T: Transport>(
+    client: &Client<T>,
+    group: &FeatureGroup,
+    range: HashRange,
+) -> anyhow::Result<Option<Vec<ScanPage>>> {
     let mut scan = client.scan_for_backup(group, &client.committed_position(group).await?, range);
     let (mut pages, mut bytes) = (Vec::new(), 0);
     while let Some(page) = scan.next().await? {

@@ -22,7 +22,7 @@ use stoa_protocol::failover::{Assignment, FailoverCommand};
 use stoa_protocol::federation::{CLUSTERS_MAX, ClusterInfo, FederationCommand, Location, Membership, Steps};
 use stoa_protocol::map::SHARED_POOL;
 use stoa_protocol::scan::HashRange;
-use stoa_protocol::versions::{GENERATIONS_VERSION, SPOKEN_VERSIONS};
+use stoa_protocol::versions::{GENERATIONS_VERSION, LOADS_VERSION, SPOKEN_VERSIONS};
 
 pub use self::losses::{Loss, Losses};
 use crate::promotion::DEADLINE;
@@ -117,9 +117,12 @@ impl JoiningCluster {
 
 /// Whether a node confirms that its cluster has the version for forced promotions and for moving records.
 pub async fn supports_failover(client: &Client) -> bool {
+    has_version(client, GENERATIONS_VERSION).await
+}
+
+async fn has_version(client: &Client, version: u32) -> bool {
     for node in &client.map().nodes {
-        if client.status(node.id, DEADLINE / 5).await.is_ok_and(|status| status.cluster_version >= GENERATIONS_VERSION)
-        {
+        if client.status(node.id, DEADLINE / 5).await.is_ok_and(|status| status.cluster_version >= version) {
             return true;
         }
     }
@@ -151,6 +154,13 @@ impl Join {
         member.learn(relocations.member).await;
         let mut join = Self::plan_definitions(home, member).await?;
         join.losses = Box::pin(join.find_losses()).await?;
+        if !join.losses.recreated.is_empty() && !has_version(&join.member.client, LOADS_VERSION).await {
+            join.plan.conflicts.push(format!(
+                "feature groups of cluster {} do not fit their definitions at home; upgrade it to cluster version \
+                 {LOADS_VERSION}, or restore it without them",
+                join.member.info.name
+            ));
+        }
         Ok(join)
     }
 
@@ -213,7 +223,8 @@ impl Join {
             }
         }
         Box::pin(self.discard_redundant()).await?;
-        let Self { home, member, plan, .. } = self;
+        Box::pin(self.release_mirrors()).await?;
+        let Self { home, member, plan, losses } = self;
         home.client.federate(&FederationCommand::Create((OsEntropy.next_u128(), home.info.clone()))).await?;
         let home = JoiningCluster::read(home.client, &home.info.name, home.info.seeds).await?;
         let federation = home.share.catalog.federation().context("the home cluster has no federation")?.id;
@@ -228,6 +239,9 @@ impl Join {
         member.client.federate(&FederationCommand::Join(membership)).await?;
 
         let finish = async {
+            for group in losses.recreated {
+                member.client.failover(&FailoverCommand::Recreate(group)).await?;
+            }
             // Either catalog may have changed while the operator read the plan.
             let member = JoiningCluster::read(member.client, &member.info.name, member.info.seeds).await?;
             let Self { home, member, plan: current, .. } = Self::plan_definitions(home, member).await?;

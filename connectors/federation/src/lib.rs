@@ -14,6 +14,7 @@ mod failover;
 mod join;
 mod merge;
 mod mirror;
+mod misfits;
 mod promotion;
 mod records;
 mod sync;
@@ -30,6 +31,7 @@ use tokio::sync::watch;
 pub use self::compare::{Comparison, compare};
 pub use self::join::{Join, JoiningCluster, Loss, Losses, supports_failover};
 pub use self::merge::Merge;
+pub use self::mirror::is_last_copy;
 pub use self::records::hand_over_histories;
 
 type Client<T = RealTransport> = stoa_client::Client<T>;

@@ -2,7 +2,7 @@
 //!
 //! 1. The home cluster records the promotion. The primary stops accepting writes when it receives that.
 //! 2. Each mirror fences its source's partitions, and follows the change stream up to the fence.
-//! 3. The Kafka checkpoints, erasure lists and training records are copied.
+//! 3. Histories are flushed. The Kafka checkpoints, erasure lists and training records are copied.
 //! 4. The home cluster makes this cluster the primary, unless it has cancelled the promotion meanwhile.
 
 use std::collections::BTreeMap;
@@ -16,12 +16,12 @@ use stoa_protocol::backup::{BackupCommand, RestoreSource};
 use stoa_protocol::erasure::ListId;
 use stoa_protocol::federation::{FederationCommand, Promotion};
 
-use crate::records::copy_training_records;
+use crate::records::{copy_training_records, flush_histories};
 use crate::{Agent, Client, PAUSE};
 
 /// A promotion blocks writes, so the home cluster cancels one that takes longer than this.
 const PROMOTION_LIMIT: Duration = Duration::from_secs(60);
-const POLL_PAUSE: Duration = Duration::from_millis(20);
+pub(crate) const POLL_PAUSE: Duration = Duration::from_millis(20);
 pub(crate) const DEADLINE: Duration = Duration::from_secs(10);
 
 impl<T: Transport> Agent<T> {
@@ -88,6 +88,9 @@ impl<T: Transport> Agent<T> {
     }
 
     async fn copy_records(&self, old: Client<T>, catalog: &Catalog, project: &str) -> anyhow::Result<()> {
+        if catalog.histories().any(|history| history.definition.group.project == project) {
+            Box::pin(flush_histories(project, &old)).await;
+        }
         let listed = old.sources(None, DEADLINE).await?;
         for source in listed.sources.iter().filter(|source| source.definition.project == project) {
             let saved = RestoreSource {

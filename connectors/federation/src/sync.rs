@@ -15,6 +15,7 @@ use stoa_protocol::{MapVersion, Reader, Wire};
 use tokio::sync::watch;
 
 use crate::failover::withhold_forgotten_moves;
+use crate::misfits::{Misfit, misfits};
 use crate::{Agent, Client, PAUSE};
 
 /// The steps of one command take some milliseconds to apply.
@@ -189,6 +190,9 @@ impl<T: Transport> Agent<T> {
             }
             let before = std::mem::replace(&mut local, self.current_catalog().await?);
             if before == local {
+                if !failures.is_empty() {
+                    failures.splice(..0, misfits(&local, &share.catalog).iter().map(Misfit::problem));
+                }
                 return Ok((local, failures));
             }
         }

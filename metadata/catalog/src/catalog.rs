@@ -306,7 +306,8 @@ impl Catalog {
         }
     }
 
-    pub(crate) fn has_grant(&self, grant: &GrantDefinition) -> bool {
+    /// Whether it has exactly this grant.
+    pub fn has_grant(&self, grant: &GrantDefinition) -> bool {
         self.grants.contains(grant)
     }
 

@@ -188,6 +188,13 @@ impl Catalog {
         self.export(self.definition(&DefinitionId::Of(subject.clone()))?)
     }
 
+    /// Whether a project's grant of a feature, by its canonical name, was revoked and not given again.
+    pub(crate) fn is_grant_revoked(&self, group: FullName, feature: &str, to: &str) -> bool {
+        let mut rule = Rule::first(Subject::Group(group));
+        rule.kind = RuleKind::Grant((feature.to_owned(), to.to_owned()));
+        self.revocations.get(&rule).is_some_and(|record| record.is_in_force())
+    }
+
     fn count(&self, rule: &Rule) -> u32 {
         self.revocations.get(rule).map_or(0, |record| record.count)
     }

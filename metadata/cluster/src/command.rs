@@ -110,6 +110,8 @@ pub enum RootCommand {
     MarkLogs(AppliedIndexes),
     /// Starts and ends the grace periods of shortened TTLs, as of this cluster time.
     AdvanceGraces(i64),
+    /// Records what a home cluster has found out about a member.
+    CheckMember(crate::member_checks::MemberCheck),
     /// Changes the federation.
     Federate(Arc<FederationCommand>),
     /// Another command, with extensions for its definitions.
@@ -129,7 +131,7 @@ stoa_protocol::wire_enum!(RootCommand {
     30 => Record(x),
     36 => Erase(x),
     40 => MarkLogs(x),
-    44 => Federate(x),
+    44 => Federate(x), 86 => CheckMember(x),
     45 => Extended(x),
     46 => Generation(x),
     54 => Revoke(x), 55 => AddBackupDestination(x),
@@ -230,7 +232,11 @@ impl RootCommand {
             Self::Generation(_) => GENERATIONS_VERSION,
             Self::Recover(_) => BACKUP_VERSION,
             Self::BeginTimeline(_) | Self::RecordLogEnds(_) => stoa_protocol::versions::GENERATIONS_VERSION,
-            Self::Failover(_) => GENERATIONS_VERSION,
+            Self::Failover(command) => match **command {
+                FailoverCommand::Overwrite(_) | FailoverCommand::Recreate(_) => stoa_protocol::versions::LOADS_VERSION,
+                _ => GENERATIONS_VERSION,
+            },
+            Self::CheckMember(_) => stoa_protocol::versions::LOADS_VERSION,
             Self::Erase(_) => HISTORY_VERSION,
             Self::Revoke(_) | Self::AddBackupDestination(_) => GENERATIONS_VERSION,
             Self::AdvanceGraces(_) => GENERATIONS_VERSION,

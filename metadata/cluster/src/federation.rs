@@ -6,10 +6,12 @@ use std::sync::Arc;
 use stoa_catalog::{Catalog, Who};
 use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::extension::ExtensionMap;
+use stoa_protocol::failover::FailoverCommand;
 use stoa_protocol::federation::{Contact, FederationCommand, MirrorCheckpoint, ProgressRequest, Step, mirror_consumer};
-use stoa_protocol::versions::GENERATIONS_VERSION;
+use stoa_protocol::versions::{GENERATIONS_VERSION, LOADS_VERSION};
 use stoa_protocol::{ErrorBody, FeatureGroupId, MapVersion, Wire};
 
+use crate::member_checks::MemberCheck;
 use crate::{RootCommand, RootState};
 
 /// Stored every few seconds, without a new version.
@@ -17,7 +19,7 @@ use crate::{RootCommand, RootState};
 pub struct FederationProgress {
     /// When this member last synchronized, in microseconds since 1970.
     pub synced_us: Option<i64>,
-    /// At most one per mirror.
+    /// At most one per mirror. After a move, that of a feature group with history stays until an archiver reports.
     pub checkpoints: Vec<Arc<MirrorCheckpoint>>,
 }
 stoa_protocol::wire_struct!(FederationProgress { synced_us, checkpoints: list });
@@ -79,8 +81,21 @@ impl RootState {
                 }
             }
         }
+        if let FederationCommand::AddCluster(cluster) = command {
+            self.record_member_check(&MemberCheck::Passed(cluster.name.clone()));
+        }
         let (catalog, mut around) = self.catalog_and_around();
         Ok(catalog.federate(command, extensions, &mut around)?.to_bytes())
+    }
+
+    pub(crate) fn failover(&mut self, command: &FailoverCommand) -> Result<(), ErrorBody> {
+        if let FailoverCommand::Overwrite(group) = command {
+            for checkpoint in self.mirroring.checkpoints.iter_mut().filter(|of| of.group == *group).map(Arc::make_mut) {
+                (checkpoint.position, checkpoint.scan_from) = (checkpoint.position.without_timeline(), Some(0));
+            }
+        }
+        let (catalog, mut around) = self.catalog_and_around();
+        catalog.failover(command, &mut around)
     }
 
     /// Applies the federation's rules after a command has changed the catalog from `before`.
@@ -113,11 +128,29 @@ impl RootState {
                 catalog.is_primary(&known.group.project) && !catalog.features_at(name, &known.group).is_empty()
             })
         });
-        match catalog.federation() {
-            Some(federation) => self.mirroring.checkpoints.retain(|of| federation.mirror(of.group).is_some()),
-            None => self.mirroring = FederationProgress::default(),
-        }
+        let Some(federation) = catalog.federation() else {
+            self.mirroring = FederationProgress::default();
+            return Ok(());
+        };
+        self.mirroring.checkpoints.retain(|checkpoint| {
+            let history = catalog.history(checkpoint.group).filter(|_| self.cluster_version >= LOADS_VERSION);
+            match history.map(|history| &history.definition.group.project) {
+                Some(project) if before.is_primary(project) => catalog.is_primary(project),
+                Some(project) if catalog.is_primary(project) => {
+                    matches!(command, RootCommand::Federate(_))
+                        && before.promotion(project).is_some_and(|promotion| promotion.to == federation.name)
+                }
+                _ => federation.mirror(checkpoint.group).is_some(),
+            }
+        });
         Ok(())
+    }
+
+    /// Forgets where a feature group's writes ended in the cluster that it has moved from.
+    pub(crate) fn end_handover(&mut self, group: FeatureGroupId) {
+        if self.catalog.group(group).is_some_and(|known| self.catalog.is_primary(&known.group.project)) {
+            self.mirroring.checkpoints.retain(|checkpoint| checkpoint.group != group);
+        }
     }
 
     pub(crate) fn record_federation(&mut self, request: &ProgressRequest) -> Result<(), ErrorBody> {

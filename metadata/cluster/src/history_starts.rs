@@ -107,9 +107,10 @@ impl RootState {
     fn awaits_archiver(&self, group: FeatureGroupId) -> bool {
         // After loads, the archiver still starts with the first generation.
         let inherited = || self.catalog.history(self.catalog.current_generation(group)).filter(|of| of.from_creation);
-        self.catalog
-            .history(group)
-            .or_else(inherited)
-            .is_some_and(|history| self.records.status(history, 0).report.rows == 0)
+        self.catalog.history(group).or_else(inherited).is_some_and(|history| {
+            let has_moved_here = self.catalog.is_primary(&history.definition.group.project)
+                && self.mirroring.checkpoint(group).is_some();
+            has_moved_here || self.records.status(history, 0).report.rows == 0
+        })
     }
 }

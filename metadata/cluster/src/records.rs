@@ -51,6 +51,9 @@ impl RootState {
                     self.need_history(*group)?;
                 }
                 self.records.report(*group, report, *now_us);
+                if !report.archiver.is_empty() {
+                    self.end_handover(*group);
+                }
             }
             RecordChange::Flush(group) => {
                 self.need_history(*group)?;

@@ -116,6 +116,7 @@ impl RootState {
         let before =
             (command.changes_definitions() || matches!(command, RootCommand::Keys(_))).then(|| self.catalog.clone());
         let response = self.dispatch(command, extensions)?;
+        before.iter().for_each(|before| self.settle_pruned_grants(command, before));
         if let Some(before) = &before
             && self.cluster_version >= GENERATIONS_VERSION
             && !matches!(command, RootCommand::Revoke(_))
@@ -168,9 +169,10 @@ impl RootState {
                 self.catalog.merge_revocations(&page.records, *effect).map(|()| Vec::new())
             }
             RootCommand::AddBackupDestination(location) => self.add_backup_destination(location).map(|()| Vec::new()),
-            RootCommand::Failover(command) => {
-                let (catalog, mut around) = self.catalog_and_around();
-                catalog.failover(command, &mut around).map(|()| Vec::new())
+            RootCommand::Failover(command) => self.failover(command).map(|()| Vec::new()),
+            RootCommand::CheckMember(check) => {
+                self.record_member_check(check);
+                Ok(Vec::new())
             }
             RootCommand::EmptyGroup((id, now_us)) => self.empty_group(*id, *now_us).map(|()| Vec::new()),
             RootCommand::FinishRefill(id) => self.finish_refill(*id).map(|()| Vec::new()),

@@ -62,6 +62,7 @@ impl RootState {
         if begin.after != timelines.current() || begin.id == TimelineId::NONE || timelines.contains(begin.id) {
             return refuse(ErrorCode::NotReady, "the cluster is starting another timeline");
         }
+        self.require_member_checks();
         let share_of = |left: u64| begin.random % (left / SKIPPED_SHARE).max(1);
         let left = MapVersion::of_epoch(self.map.version.epoch() + 1).0 - self.map.version.0;
         let version = self.map.version.0 + SKIPPED_VERSIONS_MIN.min(left / SKIPPED_SHARE) + share_of(left / 2);

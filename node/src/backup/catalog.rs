@@ -69,6 +69,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     pub(crate) async fn backup_command(
         &self,
         (who, mut command): (Who, Extended<BackupCommand>),
+        client_version: Option<u32>,
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         let (what, details) = match &mut command.base {
@@ -78,10 +79,18 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 ("backup complete", json!({"started_us": started_us}))
             }
             BackupCommand::RestoreCatalog(restore) => {
+                let withheld = client_version.is_none() && self.withhold_revoked(&who, restore, attempt.limit).await?;
+                if withheld {
+                    command.extensions.retain(|subject, _| {
+                        restore.entries.iter().any(|of| of.definition.subject().as_ref() == Some(subject))
+                    });
+                }
                 let definitions = restore.entries.iter().map(|entry| &entry.definition);
                 definitions.clone().try_for_each(|one| check_json_defaults(std::slice::from_ref(one)))?;
                 let names: Vec<String> = definitions.map(|definition| definition.id().to_string()).collect();
-                ("restore catalog", json!({"definitions": names, "overwrite": restore.overwrite}))
+                let details =
+                    json!({"definitions": names, "overwrite": restore.overwrite, "access_withheld": withheld});
+                ("restore catalog", details)
             }
             BackupCommand::RestoreSource(source) => ("restore source", json!({"source": source.name})),
             BackupCommand::FinishRestore(finish) => ("restore complete", json!({"groups": finish.groups.len()})),

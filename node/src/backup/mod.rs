@@ -2,6 +2,7 @@
 
 mod catalog;
 mod destinations;
+mod older_clients;
 mod revocations;
 mod rows;
 
@@ -13,6 +14,7 @@ use stoa_catalog::Who;
 use stoa_env::{BootTime, Disk, Transport};
 use stoa_protocol::ErrorBody;
 
+pub(crate) use self::older_clients::OlderLeases;
 use crate::Node;
 use crate::health::lock;
 

@@ -12,7 +12,7 @@ use stoa_protocol::limits::BATCH_ROWS_MAX;
 use stoa_protocol::operations::ControlKind;
 use stoa_protocol::scan::{HashRange, key_hasher};
 use stoa_protocol::stored_rows::{RowHeader, StoredRows};
-use stoa_protocol::versions::BACKUP_VERSION;
+use stoa_protocol::versions::{BACKUP_VERSION, LOADS_VERSION};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, Wire, text};
 use stoa_store::Command;
 
@@ -83,9 +83,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
             None => rows,
         };
         let kept = count_rows(&rows);
+        let is_live = state.catalog.group(group.id).is_some() && !state.is_restoring(group.id);
+        let keeps_rows = is_live && group.has_aggregates() && state.cluster_version >= LOADS_VERSION;
         let (stamp_us, rows, group) = (stamp.us, rows.convert(group)?, group.id);
         let entry = match kind {
             ControlKind::Replace => Command::Replace { stamp_us, group, rows }.encode(),
+            _ if keeps_rows => Command::Insert { stamp_us, group, rows }.encode(),
             _ => Command::Restore { stamp_us, group, rows }.encode(),
         };
         let outcome = hosted.replica.propose(entry, end.since(self.now())).await?.outcome;

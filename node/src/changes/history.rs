@@ -10,6 +10,7 @@ use stoa_protocol::about::FullName;
 use stoa_protocol::backlog::{Backlog, BacklogAnswer};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::change_stream::Follower;
+use stoa_protocol::federation::{FederationCommand, Step};
 use stoa_protocol::health::{ProbeAnswer, ProbeRequest};
 use stoa_protocol::history::HistorySetting;
 use stoa_protocol::message::Kind;
@@ -40,7 +41,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
             known.is_none_or(|known| state.catalog.history(known.group.id).is_none())
         };
         let enables_history = |definition: &Definition| matches!(definition, Definition::History(of) if of.setting != HistorySetting::Off && is_new(&of.group));
-        if !definitions.into_iter().any(enables_history) || state.check_version(command).is_err() {
+        if !(definitions.into_iter().any(enables_history) || brings_history(&state, command))
+            || state.check_version(command).is_err()
+        {
             return Ok(());
         }
         let applied = self.applied_indexes(&state, PROBE_LIMIT.min(limit / 4)).await;
@@ -95,5 +98,24 @@ impl<D: Disk, T: Transport> Node<D, T> {
             backlog.stalled_ms = now.since(*stalled.entry(*id).or_insert(now)).as_millis() as u64;
         }
         BacklogAnswer { backlogs: backlogs.into_values().collect() }
+    }
+}
+
+/// Whether a command may complete the move of a project with history to this cluster. The writes of its mirror are
+/// before the mark.
+fn brings_history(state: &RootState, command: &RootCommand) -> bool {
+    let (RootCommand::Federate(command), Some(federation)) = (command.split().0, state.catalog.federation()) else {
+        return false;
+    };
+    let arrives = |project: &String| {
+        state.catalog.promotion(project).is_some_and(|promotion| promotion.to == federation.name)
+            && state.catalog.histories().any(|history| history.definition.group.project == *project)
+    };
+    match command.as_ref() {
+        FederationCommand::FinishPromotion((project, _)) => arrives(project),
+        FederationCommand::Sync(sync) => {
+            sync.steps.iter().any(|step| matches!(step, Step::Locate(of) if arrives(&of.definition.project)))
+        }
+        _ => false,
     }
 }

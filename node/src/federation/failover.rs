@@ -20,7 +20,7 @@ use crate::metadata::propose::Attempt;
 const REPORTED_TERM_MAX: u64 = 1 << 62;
 /// A member polls its home once a second. After this long without a request it may be lost.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
-const SILENCE_RETRY_MS: u32 = 200;
+pub(super) const SILENCE_RETRY_MS: u32 = 200;
 
 /// A feature group as a backup may scan it. In a mirror, features without a grant count as dropped.
 pub(crate) fn backed_up<'c>(catalog: &Catalog, group: &'c FeatureGroup) -> Result<Cow<'c, FeatureGroup>, ErrorBody> {
@@ -45,6 +45,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if !matches!(&command, FailoverCommand::TakeOver(takeover) if may_report(&catalog, &who, takeover)) {
             catalog.may_operate(&who)?;
         }
+        match (&command, &who) {
+            (FailoverCommand::TakeOver(of), Who::Cluster(_)) => self.check_reported(of, attempt.limit).await?,
+            (FailoverCommand::TakeOver(of), _) => self.check_owner_lost(&catalog, of)?,
+            _ => {}
+        }
+        let name = |id| catalog.group(id).map(|known| known.group.full_name());
         let details = match &command {
             FailoverCommand::TakeOver(of) => json!({"promoted": of.project, "to": of.cluster, "forced": true}),
             FailoverCommand::Assign(assignment) => {
@@ -53,6 +59,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 json!({"assigned": {"count": assignment.locations.len(), "first": first}})
             }
             FailoverCommand::Discard(project) => json!({"discarded": project}),
+            FailoverCommand::Overwrite(id) => json!({"overwritten": name(*id)}),
+            FailoverCommand::Recreate(id) => json!({"recreated": name(*id)}),
             _ => return Err(ErrorBody::new(ErrorCode::BadRequest, "unknown failover command")),
         };
         let number = self.audit(&who, "federation", details).await?;

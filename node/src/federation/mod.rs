@@ -1,5 +1,6 @@
 //! Requests about the federation, and what the nodes of other clusters may ask.
 
+mod consent;
 mod failover;
 mod rows;
 mod status;
@@ -37,6 +38,8 @@ pub(crate) struct Federated {
     agent: Arc<Mutex<AgentReport>>,
     /// At home, the last report of each member.
     members: Mutex<BTreeMap<String, (BootTime, MemberReport)>>,
+    /// At home, how often each member has synchronized since it was last cut off.
+    rounds: Mutex<BTreeMap<String, u32>>,
 }
 
 /// Limits other clusters to the requests that their agents need.
@@ -45,7 +48,7 @@ pub(crate) fn check_kind(who: &Who, kind: ControlKind) -> Result<(), ErrorBody> 
     let for_sync = matches!(kind, K::Map | K::Version | K::Sync);
     let for_mirrors = matches!(kind, K::Group | K::CommitIndex | K::Repartitions | K::Register | K::Release);
     let for_moves = matches!(kind, K::Fence | K::Sources | K::ErasureLists | K::ErasurePage | K::Federate);
-    let for_records = matches!(kind, K::TrainingSets | K::TrainingExports);
+    let for_records = matches!(kind, K::TrainingSets | K::TrainingExports | K::Histories | K::FlushHistory);
     match !matches!(who, Who::Cluster(_)) || for_sync || for_mirrors || for_moves || for_records {
         true => Ok(()),
         false => Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} may not send {kind:?} requests"))),

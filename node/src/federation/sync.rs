@@ -3,13 +3,15 @@
 use std::time::Duration;
 
 use stoa_catalog::{Catalog, Who};
+use stoa_cluster::member_checks::MemberCheck;
 use stoa_env::{Disk, Transport};
 use stoa_protocol::federation::{FederationCommand, MemberReport, SyncPage, SyncRequest};
-use stoa_protocol::versions::{EXTENSIONS_VERSION, GENERATIONS_VERSION};
-use stoa_protocol::{ErrorBody, ErrorCode, Wire};
-use stoa_raft::root::RootCommand;
+use stoa_protocol::versions::{EXTENSIONS_VERSION, GENERATIONS_VERSION, LOADS_VERSION};
+use stoa_protocol::{ErrorBody, ErrorCode, MapVersion, Wire};
+use stoa_raft::root::{RootCommand, RootState};
 
 use super::check_authorities;
+use super::consent::refusal;
 use crate::Node;
 use crate::health::lock;
 use crate::metadata::propose::Attempt;
@@ -39,21 +41,17 @@ impl<D: Disk, T: Transport> Node<D, T> {
         };
         // An item that a member cannot decode would keep all later changes from it, including revocations.
         let omits_extensions = member.is_some() && client_version < Some(EXTENSIONS_VERSION);
+        let is_old = member.is_some() && client_version < Some(GENERATIONS_VERSION);
         // A deposed leader must not confirm that a copy is current.
         self.wait_version(self.newest_version(limit).await?.version, limit).await?;
         match (&member, report) {
             (Some(member), Some(mut report)) => {
-                if omits_extensions && self.state().catalog.has_extensions() {
-                    let problem = format!(
-                        "options that need cluster version {EXTENSIONS_VERSION} are not synchronized; upgrade it"
-                    );
-                    report.problems.insert(0, problem);
+                if self.state().unchecked_since(member).is_some_and(|since| !is_old || report.applied == since) {
+                    let command = RootCommand::CheckMember(MemberCheck::Passed(member.clone()));
+                    self.propose_once(command, Attempt { limit, id: None }).await?;
+                    self.wait_version(self.newest_version(limit).await?.version, limit).await?;
                 }
-                if client_version < Some(GENERATIONS_VERSION) && self.state().timelines().has_restarted() {
-                    let problem = "its release cannot detect a rollback of the home cluster, which has restarted; \
-                        upgrade it, and after a rollback repeat the lost revocations";
-                    report.problems.insert(0, problem.to_owned());
-                }
+                report.problems.splice(..0, problems_of(&self.state(), member, client_version));
                 self.note_member(member, report, limit).await?;
             }
             (Some(_), None) => {}
@@ -79,7 +77,16 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if member.as_ref().is_some_and(|name| after.catalog.federation().and_then(|of| of.cluster(name)).is_none()) {
             return Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} has left the federation")));
         }
-        let before = find(known);
+        // An old member notices a rollback only by a revision below its own, so it first gets the one before the restart.
+        if let Some((name, to)) =
+            member.as_ref().filter(|_| is_old).and_then(|of| Some((of, after.unchecked_since(of)?)))
+        {
+            let mut page = SyncPage { from: MapVersion(0), to, changes: Vec::new(), next: None };
+            fill(&mut page, &Catalog::default(), &after.catalog.probe_share(name, to), 0);
+            return Ok(page.to_bytes());
+        }
+        // What it has under that revision is not its share.
+        let before = find(known).filter(|_| !is_old || known >= after.timelines().first_version());
         let from = before.as_ref().map(|state| state.map.version).unwrap_or_default();
         let mut page = SyncPage { from, to: version, changes: Vec::new(), next: None };
         if from == version {
@@ -90,7 +97,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             if before != after.catalog {
                 let share = |catalog: &Catalog| match &member {
                     Some(name) if omits_extensions => catalog.share(name).without_extensions(),
-                    Some(name) if client_version < Some(GENERATIONS_VERSION) => catalog.share(name),
+                    Some(name) if is_old => catalog.share(name),
                     Some(name) => catalog.share_for_staging(name),
                     None => catalog.clone(),
                 };
@@ -129,11 +136,28 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         let clean = |text: &String| text.chars().filter(|c| !c.is_control()).take(PROBLEM_CHARS_MAX).collect();
         report.problems = report.problems.iter().take(PROBLEMS_MAX).map(clean).collect();
+        self.count_round(name);
         let mut members = lock(&self.federated.members);
         members.retain(|name, _| federation.cluster(name).is_some());
         members.insert(name.to_owned(), (self.now(), report));
         Ok(())
     }
+}
+
+/// The problems of a member that only its home can see.
+fn problems_of(state: &RootState, member: &str, version: Option<u32>) -> Vec<String> {
+    let mut problems = Vec::from_iter(state.refused_takeovers(member).iter().map(|of| refusal(state, of, member)));
+    if version < Some(GENERATIONS_VERSION) && state.cluster_version < LOADS_VERSION && state.timelines().has_restarted()
+    {
+        let problem = "its release cannot detect a rollback of the home cluster, which has restarted; upgrade it, and \
+            after a rollback repeat the lost revocations";
+        problems.push(problem.to_owned());
+    }
+    if version < Some(EXTENSIONS_VERSION) && state.catalog.has_extensions() {
+        problems
+            .push(format!("options that need cluster version {EXTENSIONS_VERSION} are not synchronized; upgrade it"));
+    }
+    problems
 }
 
 fn fill(page: &mut SyncPage, before: &Catalog, after: &Catalog, skip: u32) {

@@ -46,7 +46,8 @@ pub(crate) fn discarded(state: &RootState, (caller, who): (&Caller, &Who)) -> Op
 /// A row that a restore has not written yet must not look as if it did not exist.
 pub(crate) fn check_complete(state: &RootState, id: FeatureGroupId) -> Result<(), ErrorBody> {
     let Some(known) = state.is_restoring(id).then(|| state.catalog.group(id)).flatten() else { return Ok(()) };
-    let message = format!("{} is unavailable until its restore has finished", known.group.full_name());
+    let message =
+        format!("{} is unavailable until its restore has finished; see `stoa status`", known.group.full_name());
     Err(ErrorBody::new(ErrorCode::NotCaughtUp, message))
 }
 

@@ -40,10 +40,16 @@ impl Recorded {
             self.catalog.histories().filter(|history| self.catalog.is_primary(&history.definition.group.project));
         let complete = local.filter(|history| !restoring.contains(&history.group));
         let seen = complete.filter(|history| self.catalog.sees(who, &Subject::Group(history.definition.group.clone())));
+        let seen = seen.filter(|history| !self.is_bystander(who, &history.definition.group.project));
         let mut all: Vec<_> = seen.map(|history| self.records.status(history, now_us)).collect();
         all.iter_mut().for_each(|status| status.may_archive = self.catalog.may_archive(who, status.group_id).is_ok());
         all.sort_by(|one, other| one.group.cmp(&other.group));
         all
+    }
+
+    /// Another cluster deals with a project's histories only while it takes the project over.
+    fn is_bystander(&self, who: &Who, project: &str) -> bool {
+        matches!(who, Who::Cluster(_)) && !self.catalog.is_moving_to(who, project)
     }
 
     fn group(&self, id: FeatureGroupId) -> Result<&FeatureGroup, ErrorBody> {
@@ -96,9 +102,22 @@ impl<D: Disk, T: Transport> Node<D, T> {
     ) -> Result<Vec<u8>, ErrorBody> {
         let recorded = self.read_metadata(attempt.limit, Recorded::of).await?;
         let FeatureGroup { project, name, version, .. } = recorded.group(group)?;
+        if recorded.is_bystander(&who, project) {
+            return Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} may not flush this history")));
+        }
         let request = GroupRequest { project: project.clone(), name: name.clone(), version: *version };
         recorded.catalog.open_group(&who, &request)?;
         self.propose_record(RecordChange::Flush(group), attempt).await
+    }
+
+    pub(crate) async fn moved_after(
+        &self,
+        (who, group): (Who, FeatureGroupId),
+        limit: Duration,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let state = self.read_metadata(limit, |machine| machine.state().clone()).await?;
+        state.catalog.may_archive(&who, group)?;
+        Ok(state.mirroring.checkpoint(group).map(|checkpoint| checkpoint.position.clone()).to_bytes())
     }
 
     /// Does not use [`RootCommand::Once`], which would raise the version. Every record can be applied twice.

@@ -169,7 +169,8 @@ async fn every_added_operation_checks_the_callers_permissions() {
     for &kind in AddedKind::ALL {
         let caller = match kind {
             // Writers may send these.
-            AddedKind::ListGenerations
+            AddedKind::MovedAfter
+            | AddedKind::ListGenerations
             | AddedKind::FenceGeneration
             | AddedKind::ListLoads
             | AddedKind::ListUnserved => "carl",
@@ -187,6 +188,7 @@ async fn every_added_operation_checks_the_callers_permissions() {
             AddedKind::AddBackupDestination => "/backups".to_owned().to_bytes(),
             AddedKind::Failover => stoa_protocol::failover::FailoverCommand::Discard("shop".into()).to_bytes(),
             AddedKind::DescribeCopy => "shop".to_owned().to_bytes(),
+            AddedKind::MovedAfter => group.id.to_bytes(),
             AddedKind::CountRows => {
                 stoa_protocol::row_count::CountRequest::new(stoa_protocol::PartitionId(1), group.id, None).to_bytes()
             }

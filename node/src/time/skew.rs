@@ -7,7 +7,7 @@ use stoa_catalog::Who;
 use stoa_env::{Disk, Transport};
 use stoa_protocol::health::Fault;
 use stoa_protocol::text::timestamp;
-use stoa_protocol::versions::GENERATIONS_VERSION;
+use stoa_protocol::versions::{GENERATIONS_VERSION, LOADS_VERSION};
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 use stoa_store::Command;
 
@@ -19,7 +19,7 @@ use crate::{Hosted, NODE_CALL_LIMIT, Node};
 const REMEDY: &str = "correct the clocks, or if they are right, run `stoa clock accept`";
 
 /// How long leaders rewind partitions after the clocks were accepted. It covers elections and commands in flight.
-const ACCEPTED_FOR: Duration = Duration::from_secs(60);
+pub(super) const ACCEPTED_FOR: Duration = Duration::from_secs(60);
 
 /// How far the operator's clock may be from the accepted ones.
 const OPERATOR_SKEW_US_MAX: u64 = 60_000_000;
@@ -70,8 +70,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         let details = serde_json::json!({"from": timestamp(self.cluster_time_us()), "to": timestamp(time_us)});
         self.audit(&who, "accept clocks", details).await?;
-        let mut time = lock(&self.time);
-        (time.clock, time.accepted_until) = (Some(clock), self.now().plus(ACCEPTED_FOR));
+        let (mut time, now) = (lock(&self.time), self.now());
+        // Slewing covers a smaller difference without reordering writes.
+        let settled_us = time.clock.and_then(|old| old.settled_us(now));
+        if settled_us.is_none_or(|us| us.saturating_sub(clock.time_us(now)).saturating_abs() > SKEW_US_MAX) {
+            time.set_clock(clock, now);
+        }
+        time.accepted_until = now.plus(ACCEPTED_FOR);
         Ok(time_us.to_bytes())
     }
 
@@ -86,7 +91,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
     async fn rewind(&self, hosted: &Hosted<D>) {
         let (stamp_us, partition) = (self.cluster_time_us(), hosted.replica.partition().0);
         let Some(by_us) = excess(hosted.logged_us(), stamp_us) else { return };
-        let reply = hosted.replica.propose(Command::Rewind { stamp_us }.encode(), NODE_CALL_LIMIT).await;
+        let command = match self.state().cluster_version >= LOADS_VERSION {
+            true => Command::RewindClock { stamp_us },
+            false => Command::Rewind { stamp_us },
+        };
+        let reply = hosted.replica.propose(command.encode(), NODE_CALL_LIMIT).await;
         match reply.and_then(|reply| reply.outcome.transpose()) {
             Ok(_) => tracing::warn!(partition, by_us, "set partition time back to the accepted clocks"),
             Err(error) => tracing::warn!(partition, %error, "cannot set partition time back yet"),

@@ -13,6 +13,7 @@ use stoa_protocol::versions::GENERATIONS_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 
 use super::cluster_clock::{ClusterClock, Offset, Samples};
+use super::jumps::Jump;
 use crate::health::lock;
 use crate::{LOOP_PAUSE, Node};
 
@@ -41,6 +42,8 @@ pub(crate) struct Time {
     pub logged_us: Option<i64>,
     /// Until then, an operator has confirmed that the clocks are right even if the logs are ahead.
     pub accepted_until: BootTime,
+    /// The last step of `clock`.
+    pub jump: Option<Jump>,
     /// Whether forward jumps of the wall clocks need no confirmation.
     pub follows_jumps: bool,
 }
@@ -130,7 +133,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let (logged_us, now) = (self.all_hosted().iter().filter_map(|hosted| hosted.logged_us()).max(), self.now());
         let mut time = lock(&self.time);
         let floor_us = logged_us.filter(|_| now >= time.accepted_until).unwrap_or(i64::MIN);
-        (time.clock, time.logged_us) = (Some(ClusterClock::next(time.clock, samples, floor_us, now)), logged_us);
+        let clock = ClusterClock::next(time.clock, samples, floor_us, now);
+        time.set_clock(clock, now);
+        time.logged_us = logged_us;
         if time.follows_jumps && time.clock.is_some_and(|clock| clock.ignored_jump_us() > 0) {
             time.clock = ClusterClock::from_wall_clocks(samples, now).or(time.clock);
         }

@@ -115,6 +115,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
         batch.check(group, stamp.events_until_us).map_err(|error| self.with_time_hint(error))?;
         if group.event_time.is_none() || (0..batch.rows()).any(|row| batch.op(row) == RowOp::Delete) {
             self.check_time(&hosted)?;
+            if epoch.is_none() {
+                self.check_jump(group, &batch, stamp.us)?;
+            }
         }
         check_json(&batch, group)?;
         // A restored row cannot be merged with one that has counted other events.

@@ -12,6 +12,7 @@ from ._client import Client, connect
 from ._group import Group
 from ._loads import Load
 from ._local import LocalClient, local
+from ._positions import without_timeline
 from ._reports import Applied, BadRow, Change, Loss, Plan, Receipt, WriteReport
 from ._rollback import RollbackReport
 from ._streams import ChangeBatch, Changes, Gap, Scan
@@ -95,4 +96,5 @@ __all__ = [
     "local",
     "to_yaml",
     "types",
+    "without_timeline",
 ]

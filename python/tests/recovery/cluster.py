@@ -51,6 +51,7 @@ class Cluster:
     def __init__(self, directory: Path, name: str, history: str, partitions: int = 2, **config: Any) -> None:
         self.dir, self.name, self.history, self.partitions, self.config = directory, name, history, partitions, config
         self.id, self.nodes = os.urandom(16).hex(), (1, 2, 3)
+        self.program = str(PROGRAM)
         self.running: dict[int, Process] = {}
         self.node_env: dict[int, dict[str, str]] = {}
         self._ports: dict[int, list[int]] = defaultdict(lambda: free_ports(2))
@@ -153,7 +154,7 @@ class Cluster:
         """Starts `stoa` in the background. `self.log(log)` returns its output."""
         with (self.dir / f"{log}.log").open("a") as file:
             process = subprocess.Popen(
-                [PROGRAM, *map(str, arguments)],
+                [self.program, *map(str, arguments)],
                 cwd=self.dir,
                 env={**self.env, **(env or {})},
                 text=True,

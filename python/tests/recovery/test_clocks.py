@@ -4,6 +4,8 @@ import re
 
 import pytest
 
+import stoa
+
 from .cluster import Cluster
 from .documents import CUSTOMER, SUMS, project, table
 from .testbed import Testbed
@@ -122,3 +124,28 @@ def test_a_cluster_that_starts_in_the_past_refuses_writes_that_would_be_lost(sho
     shop.wait_until_healthy()
     shop.write("shop/plain", rows(3), None)
     shop.reads("shop/plain", rows(3))
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("offset", [120, -120])
+def test_writes_keep_their_order_across_an_accepted_jump(testbed: Testbed, offset: int) -> None:
+    cluster = testbed.cluster(clocks=True, start=False)
+    cluster.shift(offset)
+    cluster.up()
+    cluster.apply(project("shop"), CUSTOMER, *table("shop/scores"), *table("shop/plain", event_time="none"))
+    cluster.write("shop/scores", {1: 1}, -150)
+    plain = cluster.client().group("shop/plain@1")
+    plain.write([{"customer_id": 1, "n": 1}])
+    cluster.shift(0)
+    cluster.until_ok("clock", "accept")
+
+    cluster.write("shop/plain", {1: 2}, None)
+    try:
+        plain.write([{"customer_id": 1, "n": 3}])
+    except stoa.StoaError as error:
+        assert "repeat the write" in str(error)
+        plain.write([{"customer_id": 1, "n": 3}])
+    assert cluster.read("shop/plain", [1]) == [3]
+    cluster.write("shop/plain", {1: 4}, None)
+    cluster.write("shop/scores", {1: 2})
+    assert [cluster.read(name, [1]) for name in ("shop/plain", "shop/scores")] == [[4], [1]]

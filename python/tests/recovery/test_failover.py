@@ -227,3 +227,71 @@ def test_a_restore_in_a_member_keeps_the_definitions_of_home(federation: Federat
     home.apply(view("shop/later", f"{SCORES}.n", f"{SCORES}.later"))
     member.reads("shop/later", {1: [2, "null"]})
     home.until_ok("federation", "status")
+
+
+@pytest.mark.full
+def test_a_join_recreates_a_feature_group_that_does_not_fit_home(testbed: Testbed, federation: Federation) -> None:
+    home, member = federation
+    shop, shared = project("shop", cluster="ranking"), (grant(SCORES, "ads"), view("ads/copy", f"{SCORES}.n"))
+    home.apply(shop, project("ads"), CUSTOMER, *table(SCORES, features=WIDE), shared[0])
+    member.write(SCORES, {1: 1, 2: 2})
+    member.must("backup", testbed.backups)
+    member.save_volumes()
+    home.must("apply", home.definitions(shop), "--delete-all")
+    home.apply(*table(SCORES, features=[WIDE[0], {"name": "salary", "type": "Int64"}]), *shared)
+    home.reads("ads/copy", {1: "not_found"})
+
+    member.revert_volumes()
+    until(lambda: "at home; run `stoa federation join` again" in home.run("federation", "status").output)
+    for is_restored in False, True:
+        member = replace(testbed, member) if is_restored else member
+        refusal = member.join(home, "--replace")
+        assert f"2 rows of {SCORES}@1 in cluster ranking (they do not fit" in refusal.output
+        assert "wrote 2 rows" in follow(member, refusal)
+        assert member.join(home, "--replace", "--discard-rows").code == 0
+        member.write(SCORES, {3 + is_restored: {"n": 3, "salary": 3}})
+        home.reads("ads/copy", {1: "not_found", 3 + is_restored: 3, 4 - is_restored: "not_found"})
+        home.until_ok("federation", "status")
+
+
+def test_a_mirror_keeps_the_rows_that_its_reverted_owner_has_lost(federation: Federation, backups: str) -> None:
+    home, member = federation
+    home.apply(project("shop", cluster="ranking", mirrors=["home"]), CUSTOMER, *table(SCORES), *table("shop/idle"))
+    home.apply(project("crm", cluster="ranking"), project("ads"), group("crm/people", WIDE))
+    home.apply(grant("crm/people", "ads"), view("ads/copy", "crm/people.n"), grant(SCORES, "ads"))
+    home.apply(view("ads/scores", f"{SCORES}.n"), grant("shop/idle", "ads"), view("ads/idle", "shop/idle.n"))
+    member.write("shop/idle", {1: 1})
+    member.save_volumes()
+    for name, copy in (SCORES, "ads/scores"), ("crm/people", "ads/copy"):
+        member.write(name, {1: 1, 2: 2})
+        home.reads(copy, {1: 1, 2: 2})
+    member.revert_volumes()
+    for name in SCORES, "shop/idle":
+        member.write(name, {3: 3})
+    home.reads("ads/idle", {1: 1, 3: 3})
+    until(lambda: home.run("federation", "status").output, lambda text: text.count("the last copy of 2 rows") == 2)
+    assert home.read("ads/scores", [1, 2]) == [1, 2]
+
+    home.must("backup", backups, "--project", "shop", "--mirror")
+    member.must("restore", backups, "--merge")
+    assert "wrote 2 rows" in home.must("dump", "crm/people@1", "mirror.parquet", "--mirror")
+    assert "2 of them are missing" in home.must("federation", "discard", "crm", "--yes")
+    home.reads("ads/copy", {1: "not_found"})
+    assert "0 of them are missing" in follow(home, home.run("federation", "status"), "--yes")
+    home.reads("ads/scores", {1: 1, 2: 2, 3: 3})
+    home.until_ok("federation", "status")
+
+
+@pytest.mark.full
+def test_a_mirror_cannot_depose_an_owner_that_it_reaches(testbed: Testbed, federation: Federation) -> None:
+    (home, member), owner = federation, testbed.cluster("people")
+    until(lambda: owner.join(home), lambda result: result.code == 0)
+    home.apply(project("shop", cluster="people", mirrors=["ranking"]), CUSTOMER, *table(SCORES))
+    owner.write(SCORES, {1: 1})
+    member.reads(SCORES, {1: 1})
+    home.kill()
+    promote = "federation", "promote", "shop", "--to", "ranking", "--force", "--yes"
+    assert "cluster people still serves project shop" in member.run(*promote).output
+    owner.kill()
+    member.must(*promote)
+    member.write(SCORES, {2: 2})

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from .cluster import stop
-from .documents import CUSTOMER, SUMS, WIDE, N, ago, group, project, table, view
+from .documents import CUSTOMER, SUMS, WIDE, N, ago, grant, group, project, table, view
 from .waiting import until
 
 
@@ -123,6 +123,46 @@ def test_an_unfinished_restore_hides_no_rows_and_can_be_cancelled(cluster, backu
     assert "already exists" in cluster.run("restore", backups, "--group=shop/other@1", "--as=copy").output
     assert cluster.read("shop/both", [1]) == [[1, 2]]
 
+    cluster.apply(view("shop/copy"))
+    cluster.write("shop/copy", {5: 5})
+    assert cluster.read("shop/copy", [5]) != [5]
+    cluster.must(*cluster.run("status").output.split("missing rows with `stoa ")[1].split("`")[0].split())
+    cluster.reads("shop/copy", {5: 5, 1: "not_found"})
+    assert "no unfinished restore" in cluster.run("restore", "--abandon=shop/copy@1").output
+
+
+def test_a_merge_adds_the_missing_keys_of_aggregates(cluster, backups):
+    cluster.apply(project("shop"), CUSTOMER, *table("shop/buys", aggregates=SUMS))
+    cluster.write("shop/buys", {1: 1, 2: 2, 3: 3}, 60)
+    cluster.must("backup", backups)
+    cluster.must("apply", cluster.definitions(project("shop")), "--delete-all")
+    cluster.apply(*table("shop/buys", aggregates=SUMS))
+    cluster.write("shop/buys", {2: 20}, 90)
+    cluster.write("shop/buys", {3: 30})
+    for _ in range(2):
+        merged = cluster.must("restore", backups, "--merge")
+        assert "Restored 1 of 3 rows" in merged and "2 rows skipped for keys that have other aggregates" in merged
+        assert cluster.read("shop/buys", [1, 2, 3]) == [[1, 1], [1, 20], [1, 30]]
+
+    cluster.must("apply", cluster.definitions(project("shop")), "--delete-all")
+    cluster.apply(*table("shop/buys", aggregates=[one | {"window": "2d"} for one in SUMS]))
+    refused = cluster.run("restore", backups, "--merge", "--group=shop/buys@1")
+    assert refused.code == 1 and "cannot be merged" in refused.output
+
+
+def test_a_rollback_brings_back_the_grants_that_were_not_revoked(cluster, backups):
+    features = {"ads": ["n", "text"], "lab": ["text"], "crm": ["n", "text"], "web": ["text"]}
+    cluster.apply(*map(project, ["shop", *features]), CUSTOMER, group("shop/scores"))
+    cluster.must("backup", backups)
+    cluster.apply(group("shop/scores", WIDE), *(grant("shop/scores", to, *names) for to, names in features.items()))
+    cluster.must("restore", backups, "--overwrite")
+    for to in "crm", "web":
+        cluster.must("drop", "grant", "shop/scores@1", "--to", to)
+    for _ in range(3):
+        cluster.must("rollback", "shop/scores@1", "--yes")
+    granted = [to for to in features if cluster.try_apply(view(f"{to}/text", "shop/scores.text")).code == 0]
+    assert granted == ["ads", "lab"]
+
 
 def test_selections_and_counts(cluster, backups):
     others = *table("shop/buys", aggregates=SUMS), project("ads"), *table("ads/own")
@@ -135,7 +175,7 @@ def test_selections_and_counts(cluster, backups):
     assert cluster.forget(3).code == 0
 
     merged = cluster.must("restore", backups, "--merge", "--exclude=ads")
-    assert "Restored 1 of 4 rows" in merged and "aggregates, which cannot be merged" in merged
+    assert "Restored 4 of 8 rows" in merged and "shop/buys@1: 3 rows already there; 1 row erased" in merged
     assert "1 row already there; 2 rows superseded by newer writes or deletes; 1 row erased" in merged
 
     cluster.must("restore", backups, "--group=shop/scores@1", "--as=before")

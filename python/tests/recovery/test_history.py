@@ -152,18 +152,42 @@ def test_generations_share_columns_by_name_and_type(cluster: Cluster, backups: s
 @pytest.mark.full
 def test_a_table_follows_its_project_there_and_back(federation: tuple[Cluster, Cluster]) -> None:
     home, member = federation
-    home.apply(project("shop", cluster="home", mirrors=[member.name]), *DEFINITIONS[1:4])
+    home.apply(project("shop", cluster="home", mirrors=[member.name]), *DEFINITIONS[1:])
     home.archiver(), member.archiver()
-    home.write(SCORES, {1: 1})
-    labels = [(1, ago())]
+    write(home, {1: 1})
+    labels, moments = [(1, ago())], [observe(home)]
+    check(home, moments, wait=True)
     assert home.train(SCORES, labels, name="first", wait=True) == [1]
     for value, owner in [(2, member), (3, home)]:
+        # These are not archived yet when the move begins.
+        write(old := home if owner is member else member, {2: value})
+        moments.append(observe(old))
         home.until_ok("federation", "promote", "shop", "--to", owner.name)
-        owner.write(SCORES, {1: value})
+        write(owner, {1: value})
+        moments.append(observe(owner))
+        check(home, moments, wait=True)
+        check(home, moments, as_served=True)
         labels.append((1, ago()))
-        assert home.train(SCORES, labels, wait=True, accept_gaps=True, as_served=True) == [1, 2, 3][:value]
+        assert home.train(SCORES, labels, wait=True, as_served=True) == [1, 2, 3][:value]
         assert home.client().training_set("shop/first", progress=False).to_arrow()["n"].to_pylist() == [1]
-    assert [(gap.cause, gap.repaired) for gap in state(home).gaps] == [("moved", True)] * 2
+    assert [state(home, name).gaps for name in GROUPS] == [(), ()]
+
+
+@pytest.mark.full
+def test_a_move_without_an_archiver_has_a_gap_only_for_unarchived_writes(federation: tuple[Cluster, Cluster]) -> None:
+    home, member = federation
+    home.apply(project("shop", cluster="home", mirrors=[member.name]), *DEFINITIONS[1:])
+    write(home, {1: 1})
+    member.reads(BUYS, {1: [1, 1]})
+    archive(home)
+    home.write(SCORES, {2: 2})
+    home.until_ok("federation", "promote", "shop", "--to", member.name)
+    write(member, {1: 3})
+    # Enabling another history discards the start positions that no archiver needs.
+    home.apply(group("shop/later", history=True))
+    archive(member)
+    assert [(gap.cause, gap.repaired) for gap in state(home).gaps] == [("moved", True)]
+    assert home.train(BUYS, [(1, ago())]) == [[2, 4]]
 
 
 @pytest.mark.full

@@ -85,6 +85,7 @@ def test_a_federation_detects_rollbacks_that_happened_while_it_was_apart(federat
     for n in range(30):
         member.write("shop/scores", {1: n, 100 + n: n})
     home.launch()
+    assert "1 of them are missing" in home.until_ok("federation", "discard", "shop", "--yes")
     home.reads("other/n", {1: 29, 2: "not_found", 100: 0})
     assert first_value(remote) == 29
 

@@ -16,9 +16,12 @@ use crate::snapshot::{ChunkWriter, Layout};
 use crate::transfer::{Import, Round};
 
 /// What happens to an existing row.
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Existing {
     /// For each value, the newer event wins.
     Merge,
+    /// It stays, unless the other is a newer delete.
+    Keep,
     Replace,
 }
 
@@ -49,7 +52,7 @@ impl Partition {
             schema_version: writer.group.definition.schema_version,
             known: rows.layout().known(),
             rows: match existing {
-                Existing::Merge => self.merged(writer, rows, &mut counts)?,
+                Existing::Merge | Existing::Keep => self.merged(writer, rows, existing, &mut counts)?,
                 Existing::Replace => rows.bytes().clone(),
             },
         };
@@ -63,6 +66,7 @@ impl Partition {
         &self,
         writer: &GroupWriter,
         rows: &StoredRows,
+        rule: Existing,
         counts: &mut RestoreCounts,
     ) -> Result<Bytes, DecodeError> {
         let (group, arena) = (&writer.group, self.space.arena.shared());
@@ -71,7 +75,7 @@ impl Partition {
             |deleted_us: Option<i64>| deleted_us.is_some_and(|us| group.definition.forgets_delete(us, self.time_us));
         let mut encoder = ChunkWriter::new(group.definition.id, Layout::Ranges, 0);
         let (mut version, mut out) = (RowBuffer::default(), Vec::with_capacity(rows.bytes().len()));
-        let aggregates = aggregate::Layout::new(&group.definition.features)?;
+        let aggregates = aggregate::Layout::new(&group.definition.features)?.filter(|_| rule == Existing::Merge);
         let expired_before = group.definition.expired_before(self.time_us);
         for row in rows.iter() {
             let RowHeader { key, event: (event_us, _), deleted_us, .. } = RowHeader::parse(row)?;
@@ -96,6 +100,12 @@ impl Partition {
                 }
                 let (existing, restored) =
                     (StoredRow::decode(existing, &layout)?, StoredRow::decode(row, rows.layout())?);
+                // The parts of a row that was split have the same event.
+                let is_newer_delete = deleted_us.is_some() && restored.event > existing.event;
+                if rule == Existing::Keep && restored.event != existing.event && !is_newer_delete {
+                    counts.superseded += is_live;
+                    return Ok(());
+                }
                 let state =
                     aggregates.as_ref().and_then(|of| self.combined(of, group.definition.id, [&existing, &restored]));
                 let (is_same, mut merged) = (existing == restored, existing.clone().merge(restored));

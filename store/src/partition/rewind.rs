@@ -13,25 +13,33 @@ use crate::snapshot::{ChunkWriter, Layout};
 const ROWS_AT_ONCE: usize = 1_024;
 
 impl Partition {
-    /// Later times in rows and tombstones become `time_us` too, or they would supersede every new write.
-    pub(super) fn rewind(&mut self, index: LogIndex, time_us: i64) -> Result<(), ErrorBody> {
+    /// Later times in rows and tombstones become `time_us` too, or they would supersede every new write. Where writers
+    /// supply event times, those of values stay if they are at most `legal_us` later.
+    pub(super) fn rewind(&mut self, index: LogIndex, time_us: i64, legal_us: i64) -> Result<(), ErrorBody> {
         if self.transfers.leaving.is_some() || self.transfers.sealed.is_some() {
             return Err(ErrorBody::new(ErrorCode::NotReady, "the partition is being split or merged"));
         }
         self.time_us = self.time_us.min(time_us);
         for id in Vec::from_iter(self.groups.keys().copied()) {
+            let has_event_times = self.groups[&id].group.definition.event_time.is_some();
+            let latest_us = time_us.saturating_add(if has_event_times { legal_us } else { 0 });
             for rows in self.groups[&id].rows_after(time_us).chunks(ROWS_AT_ONCE) {
-                let rows = self.redated(&self.groups[&id], rows, time_us)?;
+                let rows = self.redated(&self.groups[&id], rows, [time_us, latest_us])?;
                 self.restore_rows(index, id, &rows, Existing::Replace)?;
                 self.reclaim();
             }
             let latest = &mut self.groups.get_mut(&id).expect("it was listed above").latest;
-            latest.event_us = latest.event_us.min(Some(time_us));
+            latest.event_us = latest.event_us.map(|us| if us > latest_us { time_us } else { us });
         }
         Ok(())
     }
 
-    fn redated(&self, writer: &GroupWriter, rows: &[u32], time_us: i64) -> Result<StoredRows, DecodeError> {
+    fn redated(
+        &self,
+        writer: &GroupWriter,
+        rows: &[u32],
+        [time_us, latest_us]: [i64; 2],
+    ) -> Result<StoredRows, DecodeError> {
         let (group, arena) = (&writer.group, self.space.arena.shared());
         let layout = RowLayout::new(&group.definition, writer.whole.known);
         let mut encoder = ChunkWriter::new(group.definition.id, Layout::Ranges, 0);
@@ -44,8 +52,14 @@ impl Partition {
             });
             let redate = |_: &[u8], bytes: &[u8]| -> Result<(), DecodeError> {
                 let mut row = StoredRow::decode(bytes, &layout)?;
+                // A delete that was logged under the wrong time has usually taken its event time from there.
+                let keeps = latest_us > time_us && row.deleted_us <= Some(time_us);
                 let events = row.values.iter_mut().filter_map(|value| value.event.as_mut()).chain([&mut row.event]);
-                events.for_each(|event| *event = (*event).min((time_us, 0)));
+                let wrong = events.filter(|event| !keeps || event.0 > latest_us);
+                wrong.for_each(|event| *event = (*event).min((time_us, 0)));
+                if keeps {
+                    row.event = row.values.iter().filter_map(|value| value.event).fold(row.event, Ord::max);
+                }
                 row.deleted_us = row.deleted_us.min(Some(time_us));
                 row.encode(&layout, &mut out);
                 Ok(())

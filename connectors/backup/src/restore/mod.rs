@@ -25,7 +25,7 @@ use stoa_protocol::extension::Extended;
 use stoa_protocol::federation_status::FederationStatus;
 use stoa_protocol::generation::Generations;
 use stoa_protocol::placement::NodeState;
-use stoa_protocol::versions::{BACKUP_VERSION, GENERATIONS_VERSION};
+use stoa_protocol::versions::{BACKUP_VERSION, GENERATIONS_VERSION, LOADS_VERSION};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub use self::access::AccessReport;
@@ -163,7 +163,8 @@ impl Prepared {
     ) -> Result<Self, Error> {
         let mut saved = repository.catalog(manifest).await?;
         let Extended { base: catalog, extensions, .. } = client.export_catalog_extended(None).await?;
-        let mut target = Target { catalog, extensions, pools: pools(client).await? };
+        let merges_aggregates = options.on_existing == OnExisting::Merge && has_version(client, LOADS_VERSION).await;
+        let mut target = Target { catalog, extensions, merges_aggregates, pools: pools(client).await? };
         let generations = match has_version(client, GENERATIONS_VERSION).await {
             true => Some(client.all_generations(DEADLINE).await?),
             false => None,

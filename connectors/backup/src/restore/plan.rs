@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use stoa_catalog::federation::extends;
 use stoa_catalog::{Around, Catalog};
 use stoa_protocol::about::{About, DefinitionId, Subject};
 use stoa_protocol::backup::{CatalogEntry, CatalogExport};
@@ -51,6 +52,8 @@ pub(super) struct Target {
     pub extensions: ExtensionMap,
     /// The pools that have nodes in three zones.
     pub pools: BTreeSet<String>,
+    /// Whether it can add rows to a live feature group with aggregates.
+    pub merges_aggregates: bool,
 }
 
 pub(super) fn plan(
@@ -84,7 +87,7 @@ pub(super) fn plan(
             Some(CatalogEntry { definition: Definition::Source(old), .. }) if old.start == placeholder(manifest) => {
                 Ok(Action::Replace)
             }
-            Some(old) => resolve(&entry, old, [saved_extensions, &target.extensions], options).map_err(|why| {
+            Some(old) => resolve(&entry, old, saved_extensions, target, options).map_err(|why| {
                 match target.catalog.restoring.iter().any(|(group, _)| Some(*group) == old.group) {
                     true => format!("{why}, partly restored from another backup; finish that restore with --backup"),
                     false => why,
@@ -201,7 +204,8 @@ impl Selection {
 fn resolve(
     saved: &CatalogEntry,
     old: &CatalogEntry,
-    [saved_extensions, old_extensions]: [&ExtensionMap; 2],
+    saved_extensions: &ExtensionMap,
+    target: &Target,
     options: &RestoreOptions,
 ) -> Result<Action, String> {
     match (&saved.definition, &old.definition, options.on_existing) {
@@ -211,6 +215,15 @@ fn resolve(
             if is_same { Ok(Action::Keep) } else { Err("has different keys in the cluster".into()) }
         }
         _ if !options.selection.includes(&saved.definition.id()) => Ok(Action::Keep),
+        (Definition::Group(ours), Definition::Group(theirs), OnExisting::Merge)
+            if target.merges_aggregates
+                && saved.definition.has_aggregates()
+                && ours.entity == theirs.entity
+                && extends(&theirs.features, &ours.features)
+                && target.catalog.restoring.iter().all(|(group, _)| Some(*group) != old.group) =>
+        {
+            Ok(Action::Merge)
+        }
         (ours, theirs, OnExisting::Merge) if ours.has_aggregates() || theirs.has_aggregates() => {
             let why = "has aggregates, which cannot be merged; replace its rows with --group and --overwrite";
             if matches!(options.selection, Selection::Group(_)) {
@@ -231,7 +244,7 @@ fn resolve(
         (Definition::Group(_), _, OnExisting::Refuse) => Err(EXISTS.into()),
         (Definition::Group(_), _, OnExisting::Overwrite) => Ok(Action::Replace),
         _ if (&saved.definition, &saved.about) == (&old.definition, &old.about)
-            && saved.definition.subject().is_none_or(|of| saved_extensions.get(&of) == old_extensions.get(&of))
+            && saved.definition.subject().is_none_or(|of| saved_extensions.get(&of) == target.extensions.get(&of))
             && saved.keys.iter().all(|key| old.keys.contains(key)) =>
         {
             Ok(Action::Keep)

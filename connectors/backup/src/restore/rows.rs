@@ -28,6 +28,8 @@ pub struct GroupOutcome {
     pub replaced: Option<(u64, bool)>,
     /// Whether those serve until the switch, and are then kept for a rollback.
     pub is_staged: bool,
+    /// Whether existing keys keep their aggregates. Their rows in the backup count as superseded, even if they are newer.
+    pub keeps_aggregates: bool,
     /// The rows of the previous generation, which is deleted.
     pub discarded: Option<u64>,
     /// What became of the backup's rows. Unknown in a dry run, and in clusters before version 15.
@@ -80,6 +82,7 @@ impl<'a, T: Transport> Rows<'a, T> {
                 rows: saved.data.rows,
                 replaced: None,
                 is_staged: false,
+                keeps_aggregates: *action == Action::Merge && saved.entry.definition.has_aggregates(),
                 discarded: None,
                 counts: None,
             };

@@ -3,13 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use stoa_catalog::Catalog;
-use stoa_protocol::FeatureGroup;
 use stoa_protocol::about::{DefinitionId, FullName, Subject};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::failover::FailoverCommand;
-use stoa_protocol::federation::Step;
+use stoa_protocol::federation::{ClusterInfo, Step};
+use stoa_protocol::versions::LOADS_VERSION;
+use stoa_protocol::{FeatureGroup, FeatureGroupId};
 
-use super::{Join, JoiningCluster};
+use super::{Join, JoiningCluster, has_version};
+use crate::misfits::misfits;
 use crate::promotion::DEADLINE;
 use crate::{Client, compare};
 
@@ -24,6 +26,10 @@ pub struct Losses {
     pub warnings: BTreeSet<String>,
     /// The clusters and projects whose fenced copies will have nothing that the primary lacks.
     redundant: Vec<(String, String)>,
+    /// The member's feature groups that start empty, with home's definition.
+    pub(super) recreated: Vec<FeatureGroupId>,
+    /// The mirrors that lose rows to their new source.
+    overwritten: Vec<(ClusterInfo, FeatureGroupId)>,
 }
 
 /// What one cluster loses of a feature group or source.
@@ -51,6 +57,7 @@ impl Losses {
 impl Join {
     pub(super) async fn find_losses(&self) -> anyhow::Result<Losses> {
         let mut losses = Losses::default();
+        self.check_schemas(&mut losses).await?;
         for side in [&self.home, &self.member] {
             self.check_mirrors(side, &mut losses).await;
             self.check_fenced(side, &mut losses).await?;
@@ -77,6 +84,51 @@ impl Join {
         Ok(())
     }
 
+    /// The operator has given their rows up, so they must not stop to protect them.
+    pub(super) async fn release_mirrors(&self) -> anyhow::Result<()> {
+        for (cluster, group) in &self.losses.overwritten {
+            let client = match [&self.home, &self.member].into_iter().find(|side| side.info.name == cluster.name) {
+                Some(side) => side.client.clone(),
+                None => self.home.client.for_cluster(cluster).await?,
+            };
+            if has_version(&client, LOADS_VERSION).await {
+                client.failover(&FailoverCommand::Overwrite(*group)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The member's feature groups that cannot take home's definition.
+    async fn check_schemas(&self, losses: &mut Losses) -> anyhow::Result<()> {
+        let (JoiningCluster { client, info, share, .. }, home) = (&self.member, &self.home.share.catalog);
+        // Otherwise home is not authoritative, and the difference is a conflict.
+        if home.federation().and_then(|federation| federation.cluster(&info.name)).is_none() {
+            return Ok(());
+        }
+        let was_member = share.catalog.federation().is_some_and(|federation| !federation.is_home());
+        for misfit in misfits(&share.catalog, home) {
+            let (group, name, cluster) = (misfit.group, misfit.group.full_name(), &info.name);
+            if self.primary(&group.project) != cluster || self.is_dropped(group) {
+                continue;
+            }
+            if misfit.is_ahead && was_member {
+                losses.warnings.insert(misfit.problem());
+                continue;
+            }
+            let rows = compare(&name, client, None).await?.rows;
+            losses.recreated.push(group.id);
+            losses.add(cluster, group, rows, "they do not fit the definition at home".to_owned());
+            let other = if misfit.is_ahead { ", or apply their schema at home" } else { "" };
+            losses.objections.extend((rows > 0).then(|| {
+                format!(
+                    "cluster {cluster} has {rows} rows of {name} that do not fit its definition at home. In cluster \
+                 {cluster}, first save them with `stoa dump {name} rows.parquet`{other}"
+                )
+            }));
+        }
+        Ok(())
+    }
+
     /// Mirrors that are removed, or that will follow another cluster than before.
     async fn check_mirrors(&self, side: &JoiningCluster, losses: &mut Losses) {
         let (catalog, name) = (&side.share.catalog, &side.info.name);
@@ -86,10 +138,13 @@ impl Join {
             let is_member = *name == self.member.info.name;
             let is_dropped = is_member && self.is_dropped(group);
             let is_removed = is_dropped || (is_member && self.removes(Subject::Group(name_of(group))));
-            if !is_removed && (primary == name || !self.has_new_source(catalog, project)) {
+            let source = self.member.share.catalog.group_named(project, &group.name, group.version);
+            let is_emptied = source.is_some_and(|known| losses.recreated.contains(&known.group.id));
+            if !is_removed && !is_emptied && (primary == name || !self.has_new_source(catalog, project)) {
                 continue;
             }
-            let found = match compare(&group_name, &side.client, self.rows_of(project).await.as_ref()).await {
+            let source = self.rows_of(project).await.filter(|_| !is_emptied);
+            let found = match compare(&group_name, &side.client, source.as_ref()).await {
                 Ok(found) => found,
                 Err(error) => {
                     losses
@@ -103,6 +158,7 @@ impl Join {
                 false => losses.add(name, group, found.unique, format!("missing or older in cluster {primary}")),
             }
             if found.unique > 0 && !is_dropped {
+                losses.overwritten.extend((!is_removed).then(|| (side.info.clone(), group.id)));
                 let remedy = match catalog.hosts(name, project) {
                     true => format!("run `stoa federation promote {project} --to {name} --force`"),
                     false => format!("save them with `stoa dump {group_name} mirror.parquet --mirror`"),
@@ -166,7 +222,8 @@ impl Join {
         for source in catalog.sources() {
             let (name, ours) = (source.definition.full_name(), &source.definition);
             let theirs = self.home.share.catalog.source(&name).map(|known| &known.definition);
-            let is_ended = self.removes(Subject::Source(name.clone()))
+            let is_ended = losses.recreated.contains(&source.group)
+                || self.removes(Subject::Source(name.clone()))
                 || theirs.is_some_and(|theirs| (&theirs.topic, &theirs.group) != (&ours.topic, &ours.group))
                 || catalog.group(source.group).is_some_and(|known| self.is_dropped(&known.group));
             if side.ceded().any(|project| *project == ours.project) {

@@ -3,6 +3,7 @@
 
 mod aggregates;
 mod generation;
+mod last_copy;
 mod scan;
 mod stream;
 
@@ -19,6 +20,7 @@ use stoa_protocol::federation::{FeatureSet, MIRRORS_MAX};
 use stoa_protocol::{ClusterId, FeatureGroup, FeatureGroupId};
 use tokio::sync::{Semaphore, watch};
 
+pub use self::last_copy::is_last_copy;
 use self::stream::Stream;
 use crate::{Agent, PAUSE};
 
@@ -75,7 +77,13 @@ impl<T: Transport> Agent<T> {
     async fn run_mirror(self, job: Job, scans: Arc<Semaphore>) {
         let mut pause = PAUSE;
         loop {
-            let attempt = |source| async { Stream::open(&self, &job, source).await?.run(&scans).await };
+            let attempt = |source| async {
+                let mut stream = Stream::open(&self, &job, source).await?;
+                let ended = stream.run(&scans).await;
+                // Only the checkpoint tells the next attempt whether the source has lost what this one has written.
+                _ = stream.save_locally().await;
+                ended
+            };
             let Err(error) = Box::pin(self.with_cluster(&self.data, &job.source, attempt)).await;
             self.update_mirror(job.id, |report| {
                 report.drained = None;

@@ -50,6 +50,8 @@ pub(super) struct Stream<'a, T: Transport> {
     /// The newest schema version of the source that is known to fit.
     checked: u32,
     saved: (BootTime, ChangePosition),
+    /// A position after all changes up to the checkpoint, without the entries of others that have followed them.
+    last_change: ChangePosition,
 }
 
 impl<'a, T: Transport> Stream<'a, T> {
@@ -60,6 +62,7 @@ impl<'a, T: Transport> Stream<'a, T> {
         source.register_follower(name, &consumer, HOLD_BYTES_MAX, DEADLINE).await?;
         let scan = source.scan(name).await?;
         let now = scan.position().clone();
+        Box::pin(agent.protect_last_copy(job, &source, &scan)).await?;
         let group = Box::pin(agent.choose_generation(job, &source, &scan)).await?;
         let features = state.catalog.features_at(cluster, &group);
         let caller = |project| Caller { project, principal: String::new() };
@@ -107,6 +110,7 @@ impl<'a, T: Transport> Stream<'a, T> {
             source,
             local,
             changes,
+            last_change: checkpoint.position.clone(),
             checkpoint,
             gaps: 0,
             suspects,
@@ -120,7 +124,7 @@ impl<'a, T: Transport> Stream<'a, T> {
         Ok(stream)
     }
 
-    pub async fn run(mut self, scans: &Semaphore) -> anyhow::Result<Infallible> {
+    pub async fn run(&mut self, scans: &Semaphore) -> anyhow::Result<Infallible> {
         if self.is_staged() {
             return Box::pin(self.fill_and_switch(scans)).await;
         }
@@ -177,10 +181,15 @@ impl<'a, T: Transport> Stream<'a, T> {
     /// Writes the changes that have arrived, after waiting up to `wait` for the first. Returns whether the round was full.
     pub async fn apply_changes(&mut self, mut wait: Duration) -> anyhow::Result<bool> {
         let (mut batches, mut bytes, mut first) = (Vec::new(), 0, None);
-        let mut oldest_us = i64::MAX;
+        let (mut oldest_us, gaps, mut last_change) = (i64::MAX, self.gaps, self.last_change.clone());
         while bytes < ROUND_BYTES && first.is_none_or(|at| self.agent.clock.boot().since(at) < ROUND_LIMIT) {
             match self.changes.next(std::mem::take(&mut wait)).await {
-                Ok(Some(Change::Batch { batch, .. })) => {
+                Ok(Some(Change::Batch { partition, batch })) => {
+                    last_change
+                        .ranges
+                        .iter_mut()
+                        .filter(|of| of.partition == partition)
+                        .for_each(|of| of.index = batch.index);
                     if batch.rows.schema_version() > self.checked {
                         self.check_source(self.changes.definition(), batch.rows.schema_version())?;
                         self.checked = batch.rows.schema_version();
@@ -199,8 +208,19 @@ impl<'a, T: Transport> Stream<'a, T> {
             }
         }
         let heard_us = self.changes.silence().map(|silence| self.agent.now_us() - silence.as_micros() as i64);
+        if self.changes.position().timeline() != self.checkpoint.position.timeline() {
+            // The next attempt finds out whether the mirror has rows that the source has lost.
+            let was_checked = self.checkpoint.position.timeline() != Default::default();
+            ensure!(gaps == self.gaps || !was_checked, "the source may have been rolled back");
+            self.checkpoint.position.incarnation = self.changes.position().incarnation;
+            self.last_change.incarnation = self.checkpoint.position.incarnation;
+            last_change.incarnation = self.last_change.incarnation;
+            self.save_locally().await?;
+        }
         self.write(&batches).await?;
         self.checkpoint.position.clone_from(self.changes.position());
+        let is_exact = gaps == self.gaps && last_change.check_fits(&self.checkpoint.position).is_ok();
+        self.last_change = if is_exact { last_change } else { self.checkpoint.position.clone() };
         if let Some(heard_us) = heard_us.filter(|_| self.checkpoint.scan_from.is_none()) {
             self.checkpoint.complete_us = Some(heard_us.min(oldest_us));
         }
@@ -212,8 +232,17 @@ impl<'a, T: Transport> Stream<'a, T> {
         Ok(bytes >= ROUND_BYTES)
     }
 
+    /// The last checkpoint of a move tells an archiver how far the history table must have come.
+    pub async fn save_locally(&self) -> anyhow::Result<()> {
+        let mut checkpoint = self.checkpoint.clone();
+        if self.promotion().is_some() && self.agent.state().catalog.history(self.job.id).is_some() {
+            checkpoint.position.clone_from(&self.last_change);
+        }
+        Ok(self.agent.data.agent_progress(&ProgressRequest::Save(checkpoint)).await.map(drop)?)
+    }
+
     pub async fn save(&mut self) -> anyhow::Result<()> {
-        self.agent.data.agent_progress(&ProgressRequest::Save(self.checkpoint.clone())).await?;
+        self.save_locally().await?;
         self.saved = (self.agent.clock.boot(), self.checkpoint.position.clone());
         // If this fails, the source retains more of its log until the next checkpoint.
         _ = self.source.release_changes(&self.consumer, &self.checkpoint.position, PAUSE).await;
@@ -285,6 +314,6 @@ impl<'a, T: Transport> Stream<'a, T> {
             self.apply_changes(ROUND_LIMIT).await?;
         }
         ensure!(self.checkpoint.position.timeline() == end.timeline(), "the source restarted during the promotion");
-        Ok(())
+        self.save_locally().await
     }
 }

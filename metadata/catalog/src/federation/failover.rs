@@ -34,6 +34,8 @@ impl Catalog {
             FailoverCommand::TakeOver(takeover) => self.take_over(takeover, around),
             FailoverCommand::Assign(assignment) => self.assign(assignment),
             FailoverCommand::Discard(project) => self.discard_fenced(project),
+            FailoverCommand::Overwrite(group) => self.claim(*group, around).map(drop),
+            FailoverCommand::Recreate(group) => self.recreate(*group),
             _ => bad("unknown failover command"),
         }
     }

@@ -6,7 +6,7 @@ use stoa_protocol::backup::CatalogEntry;
 use stoa_protocol::catalog::{Definition, GroupDefinition};
 use stoa_protocol::extension::ExtensionMap;
 use stoa_protocol::federation::{Deletion, Location, LocationDefinition, Membership, Step, Steps};
-use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, MapVersion};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, MapVersion};
 
 use super::{Federation, standalone};
 use crate::{Around, Catalog, bad, refuse};
@@ -224,6 +224,16 @@ impl Catalog {
             && !(deletion.is_copy && (self.check_writable(&group, None).is_ok() || self.is_fenced(group.id)))
         {
             self.remove_group_and_dependents(&group);
+        }
+        Ok(())
+    }
+
+    /// Synchronization then defines the feature group and its dependents again.
+    pub(super) fn recreate(&mut self, id: FeatureGroupId) -> Result<(), ErrorBody> {
+        self.need_member()?;
+        if let Some(known) = self.group(id).cloned() {
+            self.check_primary(&known.group.project)?;
+            self.remove_group_and_dependents(&known.group);
         }
         Ok(())
     }

@@ -36,7 +36,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, MapVersi
 
 pub use self::join_plan::{JoinPlan, JoinSide};
 pub use self::relocations::Relocations;
-pub use self::replacement::{Replacements, extends};
+pub use self::replacement::{Replacements, can_become, extends};
 use crate::{ADMINISTRATOR, Around, Catalog, Who, bad, refuse};
 
 /// The retry delay while a project is being moved or a mirror is being filled.

@@ -29,7 +29,8 @@ pub fn extends(new: &[Feature], old: &[Feature]) -> bool {
         || planted!(MirrorIgnoresSchema)
 }
 
-fn can_become(old: &GroupDefinition, new: &GroupDefinition) -> bool {
+/// Whether a feature group can take the definition `new` and keep its rows.
+pub fn can_become(old: &GroupDefinition, new: &GroupDefinition) -> bool {
     let fixed = |of: &GroupDefinition| (of.entity.clone(), of.event_time.clone(), of.late_horizon_us);
     old == new || (fixed(old) == fixed(new) && extends(&new.features, &old.features))
 }

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use stoa_protocol::about::{About, DefinitionId, Subject};
+use stoa_protocol::MapVersion;
+use stoa_protocol::about::{About, DefinitionId, FullName, Subject};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::extension::{ExtensionMap, replacements};
-use stoa_protocol::federation::{Definitions, Step};
+use stoa_protocol::federation::{Definitions, Deletion, Step};
 
 use super::{Federation, name_of};
 use crate::Catalog;
@@ -58,6 +59,21 @@ impl Catalog {
             ..Federation::default()
         }));
         share
+    }
+
+    /// A share from which a member takes only the deletions up to `revision`. It has one more, of no feature group, that
+    /// is always pending, and [`Self::steps_to`] does nothing else while one is.
+    #[must_use]
+    pub fn probe_share(&self, member: &str, revision: MapVersion) -> Self {
+        let mut probe = Self::default();
+        probe.federation = self.share(member).federation;
+        if let Ok(federation) = probe.federation_mut() {
+            federation.deletions.retain(|deletion| deletion.revision <= revision);
+            let group = FullName { project: "stoa".to_owned(), name: "rollback_check".to_owned(), version: 0 };
+            let (cluster, revision) = (member.to_owned(), MapVersion(u64::MAX));
+            federation.deletions.push(Deletion { cluster, group, revision, is_copy: true });
+        }
+        probe
     }
 
     /// The next steps from this member's catalog toward its share. Apply them and call again, until nothing changes.

@@ -14,7 +14,7 @@ from ._generations import Generations
 from ._schema import GroupSpec
 from ._state import HistoryGap, LossyCause, State, with_gap
 from ._storage import Storage
-from ._switch import after_load, after_loss, segment_of
+from ._switch import after_handover, after_load, after_loss, segment_of
 from ._table import CommitConflict, Table
 
 
@@ -163,6 +163,13 @@ class _Placement:
         if not self._fits(table):
             raise Conflict(f"cannot adopt {table.storage}: both need the same keys, and both or neither aggregates")
         old, generations, reported_us = table.state, self._generations, self._reported_us()
+        archived = old.position if cause == "moved" and not old.awaits_baseline else None
+        if archived and (start := self._connection.position_after_move(self._name, bytes.fromhex(archived))):
+            # The switch must precede this cluster's first write, as the promotion's report and the last flush do.
+            moved_us = min(reported_us, old.complete_us or reported_us)
+            table.commit(replace(after_handover(old, moved_us, self._spec, generations), position=start.hex()))
+            log.info("%s: continuing %s after a move", self._name, table.storage)
+            return table
         at_us = reported_us if cause == "moved" else self._connection.now_us()
         new = after_loss(old, cause, at_us, self._spec, generations)
         if (missed := generations.pending(old)) and missed[-1]["cause"] == "replace":

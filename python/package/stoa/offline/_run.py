@@ -163,6 +163,9 @@ class Run:
 
     def _commit(self, position: str, next_order: int, *, reserve: bool) -> int:
         self._check_generations()
+        # The cluster that a project has left is a mirror, whose scans appear as gaps.
+        if self._gap and all(one["group"] != self._spec.name for one in self._link.connection().histories()):
+            raise NotFound(f"{self._spec.name} is no longer archived in this cluster")
         anchor = self._base.anchor or self._base.position or self._start
         with self.table.writer(self._spec, compression="snappy") as writer:
             for rows in self._rows:

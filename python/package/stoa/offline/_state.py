@@ -8,6 +8,7 @@ from typing import Any, Literal, get_args
 from ..errors import StoaError
 from ._files import DataFile
 from ._schema import GroupSpec
+from ._state_position import decode_position, encode_position
 
 FORMAT = 3
 # A state that needs none of these is written in format 1, which earlier releases read.
@@ -99,7 +100,7 @@ class Switch:
     """The feature group's rows were replaced at `at_us`. It starts a segment; see `_segments`."""
 
     cause: str
-    """That of the cluster's switch, such as `restore` or `rollback`, or a `LossyCause`."""
+    """That of the cluster's switch, such as `restore` or `rollback`, a `handover` without loss, or a `LossyCause`."""
     at_us: int
     order: int
     """The highest `_order` before it. The next block is for its baseline."""
@@ -203,6 +204,7 @@ class State:
         fields["backfills"] = [{"block": one.block, "name": one.name, "rows": one.rows} for one in self.backfills]
         if not any(fields[name] for name in _FORMAT_2_FIELDS):
             fields = {name: value for name, value in fields.items() if name not in _FORMAT_2_FIELDS} | {"format": 1}
+            fields = encode_position(fields)
         return json.dumps(fields, default=vars).encode()
 
     @staticmethod
@@ -210,6 +212,7 @@ class State:
         fields = json.loads(data)
         if (found := fields.pop("format")) > FORMAT:
             raise StoaError(f"the history has format {found}, and this release supports {FORMAT}; upgrade stoa")
+        fields = decode_position(fields)
         fields["gaps"] = tuple(HistoryGap(**gap) for gap in fields["gaps"])
         fields["backfills"] = tuple(Backfill(**backfill) for backfill in fields["backfills"])
         fields["switches"] = tuple(Switch(**switch) for switch in fields.get("switches", ()))

@@ -124,6 +124,13 @@ def after_loss(state: State, cause: LossyCause, at_us: int, spec: GroupSpec, gen
     return replace(_entered(state, switch, generations.cluster, spec), skip_before_us=0)
 
 
+def after_handover(state: State, at_us: int, spec: GroupSpec, generations: Generations) -> State:
+    """The state that continues in another cluster. The table must have every write to the old one."""
+    switch = replace(_new_switch(state, "handover", at_us), parent=len(state.switches), inherits=True)
+    new = _entered(state, replace(switch, has_events=bool(spec.aggregates)), generations.cluster, spec)
+    return replace(new, anchor=None, skip_before_us=None, switched_us=generations.switched_us)
+
+
 def segment_of(state: State, cluster: str, generation: int, at_us: int | None = None) -> int | None:
     """The segment of a generation at a time, or its last one."""
     owners = [*((one.from_cluster, one.from_generation) for one in state.switches), (state.cluster, state.group["id"])]

@@ -174,11 +174,10 @@ impl FederatedCluster {
         let projects = assigned.chain(reply.iter().flat_map(|reply| &reply.projects));
         let mut catalog: Option<CatalogCopy> =
             own.and_then(|own| own.member(&info.name)).or(known.member(&info.name)).map(CatalogCopy::from);
-        // Only the home cluster knows what it withholds from an older member.
-        if let Some((copy, at_home)) =
-            catalog.as_mut().filter(|copy| copy.problems.is_empty()).zip(known.member(&info.name))
-        {
-            copy.problems.clone_from(&at_home.problems);
+        // Only the home cluster knows what it withholds from an older member, and which takeovers it has refused.
+        if let Some((copy, at_home)) = catalog.as_mut().zip(known.member(&info.name)) {
+            let more = Vec::from_iter(at_home.problems.iter().filter(|of| !copy.problems.contains(of)).cloned());
+            copy.problems.extend(more);
         }
         Self {
             name: info.name.clone(),

@@ -1,0 +1,49 @@
+//! Applies the revocation list to the restores of clients that do not know it.
+
+use stoa_protocol::about::{FullName, Subject};
+use stoa_protocol::backup::CatalogEntry;
+use stoa_protocol::revocation::{Rule, RuleKind};
+
+use crate::Catalog;
+
+impl Catalog {
+    /// The entries without revoked access and the views that need it, and with later restrictions.
+    pub fn without_revoked(&self, entries: &[CatalogEntry]) -> Vec<CatalogEntry> {
+        let is_revoked = |(project, name, version): (&String, &String, u32), feature: &str, to: &str| {
+            let group = FullName { project: project.clone(), name: name.clone(), version };
+            let subject = Some(Subject::Group(group.clone()));
+            let saved = entries.iter().find(|of| of.definition.subject() == subject).and_then(|of| of.feature(feature));
+            let live =
+                || self.group_named(project, name, version)?.group.features.iter().find(|of| of.is_called(feature));
+            self.is_grant_revoked(group, saved.or_else(live).map_or(feature, |of| &of.name), to)
+        };
+        let mut allowed = entries.to_vec();
+        allowed.retain(|entry| {
+            !entry.definition.view().is_some_and(|view| {
+                let mut granted = view.features.iter().filter(|of| of.project != view.project);
+                granted.any(|of| is_revoked((&of.project, &of.group, of.version), &of.feature, &view.project))
+            })
+        });
+        for entry in &mut allowed {
+            self.restrict(entry);
+            // The entry of a project can have the grants that it has received.
+            entry.grants.retain_mut(|of| {
+                of.features.retain(|feature| !is_revoked((&of.project, &of.group, of.version), feature, &of.to));
+                !of.features.is_empty()
+            });
+        }
+        allowed
+    }
+
+    fn restrict(&self, entry: &mut CatalogEntry) {
+        let Some(subject) = entry.definition.subject() else { return };
+        // An entry without access rules keeps the current ones.
+        let is_closed = self.about(&subject).is_some_and(|about| about.access.is_some());
+        let records = self.revocations.range(Rule::first(subject.clone())..);
+        for (rule, record) in records.take_while(|(rule, _)| rule.subject == subject) {
+            if record.is_in_force() && !(is_closed && rule.kind == RuleKind::Closed) {
+                record.apply(entry);
+            }
+        }
+    }
+}

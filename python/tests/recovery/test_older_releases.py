@@ -1,0 +1,131 @@
+"""Recovery with the members, CLIs and archivers of earlier releases."""
+
+import json
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import pytest
+
+import stoa
+from stoa.offline._state import State
+
+from .cluster import Cluster
+from .documents import CUSTOMER, grant, project, table, view
+from .test_failover import SCORES, Federation, follow, wait_for_fence
+from .test_revocations import PERSONAL, exported, refuses, shop
+from .testbed import Testbed
+from .waiting import until
+
+
+def released(version: int) -> str:
+    variable = f"STOA_TEST_RELEASED_V{version}"
+    return os.environ.get(variable) or pytest.skip(f"{variable} is not set")
+
+
+@contextmanager
+def running(cluster: Cluster, version: int) -> Iterator[None]:
+    current, cluster.program = cluster.program, released(version)
+    yield
+    cluster.program = current
+
+
+@pytest.mark.full
+def test_an_old_member_tells_a_rollback_of_home_from_a_restart(testbed: Testbed) -> None:
+    member = testbed.cluster("ranking", start=False)
+    with running(member, 13):
+        member.up()
+    home = testbed.cluster()
+    until(lambda: member.join(home), lambda result: result.code == 0)
+    home.apply(shop(cluster="ranking"), CUSTOMER, *table(SCORES))
+    kept, leaked = home.key("kept", "shop", "owner"), home.key("leaked", "shop")
+    member.write(SCORES, {1: 1}, key=kept)
+
+    # The revocation comes before the member's first contact after the restart.
+    member.kill()
+    home.save_volumes()
+    home.must("key", "delete", "leaked", "--project", "shop")
+    with running(member, 13):
+        member.launch()
+    refuses(member, leaked)
+    home.until_ok("federation", "status")
+
+    home.revert_volumes()
+    until(lambda: "went back" in member.run("federation", "status").output)
+    refuses(member, leaked)
+    joined = member.join(home)
+    assert joined.code == 0 and "add API key leaked" in joined.output, joined
+    home.until_ok("federation", "status")
+    member.reads(SCORES, {1: 1}, key=kept)
+
+
+@pytest.mark.full
+def test_an_old_cli_restores_no_revoked_access(cluster: Cluster, backups: str) -> None:
+    cluster.apply(shop("former"), project("ads"), CUSTOMER, *table(SCORES))
+    cluster.apply(grant(SCORES, "ads"), view("ads/copy", f"{SCORES}.n"))
+    kept, leaked = cluster.key("kept", "shop", "owner"), cluster.key("leaked", "shop")
+    cluster.write(SCORES, {1: 1}, 60, key=kept)
+    with running(cluster, 13):
+        cluster.must("backup", backups)
+    cluster.write(SCORES, {1: 2}, key=kept)
+    cluster.must("key", "delete", "leaked", "--project", "shop")
+    cluster.must("drop", "view", "ads/copy@1")
+    cluster.must("drop", "grant", f"{SCORES}@1", "--to", "ads")
+    cluster.apply(shop(), *table(SCORES, features=PERSONAL))
+    current = exported(cluster)
+
+    with running(cluster, 13):
+        cluster.must("restore", backups, "--overwrite")
+    assert exported(cluster) == current
+    cluster.reads(SCORES, {1: 1}, key=kept)
+    refuses(cluster, leaked)
+    with running(cluster, 15):
+        cluster.must("restore", backups, "--overwrite", "--restore-access")
+    cluster.reads(SCORES, {1: 1}, key=leaked)
+
+
+@pytest.mark.full
+def test_home_refuses_a_takeover_by_a_connected_member(federation: Federation) -> None:
+    home, member = federation
+    home.apply(project("shop", cluster="home", mirrors=["ranking"]), CUSTOMER, *table(SCORES))
+    home.write(SCORES, {1: 1})
+    member.reads(SCORES, {1: 1})
+    promote = "federation", "promote", "shop", "--to", "ranking", "--force", "--yes"
+    assert "cluster home is reachable" in member.run(*promote).output
+    assert member.try_write(SCORES, {2: 2}).status == 421
+
+    # Each change is a synchronization. The CLI of version 15 does not look for home.
+    for number in range(6):
+        home.apply(project(f"other{number}"))
+    with running(member, 15):
+        member.must(*promote)
+    until(lambda: "without consent" in home.run("federation", "status").output)
+    home.kill()
+    home.up()
+    status = until(lambda: home.run("federation", "status"), lambda result: "not handed them over" in result.output)
+    home.write(SCORES, {3: 3})
+    follow(home, status, "--yes")
+    follow(member, wait_for_fence(member), "--yes")
+    member.reads(SCORES, {1: 1, 3: 3})
+
+    home.must(*promote)
+    follow(home, wait_for_fence(home), "--yes")
+    home.until_ok("federation", "status")
+
+
+def test_positions_can_be_stored_for_clients_without_timelines(cluster: Cluster) -> None:
+    cluster.apply(project("shop"), CUSTOMER, *table(SCORES))
+    scores = cluster.client().group(f"{SCORES}@1")
+    position = until(lambda: scores.changes().position, lambda found: any(found[25:29]))
+    portable = stoa.without_timeline(position)
+    # Those clients compare these bytes with the incarnation of the partition set.
+    assert portable[:-4] == position[:25] + bytes(4) + position[29:-4]
+    cluster.write(SCORES, {1: 7})
+    assert next(scores.changes(portable)).rows["n"].to_pylist() == [7]
+    with pytest.raises(stoa.InvalidInput):
+        stoa.without_timeline(position[:-1])
+
+    state = State("cluster", {"id": 1}, position.hex())
+    stored = json.loads(state.to_json())
+    assert (stored["position"], State.from_json(state.to_json())) == (portable.hex(), state)
+    assert State.from_json(json.dumps(stored | {"position": "00"}).encode()) == State("cluster", {"id": 1}, "00")
