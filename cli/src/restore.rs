@@ -22,8 +22,8 @@ const MORE: &str = "Examples:
 
 Every file is verified before anything is written. If a restore is interrupted, run the same command again.";
 
-const NOT_MERGED: &str = "skipped for keys that have other aggregates, which cannot be merged (if those lack events, \
-    restore with --group and --overwrite)";
+const NOT_MERGED: &str = "skipped for keys that have other aggregates, which cannot be merged (those may lack \
+    events of the backup; --overwrite would instead lose the events that the backup lacks)";
 
 #[derive(Debug, Args)]
 #[command(after_help = MORE, mut_arg("project", select_project("Restore only this project")))]
@@ -192,6 +192,8 @@ fn group_json(group: &GroupOutcome) -> serde_json::Value {
         "replaced_rows": group.replaced.map(|(rows, _)| rows),
         "replaced_rows_exact": group.replaced.map(|(_, is_exact)| is_exact),
         "discarded_previous_rows": group.discarded, "keeps_aggregates": group.keeps_aggregates,
+        "removed_features": group.removed_features,
+        "ttl_change": group.ttl_change.map(|[from, to]| json!({"from_us": from, "to_us": to})),
     })
 }
 
@@ -206,6 +208,11 @@ fn describe_group(group: &GroupOutcome) -> Option<String> {
         }
     });
     let discarded = group.discarded.map(|rows| format!("deletes the previous generation of {}", count(rows, "row")));
+    let removed = group.removed_features.iter().map(|name| format!("removes feature {name}"));
+    let ttl = group.ttl_change.map(|ttls| {
+        let [from, to] = ttls.map(|us| us.map_or("none".to_owned(), crate::describe::duration));
+        format!("changes the TTL from {from} to {to}")
+    });
     let skipped = [
         (counts.unchanged, "already there"),
         (counts.superseded, if group.keeps_aggregates { NOT_MERGED } else { "superseded by newer writes or deletes" }),
@@ -214,7 +221,7 @@ fn describe_group(group: &GroupOutcome) -> Option<String> {
     ];
     let skipped =
         skipped.iter().filter(|(rows, _)| *rows > 0).map(|(rows, why)| format!("{} {why}", count(*rows, "row")));
-    let parts = Vec::from_iter(replaced.into_iter().chain(discarded).chain(skipped));
+    let parts = Vec::from_iter(replaced.into_iter().chain(discarded).chain(removed).chain(ttl).chain(skipped));
     (!parts.is_empty()).then(|| format!("{name}: {}.", parts.join("; ")))
 }
 

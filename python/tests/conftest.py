@@ -16,7 +16,7 @@ from support import Define
 _numbers = itertools.count()
 
 # No test may find the cluster of whoever runs it.
-for _name in [name for name in os.environ if name.startswith("STOA_")]:
+for _name in [name for name in os.environ if name.startswith("STOA_") and not name.startswith("STOA_TEST_")]:
     del os.environ[_name]
 # Otherwise another test process could take the default ports while a cluster restarts.
 os.environ["STOA_DEV_RANDOM_PORTS"] = "1"

@@ -11,6 +11,9 @@ use crate::options::Options;
 const MORE: &str = "Run this in the cluster that has the fenced copy, or the mirror of a rolled-back cluster. To keep \
 its rows, first run `stoa backup DEST --project PROJECT --mirror` there.";
 
+const NOT_COMPARED: &str = "which is down or does not accept your credentials. To compare them, use a certificate of the \
+    home cluster, and add this cluster's CA to its ca.pem";
+
 #[derive(Debug, Args)]
 #[command(after_help = MORE)]
 pub struct DiscardCommand {
@@ -41,10 +44,15 @@ impl DiscardCommand {
         for name in fenced.iter().chain(&stopped) {
             let found = compare(name, &client, primary.as_ref()).await?;
             let unique = primary.as_ref().map(|_| found.unique);
-            let detail = unique.map_or_else(
-                || format!("cannot reach cluster {owner} to compare them"),
-                |count| format!("{count} of them are missing or older in cluster {owner}"),
+            let mut detail = unique.map_or_else(
+                || format!("they were not compared with cluster {owner}, {NOT_COMPARED}"),
+                |count| {
+                    format!("{} of them are missing or older in cluster {owner}", count.saturating_sub(found.overtaken))
+                },
             );
+            if found.overtaken > 0 {
+                detail += &format!(", and {} have newer aggregates there, which cannot be compared", found.overtaken);
+            }
             note(&format!("Cluster {cluster} will discard {} rows of {name}; {detail}.", found.rows));
             groups.push(serde_json::json!({"group": name, "rows": found.rows, "unique_rows": unique}));
         }

@@ -10,7 +10,7 @@ use stoa_env::{Clock, QuicTransport, RealClock};
 use stoa_federation::{hand_over_histories, supports_failover};
 use stoa_protocol::about::DefinitionId;
 use stoa_protocol::federation::{FederationCommand, Location};
-use stoa_protocol::federation_status::{MirrorState, MirrorStatus};
+use stoa_protocol::federation_status::{DISCONNECTED_AFTER_US, MirrorState, MirrorStatus};
 
 use super::force::ForceOptions;
 use crate::confirm::confirm;
@@ -19,6 +19,7 @@ use crate::options::Options;
 
 /// Writes are paused only once every mirror is at most this far behind, in microseconds.
 const LAG_US_MAX: i64 = 3_000_000;
+const LIST_LIMIT: Duration = Duration::from_secs(5);
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 
 const MORE: &str = "Example:
@@ -62,8 +63,10 @@ impl PromoteCommand {
         }
         let mut location = self.location(&home).await?;
         let (old, mut paused) = (location.definition.cluster.clone(), Duration::ZERO);
+        let mut losses = Vec::new();
         if old != *to {
             ensure!(location.definition.mirrors.contains(to), "first add {to} to `mirrors` of project {project}");
+            losses = self.warn_of_generations(&home).await;
             let target = self.wait_for_mirrors(&home, &old).await?;
             self.continue_history([&home, &target]).await?;
             let started = RealClock.boot();
@@ -71,12 +74,12 @@ impl PromoteCommand {
             paused = RealClock.boot().since(started);
         }
         confirm(&home).await;
-        self.report(&location, paused, &[])
+        self.report(&location, paused, &losses)
     }
 
     fn report(&self, location: &Location, paused: Duration, losses: &[String]) -> anyhow::Result<u8> {
         let (project, to, mirrors) = (&self.name, &self.to, &location.definition.mirrors);
-        let took = if self.forced.force { String::new() } else { format!("; the move took {} ms", paused.as_millis()) };
+        let took = if paused.is_zero() { String::new() } else { format!("; the move took {} ms", paused.as_millis()) };
         let text = format!(
             "project {project} is in cluster {to}{took}\nSet `cluster: {to}` and `mirrors: [{}]` in its \
              definition. Remove a mirror once nothing reads from it.",
@@ -93,6 +96,20 @@ impl PromoteCommand {
         ensure!(status.is_home(), "run this command in the home cluster of a federation");
         let found = status.projects.into_iter().find(|location| location.definition.project == self.name);
         found.with_context(|| format!("there is no project {} with `mirrors`", self.name))
+    }
+
+    /// Hidden generations do not move. A cluster that cannot list them is too old to have any, or stops the move anyway.
+    async fn warn_of_generations(&self, home: &Client<QuicTransport>) -> Vec<String> {
+        let Ok(old) = home.for_project(&self.name).await else { return Vec::new() };
+        let mut losses = Vec::new();
+        for of in old.all_generations(LIST_LIMIT).await.iter().flatten().filter(|of| of.name.project == self.name) {
+            for (role, hidden) in [("previous", &of.previous), ("staged", &of.staged)] {
+                losses
+                    .extend(hidden.as_ref().map(|_| format!("the move deletes the {role} generation of {}", of.name)));
+            }
+        }
+        losses.iter().for_each(|loss| note(&format!("warning: {loss}")));
+        losses
     }
 
     async fn continue_history(&self, [home, target]: [&Client<QuicTransport>; 2]) -> anyhow::Result<()> {
@@ -128,7 +145,12 @@ impl PromoteCommand {
             let Some(why) = behind.or_else(|| mirrors.iter().find_map(|mirror| self.why_not_ready(mirror))) else {
                 return Ok(target);
             };
-            ensure!(wait.again(why.clone()).await, "nothing was changed: {why}. If cluster {old} is lost, use --force");
+            let age_us = status.member(old).and_then(|member| member.age_us);
+            let hint = match old == status.home || age_us.is_some_and(|us| us < DISCONNECTED_AFTER_US) {
+                true => "To wait longer, use --wait".to_owned(),
+                false => format!("If cluster {old} is lost, use --force"),
+            };
+            ensure!(wait.again(why.clone()).await, "nothing was changed: {why}. {hint}");
         }
     }
 

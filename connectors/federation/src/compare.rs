@@ -21,6 +21,8 @@ pub struct Comparison {
     pub rows: u64,
     /// Those with a value that the primary lacks and has not superseded.
     pub unique: u64,
+    /// Of those, the aggregates that have a newer event in the primary. It may well have counted the earlier ones too.
+    pub overtaken: u64,
 }
 
 /// Scans a feature group in both clusters. Without a primary, or if it lacks the feature group, all rows are unique.
@@ -81,11 +83,14 @@ pub(crate) async fn compare_as<T: Transport>(
                 for other in page.rows.decode(theirs)? {
                     let other = other?;
                     let Some((row, layout)) = rows.get(other.key) else { continue };
-                    covered += u64::from(covers((theirs, &other), (&ours, &StoredRow::decode(row, layout)?)));
+                    let row = StoredRow::decode(row, layout)?;
+                    let is_covered = covers((theirs, &other), (&ours, &row));
+                    covered += u64::from(is_covered);
+                    total.overtaken += u64::from(!is_covered && ours.has_aggregates() && other.event > row.event);
                 }
             }
         }
-        total = Comparison { rows: total.rows + count, unique: total.unique + count.saturating_sub(covered) };
+        total = Comparison { rows: total.rows + count, unique: total.unique + count.saturating_sub(covered), ..total };
     }
     Ok(total)
 }

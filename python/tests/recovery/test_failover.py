@@ -6,7 +6,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from .cluster import Cluster, Result
-from .documents import CUSTOMER, WIDE, ago, grant, group, project, table, view
+from .documents import CUSTOMER, SUMS, WIDE, ago, grant, group, project, table, view
 from .testbed import Testbed
 from .waiting import until
 
@@ -295,3 +295,26 @@ def test_a_mirror_cannot_depose_an_owner_that_it_reaches(testbed: Testbed, feder
     owner.kill()
     member.must(*promote)
     member.write(SCORES, {2: 2})
+
+
+@pytest.mark.full
+def test_a_project_with_aggregates_returns_to_its_restored_member(testbed: Testbed, federation: Federation) -> None:
+    home, member = federation
+    buys = *table("shop/buys", aggregates=SUMS), grant("shop/buys", "ads", "total"), view("ads/sum", "shop/buys.total")
+    home.apply(project("shop", cluster="ranking", mirrors=["home"]), project("ads"), CUSTOMER, group(SCORES), *buys)
+    member.write("shop/buys", {1: 5}, 60)
+    member.must("backup", testbed.backups)
+    member.write("shop/buys", {1: 100})
+    home.reads("ads/sum", {1: 105})
+    member = replace(testbed, member)
+    home.must("federation", "promote", "shop", "--to", "home", "--force", "--yes", "--accept-incomplete")
+    joined = member.join(home, "--replace")
+    assert joined.code == 0 and "fenced copy" not in joined.output, joined
+
+    home.apply(group(SCORES, WIDE, ttl="30d"))
+    restore = "restore", testbed.backups, f"--group={SCORES}@1", "--overwrite"
+    assert "removes feature text; changes the TTL from 30d to none" in home.must(*restore, "--dry-run")
+    home.must(*restore)
+    moved = home.until_ok("federation", "promote", "shop", "--to", "ranking")
+    assert f"deletes the previous generation of {SCORES}@1" in moved
+    member.reads("shop/buys", {1: [2, 105]})

@@ -17,10 +17,11 @@ from .test_revocations import PERSONAL, exported, refuses, shop
 from .testbed import Testbed
 from .waiting import until
 
+RELEASES = {version: os.environ.get(f"STOA_TEST_RELEASED_V{version}") for version in (13, 15)}
+
 
 def released(version: int) -> str:
-    variable = f"STOA_TEST_RELEASED_V{version}"
-    return os.environ.get(variable) or pytest.skip(f"{variable} is not set")
+    return RELEASES[version] or pytest.skip(f"STOA_TEST_RELEASED_V{version} is not set")
 
 
 @contextmanager

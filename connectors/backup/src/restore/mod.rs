@@ -42,6 +42,7 @@ use crate::manifest::{GroupData, SavedCatalog};
 use crate::sources::{DEADLINE, Statuses, statuses};
 use crate::{Error, Manifest, Phase, Repository};
 
+const INSPECT: &str = "to inspect the backup, restore the feature group into a cluster outside the federation";
 const HEALTH_DEADLINE: Duration = Duration::from_secs(20);
 
 /// What to restore.
@@ -181,7 +182,8 @@ impl Prepared {
         let excluded = selection::exclude(&mut saved, options)?;
         let federation = client.federation().await?;
         if options.rename.is_some() && federation.name != federation.home {
-            let why = format!("--as would define a feature group, which only cluster {} can do", federation.home);
+            let why =
+                format!("--as would define a feature group, which only cluster {} can do; {INSPECT}", federation.home);
             return Err(Error::Refused(format!("nothing was restored: {why}")));
         }
         federation::keep_home_definitions(&mut saved, manifest, &target, &federation, |id| {
@@ -245,8 +247,9 @@ async fn run<T: Transport>(
     let groups = repository.groups(manifest, &filled)?;
     for GroupData { name, .. } in groups.iter().map(|group| group.data).filter(|data| !data.is_definition_only()) {
         if let Some(cluster) = name.split('/').next().and_then(|project| federation.elsewhere(project)) {
+            let remedy = if options.rename.is_some() { INSPECT } else { "run the command with its seeds" };
             return Err(Error::Refused(format!(
-                "nothing was restored: the rows of {name} are in cluster {cluster} now"
+                "nothing was restored: the rows of {name} are in cluster {cluster}; {remedy}"
             )));
         }
     }

@@ -225,7 +225,8 @@ fn resolve(
             Ok(Action::Merge)
         }
         (ours, theirs, OnExisting::Merge) if ours.has_aggregates() || theirs.has_aggregates() => {
-            let why = "has aggregates, which cannot be merged; replace its rows with --group and --overwrite";
+            let why = "has aggregates, which cannot be merged; --group and --overwrite would replace them, and \
+                lose the events that the backup lacks";
             if matches!(options.selection, Selection::Group(_)) {
                 Err(why.into())
             } else {

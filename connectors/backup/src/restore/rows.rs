@@ -28,6 +28,10 @@ pub struct GroupOutcome {
     pub replaced: Option<(u64, bool)>,
     /// Whether those serve until the switch, and are then kept for a rollback.
     pub is_staged: bool,
+    /// The live features that the backup's definition lacks.
+    pub removed_features: Vec<String>,
+    /// The live TTL and the backup's, in microseconds, if the restore changes it.
+    pub ttl_change: Option<[Option<i64>; 2]>,
     /// Whether existing keys keep their aggregates. Their rows in the backup count as superseded, even if they are newer.
     pub keeps_aggregates: bool,
     /// The rows of the previous generation, which is deleted.
@@ -82,12 +86,22 @@ impl<'a, T: Transport> Rows<'a, T> {
                 rows: saved.data.rows,
                 replaced: None,
                 is_staged: false,
+                removed_features: Vec::new(),
+                ttl_change: None,
                 keeps_aggregates: *action == Action::Merge && saved.entry.definition.has_aggregates(),
                 discarded: None,
                 counts: None,
             };
             let live = if *action == Action::Replace { Some(this.open(saved).await?) } else { None };
             if let Some(live) = &live {
+                if let Definition::Group(new) = &saved.entry.definition {
+                    let is_removed = |name: &String| new.features.iter().all(|of| of.dropped || of.name != *name);
+                    outcome
+                        .removed_features
+                        .extend(live.live_features().map(|(_, of)| of.name.clone()).filter(is_removed));
+                    let ttls = [live.ttl, new.ttl].map(|ttl| ttl.map(|ttl| ttl.after_us));
+                    outcome.ttl_change = (ttls[0] != ttls[1]).then_some(ttls);
+                }
                 let facts = client.group_facts(live).await?;
                 outcome.replaced = Some((facts.rows.rows, facts.partitions_missing.is_empty()));
                 if let Some(previous) = generations.and_then(|of| of.previous.as_ref()) {

@@ -13,7 +13,7 @@ use stoa_protocol::{FeatureGroup, FeatureGroupId};
 use super::{Join, JoiningCluster, has_version};
 use crate::misfits::misfits;
 use crate::promotion::DEADLINE;
-use crate::{Client, compare};
+use crate::{Client, Comparison, compare};
 
 /// The destructive effects of a join.
 #[derive(Debug, Default)]
@@ -54,6 +54,14 @@ impl Losses {
     }
 }
 
+impl JoiningCluster {
+    /// The rows that are worth a fenced copy. The overtaken aggregates of a restored cluster are still in its backup.
+    fn at_risk(&self, found: Comparison) -> u64 {
+        let is_restored = self.share.catalog.federation().is_none_or(|federation| federation.clusters.len() == 1);
+        found.unique.saturating_sub(if is_restored { found.overtaken } else { 0 })
+    }
+}
+
 impl Join {
     pub(super) async fn find_losses(&self) -> anyhow::Result<Losses> {
         let mut losses = Losses::default();
@@ -75,7 +83,7 @@ impl Join {
             let side = if *cluster == self.home.info.name { &self.home } else { &self.member };
             let (primary, mut unique) = (self.rows_of(project).await, 0);
             for group in side.client.project_copy(project).await?.groups.iter().filter(|group| group.is_fenced) {
-                unique += compare(&group.name.to_string(), &side.client, primary.as_ref()).await?.unique;
+                unique += side.at_risk(compare(&group.name.to_string(), &side.client, primary.as_ref()).await?);
             }
             if unique == 0 {
                 side.client.failover(&FailoverCommand::Discard(project.clone())).await?;
@@ -201,7 +209,7 @@ impl Join {
             for group in side.share.catalog.groups_of_project(project) {
                 counts.push((group, compare(&group.full_name(), &side.client, client.as_ref()).await?));
             }
-            let unique: u64 = counts.iter().map(|(_, found)| found.unique).sum();
+            let unique: u64 = counts.iter().map(|(_, found)| side.at_risk(*found)).sum();
             if unique > 0 {
                 losses.warnings.insert(format!(
                     "cluster {name} keeps a fenced copy of project {project}, because {unique} of its rows may be missing \
