@@ -11,7 +11,6 @@ use stoa_protocol::versions::LOADS_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode};
 use stoa_raft::root::{RootCommand, RootState};
 
-use super::failover::SILENCE_RETRY_MS;
 use crate::Node;
 use crate::health::lock;
 use crate::metadata::propose::Attempt;
@@ -62,8 +61,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if is_recent(agent.synced_us) || !mirrors.any(|of| of.problem.is_none() && is_recent(of.complete_us)) {
             return Ok(());
         }
-        let message = format!("cluster {owner} still serves project {project}, so only the home cluster may move it");
-        Err(ErrorBody { retry_after_ms: SILENCE_RETRY_MS, ..ErrorBody::new(ErrorCode::NotReady, message) })
+        let message = format!(
+            "cluster {owner} still serves project {project}, so only the home cluster may move it. If it has just \
+             failed, try again in a few seconds"
+        );
+        Err(ErrorBody::new(ErrorCode::Conflict, message))
     }
 }
 

@@ -20,7 +20,7 @@ use crate::metadata::propose::Attempt;
 const REPORTED_TERM_MAX: u64 = 1 << 62;
 /// A member polls its home once a second. After this long without a request it may be lost.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
-pub(super) const SILENCE_RETRY_MS: u32 = 200;
+const SILENCE_RETRY_MS: u32 = 200;
 
 /// A feature group as a backup may scan it. In a mirror, features without a grant count as dropped.
 pub(crate) fn backed_up<'c>(catalog: &Catalog, group: &'c FeatureGroup) -> Result<Cow<'c, FeatureGroup>, ErrorBody> {

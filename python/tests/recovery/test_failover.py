@@ -293,7 +293,7 @@ def test_a_mirror_cannot_depose_an_owner_that_it_reaches(testbed: Testbed, feder
     promote = "federation", "promote", "shop", "--to", "ranking", "--force", "--yes"
     assert "cluster people still serves project shop" in member.run(*promote).output
     owner.kill()
-    member.must(*promote)
+    member.until_ok(*promote)
     member.write(SCORES, {2: 2})
 
 
