@@ -7,9 +7,11 @@
 //! - `promotion.rs`: a mirror becomes the primary.
 //! - `join.rs`: a cluster becomes a member.
 //! - `merge.rs`: the revocations and erasures that a join exchanges.
+//! - `erasures.rs`: a member applies the erasures that it has missed.
 //! - `failover.rs`: a member and its home learn of forced promotions.
 
 mod compare;
+mod erasures;
 mod failover;
 mod join;
 mod merge;
@@ -65,7 +67,10 @@ impl<T: Transport> Agent<T> {
             if is_home {
                 tokio::join!(self.publish_contact(), self.expire_promotions());
             } else {
-                self.synchronize(&replacements).await;
+                let missed = watch::Sender::new(erasures::Missed::Unknown);
+                let erasures =
+                    self.apply_missed_erasures(self.last_synced_us().await, |now| _ = missed.send_replace(now));
+                tokio::join!(erasures, self.synchronize(&replacements, &missed));
             }
         };
         tokio::join!(catalog, self.run_mirrors(replacements.subscribe()), self.finish_promotions());

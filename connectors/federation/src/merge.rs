@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use stoa_catalog::Catalog;
+use stoa_env::Transport;
 use stoa_protocol::erasure::{ErasureChange, ErasureScope};
 use stoa_protocol::revocation::{Effect, Revocation};
 
@@ -153,7 +154,11 @@ impl Side {
 }
 
 /// Rows are deleted even if the cluster has the lists, because an earlier join may have stopped in between.
-async fn erase(client: &Client, catalog: &Catalog, erasures: &[ErasureChange]) -> anyhow::Result<()> {
+pub(crate) async fn erase(
+    client: &Client<impl Transport>,
+    catalog: &Catalog,
+    erasures: &[ErasureChange],
+) -> anyhow::Result<()> {
     for change in erasures {
         client.change_erasures(change).await?;
         for group in catalog.groups_in(&change.list.scope).map(|group| group.full_name()) {

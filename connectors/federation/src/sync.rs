@@ -14,6 +14,7 @@ use stoa_protocol::versions::GENERATIONS_VERSION;
 use stoa_protocol::{MapVersion, Reader, Wire};
 use tokio::sync::watch;
 
+use crate::erasures::Missed;
 use crate::failover::withhold_forgotten_moves;
 use crate::misfits::{Misfit, misfits};
 use crate::{Agent, Client, PAUSE};
@@ -27,7 +28,7 @@ const SAVE_EVERY_US: i64 = 10_000_000;
 /// How long nodes get to confirm a change. One that is down delays the next change by this much.
 const CONFIRM_LIMIT: Duration = Duration::from_millis(500);
 /// The pause after a failure. Each attempt fetches the whole share.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Tells the mirrors which definitions to switch to. `None` until the first synchronization.
 type Replacing = watch::Sender<Option<Replacements>>;
@@ -88,12 +89,12 @@ pub(crate) fn commands(
 }
 
 impl<T: Transport> Agent<T> {
-    pub(crate) async fn synchronize(&self, replacing: &Replacing) {
+    pub(crate) async fn synchronize(&self, replacing: &Replacing, missed: &watch::Sender<Missed>) {
         let mut failures = 0_u64;
         loop {
             let home = self.state().catalog.federation().map(|federation| federation.home.clone()).unwrap_or_default();
             let synced_us = self.report().synced_us;
-            let Err(error) = self.with_cluster(&self.control, &home, |home| self.follow(home, replacing)).await;
+            let Err(error) = self.with_cluster(&self.control, &home, |home| self.follow(home, replacing, missed)).await;
             self.report().problems = vec![format!("{error:#}")];
             failures = if self.report().synced_us == synced_us { failures + 1 } else { 1 };
             // One failure is normal during an election, and during a join until home trusts this cluster's CA.
@@ -120,7 +121,12 @@ impl<T: Transport> Agent<T> {
         }
     }
 
-    async fn follow(&self, home: Client<T>, replacing: &Replacing) -> anyhow::Result<std::convert::Infallible> {
+    async fn follow(
+        &self,
+        home: Client<T>,
+        replacing: &Replacing,
+        missed: &watch::Sender<Missed>,
+    ) -> anyhow::Result<std::convert::Infallible> {
         let (mut share, mut saved_us) = (Share::default(), 0);
         // The two catalogs as they were last reconciled, with the steps that failed.
         let (mut reconciled, mut failures) = (None, Vec::new());
@@ -162,8 +168,11 @@ impl<T: Transport> Agent<T> {
                 (report.revision, report.synced_us) = (share.revision, Some(synced_us));
                 report.complete = if failures.is_empty() { share.revision } else { MapVersion(0) };
                 report.problems = [&failures[..], &unconfirmed[..]].concat();
+                if let Missed::Pending(problem) = &*missed.borrow() {
+                    report.problems.push(problem.clone());
+                }
             }
-            if (synced_us - saved_us).abs() >= SAVE_EVERY_US {
+            if (synced_us - saved_us).abs() >= SAVE_EVERY_US && *missed.borrow() == Missed::None {
                 self.control.agent_progress(&ProgressRequest::Synced(synced_us)).await?;
                 saved_us = synced_us;
             }

@@ -229,10 +229,14 @@ impl Catalog {
         refuse(ErrorCode::Forbidden, message)
     }
 
-    /// Whether the caller may download an erasure list, as archivers and backups do.
+    /// Whether the caller may download an erasure list, as archivers, backups and member clusters do.
     pub fn sees_erasures(&self, who: &Who, scope: &ErasureScope) -> bool {
-        let has_all_keys =
-            |group: &FeatureGroup| self.role(who, &group.project).is_some() || self.is_moving_to(who, &group.project);
+        let is_home = self.federation().is_some_and(|federation| federation.is_home());
+        let has_all_keys = |group: &FeatureGroup| {
+            self.role(who, &group.project).is_some()
+                || self.is_moving_to(who, &group.project)
+                || (is_home && self.may_mirror(who, group))
+        };
         self.may_operate(who).is_ok() || self.groups_in(scope).any(has_all_keys)
     }
 }

@@ -103,6 +103,10 @@ impl RootState {
         if before.federation().or(self.catalog.federation()).is_none() {
             return Ok(());
         }
+        let id = |catalog: &Catalog| catalog.federation().map(|federation| federation.id);
+        if self.cluster_version >= LOADS_VERSION && id(before) != id(&self.catalog) {
+            self.mirroring.synced_us = None;
+        }
         let revision = MapVersion(self.map.version.0 + 1);
         let (catalog, mut around) = self.catalog_and_around();
         if matches!(

@@ -94,7 +94,8 @@ impl Catalog {
             }
             _ => return Ok(()),
         };
-        refuse(ErrorCode::Conflict, format!("the home cluster {why}; run `stoa federation join` again to accept it"))
+        let option = if known.id == federation { "" } else { " --replace" };
+        refuse(ErrorCode::Conflict, format!("the home cluster {why}; run `stoa federation join{option}` again to accept it"))
     }
 
     pub(super) fn apply_step(
