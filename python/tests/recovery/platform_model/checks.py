@@ -13,7 +13,7 @@ from .. import documents
 from ..waiting import poll
 from . import remedies
 from .catalog import Exported, granted_view, view_of
-from .model import KEYS, PERSONAL, STREAMED, Column, Group, now, origin, other, project_of
+from .model import EPOCH, KEYS, PERSONAL, STREAMED, Column, Group, now, origin, other, project_of
 from .violation import Invariant, Violation
 from .world import World
 
@@ -78,7 +78,7 @@ def check_history(world: World, name: str) -> None:
     model, group = world.model, world.model.groups[name]
     view = f"{name}_training"
     world.home.apply(documents.view(view, *(f"{name}.{feature}" for feature in group.live)))
-    times = [now(), *sorted({event.at for event in group.events})]
+    times = [now(), *sorted({event.at for event in group.events} - {EPOCH})]
     table = poll(lambda: _train(world, name, view, times), lambda result: isinstance(result, dict), world.patience)
     if isinstance(table, str):
         raise Violation(Invariant.HEALTH, f"no training set for {name}: {table}")

@@ -17,6 +17,7 @@ TTLS = {"30d": timedelta(days=30), "2h": timedelta(hours=2)}
 LONG_TTL, SHORT_TTL = TTLS
 # Within the long TTL, and beyond the short one plus the late horizon, when rows are removed.
 LATE = timedelta(days=10)
+EPOCH, NEVER = (datetime(year, 1, 1, tzinfo=timezone.utc) for year in (1970, 9999))
 
 Column = list[int | None]
 
@@ -50,6 +51,8 @@ class Event:
     key: int
     feature: str | None = None
     value: int | None = None
+    until: datetime = NEVER
+    """When a replacing load ended it. Labels from before then still see it."""
 
 
 @dataclass(frozen=True)
@@ -68,6 +71,21 @@ class Group:
     def definition(self) -> object:
         return self.features, self.dropped, self.ttl
 
+    @property
+    def stored(self) -> list[Event]:
+        return self.seen_at(now())
+
+    def seen_at(self, at: datetime) -> list[Event]:
+        """The events between the replacements around a time, and later ones that are dated after the first of the two."""
+        bounds = {EPOCH, NEVER, *(event.until for event in self.events)}
+        since, until = max(bound for bound in bounds if bound <= at), min(bound for bound in bounds if bound > at)
+        return [event for event in self.events if event.until == until or (event.until > until and event.at >= since)]
+
+    def replaced_by(self, events: Iterable[Event]) -> Group:
+        # The delete records the replacement even if there were no rows.
+        at, old = now(), {*self.events, Event(EPOCH, 0)}
+        return self.with_events({*(replace(event, until=min(event.until, at)) for event in old), *events})
+
     def with_events(self, events: Iterable[Event]) -> Group:
         return replace(self, events=frozenset(event for event in events if event.feature in (None, *self.live)))
 
@@ -78,6 +96,7 @@ class Snapshot:
 
     groups: dict[str, Group]
     owner: dict[str, str]
+    at: datetime = field(default_factory=now)
 
     def groups_in(self, cluster: str) -> list[tuple[str, Group]]:
         return [(name, group) for name, group in self.groups.items() if self.owner[project_of(name)] == cluster]
@@ -139,7 +158,7 @@ class Model:
         """Each key's value: the newest event wins, unless it is erased or expired."""
         group, at = group or self.groups[name], at or now()
         # A source replays whatever a restore or a disaster removed.
-        events = group.events | self.topic if name == STREAMED else group.events
+        events = [*group.seen_at(at), *(self.topic if name == STREAMED else ())]
         values: Column = [None for _ in KEYS]
         for event in sorted(events, key=lambda event: event.at):
             if event.feature in (feature, None) and at - TTLS[group.ttl] < event.at <= at and not self.is_erased(event):
@@ -149,8 +168,8 @@ class Model:
     def has_newer_rows(self, name: str, than: Group) -> bool:
         group = self.groups[name]
         return any(
-            all(old.at < event.at for old in than.events if old.key == event.key)
-            for event in group.events
+            all(old.at < event.at for old in than.stored if old.key == event.key)
+            for event in group.stored
             if event.feature in group.live and self.column(name, event.feature)[event.key] == event.value
         )
 

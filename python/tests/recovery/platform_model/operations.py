@@ -44,9 +44,9 @@ def restore_project(world: World, project: str) -> None:
     _replace(world, saved, "restore", world.backups(world.owner(project)), "--project", project, "--overwrite")
 
 
-@action(GROUPS, theme="restore", weight=2, when=lambda model, group: group in model.previous)
+@action(GROUPS, weight=2, when=lambda model, group: group in model.previous)
 def rollback(world: World, group: str) -> None:
-    _replace(world, {group: world.model.previous[group]}, "rollback", f"{group}@1", "--yes")
+    _replace(world, {group: world.model.previous[group]}, "rollback", f"{group}@1", "--to=previous", "--yes")
 
 
 @action(GROUPS, AGES, theme="restore", when=can_restore)
@@ -54,7 +54,7 @@ def merge(world: World, group: str, age: int) -> None:
     saved, current = world.model.backed_up(group, age), world.model.groups[group]
     extended = current.features[: len(saved.features)] == saved.features and saved.dropped <= current.dropped
     (world.must if extended else world.attempt)(world.owner(group), *_source(world, group, age), "--merge")
-    world.model.add(group, saved.events)
+    world.model.add(group, saved.stored)
     checks.check_grants(world, world.export())
 
 

@@ -12,7 +12,7 @@ from tempfile import TemporaryDirectory
 
 from ..testbed import CAN_MOCK_CLOCKS, Testbed
 from ..waiting import WAIT_SECONDS_MAX
-from . import checks, faults, operations, usage
+from . import checks, faults, loads, operations, usage
 from .model import CLUSTERS, GROUPS, Model, project_of
 from .registry import ACTIONS, Step, draw
 from .violation import Invariant, Violation
@@ -101,7 +101,7 @@ class Runner:
 def _prepare(world: World) -> None:
     """Old and recent rows, open handles, and something to go back to."""
     for group in GROUPS:
-        usage.write_late(world, group)
+        (loads.load_late if "loads" in world.model.themes else usage.write_late)(world, group)
         usage.write_native(world, group, "low")
     if world.kafka:
         usage.produce(world, "last")

@@ -1,0 +1,117 @@
+"""Actions of batch jobs: loads that merge or replace, their retries, and rollbacks from history."""
+
+import csv
+import subprocess
+from contextlib import suppress
+
+from ..cluster import stop
+from . import checks
+from .model import GROUPS, KEYS, LATE, STREAMED, Event, Group, Model, now
+from .registry import action
+from .usage import KEY_SETS, has_long_ttl
+from .violation import Invariant, Violation
+from .world import World
+
+REPLACE = "--replace", "--max-shrink=1"
+# These can leave gaps in history, across which a rollback is refused.
+DISASTERS = {"moves", "rebuilds", "volumes"}
+
+
+def can_replace(model: Model, group: str, *_: object) -> bool:
+    """The model has no offsets, so it cannot tell which Kafka records a replacement removes."""
+    return has_long_ttl(model, group) and not (group == STREAMED and "kafka" in model.themes)
+
+
+def can_undo(model: Model, group: str) -> bool:
+    return can_replace(model, group) and model.has_history(group)
+
+
+@action(GROUPS, theme="loads", weight=0.5, when=has_long_ttl)
+def load_late(world: World, group: str) -> None:
+    _merge(world, group, world.model.new_events(group, KEYS, ["n"], now() - LATE))
+
+
+@action(GROUPS, ("all", "even"), ("new", "late"), (1, 2), theme="loads", weight=3, when=can_replace)
+def replace(world: World, group: str, keys: str, age: str, runs: int) -> None:
+    """Old events win here. A second run must not push out the generation that a rollback returns to."""
+    events = world.model.new_events(group, KEY_SETS[keys], ["n"], now() - LATE * (age == "late"))
+    command = _load(world, group, events)
+    for _ in range(runs):
+        world.must(world.owner(group), *command, *REPLACE)
+    _switch(world.model, group, world.model.groups[group].replaced_by(events))
+
+
+@action(GROUPS, (50, 100, 200, 400), theme="loads", when=can_replace)
+def interrupt_replace(world: World, group: str, after_ms: int) -> None:
+    """All rows are the old ones or the input's, and repeating the command finishes it."""
+    model, before = world.model, world.model.groups[group]
+    events = model.new_events(group, KEY_SETS["low"], before.live, now())
+    command, after = (*_load(world, group, events), *REPLACE), before.replaced_by(events)
+    process = world.owner(group).spawn("load", *command)
+    with suppress(subprocess.TimeoutExpired):
+        process.wait(after_ms / 1000)
+    stop(process)
+    checks.adopt_rows(world, group, [before, after], Invariant.REFUSAL)
+    world.must(world.owner(group), *command)
+    model.previous[group], model.groups[group] = before, after
+
+
+def _has_many_rows(model: Model, group: str) -> bool:
+    return can_replace(model, group) and sum(value is not None for value in model.column(group, "n")) > 2
+
+
+@action(GROUPS, theme="loads", weight=0.5, when=_has_many_rows)
+def replace_truncated(world: World, group: str) -> None:
+    events = world.model.new_events(group, KEY_SETS["last"], ["n"], now())
+    if world.run(world.owner(group), *_load(world, group, events), "--replace").code == 0:
+        raise Violation(Invariant.REFUSAL, f"not refused: {world.transcript[-1]}")
+
+
+@action(GROUPS, theme="loads", weight=2, when=can_undo)
+def undo_load(world: World, group: str) -> None:
+    before = world.model.groups[group]
+    _merge(world, group, world.model.new_events(group, KEYS, before.live, now()))
+    checks.check_reads(world)
+    _roll_back(world, group, before)
+
+
+def _can_return(model: Model, group: str) -> bool:
+    saved, current = model.backed_up(group, 0), model.groups.get(group)
+    is_same = saved and current and (saved.created, saved.definition) == (current.created, current.definition)
+    return bool(is_same) and can_undo(model, group)
+
+
+@action(GROUPS, theme="loads", weight=2, when=_can_return)
+def rollback_to(world: World, group: str) -> None:
+    """To the time of the last backup, whose rows the model knows."""
+    snapshot = world.model.backups[world.model.owner_of(group)][-1]
+    _roll_back(world, group, snapshot.groups[group], "--to", snapshot.at.isoformat())
+    # There is no switch if the rows are already those of that time.
+    del world.model.previous[group]
+
+
+def _load(world: World, group: str, events: list[Event]) -> tuple[object, ...]:
+    """Writes the input, always under the same name, and returns the command."""
+    rows, path = world.rows(events), world.testbed.dir / "nightly.csv"
+    with path.open("w", newline="") as file:
+        writer = csv.DictWriter(file, list(rows[0]))
+        writer.writeheader()
+        writer.writerows(rows)
+    return "load", f"{group}@1", path
+
+
+def _merge(world: World, group: str, events: list[Event]) -> None:
+    # Status 4 says that no row is readable, because all keys were deleted or erased later.
+    if world.run(world.owner(group), *_load(world, group, events)).code not in (0, 4):
+        raise Violation(Invariant.HEALTH, f"a valid load failed: {world.transcript[-1]}")
+    world.model.add(group, events)
+
+
+def _roll_back(world: World, group: str, to: Group, *options: str) -> None:
+    run = world.attempt if world.model.themes & DISASTERS else world.must
+    run(world.owner(group), "rollback", f"{group}@1", "--yes", *options)
+    _switch(world.model, group, to)
+
+
+def _switch(model: Model, group: str, new: Group) -> None:
+    model.previous[group], model.groups[group] = model.groups[group], new
