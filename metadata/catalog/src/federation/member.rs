@@ -95,7 +95,10 @@ impl Catalog {
             _ => return Ok(()),
         };
         let option = if known.id == federation { "" } else { " --replace" };
-        refuse(ErrorCode::Conflict, format!("the home cluster {why}; run `stoa federation join{option}` again to accept it"))
+        refuse(
+            ErrorCode::Conflict,
+            format!("the home cluster {why}; run `stoa federation join{option}` again to accept it"),
+        )
     }
 
     pub(super) fn apply_step(
