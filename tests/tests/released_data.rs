@@ -437,3 +437,18 @@ async fn directories_of_version_15_open_with_generations_and_revocations() -> an
     };
     tokio::time::timeout(4 * LIMIT, opens("version-15", more)).await?
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn directories_of_version_16_open_with_loads_and_offline_groups() -> anyhow::Result<()> {
+    let more = async |dir: &Path| {
+        let (client, name) = (connect(dir).await?, "night/prices@1");
+        let written = Vec::from_iter(client.loads(name).await?.loads.iter().map(|load| load.counts.written));
+        ensure!(written == [2, 3], "{written:?}");
+        let of = client.generations(name).await?;
+        ensure!(of.switches[0].fill.cause.name() == "replace");
+        ensure!(client.fence_generation(name, of.current.id).await?.rows == 2);
+        ensure!(client.is_offline("night/past@1").await?);
+        Ok(())
+    };
+    tokio::time::timeout(4 * LIMIT, opens("version-16", more)).await?
+}
